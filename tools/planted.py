@@ -852,7 +852,7 @@ BUGS = (
     Bug(
         "a session that has ended reports the heartbeats that still arrive",
         "drivers/live",
-        "        if self._ending is None:\n            try:\n                self._handle",
+        "        elif self._ending is None:\n            try:\n                self._handle",
         "        if True:\n            try:\n                self._handle",
     ),
     Bug(

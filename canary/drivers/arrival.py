@@ -10,9 +10,9 @@ import socket
 import struct
 import sys
 import time
-from dataclasses import dataclass
 
 import trio
+from msgspec import Struct
 
 from canary.events import Stamp
 
@@ -37,10 +37,7 @@ Control = list[tuple[int, int, bytes]]
 """The control messages that the kernel returns with received bytes: level, type and payload of each."""
 
 
-@dataclass(
-    slots=True, unsafe_hash=True
-)  # there is one for each read, and a frozen one costs three times as much
-class Arrival:
+class Arrival(Struct, frozen=True, gc=False):
     """The time at which received data arrived, and whether the kernel or this program measured it."""
 
     read: int
@@ -48,6 +45,10 @@ class Arrival:
     at: float
     """The arrival time in monotonic seconds, comparable with `trio.current_time()`."""
     stamp: Stamp
+
+    def coalesced(self) -> "Arrival":
+        """Return the arrival of an earlier message of the same read. The kernel's time is only an upper bound for it."""
+        return Arrival(self.read, self.at, Stamp.COALESCED) if self.stamp is KERNEL else self
 
 
 class Now:
@@ -73,14 +74,23 @@ class Dating:
     changed since the previous read, the time of the read itself is used.
     """
 
+    __slots__ = ("_offset_ns", "_reads")
+
     def __init__(self) -> None:
         self._offset_ns = read_clocks().offset_ns
+        self._reads = 0
 
-    def _dated(self, control: Control, now: Now) -> tuple[float, Stamp]:
+    def arrival_of(self, control: Control, now: Now) -> Arrival:
+        """Count a read, and return when its bytes arrived.
+
+        `control` are the control messages that the kernel returned with the bytes, and `now` is a time after the read.
+        """
+        self._reads += 1
         was_ns, self._offset_ns = self._offset_ns, now.offset_ns
         if -STEP_NS_MAX <= now.offset_ns - was_ns <= STEP_NS_MAX:
-            return date(control, now.at, now.ns)
-        return now.at, USER
+            at, stamp = date(control, now.at, now.ns)
+            return Arrival(self._reads, at, stamp)
+        return Arrival(self._reads, now.at, USER)
 
 
 class ArrivalStream(Dating, trio.abc.HalfCloseableStream):
@@ -107,18 +117,14 @@ class ArrivalStream(Dating, trio.abc.HalfCloseableStream):
         self.arrival = Arrival(0, trio.current_time(), Stamp.USER)
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
+        control: Control = []
         if self._socket is None:
-            data, at, stamp = (
-                bytes(await self._stream.receive_some(max_bytes)),
-                trio.current_time(),
-                Stamp.USER,
-            )
+            data = bytes(await self._stream.receive_some(max_bytes))
         else:
             data, control = await _receive(self._socket, max_bytes or READ_BYTES)
-            at, stamp = self._dated(control, read_clocks())
-        if self._records is not None and self._records.count_ended(data) > 1 and stamp is Stamp.KERNEL:
-            stamp = Stamp.COALESCED
-        self.arrival = Arrival(self.arrival.read + 1, at, stamp)
+        self.arrival = self.arrival_of(control, read_clocks())
+        if self._records is not None and self._records.count_ended(data) > 1:
+            self.arrival = self.arrival.coalesced()
         return data
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:

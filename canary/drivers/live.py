@@ -36,26 +36,32 @@ many canaries would otherwise spend a quarter of its CPU time on pings."""
 T = TypeVar("T")
 
 
-class RecentHeartbeats(dict[bytes, wire.Recognised]):
-    """A cache that maps the websocket frame of a test message to the decoded message.
+class RecentHeartbeats:
+    """A cache of the last test messages of a chat, each as a websocket frame and decoded.
 
-    All clients of a channel receive the same bytes, so each message is decoded only once. Only if a frame arrives
-    together with others, which is rare, its message is decoded again.
+    All clients of a channel receive the same bytes, so each message is decoded only once.
     """
 
+    __slots__ = ("_added_at", "frames")
+
     def __init__(self) -> None:
-        super().__init__()
+        self.frames: list[tuple[bytes, wire.Recognised]] = []
+        """The newest first. A dictionary would have to hash each received frame, which costs much more than to compare it."""
         self._added_at: list[float] = []
-        """When each message was added, in the order of the messages."""
+        """When each frame was added, in the same order."""
+
+    def find(self, message: bytes) -> wire.Recognised | None:
+        for frame, seen in self.frames:
+            if frame.endswith(message) and frame == frame_of(message):
+                return seen
+        return None
 
     def remember(self, message: bytes, seen: wire.Recognised) -> None:
-        frame, now = frame_of(message), time.monotonic()
-        if frame in self:
-            return
-        self[frame] = seen
-        self._added_at.append(now)
-        while len(self) > RECENT_MAX or self._added_at[0] < now - RECENT_S:
-            del self[next(iter(self))], self._added_at[0]
+        now = time.monotonic()
+        self.frames.insert(0, (frame_of(message), seen))
+        self._added_at.insert(0, now)
+        while len(self.frames) > RECENT_MAX or self._added_at[-1] < now - RECENT_S:
+            del self.frames[-1], self._added_at[-1]
 
 
 class LiveSession(ABC):
@@ -71,7 +77,7 @@ class LiveSession(ABC):
     def __init__(self, websocket: DatedConnection, recent: RecentHeartbeats | None = None) -> None:
         self._websocket = websocket
         self._recent = RecentHeartbeats() if recent is None else recent
-        """A message that a session adds here does not reach `_handle` again if it arrives alone."""
+        """A message that a session adds here does not reach `_handle` again."""
         self._silence = Silence()
         self._check_at = trio.current_time() + CHECK_EVERY_S
         self._is_checked = False
@@ -87,7 +93,7 @@ class LiveSession(ABC):
 
     def _start(self) -> None:
         """Process the messages that have arrived so far. From now on, process each message when it arrives."""
-        self._websocket.listen(self._receive, self._wake_all, self._recent, self._receive_again)
+        self._websocket.listen(self._receive, self._wake_all, self._recent.frames, self._receive_again)
 
     def _wake_all(self) -> None:
         self._news.wake()
@@ -127,7 +133,9 @@ class LiveSession(ABC):
         return self._ending is None and self._websocket.is_open
 
     def _receive(self, message: bytes, arrival: Arrival) -> None:
-        if self._ending is None:
+        if (seen := self._recent.find(message)) is not None:
+            self._receive_again(seen, arrival)
+        elif self._ending is None:
             try:
                 self._handle(message, arrival)
             except Exception as error:  # noqa: BLE001 - also a bug: the tasks that wait raise it
@@ -137,7 +145,8 @@ class LiveSession(ABC):
         # Called with a heartbeat that another session has received before.
         if self._ending is None:
             try:
-                self._add(Receipt(seen.id, arrival.at, arrival.stamp, seen.intact, "", seen.body))
+                receipt = Receipt(seen.id, arrival.at, arrival.stamp, seen.intact, "", seen.body)
+                (self._take or self._add)(receipt)
             except Exception as error:  # noqa: BLE001 - also a bug: the tasks that wait raise it
                 self._end_with(error)
 

@@ -32,7 +32,6 @@ from canary.drivers.arrival import (
     ArrivalStream,
     Control,
     Dating,
-    Now,
     read_clocks,
     stamp_arrivals,
 )
@@ -58,6 +57,9 @@ again for the same time after each call, so the timers of many sessions stay tog
 
 Timer = Callable[[], float | None]
 """Returns when to call it again in monotonic seconds, or None."""
+
+Read = tuple[bytes, Control, int, object]
+"""The result of `socket.recvmsg`: the bytes, their control messages, flags and an address."""
 
 Receive = Callable[[bytes, Arrival], None]
 """Gets the bytes of each read, and at the end of the connection once an empty one."""
@@ -112,26 +114,25 @@ class Reactor:
 
     async def _serve(self, epoll: select.epoll) -> None:
         # All sockets are read before the first data is processed: a CPU does the same thing many times in a row much faster.
-        reads: deque[tuple[SocketLink, bytes, Arrival]] = deque()
+        reads: deque[tuple[SocketLink, Read]] = deque()
+        links, clock, now = self._links, time.perf_counter, read_clocks()
         while True:
             if reads:
                 await trio.lowlevel.checkpoint()
             else:
                 await trio.lowlevel.wait_readable(epoll.fileno())
-            until = time.perf_counter() + BATCH_S
-            while time.perf_counter() < until:
+            until = clock() + BATCH_S
+            while clock() < until:
                 if reads:
-                    _pass_on(*reads.popleft())
+                    link, (data, control, _, _) = reads.popleft()
+                    _pass_on(link, data, link.arrival_of(control, now))
                 elif ready := epoll.poll(0, SOCKETS_MAX):
-                    reads.extend(self._read(ready))
+                    for fd, events in ready:
+                        if fd in links and (read := (link := links[fd]).serve(events)):
+                            reads.append((link, read))
+                    now = read_clocks()
                 else:
                     break
-
-    def _read(self, ready: list[tuple[int, int]]) -> list[tuple["SocketLink", bytes, Arrival]]:
-        links = [(self._links.get(fd), events) for fd, events in ready]
-        reads = [(link, read) for link, events in links if link and (read := link.serve(events))]
-        now = read_clocks()
-        return [(link, read[0], link.date(read[1], now)) for link, read in reads]
 
     def call_at(self, at: float, call: "Timer") -> None:
         """Call the function `call` at the monotonic time `at`, or up to 0.5 s earlier.
@@ -306,7 +307,6 @@ class SocketLink(Dating):
         self._socket = socket.socket(fileno=stream.socket.detach())
         self._socket.setblocking(False)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, KERNEL_BYTES)
-        self._reads = 0
         self._events = select.EPOLLIN
         self._unwritten = bytearray()
         self._written = WaitingTasks()
@@ -317,11 +317,11 @@ class SocketLink(Dating):
             self._socket.close()
             raise
 
-    def serve(self, events: int) -> tuple[bytes, Control] | None:
+    def serve(self, events: int) -> Read | None:
         """Write to the socket and read from it, after epoll has reported that it is ready.
 
-        `events` is the bit mask that epoll returned for the socket. Returns the received bytes and the control messages for
-        `date`, or None if there was nothing to read. The bytes are empty at the end of the connection.
+        `events` is the bit mask that epoll returned for the socket. Returns the received bytes with the control messages for
+        `arrival_of`, or None if there was nothing to read. The bytes are empty at the end of the connection.
         """
         if events != select.EPOLLIN:
             if events & select.EPOLLOUT:
@@ -329,17 +329,12 @@ class SocketLink(Dating):
             if not self._is_open or not events & ~select.EPOLLOUT:
                 return None
         try:
-            return self._socket.recvmsg(READ_BYTES, CONTROL_BYTES)[:2]
+            return self._socket.recvmsg(READ_BYTES, CONTROL_BYTES)
         except BlockingIOError:
             return None
         except OSError as error:
             self.failure = error
-            return b"", []
-
-    def date(self, control: Control, now: Now) -> Arrival:
-        """Return when the bytes arrived that `serve` returned with these control messages. `now` is the present time."""
-        self._reads += 1
-        return Arrival(self._reads, *self._dated(control, now))
+            return b"", [], 0, None
 
     def write(self, data: bytes) -> None:
         if not self._is_open:

@@ -6,7 +6,6 @@ What the messages mean, and how a rejected handshake is reported, is left to the
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
-from dataclasses import replace
 from math import inf
 from typing import Any, Generic, Protocol, TypeVar
 
@@ -205,7 +204,7 @@ class DatedConnection:
         self._messages: list[tuple[bytes, Arrival]] = []  # an empty deque takes 700 bytes
         self._on_message: OnMessage | None = None
         self._on_end: Callable[[], None] = _nothing
-        self._known: Mapping[bytes, Any] = {}
+        self._known: Sequence[tuple[bytes, Any]] = ()
         self._on_known: Callable[[Any, Arrival], None] = _discard
         self._changed = WaitingTasks()
         """Wakes the tasks that wait for a message, for the handshake or for the end."""
@@ -237,10 +236,11 @@ class DatedConnection:
     # --- receiving: called by the reactor -------------------------------------------------------------------------------
 
     def _receive(self, data: bytes, arrival: Arrival) -> None:
-        if (known := self._known.get(data)) is not None and self._frames.is_between_messages:
-            self.alive_at = arrival.at
-            self._on_known(known, arrival)
-            return
+        for frame, meaning in self._known:
+            if data == frame and self._frames.is_between_messages:
+                self.alive_at = arrival.at
+                self._on_known(meaning, arrival)
+                return
         if (message := self._frames.single(data)) is not None:
             self.alive_at, self._arrival = arrival.at, arrival
             self._pass_on(message)
@@ -249,8 +249,7 @@ class DatedConnection:
         if events:
             self.alive_at = arrival.at
             if len(events) > 1:
-                is_dated = arrival.stamp is Stamp.KERNEL
-                self._arrival = replace(arrival, stamp=Stamp.COALESCED) if is_dated else arrival
+                self._arrival = arrival.coalesced()
                 for event in events[:-1]:
                     self.process_event(event)
             self._arrival = arrival
@@ -305,19 +304,19 @@ class DatedConnection:
         self,
         on_message: OnMessage,
         on_end: Callable[[], None],
-        known: Mapping[bytes, Known] | None = None,
+        known: Sequence[tuple[bytes, Known]] = (),
         on_known: Callable[[Known, Arrival], None] = _discard,
     ) -> None:
         """Call `on_message` with each message and its arrival time, and `on_end` when the connection ends.
 
         These functions must not wait. If `on_message` raises an exception, later messages are discarded.
 
-        `known` maps frames (see `canary.drivers.frames.frame_of`) to what they mean. If such a frame arrives alone, it is
-        not parsed again: `on_known` is called with its meaning in place of `on_message`.
+        `known` has a few frames (see `canary.drivers.frames.frame_of`), each with its meaning. If such a frame arrives alone,
+        it is not parsed again: `on_known` is called with its meaning in place of `on_message`.
         """
         self.response = None  # its headers take more than a kilobyte
         self._on_message, self._on_end = on_message, on_end
-        self._known, self._on_known = {} if known is None else known, on_known
+        self._known, self._on_known = known, on_known
         while self._messages:
             on_message(*self._messages.pop(0))
         self._link.resume()
@@ -394,7 +393,7 @@ class DatedConnection:
     async def aclose(self, code: CloseCode | int = CloseCode.NORMAL_CLOSURE, reason: str = "") -> None:
         """Close the websocket and discard unread messages. Waits up to 1 s for the other side."""
         self._on_message, self._on_end = _discard, _nothing
-        self._known, self._on_known = {}, _discard
+        self._known, self._on_known = (), _discard
         self._messages.clear()
         try:
             if self.is_open:

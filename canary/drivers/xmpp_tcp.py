@@ -9,7 +9,6 @@ import ssl
 from collections import deque
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
-from dataclasses import replace
 from typing import Protocol, runtime_checkable
 from xml.etree.ElementTree import Element, TreeBuilder
 from xml.sax.saxutils import quoteattr
@@ -24,7 +23,6 @@ from canary.drivers.network import Network, dial, no_answer
 from canary.drivers.own_fault import own_fault
 from canary.drivers.websocket import CLOSE_WITHIN_S, HELLO_S
 from canary.drivers.xmlstream import ASK, CLIENT, FRAMING, JUNK, STREAMS, element
-from canary.events import Stamp
 
 TLS = "urn:ietf:params:xml:ns:xmpp-tls"
 SCHEMES = ("xmpp", "xmpps")
@@ -239,7 +237,7 @@ class TcpConnection:
 
 def _dated(elements: list[Element], arrival: Arrival) -> Iterator[tuple[Element, Arrival]]:
     # The last element was completed by this read. The others may have waited for it.
-    earlier = replace(arrival, stamp=Stamp.COALESCED) if arrival.stamp is Stamp.KERNEL else arrival
+    earlier = arrival.coalesced()
     for complete in elements[:-1]:
         yield complete, earlier
     for complete in elements[-1:]:

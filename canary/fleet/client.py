@@ -6,7 +6,7 @@ read for a moment, and each heartbeat is reported once.
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property
+from functools import cached_property, partial
 from math import inf
 from random import Random
 from typing import NoReturn
@@ -277,13 +277,8 @@ class Client:
             if receive is None or not isinstance(session, DirectSession):
                 await self._read_receipts(opened, connection)
                 return None
-
-            def take(receipt: Receipt) -> None:
-                for fact in self._facts_of(receipt, connection):
-                    receive(fact)
-
             with opened.wait_scope:
-                await session.pass_receipts(take)
+                await session.pass_receipts(partial(self._report_receipt, receive, connection))
         except SessionEnded as error:
             return error
         finally:
@@ -305,42 +300,42 @@ class Client:
                 receipt = await anext(receipts)
             if opened.wait_scope.cancelled_caught:
                 return
-            for fact in self._facts_of(receipt, connection):
+            facts: list[Received | Discovered] = []
+            self._report_receipt(facts.append, connection, receipt)
+            for fact in facts:
                 await self._tell(fact)
 
-    def _facts_of(self, receipt: Receipt, connection: tuple[str]) -> Sequence[Received | Discovered]:
-        """Return the events to report for a test message that arrived over `connection`.
+    def _report_receipt(self, report: ReportReceipt, connection: tuple[str], receipt: Receipt) -> None:
+        """Call `report` with the events about a test message that arrived over `connection`.
 
-        The result is empty for a second copy. Each message arrives twice while the client replaces its connection by a
-        new one.
+        There are none for a second copy. Each message arrives twice while the client replaces its connection by a new one.
         """
-        if receipt.at > self._alive_at:
-            self._alive_at = receipt.at
-        if not self._may_have_copies(receipt.at):
-            self._copies = None
-        else:
-            self._copies = self._copies or CopyFilter(self._in_flight.deadline_s)
-            if not self._copies.must_report(receipt.heartbeat, connection, receipt.at):
-                return ()
-        received = Received(
-            receipt.heartbeat,
-            self.canary.name,
-            receipt.at,
-            receipt.stamp,
-            receipt.intact,
-            receipt.fan_out_span_id,
-            receipt.fan_out_wall,
-        )
-        discovered = None if self._reader is None else self._reader.read_receipt(receipt)
-        return (received,) if discovered is None else (discovered, received)
-
-    def _may_have_copies(self, at: float) -> bool:
-        # Returns whether a heartbeat that arrives at the time `at` may arrive over a second session too.
-        return (
+        at = receipt.at
+        if at > self._alive_at:
+            self._alive_at = at
+        if (  # the heartbeat may arrive over a second session too
             at >= self._renew_at - self._remember_s
             or at < self._copies_until
             or self._is_connecting
             or self._replaced_count > 0
+        ):
+            self._copies = self._copies or CopyFilter(self._in_flight.deadline_s)
+            if not self._copies.must_report(receipt.heartbeat, connection, at):
+                return
+        else:
+            self._copies = None
+        if self._reader is not None and (discovered := self._reader.read_receipt(receipt)) is not None:
+            report(discovered)
+        report(
+            Received(
+                receipt.heartbeat,
+                self.canary.name,
+                at,
+                receipt.stamp,
+                receipt.intact,
+                receipt.fan_out_span_id,
+                receipt.fan_out_wall,
+            )
         )
 
     # --- a session that was replaced -------------------------------------------------------------------------------

@@ -103,15 +103,13 @@ async def test_the_timestamp_is_not_used_if_the_wall_clock_was_set_since_the_las
 async def test_a_wall_clock_that_is_slewed_between_reads_keeps_the_timestamps():
     near, _ = memory_stream_pair()
     stream = ArrivalStream(near)
-    stream._dated([], Now(NOW_AT, NOW_NS))
+    stream.arrival_of([], Now(NOW_AT, NOW_NS))
     for read in range(1, 5):
-        _, stamp = stream._dated(control(0), Now(NOW_AT + read, NOW_NS + round(read * 1.03e9)))
-        assert stamp is Stamp.KERNEL
-    assert stream._dated(control(0), Now(NOW_AT + 5, NOW_NS + round(5.18e9))) == (
-        NOW_AT + 5,
-        Stamp.USER,
-    )  # set by 60 ms, and then back
-    assert stream._dated(control(0), Now(NOW_AT + 6, NOW_NS + round(6.12e9))) == (NOW_AT + 6, Stamp.USER)
+        arrival = stream.arrival_of(control(0), Now(NOW_AT + read, NOW_NS + round(read * 1.03e9)))
+        assert arrival.stamp is Stamp.KERNEL
+    for read, after_ns in ((5, 5.18e9), (6, 6.12e9)):  # set by 60 ms, and then back
+        arrival = stream.arrival_of(control(0), Now(NOW_AT + read, NOW_NS + round(after_ns)))
+        assert (arrival.at, arrival.stamp) == (NOW_AT + read, Stamp.USER)
 
 
 async def test_each_read_has_its_own_number():

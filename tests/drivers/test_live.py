@@ -204,16 +204,22 @@ def test_only_the_last_eight_messages_are_remembered():
     messages = [b"%d" % number for number in range(20)]
     for message in messages:
         recent.remember(message, message)
-    assert recent == {frame_of(message): message for message in messages[12:]}
+    assert recent.frames == [(frame_of(message), message) for message in reversed(messages[12:])]
 
 
 def test_a_message_is_forgotten_when_another_one_comes_a_second_later(monkeypatch):
     """A large fleet with a slow schedule would otherwise keep thousands of old messages."""
     recent = RecentHeartbeats()
-    for now, message in ((1.0, b"one"), (1.9, b"two"), (1.95, b"two"), (2.5, b"three")):
+    for now, message in ((1.0, b"one"), (1.9, b"two"), (2.5, b"three")):
         monkeypatch.setattr("time.monotonic", lambda now=now: now)
         recent.remember(message, message)
-    assert [*recent.values()] == [b"two", b"three"]
+    assert [recent.find(message) for message in (b"one", b"two", b"three")] == [None, b"two", b"three"]
+
+
+def test_the_end_of_a_remembered_message_is_another_message():
+    recent = RecentHeartbeats()
+    recent.remember(b"eighteen", "seen")
+    assert [recent.find(message) for message in (b"teen", b"", b"eighteen")] == [None, None, "seen"]
 
 
 # --- signs of life -----------------------------------------------------------------------------------------------

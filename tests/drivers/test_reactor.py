@@ -139,7 +139,7 @@ class ScriptedLink:
     def close(self) -> None: ...
 
 
-KNOWN = {frame_of(message): message for message in (b"x" * 126, b"x" * 200)}
+KNOWN = [(frame_of(message), message) for message in (b"x" * 126, b"x" * 200)]
 
 
 async def seen_by_canary(cut: Callable[[bytes], list[bytes]], *later: bytes) -> Seen:
