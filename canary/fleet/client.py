@@ -18,7 +18,8 @@ from canary.events import Alive, Attached, Canary, Detached, Discovered, Heartbe
 from canary.fleet.bugs import BugReporter, DriverBug
 from canary.fleet.copies import CopyFilter, remembered_s
 from canary.fleet.remote import RemoteReader, SendHistory
-from canary.fleet.sender import InFlight, ReportAnswer, ReportFact, ReportOwnFault, Sender, Timetable
+from canary.fleet.schedule import Timetable
+from canary.fleet.sender import InFlight, ReportAnswer, ReportFact, ReportOwnFault, Sender
 
 BACKOFF_FIRST_S, BACKOFF_MAX_S = 0.1, 2.0
 """The first and the longest pause between two attempts to connect. The pause doubles from one attempt to the next.

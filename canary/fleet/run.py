@@ -19,7 +19,8 @@ from canary.fleet.control import ControlTargets
 from canary.fleet.judging import FactQueue, JudgeTask, Output
 from canary.fleet.notices import FailureNotices
 from canary.fleet.remote import RemoteReader, SendHistory, StoreSearch
-from canary.fleet.sender import InFlight, RemoteInFlight, Timetable
+from canary.fleet.schedule import Timetable
+from canary.fleet.sender import InFlight, RemoteInFlight, keep_sending
 from canary.judge.watch import Watch
 from canary.plan import Plan
 
@@ -197,13 +198,14 @@ async def _send_heartbeats(fleet: Fleet, clients: Iterable[Client]) -> None:
         )
         for shard in plan.config.shards
     }
-    if not any(client.canary.sends for client in clients):
+    senders = [
+        (client.sender, timetables[client.canary.shard], plan.phase_s[client.canary.name])
+        for client in clients
+        if client.canary.sends
+    ]
+    if not senders:
         await fleet.stop.wait()  # this agent only receives what others send
-    async with trio.open_nursery() as senders:
-        for client in clients:
-            if client.canary.sends:
-                timetable, phase_s = timetables[client.canary.shard], plan.phase_s[client.canary.name]
-                senders.start_soon(client.keep_beating, timetable, phase_s, fleet.stop)
+    await keep_sending(senders, fleet.stop)
 
 
 def _probes(plan: Plan, shard: str, driver: Driver | None) -> int:

@@ -4,9 +4,8 @@ A heartbeat is a chat message that the other canaries of the shard must receive.
 fault that the heartbeat is there to find.
 """
 
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
-from sys import maxsize
+from collections.abc import Awaitable, Callable, Sequence
+from math import inf
 
 import trio
 from msgspec import structs
@@ -15,6 +14,7 @@ from canary.drivers import Accepted, Driver, DriverError, OwnFault, SenderRefuse
 from canary.events import Acked, Canary, Fact, Heartbeat, HeartbeatId, Refused, Sent, Skipped, Unanswered
 from canary.fleet.bugs import BugReporter, DriverBug
 from canary.fleet.remote import SendHistory
+from canary.fleet.schedule import Schedule, Timetable
 from canary.plan import shape_of
 from canary.wire import heartbeat_id
 
@@ -78,41 +78,6 @@ class RemoteInFlight(InFlight):
         return {HeartbeatId("of another agent"): at} if is_under_way else {}
 
 
-@dataclass(frozen=True, slots=True)
-class Timetable:
-    """The times at which the clients of one chat deployment send test messages."""
-
-    # Heartbeat n of a sender is due at `start_at + phase + n * period_s`, whatever happened to heartbeat n-1. `phase` differs
-    # from sender to sender. While the shard is suspected of a failure, extra heartbeats are sent at even intervals in between,
-    # so that there are `probes` in each period.
-
-    epoch: str
-    """The part of a heartbeat's id that is the same for all heartbeats of one run, and different in every other run."""
-    start_at: float
-    wall_offset_s: float
-    """Unix time minus `trio.current_time()`."""
-    period_s: float
-    channels: tuple[str, ...]
-    beats: int | None = None
-    """The number of regular heartbeats that each sender sends. None: no end."""
-    probes: int = 1
-
-    def slots(self) -> range:
-        # Returns the numbers of the moments at which a heartbeat may be due: `probes` of them in each period. The multiples of
-        # `probes` are regular heartbeats. The last slot is one of them.
-        return range(maxsize if self.beats is None else (self.beats - 1) * self.probes + 1)
-
-    def due_at(self, slot: int) -> float:
-        return self.start_at + slot * self.period_s / self.probes
-
-    def gap_s(self, probing: bool) -> float:
-        """Return the time between two test messages of one sender, in seconds.
-
-        `probing` is True if the sender also sends extra messages, as it does while a failure of the chat is suspected.
-        """
-        return self.period_s / self.probes if probing else self.period_s
-
-
 class Sender:
     """Sends the test messages of one test client on a fixed schedule, and reports the chat's answers."""
 
@@ -132,9 +97,13 @@ class Sender:
         history: SendHistory | None = None,
         report_answer: ReportAnswer | None = None,
     ) -> None:
+        self.due_at = inf
+        """When the next heartbeat is due. inf before `start`, and after the last one."""
+        self._schedule: Schedule
+        self._timetable: Timetable
+        self._phase_s = 0.0
+        self._slot = self._seq = 0
         self._is_probing = False
-        self._wait_scope = trio.CancelScope()
-        """Contains only the wait for the next heartbeat."""
         self._canary = canary
         self._driver = driver
         self._tell = tell
@@ -162,8 +131,13 @@ class Sender:
 
     @is_probing.setter
     def is_probing(self, is_probing: bool) -> None:
-        if is_probing and not self._is_probing:
-            self._wait_scope.cancel()  # the next extra heartbeat is due before the next regular one
+        if is_probing and not self._is_probing and self.due_at < inf:
+            # The next extra heartbeat is due before the next regular one.
+            slot, now = self._slot, trio.current_time()
+            while slot > 0 and self._timetable.due_at(slot - 1) + self._phase_s > now:
+                slot -= 1
+            self._move_to(slot)
+            self._schedule.add(self)
         self._is_probing = is_probing
 
     def awaits_answer(self, sent_until: float) -> bool:
@@ -176,49 +150,49 @@ class Sender:
         Each heartbeat is sent `phase_s` seconds later than the timetable says, so that the clients do not all send at
         once. Before the method returns, it waits for the chat's last answer.
         """
-        async with trio.open_nursery() as nursery:
-            await self._send_on_schedule(timetable, phase_s, stop, nursery)
-            if self._unanswered:
-                self._all_answered = trio.Event()
-                await self._all_answered.wait()
+        await keep_sending([(self, timetable, phase_s)], stop)
 
-    async def _send_on_schedule(
-        self, timetable: Timetable, phase_s: float, stop: trio.Event, nursery: trio.Nursery
-    ) -> None:
-        slot = seq = 0
-        while slot in timetable.slots():
-            due_at = timetable.due_at(slot) + phase_s
-            with trio.move_on_at(due_at) as self._wait_scope:
-                await stop.wait()
-            if stop.is_set():  # an agent that is late does not wait at all
-                return
-            if trio.current_time() < due_at:  # extra heartbeats begin: go back to the next one
-                while timetable.due_at(slot - 1) + phase_s > trio.current_time():
-                    slot -= 1
-                continue
-            sends_extra = self.is_probing and not self._is_limited
-            is_regular = slot % timetable.probes == 0
-            # Each wait takes CPU time, so the sender does not wait for extra heartbeats that it will not send.
-            slot += 1 if sends_extra else timetable.probes - slot % timetable.probes
-            if not is_regular and not sends_extra:
-                continue
-            heartbeat = Heartbeat(
-                id=heartbeat_id(timetable.epoch, self._canary.name, seq),
-                sender=self._canary.name,
-                shard=self._canary.shard,
-                seq=seq,
-                due_at=due_at,
-                due_wall=due_at + timetable.wall_offset_s,
-                shape=shape_of(self._canary.name, seq, timetable.channels),
-            )
-            reason = self._reason_to_skip(heartbeat, timetable.gap_s(sends_extra))
-            if reason is None:
-                await self._send(heartbeat, nursery)
-            else:
-                if self._history is not None:
-                    self._history.skip(seq, due_at)
-                await self._tell(Skipped(self._canary.name, seq, due_at, trio.current_time(), reason))
-            seq += 1
+    def start(self, schedule: Schedule, timetable: Timetable, phase_s: float) -> None:
+        """Add this sender to `schedule`, which sends each heartbeat `phase_s` seconds later than `timetable` says."""
+        self._schedule, self._timetable, self._phase_s, self._seq = schedule, timetable, phase_s, 0
+        self._move_to(0)
+        schedule.add(self)
+
+    async def finish(self) -> None:
+        """Wait until the chat has answered all heartbeats (test messages). Call this method after the last one was sent."""
+        self.due_at = inf
+        if self._unanswered:
+            self._all_answered = trio.Event()
+            await self._all_answered.wait()
+
+    def _move_to(self, slot: int) -> None:
+        self._slot, timetable = slot, self._timetable
+        self.due_at = timetable.due_at(slot) + self._phase_s if slot in timetable.slots() else inf
+
+    async def send_due(self, nursery: trio.Nursery) -> None:
+        timetable, due_at, seq = self._timetable, self.due_at, self._seq
+        sends_extra, since_regular = self._is_probing and not self._is_limited, self._slot % timetable.probes
+        # Each wait takes CPU time, so the sender does not wait for extra heartbeats that it will not send.
+        self._move_to(self._slot + (1 if sends_extra else timetable.probes - since_regular))
+        if since_regular and not sends_extra:
+            return
+        self._seq += 1
+        heartbeat = Heartbeat(
+            id=heartbeat_id(timetable.epoch, self._canary.name, seq),
+            sender=self._canary.name,
+            shard=self._canary.shard,
+            seq=seq,
+            due_at=due_at,
+            due_wall=due_at + timetable.wall_offset_s,
+            shape=shape_of(self._canary.name, seq, timetable.channels),
+        )
+        reason = self._reason_to_skip(heartbeat, timetable.gap_s(sends_extra))
+        if reason is None:
+            await self._send(heartbeat, nursery)
+        else:
+            if self._history is not None:
+                self._history.skip(seq, due_at)
+            await self._tell(Skipped(self._canary.name, seq, due_at, trio.current_time(), reason))
 
     def _reason_to_skip(self, heartbeat: Heartbeat, gap_s: float) -> str | None:
         if not self._has_session():
@@ -306,3 +280,17 @@ class Sender:
         self._is_limited = self._is_limited or failure.again_s > 0.0
         self._held_until = trio.current_time() + min(failure.again_s, HOLD_MAX_S)
         return True
+
+
+async def keep_sending(senders: Sequence[tuple[Sender, Timetable, float]], stop: trio.Event) -> None:
+    """Send the heartbeats (test messages) of several senders in one task, as `Sender.keep_sending` does for one.
+
+    `senders` has each sender with its timetable and its phase in seconds.
+    """
+    schedule = Schedule()
+    for sender, timetable, phase_s in senders:
+        sender.start(schedule, timetable, phase_s)
+    async with trio.open_nursery() as nursery:
+        await schedule.run(stop, nursery)
+        for sender, _, _ in senders:
+            await sender.finish()

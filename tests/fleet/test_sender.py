@@ -24,7 +24,8 @@ from canary.events import (
     Verdict,
 )
 from canary.fleet.bugs import BugReporter
-from canary.fleet.sender import InFlight, RemoteInFlight, Sender, Timetable
+from canary.fleet.schedule import Timetable
+from canary.fleet.sender import InFlight, RemoteInFlight, Sender
 from canary.testing.memory import GOOD, Build
 from tests.simulated import Simulation, demo_config, one_shard, simulate
 
@@ -489,3 +490,18 @@ async def test_the_next_refusal_is_excused_after_the_chat_may_have_accepted_a_he
 
     facts = await facts_of(Chat(0.0), 4)
     assert [fact.excused for fact in facts if isinstance(fact, Refused)] == [True, True, False]
+
+
+async def test_a_shard_that_is_suspect_before_the_first_heartbeat_gets_all_of_them(autojump_clock):
+    facts = []
+
+    async def tell(fact) -> None:
+        facts.append(fact)
+
+    sender = sender_on(Limited(0.0), tell)
+    timetable = Timetable("e1", trio.current_time(), 0.0, 5.0, ("canary:a", "canary:b"), beats=2, probes=5)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(sender.keep_sending, timetable, 4.0, trio.Event())
+        await trio.sleep(0.5)
+        sender.is_probing = True
+    assert [fact.at for fact in facts if isinstance(fact, Sent)] == [4.0, 5.0, 6.0, 7.0, 8.0, 9.0]

@@ -1,0 +1,96 @@
+"""The times at which heartbeats are due, and the task that sends those of all canaries.
+
+A task for each sender would take 7 kB of memory, and a timer of its own for each heartbeat.
+"""
+
+from dataclasses import dataclass
+from heapq import heappop, heappush
+from itertools import count
+from math import inf
+from sys import maxsize
+from typing import Protocol
+
+import trio
+
+BATCH_S = 0.001
+"""How long heartbeats that are due together are sent before other tasks run. Some drivers send in tasks of their own."""
+
+
+@dataclass(frozen=True, slots=True)
+class Timetable:
+    """The times at which the clients of one chat deployment send test messages."""
+
+    # Heartbeat n of a sender is due at `start_at + phase + n * period_s`, whatever happened to heartbeat n-1. `phase` differs
+    # from sender to sender. While the shard is suspected of a failure, extra heartbeats are sent at even intervals in between,
+    # so that there are `probes` in each period.
+
+    epoch: str
+    """The part of a heartbeat's id that is the same for all heartbeats of one run, and different in every other run."""
+    start_at: float
+    wall_offset_s: float
+    """Unix time minus `trio.current_time()`."""
+    period_s: float
+    channels: tuple[str, ...]
+    beats: int | None = None
+    """The number of regular heartbeats that each sender sends. None: no end."""
+    probes: int = 1
+
+    def slots(self) -> range:
+        # Returns the numbers of the moments at which a heartbeat may be due: `probes` of them in each period. The multiples of
+        # `probes` are regular heartbeats. The last slot is one of them.
+        return range(maxsize if self.beats is None else (self.beats - 1) * self.probes + 1)
+
+    def due_at(self, slot: int) -> float:
+        return self.start_at + slot * self.period_s / self.probes
+
+    def gap_s(self, probing: bool) -> float:
+        """Return the time between two test messages of one sender, in seconds.
+
+        `probing` is True if the sender also sends extra messages, as it does while a failure of the chat is suspected.
+        """
+        return self.period_s / self.probes if probing else self.period_s
+
+
+class Scheduled(Protocol):
+    """Interface of a canary (test client) that sends test messages at the times of a `Schedule`."""
+
+    due_at: float
+    """When its next message is due, in monotonic seconds. inf: it has sent the last one."""
+
+    async def send_due(self, nursery: trio.Nursery) -> None:
+        """Send the message that is due, and set `due_at`. Tasks that wait for the chat's answer run in `nursery`."""
+        ...
+
+
+class Schedule:
+    """Sends the test messages of many canaries (test clients) when they are due, in the task that calls `run`."""
+
+    def __init__(self) -> None:
+        self._due: list[tuple[float, int, Scheduled]] = []
+        """A heap of the senders by their due time. An entry is outdated if its sender has another due time now."""
+        self._numbers = count()
+        self._wait_scope = trio.CancelScope()
+
+    def add(self, sender: Scheduled) -> None:
+        """Plan the next message of a sender. Call this method again whenever its `due_at` becomes earlier."""
+        if sender.due_at < inf:
+            heappush(self._due, (sender.due_at, next(self._numbers), sender))
+            if sender.due_at < self._wait_scope.deadline:
+                self._wait_scope.deadline = sender.due_at
+
+    async def run(self, stop: trio.Event, nursery: trio.Nursery) -> None:
+        """Send until every sender has sent its last message, or until `stop` is set."""
+        due = self._due
+        while due:
+            with trio.move_on_at(due[0][0]) as self._wait_scope:
+                await stop.wait()
+            now = trio.current_time()
+            while due and due[0][0] <= now and not stop.is_set():
+                at, _, sender = heappop(due)
+                if at == sender.due_at:
+                    await sender.send_due(nursery)
+                    self.add(sender)
+                if trio.current_time() > now + BATCH_S:
+                    break
+            if stop.is_set():
+                return
