@@ -210,6 +210,7 @@ NAMES: dict[str, str] = {
     "canary.gate.OTHER": "canary.judge.gate.BASELINE",
     "canary.ledger.BOTH": "canary.judge.ledger.ALL_ORACLES",
     "canary.ledger.KINDS": "canary.judge.ledger.FLAG_KINDS",
+    "canary.ledger.ARRIVED": "canary.judge.rounds.ARRIVED",
     "canary.ledger.NOWHERE": "canary.judge.entry.UNKNOWN_END",
     "canary.ledger.OTHERS": "canary.judge.ledger.SHARD_EXCUSES",
     "canary.outputs.alerts.follower.HOLDS_S": "canary.config.records.ALERT_EXPIRES_S",

@@ -33,7 +33,6 @@ from canary.events import (
     Trial,
 )
 from canary.judge.detector import Detector
-from canary.judge.rounds import RoundEntry
 
 TEN_SECONDS = Heartbeats(period_s=1, deadline_s=10, pause_allowance_s=3)
 DEFAULT = Detection()
@@ -181,8 +180,8 @@ class Rig:
             round_ = shard._begin(slot, closed=True)
             for route in routes:
                 live = Live.MISSED if route in missing else Live.ARRIVED
-                learned = shard._learned[route]
-                round_.entries[learned.place] = RoundEntry(due_at, learned, round_, live)
+                place = shard._learned[route].place
+                round_.live[place], round_.due_at[place] = live, due_at
             round_.missed = len(missing.intersection(routes))
             round_.arrived = len(routes) - round_.missed
             shard._fold()

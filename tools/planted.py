@@ -37,8 +37,8 @@ BUGS = (
     Bug(
         "silence on a half-open socket counts against the fan-out",
         "judge/ledger",
-        "lived = state.history.receiver.alive_at > entry.began_at",
-        "lived = state.history.receiver.session is not None",
+        "lived = state.receiver.alive_at > entry.began_at",
+        "lived = state.receiver.session is not None",
         regular=True,
     ),
     Bug(
@@ -51,8 +51,8 @@ BUGS = (
     Bug(
         "every round has a miss, because every outcome is true",
         "judge/rounds",
-        "missed = missed or entry.live is MISSED",
-        "missed = missed or bool(entry.live)",
+        "missed = missed or live is MISSED",
+        "missed = missed or bool(live)",
         regular=True,
     ),
     Bug(
@@ -65,8 +65,8 @@ BUGS = (
     Bug(
         "silence never counts towards a page, not even when it is overdue",
         "judge/rounds",
-        "forgiven = cutoff.overdue_only and self.live is EXPECTED",
-        "forgiven = cutoff.overdue_only and self.live in WAITING",
+        "forgiven = cutoff.overdue_only and self.live[place] is EXPECTED",
+        "forgiven = cutoff.overdue_only and self.live[place] in WAITING",
         regular=True,
     ),
     Bug(
@@ -690,8 +690,8 @@ BUGS = (
     Bug(
         "a bug of the agent ends a session, and the shard is blamed",
         "judge/sessions",
-        "(ended.bug if ended else presence.bug)",
-        "(ended is None and presence.bug)",
+        "ended.bug if ended else presence.bug",
+        "ended is None and presence.bug",
     ),
     Bug(
         "a bug that keeps a canary away for days never raises an alarm",
@@ -906,8 +906,8 @@ BUGS = (
     Bug(
         "a heartbeat that arrived everywhere is not counted as delivered",
         "outputs/metrics/instruments",
-        "                counts.verdicts[DELIVERED] += 1\n",
-        "",
+        "                counts.delivered += 1\n                counts.latency",
+        "                counts.latency",
     ),
     Bug(
         "a route without heartbeats for two minutes is never counted again",
@@ -930,7 +930,7 @@ BUGS = (
     Bug(
         "the readable log holds back the last events until the next failure",
         "outputs/lines",
-        "(type(event) is Closed and self._waiting())",
+        "(type(event) in (Completed, Closed) and self._waiting())",
         "False",
     ),
     Bug(

@@ -12,6 +12,7 @@ import trio
 from canary.agent import View
 from canary.cli.console import can_redraw, say, trace_command, write
 from canary.events import EVENT_NAMES, Closed, Event
+from canary.judge.batches import Completed
 from canary.outputs.feed import SelectiveView
 from canary.outputs.lines import UNLOGGED, LogBuilder, LogEntry, run_lines, write_log
 from canary.outputs.screen import run_screen
@@ -60,7 +61,7 @@ def view_of(
     log = LogBuilder(offset_s, view, command, lambda: collector.accepts)
     lines = partial(_while_open, partial(write_log, log=log, write=write_lines))
     lines = partial(_with_collector, lines, collector)
-    return SelectiveView(lines, dict.fromkeys(EVENT_NAMES.keys() - UNLOGGED | {Closed}, log.needs))
+    return SelectiveView(lines, dict.fromkeys(EVENT_NAMES.keys() - UNLOGGED | {Completed, Closed}, log.needs))
 
 
 class LineWriter:

@@ -15,6 +15,7 @@ from canary.events import (
     HeartbeatId,
     sender_of,
 )
+from canary.judge.batches import Completed, ignore
 from canary.judge.failures import is_success
 from canary.plan import Plan
 from canary.wire import fit_failed
@@ -49,7 +50,9 @@ class FailureNotices:
         self._known: dict[HeartbeatId, None] = {}
         for name in filter(self._is_new, failed):
             self._add(name)
-        self.handlers = EventHandlers({Closed: self._observe_result, Discovered: self._observe_report})
+        self.handlers = EventHandlers(
+            {Closed: self._observe_result, Completed: ignore, Discovered: self._observe_report}
+        )
         """The functions that must get all events of this agent."""
 
     def next_names(self) -> tuple[HeartbeatId, ...]:

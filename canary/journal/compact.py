@@ -1,8 +1,9 @@
 """Compact rows: the results of heartbeats that arrived everywhere in time.
 
-Nearly all heartbeats of a sender differ only in their numbers: the sequence number, and the times at each receiver. So such a row has
-two parts. The *form* is the record as compressed JSON, with gaps in place of these numbers. The writer makes it once, and only compares
-it with the next heartbeats. The second part are the numbers. This takes a tenth of the time of encoding the whole record.
+Nearly all heartbeats of a sender differ only in a few values: the sequence number, the shape, and the times and the age of the session
+at each receiver. So such a row has two parts. The *form* is the record as compressed JSON, with gaps in place of these values. The
+writer makes it again only if a node or a build changes. The second part are the values. This takes a tenth of the time of encoding the
+whole record.
 
 Each row contains its form, although many rows have the same one. So a row can be read when all others are deleted or damaged, and it
 is still smaller than the whole record would be.
@@ -11,6 +12,7 @@ is still smaller than the whole record would be.
 import zlib
 from collections.abc import Sequence
 from functools import lru_cache
+from itertools import chain
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -18,15 +20,15 @@ import msgspec
 from msgspec import Raw, Struct
 from msgspec.structs import replace
 
-from canary.events import Closed, Heartbeat, HeartbeatId, Settled, Shape, Stamp
+from canary.events import CanaryName, Closed, Labels, Shape, Stamp
 from canary.journal.packing import compress, decompress
-from canary.judge.failures import failures
+from canary.judge.batches import Completed
 
-GAP, NAME = b"\0", b"\1"
-"""Stand in a form for a number or a stamp, and for the id of the heartbeat. JSON itself never contains these characters."""
+GAP, NAME, SHAPE = b"\0", b"\1", b"\2"
+"""Stand in a form for a number, a stamp or an age, for the id of the heartbeat, and for its shape. JSON itself never contains these characters."""
 
-STAMPS = (Stamp.KERNEL, Stamp.COALESCED, Stamp.USER, None)
-"""A row has the index of each stamp in this tuple. The order is part of the file format."""
+STAMPS, AGES = (Stamp.KERNEL, Stamp.COALESCED, Stamp.USER, None), ("new", "old")
+"""A row has the index of each stamp, and of the age of each session, in these tuples. The order is part of the file format."""
 
 CHECKSUM_BYTES = 4
 
@@ -34,15 +36,9 @@ FORMS_READ = 128
 """Forms that a reader keeps. One with 60 receivers takes 40 kB."""
 
 _ENCODE = msgspec.msgpack.Encoder().encode
-_CODES = {stamp: code for code, stamp in enumerate(STAMPS)}
 _STAMP_TEXTS = [msgspec.json.encode(stamp) for stamp in STAMPS]
-
-_WITH_GAP = {"heartbeat", "sent_at", "answered_at", "settled", "at", "latency_error_s"}
-_WITH_GAP_ON_ROUTE = {"heartbeat", "at", "received_at", "latency_s", "stamp"}
-_FIXED = attrgetter("heartbeat.shard", *[name for name in Closed.__struct_fields__ if name not in _WITH_GAP])
-_FIXED_ON_ROUTE = attrgetter(*[name for name in Settled.__struct_fields__ if name not in _WITH_GAP_ON_ROUTE])
-"""Return the values of all fields that have no gap in the form."""
-_NUMBERS_ON_ROUTE = attrgetter("at", "received_at", "latency_s", "stamp")
+_AGE_TEXTS = [msgspec.json.encode(age) for age in AGES]
+_ENDS = attrgetter("sender", "receiver")
 
 
 class CompactRow(Struct, array_like=True, frozen=True, gc=False):
@@ -62,80 +58,91 @@ class CompactRow(Struct, array_like=True, frozen=True, gc=False):
     settled_at: list[float]
     received_at: list[float]
     latency_s: list[float] | None
-    """None: the differences between the times of arrival and the due time, as usual."""
+    """None: the differences between the times of arrival and the due time. Only rows of format 5 may have others."""
     stamps: bytes
+    shape_and_ages: tuple[Shape, bytes] | None = None
+    """None in rows of format 5, whose form contains them."""
 
 
 class _Form(NamedTuple):
-    fixed: tuple[object, Sequence[object]]
-    """The values of all fields without a gap."""
     packed: bytes
+    fixed: tuple[object, ...]
+    """The fields without a gap that are not in `labels`."""
+    labels: tuple[Labels, ...]
+    """Those of the last heartbeat."""
+    ages: bytes
 
 
 class CompactRows:
     """Packs the results of heartbeats (test messages) that arrived everywhere in time into small database rows."""
 
     def __init__(self) -> None:
-        self._forms: dict[tuple[str, Shape], _Form] = {}
-        """By sender and shape."""
+        self._forms: dict[CanaryName, _Form] = {}
+        """By sender."""
 
-    def pack(self, closed: Closed, offset_s: float) -> bytes | None:
-        """Return the row for one heartbeat, or None if it needs a whole record, for example because something went wrong.
+    def pack(self, record: Completed, offset_s: float) -> bytes | None:
+        """Return the row for one heartbeat, or None if it needs a whole record because the server names its spans.
 
         `offset_s` is the number of seconds to add to each time.
         """
-        heartbeat, settled = closed.heartbeat, closed.settled
-        fixed = _FIXED(closed), [*map(_FIXED_ON_ROUTE, settled)]
-        kind = heartbeat.sender, heartbeat.shape
-        form = self._forms.get(kind)
-        if form is None or form.fixed != fixed:
-            if not _is_ordinary(closed):
-                return None
-            form = self._forms[kind] = _Form(fixed, compress(_form_text(closed), 6))
-        due_at = heartbeat.due_at
-        settled_at, received_at, latencies, stamps = zip(*map(_NUMBERS_ON_ROUTE, settled), strict=True)
-        if closed.answered_at is None or None in received_at:
-            return None  # void results have the same form whether the heartbeat arrived or not
+        table, heartbeat = record.arrivals, record.heartbeat
+        if table.spans:
+            return None
+        form = self._form(record)
         row = _ENCODE(
-            (
+            CompactRow(
                 form.packed,
                 heartbeat.id,
                 offset_s,
                 heartbeat.seq,
-                due_at,
+                heartbeat.due_at,
                 heartbeat.due_wall,
-                closed.sent_at,
-                closed.answered_at,
-                closed.at,
-                closed.latency_error_s,
-                settled_at,
-                received_at,
-                None if [*latencies] == _latencies(received_at, due_at) else latencies,
-                bytes([_CODES[stamp] for stamp in stamps]),
+                record.sent_at,
+                record.answered_at,
+                record.at,
+                record.latency_error_s,
+                table.settled_at.tolist(),
+                table.received_at.tolist(),
+                None,
+                bytes(map(STAMPS.index, table.stamps)),
+                (heartbeat.shape, form.ages),
             )
         )
         return row + zlib.crc32(row).to_bytes(CHECKSUM_BYTES)
 
-
-def _is_ordinary(closed: Closed) -> bool:
-    # A lookup has times of its own. If the server names its spans, each delivery has another one.
-    if not closed.settled or closed.looks or failures(closed):
-        return False
-    return all(not one.fan_out_span_id for one in closed.settled)
+    def _form(self, record: Completed) -> _Form:
+        sender, labels = record.heartbeat.sender, record.arrivals.labels
+        fixed = record.arrivals.routes, record.heartbeat.shard, record.node, record.build, record.remote
+        form = self._forms.get(sender)
+        if form is not None and form.labels is labels and form.fixed == fixed:
+            return form
+        if form is not None and form.fixed == fixed and [*map(_ENDS, form.labels)] == [*map(_ENDS, labels)]:
+            packed = form.packed
+        else:
+            packed = compress(_form_text(record.closed()), 6)
+        ages = bytes([AGES.index(one.session) for one in labels])
+        form = self._forms[sender] = _Form(packed, fixed, labels, ages)
+        return form
 
 
 def _form_text(closed: Closed) -> bytes:
-    gap, name = Raw(GAP), Raw(NAME)
-    of = closed.heartbeat
-    heartbeat = Heartbeat(HeartbeatId(""), of.sender, of.shard, 0, 0.0, 0.0, of.shape)
+    gap, name, shape = Raw(GAP), Raw(NAME), Raw(SHAPE)
     settled = [
-        replace(one, heartbeat=name, at=gap, received_at=gap, latency_s=gap, stamp=gap)
+        replace(
+            one,
+            heartbeat=name,
+            at=gap,
+            received_at=gap,
+            latency_s=gap,
+            stamp=gap,
+            labels=replace(one.labels, shape=shape, session=gap),
+        )
         for one in closed.settled
     ]
     return msgspec.json.encode(
         replace(
             closed,
-            heartbeat=replace(heartbeat, id=name, seq=gap, due_at=gap, due_wall=gap),
+            heartbeat=replace(closed.heartbeat, id=name, seq=gap, due_at=gap, due_wall=gap, shape=shape),
             sent_at=gap,
             answered_at=gap,
             settled=settled,
@@ -147,8 +154,8 @@ def _form_text(closed: Closed) -> bytes:
 
 def is_compact(body: bytes) -> bool:
     """Return True if a heartbeat's database row is a compact one, and False if it is a whole record."""
-    # MessagePack begins an array of 14 with this byte. zlib begins with another one.
-    return body[:1] == b"\x9e"
+    # MessagePack begins an array of 14 or 15 with these bytes. zlib begins with another one.
+    return body[:1] in (b"\x9e", b"\x9f")
 
 
 def compact_text(body: bytes) -> bytes:
@@ -158,25 +165,26 @@ def compact_text(body: bytes) -> bytes:
         raise zlib.error("wrong checksum")
     row = _DECODER.decode(packed)
     offset_s, due_at = row.offset_s, row.due_at
-    on_routes = [b""] * (4 * len(row.stamps))
-    on_routes[0::4] = _texts([at + offset_s for at in row.settled_at])
-    on_routes[1::4] = _texts([at + offset_s for at in row.received_at])
-    on_routes[2::4] = _texts(row.latency_s or _latencies(row.received_at, due_at))
-    on_routes[3::4] = [_STAMP_TEXTS[code] for code in row.stamps]
+    shape, ages = row.shape_and_ages or (None, b"")
+    columns = [
+        _texts([at + offset_s for at in row.settled_at]),
+        _texts([at + offset_s for at in row.received_at]),
+        _texts(row.latency_s or [at - due_at for at in row.received_at]),
+        [_STAMP_TEXTS[code] for code in row.stamps],
+        *([[_AGE_TEXTS[code] for code in ages]] if ages else []),
+    ]
+    on_routes = chain.from_iterable(zip(*columns, strict=True))
     times = due_at + offset_s, row.due_wall, row.sent_at + offset_s, row.answered_at + offset_s
     values = [*_texts((row.seq, *times)), *on_routes, *_texts((row.at + offset_s, row.latency_error_s))]
     pieces = _pieces(row.form)
     text = [b""] * (2 * len(pieces) - 1)
     text[0::2] = pieces
     text[1::2] = values
-    return b"".join(text).replace(NAME, msgspec.json.encode(row.heartbeat))
+    named = b"".join(text).replace(NAME, msgspec.json.encode(row.heartbeat))
+    return named.replace(SHAPE, msgspec.json.encode(shape))
 
 
 _DECODER = msgspec.msgpack.Decoder(CompactRow)
-
-
-def _latencies(received_at: Sequence[float], due_at: float) -> list[float]:
-    return [at - due_at for at in received_at]
 
 
 def _texts(numbers: Sequence[float | None]) -> list[bytes]:

@@ -43,9 +43,9 @@ Transition = (
 )
 """The events that the journal keeps beside heartbeats."""
 
-SCHEMA_VERSION = 5
+SCHEMA_VERSION = 6
 
-READABLE = (1, 2, 3, 4, SCHEMA_VERSION)
+READABLE = (1, 2, 3, 4, 5, SCHEMA_VERSION)
 """The formats that this version reads.
 
 Format 1 has no heartbeat shapes, no leaks and no `blind` events; its rows are read with the defaults of these fields.
@@ -56,6 +56,8 @@ Format 4 has `maintenance` events, which earlier versions cannot read.
 
 Format 5 has compact rows of heartbeats (`canary/journal/compact.py`), and its index of heartbeat ids begins with the sequence number.
 The next agent that writes an older file replaces the index.
+
+In format 6, the shape of a heartbeat and the ages of the sessions are no longer in the form of a compact row, but beside it.
 """
 
 APPLICATION_ID = 0x634E5259

@@ -15,9 +15,7 @@ from canary.events import Closed, Event, EventHandlers, FailedElsewhere, Sent, S
 from canary.journal.database import JournalUnwritable
 from canary.journal.rows import TRANSITIONS
 from canary.journal.writer import Journal
-
-DELIVERED = Verdict.DELIVERED
-"""A constant, because looking the member up in its class for each delivery costs measurable time."""
+from canary.judge.batches import Completed
 
 PRUNE_EVERY = 5_000
 """Events between two checks of the journal's age and size."""
@@ -92,7 +90,7 @@ class _WriterThread:
         self._journal = journal
         self._say = say
         self._keep_s, self._bytes_max = keep_s, bytes_max
-        self._queue: deque[Event] = deque()
+        self._queue: deque[Event | Completed] = deque()
         """Events that the thread has not taken yet. Both ends of a `deque` can be used by two threads without a lock."""
         self._bell: SimpleQueue[None] = SimpleQueue()
         """Gets an item when a heartbeat was sent or everything must be written. The results of heartbeats do not wake the thread."""
@@ -101,7 +99,7 @@ class _WriterThread:
         self._closed = False
         self._log_again_at = 0.0
         self._write_at = monotonic() + WRITE_EVERY_S
-        self._waiting: deque[Event] = deque()
+        self._waiting: deque[Event | Completed] = deque()
         self._lost = 0
         self._since_pruned = 0
         self._newest_at = 0.0
@@ -109,9 +107,10 @@ class _WriterThread:
 
     def handlers(self) -> EventHandlers:
         """Return the functions that pass events to this thread, by type of event."""
-        handlers: dict[type[Event], Callable[[Any], None]] = dict.fromkeys(KEPT, self._put_urgent)
+        handlers: dict[type[Any], Callable[[Any], None]] = dict.fromkeys(KEPT, self._put_urgent)
         handlers |= dict.fromkeys((Sent, SentElsewhere), self._put_sent)
-        return EventHandlers(handlers | {Closed: self._put_result, FailedElsewhere: self._queue.append})
+        handlers |= dict.fromkeys((Completed, FailedElsewhere), self._queue.append)
+        return EventHandlers(handlers | {Closed: self._put_result})
 
     def _put_sent(self, event: Event) -> None:
         self._queue.append(event)
@@ -121,7 +120,7 @@ class _WriterThread:
     def _put_result(self, event: Closed) -> None:
         self._queue.append(event)
         for settled in event.settled:
-            if settled.verdict is not DELIVERED:
+            if settled.verdict is not Verdict.DELIVERED:
                 self._write_at = min(self._write_at, monotonic() + FAILURES_EVERY_S)
                 if self._bell.empty():
                     self._bell.put(None)
@@ -184,7 +183,7 @@ class _WriterThread:
         self._write_at = now + WRITE_EVERY_S
         return True
 
-    def _take(self) -> list[Event]:
+    def _take(self) -> list[Event | Completed]:
         # Moves the queued events to the backlog, and discards the oldest ones when it is full.
         taken = [self._queue.popleft() for _ in range(len(self._queue))]
         for event in taken:

@@ -42,6 +42,7 @@ from canary.journal.rows import (
 )
 from canary.journal.salvage import Row
 from canary.journal.sentlog import SentLine
+from canary.judge.batches import Completed
 from canary.judge.failures import failures
 
 REPLACE_DAMAGED_EVERY_S = 600.0
@@ -109,7 +110,7 @@ class Journal(Follower):
         # It also opens the file if the disk refused that before.
         self.append([])
 
-    def append(self, events: Sequence[Event], lost: int = 0) -> None:
+    def append(self, events: Sequence[Event | Completed], lost: int = 0) -> None:
         """Write events to the database in one transaction. Events of types that the database does not store are ignored.
 
         `lost` is the number of earlier events that the caller had to discard. The database keeps the total. Raises
@@ -152,11 +153,11 @@ class Journal(Follower):
         except JournalUnwritable:
             self._postponed += events
 
-    def _append(self, events: Sequence[Event], lost: int) -> None:
+    def _append(self, events: Sequence[Event | Completed], lost: int) -> None:
         # All rows are encoded before the transaction begins, and each table is written in one call. That costs half of writing
         # event by event.
         events = [*self._postponed, *events]
-        closed = [event for event in events if type(event) is Closed]
+        closed = [event for event in events if type(event) is Completed or type(event) is Closed]
         failed = dict.fromkeys([event.heartbeat for event in events if type(event) is FailedElsewhere])
         self._remember_failed(failed)
         ended = {event.heartbeat.id for event in closed}
@@ -308,14 +309,15 @@ class Journal(Follower):
         heartbeat = heartbeat_on_wall(sent.heartbeat, self._offset_s)
         return heartbeat.id, sent.at + self._offset_s, msgspec.json.encode(heartbeat)
 
-    def _settled_row(self, closed: Closed) -> Row:
-        if closed.heartbeat.id in self._failed_elsewhere:
-            return _heartbeat_row(closed_on_wall(replace(closed, failed_elsewhere=True), self._offset_s))
-        body = self._compact.pack(closed, self._offset_s)
-        if body is None:
-            return _heartbeat_row(closed_on_wall(closed, self._offset_s))
-        heartbeat = closed.heartbeat
-        return heartbeat.id, heartbeat.shard, heartbeat.due_wall, False, body
+    def _settled_row(self, result: Closed | Completed) -> Row:
+        heartbeat = result.heartbeat
+        is_marked = heartbeat.id in self._failed_elsewhere
+        if isinstance(result, Completed):
+            if not is_marked and (body := self._compact.pack(result, self._offset_s)) is not None:
+                return heartbeat.id, heartbeat.shard, heartbeat.due_wall, False, body
+            result = result.closed()
+        closed = replace(result, failed_elsewhere=True) if is_marked else result
+        return _heartbeat_row(closed_on_wall(closed, self._offset_s))
 
     def _transition_row(self, event: Transition) -> Row:
         stored = transition_on_wall(event, self._offset_s)

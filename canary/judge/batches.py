@@ -1,31 +1,142 @@
 """Several events of one kind that go well, as one record.
 
-Nearly every heartbeat arrives in time at all its receivers, and nearly every other test succeeds too. One record for all of them
-costs the judge and the outputs a third of the CPU time that separate events take. `flat` returns the separate events, which mean
-the same.
+Nearly every heartbeat arrives in time at all its receivers, and nearly every other test succeeds too. These records have a column
+for each value that differs between the receivers, and share their routes and labels with those of other heartbeats. So the judge and
+the outputs create no object for a delivery. `flat` returns the separate events, which mean the same.
 """
 
-from collections.abc import Iterable, Iterator
+from array import array
+from collections.abc import Iterable, Iterator, Sequence
 
 from msgspec import Struct
 
-from canary.events import Aspect, Finding, HeartbeatId, Labels, Live, Outcome, Route, Settled, Trial
+from canary.events import (
+    ACCEPTED,
+    Aspect,
+    Closed,
+    End,
+    Finding,
+    Flag,
+    Heartbeat,
+    HeartbeatId,
+    Labels,
+    Live,
+    Outcome,
+    Received,
+    Route,
+    Settled,
+    Shape,
+    Stamp,
+    Trial,
+    Verdict,
+)
 
-EXPECTED, ARRIVED = Live.EXPECTED, Live.ARRIVED
+IN_TIME = (Verdict.DELIVERED, "arrived in time")
+"""The verdict of nearly every heartbeat, with its reason."""
+
+NO_FLAGS = frozenset[Flag]()
+
+NO_SPAN = ("", None)
+
+
+def with_shape(labels: Labels, shape: Shape) -> Labels:
+    """Return the labels of one message, given those that all messages on its route have."""
+    return Labels(labels.shard, labels.sender, labels.receiver, shape, labels.session)
+
+
+class Arrivals(Struct, gc=False):
+    """A table of the arrivals of one heartbeat (test message) that came in time and without a fault.
+
+    Each receiver has the same index, its *place*, in all columns. A row does not change after it was reported in a batch.
+    """
+
+    heartbeat: Heartbeat
+    began_at: float
+    """The due time, or the time of sending if that was later. The latency in `Outcome` counts from here."""
+    routes: tuple[Route, ...]
+    labels: tuple[Labels, ...]
+    """Without the shape of the heartbeat."""
+    stamps: list[Stamp | None]
+    """None: the heartbeat has not arrived there."""
+    received_at: "array[float]"
+    settled_at: "array[float]"
+    """The time of the arrival, or of the shard's acknowledgement if that was observed later."""
+    spans: dict[int, tuple[str, float | None]] | None = None
+    """By place, `fan_out_span_id` and `fan_out_wall` of the arrivals that have them."""
+
+    @classmethod
+    def awaited(
+        cls, heartbeat: Heartbeat, began_at: float, routes: tuple[Route, ...], labels: tuple[Labels, ...]
+    ) -> "Arrivals":
+        """Return the table of a heartbeat that has not arrived anywhere."""
+        times = array("d", [0.0]) * len(routes)
+        return cls(heartbeat, began_at, routes, labels, [None] * len(routes), times, times[:])
+
+    def add_span(self, place: int, receipt: Received) -> None:
+        if self.spans is None:
+            self.spans = {}
+        self.spans[place] = receipt.fan_out_span_id, receipt.fan_out_wall
+
+    def accept_on(self, sender: End) -> None:
+        """Change the sender's end in all labels to the server that has accepted the heartbeat."""
+        self.labels = tuple(
+            [Labels(one.shard, sender, one.receiver, one.shape, one.session) for one in self.labels]
+        )
+
+    def receipt(self, place: int) -> Received | None:
+        if (stamp := self.stamps[place]) is None:
+            return None
+        receiver, at = self.routes[place].receiver, self.received_at[place]
+        return Received(self.heartbeat.id, receiver, at, stamp, True, *self._span(place))
+
+    def outcome(self, place: int) -> Outcome:
+        heartbeat = self.heartbeat
+        return Outcome(
+            heartbeat.id,
+            self.routes[place],
+            Live.ARRIVED,
+            heartbeat.due_at,
+            self.settled_at[place],
+            self.received_at[place] - self.began_at,
+            with_shape(self.labels[place], heartbeat.shape),
+        )
+
+    def verdict(self, place: int) -> Settled:
+        heartbeat, received_at = self.heartbeat, self.received_at[place]
+        return Settled(
+            heartbeat.id,
+            self.routes[place],
+            *IN_TIME,
+            self.settled_at[place],
+            received_at,
+            received_at - heartbeat.due_at,
+            self.stamps[place],
+            None,
+            None,
+            NO_FLAGS,
+            with_shape(self.labels[place], heartbeat.shape),
+            None,
+            *self._span(place),
+        )
+
+    def _span(self, place: int) -> tuple[str, float | None]:
+        return self.spans.get(place, NO_SPAN) if self.spans else NO_SPAN
 
 
 class Expected(Struct, frozen=True, gc=False):
-    """The event that a heartbeat (test message) was sent and is now expected at several receivers."""
+    """The event that a heartbeat (test message) was sent and is now expected at all receivers of its sender."""
 
-    heartbeat: HeartbeatId
-    due_at: float
+    heartbeat: Heartbeat
     at: float
-    routes: tuple[tuple[Route, Labels], ...]
+    routes: tuple[Route, ...]
+    labels: tuple[Labels, ...]
+    """Those of each route, in the same order, without the shape of the heartbeat."""
 
     def outcomes(self) -> Iterator[Outcome]:
         """Return an event for each receiver, which says that the heartbeat is expected there."""
-        for route, labels in self.routes:
-            yield Outcome(self.heartbeat, route, EXPECTED, self.due_at, self.at, None, labels)
+        of = self.heartbeat
+        for route, labels in zip(self.routes, self.labels, strict=True):
+            yield Outcome(of.id, route, Live.EXPECTED, of.due_at, self.at, None, with_shape(labels, of.shape))
 
     events = outcomes
 
@@ -33,28 +144,58 @@ class Expected(Struct, frozen=True, gc=False):
 class Deliveries(Struct, frozen=True, gc=False):
     """The event that a heartbeat (test message) arrived at several receivers, in time and without a fault."""
 
-    due_at: float
-    """When the heartbeat was due to be sent."""
-    began_at: float
-    """The due time, or the time of sending if that was later. The latency in `Outcome` counts from here."""
-    settled: tuple[Settled, ...]
-    """The verdict for each receiver. All are `delivered`."""
+    arrivals: Arrivals
+    places: Sequence[int]
+    """The rows of `arrivals` that this event reports."""
+    at: float
+    """The time of the last verdict."""
 
     def outcomes(self) -> Iterator[Outcome]:
         """Return an event for each receiver, which says that the heartbeat has arrived there."""
-        return map(self.outcome, self.settled)
-
-    def outcome(self, settled: Settled) -> Outcome:
-        """Return the `Outcome` event that belongs to one of the verdicts."""
-        latency_s = None if settled.received_at is None else settled.received_at - self.began_at
-        return Outcome(
-            settled.heartbeat, settled.route, ARRIVED, self.due_at, settled.at, latency_s, settled.labels
-        )
+        return map(self.arrivals.outcome, self.places)
 
     def events(self) -> Iterator[Outcome | Settled]:
         """Return two events for each receiver: its `Outcome` and its `Settled`."""
         yield from self.outcomes()
-        yield from self.settled
+        yield from map(self.arrivals.verdict, self.places)
+
+
+class Completed(Struct, frozen=True, gc=False):
+    """The event that an accepted heartbeat (test message) has arrived at all receivers, in time and without a fault.
+
+    The fields mean the same as those of `Closed`.
+    """
+
+    arrivals: Arrivals
+    sent_at: float
+    answered_at: float
+    node: str
+    build: str
+    at: float
+    remote: bool = False
+    latency_error_s: float | None = 0.0
+
+    @property
+    def heartbeat(self) -> Heartbeat:
+        return self.arrivals.heartbeat
+
+    def closed(self) -> Closed:
+        return Closed(
+            self.heartbeat,
+            self.sent_at,
+            self.answered_at,
+            ACCEPTED,
+            self.node,
+            self.build,
+            (),
+            tuple(map(self.arrivals.verdict, range(len(self.arrivals.routes)))),
+            self.at,
+            remote=self.remote,
+            latency_error_s=self.latency_error_s,
+        )
+
+    def events(self) -> Iterator[Closed]:
+        yield self.closed()
 
 
 class Successes(Struct, frozen=True, gc=False):
@@ -66,18 +207,21 @@ class Successes(Struct, frozen=True, gc=False):
     heartbeat: HeartbeatId | None
     routes: tuple[Route, ...]
     labels: tuple[Labels, ...]
-    """Those of each route, in the same order."""
+    """Those of each route, in the same order, without the shape of the heartbeat."""
+    shape: Shape = Shape()
 
     def events(self) -> Iterator[Trial]:
         """Return a separate event for each test."""
         for route, labels in zip(self.routes, self.labels, strict=True):
-            yield Trial(self.aspect, None, route, self.due_at, self.at, labels, self.heartbeat)
+            shaped = with_shape(labels, self.shape)
+            yield Trial(self.aspect, None, route, self.due_at, self.at, shaped, self.heartbeat)
 
 
-Batch = Expected | Deliveries | Successes
+Batch = Expected | Deliveries | Completed | Successes
 BATCHES: dict[type[Batch], tuple[type[Finding], ...]] = {
     Expected: (Outcome,),
     Deliveries: (Outcome, Settled),
+    Completed: (Closed,),
     Successes: (Trial,),
 }
 """The types of the separate events for which each record stands."""
@@ -87,7 +231,7 @@ def flat(findings: Iterable[Finding | Batch]) -> list[Finding]:
     """Return the findings with separate events for each receiver."""
     events = list[Finding]()
     for finding in findings:
-        if isinstance(finding, (Expected, Deliveries, Successes)):
+        if isinstance(finding, Batch):
             events += finding.events()
         else:
             events.append(finding)

@@ -41,7 +41,6 @@ from canary.events import (
     Live,
     Outcome,
     Route,
-    Settled,
     Tier,
     Tolerated,
     Trial,
@@ -59,7 +58,6 @@ from canary.judge.rounds import (
     SETTLED,
     LearnedRoute,
     Round,
-    RoundEntry,
     SilenceCutoff,
 )
 from canary.judge.streams import LiveStream, TrialStreams, failing_routes
@@ -186,7 +184,7 @@ class Detector:
         if isinstance(event, Outcome):
             shard, live = self._shards[event.labels.shard], event.live
             if live is EXPECTED:
-                self._expect(shard, event.heartbeat, event.due_at, (event.route,))
+                self._expect(shard, event.heartbeat, event.due_at, shard.places_of((event.route,)))
             elif live is OVERDUE:
                 shard.overdue(event)
             else:
@@ -202,22 +200,20 @@ class Detector:
 
     def expect(self, event: Expected) -> None:
         """Begin to wait for a heartbeat (test message) at several receivers."""
-        shard = self._shards[event.routes[0][1].shard]
-        self._expect(shard, event.heartbeat, event.due_at, [route for route, _ in event.routes])
+        heartbeat = event.heartbeat
+        shard = self._shards[heartbeat.shard]
+        self._expect(shard, heartbeat.id, heartbeat.due_at, shard.places_of(event.routes))
 
     def deliver(self, event: Deliveries) -> Sequence[Trial | Tolerated]:
         """Process the arrival of a heartbeat (test message) at several receivers. Return the events that follow from it.
 
         The result is the same as if `observe` got an `Outcome` for each of them.
         """
-        shard = self._shards[event.settled[0].labels.shard]
+        shard = self._shards[event.arrivals.heartbeat.shard]
+        if not shard.arrive_fast(event):
+            return [finding for outcome in event.outcomes() for finding in self._settle(shard, outcome)]
         self._has_settled = True
-        findings: list[Trial | Tolerated] = []
-        for settled, late in shard.arrive_all(event, self._delays):
-            findings += self._count_late(shard, event.outcome(settled), late)
-        if shard.unlearned_settled >= RELEARN_EVERY:
-            findings += self._relearn(shard, event.settled[-1].at)
-        return findings
+        return [*self._relearn(shard, event.at)] if shard.unlearned_settled >= RELEARN_EVERY else ()
 
     def count_successes(self, event: Successes) -> None:
         """Process several successful tests of one shard (chat deployment), as `observe` does for each `Trial`."""
@@ -358,10 +354,8 @@ class Detector:
         self._due_at = self._next_evaluation_at()
         return resets
 
-    def _expect(
-        self, shard: "_Shard", heartbeat: HeartbeatId, due_at: float, routes: Iterable[Route]
-    ) -> None:
-        shard.expect(heartbeat, due_at, routes)
+    def _expect(self, shard: "_Shard", heartbeat: HeartbeatId, due_at: float, places: range) -> None:
+        shard.expect(heartbeat, due_at, places)
         if not shard.is_planned:
             evaluate_at = self._plan(shard)
             self._due_at = min(self._due_at, max(evaluate_at, self._evaluated_at + POLL_S))
@@ -477,6 +471,12 @@ def _shards(
     }
 
 
+def _by_sender(routes: Sequence[Route]) -> list[Route]:
+    # Returns the routes in their order, except that those of one sender follow each other.
+    senders = {sender: number for number, sender in enumerate(dict.fromkeys(one.sender for one in routes))}
+    return sorted(routes, key=lambda route: senders[route.sender])
+
+
 class _Shard:
     """The detector's data about one shard (chat deployment): arrivals, signs of failure and the alarm state."""
 
@@ -521,16 +521,18 @@ class _Shard:
                 Latencies(detection.tolerated_latency_s),
                 [counter for _, counter in self._counters_of(Aspect.ARRIVAL, route)],
             )
-            for place, route in enumerate(routes)
+            for place, route in enumerate(_by_sender(routes))
         }
+        self._by_place = [*self._learned.values()]
         self._fast_s = detection.tolerated_latency_s
         """Up to this latency, an arrival is in time whatever is normal on its route."""
-        self._fast: list[tuple[LearnedRoute, int, float, float]] = []
-        """Such arrivals that `catch_up` has not counted: route, number of the round, silence and latency in seconds."""
+        self._fast: list[tuple[Deliveries, int]] = []
+        """Such arrivals that `catch_up` has not counted, each with the number of their round."""
+        self._fast_count = 0
         self.successes: list[Successes] = []
         """Successful checks that `catch_up` has not counted."""
-        self._open: dict[HeartbeatId, dict[Route, RoundEntry]] = {}
-        """The heartbeats that are on their way, each with the routes on which it has not arrived yet."""
+        self._open: dict[HeartbeatId, dict[int, Round]] = {}
+        """The heartbeats that are on their way. Each has its round for the place of each route on which it is not settled."""
         self._session_slot = -1
         self._start()
 
@@ -543,7 +545,7 @@ class _Shard:
             for group, weight in self._live_weights.items()
         ]
         self._rounds: deque[Round] = deque()
-        self._newest = Round(-1, -1, 0, 1.0, closed=True)
+        self._newest = Round(-1, -1, (), 1.0, closed=True)
         self.unlearned_settled = self._unlearned_missed = 0
 
     def start_paging(self, kinds: Collection[Kind]) -> None:
@@ -568,97 +570,93 @@ class _Shard:
 
     # --- the live path
 
-    def expect(self, heartbeat: HeartbeatId, due_at: float, routes: Iterable[Route]) -> None:
-        slot, expected = self._slot(due_at), self._open.setdefault(heartbeat, {})
-        for route in routes:
-            learned, round_ = self._learned[route], self._newest
-            place = learned.place
-            if slot != round_.slot or round_.closed or round_.entries[place] is not None:
+    def places_of(self, routes: Sequence[Route]) -> range:
+        # `routes` is a single route, or all routes of one sender in their order.
+        first = self._learned[routes[0]].place
+        return range(first, first + len(routes))
+
+    def expect(self, heartbeat: HeartbeatId, due_at: float, places: range) -> None:
+        slot, rounds = self._slot(due_at), self._open.setdefault(heartbeat, {})
+        is_late = slot < self._newest.slot
+        for part in [range(place, place + 1) for place in places] if is_late else [places]:
+            round_ = self._newest
+            if slot != round_.slot or not round_.has_room(part):
                 round_ = self._next_round(slot)
-            expected[route] = round_.entries[place] = RoundEntry(due_at, learned, round_)
-            round_.pending += 1
-            round_.joined += 1
-            if round_.joined == self._routes:
-                round_.closed = True
+            round_.join(part, due_at)
+            rounds.update(dict.fromkeys(part, round_))
 
     def overdue(self, event: Outcome) -> None:
         # From now on the heartbeat is evidence for a page, until it arrives.
-        self._open[event.heartbeat][event.route].live = event.live
+        place = self._learned[event.route].place
+        self._open[event.heartbeat][place].live[place] = event.live
 
-    def settle(self, heartbeat: HeartbeatId, route: Route, live: Live) -> RoundEntry:
-        expected = self._open[heartbeat]
-        entry = expected.pop(route)
-        if not expected:
+    def settle(self, heartbeat: HeartbeatId, route: Route, live: Live) -> Round:
+        place = self._learned[route].place
+        round_ = self._open[heartbeat][place]
+        self._settle(heartbeat, round_, (place,), live)
+        return round_
+
+    def _settle(self, heartbeat: HeartbeatId, round_: Round, places: Sequence[int], live: Live) -> None:
+        rounds = self._open[heartbeat]
+        if len(places) == len(rounds):
             del self._open[heartbeat]
-        round_ = entry.round_
-        entry.live = live
-        round_.pending -= 1
-        if live is ARRIVED:
-            round_.arrived += 1
-        elif live is MISSED:
-            round_.missed += 1
+        else:
+            for place in places:
+                del rounds[place]
+        round_.settle(places, live)
         if live is not EXCUSED:
             self.unmeasured_rounds = 0
         if not round_.pending:
             self._fold()
-        return entry
 
     def arrive(
         self, heartbeat: HeartbeatId, route: Route, due_at: float, at: float, latency_s: float | None
     ) -> LateArrival | None:
         # `latency_s` is the latency without the delay that this agent itself caused. Returns None if it is normal.
         self.catch_up()
-        return self._learn(self.settle(heartbeat, route, ARRIVED), due_at, at, latency_s)
+        slot = self.settle(heartbeat, route, ARRIVED).number
+        return self._learn(self._learned[route], slot, due_at, at, latency_s)
 
-    def arrive_all(self, event: Deliveries, delays: "_AgentDelays") -> Iterator[tuple[Settled, LateArrival]]:
-        # Does the same as `arrive` for each receiver, and yields the late arrivals. What the receivers have in common is done once,
-        # because nearly all results of an agent come this way.
-        due_at, began_at = event.due_at, event.began_at
-        heartbeat, is_delayed = event.settled[0].heartbeat, delays.ended_at > due_at
-        expected = self._open[heartbeat]
-        self.unmeasured_rounds = 0
-        for settled in event.settled:
-            entry, at, latency_s = expected.pop(settled.route), settled.at, settled.received_at
-            round_ = entry.round_
-            entry.live = ARRIVED
-            round_.arrived += 1
-            round_.pending -= 1
-            if not expected:
-                del self._open[heartbeat]
-            if not round_.pending:
-                self._fold()
-            if latency_s is not None:
-                latency_s -= began_at
-                if is_delayed:
-                    latency_s -= delays.delayed_s(due_at, at)
-                if latency_s <= self._fast_s and self.tier is OK:
-                    self._fast.append((entry.route, round_.number, at - due_at, latency_s))
-                    continue
+    def arrive_fast(self, event: Deliveries) -> bool:
+        # Does the same as `arrive` for each receiver, if no arrival can be late and all are in one round. Nearly all results of an
+        # agent come this way. Otherwise it does nothing and returns False.
+        table = event.arrivals
+        heartbeat, routes = table.heartbeat.id, self.places_of(table.routes)
+        is_whole = len(event.places) == len(routes)
+        places = routes if is_whole else [routes[place] for place in event.places]
+        times = table.received_at if is_whole else [table.received_at[place] for place in event.places]
+        round_ = self._open[heartbeat][places[0]]
+        if self.tier is not OK or max(times) - table.began_at > self._fast_s or round_.joined < len(routes):
+            return False
+        self._settle(heartbeat, round_, places, ARRIVED)
+        self._fast.append((event, round_.number))
+        self._fast_count += len(places)
+        if self._fast_count >= FAST_ROUNDS * self._routes:
             self.catch_up()
-            if (late := self._learn(entry, due_at, at, latency_s)) is not None:
-                yield settled, late
-        if len(self._fast) >= FAST_ROUNDS * self._routes:
-            self.catch_up()
+        return True
 
     def catch_up(self) -> None:
         # Learns from what went well since the last call. Every method that reads what was learned calls this first. The data of a
         # shard are then in the processor's caches for all rounds but the first.
-        fast, self._fast = self._fast, []
-        for learned, slot, silence_s, latency_s in fast:
-            learned.silences.learn(silence_s)
-            learned.latencies.learn(latency_s)
-            for counter in learned.arrivals:
-                if counter.slot < slot:
-                    counter.slot = slot
-                    counter.number += 1
+        fast, self._fast, self._fast_count = self._fast, [], 0
+        for deliveries, slot in fast:
+            table = deliveries.arrivals
+            first, due_at = self.places_of(table.routes).start, table.heartbeat.due_at
+            for place in deliveries.places:
+                learned = self._by_place[first + place]
+                learned.silences.learn(table.settled_at[place] - due_at)
+                learned.latencies.learn(0.0)  # all latencies up to the floor count alike
+                for counter in learned.arrivals:
+                    if counter.slot < slot:
+                        counter.slot = slot
+                        counter.number += 1
         successes, self.successes = self.successes, []
         for event in successes:
             self.count_trials(event.aspect, event.due_at, event.routes)
 
     def _learn(
-        self, entry: RoundEntry, due_at: float, at: float, latency_s: float | None
+        self, learned: LearnedRoute, slot: int, due_at: float, at: float, latency_s: float | None
     ) -> LateArrival | None:
-        learned, slot = entry.route, entry.round_.number
         # Silence lasts longer than the latency: an arrival is reported only once the send is answered.
         learned.silences.learn(at - due_at)
         for counter in learned.arrivals:
@@ -711,7 +709,7 @@ class _Shard:
 
     def _begin(self, slot: int, closed: bool) -> Round:
         number = self._newest.number + 1 if slot == self._newest.slot else slot * ROUNDS_IN_SLOT
-        round_ = Round(number, slot, self._routes, self.losses.tolerated, closed)
+        round_ = Round(number, slot, self._by_place, self.losses.tolerated, closed)
         self._rounds.append(round_)
         return round_
 
@@ -724,7 +722,6 @@ class _Shard:
             else:
                 for stream in self._live:
                     stream.fold(round_)
-            round_.entries.clear()  # breaks the reference cycle with the entries, so that no garbage collection is needed
             if self.tier is OK:
                 self.unlearned_settled += round_.arrived + round_.missed
                 self._unlearned_missed += round_.missed
@@ -796,7 +793,8 @@ class _Shard:
             if Kind.UNDELIVERED in self.paging:
                 return inf
         for oldest in self._open.values():  # they were added in the order of their due times
-            return next(iter(oldest.values())).due_at + QUIET_S
+            place = next(iter(oldest))
+            return oldest[place].due_at[place] + QUIET_S
         return inf
 
     def evidence(self, cutoff: SilenceCutoff) -> _RoundsByKind:

@@ -1,8 +1,9 @@
-"""The records of the ledger: everything known about one heartbeat, and about the routes that it takes.
+"""The records of the ledger: everything known about one heartbeat, and about each of its routes.
 
 The ledger fills them in and `verdicts` reads them. They decide nothing.
 """
 
+from collections.abc import Iterator, Sequence
 from math import inf
 
 from msgspec import Struct
@@ -14,6 +15,7 @@ from canary.events import (
     CanaryName,
     Closed,
     End,
+    Fact,
     Flag,
     Heartbeat,
     Labels,
@@ -22,116 +24,25 @@ from canary.events import (
     Received,
     Route,
     Settled,
-    Shape,
     Verdict,
 )
+from canary.judge.batches import NO_FLAGS, Arrivals, Completed, with_shape
 from canary.judge.lookups import AUDIT_AFTER_S, AUDIT_EVERY_S, Lookups
+from canary.judge.senders import LabelledRoutes, SenderRoutes
 from canary.judge.sessions import Presence
 
 UNKNOWN_END = End("", UNKNOWN, UNKNOWN)
 """The sender's end of a heartbeat from an earlier run whose sender is not in today's plan."""
 
-NO_FLAGS = frozenset[Flag]()
-
 WAITING = (Live.EXPECTED, Live.OVERDUE)
 """The live states that are not final: another state follows."""
-
-
-class RouteHistory(Struct, eq=False):
-    """A pair of sender and receiver, with the data to recognise messages that arrive out of order."""
-
-    route: Route
-    receiver: Presence
-    newest_sent_at: dict[str, float] = {}
-    """By channel, because a chat keeps the order within a channel and promises none between two."""
-
-    def is_overtaken(self, entry: "LedgerEntry") -> bool:
-        """Return True if a message that was sent later has arrived before this one.
-
-        `entry` is the record of this message, which has just arrived.
-        """
-        # True only if the shard had accepted this heartbeat before the later one was sent. Two heartbeats that
-        # are on their way at the same time may arrive in either order. The call also remembers the newest heartbeat.
-        channel = entry.heartbeat.shape.channel
-        newest_sent_at = self.newest_sent_at.get(channel, -inf)
-        if entry.sent_at >= newest_sent_at:
-            self.newest_sent_at[channel] = entry.sent_at
-            return False
-        return entry.accepted_at < newest_sent_at
-
-
-class LabelledRoutes(Struct, eq=False):
-    """The labels of all deliveries of one heartbeat (test message). Nearly all later heartbeats have the same ones."""
-
-    # They hold for heartbeats of the same shape that the same node accepts, until a session of the shard begins, ends or becomes
-    # old. So they are not built anew for each heartbeat.
-
-    sender_end: End
-    changes: int
-    """`Sessions.changes` of the shard."""
-    from_at: float
-    until_at: float
-    """They hold for heartbeats that are sent from `from_at` until before `until_at`."""
-    is_complete: bool
-    """Whether all receivers have a session."""
-    expected: tuple[tuple[Route, Labels], ...]
-    """In the order of `SenderRoutes.routes`, as in the event `Expected`."""
-    own: tuple[Labels]
-    """For the answer to the send."""
-    outsiders: tuple[Route, ...]
-    """Routes to the outsiders that have a session."""
-    outsider_labels: tuple[Labels, ...]
-
-
-class SenderRoutes(Struct, eq=False):
-    """A canary (test client) that sends messages, with the list of all canaries that should receive them."""
-
-    presence: Presence
-    own: tuple[Route]
-    """The route of its sends, from the canary to itself."""
-    index: int
-    """Position among the senders. It shifts the sample of look-ups, so that two senders do not sample the same heartbeats."""
-    to_outsiders: list[RouteHistory]
-    """Routes to the canaries of the shard that are in no channel. A heartbeat that arrives there was leaked."""
-    routes: list[RouteHistory] = []
-    is_remote: bool = False
-    """The canary runs in another agent."""
-    _labelled: dict[tuple[Shape, End], LabelledRoutes] = {}
-
-    def labelled(self, entry: "LedgerEntry", changes: int) -> LabelledRoutes:
-        """Return the labels of all deliveries of a heartbeat (test message) from this canary, given its present sessions.
-
-        `changes` is the number of changes of sessions in the shard so far, from `Sessions.changes`.
-        """
-        key = entry.heartbeat.shape, entry.sender_end
-        known = self._labelled.get(key)
-        if known is None or known.changes != changes or not known.from_at <= entry.sent_at < known.until_at:
-            if known is not None and known.changes != changes:
-                self._labelled.clear()  # the ends of earlier sessions may never return
-            known = self._labelled[key] = self._label(entry, changes)
-        return known
-
-    def _label(self, entry: "LedgerEntry", changes: int) -> LabelledRoutes:
-        outsiders = [history for history in self.to_outsiders if history.receiver.session is not None]
-        old_from = [history.receiver.old_from for history in (*self.routes, *self.to_outsiders)]
-        end, heartbeat = entry.sender_end, entry.heartbeat
-        return LabelledRoutes(
-            end,
-            changes,
-            max([at for at in old_from if at <= entry.sent_at], default=-inf),
-            min([at for at in old_from if at > entry.sent_at], default=inf),
-            all(history.receiver.session is not None for history in self.routes),
-            tuple([(history.route, entry.labels(history.receiver)) for history in self.routes]),
-            (Labels(heartbeat.shard, end, end, heartbeat.shape),),
-            tuple([history.route for history in outsiders]),
-            tuple([entry.labels(history.receiver) for history in outsiders]),
-        )
 
 
 class RouteState(Struct, eq=False, gc=False):
     """The state of one heartbeat (test message) at one receiver, such as awaited, arrived, or arrived twice."""
 
-    history: RouteHistory
+    route: Route
+    receiver: Presence
     labels: Labels
     live: Live = Live.EXPECTED
     receipt: Received | None = None
@@ -152,6 +63,9 @@ class LedgerEntry(Struct, eq=False, gc=False):
     """All that is known about one heartbeat (test message), such as its send time and the receivers that got it."""
 
     # It also has the shard's answer to the send, the lookups in store and replay, and the verdicts.
+    #
+    # Nearly every heartbeat is accepted and arrives everywhere in time. As long as nothing else has happened, the entry is *plain*:
+    # it has only the table `arrivals`. The first use of `routes` converts the table to a state for each route, which all rules read.
 
     heartbeat: Heartbeat
     sender: SenderRoutes | None
@@ -171,8 +85,11 @@ class LedgerEntry(Struct, eq=False, gc=False):
     """The node that accepted the heartbeat; until that is known, the node of the sender's session."""
     labelled: LabelledRoutes | None = None
     """The labels of its routes when it was sent, or later. None without a sender."""
-    routes: dict[CanaryName, RouteState] = {}
-    """By receiver."""
+    arrivals: Arrivals | None = None
+    """None if the entry is not plain."""
+    unreported: list[int] = []
+    """The places in `arrivals` that have no verdict yet, in the order of their arrival."""
+    _routes: dict[CanaryName, RouteState] | None = None
     undecided: int = 0
     """Number of routes without a verdict."""
     acked: Acked | None = None
@@ -191,7 +108,7 @@ class LedgerEntry(Struct, eq=False, gc=False):
     """When the ledger next has to look at this entry."""
     deadline_passed: bool = False
     """The ledger has acted on the deadline. A fact that happened later may be observed before that."""
-    closed: Closed | None = None
+    closed: Closed | Completed | None = None
     """The latest record that was reported."""
     is_record_due: bool = False
     """A look-up has failed since the last complete record."""
@@ -199,36 +116,77 @@ class LedgerEntry(Struct, eq=False, gc=False):
     """The largest error of its latencies, if another agent sent it. None: unknown."""
 
     @property
+    def routes(self) -> dict[CanaryName, RouteState]:
+        """The state of this heartbeat (test message) at each receiver. After its first use, the entry is not plain."""
+        return self._routes or self.unfold()
+
+    def unfold(self) -> dict[CanaryName, RouteState]:
+        """Convert the table of a plain entry to a state for each route, and return `routes`."""
+        if self._routes is None:
+            self._routes = {state.route.receiver: state for state in self._states()}
+            self.arrivals = None
+        return self._routes
+
+    def _states(self) -> Iterator[RouteState]:
+        if (table := self.arrivals) is None or self.sender is None:
+            return
+        unreported = set(self.unreported)
+        for place, receiver in enumerate(self.sender.receivers.members):
+            state = RouteState(
+                table.routes[place], receiver, with_shape(table.labels[place], self.heartbeat.shape)
+            )
+            state.receipt = table.receipt(place)
+            if state.receipt is not None and place not in unreported:
+                state.live, state.settled = Live.ARRIVED, table.verdict(place)
+            yield state
+
+    @property
     def is_answer_final(self) -> bool:
         # Arrivals are counted only then, because the answer may name the node that accepted the heartbeat. After the
         # deadline the answer no longer matters.
         return self.answered_at is not None or self.deadline_passed
 
-    def is_delivered(self, state: "RouteState") -> bool:
-        """Return True if the heartbeat has arrived at this receiver as it should: accepted, in time, and without a fault."""
-        # The verdict then needs no further rule. Nearly all arrivals are like this.
-        receipt = state.receipt
-        return (
-            receipt is not None
-            and receipt.at <= self.deadline_at
-            and self.acked is not None
-            and state.live in WAITING
-            and not state.flags
-            and state.settled is None
-            and not (self.deadline_passed or self.refused or self.lookups.answers)
-        )
+    def is_overtaken(self, receiver: CanaryName) -> bool:
+        """Record that this message has arrived at a receiver. Return True if one that was sent later has arrived before it."""
+        # True only if the shard had accepted this heartbeat before the later one was sent. Two heartbeats that
+        # are on their way at the same time may arrive in either order.
+        assert self.sender is not None
+        newest_sent_at = self.sender.newest_sent_at(self.heartbeat.shape.channel)
+        place = self.sender.receivers.places[receiver]
+        if self.sent_at >= newest_sent_at[place]:
+            newest_sent_at[place] = self.sent_at
+            return False
+        return self.accepted_at < newest_sent_at[place]
 
-    @property
-    def is_plain(self) -> bool:
-        # The heartbeat arrived everywhere in time and without a fault, and was not looked up. Its record then has all that is known.
-        return (
-            self.acked is not None
-            and self.sender is not None
-            and self.lookups.due_at == inf
-            and not (self.deadline_passed or self.refused or self.lookups.answers or self.leaks)
-            and not (self.resumed or self.sender.is_remote)
-            and all(state.live is Live.ARRIVED and not state.flags for state in self.routes.values())
-        )
+    def add_plain(self, facts: Sequence[Fact], start: int) -> int:
+        """Add `facts[start]` and the following events to `arrivals`, as long as they are ordinary arrivals of this heartbeat.
+
+        An ordinary arrival is in time, intact, in order, the first one at its receiver, and on the session that the receiver had
+        when the heartbeat was sent. Returns the index of the first event that was not added.
+        """
+        # One call for all receivers, because this is the only code of the ledger that runs for each delivery.
+        if (table := self.arrivals) is None or self.sender is None:
+            return start
+        name, sent_at, receivers = self.heartbeat.id, self.sent_at, self.sender.receivers
+        newest_sent_at = self.sender.newest_sent_at(self.heartbeat.shape.channel)
+        for number in range(start, len(facts)):
+            fact = facts[number]
+            if type(fact) is not Received or fact.heartbeat != name or not fact.intact:
+                return number
+            place, at = receivers.places.get(fact.receiver), fact.at
+            if place is None or table.stamps[place] is not None or at > self.deadline_at:
+                return number
+            receiver = receivers.members[place]
+            if sent_at < newest_sent_at[place] or table.labels[place].receiver is not receiver.end:
+                return number
+            if at > receiver.alive_at:
+                receiver.alive_at = at
+            newest_sent_at[place], table.stamps[place] = sent_at, fact.stamp
+            table.received_at[place] = table.settled_at[place] = at
+            if fact.fan_out_span_id or fact.fan_out_wall is not None:
+                table.add_span(place, fact)
+            self.unreported.append(place)
+        return len(facts)
 
     @property
     def is_accepted(self) -> bool:
@@ -257,13 +215,7 @@ class LedgerEntry(Struct, eq=False, gc=False):
         return answer.found or answer.began_at >= self.answered_at + AUDIT_AFTER_S
 
     def labels(self, receiver: Presence) -> Labels:
-        return Labels(
-            self.heartbeat.shard,
-            self.sender_end,
-            receiver.here,
-            self.heartbeat.shape,
-            "old" if self.sent_at >= receiver.old_from else "new",
-        )
+        return with_shape(receiver.labels(self.sender_end, self.sent_at), self.heartbeat.shape)
 
     def accept(self, acked: Acked) -> None:
         self.acked = acked
@@ -273,6 +225,9 @@ class LedgerEntry(Struct, eq=False, gc=False):
         if end.node != acked.node or end.build != build:
             # The sender's session is on another node than the one that accepted the heartbeat.
             self.sender_end = end = End(end.region, acked.node, build, end.canary)
+            if self.arrivals is not None:
+                self.arrivals.accept_on(end)
+                return
             for state in self.routes.values():
                 state.labels = replace(state.labels, sender=end)
 
@@ -292,9 +247,28 @@ class LedgerEntry(Struct, eq=False, gc=False):
 
     def missing(self) -> tuple[CanaryName, ...]:
         """Return the names of the receivers at which this heartbeat (test message) has not arrived."""
+        if self.arrivals is not None and not self.undecided:
+            return ()
         return tuple(name for name, state in self.routes.items() if state.receipt is None)
 
-    def record(self, at: float) -> Closed:
+    def whole_record(self) -> Completed | None:
+        """Return the reported record of this heartbeat (test message) if it contains all that is known, and else None."""
+        is_whole = self.arrivals is not None and self.lookups.due_at == inf and not self.lookups.answers
+        return self.closed if is_whole and isinstance(self.closed, Completed) else None
+
+    def record(self, at: float) -> Closed | Completed:
+        is_remote = self.sender is not None and self.sender.is_remote
+        if self.arrivals is not None and (acked := self.acked) is not None and self.closed is None:
+            return Completed(
+                self.arrivals,
+                self.sent_at,
+                acked.at,
+                acked.node,
+                acked.build,
+                at,
+                is_remote,
+                self.latency_error_s,
+            )
         settled = tuple([state.settled for state in self.routes.values() if state.settled])
         return Closed(
             self.heartbeat,
@@ -308,6 +282,6 @@ class LedgerEntry(Struct, eq=False, gc=False):
             at,
             self.leaks,
             self.bug,
-            self.sender is not None and self.sender.is_remote,
+            is_remote,
             self.latency_error_s,
         )

@@ -17,7 +17,7 @@ from canary.events import (
     Route,
     Trial,
 )
-from canary.judge.batches import Batch, Deliveries, Successes
+from canary.judge.batches import Deliveries, Expected, Successes
 
 RECENT_MAX = 20_000
 """Records that are kept for each aspect. For outcomes, these are nine minutes of 36 routes at 1 Hz.
@@ -143,10 +143,10 @@ class History:
         elif event.live is not EXPECTED:  # what is only expected shows nothing
             self._postponed[LIVE].add(event, 1)
 
-    def postpone_all(self, event: Batch) -> None:
+    def postpone_all(self, event: Expected | Deliveries | Successes) -> None:
         """Store several test results, as `postpone` does."""
         if isinstance(event, Deliveries):
-            self._deliveries.add(event, len(event.settled))
+            self._deliveries.add(event, len(event.places))
         elif isinstance(event, Successes):
             self._postponed[event.aspect].add(event, len(event.routes))
 

@@ -43,7 +43,7 @@ from canary.events import (
     Tier,
     Trial,
 )
-from canary.judge.batches import Batch, Successes
+from canary.judge.batches import Deliveries, Expected, Successes
 from canary.judge.cause import (
     BY_ORACLES,
     Fault,
@@ -151,7 +151,7 @@ class Incidents:
             return [self._page(event)]
         return []
 
-    def observe_all(self, event: Batch) -> None:
+    def observe_all(self, event: Expected | Deliveries | Successes) -> None:
         """Process what happened to a heartbeat (test message) at several receivers, or several successful tests.
 
         The result is the same as if `observe` got each event separately.

@@ -21,7 +21,7 @@ once. A step that the agent itself may have spoilt is no trial.
 """
 
 from collections import OrderedDict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from heapq import heappop, heappush
 from math import inf
 
@@ -36,7 +36,6 @@ from canary.events import (
     AuditDue,
     Canary,
     CanaryName,
-    Closed,
     Detached,
     End,
     Fact,
@@ -62,27 +61,17 @@ from canary.events import (
     Unanswered,
     Verdict,
 )
-from canary.judge.batches import Batch, Deliveries, Expected, Successes, flat
-from canary.judge.entry import (
-    NO_FLAGS,
-    WAITING,
-    LabelledRoutes,
-    LedgerEntry,
-    RouteHistory,
-    RouteState,
-    SenderRoutes,
-)
+from canary.judge.batches import NO_FLAGS, Arrivals, Batch, Completed, Deliveries, Expected, Successes, flat
+from canary.judge.entry import WAITING, LedgerEntry, RouteState
 from canary.judge.lookups import AUDIT_AFTER_S, Lookups, choose_asker, is_sampled
+from canary.judge.senders import LabelledRoutes, SenderRoutes, senders_of
 from canary.judge.sessions import Presence, Sessions
-from canary.judge.verdicts import IN_TIME, judge
+from canary.judge.verdicts import judge
 
 REMEMBERED_MAX = 4096
 """Closed heartbeats kept for late and duplicate arrivals: over ten minutes of six senders at 1 Hz, 10 MB at most."""
 
 ALL_ORACLES = tuple(Oracle)
-
-ARRIVED = Live.ARRIVED
-"""A constant, because looking the member up in its class for each arrival costs measurable time."""
 
 SHARD_EXCUSES = (Verdict.DETACHED, Verdict.UNACKED)
 """Excuses whose cause is the shard or the connection to it."""
@@ -127,35 +116,17 @@ class Ledger:
         self._oracles = oracles
         self._sessions = Sessions(canaries, heartbeats.period_s, session_down_s)
         self._presences = self._sessions.presences
-        self._senders: dict[CanaryName, SenderRoutes] = {}
-        remote = {canary.name: Presence.of(canary) for canary in remote_senders}  # their sessions are unknown
-        for route in routes:
-            sender = remote.get(route.sender) or self._presences[route.sender]
-            routes_here = self._sender(sender)
-            routes_here.is_remote = route.sender in remote
-            routes_here.routes.append(RouteHistory(route, self._presences[route.receiver]))
+        self._senders = senders_of(routes, self._presences, remote_senders)
         self._timing = heartbeats
         self._open: dict[HeartbeatId, LedgerEntry] = {}
-        self._finished: OrderedDict[HeartbeatId, LedgerEntry | Closed] = OrderedDict()
-        """The latest heartbeats that are settled. Nearly all need only their record, which takes half of the memory."""
+        self._finished: OrderedDict[HeartbeatId, LedgerEntry | Completed] = OrderedDict()
+        """The latest heartbeats that are settled. Nearly all need only their record, which takes less memory."""
         self._due: list[tuple[float, HeartbeatId]] = []
         self._stall_reason = ""
         """The reason of the latest stall of the agent."""
-        self._arrived: dict[HeartbeatId, tuple[LedgerEntry, list[RouteState]]] = {}
-        """Receivers at which a heartbeat has arrived in time and without a fault. `_deliver_arrived` reports them together."""
+        self._arrived: dict[HeartbeatId, LedgerEntry] = {}
+        """The plain entries that are accepted and have arrivals without a verdict. `_deliver_arrived` reports these together."""
         self._out: list[Finding | Batch] = []
-
-    def _sender(self, presence: Presence) -> SenderRoutes:
-        if presence.canary.name not in self._senders:
-            to_outsiders = [
-                RouteHistory(Route(presence.canary.name, other.canary.name), other)
-                for other in self._presences.values()
-                if other.canary.shard == presence.canary.shard and not other.canary.member
-            ]
-            self._senders[presence.canary.name] = SenderRoutes(
-                presence, (presence.route,), len(self._senders), to_outsiders
-            )
-        return self._senders[presence.canary.name]
 
     def observe(self, fact: Fact) -> list[Finding]:
         """Process one event, such as the arrival of a heartbeat (test message). Return the events that follow from it.
@@ -164,20 +135,19 @@ class Ledger:
         """
         return flat(self.observe_all((fact,)))
 
-    def observe_all(self, facts: Iterable[Fact]) -> list[Finding | Batch]:
+    def observe_all(self, facts: Sequence[Fact]) -> list[Finding | Batch]:
         """Process several events, as `observe` does. Events that concern several receivers of one heartbeat are joined."""
         out = self._out = []
-        for fact in facts:
-            if type(fact) is Received:  # first, because half of all facts are arrivals
-                self._receive(fact)
-            elif type(fact) is Alive:
-                if (presence := self._presences.get(fact.canary)) and fact.at > presence.alive_at:
-                    presence.alive_at = fact.at
-            else:
-                # A further heartbeat, or its acceptance, changes nothing for those that have arrived.
-                if type(fact) is not Sent and (type(fact) is not Acked or fact.heartbeat in self._arrived):
-                    self._deliver_arrived()
-                self._observe(fact)
+        number = 0
+        while number < len(facts):
+            fact, start = facts[number], number
+            if type(fact) is Received and (entry := self._open.get(fact.heartbeat)) is not None:
+                number = entry.add_plain(facts, start)
+                if number > start:
+                    self._note_arrived(entry)
+                    continue
+            self._observe(fact)
+            number += 1
         self._deliver_arrived()
         return out
 
@@ -197,7 +167,8 @@ class Ledger:
         Messages must arrive in the order in which they were sent. If one that was sent after `at` arrives before the
         heartbeat, the heartbeat is reported as out of order.
         """
-        if entry := self._entry(heartbeat):
+        entry = self._open.get(heartbeat) or self._finished.get(heartbeat)
+        if isinstance(entry, LedgerEntry):  # the others have arrived everywhere
             entry.accepted_at = min(entry.accepted_at, at)
 
     def advance(self, now: float) -> list[Finding]:
@@ -237,9 +208,19 @@ class Ledger:
         return len(self._open)
 
     def _observe(self, fact: Fact) -> None:
+        if type(fact) is Alive:
+            if (presence := self._presences.get(fact.canary)) and fact.at > presence.alive_at:
+                presence.alive_at = fact.at
+        elif type(fact) is Sent:
+            self._open_sent(fact.heartbeat, fact.at)
+        elif type(fact) is not Acked or not self._accept_plain(fact):
+            self._deliver_arrived()  # first, because this fact may change their entries
+            self._observe_rare(fact)
+
+    def _observe_rare(self, fact: Fact) -> None:
         match fact:
-            case Sent():
-                self._open_sent(fact.heartbeat, fact.at)
+            case Received():
+                self._receive(fact)
             case Acked() | Refused() | Unanswered() | Looked():
                 if entry := self._entry(fact.heartbeat):
                     self._add_answer(entry, fact)
@@ -266,9 +247,9 @@ class Ledger:
         self._report_expected(entry, at)
         is_complete = entry.labelled is not None and entry.labelled.is_complete
         for state in () if is_complete else entry.routes.values():
-            if bug := state.history.receiver.bug:
+            if bug := state.receiver.bug:
                 self._excuse(entry, state, at, Verdict.VOID, bug)
-            elif state.history.receiver.session is None:
+            elif state.receiver.session is None:
                 self._excuse(entry, state, at, Verdict.DETACHED, "the receiver had no session")
         if at < self._sessions.stalled_at:  # the stall was observed first, and began before it was over
             self._excuse_entry(entry, at, self._stall_reason)
@@ -283,12 +264,12 @@ class Ledger:
         entry.is_send_tried = True  # the agent that sent it reports the answer
         earliest_at = sent.sent_at - (UNKNOWN_ERROR_S if sent.error_s is None else 2 * sent.error_s)
         self._report_expected(entry, at)
-        for state in entry.routes.values():
-            receiver = state.history.receiver
+        for receiver in entry.sender.receivers.members if entry.sender else ():
+            name = receiver.canary.name
             if receiver.bug:
-                self._excuse(entry, state, at, Verdict.VOID, receiver.bug)
+                self._excuse(entry, entry.routes[name], at, Verdict.VOID, receiver.bug)
             elif receiver.session is None or receiver.attached_since > earliest_at:
-                self._excuse(entry, state, at, Verdict.DETACHED, "the receiver had no session")
+                self._excuse(entry, entry.routes[name], at, Verdict.DETACHED, "the receiver had no session")
         if earliest_at < self._sessions.stalled_at:
             self._excuse_entry(entry, at, self._stall_reason)
         self._wake(entry, entry.overdue_at)
@@ -323,71 +304,79 @@ class Ledger:
                 self._oracles.get(heartbeat.shard, ALL_ORACLES), deadline_at + self._timing.audit_window_s
             ),
         )
-        if entry.sender is not None:
-            entry.sender_end = entry.sender.presence.here
-            entry.labelled = labelled = entry.sender.labelled(entry, self._sessions.changes[heartbeat.shard])
-            entry.routes = {
-                route.receiver: RouteState(history, labels)
-                for history, (route, labels) in zip(entry.sender.routes, labelled.expected, strict=True)
-            }
-        entry.undecided = len(entry.routes)
+        if (sender := entry.sender) is not None:
+            entry.sender_end, entry.undecided = sender.presence.here, len(sender.routes)
+            labels = self._labelled(entry, sender).members
+            entry.arrivals = Arrivals.awaited(heartbeat, began_at, sender.routes, labels)
         return entry
 
     def _entry(self, name: HeartbeatId) -> LedgerEntry | None:
         known = self._open.get(name) or self._finished.get(name)
-        if isinstance(known, Closed):
+        if isinstance(known, Completed):
             known = self._finished[name] = self._reopened(known)
         return known
 
-    def _reopened(self, closed: Closed) -> LedgerEntry:
-        # Returns the entry from which this record of a plain heartbeat was made.
-        heartbeat, answered_at = closed.heartbeat, closed.answered_at
-        assert answered_at is not None
-        entry = self._new_entry(heartbeat, closed.sent_at, max(closed.sent_at, heartbeat.due_at))
-        entry.accept(Acked(heartbeat.id, answered_at, closed.node or "", closed.build or ""))
-        entry.answered_at, entry.answer, entry.is_send_tried = answered_at, closed.answer, True
-        entry.undecided, entry.closed = 0, closed
-        for settled in closed.settled:
-            receiver, at, stamp = settled.route.receiver, settled.received_at, settled.stamp
-            assert at is not None
-            assert stamp is not None
-            span_id, span_wall = settled.fan_out_span_id, settled.fan_out_wall
-            state, entry.sender_end = entry.routes[receiver], settled.labels.sender
-            state.live, state.labels, state.settled = ARRIVED, settled.labels, settled
-            state.receipt = Received(heartbeat.id, receiver, at, stamp, True, span_id, span_wall)
+    def _reopened(self, record: Completed) -> LedgerEntry:
+        # Returns the entry from which this record was made.
+        heartbeat, table = record.heartbeat, record.arrivals
+        entry = self._new_entry(heartbeat, record.sent_at, table.began_at)
+        entry.arrivals, entry.sender_end = table, table.labels[0].sender
+        entry.accept(Acked(heartbeat.id, record.answered_at, record.node, record.build))
+        entry.answered_at, entry.answer, entry.is_send_tried = record.answered_at, ACCEPTED, True
+        entry.undecided, entry.closed, entry.latency_error_s = 0, record, record.latency_error_s
         return entry
 
-    # --- arrivals --------------------------------------------------------------------------------------------------
+    # --- plain heartbeats: accepted, and in time and without a fault at each receiver --------------------------------
+
+    def _accept_plain(self, acked: Acked) -> bool:
+        # Returns False, and does nothing, unless this is the first answer about a plain heartbeat.
+        entry = self._open.get(acked.heartbeat)
+        if entry is None or entry.arrivals is None or entry.answered_at is not None:
+            return False
+        self._accept(entry, acked)
+        entry.answered_at, entry.answer = acked.at, ACCEPTED
+        self._report_send(entry, acked.at, None, "")
+        for place in entry.unreported:
+            entry.arrivals.settled_at[place] = acked.at
+        self._note_arrived(entry)
+        return True
+
+    def _note_arrived(self, entry: LedgerEntry) -> None:
+        # An arrival counts when the answer is known, which names the accepting node.
+        if entry.acked is not None and entry.unreported:
+            self._arrived[entry.heartbeat.id] = entry
+
+    def _deliver_arrived(self) -> None:
+        for entry in self._arrived.values():
+            table, places, entry.unreported = entry.arrivals, entry.unreported, []
+            assert table is not None
+            at, entry.undecided = table.settled_at[places[-1]], entry.undecided - len(places)
+            is_whole = len(places) == len(table.routes)
+            self._out.append(Deliveries(table, range(len(places)) if is_whole else places, at))
+            self._conclude(entry, at)
+        self._arrived.clear()
+
+    # --- all other arrivals ----------------------------------------------------------------------------------------
 
     def _receive(self, fact: Received) -> None:
-        entry = self._open.get(fact.heartbeat) or self._entry(fact.heartbeat)  # nearly always open
+        entry = self._entry(fact.heartbeat)
         if entry is None or (state := entry.routes.get(fact.receiver)) is None:
             self._receive_off_route(entry, fact)
             return
-        at, history = fact.at, state.history
-        receiver = history.receiver
-        if at > receiver.alive_at:
-            receiver.alive_at = at
+        at, receiver = fact.at, state.receiver
+        receiver.alive_at = max(receiver.alive_at, at)
         flags = NO_FLAGS if fact.intact else CORRUPTED
         if state.receipt is not None:
-            self._deliver_arrived()
             self._add_flags(entry, state, flags | {Flag.DUPLICATED}, at)
             return
         # A receiver that was away may get new messages before those that were kept for it.
-        if history.is_overtaken(entry) and state.excuse not in AWAY:
+        if entry.is_overtaken(fact.receiver) and state.excuse not in AWAY:
             flags |= {Flag.REORDERED}
         state.receipt, state.flags = fact, flags
         if state.labels.receiver is not receiver.end and receiver.session is not None:
             state.labels = entry.labels(receiver)  # on another session than when it was sent
-        if entry.answered_at is None and not entry.deadline_passed:
+        if not entry.is_answer_final:
             return  # the arrival counts when the answer is known, which names the accepting node
-        if entry.is_delivered(state):
-            if (arrived := self._arrived.get(fact.heartbeat)) is None:
-                self._arrived[fact.heartbeat] = entry, [state]
-            else:
-                arrived[1].append(state)
-            return
-        self._deliver_arrived()
         self._count_arrival(entry, state, fact, at)
         if entry.acked is None and (entry.deadline_passed or entry.refused):
             # The arrival proves the acceptance, which may change the routes whose silence was judged.
@@ -402,49 +391,7 @@ class Ledger:
             return
         presence.alive_at = max(presence.alive_at, fact.at)
         if entry is not None and not presence.canary.member:
-            self._deliver_arrived()
             self._receive_leak(entry, presence, fact.at)
-
-    def _deliver_arrived(self) -> None:
-        # Gives the verdicts of the arrivals that are collected in `_arrived`.
-        if self._arrived:
-            arrived, self._arrived = self._arrived, {}
-            for entry, states in arrived.values():
-                self._deliver(entry, states)
-                if not entry.undecided and (last := states[-1].settled):
-                    self._conclude(entry, last.at)
-
-    def _deliver(self, entry: LedgerEntry, states: Iterable[RouteState], at: float | None = None) -> None:
-        # Reports that the heartbeat arrived at these receivers as it should: see `LedgerEntry.is_delivered`. `at` is the time of
-        # the event that shows this, if it is not the arrival.
-        heartbeat = entry.heartbeat
-        verdict, reason = IN_TIME
-        settled = []
-        for state in states:
-            receipt = state.receipt
-            assert receipt is not None
-            state.live = ARRIVED
-            state.settled = one = Settled(
-                heartbeat.id,
-                state.history.route,
-                verdict,
-                reason,
-                receipt.at if at is None else at,
-                receipt.at,
-                receipt.at - heartbeat.due_at,
-                receipt.stamp,
-                None,
-                None,
-                NO_FLAGS,
-                state.labels,
-                None,
-                receipt.fan_out_span_id,
-                receipt.fan_out_wall,
-            )
-            settled.append(one)
-        if settled:
-            entry.undecided -= len(settled)
-            self._out.append(Deliveries(heartbeat.due_at, entry.began_at, tuple(settled)))
 
     def _receive_leak(self, entry: LedgerEntry, outsider: Presence, at: float) -> None:
         if outsider.canary.name in entry.leaks:
@@ -457,11 +404,7 @@ class Ledger:
 
     def _count_waiting(self, entry: LedgerEntry, at: float) -> None:
         # These were observed before the shard answered the send.
-        waiting = [state for state in entry.routes.values() if state.receipt is not None]
-        if not waiting and not entry.leaks:
-            return
-        self._deliver(entry, [state for state in waiting if entry.is_delivered(state)], at)
-        for state in waiting:
+        for state in entry.routes.values():
             if state.settled is None and state.receipt is not None:
                 self._count_arrival(entry, state, state.receipt, at)
         for name in entry.leaks:
@@ -472,7 +415,7 @@ class Ledger:
             state.live = Live.MISSED
             self._report_outcome(entry, state, at)
         elif state.live in WAITING:
-            state.live = ARRIVED
+            state.live = Live.ARRIVED
             self._report_outcome(entry, state, at, receipt.at - entry.began_at)
         if state.flags:
             self._report_arrival_faults(entry, state, state.flags, at)
@@ -494,11 +437,9 @@ class Ledger:
     def _add_answer(self, entry: LedgerEntry, fact: Acked | Refused | Unanswered | Looked) -> None:
         match fact:
             case Acked():
-                entry.accept(fact)
+                entry.unfold()
+                self._accept(entry, fact)
                 self._answer(entry, fact.at, None, ACCEPTED)
-                if not entry.lookups.expired and self._is_sampled(entry):
-                    entry.lookups.due_at = fact.at + AUDIT_AFTER_S
-                    self._wake(entry, entry.lookups.due_at)
             case Refused(_, at, reason, excused):
                 entry.refused, entry.is_refusal_excused = True, excused
                 entry.is_send_tried = entry.is_send_tried or excused
@@ -513,6 +454,12 @@ class Ledger:
                 has_arrived = fact.asker not in entry.missing()
                 for answer, failed in entry.lookups.add(fact, counts, has_arrived):
                     self._report_lookup(entry, answer, failed, fact.at)
+
+    def _accept(self, entry: LedgerEntry, acked: Acked) -> None:
+        entry.accept(acked)
+        if not entry.lookups.expired and self._is_sampled(entry):
+            entry.lookups.due_at = acked.at + AUDIT_AFTER_S
+            self._wake(entry, entry.lookups.due_at)
 
     def _answer(self, entry: LedgerEntry, at: float, failed: Kind | None, answer: str) -> None:
         was_final = entry.is_answer_final
@@ -529,9 +476,8 @@ class Ledger:
         entry.is_send_tried = True
         if failed is None:
             if not entry.resumed:
-                own, heartbeat = entry.sender.own, entry.heartbeat
-                own_labels = self._labelled(entry, entry.sender).own
-                self._out.append(Successes(Aspect.SEND, heartbeat.due_at, at, heartbeat.id, own, own_labels))
+                own, own_labels = entry.sender.own, self._labelled(entry, entry.sender).own
+                self._report_successes(entry, Aspect.SEND, own, own_labels, at)
             return
         end = entry.sender_end
         labels = Labels(entry.heartbeat.shard, end, end, entry.heartbeat.shape)
@@ -542,7 +488,7 @@ class Ledger:
     ) -> None:
         for flag, kind in FLAG_KINDS.items():
             if flag in flags:
-                self._report_trial(entry, Aspect.ARRIVAL, kind, state.history.route, state.labels, at)
+                self._report_trial(entry, Aspect.ARRIVAL, kind, state.route, state.labels, at)
 
     def _report_leak(self, entry: LedgerEntry, outsider: Presence, at: float) -> None:
         if entry.sender is not None:
@@ -552,20 +498,31 @@ class Ledger:
     def _report_no_leaks(self, entry: LedgerEntry, at: float) -> None:
         if entry.sender is None or entry.acked is None or entry.resumed:
             return
-        labelled, heartbeat = self._labelled(entry, entry.sender), entry.heartbeat
+        labelled = self._labelled(entry, entry.sender)
         routes, labels = labelled.outsiders, labelled.outsider_labels
         if entry.leaks:
             pairs = zip(routes, labels, strict=True)
             clean = [pair for pair in pairs if pair[0].receiver not in entry.leaks]
             routes, labels = tuple([route for route, _ in clean]), tuple([one for _, one in clean])
         if routes:
-            self._out.append(Successes(Aspect.LEAK, heartbeat.due_at, at, heartbeat.id, routes, labels))
+            self._report_successes(entry, Aspect.LEAK, routes, labels, at)
+
+    def _report_successes(
+        self,
+        entry: LedgerEntry,
+        aspect: Aspect,
+        routes: tuple[Route, ...],
+        labels: tuple[Labels, ...],
+        at: float,
+    ) -> None:
+        of = entry.heartbeat
+        self._out.append(Successes(aspect, of.due_at, at, of.id, routes, labels, of.shape))
 
     def _labelled(self, entry: LedgerEntry, sender: SenderRoutes) -> LabelledRoutes:
         # The accepting node, or a session of the shard, may have changed since the heartbeat was sent.
         known, changes = entry.labelled, self._sessions.changes[entry.heartbeat.shard]
         if known is None or known.changes != changes or known.sender_end is not entry.sender_end:
-            known = entry.labelled = sender.labelled(entry, changes)
+            known = entry.labelled = sender.labelled(entry.sender_end, entry.sent_at, changes)
         return known
 
     def _report_lookup(self, entry: LedgerEntry, answer: Looked, failed: Kind | None, at: float) -> None:
@@ -595,7 +552,8 @@ class Ledger:
 
     def _excuse_receiver(self, canary: CanaryName, at: float, verdict: Verdict, reason: str) -> None:
         for entry in self._open.values():
-            if state := entry.routes.get(canary):
+            if entry.sender is not None and canary in entry.sender.receivers.places:
+                state = entry.routes[canary]
                 self._excuse(entry, state, at, verdict, reason)
                 # If the heartbeat turns out to be accepted, the missing session is why it did not arrive here.
                 self._replace_excuse(entry, state, at, verdict, reason, (Verdict.UNACKED,))
@@ -665,7 +623,7 @@ class Ledger:
     def _report_silence(self, entry: LedgerEntry, live: Live, now: float) -> None:
         # A receiver counts only if the shard accepted the heartbeat and the receiver's session has shown a sign of life since.
         for state in entry.routes.values():
-            lived = state.history.receiver.alive_at > entry.began_at
+            lived = state.receiver.alive_at > entry.began_at
             if entry.acked is not None and lived and state.is_silent and state.live is not live:
                 state.live = live
                 self._report_outcome(entry, state, now)
@@ -696,8 +654,8 @@ class Ledger:
     def _asker(self, entry: LedgerEntry) -> tuple[CanaryName, ...]:
         if entry.sender is None:
             return ()
-        routes, lookups = entry.sender.routes, entry.lookups
-        attached = [history.route.receiver for history in routes if history.receiver.session is not None]
+        members, lookups = entry.sender.receivers.members, entry.lookups
+        attached = [receiver.canary.name for receiver in members if receiver.session is not None]
         # The same receiver asks each time, as long as it has a session.
         if attached and lookups.asker not in attached:
             each = self._timing.audit_each
@@ -710,12 +668,11 @@ class Ledger:
         self, entry: LedgerEntry, state: RouteState, at: float, latency_s: float | None = None
     ) -> None:
         name, due_at = entry.heartbeat.id, entry.heartbeat.due_at
-        self._out.append(Outcome(name, state.history.route, state.live, due_at, at, latency_s, state.labels))
+        self._out.append(Outcome(name, state.route, state.live, due_at, at, latency_s, state.labels))
 
     def _report_expected(self, entry: LedgerEntry, at: float) -> None:
-        heartbeat = entry.heartbeat
-        if entry.labelled is not None and entry.routes:
-            self._out.append(Expected(heartbeat.id, heartbeat.due_at, at, entry.labelled.expected))
+        if (table := entry.arrivals) is not None:
+            self._out.append(Expected(entry.heartbeat, at, table.routes, table.labels))
 
     def _settle(self, entry: LedgerEntry, at: float) -> None:
         changed = not (entry.undecided or entry.closed)
@@ -749,7 +706,7 @@ class Ledger:
             before = state.settled.verdict
         state.settled = Settled(
             entry.heartbeat.id,
-            state.history.route,
+            state.route,
             verdict,
             reason,
             at,
@@ -778,8 +735,6 @@ class Ledger:
         entry.is_record_due = entry.is_record_due and not entry.lookups.is_over
         if is_first:
             self._report_no_leaks(entry, at)
-        elif entry.heartbeat.id in self._finished:
-            self._finished[entry.heartbeat.id] = entry  # a duplicate or a leak: it is no longer plain
 
     def _finish(self, entry: LedgerEntry, at: float) -> None:
         if entry.is_record_due:  # a lookup has failed since the last record
@@ -788,6 +743,6 @@ class Ledger:
                     self._report_verdict(entry, state, *judged, at)
             self._close(entry, at)
         if self._open.pop(entry.heartbeat.id, None):
-            self._finished[entry.heartbeat.id] = entry.closed if entry.closed and entry.is_plain else entry
+            self._finished[entry.heartbeat.id] = entry.whole_record() or entry
             if len(self._finished) > REMEMBERED_MAX:
                 self._finished.popitem(last=False)

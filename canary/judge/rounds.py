@@ -63,33 +63,31 @@ class LearnedRoute(Struct, eq=False):
         return due_at < self.late_at >= at - SAME_PAUSE_S
 
 
-class RoundEntry(Struct, eq=False):
-    """The state of one heartbeat (test message) at one receiver, from which evidence of a failure is computed."""
-
-    due_at: float
-    route: LearnedRoute
-    round_: "Round"
-    live: Live = Live.EXPECTED
-    _cutoff: SilenceCutoff | None = None
-    """The cutoff that `_late` was computed for."""
-    _late: float = 1.0
-
-    def late(self, cutoff: SilenceCutoff) -> float:
-        # The probability that a healthy heartbeat takes longer to arrive than this one has taken so far. `cutoff`
-        # decides how much of that time counts.
-        if self._cutoff is not cutoff:
-            forgiven = cutoff.overdue_only and self.live is EXPECTED
-            self._late = 1.0 if forgiven else self.route.silences.survival(cutoff.as_of - self.due_at)
-            self._cutoff = cutoff
-        return self._late
-
-
 class Round:
-    """All heartbeats (test messages) that are due at the same time in one shard (chat deployment)."""
+    """All heartbeats (test messages) that are due at the same time in one shard (chat deployment).
 
-    __slots__ = ("arrived", "closed", "entries", "joined", "missed", "number", "pending", "slot", "tolerated")
+    `routes` has all routes of the shard, each at the index `LearnedRoute.place`.
+    """
 
-    def __init__(self, number: int, slot: int, routes: int, tolerated: float, closed: bool) -> None:
+    __slots__ = (
+        "_cutoff",
+        "_late",
+        "_routes",
+        "arrived",
+        "closed",
+        "due_at",
+        "joined",
+        "live",
+        "missed",
+        "number",
+        "pending",
+        "slot",
+        "tolerated",
+    )
+
+    def __init__(
+        self, number: int, slot: int, routes: Sequence[LearnedRoute], tolerated: float, closed: bool
+    ) -> None:
         self.number = number
         """Position in the order of beginning. A round for a heartbeat that was sent too late has the number of its slot."""
         self.slot = slot
@@ -97,12 +95,40 @@ class Round:
         """Share of heartbeats that a healthy shard may lose."""
         self.closed = closed
         """Whether no more heartbeats can join."""
-        self.entries: list[RoundEntry | None] = [None] * routes
-        """Indexed by `LearnedRoute.place`."""
+        self.live: list[Live | None] = [None] * len(routes)
+        """The state of the heartbeat on each route. None: the route has no heartbeat in this round."""
+        self.due_at = [inf] * len(routes)
         self.joined = 0
         self.pending = 0
         """Number of heartbeats that are not settled."""
         self.arrived = self.missed = 0
+        self._routes = routes
+        self._cutoff: SilenceCutoff | None = None
+        self._late: dict[int, float] = {}
+        """By place, the results of `_chance_of_silence` for `_cutoff`. Each route is in four groups."""
+
+    def has_room(self, places: range) -> bool:
+        """Return True if a heartbeat (test message) can still join this round on all these routes."""
+        return not self.closed and self.live[places.start : places.stop].count(None) == len(places)
+
+    def join(self, places: range, due_at: float) -> None:
+        """Add a heartbeat (test message) that is expected on these routes."""
+        number = len(places)
+        self.live[places.start : places.stop] = [EXPECTED] * number
+        self.due_at[places.start : places.stop] = [due_at] * number
+        self.pending += number
+        self.joined += number
+        self.closed = self.closed or self.joined == len(self.live)
+
+    def settle(self, places: Sequence[int], live: Live) -> None:
+        """Record the final state of the heartbeats (test messages) on these routes."""
+        for place in places:
+            self.live[place] = live
+        self.pending -= len(places)
+        if live is ARRIVED:
+            self.arrived += len(places)
+        elif live is MISSED:
+            self.missed += len(places)
 
     def surprise(self, places: Sequence[int], cutoff: SilenceCutoff) -> float | None:
         # 0 if all heartbeats of these routes arrived, else 1/P, where P is the probability that a healthy shard loses
@@ -112,17 +138,16 @@ class Round:
         joined = counted = 0
         missed = waiting = False
         newest_due_at = inf
-        entries = self.entries
         for place in places:
-            if (entry := entries[place]) is None:
+            if (live := self.live[place]) is None:
                 continue
             joined += 1
-            if entry.live is EXCUSED:
+            if live is EXCUSED:
                 continue
             counted += 1
-            missed = missed or entry.live is MISSED
-            waiting = waiting or entry.live in WAITING
-            newest_due_at = entry.due_at
+            missed = missed or live is MISSED
+            waiting = waiting or live in WAITING
+            newest_due_at = self.due_at[place]
         # None, not 1: otherwise an hour of excused heartbeats would count as an hour of evidence.
         if not counted:
             return None
@@ -138,18 +163,22 @@ class Round:
 
     def _union_bound(self, places: Sequence[int], cutoff: SilenceCutoff) -> float:
         # Heartbeats that arrived are included, because it is chance which of them did.
-        return sum(
-            [
-                self.tolerated + entry.late(cutoff)
-                for place in places
-                if (entry := self.entries[place]) is not None and entry.live is not EXCUSED
-            ]
-        )
+        if self._cutoff is not cutoff:
+            self._cutoff, self._late = cutoff, {}
+        counted = [
+            place for place in places if self.live[place] is not None and self.live[place] is not EXCUSED
+        ]
+        for place in counted:
+            if place not in self._late:
+                self._late[place] = self._chance_of_silence(place, cutoff)
+        return sum([self.tolerated + self._late[place] for place in counted])
+
+    def _chance_of_silence(self, place: int, cutoff: SilenceCutoff) -> float:
+        # The probability that a healthy heartbeat takes longer to arrive than this one has taken so far. `cutoff`
+        # decides how much of that time counts.
+        forgiven = cutoff.overdue_only and self.live[place] is EXPECTED
+        return 1.0 if forgiven else self._routes[place].silences.survival(cutoff.as_of - self.due_at[place])
 
     def missing(self, places: Sequence[int]) -> tuple[float, int]:
-        due_at = [
-            entry.due_at
-            for place in places
-            if (entry := self.entries[place]) is not None and entry.live in SILENT
-        ]
+        due_at = [self.due_at[place] for place in places if self.live[place] in SILENT]
         return min(due_at), len(due_at)

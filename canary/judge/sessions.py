@@ -9,7 +9,6 @@ from collections.abc import Iterable
 from math import inf
 
 from msgspec import Struct
-from msgspec.structs import replace
 
 from canary.events import (
     UNKNOWN,
@@ -21,6 +20,7 @@ from canary.events import (
     Kind,
     Labels,
     Route,
+    Shape,
     Stalled,
     Trial,
 )
@@ -34,6 +34,8 @@ AFTERMATH_S = 10.0
 
 A session that ends so soon may have died of the stall, because the shard got no ping. A session that is still there is no
 proof of a healthy shard either: as long as there are no trials at all, no missing measurement is reported."""
+
+NO_SHAPE = Shape()
 
 
 class Presence(Struct, eq=False):
@@ -76,6 +78,12 @@ class Presence(Struct, eq=False):
         self.here = self.end = End(self.canary.region, session.node, session.build, self.canary.name)
         self.alive_at = max(session.at, self.alive_at)
 
+    def labels(self, sender: End, sent_at: float) -> Labels:
+        """Return the labels of a message to this client, without its shape. `sender` has the node that accepted it."""
+        return Labels(
+            self.canary.shard, sender, self.here, NO_SHAPE, "old" if sent_at >= self.old_from else "new"
+        )
+
     @property
     def bug(self) -> str:
         """The text of a program error in this test client that prevents it from connecting, or an empty string."""
@@ -111,8 +119,11 @@ class Sessions:
         self.presences = {canary.name: Presence.of(canary) for canary in canaries}
         self.changes = Counter[str]()
         """By shard: how often a session began or ended. While it stays the same, so do the labels of all its canaries."""
-        self._attached: list[Successes] = []
-        """The results of the last period if all canaries had a session. Empty after a change."""
+        self._by_shard: dict[str, list[Presence]] = {}
+        for presence in self.presences.values():
+            self._by_shard.setdefault(presence.canary.shard, []).append(presence)
+        self._attached: dict[str, Successes] = {}
+        """The results of the last period in each shard where all canaries had a session, and none has changed since."""
         self.period_ends_at = inf
         self.stalled_at = -inf
         self._period_s = period_s
@@ -128,7 +139,7 @@ class Sessions:
                 absent.absent_since = fact.at
         if presence := self.presences.get(fact.canary):
             self.changes[presence.canary.shard] += 1
-            self._attached.clear()
+            self._attached.pop(presence.canary.shard, None)
             presence.attach(fact) if isinstance(fact, Attached) else presence.detach(fact)
 
     def advance(self, now: float) -> list[Trial]:
@@ -146,22 +157,34 @@ class Sessions:
         while self.period_ends_at <= now:
             due_at = self.period_ends_at
             self.period_ends_at += self._period_s
-        if self._attached and due_at > self.stalled_at + AFTERMATH_S:
-            self._attached = [replace(one, due_at=due_at, at=now) for one in self._attached]
-            return [*self._attached]
-        failed, attached = list[Trial](), dict[str, list[Presence]]()
-        for presence in self.presences.values():
+        if due_at <= self.stalled_at + AFTERMATH_S:
+            for presence in self.presences.values():
+                presence.ended = None
+            return []
+        failed, successes = list[Trial](), list[Successes]()
+        for shard, presences in self._by_shard.items():
+            if (known := self._attached.get(shard)) is not None:
+                successes.append(Successes(Aspect.SESSION, due_at, now, None, known.routes, known.labels))
+            elif attached := self._check(presences, due_at, now, failed):
+                successes.append(_successes(attached, due_at, now))
+                if len(attached) == len(presences):
+                    self._attached[shard] = successes[-1]
+        return [*failed, *successes]
+
+    def _check(
+        self, presences: list[Presence], due_at: float, now: float, failed: list[Trial]
+    ) -> list[Presence]:
+        # Returns the canaries whose session has lasted for the whole period, and adds the failures of the others to `failed`.
+        attached = []
+        for presence in presences:
             ended, presence.ended = presence.ended, None
-            if due_at <= self.stalled_at + AFTERMATH_S or (ended.bug if ended else presence.bug):
+            if ended.bug if ended else presence.bug:
                 continue
             if ended is None and presence.session is not None:
-                attached.setdefault(presence.canary.shard, []).append(presence)
+                attached.append(presence)
             elif self._is_down(presence, ended, now):
                 failed.append(_failure(presence, ended or presence.detached, due_at, now))
-        successes = [_successes(presences, due_at, now) for presences in attached.values()]
-        if sum(map(len, attached.values())) == len(self.presences):
-            self._attached = successes
-        return [*failed, *successes]
+        return attached
 
     def _is_down(self, presence: Presence, ended: Detached | None, now: float) -> bool:
         if ended is not None:

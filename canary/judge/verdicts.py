@@ -4,10 +4,8 @@ The first row that fits decides. A verdict depends only on the facts known, so a
 """
 
 from canary.events import Oracle, Verdict
+from canary.judge.batches import IN_TIME
 from canary.judge.entry import LedgerEntry, RouteState
-
-IN_TIME = (Verdict.DELIVERED, "arrived in time")
-"""The verdict of nearly every heartbeat. A constant, because building it each time costs measurable time."""
 
 
 def judge(entry: LedgerEntry, state: RouteState) -> tuple[Verdict, str] | None:

@@ -19,7 +19,6 @@ from canary.events import (
     Alive,
     Canary,
     Change,
-    Closed,
     Delayed,
     Fact,
     Finding,
@@ -40,7 +39,7 @@ from canary.events import (
     Stalled,
     Trial,
 )
-from canary.judge.batches import Batch, Deliveries, Expected, Successes, flat
+from canary.judge.batches import Batch, Completed, Deliveries, Expected, Successes, flat
 from canary.judge.blind import Attempt, BlindDetector
 from canary.judge.detector import Detector
 from canary.judge.incident import Incidents
@@ -197,7 +196,7 @@ class Watch:
     def _spread(self, findings: list[Finding | Batch]) -> list[Finding | Batch]:
         # Passes each finding to the parts that need it. What follows from it is appended to the same list, so the loop reaches it too.
         for number, finding in enumerate(findings):
-            if type(finding) is Closed:  # one in six findings, and only for the outputs
+            if type(finding) is Completed:  # only for the outputs
                 continue
             if isinstance(finding, Deliveries):
                 findings += self._detector.deliver(finding)

@@ -53,6 +53,7 @@ from canary.events import (
     Unanswered,
     trace_url,
 )
+from canary.judge.batches import Completed
 from canary.judge.restart import STILL_OPEN
 from canary.outputs.text import (
     clock_text,
@@ -193,7 +194,7 @@ class LogBuilder:
     _troubles: dict[str, float] = field(default_factory=dict)
     """Recent reasons why this agent could not observe, each with the time of the last report."""
 
-    def observe(self, event: Event) -> list[LogEntry]:
+    def observe(self, event: Event | Completed) -> list[LogEntry]:
         """Process one event, and return the log entries that are ready to be written. The list is often empty.
 
         Equal events are counted for a second before they are returned as a single entry.
@@ -249,12 +250,12 @@ class LogBuilder:
                 )
         return entries
 
-    def needs(self, event: Event) -> bool:
+    def needs(self, event: Event | Completed) -> bool:
         """Return True if `observe` must get this event.
 
         Most events are not logged. While entries wait to be combined, some of these show that the second is over.
         """
-        return not _is_ordinary(event) or (type(event) is Closed and self._waiting())
+        return not _is_ordinary(event) or (type(event) in (Completed, Closed) and self._waiting())
 
     def flush(self) -> list[LogEntry]:
         """Return the remaining log entries. Call this method after the last event.
@@ -362,7 +363,7 @@ class LogBuilder:
         return f"{wrong.reason}, since {clock_text(wrong.since_at + self.wall_offset_s)}"
 
 
-def _is_ordinary(event: Event) -> bool:
+def _is_ordinary(event: Event | Completed) -> bool:
     # True for nearly all events. Trying all cases of `LogBuilder.observe` for them would cost half as much as judging the heartbeats.
     if isinstance(event, Settled):
         return not event.flags
@@ -370,7 +371,7 @@ def _is_ordinary(event: Event) -> bool:
         return event.failed is None
     if isinstance(event, Acked):
         return not event.remark
-    return type(event) in UNLOGGED
+    return type(event) in UNLOGGED or type(event) is Completed
 
 
 def _maintenance_text(changed: MaintenanceChanged) -> str:

@@ -6,7 +6,7 @@ Every event of the agent passes through `LiveState.observe`, so that it must cos
 import math
 from array import array
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import chain, groupby, islice, repeat
 
 from canary.events import (
     Acked,
@@ -41,7 +41,7 @@ from canary.events import (
     Tolerated,
     Trial,
 )
-from canary.judge.batches import Deliveries, Successes
+from canary.judge.batches import Arrivals, Deliveries, Successes
 from canary.judge.maintenance import CurrentMaintenance
 from canary.judge.spotcheck import MatrixPlace, place_of
 from canary.outputs.trend import RatioWindow
@@ -81,13 +81,17 @@ class _RouteHistory:
 
     sender_node: str
     receiver_node: str
+    is_within_region: bool
     latencies: "array[float]"
     """The latencies of the shard to which new ones are added."""
     reach_trend: RatioWindow
     latency_trend: RatioWindow
     """The trends of the shard to which new results are added."""
-    arrived: dict[HeartbeatId, bool] = field(default_factory=dict)
     at: float = 0.0
+    streak: int = 0
+    """The number of messages that arrived after those in `_arrived`. Their results are final, so they need no ids."""
+    _arrived: dict[object, bool] = field(default_factory=dict)
+    """By the id of the message."""
 
     def is_at(self, labels: Labels) -> bool:
         """Return True if both clients are still connected to the same chat servers."""
@@ -95,20 +99,39 @@ class _RouteHistory:
 
     def note(self, heartbeat: HeartbeatId, arrived: bool, at: float) -> bool:
         """Store whether a message has arrived. Return False if an earlier result is replaced."""
-        known, self.at = self.arrived, at
+        known, self.at = self._results(), at
         is_new = heartbeat not in known
-        known[heartbeat] = arrived
+        self._add(heartbeat, arrived)
+        return is_new
+
+    def forget(self, heartbeat: HeartbeatId) -> bool:
+        """Remove the result of a message. Return False if there was none."""
+        return self._results().pop(heartbeat, None) is not None
+
+    def latest(self) -> list[bool]:
+        """Return whether each of the last five messages has arrived, the newest first."""
+        results = chain(repeat(True, self.streak), reversed(self._arrived.values()))
+        return [*islice(results, HEARTBEATS_SHOWN)]
+
+    def _results(self) -> dict[object, bool]:
+        streak, self.streak = self.streak, 0
+        for _ in range(min(streak, HEARTBEATS_KNOWN)):
+            self._add(object(), True)
+        return self._arrived
+
+    def _add(self, key: object, arrived: bool) -> None:
+        known = self._arrived
+        known[key] = arrived
         while len(known) > HEARTBEATS_SHOWN:
             oldest = next(iter(known))
             if not known[oldest] and len(known) <= HEARTBEATS_KNOWN:
                 break
             del known[oldest]
-        return is_new
 
-    def add_latency(self, latency_s: float) -> None:
-        self.latencies.append(latency_s)
-        if len(self.latencies) > LATENCIES_MAX:
-            del self.latencies[0]
+    def add_latencies(self, due_at: float, latencies_s: list[float]) -> None:
+        self.latencies.fromlist(latencies_s)
+        del self.latencies[:-LATENCIES_MAX]
+        self.latency_trend.put(due_at, sum(latencies_s), len(latencies_s))
 
 
 @dataclass(slots=True)
@@ -157,6 +180,8 @@ class LiveState:
     _tracks: dict[tuple[MatrixPlace, Route], _RouteHistory] = field(default_factory=dict)
     _latest: dict[Route, _RouteHistory] = field(default_factory=dict)
     """The present track of each route."""
+    _by_sender: dict[CanaryName, tuple[tuple[Labels, ...], list[_RouteHistory]]] = field(default_factory=dict)
+    """The labels of the routes of each sender at its last heartbeat, and the tracks that belong to them."""
     _reach: RatioWindow = field(default_factory=_recent)
     _leaks: dict[str, RatioWindow] = field(default_factory=dict)
     _clock_doubts: dict[str, float] = field(default_factory=dict)
@@ -256,14 +281,13 @@ class LiveState:
             node = self.sessions.get(route.receiver, cell.receiver_node)
             if track.at < self.now - FORGOTTEN_S or node not in (None, cell.receiver_node):
                 del self._tracks[cell, route]
+                self._by_sender.pop(route.sender, None)
                 if self._latest.get(route) is track:
                     del self._latest[route]
             elif node is None:
                 gone.add(cell)
             else:
-                tallies.setdefault(cell, []).extend(
-                    islice(reversed(track.arrived.values()), HEARTBEATS_SHOWN)
-                )
+                tallies.setdefault(cell, []).extend(track.latest())
         known: dict[MatrixPlace, Rate | None] = {
             cell: Rate(arrived.count(False), len(arrived)) for cell, arrived in tallies.items() if arrived
         }
@@ -271,25 +295,34 @@ class LiveState:
 
     def observe_deliveries(self, event: Deliveries) -> None:
         """Process the arrival of a heartbeat (test message) at several receivers, as `observe` does for one of them."""
-        due_at, settled = event.due_at, event.settled
-        heartbeat, shard = settled[0].heartbeat, settled[0].labels.shard
-        self.now = max(self.now, settled[-1].at)
-        extra_s = self._clock_doubts.get(shard, 0.0) + due_at - event.began_at
-        new, trend, sums = 0, None, [0.0, 0.0]
-        for one in settled:
-            track = self._latest.get(one.route)
-            if track is None or not track.is_at(one.labels):
-                track = self._track_of(event.outcome(one))
-            new += track.note(heartbeat, True, one.at)
-            if one.latency_s is not None:
-                if track.latency_trend is not trend:
-                    trend = track.latency_trend
-                    sums = trend.sums(due_at)
-                track.add_latency(one.latency_s + extra_s)
-                sums[0] += one.latency_s + extra_s
-                sums[1] += 1
+        table, self.now = event.arrivals, max(self.now, event.at)
+        if (tracks := self._tracks_of_sender(table)) is None:
+            for outcome in event.outcomes():
+                self._observe_outcome(outcome)
+            return
+        due_at, shard, at = table.heartbeat.due_at, table.heartbeat.shard, event.at
+        from_at = table.began_at - self._clock_doubts.get(shard, 0.0)
+        # The routes within the region share their latencies, and so do all others.
+        for _, places in groupby(event.places, key=[track.is_within_region for track in tracks].__getitem__):
+            latencies_s = []
+            for place in places:
+                track = tracks[place]
+                track.streak += 1
+                track.at = at
+                latencies_s.append(table.received_at[place] - from_at)
+            track.add_latencies(due_at, latencies_s)
         for reach in (self._reach, self.reach_trends[shard]):
-            reach.put(due_at, len(settled), new)
+            reach.put(due_at, len(event.places), len(event.places))
+
+    def _tracks_of_sender(self, table: Arrivals) -> list[_RouteHistory] | None:
+        # Returns None if one of the routes has no track yet.
+        labels, tracks = self._by_sender.get(table.heartbeat.sender, ((), []))
+        if labels is not table.labels:
+            tracks = [*filter(None, map(self._track_at, table.routes, table.labels))]
+            if len(tracks) < len(table.routes):
+                return None
+            self._by_sender[table.heartbeat.sender] = table.labels, tracks
+        return tracks
 
     def observe_successes(self, event: Successes) -> None:
         """Process several successful tests, as `observe` does for each of them."""
@@ -303,11 +336,9 @@ class LiveState:
         live, heartbeat, due_at = outcome.live, outcome.heartbeat, outcome.due_at
         if live is Live.EXPECTED:
             return
-        track = self._latest.get(outcome.route)
-        if track is None or not track.is_at(outcome.labels):
-            track = self._track_of(outcome)
+        track = self._track_at(outcome.route, outcome.labels) or self._track_of(outcome)
         if live is Live.EXCUSED:
-            was_known = track.arrived.pop(heartbeat, None) is not None
+            was_known = track.forget(heartbeat)
             self._reach.put(due_at, 0, -was_known)
             track.reach_trend.put(due_at, 0, -was_known)
             return
@@ -317,8 +348,11 @@ class LiveState:
         track.reach_trend.put(due_at, arrived, is_new)
         if arrived and outcome.latency_s is not None:
             latency_s = outcome.latency_s + self._clock_doubts.get(outcome.labels.shard, 0.0)
-            track.add_latency(latency_s)
-            track.latency_trend.put(due_at, latency_s, 1)
+            track.add_latencies(due_at, [latency_s])
+
+    def _track_at(self, route: Route, labels: Labels) -> _RouteHistory | None:
+        track = self._latest.get(route)
+        return track if track is not None and track.is_at(labels) else None
 
     def _track_of(self, outcome: Outcome) -> _RouteHistory:
         # Called for the first heartbeat on a route, and when a canary has moved to another node.
@@ -334,6 +368,7 @@ class LiveState:
             _RouteHistory(
                 cell.sender_node,
                 cell.receiver_node,
+                together,
                 self.latencies.setdefault(key, array("d")),
                 self.reach_trends.setdefault(labels.shard, RatioWindow(TREND_S, TREND_STEP_S)),
                 self.latency_trends.setdefault(key, RatioWindow(TREND_S, TREND_STEP_S)),

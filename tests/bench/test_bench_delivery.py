@@ -23,7 +23,7 @@ from canary.agent import frozen_heap
 from canary.events import Closed, Event, EventHandlers, Fact, Received, Settled, Verdict
 from canary.fleet.judging import FactQueue
 from canary.journal import open_journal, thread, write_journal
-from canary.judge.batches import Batch, flat
+from canary.judge.batches import Batch, Completed, flat
 from canary.judge.selfcheck import TICK_S
 from canary.judge.watch import Watch
 from canary.outputs.metrics.exposition import exposition
@@ -102,7 +102,7 @@ async def test_cost_of_a_delivery(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
                 await trio.sleep(WRITTEN_S)
                 others = time.process_time() - time.thread_time() - others
                 verdicts |= {event.verdict for event in flat(events) if isinstance(event, Settled)}
-                heartbeats += sum(isinstance(event, Closed) for event in events)
+                heartbeats += sum(isinstance(event, Closed | Completed) for event in events)
                 if not count:
                     continue
                 spent = [after - before for before, after in pairwise(times)]

@@ -37,7 +37,7 @@ from canary.fleet.judging import (
 )
 from canary.judge.batches import Deliveries
 from canary.testing.memory import MemoryNetwork
-from tests.outputs.records import FAR, heartbeat, settled
+from tests.outputs.records import FAR, deliveries, heartbeat, settled
 
 FACTS_MAX, LOOKUPS_MAX, RECEIPTS_MAX, JUDGED_TOGETHER = 10_000, 1000, 5000, 100
 """The limits are written as numbers here, so that a changed one fails a test."""
@@ -378,7 +378,7 @@ async def test_each_output_gets_the_deliveries_of_a_heartbeat_in_the_form_that_i
     nursery, autojump_clock
 ):
     """Outputs that know no batches get the separate events."""
-    batch = Deliveries(100.0, 100.0, (settled(heartbeat()), settled(heartbeat(), FAR)))
+    batch = deliveries(heartbeat(), settled(heartbeat()), settled(heartbeat(), FAR))
 
     class Delivering(Watching):
         found: Sequence[Deliveries] = (batch,)
@@ -399,4 +399,4 @@ async def test_each_output_gets_the_deliveries_of_a_heartbeat_in_the_form_that_i
     with trio.move_on_after(1.0):
         await task.run()
     assert (every, outcomes) == ([*batch.events()], [*batch.outcomes()])
-    assert (verdicts, whole) == ([*batch.settled], [batch])
+    assert (verdicts, whole) == ([batch.arrivals.verdict(place) for place in (0, 1)], [batch])

@@ -5,37 +5,32 @@ import zlib
 import pytest
 from msgspec.structs import replace
 
-from canary.events import Flag, Stamp, Verdict
+from canary.events import FailedElsewhere, Shape, Stamp
 from canary.journal.compact import CompactRows, is_compact
 from canary.journal.rows import closed_on_wall, unpack_closed
-from tests.outputs.records import (
-    FAR,
-    OUTSIDER,
-    WALL_OFFSET_S,
-    closed,
-    complete_record,
-    failed,
-    heartbeat,
-    labels,
-    settled,
+from tests.journal.journals import opened
+from tests.outputs.records import FAR, WALL_OFFSET_S, completed, heartbeat, labels, settled
+
+ROW_OF_FORMAT_5 = (
+    "9ec4bf78bbc8aea5f0ed96bb0e83300c452f1f94a1fc4f5551819850aad04e15ff8e79d831101e4a960edd822d4589efd121dfad"
+    "2b33a5ca4f6b288fb7b999425973aeb23ce1ed092d4f445d44fb122b5de2d096725835d9dada722cb03cf7259485b05d0e4011ec"
+    "1bcf6898b162190b9421202389609dd60664dfbc32c473bc13f64b843ea8261a0dfd9c28d547fba2053f05b838711a70581c0b39"
+    "35fe2c9cef97ff380b77894444391cb8960795ab1a3bc0317f72509573d68d71753d19e8b97ab065312e75732d656173742d312d"
+    "612e32cb000000000000000002cb4059800000000000cb41d954fc59800000cb40598010624dd2f2cb4059803126e978d5cb4059"
+    "804189374bc7cb000000000000000092cb4059804189374bc7cb4059804189374bc792cb40598046cfb2b041cb40598851eb851e"
+    "b8c0c4020000313925a6"
 )
+"""`arrived(2, 0.00432198, 0.13)` in hexadecimal, as an earlier version has written it. It must never change."""
 
 
-def arrived(seq, *latencies_s, **changes):
-    """Return a heartbeat that arrived at both receivers, with exact latencies as the judge computes them."""
-    of = heartbeat(seq, 100.0 + seq)
-    routes = [
-        replace(
-            one, received_at=of.due_at + latency_s, latency_s=of.due_at + latency_s - of.due_at, **changes
-        )
+def arrived(seq, *latencies_s, shape=None, **changes):
+    """Return a heartbeat that arrived at both receivers. `changes` are values of its result at the last receiver."""
+    of = replace(heartbeat(seq, 100.0 + seq), shape=shape or Shape())
+    near, far = (
+        replace(one, received_at=of.due_at + latency_s)
         for one, latency_s in zip((settled(of), settled(of, FAR)), latencies_s or (0.004, 0.1), strict=True)
-    ]
-    return closed(of, *routes)
-
-
-def changed(record, **changes):
-    """Return a heartbeat with other values of its result at the last receiver."""
-    return replace(record, settled=(*record.settled[:-1], replace(record.settled[-1], **changes)))
+    )
+    return completed(of, near, replace(far, **changes))
 
 
 def test_ordinary_heartbeats_are_read_back_exactly():
@@ -43,60 +38,57 @@ def test_ordinary_heartbeats_are_read_back_exactly():
     for record in (
         arrived(1),
         arrived(2, 0.00432198, 0.13),
-        changed(arrived(3), stamp=Stamp.COALESCED),
-        changed(arrived(4), stamp=Stamp.USER),
-        changed(arrived(5), latency_s=0.5),
+        arrived(3, stamp=Stamp.COALESCED),
+        arrived(4, stamp=Stamp.USER),
+        arrived(5, shape=Shape("größer\2", "large", "unicode")),
         replace(arrived(5), latency_error_s=None),
         replace(arrived(6), latency_error_s=0.25, remote=True),
     ):
         body = rows.pack(record, WALL_OFFSET_S)
         assert is_compact(body)
-        assert unpack_closed(body) == closed_on_wall(record, WALL_OFFSET_S)
+        assert unpack_closed(body) == closed_on_wall(record.closed(), WALL_OFFSET_S)
+
+
+def test_a_compact_row_of_format_5_is_read():
+    assert unpack_closed(bytes.fromhex(ROW_OF_FORMAT_5)) == arrived(2, 0.00432198, 0.13).closed()
 
 
 def test_a_row_has_the_labels_of_its_own_heartbeat():
     """The form of the heartbeat before must not be used if a field without a gap has changed."""
-    rows = CompactRows()
+    rows, same = CompactRows(), arrived(5)
     records = [
         arrived(1),
-        changed(arrived(2), labels=labels("us-east-2", build="good-2")),
-        changed(arrived(3), reason="arrived in time; late in the store"),
-        changed(arrived(4), stored=True),
-        replace(arrived(5), node="us-east-3"),
-        replace(arrived(6), settled=arrived(6).settled[:1]),
+        arrived(2, labels=labels("us-east-2", build="good-2")),
+        arrived(3, labels=labels("us-east-3")),
+        arrived(4, labels=replace(labels("us-east-3"), session="old")),
+        same,
+        replace(same, node="us-east-3"),
+        replace(same, node="us-east-3", build="good-2"),
+        completed(heartbeat(6), settled(heartbeat(6))),
+        completed(heartbeat(6), replace(settled(heartbeat(6)), route=settled(heartbeat(6), FAR).route)),
         arrived(7),
     ]
     found = [unpack_closed(rows.pack(record, 0.0)) for record in records]
-    assert found == records
+    assert found == [record.closed() for record in records]
 
 
-@pytest.mark.parametrize(
-    "record",
-    [
-        failed(heartbeat()),
-        complete_record(),
-        changed(arrived(1), verdict=Verdict.LATE),
-        changed(arrived(1), flags=frozenset({Flag.DUPLICATED})),
-        changed(arrived(1), fan_out_span_id="0123456789abcdef", fan_out_wall=1.0),
-        replace(arrived(1), leaks=(OUTSIDER,)),
-        replace(arrived(1), answer="HTTP 500"),
-        replace(arrived(1), looks=failed(heartbeat()).looks),
-        replace(arrived(1), settled=()),
-    ],
-)
-def test_all_other_heartbeats_need_a_whole_record(record):
+def test_the_form_is_made_once_for_all_shapes_and_all_ages_of_sessions(monkeypatch):
+    """Sessions are renewed all the time, and making a form takes as long as ten rows."""
     rows = CompactRows()
     rows.pack(arrived(1), 0.0)
-    assert rows.pack(record, 0.0) is None
+    monkeypatch.setattr("canary.journal.compact.compress", pytest.fail)
+    record = arrived(2, shape=Shape("b", "large"), labels=replace(labels("us-east-2"), session="old"))
+    assert unpack_closed(rows.pack(record, 0.0)) == record.closed()
 
 
-def test_a_void_heartbeat_needs_a_whole_record_if_it_did_not_arrive_or_was_not_answered():
-    """The form is the one of void heartbeats that did arrive."""
-    rows, void = CompactRows(), {"verdict": Verdict.VOID, "reason": "the agent stalled"}
-    assert is_compact(rows.pack(changed(arrived(1), **void), 0.0))
-    assert rows.pack(changed(arrived(2), **void, received_at=None, latency_s=None, stamp=None), 0.0) is None
-    assert rows.pack(replace(changed(arrived(3), **void), answered_at=None), 0.0) is None
-    assert is_compact(rows.pack(changed(arrived(4), **void), 0.0))
+def test_a_heartbeat_with_spans_of_the_server_or_a_failure_elsewhere_is_stored_whole(path):
+    plain, spanned, marked = arrived(1), arrived(2), arrived(3)
+    spanned.arrivals.spans = {1: ("0123456789abcdef", 1.0)}
+    with opened(path, wall_offset_s=0.0) as journal:
+        journal.append([FailedElsewhere(marked.heartbeat.id, 1.0), plain, spanned, marked])
+        found = [row.closed for row in journal.heartbeats_after(0, 10)]
+    assert found == [plain.closed(), spanned.closed(), replace(marked.closed(), failed_elsewhere=True)]
+    assert [one.fan_out_span_id for one in found[1].settled] == ["", "0123456789abcdef"]
 
 
 def test_a_damaged_row_is_never_read():

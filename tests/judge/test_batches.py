@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from canary.events import Attached, Finding, IncidentId, Outcome, Received, Sent, Trial
-from canary.judge.batches import Batch, Deliveries, Expected, Successes, flat
+from canary.judge.batches import Batch, Completed, Deliveries, Expected, Successes, flat
 from canary.judge.detector import Detector
 from canary.judge.history import RECENT_MAX, History, TrialRecord, source_of
 from canary.judge.watch import JOINED, Watch
@@ -113,10 +113,10 @@ def place(record: TrialRecord) -> tuple[float, tuple[str, str]]:
 
 
 def test_the_history_forgets_the_oldest_arrivals():
-    (event, *_) = [one for one in findings() if isinstance(one, Deliveries) and len(one.settled) > 1]
-    history, size = History(), len(event.settled)
-    for number in range(2 * RECENT_MAX // size):
-        history.postpone_all(replace(event, due_at=float(number)))
+    (event, *_) = [one for one in findings() if isinstance(one, Deliveries) and len(one.places) > 1]
+    history, size = History(), len(event.places)
+    for _ in range(2 * RECENT_MAX // size):
+        history.postpone_all(event)
     assert RECENT_MAX <= history._deliveries.size < RECENT_MAX + size
 
 
@@ -127,7 +127,7 @@ def test_the_live_page_shows_the_same():
             one.observe_deliveries(finding)
         elif isinstance(finding, Successes):
             one.observe_successes(finding)
-        elif not isinstance(finding, Expected):
+        elif not isinstance(finding, Expected | Completed):
             one.observe(finding)
         for event in flat([finding]):
             other.observe(event)

@@ -1,10 +1,16 @@
 """Labels name both ends of a route, the heartbeat, and the age of the session."""
 
+import pytest
+
 from canary.events import (
+    AuditDue,
     Live,
     Shape,
 )
+from canary.judge.entry import LedgerEntry
+from canary.judge.ledger import Ledger
 from canary.judge.sessions import OLD_S
+from tests.judge import troubled
 from tests.judge.ledger_rig import FAR, NODES, SENDER, Rig
 
 
@@ -34,3 +40,32 @@ def test_a_heartbeat_that_arrives_on_a_replaced_session_has_the_label_new():
     rig.receive(beat, FAR)
     assert [rig.outcomes(one)[-1].labels.session for one in (other, beat)] == ["old", "new"]
     assert rig.lives(beat)[-1] is Live.ARRIVED
+
+
+@pytest.mark.parametrize("seed", range(25))
+def test_a_plain_entry_gives_the_same_findings_as_a_state_for_each_route(seed, monkeypatch):
+    """The short way of ordinary heartbeats must never decide anything else than the rules for all others."""
+    plain = troubled.findings(seed)
+    assert plain == troubled.findings(seed, together=False)
+    report_expected = Ledger._report_expected
+
+    def report_and_unfold(ledger: Ledger, entry: LedgerEntry, at: float) -> None:
+        report_expected(ledger, entry, at)
+        entry.unfold()
+
+    monkeypatch.setattr(Ledger, "_report_expected", report_and_unfold)
+    assert plain == troubled.findings(seed)
+
+
+def test_an_ordinary_heartbeat_stays_plain_although_it_is_looked_up(monkeypatch):
+    monkeypatch.setattr(LedgerEntry, "unfold", pytest.fail)
+    rig = Rig()
+    for second in range(10):
+        beat = rig.send(answered=False)
+        rig.receive(beat, FAR)
+        rig.ack(beat, node="node-9")
+        rig.receive(beat, SENDER)
+        rig.until(second + 1)
+    rig.until(12)
+    assert sum(isinstance(finding, AuditDue) for finding in rig.findings) == 2
+    assert rig.ledger.unsettled == 0

@@ -316,7 +316,9 @@ def test_a_settled_heartbeat_is_restored_from_its_record(monkeypatch):
         return rig.findings
 
     restored = findings()
-    monkeypatch.setattr(LedgerEntry, "is_plain", False)  # the ledger keeps the heartbeat as it is
+    monkeypatch.setattr(
+        LedgerEntry, "whole_record", lambda _: None
+    )  # the ledger keeps the heartbeat as it is
     assert restored == findings()
 
 

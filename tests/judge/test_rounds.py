@@ -5,7 +5,7 @@ import pytest
 from canary.config import Detection
 from canary.events import Live
 from canary.judge.learned import Latencies, Silences
-from canary.judge.rounds import SETTLED, LearnedRoute, Round, RoundEntry, SilenceCutoff
+from canary.judge.rounds import SETTLED, LearnedRoute, Round, SilenceCutoff
 
 TOLERATED = Detection().tolerated_loss
 PAIR = (0, 1)
@@ -21,11 +21,8 @@ def learned(place: int = 0) -> LearnedRoute:
 
 def round_of(*states: Live | None, closed: bool = True) -> Round:
     """Return a round with one heartbeat in each of these states, due at 0 s, 1 s and so on; None is not sent yet."""
-    made = Round(0, 0, len(states), TOLERATED, closed)
-    made.entries = [
-        None if live is None else RoundEntry(float(place), learned(place), made, live)
-        for place, live in enumerate(states)
-    ]
+    made = Round(0, 0, [learned(place) for place in range(len(states))], TOLERATED, closed)
+    made.live, made.due_at = [*states], [float(place) for place in range(len(states))]
     return made
 
 

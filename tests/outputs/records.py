@@ -1,5 +1,6 @@
 """Events of a small fleet: two nodes of the shard `us-east`, one sender, and its heartbeats with their results."""
 
+from array import array
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 
@@ -39,6 +40,7 @@ from canary.events import (
     Trial,
     Verdict,
 )
+from canary.judge.batches import Arrivals, Completed, Deliveries
 
 WALL_OFFSET_S = 1_700_000_000.0
 SENDER = CanaryName("us-east-1-a")
@@ -108,6 +110,27 @@ def closed(of: Heartbeat, *routes: Settled, looks: tuple[Looked, ...] = ()) -> C
         settled=routes or (settled(of), settled(of, FAR)),
         at=max((route.at for route in routes), default=of.due_at + 0.004),
     )
+
+
+def deliveries(of: Heartbeat, *routes: Settled, began_at: float | None = None) -> Deliveries:
+    """Return the batch that stands for these verdicts of a heartbeat. All must be `delivered`."""
+    table = Arrivals(
+        of,
+        of.due_at if began_at is None else began_at,
+        tuple(one.route for one in routes),
+        tuple(replace(one.labels, shape=Shape()) for one in routes),
+        [one.stamp for one in routes],
+        array("d", [one.received_at for one in routes]),
+        array("d", [one.at for one in routes]),
+    )
+    return Deliveries(table, range(len(routes)), routes[-1].at)
+
+
+def completed(of: Heartbeat, *routes: Settled) -> Completed:
+    """Return the batch that stands for `closed` with these verdicts."""
+    whole = closed(of, *routes)
+    table = deliveries(of, *whole.settled).arrivals
+    return Completed(table, whole.sent_at, whole.answered_at, whole.node, whole.build, whole.at)
 
 
 def failed(of: Heartbeat) -> Closed:

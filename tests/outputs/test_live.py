@@ -20,7 +20,7 @@ from canary.events import (
     Tier,
     Tolerated,
 )
-from canary.judge.batches import Deliveries, Successes
+from canary.judge.batches import Successes
 from canary.judge.spotcheck import MatrixPlace
 from canary.outputs.live import FORGOTTEN_S, HEARTBEATS_KNOWN, HEARTBEATS_SHOWN, LATENCIES_MAX, LiveState
 from tests.outputs.records import (
@@ -29,6 +29,7 @@ from tests.outputs.records import (
     SENDER,
     WALL_OFFSET_S,
     alarm,
+    deliveries,
     heartbeat,
     incident,
     incident_changed,
@@ -120,22 +121,31 @@ def test_a_heartbeat_that_was_sent_early_does_not_make_its_latency_shorter():
 def test_a_heartbeat_that_arrived_everywhere_counts_like_one_event_for_each_receiver(elsewhere):
     """The judge joins these events, so nearly all deliveries are counted in this way."""
     joined, separate = state_of(*elsewhere), state_of(*elsewhere)
-    for of in (heartbeat(1, 99.75), heartbeat(2, 99.75)):
-        unmeasured = replace(settled(of, latency_s=None), route=Route(FAR, FAR))
-        node = f"us-east-{1 + of.seq}"  # the receivers have moved before the second one
+    late = None
+    for seq in range(1, 14):
+        of = heartbeat(seq, 99.75)
+        node = "us-east-2" if seq < 3 else "us-east-3"  # the receivers have moved before the third one
         away = replace(settled(of, FAR, latency_s=0.75), labels=labels(node, "singapore"))
-        receivers = settled(of, latency_s=0.5), away, replace(away, route=Route(FAR, NEAR)), unmeasured
-        together = Deliveries(99.75, 100.0, receivers)
-        if of.seq == 2:
-            for state in (joined, separate):
-                state.observe(replace(together.outcome(receivers[1]), live=Live.OVERDUE))
+        receivers = away, settled(of, latency_s=0.5), replace(away, route=Route(SENDER, SENDER))
+        together = deliveries(of, *receivers, began_at=100.0)
+        if seq == 5:
+            late = together.arrivals.outcome(0)
+            events, together = [replace(late, live=Live.OVERDUE)], replace(together, places=[2, 1])
+        else:
+            events = [late] if seq == 13 else []
+        for event in events:
+            joined.observe(event)
+            separate.observe(event)
         joined.observe_deliveries(together)
         for one in together.events():
             separate.observe(one)
-    assert joined == separate
+        assert joined.rates() == separate.rates()
+        assert any(rate.missed for rate in joined.rates().values()) == (5 <= seq < 10)
+    for part in ("now", "homes", "latencies", "reach_trends", "latency_trends"):
+        assert getattr(joined, part) == getattr(separate, part)
     assert joined.reach() == 1.0
-    assert [*joined.latencies["us-east", True]] == [0.375 if elsewhere else 0.25] * 2
-    assert [*joined.latencies["us-east", False]] == [0.625 if elsewhere else 0.5] * 4
+    assert [*joined.latencies["us-east", True]] == [0.375 if elsewhere else 0.25] * 13
+    assert [*joined.latencies["us-east", False]] == [0.625 if elsewhere else 0.5] * 26
 
 
 def test_successful_tests_count_like_one_event_for_each():
@@ -158,11 +168,11 @@ def test_memory_is_bounded_on_a_route_that_never_changes():
     count = LATENCIES_MAX + 100
     state = state_of(*(replace(outcome(seq), latency_s=float(seq)) for seq in range(count)))
     (track,) = state._latest.values()
-    assert len(track.arrived) == HEARTBEATS_SHOWN
+    assert len(track._arrived) == HEARTBEATS_SHOWN
     assert list(state.latencies["us-east", True]) == list(range(100, count))
     for seq in range(1000, 1200):
         state.observe(outcome(seq, Live.OVERDUE))
-    assert len(track.arrived) == HEARTBEATS_KNOWN, "each is reported again at its deadline"
+    assert len(track._arrived) == HEARTBEATS_KNOWN, "each is reported again at its deadline"
 
 
 def test_memory_is_bounded_although_node_names_change_and_the_screen_is_not_drawn():

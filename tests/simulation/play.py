@@ -224,7 +224,7 @@ class Life:
             if isinstance(event, kinds):
                 found.append(told)
             elif has_batches and isinstance(event, Deliveries) and Outcome not in kinds:
-                found += [(at, settled) for settled in event.settled]
+                found += [(at, settled) for settled in map(event.arrivals.verdict, event.places)]
             elif has_batches and isinstance(event, Expected | Deliveries):
                 found += [(at, one) for one in event.events() if isinstance(one, kinds)]
         return found

@@ -152,7 +152,7 @@ class _RunResult:
             self.failed += event.verdict in FAILED
 
     def _count_deliveries(self, event: Deliveries) -> None:
-        self.delivered += len(event.settled)
+        self.delivered += len(event.places)
 
     def _observe_blindness(self, event: Blind) -> None:
         self.blind = not event.over

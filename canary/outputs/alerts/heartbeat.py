@@ -44,9 +44,7 @@ class AgentActivity:
         if isinstance(event, Outcome):
             if event.live in JUDGED and event.at > self._judged_at:
                 self._judged_at = event.at
-        elif isinstance(event, Deliveries):
-            self._judged_at = max(self._judged_at, event.settled[-1].at)
-        elif isinstance(event, (Trial, Successes)):
+        elif isinstance(event, (Deliveries, Trial, Successes)):
             self._judged_at = max(self._judged_at, event.at)
         elif isinstance(event, Stalled):
             self._stalled_at = event.at

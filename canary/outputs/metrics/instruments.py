@@ -50,7 +50,7 @@ from canary.events import (
     sender_of,
 )
 from canary.events import Live as LivePath
-from canary.judge.batches import Deliveries, Expected, Successes, ignore
+from canary.judge.batches import Completed, Deliveries, Expected, Successes, ignore
 from canary.judge.maintenance import CurrentMaintenance
 
 SERVICE_LEVEL_VERDICTS = tuple(
@@ -410,7 +410,9 @@ class _RouteCounts:
 
     labels: LabelValues
     latency: Histogram
-    verdicts: Counter[Verdict] = field(default_factory=Counter)
+    delivered: int = 0
+    others: Counter[Verdict] | None = None
+    """The counts of all other verdicts. Most routes never have one."""
     exercised_at: float | None = None
 
 
@@ -472,6 +474,8 @@ class Metrics:
         self._counts: dict[Instrument, Counter[Hashable]] = defaultdict(Counter)
         self._latencies: dict[LabelValues, Histogram] = defaultdict(Histogram)
         self._routes = {route: self._route_counts(route) for route in routes}
+        self._counts_by_routes: dict[tuple[Route, ...], list[_RouteCounts | None]] = {}
+        """The same counts, for all routes of each sender."""
         self._latency_errors: dict[str, float | None] = {}
         """By shard. None: unknown."""
         self._lags: dict[str, Histogram] = defaultdict(Histogram)
@@ -507,6 +511,7 @@ class Metrics:
                 Deliveries: self._delivered,
                 Successes: self._succeeded,
                 Closed: self._closed,
+                Completed: self._completed,
                 Attached: self._attach,
                 Detached: self._detach,
                 Alarm: self._alarm,
@@ -570,38 +575,57 @@ class Metrics:
         if counts is None:
             return  # a heartbeat of an earlier run, whose plan had this route
         verdict = event.verdict
-        counts.verdicts[verdict] += 1
-        if verdict is DELIVERED and event.latency_s is not None:
+        if verdict is not DELIVERED:
+            counts.others = counts.others or Counter()
+            counts.others[verdict] += 1
+            return
+        counts.delivered += 1
+        if event.latency_s is not None:
             counts.latency.waiting.append(event.latency_s)
 
     def _delivered(self, event: Deliveries) -> None:
-        last, routes = event.settled[-1], self._routes
-        self._reached[last.labels.shard].count(last.at, True, len(event.settled))
-        for settled in event.settled:
-            if (counts := routes.get(settled.route)) is not None:
-                counts.exercised_at = settled.at
-                counts.verdicts[DELIVERED] += 1
-                if settled.latency_s is not None:
-                    counts.latency.waiting.append(settled.latency_s)
+        table = event.arrivals
+        self._reached[table.heartbeat.shard].count(event.at, True, len(event.places))
+        if (by_place := self._counts_by_routes.get(table.routes)) is None:
+            by_place = self._counts_by_routes[table.routes] = [*map(self._routes.get, table.routes)]
+        due_at, settled_at, received_at = table.heartbeat.due_at, table.settled_at, table.received_at
+        for place in event.places:
+            if (counts := by_place[place]) is not None:
+                counts.exercised_at = settled_at[place]
+                counts.delivered += 1
+                counts.latency.waiting.append(received_at[place] - due_at)
+
+    def _completed(self, event: Completed) -> None:
+        if self._is_traced(event.heartbeat):
+            self._closed(event.closed())
+        else:
+            self._count_result(event)
 
     def _closed(self, event: Closed) -> None:
+        durations, heartbeat = self._count_result(event), event.heartbeat
+        if not self._is_traced(heartbeat):
+            return
+        trace_id, span_id = heartbeat.trace_id, heartbeat.send_span_id
+        if durations is not None and (answered_at := event.answered_at) is not None:
+            duration_s = answered_at - event.sent_at
+            durations.add_exemplar(Exemplar(duration_s, trace_id, answered_at + self._offset_s, span_id))
+        for settled in event.settled:
+            counts = self._routes.get(settled.route)
+            if counts is not None and settled.verdict is DELIVERED and settled.latency_s is not None:
+                wall = heartbeat.due_wall + settled.latency_s
+                counts.latency.add_exemplar(Exemplar(settled.latency_s, trace_id, wall, span_id))
+
+    def _count_result(self, event: Closed | Completed) -> Histogram | None:
+        # Returns the histogram that got the duration of the send, if there is one.
         self._closed_since_counted += 1
         if self._closed_since_counted >= COUNT_EVERY:
             self._count_waiting()
-        sender, answered_at = self._canaries.get(event.heartbeat.sender), event.answered_at
-        trace_id = span_id = ""
-        if self._is_traced(event.heartbeat):
-            trace_id, span_id = event.heartbeat.trace_id, event.heartbeat.send_span_id
-        if answered_at is not None and sender is not None:
-            durations, duration_s = self._durations[sender.shard, sender.region], answered_at - event.sent_at
-            durations.waiting.append(duration_s)
-            if trace_id:
-                durations.add_exemplar(Exemplar(duration_s, trace_id, answered_at + self._offset_s, span_id))
-        for settled in event.settled if trace_id else ():
-            counts = self._routes.get(settled.route)
-            if counts is not None and settled.verdict is DELIVERED and settled.latency_s is not None:
-                wall = event.heartbeat.due_wall + settled.latency_s
-                counts.latency.add_exemplar(Exemplar(settled.latency_s, trace_id, wall, span_id))
+        sender = self._canaries.get(event.heartbeat.sender)
+        if event.answered_at is None or sender is None:
+            return None
+        durations = self._durations[sender.shard, sender.region]
+        durations.waiting.append(event.answered_at - event.sent_at)
+        return durations
 
     def _attach(self, event: Attached) -> None:
         self._attached[event.canary] = True
@@ -714,9 +738,11 @@ class Metrics:
         # Yields how often each verdict was given for each route, with the labels. The verdicts in SERVICE_LEVEL_VERDICTS are
         # published as 0 before they first occur: Prometheus sees no increase in a counter whose first value is 1, and would
         # miss the first failure.
+        zeros = dict.fromkeys(SERVICE_LEVEL_VERDICTS, 0)
         for counts in self._routes.values():
-            for verdict in dict.fromkeys((*SERVICE_LEVEL_VERDICTS, *counts.verdicts)):
-                yield (*counts.labels, verdict.value), counts.verdicts[verdict]
+            verdicts = {**zeros, DELIVERED: counts.delivered, **(counts.others or {})}
+            for verdict, count in verdicts.items():
+                yield (*counts.labels, verdict.value), count
 
     def _counted(self, instrument: Instrument) -> Iterator[tuple[LabelValues, float]]:
         for labels, count in self._counts[instrument].items():

@@ -9,13 +9,13 @@ from msgspec.structs import replace
 
 from canary.config import Destination, Secret
 from canary.events import Aspect, Blind, Kind, Live, Outcome, Route, Stalled
-from canary.judge.batches import Deliveries, Successes
+from canary.judge.batches import Successes
 from canary.outputs.alerts import retries
 from canary.outputs.alerts.attempt import HttpSender
 from canary.outputs.alerts.heartbeat import AgentActivity, heartbeat_request, keep_requesting
 from tests.outputs.alerts.notices import OperatorMessages
 from tests.outputs.receiver import Receiver
-from tests.outputs.records import FAR, SENDER, alarm, heartbeat, labels, settled, trial
+from tests.outputs.records import FAR, SENDER, alarm, deliveries, heartbeat, labels, settled, trial
 
 DELIVERY = trial(None, aspect=Aspect.ARRIVAL)
 
@@ -50,7 +50,7 @@ def test_results_that_the_judge_has_joined_count_like_single_ones():
     """Nearly all results of a healthy shard are joined."""
     of, route = heartbeat(), Route(SENDER, FAR)
     for event in (
-        Deliveries(100.0, 100.0, (replace(settled(of), at=50.0), settled(of, FAR))),
+        deliveries(of, replace(settled(of), at=50.0), settled(of, FAR)),
         Successes(Aspect.SESSION, 100.0, 100.1, None, (route,), (labels(FAR),)),
     ):
         assert [active(event).is_judging(now, within_s=60.0) for now in (101.0, 161.0)] == [True, False]

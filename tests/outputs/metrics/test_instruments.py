@@ -31,7 +31,7 @@ from canary.events import (
     Unanswered,
     Verdict,
 )
-from canary.judge.batches import Deliveries, Successes
+from canary.judge.batches import Successes
 from canary.outputs.metrics import instruments as metrics
 from canary.outputs.metrics.instruments import Exemplar, Histogram, Measurements, Metrics, MetricType
 from tests.outputs.records import (
@@ -39,6 +39,7 @@ from tests.outputs.records import (
     SENDER,
     WALL_OFFSET_S,
     closed,
+    deliveries,
     failed,
     heartbeat,
     incident_changed,
@@ -135,7 +136,7 @@ def test_a_route_of_an_earlier_plan_adds_no_label():
 def test_a_heartbeat_that_arrived_everywhere_counts_like_one_event_for_each_receiver():
     """The judge joins these events, so nearly all deliveries are counted in this way."""
     receivers = settled(heartbeat(), SENDER), settled(heartbeat(), FAR), settled(heartbeat(), AWAY)
-    together = Deliveries(100.0, 100.0, receivers)
+    together = deliveries(heartbeat(), *receivers)
     found = counted(together, now=110.0)
     assert found == counted(*together.events(), now=110.0)
     assert found[metrics.REACH] == {("us-east",): 1.0}
@@ -393,8 +394,8 @@ def test_each_shard_region_and_canary_has_values_of_its_own():
         *(Acked(of.id, 103.0, "n", "b") for of in (first, second)),
         Refused(other.id, 103.0, "HTTP 429"),
         Unanswered(f"e1.{FAR}.1", 103.0, "timeout"),
-        Deliveries(100.0, 100.0, tuple(arrived)),
-        Deliveries(102.0, 102.0, (settled(second, SENDER, latency_s=0.25),)),
+        deliveries(first, *arrived),
+        deliveries(second, settled(second, SENDER, latency_s=0.25)),
         *(missed, missed, *[replace(missed, verdict=Verdict.LATE, upgrades=Verdict.UNDELIVERED)] * 2, lost),
         settled(second, SENDER, Verdict.VOID, None),
         replace(outcome(Live.ARRIVED, at=104.0, route=away), labels=in_singapore),

@@ -18,13 +18,23 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from canary.events import Aspect, Canary, Kind, Route, Sent
 from canary.journal import database, open_journal
-from canary.judge.batches import Deliveries, Successes
+from canary.judge.batches import Successes
 from canary.outputs.http_server import EndpointError
 from canary.outputs.metrics import monitor as monitor_module
 from canary.outputs.metrics import push as push_module
 from canary.outputs.metrics.monitor import MonitorConfig, PushConfig, monitoring
 from tests.outputs.metrics.test_push import grpc_collector, http_collector
-from tests.outputs.records import FAR, SENDER, WALL_OFFSET_S, closed, failed, heartbeat, settled, trial
+from tests.outputs.records import (
+    FAR,
+    SENDER,
+    WALL_OFFSET_S,
+    closed,
+    deliveries,
+    failed,
+    heartbeat,
+    settled,
+    trial,
+)
 from tests.proving import HANG_S
 
 
@@ -195,7 +205,7 @@ async def test_the_state_of_the_agent_counts_deliveries_and_successes_that_the_j
     now, of = trio.current_time(), heartbeat(due_at=trio.current_time())
     leak = msgspec.structs.replace(trial(Kind.MISDELIVERED), due_at=now, at=now)
     async with running(watched) as (observe, client):
-        observe(Deliveries(now, now, (settled(of, FAR),)))
+        observe(deliveries(of, settled(of, FAR)))
         observe(leak)
         observe(Successes(Aspect.LEAK, now, now, of.id, (leak.route,), (leak.labels,)))
         found = (await client.get("/api/status")).json()
