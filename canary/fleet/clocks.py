@@ -10,7 +10,6 @@ import os
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from functools import cache
 from hashlib import blake2b
 from math import inf
 from pathlib import Path
@@ -20,6 +19,7 @@ import trio
 from canary.drivers.dates import ServerDates
 from canary.drivers.network import Network, Sockets
 from canary.events import CanaryName, ClockWrong, Discovered
+from canary.fleet.timer import c_library
 from canary.judge.clock import ClockCheck
 from canary.judge.selfcheck import Reading
 
@@ -56,12 +56,6 @@ def rare_garbage_collection() -> Iterator[None]:
         yield
     finally:
         gc.set_threshold(*before)
-
-
-@cache
-def _c_library() -> ctypes.CDLL:
-    # Kept, because each `CDLL` creates a class, which only the garbage collection deletes.
-    return ctypes.CDLL(None)
 
 
 class Clocks:
@@ -151,7 +145,7 @@ def clock_error_s() -> float | None:
     """Return how wrong this machine's clock can be at most, in seconds, or None if the kernel has no estimate."""
     timex = _Timex()
     try:
-        state = _c_library().adjtimex(ctypes.byref(timex))  # `modes` is 0, so nothing is set
+        state = c_library().adjtimex(ctypes.byref(timex))  # `modes` is 0, so nothing is set
     except (AttributeError, OSError):
         return None  # not Linux
     return None if state < 0 or timex.status & STA_UNSYNC else timex.maxerror / 1e6

@@ -35,6 +35,7 @@ from canary.events import (
 )
 from canary.fleet.client import ALIVE_EVERY_S, Client
 from canary.fleet.clocks import Clocks, MachineClock
+from canary.fleet.timer import open_timer
 from canary.judge.batches import BATCHES, Batch
 from canary.judge.selfcheck import TICK_S, SelfCheck
 from canary.judge.watch import JOINED, Watch
@@ -179,13 +180,13 @@ class JudgeTask:
 
     async def run(self) -> None:
         # Facts gather for a tenth of a second, because waking this task costs more than judging a heartbeat.
-        with self._clocks.timing_garbage():
+        with self._clocks.timing_garbage(), open_timer() as timer:
             is_behind = False
             while True:
                 if is_behind:
                     await trio.lowlevel.checkpoint()
                 else:
-                    await trio.sleep_until(self.check.looked_at + TICK_S)
+                    await timer.sleep_until(self.check.looked_at + TICK_S)
                 now = trio.current_time()
                 self._measure_delay(now)
                 self._observe_signs_of_life(now)

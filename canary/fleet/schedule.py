@@ -12,6 +12,8 @@ from typing import Protocol
 
 import trio
 
+from canary.fleet.timer import Timer, open_timer
+
 BATCH_S = 0.001
 """How long heartbeats that are due together are sent before other tasks run. Some drivers send in tasks of their own."""
 
@@ -69,28 +71,34 @@ class Schedule:
         self._due: list[tuple[float, int, Scheduled]] = []
         """A heap of the senders by their due time. An entry is outdated if its sender has another due time now."""
         self._numbers = count()
-        self._wait_scope = trio.CancelScope()
+        self._timer = Timer()
 
     def add(self, sender: Scheduled) -> None:
         """Plan the next message of a sender. Call this method again whenever its `due_at` becomes earlier."""
         if sender.due_at < inf:
             heappush(self._due, (sender.due_at, next(self._numbers), sender))
-            if sender.due_at < self._wait_scope.deadline:
-                self._wait_scope.deadline = sender.due_at
+            self._timer.wake_by(sender.due_at)
 
     async def run(self, stop: trio.Event, nursery: trio.Nursery) -> None:
         """Send until every sender has sent its last message, or until `stop` is set."""
-        due = self._due
-        while due:
-            with trio.move_on_at(due[0][0]) as self._wait_scope:
-                await stop.wait()
-            now = trio.current_time()
-            while due and due[0][0] <= now and not stop.is_set():
-                at, _, sender = heappop(due)
-                if at == sender.due_at:
-                    await sender.send_due(nursery)
-                    self.add(sender)
-                if trio.current_time() > now + BATCH_S:
-                    break
-            if stop.is_set():
+        with open_timer() as self._timer:
+            async with trio.open_nursery() as waiting:
+                waiting.start_soon(self._wake_at_stop, stop)
+                while self._due and not stop.is_set():
+                    await self._timer.sleep_until(self._due[0][0])
+                    await self._send_due(stop, nursery)
+                waiting.cancel_scope.cancel()
+
+    async def _wake_at_stop(self, stop: trio.Event) -> None:
+        await stop.wait()
+        self._timer.wake_by(-inf)
+
+    async def _send_due(self, stop: trio.Event, nursery: trio.Nursery) -> None:
+        due, now = self._due, trio.current_time()
+        while due and due[0][0] <= now and not stop.is_set():
+            at, _, sender = heappop(due)
+            if at == sender.due_at:
+                await sender.send_due(nursery)
+                self.add(sender)
+            if trio.current_time() > now + BATCH_S:
                 return

@@ -78,6 +78,8 @@ class SelfCheck:
     def __init__(self, first: Reading) -> None:
         self._last = first
         self._late: deque[tuple[float, float]] = deque()
+        self._late_s = 0.0
+        """The sum of the delays in `_late`."""
         self._delays: list[Delayed] = []
         self.heard_at = first.at
         """When data last arrived from any shard."""
@@ -128,12 +130,13 @@ class SelfCheck:
 
     def _starve(self, at: float, late_s: float) -> Iterator[Stalled]:
         self._late.append((at, late_s))
+        self._late_s += late_s
         while self._late[0][0] <= at - STARVED_WINDOW_S:
-            self._late.popleft()
-        total_s = sum(late_s for _, late_s in self._late)
-        if total_s > STARVED_SHARE * STARVED_WINDOW_S:
+            self._late_s -= self._late.popleft()[1]
+        if self._late_s > STARVED_SHARE * STARVED_WINDOW_S:
             first_at, first_s = self._late[0]
             self._late.clear()
+            self._late_s = 0.0
             yield Stalled(at, at - first_at + first_s, NO_CPU)
 
 

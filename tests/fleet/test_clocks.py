@@ -102,7 +102,7 @@ def test_the_estimate_is_in_seconds_and_unknown_without_synchronisation(monkeypa
             timex.maxerror, timex.status = 250_000, status
             return state
 
-    monkeypatch.setattr(clocks, "_c_library", Kernel)
+    monkeypatch.setattr(clocks, "c_library", Kernel)
     assert clock_error_s() == error_s
 
 
