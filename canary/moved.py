@@ -159,6 +159,7 @@ NAMES: dict[str, str] = {
     "canary.detector.CALM": "canary.judge.detector.SUSPECT_ENDS",
     "canary.detector.Evidence": "canary.judge.detector.ShardEvidence",
     "canary.detector.FELT": "canary.judge.detector.URGENT_ROUNDS",
+    "canary.detector.Group": "canary.judge.budget.Group",
     "canary.detector.HEELS_S": "canary.judge.rounds.SAME_PAUSE_S",
     "canary.detector.LOUD": "canary.judge.streams.ROUTE_EVIDENCE_MIN",
     "canary.detector.NEVER": "canary.judge.budget.RARE",

@@ -165,10 +165,10 @@ class Rig:
         for shard in self.detector._shards.values():
             assert not shard._open
             assert not shard._rounds
-            shard._good_rounds.number += rounds
+            shard._live.good_rounds.number += rounds
             shard.unlearned_settled += rounds * shard._routes
             for aspect in (Aspect.ARRIVAL, Aspect.SEND, Aspect.SESSION):  # these have trials in every round
-                for counter in shard._counters[aspect].values():
+                for counter in shard._trials._counters.get(aspect, {}).values():
                     counter.number += rounds
 
     def settle_round(self, missing: set[Route]) -> list[Alarm]:

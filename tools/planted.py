@@ -72,7 +72,7 @@ BUGS = (
     Bug(
         "evidence is kept when the incident that it raised is resolved",
         "judge/detector",
-        "        for streams in self._streams.values():\n            streams.reset()\n",
+        "        self._trials.reset()\n",
         "",
         regular=True,
     ),

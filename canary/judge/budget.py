@@ -6,7 +6,7 @@ weights of all streams of one agent add up to 1, which keeps the false-alarm rat
 budget.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from canary.config import Detection
@@ -91,52 +91,55 @@ def budget(
         For each shard, its groups with their shares, 0 to 1, of all permitted false alarms.
     """
     # Over all shards the weights add up to `WEIGHTS[kind]`.
-    return _budget(
-        kind, detection, {name: groups_of(ASPECTS[kind], members) for name, members in routes.items()}
-    )
+    whole = Budget(detection, routes.values())
+    return {name: whole.weights(kind, members) for name, members in routes.items()}
 
 
-def budgets(
-    detection: Detection, groups: Mapping[str, Mapping[Aspect, Sequence[Group]]]
-) -> dict[Kind, dict[str, dict[Group, float]]]:
-    """Return the result of `budget` for each kind of failure.
+class Budget:
+    """The shares of all groups of test clients in the permitted false alarms of one agent, as `budget` returns them.
 
-    `groups` has the result of `groups_by_aspect` for each shard (chat deployment). Kinds with the same shares have the
-    same dictionary, which saves memory in an agent with hundreds of shards.
+    `shards` has the pairs of sender and receiver of each shard (chat deployment). The groups themselves are not kept, because an
+    agent with hundreds of shards needs few of them.
     """
-    found: dict[Kind, dict[str, dict[Group, float]]] = {}
-    alike: dict[tuple[Aspect, float, float], dict[str, dict[Group, float]]] = {}
-    for kind, weight in WEIGHTS.items():
-        aspect = ASPECTS[kind]
-        key = aspect, weight, tolerated_share(kind, detection)
-        if key not in alike:
-            alike[key] = _budget(kind, detection, {name: each[aspect] for name, each in groups.items()})
-        found[kind] = alike[key]
-    return found
 
+    def __init__(self, detection: Detection, shards: Iterable[Sequence[Route]]) -> None:
+        self._detection = detection
+        counts = [self._count(routes) for routes in shards]
+        self._shares: dict[Kind, tuple[float, float]] = {}
+        """The weight of a group of a single route or canary, and that of a larger group."""
+        for kind, weight in WEIGHTS.items():
+            singles, pooled = (sum(each[kind][sort] for each in counts) for sort in (0, 1))
+            # Each sort has half of the kind's weight. If one is missing, the other has all of it.
+            part = weight * (0.5 if singles and pooled else 1.0)
+            self._shares[kind] = part / max(singles, 1), part / max(pooled, 1)
 
-def _budget(
-    kind: Kind, detection: Detection, groups: Mapping[str, Sequence[Group]]
-) -> dict[str, dict[Group, float]]:
-    tolerated = tolerated_share(kind, detection)
-    watched = {
-        name: [group for group in each if group.single or group.members * tolerated <= GROUP_LOSS_MAX]
-        for name, each in groups.items()
-    }
-    single, pooled = _weights(kind, watched)
-    return {
-        name: {group: single if group.single else pooled for group in chosen}
-        for name, chosen in watched.items()
-    }
+    def tolerated(self, kind: Kind) -> float:
+        return tolerated_share(kind, self._detection)
 
+    def weights(self, kind: Kind, routes: Sequence[Route]) -> dict[Group, float]:
+        """Return the groups that are watched in the shard with these routes, each with its share of all false alarms."""
+        single, pooled = self._shares[kind]
+        watched = self._watched(kind, groups_of(ASPECTS[kind], routes))
+        return {group: single if group.single else pooled for group in watched}
 
-def _weights(kind: Kind, groups: Mapping[str, list[Group]]) -> tuple[float, float]:
-    # Half of the kind's weight is divided equally among the groups of a single route or canary, the other half among the larger groups. If
-    # one sort is missing, the other has all of it.
-    singles = sum(group.single for each in groups.values() for group in each)
-    pooled = sum(not group.single for each in groups.values() for group in each)
-    share = 0.5 if singles and pooled else 1.0
-    return WEIGHTS[kind] * share / max(singles, 1), WEIGHTS[kind] * share / max(pooled, 1)
+    def totals(self, routes: Sequence[Route]) -> dict[Kind, float]:
+        """Return for each kind of failure the sum of the shares that `weights` returns."""
+        return {
+            kind: singles * self._shares[kind][0] + pooled * self._shares[kind][1]
+            for kind, (singles, pooled) in self._count(routes).items()
+        }
+
+    def _count(self, routes: Sequence[Route]) -> dict[Kind, tuple[int, int]]:
+        # Returns for each kind how many groups of a single route or canary are watched, and how many larger ones.
+        groups, counts = groups_by_aspect(routes), {}
+        for kind in WEIGHTS:
+            sorts = [group.single for group in self._watched(kind, groups[ASPECTS[kind]])]
+            counts[kind] = sorts.count(True), sorts.count(False)
+        return counts
+
+    def _watched(self, kind: Kind, groups: Iterable[Group]) -> list[Group]:
+        tolerated = self.tolerated(kind)
+        return [group for group in groups if group.single or group.members * tolerated <= GROUP_LOSS_MAX]
 
 
 def groups_of(aspect: Aspect, routes: Sequence[Route]) -> list[Group]:

@@ -46,9 +46,9 @@ from canary.events import (
     Trial,
 )
 from canary.judge.batches import Deliveries, Expected, Successes
-from canary.judge.budget import Group, budgets, group_names, groups_by_aspect, tolerated_share
-from canary.judge.evidence import CEILING, RoundCounter, SlotCounter, mean
-from canary.judge.learned import EXCEEDED, Latencies, Losses, Silences
+from canary.judge.budget import Budget
+from canary.judge.evidence import CEILING
+from canary.judge.learned import Latencies, Losses, Silences
 from canary.judge.rounds import (
     ARRIVED,
     EXCUSED,
@@ -60,7 +60,8 @@ from canary.judge.rounds import (
     Round,
     SilenceCutoff,
 )
-from canary.judge.streams import LiveStream, TrialStreams, failing_routes
+from canary.judge.streams import LiveGroup, LiveStreams, failing_routes
+from canary.judge.trials import ShardTrials
 
 SUSPECT_ENDS = 0.1
 """SUSPECT ends when the evidence falls below this share of its bound.
@@ -96,14 +97,8 @@ DELAYS_S = 30.0
 UNMEASURED_ROUNDS = 30
 """Number of rounds in a row without a heartbeat that counts, for or against the shard, that raises the alarm `unmeasured`."""
 
-COUNTERS_KEPT = 10_000
-"""Sets of routes whose counters are remembered. There is one for each set of canaries that had a session at the same time."""
-
 FAST_ROUNDS = 8
 """Arrivals that went well are counted after this many rounds, or when something else needs the counts."""
-
-SUCCESSES_MAX = 100
-"""So many records of successful checks wait to be counted, at most."""
 
 LateArrival = tuple[int, bool]
 """The number of the round, and whether the latency is above the 99 % quantile and not only above the 95 % quantile."""
@@ -218,13 +213,8 @@ class Detector:
     def count_successes(self, event: Successes) -> None:
         """Process several successful tests of one shard (chat deployment), as `observe` does for each `Trial`."""
         shard = self._shards[event.labels[0].shard]
-        if event.aspect is not SESSION:
-            shard.successes.append(event)
-            if len(shard.successes) >= SUCCESSES_MAX:
-                shard.catch_up()
-            return
         shard.count_trials(event.aspect, event.due_at, event.routes)
-        if shard.is_unmeasured:
+        if event.aspect is SESSION and shard.is_unmeasured:
             self._evaluate_soon(shard, event.at)
 
     def delay(self, at: float, lasted_s: float) -> None:
@@ -453,22 +443,21 @@ class _AgentDelays:
 
 # --- one shard --------------------------------------------------------------------------------------------------------
 
-_GroupCounters = list[tuple[tuple[str, ...], SlotCounter]]
-"""Groups by their names, each with the counter of the slots in which it had a trial."""
-
 
 def _shards(
     heartbeats: Heartbeats, detection: Detection, routes: Mapping[str, Sequence[Route]]
 ) -> dict[str, "_Shard"]:
-    groups = {name: groups_by_aspect(members) for name, members in routes.items()}
-    streams: dict[str, dict[Kind, TrialStreams]] = {name: {} for name in routes}
-    for kind, by_shard in budgets(detection, groups).items():
-        for name, weights in by_shard.items():
-            streams[name][kind] = TrialStreams(weights, tolerated_share(kind, detection))
-    return {
-        name: _Shard(name, place, heartbeats, detection, members, groups[name], streams[name])
-        for place, (name, members) in enumerate(routes.items())
-    }
+    budget, shards = Budget(detection, routes.values()), dict[str, _Shard]()
+    shared: dict[tuple[LiveGroup, ...], tuple[LiveGroup, ...]] = {}
+    for name, members in routes.items():
+        places = {route: place for place, route in enumerate(_by_sender(members))}
+        groups = tuple(
+            LiveGroup(tuple([places[route] for route in group.routes]), weight, group.single)
+            for group, weight in budget.weights(Kind.UNDELIVERED, members).items()
+        )
+        groups, trials = shared.setdefault(groups, groups), ShardTrials(members, budget)
+        shards[name] = _Shard(name, len(shards), heartbeats, detection, [*places], groups, trials)
+    return shards
 
 
 def _by_sender(routes: Sequence[Route]) -> list[Route]:
@@ -487,8 +476,8 @@ class _Shard:
         heartbeats: Heartbeats,
         detection: Detection,
         routes: Sequence[Route],
-        groups: Mapping[Aspect, Sequence[Group]],
-        streams: dict[Kind, TrialStreams],
+        live_groups: Sequence[LiveGroup],
+        trials: ShardTrials,
     ) -> None:
         self.name = name
         self.place = place
@@ -504,24 +493,12 @@ class _Shard:
         """Rounds in a row without a heartbeat that counts, for or against the shard."""
         self._period_s = heartbeats.period_s
         self._routes = len(routes)
-        self._live_weights = streams.pop(Kind.UNDELIVERED).weights
-        self._streams = streams
-        self._counters: dict[Aspect, dict[tuple[str, ...], SlotCounter]] = {
-            aspect: {group.names: SlotCounter() for group in members}
-            for aspect, members in groups.items()
-            if aspect is not Aspect.LIVE  # `_good_rounds` counts these
-        }
-        self._counters_by_routes: dict[tuple[Aspect, tuple[Route, ...]], list[SlotCounter]] = {}
-        """The counters of all groups to which any of these routes belongs."""
+        self._live_groups = live_groups
+        self._trials = trials
         pooled = Silences(prior=None)
         self._learned = {
-            route: LearnedRoute(
-                place,
-                Silences(prior=pooled),
-                Latencies(detection.tolerated_latency_s),
-                [counter for _, counter in self._counters_of(Aspect.ARRIVAL, route)],
-            )
-            for place, route in enumerate(_by_sender(routes))
+            route: LearnedRoute(place, Silences(prior=pooled), Latencies(detection.tolerated_latency_s))
+            for place, route in enumerate(routes)
         }
         self._by_place = [*self._learned.values()]
         self._fast_s = detection.tolerated_latency_s
@@ -529,22 +506,14 @@ class _Shard:
         self._fast: list[tuple[Deliveries, int]] = []
         """Such arrivals that `catch_up` has not counted, each with the number of their round."""
         self._fast_count = 0
-        self.successes: list[Successes] = []
-        """Successful checks that `catch_up` has not counted."""
         self._open: dict[HeartbeatId, dict[int, Round]] = {}
         """The heartbeats that are on their way. Each has its round for the place of each route on which it is not settled."""
         self._session_slot = -1
         self._start()
 
     def _start(self) -> None:
-        self._good_rounds = RoundCounter()
-        self._live = [
-            LiveStream(
-                group, [self._learned[route].place for route in group.routes], weight, self._good_rounds
-            )
-            for group, weight in self._live_weights.items()
-        ]
-        self._rounds: deque[Round] = deque()
+        self._live = LiveStreams(self._live_groups)
+        self._rounds: list[Round] = []
         self._newest = Round(-1, -1, (), 1.0, closed=True)
         self.unlearned_settled = self._unlearned_missed = 0
 
@@ -554,18 +523,16 @@ class _Shard:
     def reset(self) -> None:
         # Heartbeats on the way are discarded too. Otherwise the evidence that raised one alarm would raise it again.
         self._start()
-        for streams in self._streams.values():
-            streams.reset()
+        self._trials.reset()
         self.paging.clear()
         self.unmeasured_rounds = 0
 
     def end_kinds(self, left: Collection[Kind]) -> None:
         # Ends the alarms for all kinds of failure except those in `left`.
-        for kind in self.paging.difference(left):
-            if kind is Kind.UNDELIVERED:
-                self._start()
-            elif kind is not Kind.UNMEASURED:
-                self._streams[kind].reset()
+        ended = self.paging.difference(left)
+        if Kind.UNDELIVERED in ended:
+            self._start()
+        self._trials.reset(ended)
         self.paging.intersection_update(left)
 
     # --- the live path
@@ -615,6 +582,7 @@ class _Shard:
         # `latency_s` is the latency without the delay that this agent itself caused. Returns None if it is normal.
         self.catch_up()
         slot = self.settle(heartbeat, route, ARRIVED).number
+        self._trials.count(ARRIVAL, slot, (route,))
         return self._learn(self._learned[route], slot, due_at, at, latency_s)
 
     def arrive_fast(self, event: Deliveries) -> bool:
@@ -646,23 +614,14 @@ class _Shard:
                 learned = self._by_place[first + place]
                 learned.silences.learn(table.settled_at[place] - due_at)
                 learned.latencies.learn(0.0)  # all latencies up to the floor count alike
-                for counter in learned.arrivals:
-                    if counter.slot < slot:
-                        counter.slot = slot
-                        counter.number += 1
-        successes, self.successes = self.successes, []
-        for event in successes:
-            self.count_trials(event.aspect, event.due_at, event.routes)
+            for place in deliveries.places if self._trials.is_counted(ARRIVAL) else ():
+                self._trials.count(ARRIVAL, slot, (table.routes[place],))
 
     def _learn(
         self, learned: LearnedRoute, slot: int, due_at: float, at: float, latency_s: float | None
     ) -> LateArrival | None:
         # Silence lasts longer than the latency: an arrival is reported only once the send is answered.
         learned.silences.learn(at - due_at)
-        for counter in learned.arrivals:
-            if counter.slot < slot:
-                counter.slot = slot
-                counter.number += 1
         if latency_s is None:
             return None
         latencies = learned.latencies
@@ -678,22 +637,12 @@ class _Shard:
 
     def count_late(self, event: Outcome, late: LateArrival) -> tuple[float, list[Trial]]:
         # Returns the evidence that this arrival adds against the shard, and the failed checks to report.
-        # A route has two tests: q95 detects that all heartbeats became slower, q99 detects single stragglers. A larger group has
-        # the test at q99 only.
         slot, beyond_q99 = late
-        streams, counters = self._streams[Kind.LATE], self._counters[Aspect.ARRIVAL]
-        route, *groups = group_names(Aspect.ARRIVAL, event.route)
-        added = streams.fail(route, counters[route], slot, event.due_at, EXCEEDED[0], part="q95", share=0.6)
-        if not beyond_q99:
-            return added, []
-        added += streams.fail(route, counters[route], slot, event.due_at, EXCEEDED[1], part="q99", share=0.4)
-        for names in groups:
-            if names in counters:
-                added += streams.fail(names, counters[names], slot, event.due_at, EXCEEDED[1])
+        added = self._trials.fail_late(event.route, slot, event.due_at, beyond_q99)
         trial = Trial(
             Aspect.ARRIVAL, Kind.LATE, event.route, event.due_at, event.at, event.labels, event.heartbeat
         )
-        return added, [trial]
+        return added, [trial] if beyond_q99 else []
 
     def _slot(self, due_at: float) -> int:
         # Due times are sums of floats. The small shift keeps n * period in slot n.
@@ -714,14 +663,10 @@ class _Shard:
         return round_
 
     def _fold(self) -> None:
-        # Rounds are added to the scores in the order of sending. One without a failure is only counted.
+        # Rounds are added to the scores in the order of sending.
         while self._rounds and self._rounds[0].closed and not self._rounds[0].pending:
-            round_ = self._rounds.popleft()
-            if round_.arrived == self._routes:
-                self._good_rounds.number += 1
-            else:
-                for stream in self._live:
-                    stream.fold(round_)
+            round_ = self._rounds.pop(0)
+            self._live.fold(round_)
             if self.tier is OK:
                 self.unlearned_settled += round_.arrived + round_.missed
                 self._unlearned_missed += round_.missed
@@ -730,6 +675,8 @@ class _Shard:
         # Updates the share of heartbeats that the shard may lose without an alarm. Returns None if it stayed the same.
         changed = self.losses.learn(self.unlearned_settled, self._unlearned_missed)
         self.unlearned_settled = self._unlearned_missed = 0
+        self._live.forget_healthy()
+        self._trials.forget_healthy()
         if not changed:
             return None
         return Tolerated(self.name, self.losses.tolerated, self.losses.missed, self.losses.settled, at)
@@ -738,20 +685,11 @@ class _Shard:
 
     def add_trial(self, event: Trial) -> float:
         # Returns how much evidence the check adds against the shard, in rounds (periods of the schedule): 0 if it went
-        # well. Several failures of one group of routes in the same period count once.
-        aspect, route, added = event.aspect, event.route, 0.0
-        if event.failed is not None or aspect is not Aspect.LOOK:
+        # well.
+        if event.aspect is ARRIVAL:
             self.catch_up()
-        slot = self.count_trials(aspect, event.due_at, (route,))
-        if event.failed is not None:
-            groups = self._counters_of(aspect, route)
-            streams = self._streams[event.failed]
-            probability = streams.probability(event)
-            # A rolling deploy ends every session of the shard, one after the other. So an ordinary end counts for its canary only.
-            alone = aspect is SESSION and not event.violation
-            for names, counter in groups[:1] if alone else groups:
-                added += streams.fail(names, counter, slot, event.due_at, probability)
-        return added
+        slot = self.count_trials(event.aspect, event.due_at, (event.route,))
+        return 0.0 if event.failed is None else self._trials.fail(event.failed, event, slot)
 
     def count_trials(self, aspect: Aspect, due_at: float, routes: tuple[Route, ...]) -> int:
         # Counts checks in the slot of the time `due_at`, whatever their results, and returns the number of the slot.
@@ -763,22 +701,8 @@ class _Shard:
             # There is a trial of sessions in every slot in which this agent is able to judge.
             self._session_slot = slot
             self.unmeasured_rounds += 1
-        counters = self._counters_by_routes.get((aspect, routes))
-        if counters is None:
-            if len(self._counters_by_routes) >= COUNTERS_KEPT:
-                self._counters_by_routes.clear()
-            groups = {names: one for route in routes for names, one in self._counters_of(aspect, route)}
-            counters = self._counters_by_routes[aspect, routes] = [*groups.values()]
-        for counter in counters:
-            if counter.slot < slot:
-                counter.slot = slot
-                counter.number += 1
+        self._trials.count(aspect, slot, routes)
         return slot
-
-    def _counters_of(self, aspect: Aspect, route: Route) -> _GroupCounters:
-        counters = self._counters[aspect]
-        # An outsider has no group of its own.
-        return [(names, counters[names]) for names in group_names(aspect, route) if names in counters]
 
     # --- evidence and alarms
 
@@ -799,8 +723,7 @@ class _Shard:
 
     def evidence(self, cutoff: SilenceCutoff) -> _RoundsByKind:
         self.catch_up()
-        live = sum([stream.weight * mean(stream.scores(self._rounds, cutoff)) for stream in self._live])
-        return {Kind.UNDELIVERED: live} | {kind: one.evidence() for kind, one in self._streams.items()}
+        return {Kind.UNDELIVERED: self._live.evidence(self._rounds, cutoff)} | self._trials.evidence()
 
     def change(self, tier: Tier, now: float, cutoff: SilenceCutoff, evidence: _RoundsByKind) -> Alarm:
         was, self.tier = self.tier, tier
@@ -809,9 +732,9 @@ class _Shard:
         if tier is Tier.PAGE:
             self.paging.add(kind)
         if kind is Kind.UNDELIVERED:
-            readings = [stream.read(self._rounds, cutoff) for stream in self._live]
+            readings = self._live.read(self._rounds, cutoff, [*self._learned])
         else:
-            readings = self._streams[kind].read()
+            readings = self._trials.read(kind)
         strongest = max(readings, key=lambda one: (one.weight * one.score, -one.onset_at), default=None)
         return Alarm(
             shard=self.name,

@@ -11,7 +11,6 @@ from math import inf
 from msgspec import Struct
 
 from canary.events import Live
-from canary.judge.evidence import SlotCounter
 from canary.judge.learned import Latencies, Silences
 
 SAME_PAUSE_S = 0.25
@@ -47,8 +46,6 @@ class LearnedRoute(Struct, eq=False):
     """Index of the route's heartbeat in every `Round`."""
     silences: Silences
     latencies: Latencies
-    arrivals: list[SlotCounter]
-    """Of all groups that the route belongs to."""
     late_at: float = -inf
     """When the last heartbeat arrived that was counted as late."""
 

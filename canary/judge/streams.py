@@ -1,11 +1,13 @@
 """The detector's streams: the score of one kind of failure on one group of routes, weighted by its share of the budget.
 
-`LiveStream` scores heartbeats that are missing or still silent. `TrialStreams` scores everything else that can fail,
+`LiveStreams` scores heartbeats that are missing or still silent. `TrialStreams` scores everything else that can fail,
 such as a send or a session, after it has failed.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import repeat
+from typing import NamedTuple
 
 from canary.events import Aspect, Route, Trial
 from canary.judge.budget import RARE, Group
@@ -42,42 +44,91 @@ def failing_routes(readings: Iterable[StreamReading]) -> tuple[Route, ...]:
     return tuple(sorted(scores, key=lambda route: -scores[route]))
 
 
-class LiveStream:
-    # A score for lost heartbeats on one group of routes. A round is one heartbeat on every route. It changes the score
-    # once its result is final. Heartbeats that are still awaited are included whenever the score is read, by how long
-    # they have been silent.
+class LiveGroup(NamedTuple):
+    """A group of routes on which missing heartbeats are watched. Shards with the same numbers of canaries have equal groups."""
 
-    def __init__(self, group: Group, places: Sequence[int], weight: float, good_rounds: RoundCounter) -> None:
-        # `places` are the indexes of the group's routes in a `Round`. `weight` is the group's share of the false-alarm budget.
-        # `good_rounds` counts the rounds in which all heartbeats of the shard arrived.
-        self.weight = weight
-        self._group = group
-        self._places = places
-        self._stream = Stream(good_rounds, since=good_rounds.number)
+    places: tuple[int, ...]
+    """The indexes of the routes in a `Round`."""
+    weight: float
+    """The group's share of the false-alarm budget."""
+    single: bool
+
+
+class LiveStreams:
+    """The scores for missing heartbeats (test messages) in one shard (chat deployment), one for each group of routes.
+
+    A round is one heartbeat on every route. It changes the scores once its result is final. Heartbeats that are still awaited are
+    included whenever the scores are read, by how long they have been silent.
+    """
+
+    __slots__ = ("_groups", "_streams", "good_rounds")
+
+    def __init__(self, groups: Sequence[LiveGroup]) -> None:
+        self.good_rounds = RoundCounter()
+        """Counts the rounds in which all heartbeats of the shard arrived."""
+        self._groups = groups
+        self._streams: list[Stream] = []
+        """Empty while all groups have the score of a healthy one."""
 
     def fold(self, round_: Round) -> None:
-        # Only for rounds with a final result, in which at least one heartbeat of the shard did not arrive.
-        surprise = round_.surprise(self._places, SETTLED)
-        if surprise == 0:
-            self._stream.good()
-        elif surprise is not None:
-            self._stream.bad(surprise, *round_.missing(self._places))
+        """Add a round with a final result."""
+        if round_.arrived == len(round_.live):
+            self.good_rounds.number += 1
+            return
+        self._streams = self._streams or [self._healthy() for _ in self._groups]
+        for group, stream in self._each():
+            surprise = round_.surprise(group.places, SETTLED)
+            if surprise == 0:
+                stream.good()
+            elif surprise is not None:
+                stream.bad(surprise, *round_.missing(group.places))
 
-    def scores(self, rounds: Iterable[Round], cutoff: SilenceCutoff) -> Scores:
-        # `rounds` have no final result yet. `cutoff` decides how much the silence of their heartbeats counts.
-        return self._stream.scores(
-            [surprise for round_ in rounds if (surprise := round_.surprise(self._places, cutoff)) is not None]
-        )
+    def scores(self, rounds: Collection[Round], cutoff: SilenceCutoff) -> list[Scores]:
+        """Return the scores of each group.
 
-    def read(self, rounds: Iterable[Round], cutoff: SilenceCutoff) -> StreamReading:
-        opened, number = list[Miss](), 0
-        for round_ in rounds:
-            surprise = round_.surprise(self._places, cutoff)
-            number += surprise is not None
-            if surprise is not None and surprise > 1:
-                opened.append(Miss(number, *round_.missing(self._places), surprise))
-        onset_at, loss = self._stream.onset(opened, len(self._group.routes))
-        return StreamReading(self._group, self.weight, mean(self.scores(rounds, cutoff)), onset_at, loss)
+        `rounds` have no final result yet. `cutoff` decides how much the silence of their heartbeats counts.
+        """
+        return [
+            stream.scores(
+                [found for one in rounds if (found := one.surprise(group.places, cutoff)) is not None]
+            )
+            for group, stream in self._each()
+        ]
+
+    def evidence(self, rounds: Collection[Round], cutoff: SilenceCutoff) -> float:
+        """Return the weighted sum of `scores`."""
+        each = zip(self._groups, self.scores(rounds, cutoff), strict=True)
+        return sum([group.weight * mean(scores) for group, scores in each])
+
+    def read(
+        self, rounds: Collection[Round], cutoff: SilenceCutoff, routes: Sequence[Route]
+    ) -> list[StreamReading]:
+        """Return the score and the onset of each group. `routes` has the route at each place."""
+        readings = []
+        for (group, stream), scores in zip(self._each(), self.scores(rounds, cutoff), strict=True):
+            opened, number = list[Miss](), 0
+            for round_ in rounds:
+                surprise = round_.surprise(group.places, cutoff)
+                number += surprise is not None
+                if surprise is not None and surprise > 1:
+                    opened.append(Miss(number, *round_.missing(group.places), surprise))
+            members = tuple([routes[place] for place in group.places])
+            named = Group((), members, len(members), group.single)
+            readings.append(
+                StreamReading(named, group.weight, mean(scores), *stream.onset(opened, len(members)))
+            )
+        return readings
+
+    def forget_healthy(self) -> None:
+        """Free the memory of the scores if all groups have recovered."""
+        if all(stream.calm for stream in self._streams):
+            self._streams = []
+
+    def _each(self) -> Iterator[tuple[LiveGroup, Stream]]:
+        return zip(self._groups, self._streams or repeat(self._healthy()), strict=False)
+
+    def _healthy(self) -> Stream:
+        return Stream(self.good_rounds, since=self.good_rounds.number)
 
 
 @dataclass(eq=False, slots=True)
@@ -95,16 +146,15 @@ class TrialStreams:
 
     def __init__(self, weights: dict[Group, float], tolerated: float) -> None:
         self.weights = weights
-        self._groups: dict[tuple[str, ...], Group] = {}
-        """By name. Filled at the first failure, because most shards never have one of this kind."""
+        self._groups = {group.names: group for group in weights}
         self._tolerated = tolerated
         self._begun: dict[tuple[str, ...], _TrialStream] = {}
 
     def __len__(self) -> int:
         return len(self._begun)
 
-    def reset(self) -> None:
-        self._begun.clear()
+    def is_healthy(self) -> bool:
+        return all(one.stream.calm for one in self._begun.values())
 
     def probability(self, event: Trial) -> float:
         # The probability that a check like this one fails on a healthy shard.
@@ -126,8 +176,6 @@ class TrialStreams:
         # Returns the new weighted score of the group, or 0 if the group is not watched. `slots` counts the slots of the schedule in which
         # the group was checked, including this `slot`. `probability` is that of the failure on a healthy shard. `part` separates several
         # tests of one group, each with its `share` of the group's weight.
-        if not self._groups:
-            self._groups = {group.names: group for group in self.weights}
         group = self._groups.get(names)
         if group is None:
             return 0.0

@@ -7,6 +7,7 @@ import pytest
 from canary.config import Heartbeats
 from canary.events import Alarm, Alive, Aspect, Kind, Route, Tier
 from canary.judge.learned import Silences
+from canary.judge.rounds import SETTLED
 from tests.bench.months import Facts, Life, Month, Trouble, teach
 from tests.clockwork import Missing, Rig, grid, healthy_latency_s, independently, one_route
 
@@ -46,7 +47,7 @@ def test_half_an_hour_with_stalls_and_restarts_gives_the_same_scores_with_skippe
     ]
     assert [month.live() for month in months] == [0, 0]
     exact, skipping = (month.rig.detector._shards["shard-0"] for month in months)
-    scores = [[stream._stream.scores() for stream in shard._live] for shard in (exact, skipping)]
+    scores = [shard._live.scores((), SETTLED) for shard in (exact, skipping)]
     assert scores[0] == [pytest.approx(each, rel=1e-6) for each in scores[1]]
     assert len(months[0].troubles) > 30
 

@@ -7,10 +7,9 @@ from canary.events import Aspect, Kind, Route
 from canary.judge.budget import (
     TOLERATED,
     WEIGHTS,
+    Budget,
     budget,
-    budgets,
     group_names,
-    groups_by_aspect,
     groups_of,
     tolerated_share,
 )
@@ -30,10 +29,12 @@ def test_the_weights_of_a_kind_add_up_to_its_share_of_the_budget(
     )
 
 
-def test_the_shares_of_several_kinds_are_those_of_each_kind_alone() -> None:
-    routes, detection = grid(2, 3, 6), Detection()
-    groups = {name: groups_by_aspect(members) for name, members in routes.items()}
-    assert budgets(detection, groups) == {kind: budget(kind, detection, routes) for kind in WEIGHTS}
+def test_the_total_share_of_a_shard_is_that_of_its_groups() -> None:
+    routes = {"small": grid(1, 3, 6)["shard-0"], "large": grid(1, 20, 20)["shard-0"]}
+    whole = Budget(Detection(), routes.values())
+    for name, members in routes.items():
+        totals = {kind: sum(budget(kind, Detection(), routes)[name].values()) for kind in WEIGHTS}
+        assert whole.totals(members) == pytest.approx(totals)
 
 
 def test_the_shares_of_all_kinds_add_up_to_one() -> None:

@@ -16,7 +16,7 @@ def learned(place: int = 0) -> LearnedRoute:
     silences = Silences(prior=None)
     for _ in range(1000):
         silences.learn(0.05)
-    return LearnedRoute(place, silences, Latencies(0.5), [])
+    return LearnedRoute(place, silences, Latencies(0.5))
 
 
 def round_of(*states: Live | None, closed: bool = True) -> Round:
