@@ -5,6 +5,7 @@ Every event of the agent passes through `LiveState.observe`, so that it must cos
 
 import math
 from array import array
+from collections import defaultdict
 from dataclasses import dataclass, field
 from itertools import chain, groupby, islice, repeat
 
@@ -183,7 +184,7 @@ class LiveState:
     _by_sender: dict[CanaryName, tuple[tuple[Labels, ...], list[_RouteHistory]]] = field(default_factory=dict)
     """The labels of the routes of each sender at its last heartbeat, and the tracks that belong to them."""
     _reach: RatioWindow = field(default_factory=_recent)
-    _leaks: dict[str, RatioWindow] = field(default_factory=dict)
+    _leaks: dict[str, RatioWindow] = field(default_factory=lambda: defaultdict(_recent))
     _clock_doubts: dict[str, float] = field(default_factory=dict)
     """By shard, the time that outcomes leave out of the latencies because of this error."""
     _tracks_max: int = 100
@@ -255,7 +256,7 @@ class LiveState:
         `shard` is the name of the chat deployment.
         """
         leaks = self._leaks.get(shard)
-        return (leaks.ratio(self.now) if leaks else None) or 0.0
+        return (None if leaks is None else leaks.ratio(self.now)) or 0.0
 
     def cells(self) -> dict[MatrixPlace, float | None]:
         """Return a dictionary with the share of messages that arrived in time, for each pair of chat servers.
@@ -330,7 +331,7 @@ class LiveState:
         if event.aspect is Aspect.LEAK:
             shard = event.labels[0].shard
             self.outsiders.setdefault(shard, set()).update([route.receiver for route in event.routes])
-            self._leaks.setdefault(shard, _recent()).put(event.due_at, 0, len(event.routes))
+            self._leaks[shard].put(event.due_at, 0, len(event.routes))
 
     def _observe_outcome(self, outcome: Outcome) -> None:
         live, heartbeat, due_at = outcome.live, outcome.heartbeat, outcome.due_at
@@ -386,8 +387,7 @@ class LiveState:
     def _observe_outsider(self, trial: Trial) -> None:
         shard = trial.labels.shard
         self.outsiders.setdefault(shard, set()).add(trial.route.receiver)
-        leaks = self._leaks.setdefault(shard, _recent())
-        leaks.put(trial.due_at, trial.failed is not None, 1)
+        self._leaks[shard].put(trial.due_at, trial.failed is not None, 1)
 
     def _observe_incident(self, incident: Incident) -> None:
         if incident.resolved_wall is None:

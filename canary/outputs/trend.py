@@ -1,7 +1,9 @@
 """Counts two numbers over time, such as arrived and expected messages, and draws their ratio as a row of bars."""
 
+from array import array
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from math import ceil
 from statistics import median
 
 BARS = "▁▂▃▄▅▆▇█"
@@ -16,27 +18,27 @@ class RatioWindow:
 
     length_s: float
     step_s: float
-    steps: dict[float, list[float]] = field(default_factory=dict)
-    """Begin of each step -> the two sums."""
+    _first: int = 0
+    """The number of the oldest step that is kept. Step n begins at the time `n * step_s`."""
+    _sums: "array[float]" = field(default_factory=lambda: array("d"))
+    """The two sums of this step and of each later one. An agent has five windows for each shard, so they must be small."""
+
+    def __len__(self) -> int:
+        """Return the number of steps that are kept."""
+        return len(self._sums) // 2
 
     def put(self, at: float, part: float, whole: float) -> None:
         """Add two numbers to the two sums of this object, for example 9 arrived messages (`part`) of 10 (`whole`).
 
         Each time step of `step_s` seconds has its own sums. The numbers are added to the step that contains the time
-        `at`.
+        `at`, unless it is more than `length_s` seconds older than the newest step.
         """
-        step = self.sums(at)
-        step[0] += part
-        step[1] += whole
-
-    def sums(self, at: float) -> list[float]:
-        """Return the two sums of the time step that contains the time `at`. The caller may add to them."""
-        begin = at // self.step_s * self.step_s
-        step = self.steps.get(begin)
-        if step is None:
-            self._forget(begin)
-            step = self.steps[begin] = [0, 0]
-        return step
+        step = int(at // self.step_s)
+        if not 0 <= step - self._first < len(self._sums) // 2 and not self._add_step(step):
+            return
+        place = 2 * (step - self._first)
+        self._sums[place] += part
+        self._sums[place + 1] += whole
 
     def ratio(self, now: float) -> float | None:
         """Return the sum of all `part` values, divided by the sum of all `whole` values, which were passed to `put`.
@@ -44,9 +46,9 @@ class RatioWindow:
         Values that are older than `length_s` seconds at the time `now` are left out. The result is None if the second
         sum is zero.
         """
-        self._forget(now)
-        whole = sum(step[1] for step in self.steps.values())
-        return sum(step[0] for step in self.steps.values()) / whole if whole else None
+        sums = self._sums[2 * max(self._oldest(now) - self._first, 0) :] if self._sums else self._sums
+        whole = sum(sums[1::2])
+        return sum(sums[0::2]) / whole if whole else None
 
     def ratios(self, now: float, count: int) -> list[float | None]:
         """Return the ratio of `part` to `whole`, the values passed to `put`, for each of the last `count` time steps.
@@ -54,13 +56,29 @@ class RatioWindow:
         A step has `step_s` seconds. The step that contains the time `now` comes last. The ratio is None for a step
         without data.
         """
-        last = now // self.step_s
-        steps = [self.steps.get((last - ago) * self.step_s) for ago in reversed(range(count))]
-        return [step[0] / step[1] if step and step[1] > 0 else None for step in steps]
+        if not self._sums:
+            return [None] * count
+        parts, wholes, last = self._sums[0::2], self._sums[1::2], int(now // self.step_s) - self._first
+        return [
+            parts[step] / wholes[step] if 0 <= step < len(wholes) and wholes[step] > 0 else None
+            for step in range(last + 1 - count, last + 1)
+        ]
 
-    def _forget(self, now: float) -> None:
-        for begin in [begin for begin in self.steps if begin < now - self.length_s]:
-            del self.steps[begin]
+    def _oldest(self, now: float) -> int:
+        return ceil((now - self.length_s) / self.step_s)
+
+    def _add_step(self, step: int) -> bool:
+        # Adds the steps up to this one, and forgets those that are too old then. Returns False if this one is too old.
+        if self._sums and step < self._first:
+            if step < self._oldest((self._first + len(self) - 1) * self.step_s):
+                return False
+            self._sums[:0], self._first = array("d", [0.0, 0.0]) * (self._first - step), step
+            return True
+        forgotten = max(self._oldest(step * self.step_s) - self._first, 0)
+        del self._sums[: 2 * forgotten]
+        self._first = self._first + forgotten if self._sums else step
+        self._sums.extend([0.0, 0.0] * (step + 1 - self._first - len(self)))
+        return True
 
 
 def share_bars(shares: Sequence[float | None]) -> str:

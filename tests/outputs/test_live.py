@@ -184,7 +184,7 @@ def test_memory_is_bounded_although_node_names_change_and_the_screen_is_not_draw
         state.observe(Sent(heartbeat(seq, float(seq)), float(seq)))
     assert state.sent == 5000
     assert len(state._tracks) < 2 * FORGOTTEN_S / 20 + 200
-    assert len(state._reach.steps) < 10
+    assert len(state._reach) < 10
 
 
 def test_a_missing_heartbeat_counts_once_although_many_others_are_sent_before_its_deadline():

@@ -207,7 +207,7 @@ def test_an_outsider_does_not_lower_the_reach():
 
 def test_old_leaks_are_removed_and_their_memory_is_bounded():
     state = state_of(*(leak(seq, True) for seq in range(5000)))
-    assert len(state._leaks["us-east"].steps) < 20
+    assert len(state._leaks["us-east"]) <= 21
     for seq in range(5000, 5020):
         state.observe(leak(seq, False))
     assert state.leaked("us-east") == 0.0

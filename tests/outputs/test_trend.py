@@ -1,5 +1,7 @@
 """Ratios are kept for a limited time, and each step is drawn as a bar."""
 
+from math import inf
+
 import pytest
 
 from canary.outputs.trend import RatioWindow, level_bars, share_bars
@@ -33,7 +35,22 @@ def test_old_steps_are_forgotten():
     window = RatioWindow(length_s=600.0, step_s=10.0)
     for at in range(0, 100_000, 5):
         window.put(float(at), 1, 1)
-    assert len(window.steps) <= 61
+    assert len(window) == 61
+    window.put(1e9, 1, 2)
+    assert (len(window), window.ratio(1e9)) == (1, 0.5)
+
+
+def test_an_earlier_step_counts_unless_it_is_too_old():
+    window = RatioWindow(length_s=10.0, step_s=1.0)
+    for at, part in ((-20.0, 1), (-23.0, 2), (-30.0, 3), (-31.0, 99)):
+        window.put(at, part, 1)
+    assert window.ratios(-19.0, 13) == [None, 3, *[None] * 6, 2, None, None, 1, None]
+    assert window.ratio(-20.0) == 2
+
+
+def test_an_empty_window_has_no_ratio_even_before_the_first_event():
+    window = RatioWindow(length_s=10.0, step_s=1.0)
+    assert (window.ratio(-inf), window.ratios(-inf, 2)) == (None, [None, None])
 
 
 def test_only_a_complete_share_has_a_bar_of_full_height():

@@ -8,7 +8,8 @@ which is more than the judges take.
 This module reads no clock: events carry their time, and `families` gets the current one.
 """
 
-from collections import Counter, defaultdict, deque
+from array import array
+from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
@@ -52,6 +53,7 @@ from canary.events import (
 from canary.events import Live as LivePath
 from canary.judge.batches import Completed, Deliveries, Expected, Successes, ignore
 from canary.judge.maintenance import CurrentMaintenance
+from canary.outputs.trend import RatioWindow
 
 SERVICE_LEVEL_VERDICTS = tuple(
     verdict for verdict in Verdict if verdict is Verdict.DELIVERED or verdict in FAILED
@@ -327,7 +329,6 @@ class Exemplar(NamedTuple):
 class Histogram:
     """A histogram with exponential buckets: `buckets[i]` counts the values above 2^(i/8) and up to 2^((i+1)/8)."""
 
-    buckets: Counter[int] = field(default_factory=Counter)
     zeros: int = 0
     total: float = 0.0
     least: float = 0.0
@@ -337,9 +338,18 @@ class Histogram:
     waiting: list[float] = field(default_factory=list, repr=False, compare=False)
     """Values that are not counted yet; see `count_waiting`."""
 
+    _first: int = 0
+    _counts: "array[int]" = field(default_factory=lambda: array("Q"))
+    """The counts of the bucket `_first` and of all higher ones that are in use. An agent has four histograms for each shard."""
+
+    @property
+    def buckets(self) -> Counter[int]:
+        """The buckets that are not empty, the lowest first."""
+        return Counter({index: count for index, count in enumerate(self._counts, self._first) if count})
+
     @property
     def count(self) -> int:
-        return self.zeros + self.buckets.total()
+        return self.zeros + sum(self._counts)
 
     def count_waiting(self) -> None:
         """Count all values in `waiting`."""
@@ -347,14 +357,24 @@ class Histogram:
             return
         values, self.waiting = self.waiting, []
         counted = [value for value in values if value > SMALLEST]
-        is_first = not (self.zeros or self.buckets)
+        is_first = not (self.zeros or self._counts)
         self.zeros += len(values) - len(counted)
         least = min(counted) if len(counted) == len(values) else 0.0
         if is_first or least < self.least:
             self.least = least
         self.most = max([self.most, *counted])
         self.total = sum(counted, self.total)
-        self.buckets.update([ceil(log2(value) * BUCKETS_PER_DOUBLING) - 1 for value in counted])
+        if counted:
+            self._add(Counter([ceil(log2(value) * BUCKETS_PER_DOUBLING) - 1 for value in counted]))
+
+    def _add(self, buckets: Counter[int]) -> None:
+        if not self._counts:
+            self._first = min(buckets)
+        if (below := self._first - min(buckets)) > 0:
+            self._counts[:0], self._first = array("Q", [0] * below), self._first - below
+        self._counts.extend([0] * (max(buckets) + 1 - self._first - len(self._counts)))
+        for index, count in buckets.items():
+            self._counts[index - self._first] += count
 
     def observe(self, value: float) -> None:
         self.waiting.append(value)
@@ -416,33 +436,6 @@ class _RouteCounts:
     exercised_at: float | None = None
 
 
-class _RecentReach:
-    """A counter of the messages that should have arrived in the last 60 s, and of those that arrived in time."""
-
-    __slots__ = ("_seconds",)
-
-    def __init__(self) -> None:
-        self._seconds: deque[list[int]] = deque(maxlen=int(REACH_S) + 1)
-        """For each second with an outcome: the second, how many heartbeats were expected, and how many arrived in time."""
-
-    def count(self, at: float, arrived: bool, number: int = 1) -> None:
-        second, seconds = int(at), self._seconds
-        if not seconds or seconds[-1][0] != second:
-            seconds.append([second, 0, 0])
-        newest = seconds[-1]
-        newest[1] += number
-        newest[2] += number if arrived else 0
-
-    def share(self, now: float) -> float | None:
-        """Return the share of messages, 0 to 1, that arrived in time in the last 60 s, or None if none was expected.
-
-        `now` is the present time on the agent's monotonic clock, in seconds.
-        """
-        recent = [second for second in self._seconds if second[0] >= now - REACH_S]
-        expected = sum(second[1] for second in recent)
-        return sum(second[2] for second in recent) / expected if expected else None
-
-
 # --- counting ------------------------------------------------------------------------------------------------------
 
 
@@ -480,7 +473,7 @@ class Metrics:
         """By shard. None: unknown."""
         self._lags: dict[str, Histogram] = defaultdict(Histogram)
         self._durations: dict[tuple[str, str], Histogram] = defaultdict(Histogram)
-        self._reached: dict[str, _RecentReach] = defaultdict(_RecentReach)
+        self._reached: dict[str, RatioWindow] = defaultdict(lambda: RatioWindow(REACH_S, 1.0))
         self._attached: dict[CanaryName, bool] = dict.fromkeys(self._canaries, False)
         self._tiers = {canary.shard: Tier.OK for canary in self._canaries.values()}
         self._open: dict[IncidentId, tuple[tuple[str, ...], Kind]] = {}
@@ -557,7 +550,7 @@ class Metrics:
     def _outcome(self, event: Outcome) -> None:
         live, at = event.live, event.at
         if live is ARRIVED or live is MISSED:
-            self._reached[event.labels.shard].count(at, live is ARRIVED)
+            self._reached[event.labels.shard].put(at, live is ARRIVED, 1)
             if (counts := self._routes.get(event.route)) is not None:
                 counts.exercised_at = at
 
@@ -585,7 +578,7 @@ class Metrics:
 
     def _delivered(self, event: Deliveries) -> None:
         table = event.arrivals
-        self._reached[table.heartbeat.shard].count(event.at, True, len(event.places))
+        self._reached[table.heartbeat.shard].put(event.at, len(event.places), len(event.places))
         if (by_place := self._counts_by_routes.get(table.routes)) is None:
             by_place = self._counts_by_routes[table.routes] = [*map(self._routes.get, table.routes)]
         due_at, settled_at, received_at = table.heartbeat.due_at, table.settled_at, table.received_at
@@ -751,7 +744,7 @@ class Metrics:
 
     def _reach(self, now: float) -> Iterator[tuple[LabelValues, float]]:
         for shard, reached in self._reached.items():
-            if (share := reached.share(now)) is not None:
+            if (share := reached.ratio(now)) is not None:
                 yield (shard,), share
 
     def _last_exercised(self) -> Iterator[tuple[LabelValues, float]]:
