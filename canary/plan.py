@@ -9,6 +9,7 @@ which must receive nothing. A plan that would exceed a documented limit of the s
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
+from functools import cache
 from random import Random
 
 from canary.capabilities import Limits
@@ -196,11 +197,12 @@ def shape_of(canary: CanaryName, seq: int, channels: Sequence[str]) -> Shape:
     # fault that affects every second heartbeat. Senders whose names differ by a number are neighbours in the cycle, so
     # the large heartbeats of three neighbours fall into different periods.
     place = seq + sum(canary.encode())
-    return Shape(
-        channel=channels[place % 5 >= 3],
-        size="large" if place % 7 in (0, 3) else "small",
-        text="unicode" if place % 3 == 0 else "ascii",
-    )
+    size, text = "large" if place % 7 in (0, 3) else "small", "unicode" if place % 3 == 0 else "ascii"
+    return _shared_shape(channels[place % 5 >= 3], size, text)
+
+
+_shared_shape = cache(Shape)
+"""Returns the same object for equal shapes, because the judge keeps thousands of heartbeats."""
 
 
 def spot_check(config: Config, regions: tuple[str, ...] = (), shards: tuple[str, ...] = ()) -> Config:

@@ -3,6 +3,7 @@
 from array import array
 from collections.abc import Iterable, Mapping
 from math import inf
+from operator import is_
 
 from msgspec import Struct
 
@@ -35,7 +36,7 @@ class LabelledRoutes(Struct, eq=False):
     """Whether all receivers have a session."""
     members: tuple[Labels, ...]
     """In the order of `SenderRoutes.routes`."""
-    own: tuple[Labels]
+    own: tuple[Labels, ...]
     """For the answer to the send."""
     outsiders: tuple[Route, ...]
     """Routes to the outsiders that have a session."""
@@ -81,8 +82,13 @@ class SenderRoutes(Struct, eq=False):
             ):
                 return known
         others = [one for one in self._labelled if one.changes == changes and one.sender_end != end]
-        self._labelled = (self._label(end, sent_at, changes), *others)
-        return self._labelled[0]
+        new = self._label(end, sent_at, changes)
+        for old in self._labelled[:1]:
+            # The records of thousands of earlier heartbeats keep the old labels, and most of them have not changed.
+            new.members, new.own = _reused(old.members, new.members), _reused(old.own, new.own)
+            new.outsider_labels = _reused(old.outsider_labels, new.outsider_labels)
+        self._labelled = (new, *others)
+        return new
 
     def _label(self, end: End, sent_at: float, changes: int) -> LabelledRoutes:
         members, outsiders = self.receivers.members, self.receivers.outsiders
@@ -100,6 +106,19 @@ class SenderRoutes(Struct, eq=False):
             self.to_outsiders if is_each_attached else tuple([self.to_outsiders[at] for at in attached]),
             tuple([outsiders[place].labels(end, sent_at) for place in attached]),
         )
+
+
+def _reused(old: tuple[Labels, ...], new: tuple[Labels, ...]) -> tuple[Labels, ...]:
+    # Returns `new`, made of the objects of `old` where they are equal and describe the same session.
+    if len(old) != len(new):
+        return new
+    found = tuple(
+        [
+            was if was.receiver is now.receiver and was == now else now
+            for was, now in zip(old, new, strict=True)
+        ]
+    )
+    return old if all(map(is_, old, found)) else found
 
 
 def senders_of(

@@ -69,3 +69,12 @@ def test_the_order_of_arrivals_is_kept_for_each_channel():
     _, senders = fleet()
     senders["a"].newest_sent_at("one")[1] = 5.0
     assert [senders["a"].newest_sent_at(channel)[1] > 0 for channel in ("one", "two")] == [True, False]
+
+
+def test_only_the_labels_of_a_renewed_session_are_made_again():
+    sessions, senders = fleet()
+    old = senders["a"].labelled(HERE, 1.0, sessions.changes["chat"])
+    sessions.observe(Attached(CanaryName("b"), 1.0, "n1", "b1", "second"))
+    new = senders["a"].labelled(HERE, 2.0, sessions.changes["chat"])
+    assert [was is now for was, now in zip(old.members, new.members, strict=True)] == [True, False]
+    assert (new.own is old.own, new.outsider_labels is old.outsider_labels) == (True, True)
