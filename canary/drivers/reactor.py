@@ -35,6 +35,7 @@ from canary.drivers.arrival import (
     read_clocks,
     stamp_arrivals,
 )
+from canary.drivers.libc import release_free_memory
 from canary.drivers.waiting import WaitingTasks
 
 BATCH_S = 0.01
@@ -46,6 +47,10 @@ SOCKETS_MAX = 64
 """The most sockets that are read before their data is processed. Each read returns up to 64 KiB."""
 RECORD_BYTES = 16384
 """The most data in one TLS record: RFC 8446, section 5.1."""
+
+RELEASE_EVERY = 100
+"""After so many new TLS connections, free memory is returned to the kernel. Sessions are renewed all the time, and the gaps that they
+leave in the heap would grow to a third of it."""
 
 CONNECTING_MAX, TURN_S = 8, 0.005
 """The number of connections that may be opened at a time before the next one has to wait, and how long it waits at most. A TLS handshake
@@ -189,6 +194,8 @@ _running: trio.lowlevel.RunVar[Reactor | None] = trio.lowlevel.RunVar("canary re
 class _ReactorUse:
     # A generator would take 400 bytes more for each connection.
 
+    __slots__ = ("_reactor",)
+
     async def __aenter__(self) -> Reactor:
         # A system task, because the connections belong to tasks that know nothing of each other. It holds no connection of its
         # own: each one ends in the block that opened it.
@@ -297,6 +304,17 @@ class SocketLink(Dating):
     """
 
     # Implements `Link`.
+
+    __slots__ = (
+        "_events",
+        "_is_open",
+        "_reactor",
+        "_socket",
+        "_unwritten",
+        "_written",
+        "failure",
+        "receive",
+    )
 
     def __init__(self, reactor: Reactor, stream: trio.SocketStream) -> None:
         super().__init__()
@@ -473,6 +491,7 @@ class _TlsBuffers(threading.local):
 
 
 _tls_buffers = _TlsBuffers()
+_tls_connections = count(1)
 
 
 class TlsLink:
@@ -484,6 +503,18 @@ class TlsLink:
 
     # Browsers do so, too.
 
+    __slots__ = (
+        "_below",
+        "_changed",
+        "_incoming",
+        "_is_over",
+        "_is_ready",
+        "_outgoing",
+        "_tls",
+        "failure",
+        "receive",
+    )
+
     def __init__(self, below: Link, context: ssl.SSLContext, host: str) -> None:
         self.receive: Receive = _discard
         self.failure: Exception | None = None
@@ -493,6 +524,8 @@ class TlsLink:
         self._is_ready = self._is_over = False
         self._changed = WaitingTasks()
         below.receive = self._take
+        if next(_tls_connections) % RELEASE_EVERY == 0:
+            release_free_memory()
 
     async def handshake(self) -> None:
         """Perform the TLS handshake. Raises OSError if it fails, such as ssl.SSLError for an invalid certificate."""

@@ -17,9 +17,9 @@ from pathlib import Path
 import trio
 
 from canary.drivers.dates import ServerDates
+from canary.drivers.libc import c_library
 from canary.drivers.network import Network, Sockets
 from canary.events import CanaryName, ClockWrong, Discovered
-from canary.fleet.timer import c_library
 from canary.judge.clock import ClockCheck
 from canary.judge.selfcheck import Reading
 

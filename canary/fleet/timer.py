@@ -9,19 +9,14 @@ import os
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import cache
 from math import inf
 
 import trio
 
+from canary.drivers.libc import c_library
+
 LONGEST_S = 86400.0
 """The kernel's timer is set to this time at most. A longer wait takes several turns."""
-
-
-@cache
-def c_library() -> ctypes.CDLL:
-    """Return the C library. It is kept, because each `CDLL` creates a class, which only the garbage collection deletes."""
-    return ctypes.CDLL(None)
 
 
 class Timer:
