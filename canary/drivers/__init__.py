@@ -28,7 +28,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import Any, NoReturn, Protocol, runtime_checkable
+from typing import Any, Protocol, runtime_checkable
 
 from canary.drivers.text import clean_text
 from canary.errors import UserError
@@ -249,13 +249,17 @@ class DirectSession(Session, Protocol):
 
     # It saves the switch to the task that iterates, which costs more than judging a receipt.
 
-    async def pass_receipts(self, take: Callable[[Receipt], None]) -> NoReturn:
+    async def pass_receipts(self, take: Callable[[Receipt], None]) -> None:
         """Call `take` with a `Receipt` for each heartbeat (test message) at the moment it arrives.
 
         `take` is a normal function, not an async one, and must return at once. This method runs until the connection is
-        over, and then raises SessionEnded. If it is cancelled, heartbeats that arrive later are kept until it is called
-        again.
+        over, and then raises SessionEnded. If it is cancelled or stopped, heartbeats that arrive later are kept until
+        it is called again.
         """
+        ...
+
+    def stop_receipts(self) -> None:
+        """Make a running `pass_receipts` return. Unlike a cancel scope around that call, this takes no memory meanwhile."""
         ...
 
 

@@ -8,7 +8,7 @@ The server handles one command of a connection at a time, so lookups use connect
 while, because opening one costs much more than a lookup.
 """
 
-from collections import defaultdict, deque
+from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass
@@ -79,6 +79,9 @@ Most lookups are for a heartbeat of the last seconds. Centrifugo recovers nothin
 missing, and new ones may arrive meanwhile. It also ends a connection for which more than 1 MiB waits. A publication has
 2 KB on average, and 5 KB at most.
 """
+OFFSETS_S = 5.0
+"""The offset of a heartbeat is remembered for at least this time, or for the next 80 publications. Nearly all lookups come a second
+after the heartbeat. A later one searches the history."""
 IDLE_S = 60.0
 """How long the connection of a lookup is kept for the next one at the same address."""
 
@@ -111,7 +114,7 @@ class CentrifugoDriver:
         self._network = network
         self._issued = IssuedTokens(shard, network) if shard.token_command else None
         self._sessions: dict[CanaryName, CentrifugoSession] = {}
-        self._idle: deque[_IdleSession] = deque()
+        self._idle: list[_IdleSession] = []
         """Connections for lookups that are not in use, oldest first."""
         self._recent = RecentHeartbeats()
         self._offsets: defaultdict[str, _LiveOffsets] = defaultdict(_LiveOffsets)
@@ -157,7 +160,7 @@ class CentrifugoDriver:
                 if self._issued is not None:
                     self._issued.renew(token)
                 raise
-            del token
+            del token, refusal  # a session lasts long
             if attaches:
                 with _failures_as_attach_error(canary.url, self._shard):
                     for channel in self._shard.channels if canary.member else ():
@@ -296,7 +299,7 @@ class CentrifugoDriver:
         # The stack closes all of them, also if the first one is cancelled or fails.
         async with AsyncExitStack() as closing:
             while self._idle and self._idle[0].since < since:
-                closing.push_async_exit(self._idle.popleft().closing)
+                closing.push_async_exit(self._idle.pop(0).closing)
 
 
 class _LiveOffsets:
@@ -308,22 +311,25 @@ class _LiveOffsets:
     def __init__(self) -> None:
         self.epoch = ""
         """The id of the history. It changes when the server loses the history and begins again at offset 1."""
-        self._offsets: dict[HeartbeatId, int] = {}
+        self._newer: dict[HeartbeatId, int] = {}
+        self._older: dict[HeartbeatId, int] = {}
+        """Two dictionaries take turns, so that no entry needs a time."""
+        self._swap_at = -inf
 
     def begin(self, epoch: str) -> None:
         """Forget the offsets of another history."""
         if epoch != self.epoch:
-            self.epoch = epoch
-            self._offsets.clear()
+            self.epoch, self._newer, self._older = epoch, {}, {}
 
     def add(self, heartbeat: HeartbeatId, offset: int) -> None:
-        self._offsets[heartbeat] = offset
-        if len(self._offsets) > PAGE_MAX:
-            del self._offsets[next(iter(self._offsets))]
+        now = trio.current_time()
+        if now >= self._swap_at or len(self._newer) >= PAGE_MAX // 2:
+            self._newer, self._older, self._swap_at = {}, self._newer, now + OFFSETS_S
+        self._newer[heartbeat] = offset
 
     def span(self, heartbeats: Collection[HeartbeatId]) -> range | None:
         """Return the offsets from the first to the last of these heartbeats. None if one did not arrive, or long ago."""
-        offsets = [self._offsets.get(heartbeat, 0) for heartbeat in heartbeats]
+        offsets = [self._newer.get(heartbeat) or self._older.get(heartbeat, 0) for heartbeat in heartbeats]
         return range(min(offsets), max(offsets) + 1) if all(offsets) else None
 
 
@@ -539,8 +545,7 @@ class CentrifugoSession(LiveSession):
             self._websocket.post(b"\n".join(lines))
             found = await self._wait(replies)
         finally:
-            for number in numbers:
-                del self._replies[number]
+            self._replies = {number: one for number, one in self._replies.items() if number not in numbers}
         for reply, _ in found:
             if reply.error is not None:
                 raise CommandError(reply.error)

@@ -35,6 +35,17 @@ class FrameReader:
     of several frames, and frames that are no messages, such as pings, are parsed by that package.
     """
 
+    __slots__ = (
+        "_bytes_max",
+        "_is_in_message",
+        "_is_invalid",
+        "_missing",
+        "_more",
+        "_protocol",
+        "_rest",
+        "is_between_messages",
+    )
+
     def __init__(self, protocol: ClientProtocol) -> None:
         self.is_between_messages = False
         """True if the websocket is open and the next byte begins a message, a ping or another frame."""

@@ -7,7 +7,7 @@ end of the connection.
 import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable
-from typing import NoReturn, TypeVar
+from typing import TypeVar
 
 import trio
 from websockets.exceptions import ConnectionClosed
@@ -198,7 +198,7 @@ class LiveSession(ABC):
                 return await self._wait(lambda: self._receipts.pop(0) if self._receipts else None)
             self._check_connection()
 
-    async def pass_receipts(self, take: Callable[[Receipt], None]) -> NoReturn:
+    async def pass_receipts(self, take: Callable[[Receipt], None]) -> None:
         while self._receipts:
             take(self._receipts.pop(0))
 
@@ -207,11 +207,15 @@ class LiveSession(ABC):
             self._is_checked = True
             call_at(self._check_at, self._check_again)
         try:
-            while True:
+            while self._take is not None:
                 await self._raise_if_ended()
                 await self._end.wait()
         finally:
             self._stop_passing()
+
+    def stop_receipts(self) -> None:
+        self._take = None
+        self._end.wake()
 
     def _stop_passing(self) -> None:
         self._take = None

@@ -122,6 +122,7 @@ async def open_websocket(
                     raise
                 # The library documents only a part of what it raises for an odd answer.
                 raise own_fault(error) or _handshake_error(error, url, chat, refusal) from error
+        del refusal  # a connection lasts long
         try:
             yield websocket
         except BaseException:
@@ -434,6 +435,11 @@ class Datable(Protocol[Message]):
 
 class Silence:
     """Detects a connection that is open but dead: the last two pings were not answered, and no other data arrived."""
+
+    __slots__ = (
+        "_checked_alive_at",
+        "_silent_checks",
+    )
 
     def __init__(self) -> None:
         self._checked_alive_at = -inf  # before the first check no ping was sent that could lack an answer

@@ -5,7 +5,7 @@ read for a moment, and each heartbeat is reported once.
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import cached_property, partial
 from math import inf
 from random import Random
@@ -45,8 +45,8 @@ ReportReceipt = Callable[[Received | Discovered], None]
 @dataclass(eq=False, slots=True)
 class _OpenSession:
     session: Session
-    wait_scope: trio.CancelScope = field(default_factory=trio.CancelScope)
-    """Contains only the wait for the next receipt."""
+    wait_scope: trio.CancelScope | None = None
+    """Contains only the wait for the next receipt, if the session does not pass its receipts to a function."""
     replaced_at: float = inf
     is_released: bool = False
     is_over: bool = False
@@ -54,7 +54,10 @@ class _OpenSession:
 
     def release(self) -> None:
         self.is_released = True
-        self.wait_scope.cancel()  # a receipt that was already read is still reported
+        if self.wait_scope is not None:
+            self.wait_scope.cancel()  # a receipt that was already read is still reported
+        elif isinstance(self.session, DirectSession):
+            self.session.stop_receipts()
 
 
 class Client:
@@ -168,8 +171,11 @@ class Client:
         """Begin to connect this client to the chat, in a task that runs in the nursery `sessions`."""
         # The first renewal is at a random time, so that the clients do not all renew their sessions at once.
         self._renew_at = trio.current_time() + self._renew_s * self._draw()
+        self._connect(sessions)
+
+    def _connect(self, sessions: trio.Nursery) -> None:
         self._is_connecting = True
-        sessions.start_soon(self._keep_connected, sessions)
+        sessions.start_soon(self._keep_connected, sessions, name=self.canary.name)
 
     def renew_if_due(self, sessions: trio.Nursery) -> float:
         """Begin to replace the connection to the chat by a new one, if it is time. Return when to call this method again."""
@@ -177,8 +183,7 @@ class Client:
         if trio.current_time() >= self._renew_at:
             self._renew_at = trio.current_time() + self._renew_s
             if self._current is not None and not self._is_connecting:
-                self._is_connecting = True
-                sessions.start_soon(self._keep_connected, sessions)
+                self._connect(sessions)
         return self._renew_at
 
     async def _keep_connected(self, sessions: trio.Nursery) -> None:
@@ -277,11 +282,10 @@ class Client:
         try:
             if receive is None or not isinstance(session, DirectSession):
                 await self._read_receipts(opened, connection)
-                return None
-            with opened.wait_scope:
+            elif not opened.is_released:
                 await session.pass_receipts(partial(self._report_receipt, receive, connection))
         except SessionEnded as error:
-            return error
+            return None if opened.is_released else error
         finally:
             opened.is_over = True
             if opened.replaced_at < inf:
@@ -291,7 +295,7 @@ class Client:
 
     async def _read_receipts(self, opened: _OpenSession, connection: tuple[str]) -> None:
         # Returns when the session is released.
-        receipts = aiter(opened.session.receipts())
+        receipts, facts = aiter(opened.session.receipts()), list[Received | Discovered]()
         while True:
             # Only the wait may be cancelled. A receipt that is counted here and not reported would be lost, because the copy on
             # the new session is then ignored.
@@ -301,10 +305,9 @@ class Client:
                 receipt = await anext(receipts)
             if opened.wait_scope.cancelled_caught:
                 return
-            facts: list[Received | Discovered] = []
             self._report_receipt(facts.append, connection, receipt)
-            for fact in facts:
-                await self._tell(fact)
+            while facts:
+                await self._tell(facts.pop(0))
 
     def _report_receipt(self, report: ReportReceipt, connection: tuple[str], receipt: Receipt) -> None:
         """Call `report` with the events about a test message that arrived over `connection`.

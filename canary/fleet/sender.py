@@ -85,6 +85,29 @@ class Sender:
     # this machine to `admit`. With a `history`, the heartbeats report to receivers in other agents. With `report_answer`, a driver
     # that supports it sends without a task for each heartbeat.
 
+    __slots__ = (
+        "_admit",
+        "_all_answered",
+        "_bugs",
+        "_canary",
+        "_driver",
+        "_has_session",
+        "_held_until",
+        "_history",
+        "_in_flight",
+        "_is_limited",
+        "_is_probing",
+        "_phase_s",
+        "_report_answer",
+        "_schedule",
+        "_seq",
+        "_slot",
+        "_tell",
+        "_timetable",
+        "_unanswered",
+        "due_at",
+    )
+
     def __init__(
         self,
         canary: Canary,

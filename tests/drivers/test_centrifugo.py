@@ -863,8 +863,23 @@ async def test_the_places_of_only_the_last_heartbeats_are_remembered(driver, ser
         for offset, heartbeat in enumerate(beats, 1):
             await server.say({"push": {"channel": shard.channel, "pub": publication(heartbeat, offset)}})
         await trio.testing.wait_all_tasks_blocked()
-        for heartbeat, connections in ((beats[0], 1), (beats[1], 2)):
+        for heartbeat, connections in ((beats[79], 1), (beats[80], 2)):
             await driver.has_all(canary, [heartbeat])
+            assert len(server.asked("connect")) == connections
+
+
+async def test_the_place_of_a_heartbeat_is_forgotten_after_some_seconds(
+    driver, server, canary, beat, shard, autojump_clock
+):
+    """Hundreds of shards with a slow schedule would otherwise keep the places of many minutes."""
+    async with driver.attach(canary):
+        for offset, pause_s in ((1, 4.9), (2, 0.2), (3, 4.9), (4, 0.2), (5, 0.1)):
+            await server.say(
+                {"push": {"channel": shard.channel, "pub": publication(beat(canary, offset), offset)}}
+            )
+            await trio.sleep(pause_s)
+        for seq, connections in ((2, 1), (3, 2)):
+            await driver.has_all(canary, [beat(canary, seq)])
             assert len(server.asked("connect")) == connections
 
 
