@@ -11,7 +11,7 @@ import subprocess
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from statistics import median
@@ -52,9 +52,9 @@ def deliveries(url: str) -> int:
 
 @contextmanager
 def bare_clients_running(
-    url: str, number: int = RECEIVERS, kind: str = "bare_client"
+    url: str, number: int = RECEIVERS, kind: str = "bare_client", channels: Sequence[str] = CHANNELS
 ) -> Iterator[subprocess.Popen[str]]:
-    words = [sys.executable, "-m", f"tests.bench.{kind}", url, str(number), *CHANNELS]
+    words = [sys.executable, "-m", f"tests.bench.{kind}", url, str(number), *channels]
     with subprocess.Popen(words, cwd=ROOT, text=True, stdout=subprocess.PIPE) as process:
         try:
             assert process.stdout is not None

@@ -1,11 +1,14 @@
 """Measures what fleets of several sizes cost one agent: the share of a core, and the memory of a canary.
 
 The server is the one of `tests/fast_chat.py`, in a process of its own. The memory is compared with that of a bare client of
-`websockets.trio` with as many connections. Set `CANARY_BENCH=full` for the figures that docs may quote.
+`websockets.trio` with as many connections, which get as many messages. Set `CANARY_BENCH=full` for the figures that docs may quote.
 """
 
+import os
 import signal
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import httpx
@@ -55,68 +58,83 @@ def config(shards: int, has_tls: bool = False, period: str = "1s") -> str:
     return "\n".join(lines)
 
 
-def memory_bytes(pid: int) -> int:
-    status = Path(f"/proc/{pid}/status").read_text()
-    return int(status.partition("VmRSS:")[2].split()[0]) * 1024
+def memory_bytes(*pids: int) -> int:
+    statuses = [Path(f"/proc/{pid}/status").read_text() for pid in pids]
+    return sum(int(status.partition("VmRSS:")[2].split()[0]) * 1024 for status in statuses)
 
 
-def measure(
-    shards: int, folder: Path, period: str = "1s", certificates: Path | None = None
-) -> tuple[float, int]:
-    """Return which share of a core an agent needs for this fleet, and the memory that it has in the end, in bytes."""
+@contextmanager
+def fleet_running(shards: int, folder: Path, period: str = "1s", has_tls: bool = False) -> Iterator[int]:
+    """Run an agent during a `with` block, which begins with its first heartbeat. Yield the id of its process."""
     folder.mkdir()
-    (folder / "regions.toml").write_text(config(shards, certificates is not None, period))
+    (folder / "regions.toml").write_text(config(shards, has_tls, period))
     words = ("run", "--config", folder / "regions.toml", "--journal", folder / "journal")
-    environ = {"CHAT_SECRET": "k" * 32}
-    with (
-        fast_chat_running(*hosts(shards), certificates=certificates) as (url, *_),
-        canary_running(
-            *words, "--listen", "127.0.31.1:9464", out=folder / "events", environ=environ
-        ) as agent,
-    ):
-        wait_until(lambda: int(httpx.get(f"{url}/published", trust_env=False).json()), 120.0)
-        time.sleep(WARM_UP_S)
-        spent_s, began = cpu_s(agent.process.pid), time.monotonic()
-        time.sleep(WINDOW_S)
-        share = (cpu_s(agent.process.pid) - spent_s) / (time.monotonic() - began)
-        memory = memory_bytes(agent.process.pid)
+    published, environ = f"http://{hosts(1)[0]}:{PORT}/published", {"CHAT_SECRET": "k" * 32}
+    with canary_running(
+        *words, "--listen", "127.0.31.1:9464", out=folder / "events", environ=environ
+    ) as agent:
+        wait_until(lambda: int(httpx.get(published, trust_env=False).json()), 120.0)
+        yield agent.process.pid
         assert agent.end(signal.SIGTERM) == 0
     judged = verdicts(folder / "journal")
-    print(f"\n{shards} shards: {dict(judged)}", end="")
+    print(f"\n{shards} shards: { {verdict.value: number for verdict, number in judged.items()} }", end="")
     assert judged[Verdict.DELIVERED] > 0
-    return share, memory
 
 
 @pytest.mark.parametrize(("shards", "bar"), [(2, 0.03), (200 if FULL else 20, 0.7)], ids=["demo", "large"])
 def test_share_of_a_core(shards: int, bar: float, tmp_path: Path) -> None:
-    share, _ = measure(shards, tmp_path / "fleet")
+    with fast_chat_running(*hosts(shards)), fleet_running(shards, tmp_path / "fleet") as pid:
+        time.sleep(WARM_UP_S)
+        spent_s, began = cpu_s(pid), time.monotonic()
+        time.sleep(WINDOW_S)
+        share = (cpu_s(pid) - spent_s) / (time.monotonic() - began)
     routes = shards * NODES * NODES * REGIONS
     show(f"share of a core for {shards} shards with {routes} deliveries/s", [100 * share], 100 * bar, "%")
 
 
+def canaries_of(shards: int) -> int:
+    return shards * NODES * (REGIONS + 1)  # one outsider for each node
+
+
+def memories(shards: int, folder: Path, certificates: Path | None) -> list[tuple[int, int]]:
+    """Return the memory of an agent and of the peer, in bytes: when all canaries have connected, and after they have run for a while.
+
+    The peer has a connection for each canary, which gets as many heartbeats as that canary. The schedule is slow, so that the result
+    does not depend on whether the machine can judge thousands of deliveries a second.
+    """
+    has_tls = certificates is not None
+    url = f"https://{hosts(1)[0]}:{TLS_PORT}" if has_tls else f"http://{hosts(1)[0]}:{PORT}"
+    with (
+        fast_chat_running(*hosts(shards), certificates=certificates),
+        bare_clients_running(url, shards * NODES * REGIONS, channels=("canary:s0", "canary:s0-2")) as members,
+        bare_clients_running(url, shards * NODES, channels=()) as outsiders,
+    ):
+        idle_bytes = memory_bytes(members.pid, outsiders.pid)
+        with fleet_running(shards, folder, "5s", has_tls) as pid:
+            wait_until(lambda: len(os.listdir(f"/proc/{pid}/fd")) > canaries_of(shards), 120.0)
+            first = memory_bytes(pid), idle_bytes
+            time.sleep(WARM_UP_S + WINDOW_S)
+            return [first, (memory_bytes(pid), memory_bytes(members.pid, outsiders.pid))]
+
+
 @pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "tls"])
 def test_memory_of_a_canary(has_tls: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A slow schedule, so that the result does not depend on whether the machine can judge thousands of deliveries a second."""
+    """The difference between a large fleet and a single shard, so that the memory of Python and its modules does not count."""
     large = 222 if FULL else 20
-    certificates = tmp_path if has_tls else None
     if has_tls:
         authority = trustme.CA()
         authority.cert_pem.write_to_path(tmp_path / "authority.pem")
         monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "authority.pem"))
         for host in hosts(large):
             authority.issue_cert(host).private_key_and_cert_chain_pem.write_to_path(tmp_path / f"{host}.pem")
-    (_, small_bytes), (_, large_bytes) = (
-        measure(shards, tmp_path / f"{shards}", "5s", certificates) for shards in (1, large)
+    few, many = (
+        memories(shards, tmp_path / f"{shards}", tmp_path if has_tls else None) for shards in (1, large)
     )
-    sockets = [shards * NODES * (REGIONS + 1) for shards in (1, large)]  # one outsider for each node
-    bare_bytes = []
-    with fast_chat_running(*hosts(1), certificates=certificates) as (url, *_):
-        address = f"https://{hosts(1)[0]}:{TLS_PORT}" if has_tls else url
-        for number in sockets:
-            with bare_clients_running(address, number) as bare:
-                bare_bytes.append(memory_bytes(bare.pid))
-    more = sockets[1] - sockets[0]
-    mine, peer = (large_bytes - small_bytes) / more, (bare_bytes[1] - bare_bytes[0]) / more
-    case = f"memory of each of {sockets[1]} canaries{' with TLS' if has_tls else ''}"
-    show(case, [mine / 1024], unit="kB")
-    show(f"{case}, against websockets.trio", [mine / peer], 1, note=f"{peer / 1024:.0f} kB")
+    more = canaries_of(large) - canaries_of(1)
+    for when, small, big in zip(
+        ("at the start", f"after {WARM_UP_S + WINDOW_S:g} s"), few, many, strict=True
+    ):
+        mine, peer = ((after - before) / more / 1024 for before, after in zip(small, big, strict=True))
+        case = f"memory of each of {canaries_of(large)} canaries{' with TLS' if has_tls else ''} {when}"
+        show(case, [mine], unit="kB")
+        show(f"{case}, against websockets.trio", [mine / peer], 1, note=f"{peer:.0f} kB")
