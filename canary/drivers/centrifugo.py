@@ -153,6 +153,7 @@ class CentrifugoDriver:
         token, refusal = await self._token(canary), partial(_refused_handshake, canary.url)
         async with open_websocket(self._network, canary.url, ENDPOINT, CHAT, refusal) as websocket:
             session = CentrifugoSession(websocket, canary, self._fleet, self._recent, self._offsets)
+            session.keeps_receipts = attaches
             try:
                 with _failures_as_attach_error(canary.url, self._shard):
                     await session.connect(token)

@@ -83,6 +83,8 @@ class LiveSession(ABC):
         self._is_checked = False
         """Whether the reactor calls `_check_again`."""
         self._receipts: list[Receipt] = []  # an empty deque takes 700 bytes
+        self.keeps_receipts = True
+        """False for a session whose receipts will never be read, such as one for lookups."""
         self._take: Callable[[Receipt], None] | None = None
         """Gets each receipt. None: they are kept in `_receipts`."""
         self._ending: Exception | None = None
@@ -162,10 +164,10 @@ class LiveSession(ABC):
         """
         if self._take is not None:
             self._take(receipt)
-            return
-        self._receipts.append(receipt)
-        del self._receipts[:-RECEIPTS_MAX]
-        self._news.wake()
+        elif self.keeps_receipts:
+            self._receipts.append(receipt)
+            del self._receipts[:-RECEIPTS_MAX]
+            self._news.wake()
 
     async def _wait(self, find: Callable[[], T | None]) -> T:
         """Call `find` now and each time that data arrives, until its result is not None. Return this result.

@@ -883,6 +883,16 @@ async def test_the_place_of_a_heartbeat_is_forgotten_after_some_seconds(
             assert len(server.asked("connect")) == connections
 
 
+async def test_a_connection_for_lookups_keeps_no_receipts(driver, server, stream, canary, beat, shard):
+    """It gets the heartbeats of a channel during each lookup, and stays open for as long as the agent runs."""
+    stream([])
+    await driver.stored(canary, [beat(canary)])
+    await server.say({"push": {"channel": shard.channel, "pub": publication(beat(canary), 1)}})
+    await trio.testing.wait_all_tasks_blocked()
+    (kept,) = driver._idle
+    assert (kept.session._recent.frames != [], kept.session._receipts) == (True, [])
+
+
 async def test_a_heartbeat_is_looked_up_in_its_channel(driver, server, stream, canary, beat, shard):
     stream([])
     await driver.stored(canary, [structs.replace(beat(canary), shape=Shape(shard.channels[1]))])
