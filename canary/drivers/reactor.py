@@ -79,6 +79,8 @@ class Reactor:
         self.started = trio.Event()
         self.scope = trio.CancelScope()
         self.users = 0
+        self.behind_since: float | None = None
+        """Since when some socket has had unread data all the time. None if everything was read."""
         self._epoll: select.epoll | None = None
         if hasattr(select, "epoll"):
             with suppress(OSError):  # no file descriptor is left
@@ -122,10 +124,10 @@ class Reactor:
         reads: deque[tuple[SocketLink, Read]] = deque()
         links, clock, now = self._links, time.perf_counter, read_clocks()
         while True:
-            if reads:
-                await trio.lowlevel.checkpoint()
-            else:
+            if self.behind_since is None:
                 await trio.lowlevel.wait_readable(epoll.fileno())
+            else:
+                await trio.lowlevel.checkpoint()
             until = clock() + BATCH_S
             while clock() < until:
                 if reads:
@@ -137,7 +139,11 @@ class Reactor:
                             reads.append((link, read))
                     now = read_clocks()
                 else:
+                    self.behind_since = None
                     break
+            else:
+                if self.behind_since is None:
+                    self.behind_since = trio.current_time()
 
     def call_at(self, at: float, call: "Timer") -> None:
         """Call the function `call` at the monotonic time `at`, or up to 0.5 s earlier.
@@ -229,6 +235,12 @@ def reactor_running() -> AbstractAsyncContextManager[Reactor]:
     The first block starts the task. It stops when the last of the concurrent blocks ends.
     """
     return _ReactorUse()
+
+
+def unread_since() -> float | None:
+    """Return the monotonic time since which more data has arrived on the websockets than this program could read, or None."""
+    reactor = _running.get(None)
+    return None if reactor is None else reactor.behind_since
 
 
 def call_at(at: float, call: Timer) -> None:

@@ -13,6 +13,7 @@ from typing import Any
 
 import trio
 
+from canary.drivers.reactor import unread_since
 from canary.events import (
     EVENT_NAMES,
     Acked,
@@ -56,8 +57,8 @@ BATCH_S = 0.01
 """How long facts are judged before other tasks run, such as those that send heartbeats."""
 
 BEHIND_S = 1.0
-"""A receipt that is judged this long after its arrival shows that the agent cannot keep up. It is well below the pause allowance,
-so the agent's own delay is reported before a heartbeat is overdue."""
+"""The agent cannot keep up if a receipt is judged this long after its arrival, or if its sockets have unread data for this long. It is
+well below the pause allowance, so the agent's own delay is reported before a heartbeat is overdue."""
 
 OVERLOAD_EVERY_S = 1.0
 """While the agent cannot keep up, this is reported at this interval. Each report excuses the heartbeats that are under way."""
@@ -253,6 +254,10 @@ class JudgeTask:
             self._pass_on(self._machine_clock.check())
 
     def _report_overload(self, now: float) -> None:
+        # While the sockets are never empty, heartbeats wait in the buffers of the server, and no time of arrival shows that.
+        unread_at = unread_since()
+        if unread_at is not None and now > max(unread_at, self._stalled_at) + BEHIND_S:
+            self._behind_since = self._behind_since or max(unread_at, self._overload_reported_at)
         since = [at for at in (self._behind_since, self._facts.discarded_at) if at is not None]
         if since and now >= self._overload_reported_at + OVERLOAD_EVERY_S:
             self._behind_since = self._facts.discarded_at = None

@@ -69,7 +69,7 @@ from canary.judge.sessions import Presence, Sessions
 from canary.judge.verdicts import judge
 
 REMEMBERED_MAX = 4096
-"""Closed heartbeats kept for late and duplicate arrivals: over ten minutes of six senders at 1 Hz, 10 MB at most."""
+"""Closed heartbeats kept for late and duplicate arrivals: over ten minutes of six senders at 1 Hz."""
 
 ALL_ORACLES = tuple(Oracle)
 

@@ -11,7 +11,14 @@ from statistics import median
 
 import msgspec
 
-FORMS = {"x": "{:.2f} x", "%": "{:.1f} %", "us": "{:.1f} us", "kB": "{:.0f} kB", "MB": "{:.1f} MB"}
+FORMS = {
+    "x": "{:.2f} x",
+    "%": "{:.1f} %",
+    "us": "{:.1f} us",
+    "kB": "{:.0f} kB",
+    "MB": "{:.1f} MB",
+    "s": "{:.1f} s",
+}
 """Unit -> how a number with this unit is printed. `x` stands for a ratio."""
 
 

@@ -26,7 +26,7 @@ from websockets.uri import parse_uri
 
 from canary.drivers.arrival import Arrival
 from canary.drivers.frames import frame_of
-from canary.drivers.reactor import READ_BYTES, SocketLink, TlsLink, call_at, reactor_running
+from canary.drivers.reactor import READ_BYTES, SocketLink, TlsLink, call_at, reactor_running, unread_since
 from canary.drivers.websocket import DatedConnection
 from canary.events import Stamp
 from tests.fast_chat import CLOSE, PING, PONG, TEXT, frame, frames_in
@@ -373,7 +373,7 @@ async def test_only_timers_that_are_due_at_nearly_the_same_time_are_called_toget
 
 async def test_other_tasks_run_while_data_arrives_faster_than_it_is_handled(nursery):
     pairs = [await connected() for _ in range(3)]
-    handled = []
+    handled, began_at = [], trio.current_time()
 
     def handle(data: bytes, _: Arrival) -> None:
         ends_at = trio.current_time() + 0.01  # all the time that the reactor takes at once
@@ -397,6 +397,11 @@ async def test_other_tasks_run_while_data_arrives_faster_than_it_is_handled(nurs
                 turns += 1
                 await trio.lowlevel.checkpoint()
         assert turns >= len(handled) / 2 > 3
+        assert began_at < unread_since() < trio.current_time()
+        for link in links:
+            link.pause()
+        await trio.testing.wait_all_tasks_blocked()
+        assert unread_since() is None
         for link in links:
             link.close()
         nursery.cancel_scope.cancel()  # it also ends this test

@@ -256,6 +256,18 @@ async def test_an_overload_begins_with_the_first_receipt_that_was_late_or_discar
     )
 
 
+async def test_sockets_that_are_never_empty_are_reported_every_second(running, monkeypatch, autojump_clock):
+    """No receipt is late or discarded, because the heartbeats wait behind other data at the server."""
+    _, stalls = running
+    monkeypatch.setattr(judging, "unread_since", lambda: 10.05)
+    await trio.sleep(3.5)
+    monkeypatch.undo()
+    await trio.sleep(5.0)
+    assert {stalled.reason for stalled in stalls} == {OVERLOADED}
+    assert [stalled.at for stalled in stalls] == pytest.approx([11.1, 12.1, 13.1, 14.1], abs=0.31)
+    assert sum(stalled.lasted_s for stalled in stalls) == pytest.approx(stalls[-1].at - 10.05)
+
+
 async def test_receipts_that_waited_while_the_agent_stood_still_show_no_overload(running, autojump_clock):
     queue, stalls = running
     await trio.sleep(1.0)
