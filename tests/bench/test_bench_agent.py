@@ -37,12 +37,13 @@ CHANNELS = "canary:heartbeats", "canary:heartbeats-2"
 pytestmark = pytest.mark.bench
 
 
-def config() -> str:
+def config(period: str = "1s") -> str:
     """Return the regions.toml: each of six regions has a canary on each of ten nodes, and those of one region send."""
     regions = [f'[regions.r{number}]\nwatches = ["chat"]' for number in range(REGIONS)]
     nodes = [f'{name} = "http://{host}:{PORT}"' for name, host in NODES.items()]
     shard = ['driver = "centrifugo"', 'region = "r0"', 'secret_env = "CHAT_SECRET"']
-    return "\n".join(['fleet = "drill"', *regions, "[shards.chat]", *shard, "[shards.chat.nodes]", *nodes])
+    head = ['fleet = "drill"', f'heartbeat.period = "{period}"']
+    return "\n".join([*head, *regions, "[shards.chat]", *shard, "[shards.chat.nodes]", *nodes])
 
 
 def deliveries(url: str) -> int:
@@ -70,8 +71,10 @@ def cpu_s(pid: int) -> float:
     return sum(int(thread.read_text().split()[0]) for thread in threads) / 1e9
 
 
-def test_cost_of_a_judged_delivery(tmp_path: Path) -> None:
-    (tmp_path / "regions.toml").write_text(config())
+@pytest.mark.parametrize(("period", "rate"), [("1s", 600), ("500ms", 1200)])
+def test_cost_of_a_judged_delivery(period: str, rate: int, tmp_path: Path) -> None:
+    """1200 deliveries a second are the most that the plan allows for 60 canaries on one shard."""
+    (tmp_path / "regions.toml").write_text(config(period))
     journal = tmp_path / "journal"
     words = ("run", "--config", tmp_path / "regions.toml", "--journal", journal)
     out, environ = tmp_path / "events", {"CHAT_SECRET": "k" * 32}
@@ -88,7 +91,11 @@ def test_cost_of_a_judged_delivery(tmp_path: Path) -> None:
         assert agent.end(signal.SIGTERM) == 0
         delivered = deliveries(url)
     assert verdicts(journal) == {Verdict.DELIVERED: delivered}
-    show("a delivery to an agent with 60 canaries", [cost["canary"] for cost in costs], unit="us")
+    show(
+        f"one of {rate} deliveries/s to an agent with 60 canaries",
+        [cost["canary"] for cost in costs],
+        unit="us",
+    )
     for peer, bar in {"websockets.trio": 0.5, "epoll": None}.items():
         taken = f"{median(cost[peer] for cost in costs):.0f} us"
         show(

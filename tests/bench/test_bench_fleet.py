@@ -25,6 +25,8 @@ from tests.proving import canary_running, wait_until
 NODES, REGIONS = 3, 2
 HOSTS_IN_NETWORK = 250
 WINDOW_S, WARM_UP_S = (30.0, 60.0) if FULL else (3.0, 3.0)
+MEMORY_S = float(os.environ.get("CANARY_BENCH_MEMORY_S", WARM_UP_S + WINDOW_S))
+"""How long the fleet runs before its memory is measured again."""
 
 pytestmark = pytest.mark.bench
 
@@ -113,7 +115,7 @@ def memories(shards: int, folder: Path, certificates: Path | None) -> list[tuple
         with fleet_running(shards, folder, "5s", has_tls) as pid:
             wait_until(lambda: len(os.listdir(f"/proc/{pid}/fd")) > canaries_of(shards), 120.0)
             first = memory_bytes(pid), idle_bytes
-            time.sleep(WARM_UP_S + WINDOW_S)
+            time.sleep(MEMORY_S if shards > 1 else WARM_UP_S)
             return [first, (memory_bytes(pid), memory_bytes(members.pid, outsiders.pid))]
 
 
@@ -131,9 +133,7 @@ def test_memory_of_a_canary(has_tls: bool, tmp_path: Path, monkeypatch: pytest.M
         memories(shards, tmp_path / f"{shards}", tmp_path if has_tls else None) for shards in (1, large)
     )
     more = canaries_of(large) - canaries_of(1)
-    for when, small, big in zip(
-        ("at the start", f"after {WARM_UP_S + WINDOW_S:g} s"), few, many, strict=True
-    ):
+    for when, small, big in zip(("at the start", f"after {MEMORY_S:g} s"), few, many, strict=True):
         mine, peer = ((after - before) / more / 1024 for before, after in zip(small, big, strict=True))
         case = f"memory of each of {canaries_of(large)} canaries{' with TLS' if has_tls else ''} {when}"
         show(case, [mine], unit="kB")
