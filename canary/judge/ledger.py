@@ -528,10 +528,15 @@ class Ledger:
     def _report_lookup(self, entry: LedgerEntry, answer: Looked, failed: Kind | None, at: float) -> None:
         entry.is_record_due = entry.is_record_due or failed is not None
         asker = self._presences[answer.asker]
-        build = asker.end.build if asker.end.node == answer.node else UNKNOWN
-        end = End(asker.canary.region, answer.node, build, answer.asker)
+        end = asker.end
+        if end.node != answer.node:
+            end = End(asker.canary.region, answer.node, UNKNOWN, answer.asker)
         labels = Labels(entry.heartbeat.shard, entry.sender_end, end, entry.heartbeat.shape)
-        route = Route(entry.heartbeat.sender, answer.asker)
+        route = (
+            entry.sender.route_to(answer.asker)
+            if entry.sender
+            else Route(entry.heartbeat.sender, answer.asker)
+        )
         self._report_trial(entry, Aspect.LOOK, failed, route, labels, at)
 
     def _report_trial(

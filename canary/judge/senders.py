@@ -61,6 +61,10 @@ class SenderRoutes(Struct, eq=False):
     _labelled: tuple[LabelledRoutes, ...] = ()
     """One for each node that has accepted a heartbeat since the last change of a session."""
 
+    def route_to(self, receiver: CanaryName) -> Route:
+        place = self.receivers.places.get(receiver)
+        return Route(self.presence.canary.name, receiver) if place is None else self.routes[place]
+
     def newest_sent_at(self, channel: str) -> "array[float]":
         """Return for each route when the newest message was sent that has arrived there. The caller updates the times."""
         # By channel, because a chat keeps the order within a channel and promises none between two.

@@ -38,6 +38,7 @@ def test_each_sender_has_its_own_routes_and_the_outsiders_of_its_shard():
         "c": (2, False, ["cc", "cz"]),
         "r": (3, True, ["ra", "rx", "ry"]),
     }
+    assert [senders["a"].route_to(name) for name in "bx"] == [Route("a", "b"), Route("a", "x")]
     assert senders["a"].receivers is senders["b"].receivers
     assert senders["a"].receivers.places == {"a": 0, "b": 1}
 

@@ -118,13 +118,13 @@ def classic_buckets(histogram: Histogram) -> Iterator[ClassicBucket]:
     Each bucket has an upper bound and the number of all values up to it. The bounds are powers of two, and the last one
     is infinite.
     """
-    last, buckets = BOUNDS_LOG2[-1] + 1, histogram.buckets
+    last = BOUNDS_LOG2[-1] + 1
     exemplars: dict[int, Exemplar] = {}
     for doubling, exemplar in sorted(histogram.exemplars.items(), key=lambda item: item[1].wall):
         exemplars[min(max(doubling, BOUNDS_LOG2[0]), last)] = exemplar
     for power in BOUNDS_LOG2:
         end = power * BUCKETS_PER_DOUBLING
-        below = sum(count for index, count in buckets.items() if index < end)
+        below = sum(count for index, count in histogram.buckets.items() if index < end)
         yield ClassicBucket(2.0**power, histogram.zeros + below, exemplars.get(power))
     yield ClassicBucket(inf, histogram.count, exemplars.get(last))
 
@@ -267,12 +267,12 @@ def _fill(message: Any, histogram: Histogram) -> None:
     # Bucket i here is bucket i + 1 in Prometheus, which numbers them by their upper bounds. Each count is written as the
     # difference from the one before.
     before = next_index = 0
-    for index, count in histogram.buckets.items():
+    for index in sorted(histogram.buckets):
         if not message.positive_span or index != next_index:
             offset = index + 1 if not message.positive_span else index - next_index
             message.positive_span.add(offset=offset, length=0)
         message.positive_span[-1].length += 1
-        message.positive_delta.append(count - before)
-        before, next_index = count, index + 1
-    if not message.positive_span:  # an empty span marks the histogram as a native one
+        message.positive_delta.append(histogram.buckets[index] - before)
+        before, next_index = histogram.buckets[index], index + 1
+    if not histogram.buckets:  # an empty span marks the histogram as a native one
         message.positive_span.add(offset=0, length=0)

@@ -8,11 +8,11 @@ which is more than the judges take.
 This module reads no clock: events carry their time, and `families` gets the current one.
 """
 
-from array import array
 from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
+from functools import cache
 from math import ceil, log2
 from typing import NamedTuple
 
@@ -325,10 +325,15 @@ class Exemplar(NamedTuple):
     """A span of the trace: the one for sending the heartbeat."""
 
 
+_shared_number = cache(int)
+"""Returns the same object for equal numbers. Most indexes of buckets are negative, and Python would create each one again."""
+
+
 @dataclass(slots=True)
 class Histogram:
     """A histogram with exponential buckets: `buckets[i]` counts the values above 2^(i/8) and up to 2^((i+1)/8)."""
 
+    buckets: Counter[int] = field(default_factory=Counter)
     zeros: int = 0
     total: float = 0.0
     least: float = 0.0
@@ -338,18 +343,9 @@ class Histogram:
     waiting: list[float] = field(default_factory=list, repr=False, compare=False)
     """Values that are not counted yet; see `count_waiting`."""
 
-    _first: int = 0
-    _counts: "array[int]" = field(default_factory=lambda: array("Q"))
-    """The counts of the bucket `_first` and of all higher ones that are in use. An agent has four histograms for each shard."""
-
-    @property
-    def buckets(self) -> Counter[int]:
-        """The buckets that are not empty, the lowest first."""
-        return Counter({index: count for index, count in enumerate(self._counts, self._first) if count})
-
     @property
     def count(self) -> int:
-        return self.zeros + sum(self._counts)
+        return self.zeros + self.buckets.total()
 
     def count_waiting(self) -> None:
         """Count all values in `waiting`."""
@@ -357,24 +353,16 @@ class Histogram:
             return
         values, self.waiting = self.waiting, []
         counted = [value for value in values if value > SMALLEST]
-        is_first = not (self.zeros or self._counts)
+        is_first = not (self.zeros or self.buckets)
         self.zeros += len(values) - len(counted)
         least = min(counted) if len(counted) == len(values) else 0.0
         if is_first or least < self.least:
             self.least = least
         self.most = max([self.most, *counted])
         self.total = sum(counted, self.total)
-        if counted:
-            self._add(Counter([ceil(log2(value) * BUCKETS_PER_DOUBLING) - 1 for value in counted]))
-
-    def _add(self, buckets: Counter[int]) -> None:
-        if not self._counts:
-            self._first = min(buckets)
-        if (below := self._first - min(buckets)) > 0:
-            self._counts[:0], self._first = array("Q", [0] * below), self._first - below
-        self._counts.extend([0] * (max(buckets) + 1 - self._first - len(self._counts)))
-        for index, count in buckets.items():
-            self._counts[index - self._first] += count
+        indexes = Counter([ceil(log2(value) * BUCKETS_PER_DOUBLING) - 1 for value in counted])
+        for index, count in indexes.items():
+            self.buckets[_shared_number(index)] += count
 
     def observe(self, value: float) -> None:
         self.waiting.append(value)

@@ -196,8 +196,8 @@ def _metric(family: Family, times: tuple[int, int], constant: Mapping[str, str])
 def _histogram(
     value: Histogram, attributes: Mapping[str, str], times: tuple[int, int]
 ) -> ExponentialHistogramDataPoint:
-    buckets = value.buckets
-    first, last = min(buckets, default=0), max(buckets, default=-1)
+    first = min(value.buckets, default=0)
+    last = max(value.buckets, default=-1)
     return ExponentialHistogramDataPoint(
         attributes,
         *times,
@@ -205,7 +205,7 @@ def _histogram(
         sum=value.total,
         scale=SCALE,
         zero_count=value.zeros,
-        positive=Buckets(first, [buckets[index] for index in range(first, last + 1)]),
+        positive=Buckets(first, [value.buckets[index] for index in range(first, last + 1)]),
         negative=Buckets(0, []),
         flags=0,
         min=value.least,
