@@ -70,6 +70,30 @@ BUGS = (
         regular=True,
     ),
     Bug(
+        "a second arrival of an ordinary heartbeat is not reported as a duplicate",
+        "judge/entry",
+        "if place is None or table.stamps[place] is not None or at > self.deadline_at:",
+        "if place is None or at > self.deadline_at:",
+    ),
+    Bug(
+        "an ordinary heartbeat that was overtaken is not reported as reordered",
+        "judge/entry",
+        "if sent_at < newest_sent_at[place] or table.labels",
+        "if table.labels",
+    ),
+    Bug(
+        "the evidence of failed trials is forgotten before the shard has recovered",
+        "judge/trials",
+        " if streams.is_healthy()]",
+        "]",
+    ),
+    Bug(
+        "a flood that delays no receipt is blamed on the shard",
+        "fleet/judging",
+        "unread_at = unread_since()",
+        "unread_at = None",
+    ),
+    Bug(
         "evidence is kept when the incident that it raised is resolved",
         "judge/detector",
         "        self._trials.reset()\n",

@@ -9,6 +9,7 @@ import signal
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import pairwise
 from pathlib import Path
 
 import httpx
@@ -25,8 +26,8 @@ from tests.proving import canary_running, wait_until
 NODES, REGIONS = 3, 2
 HOSTS_IN_NETWORK = 250
 WINDOW_S, WARM_UP_S = (30.0, 60.0) if FULL else (3.0, 3.0)
-MEMORY_S = float(os.environ.get("CANARY_BENCH_MEMORY_S", WARM_UP_S + WINDOW_S))
-"""How long the fleet runs before its memory is measured again."""
+MEMORY_AT_S = [float(at) for at in os.environ.get("CANARY_BENCH_MEMORY_S", "0 90" if FULL else "0 6").split()]
+"""When the memory is measured, in seconds after all canaries have connected."""
 
 pytestmark = pytest.mark.bench
 
@@ -99,7 +100,7 @@ def canaries_of(shards: int) -> int:
 
 
 def memories(shards: int, folder: Path, certificates: Path | None) -> list[tuple[int, int]]:
-    """Return the memory of an agent and of the peer, in bytes: when all canaries have connected, and after they have run for a while.
+    """Return the memory of an agent and of the peer, in bytes, at each of the times `MEMORY_AT_S`.
 
     The peer has a connection for each canary, which gets as many heartbeats as that canary. The schedule is slow, so that the result
     does not depend on whether the machine can judge thousands of deliveries a second.
@@ -111,12 +112,17 @@ def memories(shards: int, folder: Path, certificates: Path | None) -> list[tuple
         bare_clients_running(url, shards * NODES * REGIONS, channels=("canary:s0", "canary:s0-2")) as members,
         bare_clients_running(url, shards * NODES, channels=()) as outsiders,
     ):
+        found = []
         idle_bytes = memory_bytes(members.pid, outsiders.pid)
         with fleet_running(shards, folder, "5s", has_tls) as pid:
             wait_until(lambda: len(os.listdir(f"/proc/{pid}/fd")) > canaries_of(shards), 120.0)
-            first = memory_bytes(pid), idle_bytes
-            time.sleep(MEMORY_S if shards > 1 else WARM_UP_S)
-            return [first, (memory_bytes(pid), memory_bytes(members.pid, outsiders.pid))]
+            for before_s, at_s in pairwise([0.0, *MEMORY_AT_S]):
+                # A single shard stands for the memory without canaries, which does not grow.
+                time.sleep(at_s - before_s if shards > 1 else min(at_s - before_s, 10.0))
+                found.append(
+                    (memory_bytes(pid), memory_bytes(members.pid, outsiders.pid) if at_s else idle_bytes)
+                )
+    return found
 
 
 @pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "tls"])
@@ -133,8 +139,8 @@ def test_memory_of_a_canary(has_tls: bool, tmp_path: Path, monkeypatch: pytest.M
         memories(shards, tmp_path / f"{shards}", tmp_path if has_tls else None) for shards in (1, large)
     )
     more = canaries_of(large) - canaries_of(1)
-    for when, small, big in zip(("at the start", f"after {MEMORY_S:g} s"), few, many, strict=True):
+    for at_s, small, big in zip(MEMORY_AT_S, few, many, strict=True):
         mine, peer = ((after - before) / more / 1024 for before, after in zip(small, big, strict=True))
-        case = f"memory of each of {canaries_of(large)} canaries{' with TLS' if has_tls else ''} {when}"
+        case = f"memory of each of {canaries_of(large)} canaries{' with TLS' if has_tls else ''} after {at_s:g} s"
         show(case, [mine], unit="kB")
         show(f"{case}, against websockets.trio", [mine / peer], 1, note=f"{peer:.0f} kB")
