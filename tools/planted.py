@@ -70,10 +70,10 @@ BUGS = (
         regular=True,
     ),
     Bug(
-        "a second arrival of an ordinary heartbeat is not reported as a duplicate",
+        "an altered heartbeat counts as an ordinary one",
         "judge/entry",
-        "if place is None or table.stamps[place] is not None or at > self.deadline_at:",
-        "if place is None or at > self.deadline_at:",
+        " or not fact.intact:",
+        ":",
     ),
     Bug(
         "an ordinary heartbeat that was overtaken is not reported as reordered",

@@ -1,5 +1,7 @@
 """Labels name both ends of a route, the heartbeat, and the age of the session."""
 
+from collections import Counter
+
 import pytest
 
 from canary.events import (
@@ -46,7 +48,7 @@ def test_a_heartbeat_that_arrives_on_a_replaced_session_has_the_label_new():
 def test_a_plain_entry_gives_the_same_findings_as_a_state_for_each_route(seed, monkeypatch):
     """The short way of ordinary heartbeats must never decide anything else than the rules for all others."""
     plain = troubled.findings(seed)
-    assert plain == troubled.findings(seed, together=False)
+    assert differences(plain, troubled.findings(seed, together=False)) == []
     report_expected = Ledger._report_expected
 
     def report_and_unfold(ledger: Ledger, entry: LedgerEntry, at: float) -> None:
@@ -54,7 +56,14 @@ def test_a_plain_entry_gives_the_same_findings_as_a_state_for_each_route(seed, m
         entry.unfold()
 
     monkeypatch.setattr(Ledger, "_report_expected", report_and_unfold)
-    assert plain == troubled.findings(seed)
+    assert differences(plain, troubled.findings(seed)) == []
+
+
+def differences(one: list[Counter], other: list[Counter]) -> list[Counter]:
+    """Return the first findings that only one of two runs has. pytest needs minutes to compare whole runs that differ."""
+    return [
+        (mine - theirs) + (theirs - mine) for mine, theirs in zip(one, other, strict=True) if mine != theirs
+    ][:1]
 
 
 def test_an_ordinary_heartbeat_stays_plain_although_it_is_looked_up(monkeypatch):
