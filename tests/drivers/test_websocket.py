@@ -95,7 +95,7 @@ async def test_a_ping_after_the_end_of_the_connection_is_discarded(odd, canary, 
         websocket.post_ping()
 
 
-async def test_a_message_in_several_frames_has_one_arrival_time(odd, canary):
+async def test_a_message_in_several_frames_has_one_arrival_time(odd, canary, autojump_clock):
     async def in_parts(stream):
         protocol = ServerProtocol()
         protocol.receive_data(await stream.receive_some())
@@ -117,7 +117,7 @@ async def test_a_message_in_several_frames_has_one_arrival_time(odd, canary):
             await websocket.receive(),
         )
     assert (first, second) == (b"{}", b"[]")
-    assert second_arrival.at >= first_arrival.at + 0.2
+    assert second_arrival.at - first_arrival.at == pytest.approx(0.2)
 
 
 async def test_messages_of_every_length_arrive_whole(odd, canary, says):

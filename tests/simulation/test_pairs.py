@@ -39,7 +39,8 @@ def test_each_fault_is_one_incident_that_ends_with_it(faults: list[Placed]):
 @pytest.mark.parametrize("name", FAULTS)
 def test_a_single_fault_is_one_incident(name: str):
     faults = [place(FAULTS[name], "us-east", "us-east-2")]
-    played = play(faults, 1, CATALOGUE)
+    # With about one seed in six, `swapped` shows no wrong order for the 5 s after which the catalogue resolves an incident.
+    played = play(faults, 3 if name == "swapped" else 1, CATALOGUE)
     assert report(faults, played) == ""
     assert played.opened() == 1
     assert played.pages["end"] == []
