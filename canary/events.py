@@ -391,6 +391,7 @@ class Looked(Struct, frozen=True, gc=False):
     asker: CanaryName = CanaryName("")
 
 
+OVERLOADED = "more data arrives than this agent can judge"
 NO_CPU = "the agent got too little CPU"
 STOOD_STILL = "the agent's process stood still"
 OWN_WORK = "the agent's own work held it up"

@@ -16,6 +16,7 @@ import trio
 from canary.drivers.reactor import unread_since
 from canary.events import (
     EVENT_NAMES,
+    OVERLOADED,
     Acked,
     Alarm,
     Attached,
@@ -62,8 +63,6 @@ well below the pause allowance, so the agent's own delay is reported before a he
 
 OVERLOAD_EVERY_S = 1.0
 """While the agent cannot keep up, this is reported at this interval. Each report excuses the heartbeats that are under way."""
-
-OVERLOADED = "more data arrives than this agent can judge"
 
 Output = Callable[[Event], None]
 """A function that gets every event, in order, as it happens. It must return at once.

@@ -28,6 +28,7 @@ from math import inf
 from canary.config import Heartbeats
 from canary.events import (
     ACCEPTED,
+    OVERLOADED,
     UNKNOWN,
     Acked,
     Alive,
@@ -65,7 +66,7 @@ from canary.judge.batches import NO_FLAGS, Arrivals, Batch, Completed, Deliverie
 from canary.judge.entry import WAITING, LedgerEntry, RouteState
 from canary.judge.lookups import AUDIT_AFTER_S, Lookups, choose_asker, is_sampled
 from canary.judge.senders import LabelledRoutes, SenderRoutes, senders_of
-from canary.judge.sessions import Presence, Sessions
+from canary.judge.sessions import AFTERMATH_S, Presence, Sessions
 from canary.judge.verdicts import judge
 
 REMEMBERED_MAX = 4096
@@ -124,6 +125,7 @@ class Ledger:
         self._due: list[tuple[float, HeartbeatId]] = []
         self._stall_reason = ""
         """The reason of the latest stall of the agent."""
+        self._overloaded_at = -inf
         self._arrived: dict[HeartbeatId, LedgerEntry] = {}
         """The plain entries that are accepted and have arrivals without a verdict. `_deliver_arrived` reports these together."""
         self._out: list[Finding | Batch] = []
@@ -233,6 +235,7 @@ class Ledger:
             case Stalled(at, _, reason):
                 self._sessions.observe(fact)
                 self._excuse_all(at, reason)
+                self._overloaded_at = at if reason == OVERLOADED else self._overloaded_at
             case Resumed(heartbeat, at):
                 self._open_resumed(heartbeat, at)
 
@@ -367,7 +370,9 @@ class Ledger:
         receiver.alive_at = max(receiver.alive_at, at)
         flags = NO_FLAGS if fact.intact else CORRUPTED
         if state.receipt is not None:
-            self._add_flags(entry, state, flags | {Flag.DUPLICATED}, at)
+            # In a flood, a canary that renews its session cannot remember which heartbeats the other session has received.
+            if at > self._overloaded_at + AFTERMATH_S:
+                self._add_flags(entry, state, flags | {Flag.DUPLICATED}, at)
             return
         # A receiver that was away may get new messages before those that were kept for it.
         if entry.is_overtaken(fact.receiver) and state.excuse not in AWAY:

@@ -3,6 +3,7 @@
 import pytest
 
 from canary.events import (
+    OVERLOADED,
     Acked,
     Alive,
     Aspect,
@@ -320,6 +321,17 @@ def test_a_settled_heartbeat_is_restored_from_its_record(monkeypatch):
         LedgerEntry, "whole_record", lambda _: None
     )  # the ledger keeps the heartbeat as it is
     assert restored == findings()
+
+
+def test_a_second_arrival_is_no_duplicate_while_the_agent_is_overloaded():
+    rig = Rig()
+    beat = rig.send()
+    rig.receive(beat, SENDER, FAR)
+    rig.stall(1.0, OVERLOADED)
+    for at, found in ((11.0, set()), (11.1, {Flag.DUPLICATED})):
+        rig.until(at)
+        rig.receive(beat, FAR)
+        assert flags(rig, beat) == found
 
 
 def test_closed_heartbeats_are_kept_up_to_a_limit():
