@@ -1,23 +1,22 @@
 """How soon a loss would raise an alarm with a given plan, computed before anything runs.
 
-This is a Monte Carlo simulation without a shard or a clock. Random losses are fed, round by round, to the detector's
-own streams, with their weights in the budget of the whole fleet. Good rounds in between are only counted. The rate of
+This is a Monte Carlo simulation without a shard or a clock. Random losses are scored round by round, as the detector's
+streams do it, with their weights in the budget of the whole fleet. Good rounds in between are only counted. The rate of
 false alarms needs no simulation: its bound is proved, and is part of the configuration.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
-from functools import cache
+from functools import cache, lru_cache
 from math import ceil, log
-from operator import mul
 from random import Random
 from statistics import fmean
 
 from canary.config import Config
 from canary.events import Kind, Route
 from canary.judge.detector.budget import WEIGHTS, Group, budget
-from canary.judge.detector.evidence import HEALTHY, LOSSES, RoundCounter, Scores, Stream, mean
+from canary.judge.detector.evidence import HEALTHY, LOSSES, START, Scores, bet
 from canary.judge.detector.learned import Silences
 from canary.plan import Plan
 
@@ -56,6 +55,12 @@ def _missing_shares(tolerated: float, tolerated_loss: float, late: float) -> tup
     members = tolerated / tolerated_loss
     sure, silent = 1 / tolerated, 1 / min(tolerated + members * late, 1.0)
     return tuple(1 - (1 - q + q * silent) / (1 - q + q * sure) for q in LOSSES)
+
+
+@lru_cache(maxsize=1024)
+def _decay(rounds: int) -> tuple[float, ...]:
+    # The share of each score's excess over `START` that remains after so many good rounds.
+    return tuple((1 - q) ** rounds for q in LOSSES)
 
 
 class LossExtent(Enum):
@@ -178,69 +183,94 @@ class _SimulatedLoss:
         """Share of rounds in which at least one heartbeat is lost."""
         self._config = config
         self._healthy = HEALTHY * (sum(weights.values()) + 1 - WEIGHTS[Kind.UNDELIVERED])
-        groups = [group for group in weights if not group.single or group.routes[0] in routes]
-        self._weights = [weights[group] for group in groups]
-        self._tolerated = [group.members * config.detection.tolerated_loss for group in groups]
-        """For each group, the share of rounds that may contain a loss on a healthy shard."""
-        self._groups = [
-            [number for number, group in enumerate(groups) if route in group.routes] for route in routes
-        ]
+        indexes: dict[Route, list[int]] = {route: [] for route in routes}
+        groups = [group for group in weights if not group.single or group.routes[0] in indexes]
+        for number, group in enumerate(groups):
+            for route in indexes.keys() & group.routes:
+                indexes[route].append(number)
+        self._groups = [*indexes.values()]
         """For each route, the indexes of its groups."""
+        self._weights = [weights[group] for group in groups]
+        loss = config.detection.tolerated_loss
+        self._factors = [bet((0, 0, 0, 0, 0), 1 / (group.members * loss)) for group in groups]
+        """For each group, the factors by which a round with a loss raises its scores."""
+        self._missing = {
+            age_s: [_missing_shares(group.members * loss, loss, late) for group in groups]
+            for age_s, late in _silence_probabilities().items()
+        }
+        """By the age of a silence, the result of `_missing_shares` for each group."""
 
     def simulate(self, random: Random) -> tuple[float, float]:
         # Returns after how many seconds the alarms SUSPECT and PAGE are raised, without the pause allowance by which a
         # page comes later.
         period_s, detection = self._config.heartbeat.period_s, self._config.detection
         suspect, page = detection.suspect_budget_s / period_s, detection.page_budget_s / period_s
-        rounds, streams = RoundCounter(), dict[int, Stream]()
+        rounds, scores = 0, dict[int, Scores]()
         suspected_s: float | None = None
         while True:
-            rounds.number += self._good_rounds_before_loss(random) + 1
+            good = self._good_rounds_before_loss(random)
+            rounds += good + 1
             hit = self._lossy_round(random)
-            for group in hit:
-                if group not in streams:
-                    streams[group] = Stream(rounds, since=rounds.number - 1)
-                streams[group].bad(1 / self._tolerated[group], rounds.number, counted=True)
-            evidence = self._healthy + sum(
-                [
-                    self._weights[group] * (mean(stream.scores()) - HEALTHY)
-                    for group, stream in streams.items()
-                ]
-            )
-            due_s = (rounds.number - 1) * period_s
+            evidence = self._healthy + self._play(scores, good, hit)
             if evidence < suspect:
                 continue
-            hits = {group: streams[group].scores() for group in hit}
+            due_s = (rounds - 1) * period_s
             if suspected_s is None:
-                suspected_s = due_s + self._age_s(evidence - suspect, hits)
+                suspected_s = due_s + self._age_s(evidence - suspect, scores, hit)
             if evidence >= page:
-                return suspected_s, due_s + self._age_s(evidence - page, hits)
+                return suspected_s, due_s + self._age_s(evidence - page, scores, hit)
 
-    def _age_s(self, spare: float, hit: Mapping[int, Scores]) -> float:
+    def _play(self, scores: dict[int, Scores], good: int, hit: set[int]) -> float:
+        # Applies `good` rounds without a loss to `scores`, and then one in which the groups in `hit` lose a heartbeat. Returns the
+        # evidence above that of a healthy shard. This is the arithmetic of `Stream`, written out because a plan takes 200,000 steps.
+        for group in hit.difference(scores):
+            scores[group] = START
+        sa, sb, sc, sd, se = START
+        before_loss, without_loss = _decay(good), _decay(good + 1)
+        weights, factors, evidence = self._weights, self._factors, 0.0
+        for group, (a, b, c, d, e) in scores.items():
+            is_hit = group in hit
+            if good or not is_hit:
+                ka, kb, kc, kd, ke = before_loss if is_hit else without_loss
+                a, b, c = sa + (a - sa) * ka, sb + (b - sb) * kb, sc + (c - sc) * kc
+                d, e = sd + (d - sd) * kd, se + (e - se) * ke
+            if is_hit:
+                fa, fb, fc, fd, fe = factors[group]
+                a, b, c = (1 + a) * fa, (1 + b) * fb, (1 + c) * fc
+                d, e = (1 + d) * fd, (1 + e) * fe
+            scores[group] = a, b, c, d, e
+            evidence += weights[group] * ((a + b + c + d + e) / 5 - HEALTHY)
+        return evidence
+
+    def _age_s(self, spare: float, scores: Mapping[int, Scores], hit: set[int]) -> float:
         # How long the last heartbeats must be silent to raise the alarm. `spare` is the evidence beyond the alarm's bound once they are
-        # definitely missed. `hit` has the groups that missed one, with their scores.
-        heartbeat = self._config.heartbeat
+        # definitely missed. `hit` has the groups that missed one.
+        heartbeat, weights = self._config.heartbeat, self._weights
         # Soon after a period the next heartbeat is missing too, or the deadline has passed.
         latest_s = min(heartbeat.period_s + AGES_S[0] / 2, heartbeat.deadline_s - heartbeat.pause_allowance_s)
-        for age_s, late in _silence_probabilities().items():
-            missing = sum([self._missing_evidence(group, scores, late) for group, scores in hit.items()])
-            if age_s >= latest_s or missing <= spare:
-                return min(age_s, latest_s)
+        for age_s, shares in self._missing.items():
+            if age_s >= latest_s:
+                break
+            missing = 0.0  # how much less evidence there is while the last misses are only silences
+            for group in hit:
+                a, b, c, d, e = scores[group]
+                ma, mb, mc, md, me = shares[group]
+                missing += weights[group] * (a * ma + b * mb + c * mc + d * md + e * me) / 5
+                if missing > spare:
+                    break
+            else:
+                return age_s
         return latest_s
-
-    def _missing_evidence(self, group: int, scores: Scores, late: float) -> float:
-        # How much less evidence the group has while its last miss is only a silence.
-        shares = _missing_shares(self._tolerated[group], self._config.detection.tolerated_loss, late)
-        a, b, c, d, e = map(mul, scores, shares)
-        return self._weights[group] * mean((a, b, c, d, e))
 
     def _good_rounds_before_loss(self, random: Random) -> int:
         return int(log(1 - random.random()) / log(1 - self._any)) if self._any < 1 else 0
 
     def _lossy_round(self, random: Random) -> set[int]:
-        # Returns the indexes of the groups that lost a heartbeat: at least one.
-        missing: list[list[int]] = []
-        while not missing:
-            missing = [groups for groups in self._groups if random.random() < self.share]
-        self.lost += len(missing)
-        return {group for groups in missing for group in groups}
+        # Returns the indexes of the groups that lost a heartbeat: at least one. Rounds are drawn until one has a loss.
+        draw, share, arrived = random.random, self.share, 0
+        while draw() >= share:
+            arrived += 1
+        first = arrived % len(self._groups)
+        others = [groups for groups in self._groups[first + 1 :] if draw() < share]
+        self.lost += 1 + len(others)
+        return set(self._groups[first]).union(*others)

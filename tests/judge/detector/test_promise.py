@@ -8,7 +8,6 @@ import pytest
 
 from canary.config import Detection
 from canary.events import Tier
-from canary.judge.detector import promise as promise_module
 from canary.judge.detector.promise import SHARES, Delay, LossExtent, Promise, promises
 from canary.plan import make_plan
 from tests.clockwork import Clockwork, Missing, Rig, grid, independently, one_route, rounds_to_page
@@ -88,8 +87,7 @@ def test_a_shard_with_one_route_has_the_same_delay_for_every_extent() -> None:
         assert len({page(promise, share, reach) for reach in LossExtent}) == 1
 
 
-def test_a_fleet_of_a_thousand_routes_needs_one_more_heartbeat_to_page_for_silence(monkeypatch) -> None:
-    monkeypatch.setattr(promise_module, "SHARES", (1.0,))
+def test_a_fleet_of_a_thousand_routes_needs_one_more_heartbeat_to_page_for_silence() -> None:
     small, large = (
         page(promises(make_plan(config(shard("east", nodes), east=("east",), period_s=10.0), Random(1)), Random(0))[0], 1.0, LossExtent.ROUTE)
         for nodes in (3, 32)
@@ -97,8 +95,7 @@ def test_a_fleet_of_a_thousand_routes_needs_one_more_heartbeat_to_page_for_silen
     assert large.mean_s == pytest.approx(small.mean_s + 10)
 
 
-def test_shards_of_different_sizes_have_separate_promises(monkeypatch) -> None:
-    monkeypatch.setattr(promise_module, "SHARES", (1.0,))
+def test_shards_of_different_sizes_have_separate_promises() -> None:
     fleet = config(
         shard("east"), shard("west", 5), shard("north", region="east"), east=("east", "north"), west=("west",)
     )
