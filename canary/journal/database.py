@@ -131,13 +131,13 @@ class FollowedDatabase(Database):
     numbering.
     """
 
-    def __init__(self, path: Path, must_exist: bool) -> None:
+    def __init__(self, path: Path, must_exist: bool, check_every_s: float = CHECK_EVERY_S) -> None:
         check_is_file(path)
         if must_exist and file_id(path) is None:
             raise JournalMissing(path)
         super().__init__(path, empty_journal())
         self._connection.execute("PRAGMA query_only = ON")  # a cursor saved here would be lost
-        self._must_exist = must_exist
+        self._must_exist, self._check_every_s = must_exist, check_every_s
         self._file: tuple[int, int] | None = None
         self._check_at = 0.0
         self.connected()
@@ -172,7 +172,7 @@ class FollowedDatabase(Database):
         except JournalError:
             if self._must_exist:
                 raise
-        self._check_at = monotonic() + CHECK_EVERY_S
+        self._check_at = monotonic() + self._check_every_s
 
     def _report(self, error: JournalDamaged) -> None:
         # A note for the agent that writes this file. It may not have read the damaged part itself.

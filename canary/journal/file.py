@@ -7,6 +7,7 @@ import sqlite3
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
 from typing import BinaryIO
@@ -78,10 +79,24 @@ because most of them are remote.
 """
 
 
+@dataclass(frozen=True, slots=True)
+class FileIntervals:
+    """Seconds between the regular tasks of `JournalFile.fault`."""
+
+    check_s: float = CHECK_EVERY_S
+    damage_s: float = DAMAGE_EVERY_S
+    checkpoint_s: float = CHECKPOINT_EVERY_S
+
+
+FILE_INTERVALS = FileIntervals()
+
+
 class JournalFile(Database):
     """A journal's file, opened for writing. A lock prevents other processes from writing it."""
 
-    def __init__(self, path: Path, meta: Mapping[str, str]) -> None:
+    def __init__(
+        self, path: Path, meta: Mapping[str, str], intervals: FileIntervals = FILE_INTERVALS
+    ) -> None:
         """Prepare a database file at `path` without opening it.
 
         `meta` maps names to values, such as the version of canary. They are written to the file whenever it is opened.
@@ -89,7 +104,7 @@ class JournalFile(Database):
         super().__init__(path, empty_journal())
         self.reports: list[str] = []
         """Lines for the operator about files that were replaced."""
-        self._meta = meta
+        self._meta, self._intervals = meta, intervals
         self._locks = _Locks()
         self._real = path
         """The path without symbolic links. SQLite's other files lie beside it."""
@@ -134,13 +149,13 @@ class JournalFile(Database):
     def fault(self) -> str:
         """Return what is wrong with the open file, such as `was deleted`, or an empty string if it is intact.
 
-        The file is examined every CHECK_EVERY_S. From time to time, the call also copies the write-ahead log into the main
+        The file is examined every `FileIntervals.check_s`. From time to time, the call also copies the write-ahead log into the main
         file.
         """
         now = time.monotonic()
         if not self._ids or now < self._check_at:
             return ""
-        self._check_at = now + CHECK_EVERY_S
+        self._check_at = now + self._intervals.check_s
         with errors_of_writing(self.path):
             if file_id(self.path) != self._ids[0]:
                 return "was replaced by another file" if self.path.exists() else "was deleted"
@@ -151,12 +166,12 @@ class JournalFile(Database):
             if self._size < size:
                 return "was truncated"
             if now >= self._checkpoint_at:
-                self._checkpoint_at = now + CHECKPOINT_EVERY_S
+                self._checkpoint_at = now + self._intervals.checkpoint_s
                 with suppress(JournalError):  # on a full disk the rows stay in the log
                     self.first("PRAGMA wal_checkpoint(PASSIVE)")
             damage = ""
             if now >= self._damage_at:
-                self._damage_at = now + DAMAGE_EVERY_S
+                self._damage_at = now + self._intervals.damage_s
                 damage = self._damage()
         return f"is damaged ({damage})" if damage else ""
 
@@ -244,7 +259,7 @@ class JournalFile(Database):
         self._connection = connection
         self._ids = [file_id(self._beside(ending)) for ending in ("", "-wal", "-shm")]
         self._size = 0
-        self._checkpoint_at = time.monotonic() + CHECKPOINT_EVERY_S
+        self._checkpoint_at = time.monotonic() + self._intervals.checkpoint_s
         self._locks.keep([self._beside(".lock"), self._real])
         self._write_process_id()
 

@@ -37,7 +37,8 @@ class JournalPoller:
     def _read(self, query: Callable[[Follower], T], otherwise: T) -> T:
         try:
             if self._journal is None:
-                self._journal = self._file.enter_context(follow(self._path))
+                # The caller decides how often the file is read, so each read is from the file that is at the path now.
+                self._journal = self._file.enter_context(follow(self._path, check_every_s=0.0))
             return query(self._journal)
         except JournalError:  # the agent's writer reports that
             self._journal = None

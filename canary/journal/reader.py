@@ -20,7 +20,7 @@ from canary.events import (
     trace_id,
     trace_url,
 )
-from canary.journal.database import Database, FollowedDatabase
+from canary.journal.database import CHECK_EVERY_S, Database, FollowedDatabase
 from canary.journal.probes import ProbeRow, unpack_probe
 from canary.journal.rows import (
     FOLLOWED,
@@ -446,17 +446,19 @@ class Follower:
 
 
 @contextmanager
-def follow(path: Path, must_exist: bool = True) -> Iterator[Follower]:
+def follow(
+    path: Path, must_exist: bool = True, *, check_every_s: float = CHECK_EVERY_S
+) -> Iterator[Follower]:
     """Open a journal for reading, and yield a `Follower`.
 
-    An agent may write the file meanwhile. If it replaces a damaged file, reading continues in the new one, which continues the
-    positions. Neither the file nor its folder needs to be writable, except to save a cursor.
+    An agent may write the file meanwhile. If it replaces a damaged file, reading continues in the new one after at most
+    `check_every_s`, and the positions continue. Neither the file nor its folder needs to be writable, except to save a cursor.
 
     With `must_exist`, raises JournalMissing if the file is missing, and JournalError if it cannot be read. Without it, the
     journal appears empty for that time, such as while an agent waits for its disk, and saving a cursor raises
     JournalUnwritable.
     """
-    with closing(FollowedDatabase(path, must_exist)) as database:
+    with closing(FollowedDatabase(path, must_exist, check_every_s)) as database:
         yield Follower(database)
 
 

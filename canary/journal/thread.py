@@ -4,6 +4,7 @@ import threading
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
 from itertools import islice
 from queue import Empty, SimpleQueue
 from time import monotonic, sleep
@@ -56,22 +57,40 @@ KEPT = frozenset({Sent, SentElsewhere, Closed, FailedElsewhere, Probed, *TRANSIT
 The first five wait for others. All other types are written at once, because alerts follow from them."""
 
 
+@dataclass(frozen=True, slots=True)
+class WriterLimits:
+    """How long events wait for a transaction, and how long and how many wait for a disk that refuses."""
+
+    write_every_s: float = WRITE_EVERY_S
+    retry_s: float = RETRY_S
+    last_attempts_s: float = LAST_ATTEMPTS_S
+    backlog_max: int = BACKLOG_MAX
+
+
+WRITER_LIMITS = WriterLimits()
+
+
 @asynccontextmanager
 async def write_journal(
-    journal: Journal, say: Callable[[str], None], keep_s: float, bytes_max: int
+    journal: Journal,
+    say: Callable[[str], None],
+    keep_s: float,
+    bytes_max: int,
+    *,
+    limits: WriterLimits = WRITER_LIMITS,
 ) -> AsyncIterator[Callable[[Event], None]]:
     """Run a thread that writes events to the journal, and yield a function that passes one event to it and never blocks.
 
-    Alarms and incidents are on disk within milliseconds, results of heartbeats and probes within WRITE_EVERY_S. That a heartbeat was sent
-    is on disk within LOG_EVERY_S, in a file of its own. When the block ends, all passed events are written. Events are deleted
+    Alarms and incidents are on disk within milliseconds, results of heartbeats and probes within `limits.write_every_s`. That a heartbeat
+    was sent is on disk within LOG_EVERY_S, in a file of its own. When the block ends, all passed events are written. Events are deleted
     at the age `keep_s`, and the oldest ones when the journal exceeds `bytes_max`.
 
-    While the disk refuses writes, at most BACKLOG_MAX events wait in memory; the journal counts those that were discarded.
+    While the disk refuses writes, at most `limits.backlog_max` events wait in memory; the journal counts those that were discarded.
     `say` gets one message when this begins and one when it ends, one about a file that was replaced, and at the end the number
     of events that were not written.
     """
     token = trio.lowlevel.current_trio_token()
-    writer = _WriterThread(journal, lambda text: token.run_sync_soon(say, text), keep_s, bytes_max)
+    writer = _WriterThread(journal, lambda text: token.run_sync_soon(say, text), keep_s, bytes_max, limits)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(writer.run)
         try:
@@ -85,10 +104,17 @@ class _WriterThread:
 
     # A thread is cheaper than a task that passes batches to a worker thread: waking it costs the event loop 5 us instead of 300 us.
 
-    def __init__(self, journal: Journal, say: Callable[[str], None], keep_s: float, bytes_max: int) -> None:
+    def __init__(
+        self,
+        journal: Journal,
+        say: Callable[[str], None],
+        keep_s: float,
+        bytes_max: int,
+        limits: WriterLimits,
+    ) -> None:
         self._journal = journal
         self._say = say
-        self._keep_s, self._bytes_max = keep_s, bytes_max
+        self._keep_s, self._bytes_max, self._limits = keep_s, bytes_max, limits
         self._queue: deque[Event | Completed] = deque()
         """Events that the thread has not taken yet. Both ends of a `deque` can be used by two threads without a lock."""
         self._bell: SimpleQueue[None] = SimpleQueue()
@@ -97,7 +123,7 @@ class _WriterThread:
         """Set when everything must be written at once."""
         self._closed = False
         self._log_again_at = 0.0
-        self._write_at = monotonic() + WRITE_EVERY_S
+        self._write_at = monotonic() + self._limits.write_every_s
         self._waiting: deque[Event | Completed] = deque()
         self._lost = 0
         self._since_pruned = PRUNE_EVERY
@@ -145,7 +171,7 @@ class _WriterThread:
             await trio.to_thread.run_sync(self._keep_writing, limiter=thread)
 
     def _keep_writing(self) -> None:
-        # After `close`, what is still queued is written. If the disk refuses that, this ends after LAST_ATTEMPTS_S.
+        # After `close`, what is still queued is written. If the disk refuses that, this ends after `last_attempts_s`.
         is_last = False
         while not is_last:
             is_due = self._wait()
@@ -154,9 +180,9 @@ class _WriterThread:
             sent = [event for event in taken if type(event) is Sent or type(event) is SentElsewhere]
             if is_due or is_last or not self._journal.log_sent(sent):
                 self._write()
-        give_up_at = monotonic() + LAST_ATTEMPTS_S
+        give_up_at = monotonic() + self._limits.last_attempts_s
         while self._refused and monotonic() < give_up_at:
-            sleep(RETRY_S)
+            sleep(self._limits.retry_s)
             self._write()
         if self._waiting:
             missing = len(self._waiting) + self._lost
@@ -164,9 +190,9 @@ class _WriterThread:
 
     def _wait(self) -> bool:
         # Returns True if it is time for a transaction, and False if there are only new heartbeats to log. While the disk refuses, this
-        # takes RETRY_S, which no event ends.
+        # takes `retry_s`, which no event ends.
         if self._refused:
-            sleep(RETRY_S)
+            sleep(self._limits.retry_s)
             return True
         with suppress(Empty):
             self._bell.get(timeout=max(0.0, self._write_at - monotonic()))
@@ -179,14 +205,14 @@ class _WriterThread:
             self._log_again_at = now + LOG_EVERY_S
             return False
         self._urgent.clear()
-        self._write_at = now + WRITE_EVERY_S
+        self._write_at = now + self._limits.write_every_s
         return True
 
     def _take(self) -> list[Event | Completed]:
         # Moves the queued events to the backlog, and discards the oldest ones when it is full.
         taken = [self._queue.popleft() for _ in range(len(self._queue))]
         for event in taken:
-            if len(self._waiting) == BACKLOG_MAX:
+            if len(self._waiting) == self._limits.backlog_max:
                 self._waiting.popleft()
                 self._lost += 1
             self._waiting.append(event)

@@ -32,7 +32,7 @@ from canary.events import (
 )
 from canary.journal.compact import CompactRows
 from canary.journal.database import JournalDamaged, JournalUnwritable
-from canary.journal.file import JournalFile
+from canary.journal.file import FILE_INTERVALS, FileIntervals, JournalFile
 from canary.journal.probes import PROBES, probe_values
 from canary.journal.reader import Follower, count
 from canary.journal.rows import (
@@ -47,7 +47,7 @@ from canary.journal.rows import (
 )
 from canary.journal.salvage import Row
 from canary.journal.sentlog import SentLine
-from canary.journal.sums.counting import Stored
+from canary.journal.sums.counting import SLICE_ROWS, Stored
 from canary.journal.sums.probes import ProbeSumWriter
 from canary.journal.sums.stored import HOURS_KEPT_S, last_due_of
 from canary.journal.sums.writing import SumWriter
@@ -86,12 +86,12 @@ class Journal(Follower):
     memory.
     """
 
-    def __init__(self, database: JournalFile, wall_offset_s: float) -> None:
+    def __init__(self, database: JournalFile, wall_offset_s: float, slice_rows: int = SLICE_ROWS) -> None:
         super().__init__(database)
         self._file = database
         self._offset_s = wall_offset_s
         self._compact = CompactRows()
-        self._sum_writer = SumWriter(self, wall_offset_s)
+        self._sum_writer = SumWriter(self, wall_offset_s, slice_rows)
         self._probe_sums = ProbeSumWriter(self)
         self._maintenance = CurrentMaintenance()
         self._kept: dict[str, dict[str, Row]] = {
@@ -434,12 +434,16 @@ def open_journal(
     trace_successes: float = 1.0,
     notes: Mapping[str, object] | None = None,
     instance_id: str = "",
+    *,
+    intervals: FileIntervals = FILE_INTERVALS,
+    slice_rows: int = SLICE_ROWS,
 ) -> Iterator[Journal]:
     """Open or create a journal for writing, and yield it.
 
     A damaged file is renamed and its readable rows are copied into a new one; `Journal.take_reports` returns a line about that.
     `wall_offset_s` is Unix time minus the agent's monotonic time. With `wait_for_disk`, a disk that cannot be written yet is
     accepted: until it can, an existing journal is read as far as possible, and `append` raises JournalUnwritable.
+    `intervals` sets how often the file is checked, and `slice_rows` how many rows of an older format one transaction sums.
 
     The other arguments are stored for readers: `agent` is the host name, `trace_view` a URL with the placeholder `{trace_id}`,
     `trace_successes` the share of delivered heartbeats whose traces are exported, `notes` what `Follower.notes` returns, and
@@ -450,9 +454,9 @@ def open_journal(
     meta = {"fleet": fleet, "agent": agent, "version": version, "trace_view": trace_view}
     meta |= {"trace_successes": str(trace_successes), "instance_id": instance_id}
     meta |= {name: msgspec.json.encode(note).decode() for name, note in (notes or {}).items()}
-    with closing(JournalFile(path, meta)) as file:
+    with closing(JournalFile(path, meta, intervals)) as file:
         file.open(wait_for_disk)
-        journal = Journal(file, wall_offset_s)
+        journal = Journal(file, wall_offset_s, slice_rows)
         try:
             yield journal
         finally:

@@ -8,6 +8,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 from canary.journal import open_journal
+from canary.journal.file import FileIntervals
 from tests.outputs.records import WALL_OFFSET_S
 
 KEPT = (86_400.0, 10**9)
@@ -19,10 +20,14 @@ PAGE_BYTES = 4096
 REPOSITORY = Path(__file__).parents[2]
 
 
+AT_EACH_CALL = FileIntervals(check_s=0.0, damage_s=0.0)
+"""Makes a journal look for a missing or damaged file at each call."""
+
+
 @contextmanager
-def opened(path, wall_offset_s=WALL_OFFSET_S):
+def opened(path, wall_offset_s=WALL_OFFSET_S, **options):
     """Open a journal for writing."""
-    with open_journal(path, "demo", wall_offset_s) as journal:
+    with open_journal(path, "demo", wall_offset_s, **options) as journal:
         yield journal
 
 

@@ -33,11 +33,10 @@ def test_a_closed_journal_can_be_read_from_a_read_only_folder(path):
         assert follower.incidents() == [incident()]
 
 
-def test_a_reader_continues_in_the_file_that_replaces_the_journal(path, tmp_path, monkeypatch):
-    monkeypatch.setattr(database, "CHECK_EVERY_S", 0.0)
+def test_a_reader_continues_in_the_file_that_replaces_the_journal(path, tmp_path):
     written(path, closed(heartbeat(1)))
     written(tmp_path / "other", closed(heartbeat(2)), closed(heartbeat(3)))
-    with follow(path) as follower:
+    with follow(path, check_every_s=0.0) as follower:
         assert follower.start_cursor("alerts", "transitions") == 0
         for ending in ("", "-wal", "-shm"):
             path.with_name(path.name + ending).unlink()
@@ -48,9 +47,8 @@ def test_a_reader_continues_in_the_file_that_replaces_the_journal(path, tmp_path
         assert follower.waiting() == {"alerts": 0}  # it still counts transitions, not heartbeats
 
 
-def test_a_reader_can_wait_for_a_journal_that_does_not_exist_yet(path, monkeypatch):
-    monkeypatch.setattr(database, "CHECK_EVERY_S", 0.0)
-    with follow(path, must_exist=False) as follower:
+def test_a_reader_can_wait_for_a_journal_that_does_not_exist_yet(path):
+    with follow(path, must_exist=False, check_every_s=0.0) as follower:
         assert follower.incidents() == []
         with pytest.raises(JournalUnwritable):
             follower.start_cursor("alerts", "transitions")

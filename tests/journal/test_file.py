@@ -5,26 +5,24 @@ import os
 import resource
 import shutil
 import sqlite3
+import time
 from contextlib import contextmanager, nullcontext, suppress
-from math import inf
 from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 
 from canary.events import Change
-from canary.journal import JournalError, JournalUnwritable, database, file, follow, open_journal
-from tests.journal.journals import child, damage, damage_results, limited, opened, written
+from canary.journal import JournalError, JournalUnwritable, file, follow, open_journal
+from canary.journal.file import FileIntervals
+from tests.journal.journals import AT_EACH_CALL, child, damage, damage_results, limited, written
 from tests.journal.killed_writer import WRITER
 from tests.journal.permissions import read_only
-from tests.outputs.records import alarm, closed, heartbeat, incident, incident_changed, sent
+from tests.outputs.records import WALL_OFFSET_S, alarm, closed, heartbeat, incident, incident_changed, sent
 
 
-@pytest.fixture(autouse=True)
-def look_at_each_call(monkeypatch):
-    """Look for a missing or damaged file at each call instead of every second."""
-    monkeypatch.setattr(file, "CHECK_EVERY_S", 0.0)
-    monkeypatch.setattr(file, "DAMAGE_EVERY_S", 0.0)
+def opened(path, intervals=AT_EACH_CALL):
+    return open_journal(path, "demo", WALL_OFFSET_S, intervals=intervals)
 
 
 def fill(journal):
@@ -181,17 +179,16 @@ def test_damaged_results_do_not_keep_an_agent_from_knowing_what_a_killed_one_had
         assert "is damaged" in journal.take_reports()[0]
 
 
-def test_damaged_results_are_read_as_far_as_possible_from_a_new_file(path, monkeypatch):
+def test_damaged_results_are_read_as_far_as_possible_from_a_new_file(path):
     def count_results():
         return len(journal.heartbeats_after(0, 5000))
 
     with opened(path) as journal:
         fill(journal)
     damage_results(path)
-    with opened(path) as journal:
-        monkeypatch.setattr(journal, "_replace_again_at", inf)
+    with opened(path) as journal, limited(resource.RLIMIT_FSIZE, 0):
         assert journal.read_sound(count_results, otherwise=-1) == -1
-        monkeypatch.setattr(journal, "_replace_again_at", 0.0)
+    with opened(path) as journal:
         assert 0 < journal.read_sound(count_results, otherwise=-1) < 2000
 
 
@@ -340,9 +337,8 @@ def test_an_incident_that_was_deleted_because_of_its_age_does_not_return_in_a_ne
         assert [one.id for one in journal.incidents()] == ["i2"]
 
 
-def test_the_write_ahead_log_is_copied_into_the_journal_from_time_to_time(path, tmp_path, monkeypatch):
-    monkeypatch.setattr(file, "CHECKPOINT_EVERY_S", 0.0)
-    with opened(path) as journal:
+def test_the_write_ahead_log_is_copied_into_the_journal_from_time_to_time(path, tmp_path):
+    with opened(path, FileIntervals(check_s=0.0, damage_s=0.0, checkpoint_s=0.0)) as journal:
         journal.append([closed(heartbeat(7))])
         journal.maintain()
         with follow(shutil.copy(path, tmp_path / "without its log")) as copied:
@@ -364,7 +360,8 @@ def test_a_file_that_replaces_the_journal_is_kept_whole(path):
 
 
 def test_two_files_that_are_set_aside_in_one_second_are_both_kept(path, monkeypatch):
-    monkeypatch.setattr(file, "_time_stamp", lambda: ".20261203T101500Z")
+    now = time.strptime("2026-12-03 10:15", "%Y-%m-%d %H:%M")
+    monkeypatch.setattr(time, "gmtime", lambda *_: now)
     with opened(path) as journal:
         for _ in range(2):
             replace_by_a_backup(path)
@@ -416,7 +413,7 @@ def test_a_journal_that_its_agent_cannot_open_to_read_raises_a_journal_error(pat
 
 
 def patient(path):
-    return open_journal(path, "demo", 0.0, wait_for_disk=True)
+    return open_journal(path, "demo", 0.0, wait_for_disk=True, intervals=AT_EACH_CALL)
 
 
 def test_what_was_only_logged_before_a_kill_is_known_although_the_disk_refuses(path):
@@ -488,9 +485,19 @@ def test_an_agent_does_not_take_a_file_that_another_agent_has_begun_to_write(pat
 # --- file systems ----------------------------------------------------------------------------------------------------
 
 
+def mount_as(kind, path, monkeypatch):
+    """Let the operating system report that `path` is on a file system of this type."""
+    device = path.parent.stat().st_dev
+    mounts = [
+        "22 1 0:999 / /elsewhere rw shared:1 - nfs4 server:/ rw",
+        f"23 1 {os.major(device)}:{os.minor(device)} / / rw,relatime shared:1 - {kind} /dev/x rw",
+    ]
+    monkeypatch.setattr(file, "open", lambda _: nullcontext(mounts), raising=False)
+
+
 def test_a_journal_on_a_network_file_system_has_no_write_ahead_log(path, monkeypatch):
     written(path, incident_changed())
-    monkeypatch.setattr(file, "is_on_network", lambda path: True)
+    mount_as("nfs4", path, monkeypatch)
     with opened(path) as journal, follow(path) as follower:
         journal.append([closed(heartbeat())])
         assert follower.last_heartbeat() == 1
@@ -502,12 +509,7 @@ def test_a_journal_on_a_network_file_system_has_no_write_ahead_log(path, monkeyp
 )
 def test_the_type_of_a_file_system_is_read_from_the_system(path, monkeypatch, kind, is_remote):
     assert not file.is_on_network(path)
-    device = path.parent.stat().st_dev
-    mounts = [
-        "22 1 0:999 / /elsewhere rw shared:1 - nfs4 server:/ rw",
-        f"23 1 {os.major(device)}:{os.minor(device)} / / rw,relatime shared:1 - {kind} /dev/x rw",
-    ]
-    monkeypatch.setattr(file, "open", lambda _: nullcontext(mounts), raising=False)
+    mount_as(kind, path, monkeypatch)
     assert file.is_on_network(path) is is_remote
 
 
@@ -545,10 +547,9 @@ def test_a_journal_that_is_damaged_at_the_start_leaves_no_connection_open(path, 
     assert connections == []
 
 
-def test_a_reader_closes_the_journal_that_was_replaced(path, connections, monkeypatch):
-    monkeypatch.setattr(database, "CHECK_EVERY_S", 0.0)
+def test_a_reader_closes_the_journal_that_was_replaced(path, connections):
     written(path, incident_changed())
-    with follow(path) as follower:
+    with follow(path, check_every_s=0.0) as follower:
         usual = len(connections)
         replace_by_a_backup(path)
         assert len(follower.transitions_after(0, 9)) == 1

@@ -5,10 +5,9 @@ import threading
 import pytest
 import trio
 
-from canary.journal import database, file
 from canary.journal.database import JournalMissing
 from canary.journal.polling import polling
-from tests.journal.journals import opened, written
+from tests.journal.journals import AT_EACH_CALL, opened, written
 from tests.proving import HANG_S
 
 
@@ -16,10 +15,8 @@ def notes(journal) -> dict[str, str]:
     return journal.notes("colour", str)
 
 
-async def test_changes_are_read_from_the_open_file_and_from_the_one_that_replaces_it(path, monkeypatch):
-    monkeypatch.setattr(database, "CHECK_EVERY_S", 0.0)
-    monkeypatch.setattr(file, "CHECK_EVERY_S", 0.0)
-    with opened(path) as journal, polling(path) as poller:
+async def test_changes_are_read_from_the_open_file_and_from_the_one_that_replaces_it(path):
+    with opened(path, intervals=AT_EACH_CALL) as journal, polling(path) as poller:
         assert await poller.read(notes, {}) == {}
         journal.write_notes({"colour": "red"})
         assert await poller.read(notes, {}) == {"": "red"}

@@ -1,3 +1,4 @@
+from math import inf
 from pathlib import Path
 from time import monotonic
 
@@ -5,10 +6,14 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from canary.journal import file, follow, thread, write_journal
+from canary.journal import follow, write_journal
+from canary.journal.file import FileIntervals
+from canary.journal.thread import BACKLOG_MAX, PRUNE_EVERY, WriterLimits
 from tests.journal.journals import KEPT, PAGE_BYTES, child, damage, full_disk, opened, unexpected
 from tests.outputs.records import alarm, closed, failed, heartbeat, incident, incident_changed, sent, settled
 from tests.proving import HANG_S
+
+OFTEN, RARELY = WriterLimits(write_every_s=0.02, retry_s=0.02), WriterLimits(write_every_s=60.0)
 
 
 async def test_only_the_event_types_of_the_journal_are_written(path):
@@ -31,17 +36,16 @@ async def test_an_event_is_on_disk_without_waiting_for_the_next_one_or_for_other
 
 async def write_one(path):
     with opened(path) as journal, follow(path) as follower:
-        async with write_journal(journal, unexpected, *KEPT) as put:
+        async with write_journal(journal, unexpected, *KEPT, limits=OFTEN) as put:
             put(closed(heartbeat()))
             with trio.fail_after(HANG_S):
                 while not follower.last_heartbeat():  # noqa: ASYNC110 - a file gives no signal
                     await trio.sleep(0.001)
 
 
-async def test_results_of_heartbeats_wait_for_others_and_an_alarm_does_not(path, monkeypatch):
-    monkeypatch.setattr(thread, "WRITE_EVERY_S", 60.0)
+async def test_results_of_heartbeats_wait_for_others_and_an_alarm_does_not(path):
     with opened(path) as journal, follow(path) as follower, trio.fail_after(30):
-        async with write_journal(journal, unexpected, *KEPT) as put:
+        async with write_journal(journal, unexpected, *KEPT, limits=RARELY) as put:
             put(closed(heartbeat(1)))
             await trio.sleep(0.2)
             assert follower.last_heartbeat() == 0
@@ -54,22 +58,20 @@ async def test_results_of_heartbeats_wait_for_others_and_an_alarm_does_not(path,
 
 
 async def test_a_thread_without_events_looks_at_the_file_once_in_each_interval(path, monkeypatch):
-    monkeypatch.setattr(thread, "WRITE_EVERY_S", 0.1)
     looks = []
     with opened(path) as journal:
         monkeypatch.setattr(journal, "maintain", lambda: looks.append(monotonic()))
         began_at = monotonic()
-        async with write_journal(journal, unexpected, *KEPT):
+        async with write_journal(journal, unexpected, *KEPT, limits=WriterLimits(write_every_s=0.1)):
             with trio.fail_after(HANG_S):
                 while len(looks) < 3:  # noqa: ASYNC110 - the thread gives no signal
                     await trio.sleep(0.01)
     assert looks[2] - began_at >= 0.25
 
 
-async def test_the_result_of_a_heartbeat_that_failed_hardly_waits(path, monkeypatch):
-    monkeypatch.setattr(thread, "WRITE_EVERY_S", 60.0)
+async def test_the_result_of_a_heartbeat_that_failed_hardly_waits(path):
     with opened(path) as journal, follow(path) as follower, trio.fail_after(30):
-        async with write_journal(journal, unexpected, *KEPT) as put:
+        async with write_journal(journal, unexpected, *KEPT, limits=RARELY) as put:
             put(failed(heartbeat(1)))  # only at the second receiver
             while not follower.last_heartbeat():  # noqa: ASYNC110 - a file gives no signal
                 await trio.sleep(0.001)
@@ -77,13 +79,14 @@ async def test_the_result_of_a_heartbeat_that_failed_hardly_waits(path, monkeypa
 
 KILLED = """
 import sys, trio
+from math import inf
 from pathlib import Path
 from canary.journal import open_journal, thread
 from tests.outputs.records import WALL_OFFSET_S, closed, heartbeat, sent
 async def main():
-    thread.WRITE_EVERY_S = 60.0
+    limits = thread.WriterLimits(write_every_s=60.0)
     with open_journal(Path(sys.argv[1]), "demo", WALL_OFFSET_S) as journal:
-        async with thread.write_journal(journal, print, 1e9, 10**9) as put:
+        async with thread.write_journal(journal, print, 1e9, 10**9, limits=limits) as put:
             for seq in range(1, 4):
                 put(sent(seq))
                 await trio.sleep(2 * thread.LOG_EVERY_S)
@@ -124,35 +127,30 @@ async def test_a_cancelled_run_still_writes_every_event(path):
         assert journal.last_heartbeat() == 1000
 
 
-async def test_the_age_of_a_row_is_computed_on_the_clock_that_dated_it(path, monkeypatch):
+async def test_the_age_of_a_row_is_computed_on_the_clock_that_dated_it(path):
     """On the clock of this machine the event would be years old."""
-    monkeypatch.setattr(thread, "PRUNE_EVERY", 1)
     with opened(path) as journal:
         async with write_journal(journal, unexpected, *KEPT) as put:
             put(closed(heartbeat(1)))
         assert not journal.dropped()
 
 
-async def test_old_rows_are_deleted_after_the_first_event_of_a_run_and_then_once_in_a_number_of_events(
-    path, monkeypatch
-):
-    monkeypatch.setattr(thread, "PRUNE_EVERY", 10)
+async def test_old_rows_are_deleted_after_the_first_event_of_a_run_and_then_once_in_a_number_of_events(path):
     everything_is_old = -1000.0, 10**9
-    for events, left in ((0, 0), (8, 8), (9, 0)):
+    for events, left in ((PRUNE_EVERY - 2, 1), (PRUNE_EVERY - 1, 0)):
         file = path.with_name(f"{events}.sqlite")
         with opened(file) as journal, follow(file) as follower:
-            async with write_journal(journal, unexpected, *everything_is_old) as put:
+            async with write_journal(journal, unexpected, *everything_is_old, limits=OFTEN) as put:
                 put(closed(heartbeat(100)))
                 with trio.fail_after(HANG_S):
                     while not follower.dropped():  # noqa: ASYNC110 - a file gives no signal
                         await trio.sleep(0.01)
-                for seq in range(events):
-                    put(closed(heartbeat(seq)))
+                for event in [closed(heartbeat(1)), *[sent(2)] * (events - 1)]:
+                    put(event)
             assert len(journal.heartbeats_after(0, 100)) == left
 
 
-async def test_a_journal_above_its_size_loses_rows_of_any_age(path, monkeypatch):
-    monkeypatch.setattr(thread, "PRUNE_EVERY", 10)
+async def test_a_journal_above_its_size_loses_rows_of_any_age(path):
     with opened(path) as journal:
         async with write_journal(journal, unexpected, 1e9, 1) as put:
             for seq in range(10):
@@ -165,7 +163,7 @@ async def test_an_error_that_is_not_from_the_disk_ends_the_run(path):
 
     async def write_nonsense():
         with opened(path) as journal:
-            async with write_journal(journal, unexpected, *KEPT) as put:
+            async with write_journal(journal, unexpected, *KEPT, limits=OFTEN) as put:
                 put(replace(closed(heartbeat()), answer=object()))
                 await trio.sleep(5)
 
@@ -174,11 +172,10 @@ async def test_an_error_that_is_not_from_the_disk_ends_the_run(path):
     assert caught.group_contains(TypeError)
 
 
-async def test_a_full_disk_is_reported_once_and_loses_nothing_if_space_is_freed(path, monkeypatch):
-    monkeypatch.setattr(thread, "RETRY_S", 0.02)
+async def test_a_full_disk_is_reported_once_and_loses_nothing_if_space_is_freed(path):
     messages_send, messages = trio.open_memory_channel(10)
     with opened(path) as journal, trio.fail_after(HANG_S):
-        async with write_journal(journal, messages_send.send_nowait, *KEPT) as put:
+        async with write_journal(journal, messages_send.send_nowait, *KEPT, limits=OFTEN) as put:
             with full_disk(path):
                 for seq in range(1000):
                     put(closed(heartbeat(seq)))
@@ -189,12 +186,11 @@ async def test_a_full_disk_is_reported_once_and_loses_nothing_if_space_is_freed(
         assert journal.dropped() == {}
 
 
-async def test_a_full_backlog_discards_the_oldest_events_and_counts_them(path, monkeypatch):
-    monkeypatch.setattr(thread, "RETRY_S", 0.02)
-    monkeypatch.setattr(thread, "BACKLOG_MAX", 300)
+async def test_a_full_backlog_discards_the_oldest_events_and_counts_them(path):
+    limits = WriterLimits(write_every_s=0.2, retry_s=0.02, backlog_max=300)
     messages_send, messages = trio.open_memory_channel(10)
     with opened(path) as journal, trio.fail_after(HANG_S):
-        async with write_journal(journal, messages_send.send_nowait, *KEPT) as put:
+        async with write_journal(journal, messages_send.send_nowait, *KEPT, limits=limits) as put:
             with full_disk(path, spare_bytes=4096):
                 for seq in range(2000):
                     put(closed(heartbeat(seq)))
@@ -206,19 +202,13 @@ async def test_a_full_backlog_discards_the_oldest_events_and_counts_them(path, m
         assert len(kept) + journal.dropped()["unwritten"] == 2000
 
 
-@pytest.mark.parametrize("backlog_max", [thread.BACKLOG_MAX, 200])
-async def test_a_run_that_ends_with_a_full_disk_reports_the_number_of_missing_events(
-    path, monkeypatch, backlog_max
-):
-    monkeypatch.setattr(thread, "BACKLOG_MAX", backlog_max)
-    monkeypatch.setattr(thread, "RETRY_S", 0.02)
-    monkeypatch.setattr(thread, "LAST_ATTEMPTS_S", 0.1)
-    monkeypatch.setattr(
-        file, "CHECKPOINT_EVERY_S", 1e9
-    )  # a checkpoint would make room in the write-ahead log
+@pytest.mark.parametrize("backlog_max", [BACKLOG_MAX, 200])
+async def test_a_run_that_ends_with_a_full_disk_reports_the_number_of_missing_events(path, backlog_max):
+    limits = WriterLimits(retry_s=0.02, last_attempts_s=0.1, backlog_max=backlog_max)
+    intervals = FileIntervals(checkpoint_s=inf)  # a checkpoint would make room in the write-ahead log
     messages = []
-    with opened(path) as journal, full_disk(path):
-        async with write_journal(journal, messages.append, *KEPT) as put:
+    with opened(path, intervals=intervals) as journal, full_disk(path):
+        async with write_journal(journal, messages.append, *KEPT, limits=limits) as put:
             for seq in range(500):
                 put(closed(heartbeat(seq)))
         await trio.sleep(0.01)
@@ -226,16 +216,11 @@ async def test_a_run_that_ends_with_a_full_disk_reports_the_number_of_missing_ev
 
 
 @pytest.mark.parametrize("how", [Path.unlink, damage], ids=["deleted", "damaged"])
-async def test_a_journal_that_is_lost_while_the_agent_runs_is_reported_once_and_continued(
-    path, monkeypatch, how
-):
-    monkeypatch.setattr(file, "CHECK_EVERY_S", 0.0)
-    monkeypatch.setattr(file, "DAMAGE_EVERY_S", 0.0)
-    monkeypatch.setattr(file, "CHECKPOINT_EVERY_S", 0.0)
-    monkeypatch.setattr(thread, "WRITE_EVERY_S", 0.02)
+async def test_a_journal_that_is_lost_while_the_agent_runs_is_reported_once_and_continued(path, how):
+    intervals = FileIntervals(check_s=0.0, damage_s=0.0, checkpoint_s=0.0)
     messages_send, messages = trio.open_memory_channel(10)
-    with opened(path) as journal, trio.fail_after(HANG_S):
-        async with write_journal(journal, messages_send.send_nowait, *KEPT) as put:
+    with opened(path, intervals=intervals) as journal, trio.fail_after(HANG_S):
+        async with write_journal(journal, messages_send.send_nowait, *KEPT, limits=OFTEN) as put:
             put(sent(1))
             put(incident_changed())
             with follow(path) as follower:

@@ -6,7 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from canary.events import FailedElsewhere, Kind, SentElsewhere, Stalled
-from canary.journal import JournalError, JournalUnwritable, follow, open_journal, writer
+from canary.journal import JournalError, JournalUnwritable, follow, open_journal
+from canary.journal.writer import FAILED_ELSEWHERE_MAX, PRUNED_AT_ONCE
 from tests.journal.journals import child, full_disk, opened, written
 from tests.journal.killed_writer import WRITER
 from tests.outputs.records import (
@@ -67,11 +68,10 @@ def test_a_result_that_comes_after_the_report_of_another_agent_is_marked_too(pat
     assert [(row.closed.heartbeat.seq, row.closed.failed_elsewhere) for row in rows] == [(1, True), (2, True)]
 
 
-def test_the_reports_of_other_agents_take_bounded_memory(path, monkeypatch):
-    monkeypatch.setattr(writer, "FAILED_ELSEWHERE_MAX", 10)
+def test_the_reports_of_other_agents_take_bounded_memory(path):
     with opened(path) as journal:
-        journal.append([failed_elsewhere(seq) for seq in range(100)])
-        journal.append([closed(heartbeat(1)), closed(heartbeat(99))])
+        journal.append([failed_elsewhere(seq) for seq in range(1, FAILED_ELSEWHERE_MAX + 2)])
+        journal.append([closed(heartbeat(1)), closed(heartbeat(2))])
         first, last = journal.heartbeats_after(0, 10)
     assert (bool(first.closed.failed_elsewhere), bool(last.closed.failed_elsewhere)) == (False, True)
 
@@ -201,23 +201,23 @@ def test_resolved_incidents_are_deleted_after_13_months_and_open_ones_are_kept(p
         assert [one.id for one in journal.incidents()] == ["i1"]
 
 
-def test_a_journal_that_is_too_large_loses_delivered_heartbeats_before_failed_ones(path, monkeypatch):
-    monkeypatch.setattr(writer, "PRUNED_AT_ONCE", 50)
-    beats = [failed(beat(seq)) if seq % 10 == 0 else closed(beat(seq)) for seq in range(1, 1001)]
+def test_a_journal_that_is_too_large_loses_delivered_heartbeats_before_failed_ones(path):
+    total = PRUNED_AT_ONCE * 3 // 2
+    beats = [failed(beat(seq)) if seq % 10 == 0 else closed(beat(seq)) for seq in range(1, total + 1)]
     with opened(path) as journal:
         journal.append(beats)
         whole = journal.size_bytes()
         assert journal.prune(0.0, whole) == 0
-        dropped = journal.prune(0.0, whole // 2)
-        assert 0 < dropped < 900
-        assert journal.size_bytes() <= whole // 2
-        kept = [row.closed.heartbeat.seq for row in journal.heartbeats_after(0, 2000)]
-        assert [seq for seq in kept if seq % 10 == 0] == list(range(10, 1001, 10))
-        delivered = [seq for seq in range(1, 1001) if seq % 10]
+        dropped = journal.prune(0.0, whole * 2 // 3)
+        assert 0 < dropped < total * 0.9
+        assert journal.size_bytes() <= whole * 2 // 3
+        kept = [row.closed.heartbeat.seq for row in journal.heartbeats_after(0, total)]
+        assert [seq for seq in kept if seq % 10 == 0] == list(range(10, total + 1, 10))
+        delivered = [seq for seq in range(1, total + 1) if seq % 10]
         assert [seq for seq in kept if seq % 10] == delivered[dropped:]
         journal.prune(0.0, 0)
         assert journal.heartbeats_after(0, 10) == []
-        assert journal.dropped() == {"heartbeats": 1000}
+        assert journal.dropped() == {"heartbeats": total}
 
 
 def test_rows_deleted_before_a_reader_had_them_are_counted_for_its_cursor(path):

@@ -387,12 +387,12 @@ def sums_of_rows(journal: Follower, begin_wall: float, end_wall: float, width_s:
     yield from summer.finish()
 
 
-def slice_end(journal: Follower, begin_wall: float, last: int) -> float | None:
-    """Return the end of the whole minutes from `begin_wall` on that have about SLICE_ROWS heartbeats.
+def slice_end(journal: Follower, begin_wall: float, last: int, slice_rows: int = SLICE_ROWS) -> float | None:
+    """Return the end of the whole minutes from `begin_wall` on that have about `slice_rows` heartbeats.
 
     Returns None if the heartbeats up to the position `last` end so soon that these minutes may still grow.
     """
-    rows = journal.heartbeats_after(journal.position_at(begin_wall) + SLICE_ROWS, 1)
+    rows = journal.heartbeats_after(journal.position_at(begin_wall) + slice_rows, 1)
     if not rows or rows[0].position >= last:
         return None
     end_wall = slot_of(max(rows[0].closed.heartbeat.due_wall, begin_wall), MINUTE) + MINUTE

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from canary.journal.reader import Follower
 from canary.journal.sums import EXACT, HOUR, MINUTE, Stretch, Sum
-from canary.journal.sums.counting import Stored, Summer, slice_end, sums_of_rows
+from canary.journal.sums.counting import SLICE_ROWS, Stored, Summer, slice_end, sums_of_rows
 from canary.journal.sums.stored import (
     Progress,
     exact_times,
@@ -29,8 +29,8 @@ from canary.journal.sums.stored import (
 class SumWriter:
     """Writes the sums of `journal`. Call the methods that take `database` within a transaction, and `reset` if that fails."""
 
-    def __init__(self, journal: Follower, wall_offset_s: float) -> None:
-        self._journal, self._offset_s = journal, wall_offset_s
+    def __init__(self, journal: Follower, wall_offset_s: float, slice_rows: int = SLICE_ROWS) -> None:
+        self._journal, self._offset_s, self._slice_rows = journal, wall_offset_s, slice_rows
         self._summer: Summer | None = None
         """Has counted all rows that are not in the stored sums. None until they are few enough for that."""
         self._progress = Progress()
@@ -91,7 +91,7 @@ class SumWriter:
         journal = self._journal
         progress = self._progress = progress_of(journal)
         store_progress(database, progress)
-        if (end_wall := slice_end(journal, progress.summed_wall, before[0])) is not None:
+        if (end_wall := slice_end(journal, progress.summed_wall, before[0], self._slice_rows)) is not None:
             self._store(database, [*sums_of_rows(journal, progress.summed_wall, end_wall, MINUTE)], end_wall)
             return None
         self._summer = Summer(journal, progress.summed_wall, progress.pruned_wall)

@@ -12,11 +12,11 @@ from canary.events import NO_SESSION, Availability, Skipped, Verdict
 from canary.journal import JournalUnwritable, follow, open_journal
 from canary.journal.availability import record_plan
 from canary.journal.group import JournalGroup
-from canary.journal.sums import EXACT, HOUR, MINUTE, counting, watched_s
+from canary.journal.sums import EXACT, HOUR, MINUTE, watched_s
 from canary.journal.sums.reading import incomplete_before, sums_between
 from canary.judge.availability import DeliveryPlan, Member
 from canary.outputs.report.tally import TimeSpan, incident_report, last_report, span_report
-from tests.journal.journals import REPOSITORY, full_disk, opened, without_sums, written
+from tests.journal.journals import AT_EACH_CALL, REPOSITORY, full_disk, opened, without_sums, written
 from tests.outputs.records import (
     FAR,
     NEAR,
@@ -186,14 +186,13 @@ def test_of_two_agents_of_one_region_that_with_the_failures_counts(path, tmp_pat
     )
 
 
-def test_a_migration_that_is_killed_goes_on_and_changes_no_figure(path, tmp_path, monkeypatch):
-    monkeypatch.setattr(counting, "SLICE_ROWS", 100)
+def test_a_migration_that_is_killed_goes_on_and_changes_no_figure(path, tmp_path):
     written(path, *beats(range(300)), *beats(range(300, 600), failed))
     expected = counts(path)
     without_sums(path)
     assert counts(path) == expected
     for attempt in range(10):
-        with opened(path) as journal:
+        with opened(path, slice_rows=100) as journal:
             journal.maintain()
             path = killed(path, tmp_path / f"attempt-{attempt}")
             assert counts(path) == expected
@@ -247,10 +246,9 @@ def test_a_damaged_journal_keeps_its_sums(path):
 def test_the_file_shrinks_when_its_limit_is_lowered(path):
     written(path, *beats(range(2500), failed))
     limit = path.stat().st_size // 3
-    with opened(path) as journal:
+    with opened(path, intervals=AT_EACH_CALL) as journal:
         journal.prune(0.0, limit)
         assert path.stat().st_size + path.with_name(f"{path.name}-wal").stat().st_size <= limit
-        journal._file._check_at = 0.0
         journal.maintain()
         assert journal.take_reports() == []
         assert journal.last() is not None
