@@ -9,6 +9,7 @@ pass. `make properties` tries three times as many. To draw others: `pytest --hyp
 import gc
 import sys
 from collections.abc import Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -60,6 +61,9 @@ LONG = ("bench", "catalogue", "e2e", "sdk", "servers", "slow")
 LONG_S = 2400
 """Only a test that hangs takes longer, even if the machine is busy."""
 
+YOUNG_MAX = 10_000
+"""Python searches for garbage each time this many objects were created and not deleted, instead of 700."""
+
 
 def pytest_sessionstart(session: pytest.Session) -> None:
     """Let each worker rewrite the assertions of an equal share of the files, and store the result for all workers.
@@ -83,17 +87,23 @@ def pytest_sessionstart(session: pytest.Session) -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Iterator[None]:
-    """Exclude all modules and tests from garbage collection. They last until the end of the process."""
+    """Exclude all modules and tests from garbage collection. They last until the end of the process.
+
+    An agent ends with `gc.unfreeze`, after which each full collection would take 0.3 s. So agents in this process do not freeze the heap.
+    """
     try:
         return (yield)
     finally:
         gc.enable()
         gc.freeze()
+        gc.set_threshold(YOUNG_MAX)
+        if agent := sys.modules.get("canary.agent"):
+            agent.frozen_heap = nullcontext
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     for item in items:
-        if any(item.get_closest_marker(mark) for mark in LONG):
+        if any(mark.name in LONG for mark in item.iter_markers()):
             item.add_marker(pytest.mark.timeout(LONG_S))
     if not hasattr(config, "workerinput"):  # a single process keeps the order of the command line
         return

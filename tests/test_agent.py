@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 import canary
-from canary.agent import Agent, _monitor, _open_journal, _trace_view, origin, run_agent
+from canary.agent import Agent, _monitor, _open_journal, _trace_view, frozen_heap, origin, run_agent
 from canary.config import (
     Alerts,
     Config,
@@ -276,6 +276,16 @@ async def test_an_agent_serves_its_metrics_while_it_runs(tmp_path, nursery):
     assert 'canary_plan_routes{fleet="demo",shard="us-east"} 18' in page
 
 
+@pytest.fixture
+def unfrozen_heap(monkeypatch):
+    """Undo for one test what `tests/conftest.py` changes about garbage collection."""
+    monkeypatch.setattr("canary.agent.frozen_heap", frozen_heap)
+    gc.unfreeze()
+    yield
+    gc.freeze()
+
+
+@pytest.mark.usefixtures("unfrozen_heap")
 async def test_objects_that_live_as_long_as_the_agent_are_not_collected(tmp_path, nursery):
     config = demo_config()
     network, frozen = MemoryNetwork(config.shards, 1, nursery), []

@@ -129,7 +129,6 @@ def test_config_shows_the_expected_detection_times_and_false_alarm_rates(shown_p
     assert "No control target is configured" in shown
 
 
-@pytest.mark.usefixtures("few_simulations")
 def test_config_shows_the_next_recurring_maintenance_in_utc(regions):
     table = 'start = "02:30"\nduration = "45m"\ntime_zone = "Asia/Tokyo"\nwhy = "backup"\n'
     path = regions(text=f"{GOOD}\n[maintenance.nightly]\n{table}")
@@ -194,20 +193,12 @@ def test_the_detection_times_fit_into_eighty_columns_without_a_break():
     ]
 
 
-@pytest.fixture
-def few_simulations(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Save most of the time of `canary config`, for tests that do not check the detection times."""
-    monkeypatch.setattr(promise, "LOSSES_MAX", 10)
-
-
-@pytest.mark.usefixtures("few_simulations")
 def test_config_shows_the_control_target(regions):
     place = regions(text=GOOD + '\n[agent]\ncontrol = ["https://example.com"]\n')
     assert "only while https://example.com can be reached" in flat(on(place, "config").stdout)
     assert on(place, "config", "--json").json["control"] == ["https://example.com"]
 
 
-@pytest.mark.usefixtures("few_simulations")
 def test_config_prints_the_plan_as_json(regions):
     plan = on(regions(), "config", "--json").json
     members = [one["name"] for one in plan["canaries"] if one["member"]]
@@ -219,7 +210,6 @@ def test_config_prints_the_plan_as_json(regions):
     assert (promise["shards"], promise["routes"], len(promise["flagged"])) == (["us-east"], 4, 15)
 
 
-@pytest.mark.usefixtures("few_simulations")
 def test_config_shows_the_further_agents_of_a_region_and_their_usage_together(regions):
     place = regions(('watches = ["us-east"]', 'watches = ["us-east"]\ninstances = ["b"]'))
     first, second = flat(on(place, "config").stdout), flat(on(place, "config", "--instance", "b").stdout)
@@ -239,7 +229,6 @@ def test_config_shows_the_further_agents_of_a_region_and_their_usage_together(re
     ]
 
 
-@pytest.mark.usefixtures("few_simulations")
 def test_config_names_the_region_whose_agents_it_counts(regions):
     place = regions(
         (

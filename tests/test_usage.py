@@ -10,7 +10,6 @@ import trio
 from canary.config import parse
 from canary.drivers.plugins import Drivers
 from canary.events import Attached
-from canary.judge.detector import promise
 from canary.plan import MONTH_S, make_plan
 from canary.testing import chat
 from canary.usage import usage_of
@@ -19,11 +18,6 @@ from tests.simulated import one_shard, simulate
 
 NODES = [f"n{number}=http://127.0.0.{number}:1" for number in (1, 2, 3)]
 INIT = ("init", *NODES, "--offline", "--driver", "stream", "--api-key", "key", "--secret-env", "SECRET")
-
-
-@pytest.fixture(autouse=True)
-def few_simulated_losses(monkeypatch):
-    monkeypatch.setattr(promise, "LOSSES_MAX", 10)  # the time to a detection is not checked here
 
 
 @pytest.mark.parametrize("channels", [2, 24])

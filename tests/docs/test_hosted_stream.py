@@ -5,7 +5,6 @@ from pathlib import Path
 
 import pytest
 
-from canary.judge.detector import promise
 from tests.proving import ROOT, invoke
 
 HOW_TO = (ROOT / "docs" / "howto" / "hosted-stream.md").read_text()
@@ -15,9 +14,8 @@ KEYS = ("messages", "stored_messages", "calls")
 
 
 @pytest.fixture(params=CONFIGURATIONS, ids=["edges", "entry-points"])
-def loads(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> dict:
+def loads(request: pytest.FixtureRequest, tmp_path: Path) -> dict:
     """Return the load of each shard according to the plan."""
-    monkeypatch.setattr(promise, "LOSSES_MAX", 10)  # the time to a detection is not checked here
     path = tmp_path / "regions.toml"
     path.write_text(request.param)
     done = invoke("config", "--config", path, "--json", STREAM_SECRET="a secret")

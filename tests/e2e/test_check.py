@@ -15,7 +15,8 @@ from tests.terminal import terminal
 pytestmark = pytest.mark.e2e
 
 NET = 88
-CHECK_WITHIN_S = 8.0
+DEADLINE_S = 100.0
+"""A deadline of heartbeats that is reached only by a check which waits for it without need."""
 
 
 @pytest.fixture(scope="module")
@@ -25,11 +26,12 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield cluster
 
 
-def test_a_healthy_cluster_is_checked_on_every_route_in_eight_seconds(cluster):
-    done = canary("check", "--json", "--config", cluster.config(), secret=cluster.secret)
+def test_a_healthy_cluster_is_checked_on_every_route_without_waiting_for_the_deadline(cluster):
+    config = cluster.config("[heartbeat]", f'deadline = "{DEADLINE_S:g}s"')
+    done = canary("check", "--json", "--config", config, secret=cluster.secret)
     assert done.code == 0, done.stdout + done.stderr
     assert done.json["heartbeats"] == done.json["delivered"] == 2 * 36
-    assert done.took_s < CHECK_WITHIN_S
+    assert done.json["took_s"] < DEADLINE_S, "the check waited although all heartbeats had arrived"
     print(f"check: {done.took_s:.1f} s")
 
 
