@@ -1,17 +1,18 @@
 """Runs the real `canary`, whose alerts in Alertmanager are repeated and expire after seconds instead of minutes: python quick_alerts.py WORDS..."""
 
+from functools import partial
+
+from canary import agent
 from canary.cli import main
-from canary.outputs.alerts import shared
+from canary.outputs.alerts.notifier import alert_notifier
 from canary.outputs.alerts.receivers import alertmanager
+from canary.outputs.alerts.times import AlertTimes
 
-REFRESH_S, MISSING_S, EXPIRES_S = 1.0, 3.0, 10.0
-
-
-def shorten() -> None:
-    """Change the times of this process, in the same proportion as the real ones."""
-    alertmanager.REFRESH_S, alertmanager.ALERT_EXPIRES_S, shared.MISSING_S = REFRESH_S, EXPIRES_S, MISSING_S
-
+TIMES, EXPIRES_S = AlertTimes(refresh_s=1.0, missing_s=3.0), 10.0
+"""In about the same proportion as the real ones."""
 
 if __name__ == "__main__":
-    shorten()
+    # Patched, because neither the command line nor the configuration allows such short times.
+    agent.alert_notifier = partial(alert_notifier, times=TIMES)
+    alertmanager.ALERT_EXPIRES_S = EXPIRES_S
     main()

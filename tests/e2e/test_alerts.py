@@ -22,7 +22,6 @@ from msgspec.structs import replace
 from canary.config import Alerts, Destination, Secret
 from canary.events import Change, IncidentChanged, IncidentId
 from canary.journal import follow, open_journal
-from canary.outputs.alerts import shared
 from canary.outputs.alerts.notifications import NotificationOrigin, iso_time, notification_of
 from canary.outputs.alerts.notifier import alert_notifier
 from canary.outputs.alerts.receivers.alertmanager import alertmanager_body
@@ -141,13 +140,6 @@ def at(unix_s: float) -> str:
     return datetime.fromtimestamp(unix_s, UTC).isoformat()
 
 
-@pytest.fixture
-def quick(monkeypatch) -> None:
-    """Repeat open alerts every second, and let them expire after ten, as `quick_alerts.py` does."""
-    monkeypatch.setattr("canary.outputs.alerts.receivers.alertmanager.REFRESH_S", quick_alerts.REFRESH_S)
-    monkeypatch.setattr(shared, "MISSING_S", quick_alerts.MISSING_S)
-
-
 @dataclass
 class Sighting:
     """What one agent sees: when the fault begins and ends, in seconds after the start of the test."""
@@ -168,7 +160,9 @@ async def see(folder: Path, alerts: Alerts, sighting: Sighting, done: trio.Event
         now = time.time()
         shards = ("us-east", "singapore")
         seen = replace(incident(), id=IncidentId(region), shards=shards, onset_wall=now - 6, opened_wall=now)
-        async with alert_notifier(journal_path, alerts, origin, Random(region), print):
+        async with alert_notifier(
+            journal_path, alerts, origin, Random(region), print, times=quick_alerts.TIMES
+        ):
             journal.append([IncidentChanged(seen, Change.OPENED, "page", now)])
             await trio.sleep(sighting.ended_s - sighting.began_s)
             if not sighting.dies:
@@ -187,7 +181,7 @@ SEEN = {
 
 @pytest.mark.parametrize(("members", "sightings"), SEEN.values(), ids=SEEN)
 async def test_a_fault_that_several_agents_report_is_one_notification_and_one_resolution(
-    tools: Path, tmp_path: Path, quick: None, members: int, sightings: list[Sighting]
+    tools: Path, tmp_path: Path, members: int, sightings: list[Sighting]
 ):
     """A single Alertmanager could notify of a change every second. Members of a cluster need more time to agree."""
     interval_s = 1 if members == 1 else GROUP_INTERVAL_S
@@ -216,9 +210,7 @@ async def test_a_fault_that_several_agents_report_is_one_notification_and_one_re
         assert took_s > 0
 
 
-async def test_a_restarted_alertmanager_gets_the_end_that_several_agents_saw(
-    tools: Path, tmp_path: Path, quick: None
-):
+async def test_a_restarted_alertmanager_gets_the_end_that_several_agents_saw(tools: Path, tmp_path: Path):
     (port,) = free_ports(1)
     # The alert would not expire during the test, so only a posted end can end it.
     oncall = Destination("oncall", "alertmanager", (Secret(f"http://127.0.0.1:{port}"),), expires_s=600)

@@ -52,16 +52,11 @@ from canary.outputs.alerts.receiver import Receiver, Surroundings
 from canary.outputs.alerts.receivers import RECEIVERS
 from canary.outputs.alerts.resume import OWN_FAULTS, last_states, read_memory, start_cursors
 from canary.outputs.alerts.retries import RETRY_MAX_S, Retries
+from canary.outputs.alerts.times import AlertTimes
 from canary.outputs.alerts.unwritten import UnwrittenNotifications
-
-POLL_S = 0.5
-"""Pause between two reads of the journal. A read takes a thread 0.1 ms."""
 
 ROWS_MAX = 100
 """Events read from the journal at once."""
-
-DRAIN_S = 5.0
-"""How long the end of the agent waits for notifications that are not yet accepted. The rest remains in the journal."""
 
 CURSOR_EVERY_S = 60.0
 """How often the cursor is saved when it passes only events that cause no notification. Each save writes to the disk."""
@@ -90,11 +85,13 @@ async def alert_notifier(
     wall_offset_s: float = 0.0,
     has_collector: Callable[[], bool] = lambda: True,
     peers: Peers | None = None,
+    *,
+    times: AlertTimes | None = None,
 ) -> AsyncIterator[Callable[[Event], None]]:
     """Send notifications to all configured destinations while the `with` block runs.
 
     Yields a function that must be called with each event of the agent, so that notifications are sent also if the disk fails.
-    After the block, notifications that are not yet accepted have `DRAIN_S` left.
+    After the block, notifications that are not yet accepted have `times.drain_s` left.
 
     Args:
         journal: the journal from which the notifications are made. It need not exist yet.
@@ -104,13 +101,16 @@ async def alert_notifier(
         has_collector: returns whether a collector receives traces at present. While it does not, notifications have a command
             in place of links to traces.
         peers: the other agents of the fleet. The agent's status must list `peers.published()`.
+        times: by default `AlertTimes()`.
 
     Raises:
         JournalError: if the journal cannot be read.
     """
     with follow(journal, must_exist=False) as follower:
         memory = await trio.to_thread.run_sync(read_memory, follower, limiter=trio.CapacityLimiter(1))
-        around = Surroundings(HttpSender(), random, say, memory, peers or Peers(), journal)
+        around = Surroundings(
+            HttpSender(), random, say, memory, peers or Peers(), journal, times or AlertTimes()
+        )
         receivers = _receivers(alerts, around)
         notifier = _Notifier(follower, receivers, around, origin, wall_offset_s, has_collector)
         recipients = await notifier.recipients()
@@ -127,7 +127,7 @@ async def alert_notifier(
                     nursery.start_soon(notifier.notify, recipient)
                 yield EventHandlers(dict.fromkeys(needed, FailureHandler(notifier.put, notifier.put_success)))
                 notifier.stopping.set()
-                nursery.cancel_scope.deadline = trio.current_time() + DRAIN_S
+                nursery.cancel_scope.deadline = trio.current_time() + around.times.drain_s
             background.cancel_scope.cancel()
         await notifier.save(recipients)
 
@@ -252,7 +252,7 @@ class _Notifier:
                 for recipient in recipients:
                     recipient.wake()
             elif len(notices) < ROWS_MAX:
-                with trio.move_on_after(POLL_S):
+                with trio.move_on_after(self._around.times.poll_s):
                     await self.stopping.wait()
 
     def _queue(
@@ -280,7 +280,7 @@ class _Notifier:
         # For events that do not appear in the journal in time.
         while True:
             self._queue_unwritten(recipients, trio.current_time())
-            await trio.sleep(POLL_S)
+            await trio.sleep(self._around.times.poll_s)
 
     def _queue_unwritten(self, recipients: list[_Recipient], now: float) -> None:
         for notice in self._unwritten.take_overdue(now):
@@ -387,7 +387,7 @@ class _Notifier:
     # --- in the thread ---
 
     def _recipients(self, wall_to_monotonic_s: float) -> list[_Recipient]:
-        recipients = []
+        recipients, around = [], self._around
         for receiver in (one for one in self._receivers if one.is_notified):
             destination, addresses = receiver.destination, receiver.addresses()
             cursors = start_cursors(self._follower, self._memory, destination, list(addresses))
@@ -395,7 +395,9 @@ class _Notifier:
                 zip(addresses.values(), cursors, strict=True), 1
             ):
                 queue = self._resumed_queue(receiver.refresh(), name, position, wall_to_monotonic_s)
-                retries = Retries(numbered(destination.name, number), self._around.random, self._around.say)
+                retries = Retries(
+                    numbered(destination.name, number), around.random, around.say, around.times.retry_first_s
+                )
                 recipients.append(_Recipient(receiver, address, name, queue, retries, position))
         return recipients
 

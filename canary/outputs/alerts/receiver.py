@@ -13,6 +13,7 @@ from canary.outputs.alerts.attempt import AttemptResult, HttpSender
 from canary.outputs.alerts.memory import AlertMemory
 from canary.outputs.alerts.peers import Peers
 from canary.outputs.alerts.queue import DueNotification, Refresh
+from canary.outputs.alerts.times import AlertTimes
 
 REPEAT_MIN_S = 60.0
 
@@ -34,6 +35,7 @@ class Surroundings:
     peers: Peers = field(default_factory=Peers)
     journal: Path | None = None
     """None while a test alert is sent."""
+    times: AlertTimes = field(default_factory=AlertTimes)
 
 
 class Receiver(ABC):

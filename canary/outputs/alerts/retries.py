@@ -21,12 +21,16 @@ class Retries:
     """Counts failed attempts to send notifications to one destination, and decides how long to wait before the next one.
 
     `say` is called with a line of text when the destination starts to fail, fails for another reason, or works again.
+    `first_s` is the first pause.
     """
 
-    def __init__(self, name: str, random: Random, say: Callable[[str], None]) -> None:
+    def __init__(
+        self, name: str, random: Random, say: Callable[[str], None], first_s: float = RETRY_FIRST_S
+    ) -> None:
         self._name = name
         self._random = random
         self._say = say
+        self._first_s = first_s
         self._failures = 0
         self._reasons: set[str] = set()
 
@@ -53,7 +57,7 @@ class Retries:
 
         The pause grows with each failure in a row, and is longer if the destination asks for that.
         """
-        pause_s = backoff_s(self._failures, RETRY_FIRST_S, RETRY_MAX_S, self._random)
+        pause_s = backoff_s(self._failures, self._first_s, RETRY_MAX_S, self._random)
         return max(pause_s, min(result.retry_after_s, RETRY_ASKED_MAX_S))
 
 

@@ -44,7 +44,8 @@ class SharedAlerts:
     Call `note` with each answer of the server, then `may_end`.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, missing_s: float = MISSING_S) -> None:
+        self._missing_s = missing_s
         self._answers: list[tuple[float, Collection[Labels] | None]] = []
 
     def note(self, found: Collection[Labels] | None, now: float) -> None:
@@ -53,7 +54,7 @@ class SharedAlerts:
         self._answers = [*recent, (now, found)]
 
     def may_end(self, labels: Labels) -> bool:
-        """Return True if the server has had no alert with these labels for `MISSING_S`, so that its end may be posted."""
+        """Return True if the server has had no alert with these labels for `missing_s`, so that its end may be posted."""
         # Alertmanager removes empty labels.
         present = {name: value for name, value in labels.items() if value}
         missing_since = math.inf
@@ -61,4 +62,4 @@ class SharedAlerts:
             if found is None or present in found:
                 break
             missing_since = at
-        return self._answers[-1][0] >= missing_since + MISSING_S
+        return self._answers[-1][0] >= missing_since + self._missing_s

@@ -8,6 +8,7 @@ from canary.config.alerts import read_alerts
 from canary.config.table import Reader
 from canary.events import Blind, Change, ClockWrong, IncidentId, Kind, Rate, Rule, Scope, trace_id
 from canary.outputs.alerts.notifications import Notification, NotificationOrigin, notification_of
+from canary.outputs.alerts.times import AlertTimes
 from tests.outputs.records import LOCAL_FANOUT, WALL_OFFSET_S, heartbeat, incident_changed
 from tests.proving import HANG_S
 
@@ -17,6 +18,7 @@ THERE = NotificationOrigin("demo", "eu-west", "http://other.example.com/{trace_i
 TRACE = f"http://jaeger.example.com/trace/{trace_id(heartbeat().id)}"
 TRACES = TRACE, f"http://jaeger.example.com/trace/{trace_id(heartbeat(2).id)}"
 AT = WALL_OFFSET_S + 104.0
+QUICK = AlertTimes(poll_s=0.02, retry_first_s=0.02)
 
 
 def told(

@@ -10,8 +10,7 @@ import pytest
 import trio
 import trustme
 
-from canary.outputs.alerts import attempt
-from canary.outputs.alerts.attempt import REDIRECT, AttemptResult, HttpRequest, HttpSender
+from canary.outputs.alerts.attempt import ATTEMPT_S, REDIRECT, AttemptResult, HttpRequest, HttpSender
 from tests.forward_proxy import ForwardProxy
 from tests.outputs.receiver import BREAK_OFF, HANG, Receiver
 from tests.proving import HANG_S
@@ -61,12 +60,16 @@ async def test_a_request_has_its_headers_and_its_url_is_not_logged(caplog):
     assert ("HTTP Request" in caplog.text, "hush" in caplog.text) == (True, False)
 
 
-async def test_an_answer_that_does_not_come_breaks_off_or_is_no_http_is_a_reason_to_try_again(
-    monkeypatch, nursery
-):
-    monkeypatch.setattr(attempt, "ATTEMPT_S", 0.6)
-    assert await answered(HANG) == AttemptResult("retry", "no answer within 1 s")
-    monkeypatch.undo()
+async def test_an_answer_that_does_not_come_breaks_off_or_is_no_http_is_a_reason_to_try_again(clock, nursery):
+    async def skip_the_wait() -> None:
+        await trio.to_thread.run_sync(deaf.wait, lambda one: one.requests)
+        clock.jump(ATTEMPT_S)
+
+    with Receiver(lambda _: HANG) as deaf:
+        nursery.start_soon(skip_the_wait)
+        assert await HttpSender().send(HttpRequest(deaf.url)) == AttemptResult(
+            "retry", "no answer within 15 s"
+        )
     broken = await answered(BREAK_OFF)
     assert broken == AttemptResult("retry", "the connection failed: closed before the end of the answer")
 

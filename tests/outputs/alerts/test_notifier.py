@@ -13,6 +13,7 @@ from random import Random
 
 import pytest
 import trio
+import trio.testing
 import trustme
 from msgspec.structs import replace
 from standardwebhooks.webhooks import Webhook
@@ -29,13 +30,20 @@ from canary.events import (
     Stalled,
 )
 from canary.journal import JournalUnwritable
-from canary.outputs.alerts import attempt, retries, shared, unwritten
-from canary.outputs.alerts import notifier as alerts_module
+from canary.outputs.alerts.attempt import ATTEMPT_S
 from canary.outputs.alerts.notifications import NotificationOrigin
-from canary.outputs.alerts.notifier import alert_notifier, send_tests
-from canary.outputs.alerts.receivers import alertmanager as alertmanager_module
+from canary.outputs.alerts.notifier import (
+    CURSOR_RETRY_S,
+    MAINTENANCE_CHECK_S,
+    ROWS_MAX,
+    alert_notifier,
+    send_tests,
+)
+from canary.outputs.alerts.receivers.heartbeat import CHECK_S
+from canary.outputs.alerts.retries import RETRY_MAX_S
+from canary.outputs.alerts.unwritten import UNWRITTEN_S
 from tests.journal.journals import child, full_disk, opened
-from tests.outputs.alerts.notices import TRACE, VIEW, OperatorMessages
+from tests.outputs.alerts.notices import QUICK, TRACE, VIEW, OperatorMessages
 from tests.outputs.receiver import BREAK_OFF, HANG, Receiver
 from tests.outputs.records import WALL_OFFSET_S, incident, incident_changed, silent, trial
 from tests.proving import HANG_S
@@ -46,18 +54,13 @@ ORIGIN = NotificationOrigin("demo", "us-east")
 OPENED, RESOLVED = incident_changed(), incident_changed(Change.RESOLVED, at=160.0)
 OTHER = replace(OPENED, incident=incident(name="i2"))
 WIDENED = replace(incident_changed(Change.UPDATED), incident=replace(incident(), also=(Kind.LATE,)))
+REFRESHING = changed(QUICK, refresh_s=0.1)
+HURRIED = changed(QUICK, drain_s=0.3)
 
 
 @pytest.fixture
 def path(tmp_path):
     return tmp_path / "fleet.journal"
-
-
-@pytest.fixture(autouse=True)
-def impatient(monkeypatch):
-    """Shorten all pauses, so that the tests are fast."""
-    monkeypatch.setattr(alerts_module, "POLL_S", 0.02)
-    monkeypatch.setattr(retries, "RETRY_FIRST_S", 0.02)
 
 
 def webhook(receiver: Receiver, name: str = "hook") -> Destination:
@@ -79,7 +82,8 @@ async def telling(path, *destinations, say=print, **more):
     async with alert_notifier(
         path,
         alerts,
-        **{"origin": ORIGIN, "random": Random(1), "say": say, "wall_offset_s": WALL_OFFSET_S} | more,
+        **{"origin": ORIGIN, "random": Random(1), "say": say, "wall_offset_s": WALL_OFFSET_S, "times": QUICK}
+        | more,
     ) as put:
         yield put
 
@@ -132,14 +136,15 @@ async def test_a_chat_gets_readable_text(path):
         assert request.json["text"].startswith("*PAGE* us-east: messages do not arrive")
 
 
-async def test_each_destination_gets_links_to_traces_or_while_no_collector_runs_a_command(path, monkeypatch):
+async def test_each_destination_gets_links_to_traces_or_while_no_collector_runs_a_command(path):
     """Also an open alert that is repeated when the collector has ended."""
-    monkeypatch.setattr(alertmanager_module, "REFRESH_S", 0.1)
     collector = [True]
     origin = NotificationOrigin("demo", "us-east", VIEW)
     with Receiver() as hook, Receiver() as slack, Receiver() as oncall, opened(path) as journal:
         destinations = webhook(hook), chat(slack), alertmanager(oncall)
-        async with telling(path, *destinations, origin=origin, has_collector=lambda: collector[0]):
+        async with telling(
+            path, *destinations, origin=origin, times=REFRESHING, has_collector=lambda: collector[0]
+        ):
             journal.append([OPENED])
             for receiver in (hook, slack, oncall):
                 await until(receiver, 1)
@@ -167,11 +172,12 @@ async def test_each_destination_gets_links_to_traces_or_while_no_collector_runs_
     assert "generatorURL" not in oncall.requests[count + 1].json[0]
 
 
-async def test_an_alert_that_was_opened_without_a_collector_gets_its_links_when_one_runs(path, monkeypatch):
-    monkeypatch.setattr(alertmanager_module, "REFRESH_S", 0.1)
+async def test_an_alert_that_was_opened_without_a_collector_gets_its_links_when_one_runs(path):
     collector, origin = [False], NotificationOrigin("demo", "us-east", VIEW)
     with Receiver() as oncall, opened(path) as journal:
-        async with telling(path, alertmanager(oncall), origin=origin, has_collector=lambda: collector[0]):
+        async with telling(
+            path, alertmanager(oncall), origin=origin, times=REFRESHING, has_collector=lambda: collector[0]
+        ):
             journal.append([OPENED])
             await until(oncall, 1)
             collector[0] = True
@@ -179,10 +185,9 @@ async def test_an_alert_that_was_opened_without_a_collector_gets_its_links_when_
     assert ["traces" in oncall.requests[at].json[0]["annotations"] for at in (0, -1)] == [False, True]
 
 
-async def test_each_alertmanager_of_a_cluster_gets_an_open_alert_again_and_again(path, monkeypatch):
-    monkeypatch.setattr(alertmanager_module, "REFRESH_S", 0.1)
+async def test_each_alertmanager_of_a_cluster_gets_an_open_alert_again_and_again(path):
     with Receiver() as one, Receiver() as two, opened(path) as journal:
-        async with telling(path, alertmanager(one, two)):
+        async with telling(path, alertmanager(one, two), times=REFRESHING):
             journal.append([OPENED])
             for receiver in (one, two):
                 await until(receiver, 3)
@@ -202,14 +207,14 @@ def ended(receiver: Receiver) -> bool:
     return any(is_end(request) for request in receiver.accepted)
 
 
-async def test_one_of_several_agents_stops_repeating_an_alert_and_posts_no_end(path, monkeypatch):
+async def test_one_of_several_agents_stops_repeating_an_alert_and_posts_no_end(path):
     """Another agent may still see the failure. This server does not list its alerts, so the agent cannot find out."""
-    monkeypatch.setattr(alertmanager_module, "REFRESH_S", 0.05)
-    monkeypatch.setattr(shared, "MISSING_S", 0.0)
     receiver = Receiver(lambda _: 403 if receiver.arriving.method == "GET" else 200)
     origin = NotificationOrigin("demo", "us-east", is_alone=False)
     with receiver, opened(path) as journal:
-        async with telling(path, alertmanager(receiver), origin=origin):
+        async with telling(
+            path, alertmanager(receiver), origin=origin, times=changed(QUICK, refresh_s=0.05, missing_s=0.0)
+        ):
             journal.append([OPENED])
             await until(receiver, 3)
             journal.append([RESOLVED])
@@ -268,19 +273,22 @@ async def test_the_last_event_is_sent_before_the_agent_ends(path):
         assert types(receiver) == ["incident.opened"]
 
 
-async def test_a_long_backlog_is_sent_before_the_agent_ends(path, monkeypatch):
-    monkeypatch.setattr(alerts_module, "ROWS_MAX", 2)
-    names = [f"i{number}" for number in range(5)]
+async def test_a_long_backlog_is_sent_before_the_agent_ends(path):
+    """Also behind more silent changes than are read at once."""
+    names = [f"i{number}" for number in range(2, 7)]
     with Receiver() as receiver, opened(path) as journal:
         async with telling(path, webhook(receiver)):
-            journal.append([replace(OPENED, incident=incident(name=name)) for name in names])
+            events = []
+            for name in names:
+                events += [silent(WIDENED)] * ROWS_MAX + [replace(OPENED, incident=incident(name=name))]
+            journal.append([silent(OPENED), *events, silent(RESOLVED)])
         assert [request.json["data"]["subject"] for request in receiver.accepted] == names
-        assert journal.cursor("alerts.hook") == 5
+        assert types(receiver) == ["incident.opened"] * len(names)
+        assert journal.cursor("alerts.hook") == len(events) + 2
 
 
 @pytest.mark.parametrize("has_event", [True, False])
-async def test_the_url_of_each_heartbeat_is_requested_while_the_agent_judges(path, monkeypatch, has_event):
-    monkeypatch.setattr("canary.outputs.alerts.receivers.heartbeat.CHECK_S", 0.01)
+async def test_the_url_of_each_heartbeat_is_requested_while_the_agent_judges(path, clock, has_event):
     with Receiver() as receiver:
         pings = [
             Destination(name, "heartbeat", (Secret(f"{receiver.url}/{name}"),)) for name in ("ping", "pong")
@@ -291,6 +299,7 @@ async def test_the_url_of_each_heartbeat_is_requested_while_the_agent_judges(pat
                 put(success)
             else:
                 put[type(success)].on_success(success.at)
+            clock.jump(CHECK_S)
             await trio.to_thread.run_sync(receiver.wait, lambda one: len(one.requests) >= 2)
         assert {request.path for request in receiver.requests} == {"/ping", "/pong"}
 
@@ -335,14 +344,6 @@ async def test_a_destination_that_received_an_incident_gets_its_changes_after_th
             journal.append([WIDENED])
             await until(receiver, 2)
         assert types(receiver) == ["incident.opened", "incident.updated"]
-
-
-async def test_a_long_backlog_with_silent_changes_is_sent_before_the_agent_ends(path, monkeypatch):
-    monkeypatch.setattr(alerts_module, "ROWS_MAX", 2)
-    with Receiver() as receiver, opened(path) as journal:
-        async with telling(path, webhook(receiver)):
-            journal.append([silent(OPENED), silent(WIDENED), silent(RESOLVED), OTHER])
-        assert types(receiver) == ["incident.opened"]
 
 
 # --- when a destination is in trouble --------------------------------------------------------------------------------
@@ -397,24 +398,15 @@ async def test_a_destination_that_asked_for_a_pause_gets_the_alert_before_the_ag
 
 
 async def test_the_end_of_the_agent_waits_neither_for_a_destination_that_hangs_nor_for_one_that_fails(
-    path, monkeypatch
+    path,
 ):
-    monkeypatch.setattr(alerts_module, "DRAIN_S", 0.5)
-    monkeypatch.setattr(attempt, "ATTEMPT_S", HANG_S)
     with Receiver(lambda _: HANG) as deaf, Receiver(lambda _: 503) as receiver, opened(path) as journal:
-        with trio.fail_after(HANG_S / 2):
-            async with telling(path, webhook(deaf, "deaf"), webhook(receiver)):
+        with trio.fail_after(ATTEMPT_S * 0.9):
+            async with telling(
+                path, webhook(deaf, "deaf"), webhook(receiver), times=changed(QUICK, drain_s=0.5)
+            ):
                 journal.append([OPENED])
         assert 1 <= len(receiver.requests) <= 2  # the last attempt, and perhaps one that was under way
-
-
-async def test_a_destination_cannot_ask_for_a_pause_beyond_the_limit(path, monkeypatch):
-    monkeypatch.setattr(retries, "RETRY_ASKED_MAX_S", 0.2)
-    answer = {"Retry-After": "9" * 400}
-    with Receiver(lambda number: 200 if number else 429, answer) as receiver, opened(path) as journal:
-        async with telling(path, webhook(receiver)):
-            journal.append([OPENED])
-            await until(receiver, 1)
 
 
 async def test_a_message_that_a_webhook_always_rejects_does_not_hold_up_the_next_incident(path):
@@ -450,16 +442,18 @@ async def test_a_webhook_that_is_gone_gets_nothing_more_until_its_url_changes(pa
     ]
 
 
-async def test_the_new_url_of_a_webhook_that_is_gone_is_used_without_a_restart(path, monkeypatch):
-    monkeypatch.setattr(alerts_module, "RETRY_MAX_S", 0.05)
+async def test_the_new_url_of_a_webhook_that_is_gone_is_used_without_a_restart(path, clock):
+    complaints = OperatorMessages()
     with Receiver(lambda number: 410) as old, Receiver() as new, opened(path) as journal:
         url = [f"{old.url}/in"]
         hook = Destination("hook", "webhook", (Secret(url[0], lambda: url[0]),), Secret(KEY))
-        async with telling(path, hook):
+        async with telling(path, hook, say=complaints):
             journal.append([OPENED])
-            await trio.to_thread.run_sync(old.wait, lambda one: one.requests)
-            await trio.sleep(0.2)
+            await complaints.wait()
+            clock.jump(RETRY_MAX_S)
+            await trio.sleep(0.1)
             url[0] = f"{new.url}/in"
+            clock.jump(RETRY_MAX_S)
             await until(new, 1)
         assert len(old.requests) == 1
 
@@ -498,9 +492,7 @@ async def test_a_refused_token_is_replaced_by_the_renewed_one(path, failure: int
         assert journal.dropped() == {}
 
 
-async def test_a_destination_that_hangs_delays_neither_the_others_nor_the_loop(path, monkeypatch):
-    monkeypatch.setattr(attempt, "ATTEMPT_S", HANG_S)
-    monkeypatch.setattr(alerts_module, "DRAIN_S", 0.1)
+async def test_a_destination_that_hangs_delays_neither_the_others_nor_the_loop(path):
     late_s = 0.0
 
     async def watch_the_loop():
@@ -512,14 +504,16 @@ async def test_a_destination_that_hangs_delays_neither_the_others_nor_the_loop(p
 
     with Receiver(lambda _: HANG) as deaf, Receiver() as receiver, opened(path) as journal:
         async with trio.open_nursery() as nursery:
-            async with telling(path, webhook(deaf, "deaf"), webhook(receiver)):
+            async with telling(
+                path, webhook(deaf, "deaf"), webhook(receiver), times=changed(QUICK, drain_s=0.1)
+            ):
                 nursery.start_soon(watch_the_loop)
                 for count, event in enumerate([OPENED, RESOLVED], 1):
                     journal.append([event])
-                    await until(receiver, count, within_s=HANG_S / 2)
+                    await until(receiver, count, within_s=ATTEMPT_S * 0.9)
             nursery.cancel_scope.cancel()
     assert len(deaf.requests) <= 2
-    assert late_s < HANG_S / 2
+    assert late_s < ATTEMPT_S * 0.9
 
 
 async def test_dns_lookups_that_hang_in_all_shared_threads_delay_no_alert(path):
@@ -532,15 +526,18 @@ async def test_dns_lookups_that_hang_in_all_shared_threads_delay_no_alert(path):
             await until(receiver, 1)
 
 
-async def test_a_destination_that_hangs_is_reported_and_tried_again(path, monkeypatch):
-    monkeypatch.setattr(attempt, "ATTEMPT_S", 0.6)
+async def test_a_destination_that_hangs_is_reported_and_tried_again(path, clock):
     complaints = []
     with Receiver(lambda _: HANG) as deaf, opened(path) as journal:
-        async with telling(path, webhook(deaf, "deaf"), say=complaints.append):
+        async with telling(
+            path, webhook(deaf, "deaf"), say=complaints.append, times=changed(QUICK, drain_s=0.0)
+        ):
             journal.append([OPENED])
+            await trio.to_thread.run_sync(deaf.wait, lambda one: one.requests)
+            clock.jump(ATTEMPT_S)
             await trio.to_thread.run_sync(deaf.wait, lambda one: len(one.requests) >= 2)
     assert complaints[0] == (
-        "alerts: deaf did not accept a notification (no answer within 1 s); retrying until it is accepted"
+        "alerts: deaf did not accept a notification (no answer within 15 s); retrying until it is accepted"
     )
 
 
@@ -590,11 +587,9 @@ async def test_a_server_without_a_trusted_certificate_gets_nothing(path, monkeyp
 
     with Receiver(tls=server) as receiver, opened(path) as journal:
         journal.append([OPENED])
-        with monkeypatch.context() as patch:
-            patch.setattr(alerts_module, "DRAIN_S", 0.3)
-            async with telling(path, webhook(receiver), say=say):
-                journal.append([replace(OPENED, incident=incident(name="i2"))])
-                await heard.wait()
+        async with telling(path, webhook(receiver), say=say, times=HURRIED):
+            journal.append([replace(OPENED, incident=incident(name="i2"))])
+            await heard.wait()
         assert receiver.requests == []
         assert "CERTIFICATE_VERIFY_FAILED" in complaints[0]
         with authority.cert_pem.tempfile() as trusted:
@@ -603,8 +598,7 @@ async def test_a_server_without_a_trusted_certificate_gets_nothing(path, monkeyp
                 await until(receiver, 1)
 
 
-async def test_alerts_are_sent_while_the_cursor_cannot_be_saved(path, monkeypatch):
-    monkeypatch.setattr(alerts_module, "CURSOR_RETRY_S", 0.02)
+async def test_alerts_are_sent_while_the_cursor_cannot_be_saved(path, clock):
     with Receiver() as receiver, opened(path) as journal:
         async with telling(path, webhook(receiver)):
             journal.append([OPENED])
@@ -612,6 +606,7 @@ async def test_alerts_are_sent_while_the_cursor_cannot_be_saved(path, monkeypatc
                 await until(receiver, 1)
                 await trio.sleep(0.1)
             assert journal.cursor("alerts.hook") == 0
+            clock.jump(CURSOR_RETRY_S)
             await until_saved(journal, "alerts.hook")
 
 
@@ -641,12 +636,7 @@ async def test_a_journal_that_cannot_be_read_is_reported_once_and_read_again(pat
 # --- when the disk is in trouble ---------------------------------------------------------------------------------------
 
 
-@pytest.fixture
-def quickly_overdue(monkeypatch):
-    monkeypatch.setattr(unwritten, "UNWRITTEN_S", 0.1)
-
-
-async def test_events_that_the_disk_refuses_are_sent_once_even_if_it_stores_them_later(path, quickly_overdue):
+async def test_events_that_the_disk_refuses_are_sent_once_even_if_it_stores_them_later(path, clock):
     with Receiver() as receiver, opened(path) as journal:
         async with telling(path, webhook(receiver), chat(receiver)) as put:
             with full_disk(path):
@@ -654,6 +644,7 @@ async def test_events_that_the_disk_refuses_are_sent_once_even_if_it_stores_them
                     put(event)
                     with pytest.raises(JournalUnwritable):
                         journal.append([event])
+                    clock.jump(UNWRITTEN_S)
                     await until(receiver, 2 * count)
             journal.append([OPENED, RESOLVED, OTHER])
             await trio.sleep(0.3)
@@ -663,12 +654,11 @@ async def test_events_that_the_disk_refuses_are_sent_once_even_if_it_stores_them
         assert len(receiver.requests) == 6
 
 
-async def test_an_alert_of_an_agent_without_a_journal_is_sent_once_and_its_cursor_saved_later(
-    path, quickly_overdue
-):
+async def test_an_alert_of_an_agent_without_a_journal_is_sent_once_and_its_cursor_saved_later(path, clock):
     with Receiver() as receiver:
         async with telling(path, webhook(receiver)) as put:
             put(OPENED)
+            clock.jump(UNWRITTEN_S)
             await until(receiver, 1)
             with opened(path) as journal:
                 journal.append([OPENED, RESOLVED])
@@ -694,12 +684,11 @@ async def test_an_event_that_no_disk_stored_is_sent_before_the_agent_ends(path):
         assert types(receiver) == ["incident.opened"]
 
 
-async def test_a_message_has_the_same_id_from_memory_and_from_the_journal_after_a_restart(
-    path, quickly_overdue
-):
+async def test_a_message_has_the_same_id_from_memory_and_from_the_journal_after_a_restart(path, clock):
     with Receiver() as receiver, opened(path) as journal:
         async with telling(path, webhook(receiver)) as put:
             put(OPENED)
+            clock.jump(UNWRITTEN_S)
             await until(receiver, 1)
         journal.append(
             [OPENED]
@@ -720,12 +709,14 @@ from canary.config import Alerts, Destination, Secret
 from canary.outputs.alerts.notifier import alert_notifier
 from canary.journal import open_journal
 from canary.outputs.alerts.notifications import NotificationOrigin
+from canary.outputs.alerts.times import AlertTimes
 from tests.outputs.records import WALL_OFFSET_S, incident_changed
 
 async def main(path, url):
     hook = Destination("hook", "webhook", (Secret(url),), Secret({KEY!r}))
     with open_journal(path, "demo", {WALL_OFFSET_S}) as journal:
-        async with alert_notifier(path, Alerts((hook,)), NotificationOrigin("demo", "us-east"), Random(1), lambda _: None):
+        origin = NotificationOrigin("demo", "us-east")
+        async with alert_notifier(path, Alerts((hook,)), origin, Random(1), lambda _: None, times={QUICK!r}):
             journal.append([incident_changed()])
             print("opened", flush=True)
             await trio.sleep_forever()
@@ -775,15 +766,16 @@ async def test_an_open_incident_is_not_reported_as_new_after_a_restart(path):
         assert types(receiver) == ["incident.opened", "incident.updated"]
 
 
-async def test_a_restarted_alertmanager_gets_the_end_of_an_incident_again(path, monkeypatch):
-    monkeypatch.setattr(alertmanager_module, "REFRESH_S", 0.1)
+async def test_a_restarted_alertmanager_gets_the_end_of_an_incident_again(path):
     just_resolved = incident_changed(Change.RESOLVED)
     over = replace(just_resolved.incident, resolved_wall=time.time())
     with Receiver() as receiver, opened(path) as journal:
-        async with telling(path, alertmanager(receiver)):
+        async with telling(path, alertmanager(receiver), times=REFRESHING):
             journal.append([OPENED, replace(just_resolved, incident=over)])
             await until(receiver, 3)
-        async with telling(path, alertmanager(receiver)):  # the agent may be restarted as well
+        async with telling(
+            path, alertmanager(receiver), times=REFRESHING
+        ):  # the agent may be restarted as well
             await until(receiver, 5)
         assert len({request.json[0]["endsAt"] for request in receiver.requests}) == 1
 
@@ -881,16 +873,15 @@ async def test_a_new_destination_gets_every_open_incident(path):
 # --- secrets ---------------------------------------------------------------------------------------------------------
 
 
-async def test_urls_keys_and_tokens_are_never_printed_or_logged(path, caplog, monkeypatch):
+async def test_urls_keys_and_tokens_are_never_printed_or_logged(path, caplog):
     caplog.set_level(logging.DEBUG)
-    monkeypatch.setattr(alerts_module, "DRAIN_S", 0.3)
     complaints = []
     with Receiver(lambda number: (400, 500, 200)[number % 3]) as receiver, opened(path) as journal:
         told = Destination("oncall", "alertmanager", (Secret(f"{receiver.url}/hush"),), Secret(TOKEN))
         nowhere = Destination("gone", "slack", (Secret("http://127.0.0.1:1/services/hush"),))
         nonsense = Destination("odd", "slack", (Secret("http://-/services/hush\x00"),))
         destinations = (told, nowhere, nonsense, webhook(receiver), chat(receiver))
-        async with telling(path, *destinations, say=complaints.append):
+        async with telling(path, *destinations, say=complaints.append, times=HURRIED):
             journal.append([OPENED])
             await trio.to_thread.run_sync(receiver.wait, lambda one: len(one.requests) >= 4)
             await trio.sleep(0.1)
@@ -962,17 +953,21 @@ async def test_a_restart_neither_brings_a_reminder_forward_nor_puts_it_off(path,
             assert len(receiver.requests) == count
 
 
-async def test_no_reminder_is_sent_during_maintenance(path, monkeypatch):
-    monkeypatch.setattr(alerts_module, "MAINTENANCE_CHECK_S", 0.02)
+async def test_no_reminder_is_sent_during_maintenance(path, clock):
     window = MaintenanceWindow("w", 0.0, 1.0, (), "planned")
     with Receiver() as receiver, opened(path) as journal:
         async with telling(path, changed(webhook(receiver), repeat_s=0.02)) as put:
             put(MaintenanceChanged(window, False, 0.0))
             journal.append([OPENED])
             await until(receiver, 1)
-            await trio.sleep(0.2)
+            await until_saved(journal, "alerts.hook")
+            for _ in range(2):
+                await trio.sleep(0.1)
+                clock.jump(MAINTENANCE_CHECK_S)
+            await trio.sleep(0.05)
             assert types(receiver) == ["incident.opened"]
             put(MaintenanceChanged(window, True, 0.0))
+            clock.jump(MAINTENANCE_CHECK_S)
             await until(receiver, 2)
 
 

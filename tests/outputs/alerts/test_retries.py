@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from canary.backoff import retry_after_s
 from canary.outputs.alerts.attempt import AttemptResult
 from canary.outputs.alerts.retries import Retries
 
@@ -19,6 +20,7 @@ def test_pauses_grow_to_a_minute_and_are_never_longer_than_the_limit():
     assert 45.0 < max(pauses) <= 60.0
     assert retries.pause_s(AttemptResult("retry", "HTTP 429", 300.0)) == 300.0
     assert retries.pause_s(AttemptResult("retry", "HTTP 429", 1e9)) == 600.0
+    assert retries.pause_s(AttemptResult("retry", "HTTP 429", retry_after_s("9" * 400))) == 600.0
 
 
 def test_each_reason_of_an_outage_is_reported_once():

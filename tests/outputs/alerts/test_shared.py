@@ -18,13 +18,13 @@ from canary.events import Change, IncidentChanged, IncidentId
 from canary.outputs.alerts.notifications import Notification, NotificationOrigin, notification_of
 from canary.outputs.alerts.queue import NotificationQueue
 from canary.outputs.alerts.receivers.alertmanager import (
-    REFRESH_S,
     RESOLVED_FOR_S,
     alertmanager_body,
     ends_shared_alert,
 )
 from canary.outputs.alerts.retries import RETRY_FIRST_S, RETRY_MAX_S
 from canary.outputs.alerts.shared import MISSING_S, SharedAlerts, read_open_alerts
+from canary.outputs.alerts.times import REFRESH_S
 from tests.outputs.alerts.alertmanager_model import AlertmanagerModel
 from tests.outputs.records import WALL_OFFSET_S, incident
 

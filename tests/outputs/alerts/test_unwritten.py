@@ -1,7 +1,8 @@
 """Which notifications are sent from memory because the journal does not store them."""
 
-from canary.outputs.alerts import unwritten
-from canary.outputs.alerts.unwritten import UNWRITTEN_S, UnwrittenNotifications
+from dataclasses import replace
+
+from canary.outputs.alerts.unwritten import REMEMBERED_MAX, UNWRITTEN_S, UnwrittenNotifications
 from tests.outputs.alerts.notices import blind, told
 
 
@@ -25,10 +26,10 @@ def test_a_notification_that_the_journal_stores_in_time_is_not_taken():
     assert waiting.take_overdue(1e6) == [blind(over=False)]
 
 
-def test_memory_is_bounded_while_the_disk_is_broken(monkeypatch):
-    monkeypatch.setattr(unwritten, "REMEMBERED_MAX", 2)
-    waiting = UnwrittenNotifications()
-    for number in range(4):
-        waiting.add(told(id=f"i{number}"), 0.0)
+def test_memory_is_bounded_while_the_disk_is_broken():
+    waiting, first = UnwrittenNotifications(), told()
+    notices = [replace(first, subject=f"i{number}") for number in range(REMEMBERED_MAX + 2)]
+    for notice in notices:
+        waiting.add(notice, 0.0)
     waiting.take_overdue(1e6)
-    assert [waiting.was_taken(told(id=f"i{number}")) for number in range(4)] == [False, False, True, True]
+    assert [waiting.was_taken(notice) for notice in notices[:4]] == [False, False, True, True]

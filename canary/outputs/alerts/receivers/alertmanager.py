@@ -26,9 +26,6 @@ from canary.outputs.alerts.receiver import (
 )
 from canary.outputs.alerts.shared import SharedAlerts, read_open_alerts
 
-REFRESH_S = 60.0
-"""How often Alertmanager gets an alert again: the default of Prometheus' flag `--rules.alert.resend-delay`."""
-
 RESOLVED_FOR_S = 900.0
 """How long resolved alerts are repeated, because an Alertmanager that was restarted has forgotten them.
 
@@ -62,7 +59,9 @@ class Alertmanager(Receiver):
 
     def __init__(self, destination: Destination, around: Surroundings) -> None:
         super().__init__(destination, around)
-        self._shared: defaultdict[Secret, SharedAlerts] = defaultdict(SharedAlerts)
+        self._shared: defaultdict[Secret, SharedAlerts] = defaultdict(
+            lambda: SharedAlerts(around.times.missing_s)
+        )
 
     @staticmethod
     def read(table: Table) -> Destination:
@@ -78,7 +77,7 @@ class Alertmanager(Receiver):
         return {_alerts_url(url): url for url in self.destination.urls}
 
     def refresh(self) -> Refresh:
-        return Refresh(REFRESH_S, RESOLVED_FOR_S)
+        return Refresh(self.around.times.refresh_s, RESOLVED_FOR_S)
 
     async def send(self, address: Secret, due: DueNotification) -> AttemptResult:
         sender, shared = self.around.sender, self._shared[address]

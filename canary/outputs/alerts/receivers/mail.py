@@ -151,13 +151,18 @@ class Mail(Receiver):
             return result
 
 
-async def send_mail(destination: Destination, address: Secret, due: DueNotification) -> AttemptResult:
-    """Send a notification by email to one address, and return whether the mail server accepted it."""
+async def send_mail(
+    destination: Destination, address: Secret, due: DueNotification, *, command_s: float = COMMAND_S
+) -> AttemptResult:
+    """Send a notification by email to one address, and return whether the mail server accepted it.
+
+    `command_s` is the timeout for the connection, and for each answer before the message is sent.
+    """
     # A limiter of its own: DNS lookups that hang may occupy all threads of the shared one.
     thread = trio.CapacityLimiter(1)
     with trio.move_on_after(MAIL_S):
         return await trio.to_thread.run_sync(
-            _send, destination, address.reveal(), due, limiter=thread, abandon_on_cancel=True
+            _send, destination, address.reveal(), due, command_s, limiter=thread, abandon_on_cancel=True
         )
     return AttemptResult("retry", f"not sent within {MAIL_S:.0f} s")
 
@@ -214,10 +219,10 @@ def _digest(name: str) -> str:
 # --- in the thread -------------------------------------------------------------------------------------------------
 
 
-def _send(destination: Destination, recipient: str, due: DueNotification) -> AttemptResult:
+def _send(destination: Destination, recipient: str, due: DueNotification, command_s: float) -> AttemptResult:
     address = _mailbox(recipient)[1]
     try:
-        client = _connected(destination)
+        client = _connected(destination, command_s)
         try:
             message = mail_of(due.notice, due.stage, destination.sender, recipient)
             client.send_message(message, _mailbox(destination.sender)[1], [address])
@@ -245,14 +250,14 @@ def _send(destination: Destination, recipient: str, due: DueNotification) -> Att
     return AttemptResult()
 
 
-def _connected(destination: Destination) -> smtplib.SMTP:
+def _connected(destination: Destination, command_s: float) -> smtplib.SMTP:
     host, _, port = destination.server.rpartition(":")
     host = host.strip("[]")
     if destination.tls == "tls":
         tls = ssl.create_default_context()
-        client: smtplib.SMTP = smtplib.SMTP_SSL(host, int(port), timeout=COMMAND_S, context=tls)
+        client: smtplib.SMTP = smtplib.SMTP_SSL(host, int(port), timeout=command_s, context=tls)
     else:
-        client = smtplib.SMTP(host, int(port), timeout=COMMAND_S)
+        client = smtplib.SMTP(host, int(port), timeout=command_s)
     try:
         if destination.tls == "starttls":
             client.starttls(context=ssl.create_default_context())

@@ -15,12 +15,12 @@ from canary.outputs.alerts.notifications import (
 )
 from canary.outputs.alerts.queue import DueNotification
 from canary.outputs.alerts.receivers.alertmanager import (
-    REFRESH_S,
     alertmanager_body,
     alertmanager_request,
     ends_shared_alert,
     open_alerts_request,
 )
+from canary.outputs.alerts.times import REFRESH_S
 from tests.outputs.alerts.notices import AT, HERE, THERE, TRACES, blind, told, told_widely, wrong_clock
 
 

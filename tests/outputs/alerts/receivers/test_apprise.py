@@ -15,14 +15,13 @@ from apprise.plugins import discord, google_chat, opsgenie, telegram
 from canary.cli.configuration import load_config
 from canary.config import Alerts, ConfigError, Destination
 from canary.events import Change
-from canary.outputs.alerts import retries
 from canary.outputs.alerts.attempt import HttpSender
 from canary.outputs.alerts.notifier import alert_notifier, send_tests
 from canary.outputs.alerts.queue import DueNotification
 from canary.outputs.alerts.receiver import Surroundings
 from canary.outputs.alerts.receivers import apprise
 from tests.journal.journals import opened
-from tests.outputs.alerts.notices import HERE, configured, told
+from tests.outputs.alerts.notices import HERE, QUICK, configured, told
 from tests.outputs.receiver import Receiver
 from tests.outputs.records import incident_changed
 
@@ -47,7 +46,6 @@ def server(monkeypatch):
         receiver.body = b'{"ok": true, "requestId": "r1"}'
         monkeypatch.setenv("REQUESTS_CA_BUNDLE", trusted)
         monkeypatch.setenv("no_proxy", "*")
-        monkeypatch.setattr(retries, "RETRY_FIRST_S", 0.02)
         monkeypatch.setattr(discord.NotifyDiscord, "notify_url", receiver.url)
         monkeypatch.setattr(google_chat.NotifyGoogleChat, "notify_url", receiver.url + "/{workspace}")
         monkeypatch.setattr(telegram.NotifyTelegram, "notify_url", f"{receiver.url}/bot")
@@ -87,7 +85,7 @@ async def test_an_alert_in_opsgenie_is_retried_and_closed_after_a_restart(server
     server.answer = lambda number: 503 if number == 0 else 200
     with opened(path) as journal:
         for count, change in enumerate((Change.OPENED, Change.RESOLVED), 1):
-            async with alert_notifier(path, alerts, HERE, Random(1), print):
+            async with alert_notifier(path, alerts, HERE, Random(1), print, times=QUICK):
                 journal.append([incident_changed(change)])
                 await trio.to_thread.run_sync(
                     server.wait, lambda one, count=count: len(one.accepted) == count

@@ -1,6 +1,7 @@
 """The URL of a heartbeat is requested while the agent judges, and only then."""
 
-import time
+from functools import partial
+from math import inf
 from random import Random
 
 import pytest
@@ -9,13 +10,16 @@ from msgspec.structs import replace
 
 from canary.config import Destination, Secret
 from canary.events import Aspect, Blind, Kind, Live, Outcome, Route, Stalled
-from canary.outputs.alerts import retries
-from canary.outputs.alerts.attempt import HttpSender
-from canary.outputs.alerts.receivers.heartbeat import AgentActivity, heartbeat_request, keep_requesting
-from tests.outputs.alerts.notices import OperatorMessages
-from tests.outputs.receiver import Receiver
+from canary.outputs.alerts.attempt import AttemptResult, HttpRequest
+from canary.outputs.alerts.receivers.heartbeat import (
+    CHECK_S,
+    AgentActivity,
+    heartbeat_request,
+    keep_requesting,
+)
 from tests.outputs.records import FAR, SENDER, alarm, heartbeat, labels, trial
 
+URL = "https://ping.example.com"
 DELIVERY = trial(None, aspect=Aspect.ARRIVAL)
 
 
@@ -73,76 +77,76 @@ def test_the_suffix_for_failures_belongs_to_the_path():
     assert (request.method, request.url) == ("GET", "https://ping.example.com/5bf6/slug/fail?create=1")
 
 
-async def test_the_url_is_requested_at_the_interval_and_not_while_the_agent_is_blind(monkeypatch):
-    monkeypatch.setattr("canary.outputs.alerts.receivers.heartbeat.CHECK_S", 0.01)
-    activity = AgentActivity()
-    with Receiver() as receiver:
-        ping = Destination("ping", "heartbeat", (Secret(f"{receiver.url}/id"),), interval_s=0.2, fail="/fail")
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(keep_requesting, HttpSender(), ping, activity, Random(1), print)
-            await trio.sleep(0.3)
-            assert receiver.requests == []  # nothing was judged yet
-            judged_at = time.monotonic()
-            activity._judged_at = trio.current_time() + 1000
-            await trio.to_thread.run_sync(receiver.wait, lambda one: len(one.requests) == 3)
-            assert [request.path for request in receiver.requests] == ["/id"] * 3
-            activity.observe(Blind(1.0, 0.0, "no network", over=False))
-            await trio.to_thread.run_sync(receiver.wait, lambda one: one.requests[-1].path == "/id/fail")
-            count = len([request for request in receiver.requests if request.path == "/id"])
-            await trio.sleep(0.5)
-            nursery.cancel_scope.cancel()
-        assert len([request for request in receiver.requests if request.path == "/id"]) == count
-        assert receiver.requests[2].at - judged_at >= 2 * ping.interval_s
-        assert {request.method for request in receiver.requests} == {"GET"}
+class Service:
+    """Takes the place of an `HttpSender`. It gives these answers, and then accepts every request."""
+
+    def __init__(self, *answers: AttemptResult) -> None:
+        self.requests: list[tuple[float, str]] = []
+        """The time and the path of each."""
+        self._answers = iter(answers)
+
+    async def send(self, request: HttpRequest) -> AttemptResult:
+        assert request.method == "GET"
+        self.requests.append((trio.current_time(), request.url.removeprefix(URL)))
+        return next(self._answers, AttemptResult())
 
 
-async def test_the_url_is_requested_until_nothing_was_judged_for_two_intervals(monkeypatch):
-    monkeypatch.setattr("canary.outputs.alerts.receivers.heartbeat.CHECK_S", 0.01)
-    activity = AgentActivity()
-    with Receiver() as receiver:
-        ping = Destination("ping", "heartbeat", (Secret(receiver.url),), interval_s=600.0)
-        async with trio.open_nursery() as nursery:
-            activity._judged_at = trio.current_time() - 1201.0
-            nursery.start_soon(keep_requesting, HttpSender(), ping, activity, Random(1), print)
-            await trio.sleep(0.2)
-            assert receiver.requests == []
-            activity._judged_at = trio.current_time() - 900.0
-            await trio.to_thread.run_sync(receiver.wait, lambda one: len(one.requests) == 1)
-            nursery.cancel_scope.cancel()
+async def request_for(
+    duration_s: float, service: Service, activity: AgentActivity, say=print, **settings
+) -> None:
+    ping = Destination("ping", "heartbeat", (Secret(f"{URL}/id"),), **settings)
+    with trio.move_on_after(duration_s):
+        await keep_requesting(service, ping, activity, Random(1), say)
 
 
-async def test_a_request_that_fails_is_repeated_before_the_next_interval(monkeypatch):
-    monkeypatch.setattr(retries, "RETRY_FIRST_S", 0.02)
-    complaints = OperatorMessages()
-    activity = AgentActivity()
-    activity._judged_at = trio.current_time() + 1000
-    with Receiver(lambda number: 503 if number == 0 else 200) as receiver:
-        ping = Destination("ping", "heartbeat", (Secret(receiver.url),), interval_s=600.0)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(keep_requesting, HttpSender(), ping, activity, Random(1), complaints)
-            await trio.to_thread.run_sync(receiver.wait, lambda one: len(one.requests) == 2)
-            await complaints.wait(2)
-            nursery.cancel_scope.cancel()
+def always_judging(*events) -> AgentActivity:
+    activity = active(*events)
+    activity.note_judged(inf)
+    return activity
+
+
+async def test_the_url_is_requested_at_the_interval_and_not_while_the_agent_is_blind(autojump_clock, nursery):
+    service, activity = Service(), AgentActivity()
+    nursery.start_soon(partial(request_for, inf, service, activity, interval_s=60.0, fail="/fail"))
+    await trio.sleep(100 - CHECK_S / 2)
+    assert service.requests == []  # nothing was judged yet
+    activity.note_judged(inf)
+    await trio.sleep(150)
+    activity.observe(Blind(1.0, 0.0, "no network", over=False))
+    await trio.sleep(120)
+    assert service.requests == [
+        (100, "/id"),
+        (160, "/id"),
+        (220, "/id"),
+        (280, "/id/fail"),
+        (340, "/id/fail"),
+    ]
+
+
+async def test_the_url_is_requested_until_nothing_was_judged_for_two_intervals(autojump_clock):
+    for ago_s, requests in ((1201.0, 0), (1199.0, 1)):
+        service, activity = Service(), AgentActivity()
+        activity.note_judged(trio.current_time() - ago_s)
+        await request_for(700.0, service, activity, interval_s=600.0)
+        assert len(service.requests) == requests
+
+
+async def test_a_request_that_fails_is_repeated_before_the_next_interval(autojump_clock):
+    service, complaints = Service(AttemptResult("retry", "HTTP 503")), []
+    await request_for(10.0, service, always_judging(), complaints.append, interval_s=600.0)
+    assert len(service.requests) == 2
     assert complaints[-1] == "alerts: ping accepts notifications again"
 
 
-async def test_a_pause_that_the_service_asks_for_is_not_longer_than_the_interval():
-    activity = AgentActivity()
-    activity._judged_at = trio.current_time() + 1000
-    with Receiver(lambda _: 503, {"Retry-After": "600"}) as receiver:
-        ping = Destination("ping", "heartbeat", (Secret(receiver.url),), interval_s=0.1)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(keep_requesting, HttpSender(), ping, activity, Random(1), OperatorMessages())
-            await trio.to_thread.run_sync(receiver.wait, lambda one: len(one.requests) == 2)
-            nursery.cancel_scope.cancel()
+async def test_a_pause_that_the_service_asks_for_is_not_longer_than_the_interval(autojump_clock):
+    service = Service(AttemptResult("retry", "HTTP 503", retry_after_s=600.0))
+    await request_for(90.0, service, always_judging(), interval_s=60.0)
+    assert service.requests == [(0, "/id"), (60, "/id")]
 
 
-async def test_a_blind_agent_requests_nothing_if_no_path_for_failures_is_set(monkeypatch):
-    monkeypatch.setattr("canary.outputs.alerts.receivers.heartbeat.CHECK_S", 0.01)
-    activity = active(Blind(1.0, 0.0, "no network", over=False))
-    activity._judged_at = trio.current_time() + 1000
-    with Receiver() as receiver:
-        ping = Destination("ping", "heartbeat", (Secret(receiver.url),), interval_s=0.01)
-        with trio.move_on_after(0.3):
-            await keep_requesting(HttpSender(), ping, activity, Random(1), print)
-        assert receiver.requests == []
+async def test_a_blind_agent_requests_nothing_if_no_path_for_failures_is_set(autojump_clock):
+    service = Service()
+    await request_for(
+        200.0, service, always_judging(Blind(1.0, 0.0, "no network", over=False)), interval_s=60.0
+    )
+    assert service.requests == []

@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from email.utils import mktime_tz, parsedate_tz
 from functools import partial
+from math import inf
 from random import Random
 
 import pytest
@@ -15,18 +16,18 @@ import trustme
 
 from canary.config import Alerts, ConfigError, Destination, Secret
 from canary.events import Change
-from canary.outputs.alerts import retries
 from canary.outputs.alerts.attempt import AttemptResult, HttpSender
 from canary.outputs.alerts.notifications import notification_of_a_test
 from canary.outputs.alerts.notifier import alert_notifier, send_tests
 from canary.outputs.alerts.queue import DueNotification
 from canary.outputs.alerts.receiver import Surroundings
 from canary.outputs.alerts.receivers import mail
-from canary.outputs.alerts.receivers.mail import mail_of, send_mail
+from canary.outputs.alerts.receivers.mail import REFUSED_PAUSE_S, mail_of, send_mail
 from tests.journal.journals import opened
 from tests.outputs.alerts.notices import (
     AT,
     HERE,
+    QUICK,
     TRACES,
     OperatorMessages,
     blind,
@@ -41,15 +42,7 @@ from tests.proving import HANG_S
 # aiosmtpd leaves the connections of clients that gave up to the garbage collector.
 pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 
-PAUSE_S = 0.02
-"""Pause after a server refused an address for good, in these tests."""
 OPENED, RESOLVED = incident_changed(), incident_changed(Change.RESOLVED, at=160.0)
-
-
-@pytest.fixture(autouse=True)
-def impatient(monkeypatch):
-    monkeypatch.setattr(retries, "RETRY_FIRST_S", 0.02)
-    monkeypatch.setattr(mail, "REFUSED_PAUSE_S", PAUSE_S)
 
 
 @pytest.fixture
@@ -66,7 +59,7 @@ def destination(mailbox: Mailbox, *to: str, **more: object) -> Destination:
 
 @asynccontextmanager
 async def telling(path, *destinations, say=print):
-    async with alert_notifier(path, Alerts(destinations), HERE, Random(1), say):
+    async with alert_notifier(path, Alerts(destinations), HERE, Random(1), say, times=QUICK):
         yield
 
 
@@ -141,13 +134,18 @@ async def test_each_recipient_gets_the_start_and_the_end(path):
     assert subjects == expected
 
 
-async def test_a_message_is_repeated_only_to_the_recipient_that_was_temporarily_refused(path):
+async def test_a_message_is_repeated_only_to_the_recipient_that_was_temporarily_refused(path, clock):
     refusals = ["450 greylisted", "550 unknown", "421 busy"]
     complaints = OperatorMessages()
     with Mailbox() as mailbox, opened(path) as journal:
         mailbox.answer_recipient = lambda to: refusals.pop() if to[0] == "b" and refusals else "250 OK"
         async with telling(path, destination(mailbox, "a@example.com", "b@example.com"), say=complaints):
             journal.append([OPENED])
+            await complaints.wait(2)
+            with trio.fail_after(HANG_S):  # the jump must not interrupt the other message
+                while not journal.cursor("alerts.mail"):  # noqa: ASYNC110 - a file gives no signal
+                    await trio.sleep(0.01)
+            clock.jump(REFUSED_PAUSE_S)
             await until(mailbox, 2)
         assert sorted(mailbox.attempts) == ["a@example.com", "b@example.com"]
         assert journal.dropped() == {}
@@ -178,8 +176,7 @@ async def test_a_server_that_is_down_gets_the_message_when_it_is_back(path):
     assert len(mailbox.messages) == 1
 
 
-async def test_a_server_that_hangs_delays_no_other_destination(path, monkeypatch):
-    monkeypatch.setattr(mail, "COMMAND_S", 0.2)
+async def test_a_server_that_hangs_delays_no_other_destination(path):
     listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")  # accepts connections, and sends nothing
     host, port = listeners[0].socket.getsockname()
     complaints = OperatorMessages()
@@ -190,8 +187,9 @@ async def test_a_server_that_hangs_delays_no_other_destination(path, monkeypatch
         async with telling(path, deaf, destination(mailbox), say=complaints):
             journal.append([OPENED])
             await until(mailbox, 1)
+            assert complaints == []
+            await listeners[0].aclose()
             await complaints.wait()
-    await listeners[0].aclose()
     assert complaints[0].startswith("alerts: deaf did not accept a notification (the connection failed: ")
 
 
@@ -216,11 +214,13 @@ async def test_a_password_is_sent_encrypted_and_renewed_after_a_refusal(path, mo
     assert 'SMTP 535, the server refuses user or password: "5.7.8 ' in complaints[0]
 
 
-async def test_a_refused_password_is_tried_once_for_all_recipients_and_again_after_a_long_pause(monkeypatch):
+async def test_a_refused_password_is_tried_once_for_all_recipients_and_again_after_a_long_pause(
+    monkeypatch, mock_clock
+):
     authority = trustme.CA()
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     authority.issue_cert("127.0.0.1").configure_cert(server)
-    due, now = DueNotification(told(), "opened", None, 1), trio.current_time
+    due = DueNotification(told(), "opened", None, 1)
     with Mailbox(server, "right") as mailbox, authority.cert_pem.tempfile() as trusted:
         monkeypatch.setenv("SSL_CERT_FILE", trusted)
         secured = destination(
@@ -230,7 +230,7 @@ async def test_a_refused_password_is_tried_once_for_all_recipients_and_again_aft
         await receiver.send(Secret("a@b.c"), due)
         one_attempt = len(mailbox.logins)
         for after_s, attempts in ((0, 1), (290, 1), (610, 2), (1200, 2), (1820, 3)):
-            monkeypatch.setattr(trio, "current_time", lambda after_s=after_s: now() + after_s)
+            mock_clock.jump(after_s - trio.current_time())
             async with trio.open_nursery() as nursery:
                 for address in receiver.addresses().values():
                     nursery.start_soon(receiver.send, address, due)
@@ -339,8 +339,10 @@ async def test_a_password_is_sent_only_to_a_server_with_a_trusted_certificate(mo
 # --- one attempt -----------------------------------------------------------------------------------------------------
 
 
-async def sent(to: Destination) -> AttemptResult:
-    return await send_mail(to, Secret("oncall@example.com"), DueNotification(told(), "opened", None, 1))
+async def sent(to: Destination, **options: float) -> AttemptResult:
+    return await send_mail(
+        to, Secret("oncall@example.com"), DueNotification(told(), "opened", None, 1), **options
+    )
 
 
 @pytest.mark.parametrize(
@@ -350,7 +352,7 @@ async def sent(to: Destination) -> AttemptResult:
         (
             "sender",
             "550 no",
-            AttemptResult("retry", 'SMTP 550, the server refuses the sender: "no"', PAUSE_S),
+            AttemptResult("retry", 'SMTP 550, the server refuses the sender: "no"', REFUSED_PAUSE_S),
         ),
         (
             "recipient",
@@ -360,7 +362,7 @@ async def sent(to: Destination) -> AttemptResult:
         (
             "recipient",
             "500 no",
-            AttemptResult("retry", 'SMTP 500, the server refuses the recipient: "no"', PAUSE_S),
+            AttemptResult("retry", 'SMTP 500, the server refuses the recipient: "no"', REFUSED_PAUSE_S),
         ),
         ("message", "451 later", AttemptResult("retry", 'SMTP 451, the server refuses the message: "later"')),
         ("message", "500 no", AttemptResult("refused", 'SMTP 500, the server refuses the message: "no"')),
@@ -418,22 +420,25 @@ async def test_a_server_that_refuses_the_connection_is_tried_again(nursery):
     assert await sent(server) == AttemptResult("retry", 'SMTP 554, the server refuses the connection: "no"')
 
 
-async def test_a_server_has_more_time_to_accept_the_whole_message(monkeypatch):
+async def test_a_server_has_more_time_to_accept_the_whole_message():
     """It may have accepted the message when the client gives up, and would then get it twice."""
-    monkeypatch.setattr(mail, "COMMAND_S", 1.0)
     with Mailbox() as mailbox:
         mailbox.answer = lambda *_: time.sleep(1.3) or ACCEPT
-        assert await sent(destination(mailbox)) == AttemptResult()
+        assert await sent(destination(mailbox), command_s=1.0) == AttemptResult()
 
 
-async def test_an_attempt_ends_although_the_server_exceeds_no_other_timeout(monkeypatch):
-    monkeypatch.setattr(mail, "MAIL_S", 0.1)
+@pytest.mark.parametrize(
+    ("options", "autojump_s", "why"),
+    [({"command_s": 0.1}, inf, "the connection failed: timed out"), ({}, 0.05, "not sent within 120 s")],
+    ids=["timeout of a command", "limit of the attempt"],
+)
+async def test_an_attempt_ends_if_the_server_does_not_answer(mock_clock, options, autojump_s, why):
+    mock_clock.autojump_threshold = autojump_s
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")  # accepts connections, and sends nothing
     async with listener:
         port = listener.socket.getsockname()[1]
         slow = Destination("mail", "email", (), server=f"127.0.0.1:{port}", tls="none", sender="a@b.c")
-        with trio.fail_after(HANG_S):
-            assert await sent(slow) == AttemptResult("retry", "not sent within 0 s")
+        assert await sent(slow, **options) == AttemptResult("retry", why)
 
 
 async def test_a_server_can_have_an_ipv6_address():

@@ -9,12 +9,11 @@ import trio
 
 from canary.config import Alerts, Destination, Secret
 from canary.events import Change, Kind
-from canary.outputs.alerts import retries
 from canary.outputs.alerts.notifications import TEXT_MAX
 from canary.outputs.alerts.notifier import alert_notifier
 from canary.outputs.alerts.receivers.pagerduty import SUMMARY_MAX, pagerduty_event
 from tests.journal.journals import opened
-from tests.outputs.alerts.notices import AT, HERE, TRACES, blind, told, told_widely, wrong_clock
+from tests.outputs.alerts.notices import AT, HERE, QUICK, TRACES, blind, told, told_widely, wrong_clock
 from tests.outputs.receiver import Receiver
 from tests.outputs.records import incident_changed
 
@@ -74,14 +73,13 @@ def test_every_event_respects_the_limits_of_length():
 
 
 @pytest.mark.parametrize("failure", [429, 500])
-async def test_an_event_is_sent_until_pagerduty_accepts_it(tmp_path, monkeypatch, failure: int):
-    monkeypatch.setattr(retries, "RETRY_FIRST_S", 0.02)
+async def test_an_event_is_sent_until_pagerduty_accepts_it(tmp_path, failure: int):
     path = tmp_path / "journal"
     with Receiver(lambda number: failure if number < 2 else 202) as receiver, opened(path) as journal:
         pager = Destination(
             "pager", "pagerduty", (Secret(f"{receiver.url}/v2/enqueue"),), Secret(KEY), severity="warning"
         )
-        async with alert_notifier(path, Alerts((pager,)), HERE, Random(1), print):
+        async with alert_notifier(path, Alerts((pager,)), HERE, Random(1), print, times=QUICK):
             journal.append([incident_changed()])
             await trio.to_thread.run_sync(receiver.wait, lambda one: len(one.requests) == 3)
         assert journal.cursor("alerts.pager") == 1
@@ -91,16 +89,15 @@ async def test_an_event_is_sent_until_pagerduty_accepts_it(tmp_path, monkeypatch
     assert len({request.body for request in receiver.requests}) == 1
 
 
-async def test_an_event_that_was_refused_with_an_old_routing_key_is_sent_with_the_new_one(
-    tmp_path, monkeypatch
-):
-    monkeypatch.setattr(retries, "RETRY_FIRST_S", 0.02)
+async def test_an_event_that_was_refused_with_an_old_routing_key_is_sent_with_the_new_one(tmp_path):
     keys, complaints = [KEY], []
     with Receiver() as receiver, opened(tmp_path / "journal") as journal:
         receiver.answer = lambda _: 202 if receiver.arriving.json["routing_key"] == NEW_KEY else 400
         pager = Destination("pager", "pagerduty", (Secret(receiver.url),), Secret(KEY, lambda: keys[0]))
         alerts = Alerts((pager,))
-        async with alert_notifier(tmp_path / "journal", alerts, HERE, Random(1), complaints.append):
+        async with alert_notifier(
+            tmp_path / "journal", alerts, HERE, Random(1), complaints.append, times=QUICK
+        ):
             journal.append([incident_changed()])
             await trio.to_thread.run_sync(receiver.wait, lambda one: one.requests)
             keys[0] = NEW_KEY
