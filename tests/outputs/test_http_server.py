@@ -23,8 +23,8 @@ from canary.http.server import (
     REQUEST_S,
     RESPONSE_S,
 )
-from canary.outputs import http_server
 from canary.outputs.http_server import (
+    STREAMS_MAX,
     EndpointError,
     HttpResponse,
     HttpStream,
@@ -160,21 +160,20 @@ async def test_a_stream_sends_each_part_at_once(connect):
         assert (await client.head("/stream")).status_code == 200
 
 
-async def test_many_streams_from_one_address_leave_room_for_other_requests(monkeypatch):
-    monkeypatch.setattr(http_server, "STREAMS_MAX", 12)
+async def test_many_streams_from_one_address_leave_room_for_other_requests():
     site = site_of(stream=counting(), page=told(""))
     async with (
         served({"/metrics": told}, site=site) as client,
         AsyncExitStack() as stack,
     ):
-        for _ in range(12):
+        for _ in range(STREAMS_MAX):
             response = await stack.enter_async_context(client.stream("GET", "/stream"))
             assert response.status_code == 200
         assert [(await client.get(path)).status_code for path in ("/metrics", "/page")] == [200, 200]
         refused = await client.get("/stream")
         assert (refused.status_code, refused.text) == (
             503,
-            "12 viewers are connected, which is the limit; try again later\n",
+            "64 viewers are connected, which is the limit; try again later\n",
         )
         await stack.aclose()
         with trio.fail_after(HANG_S):

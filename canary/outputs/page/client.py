@@ -43,17 +43,20 @@ class AgentAnswer(Struct, frozen=True):
     problem: str = ""
 
 
-async def ask_agents(urls: list[str], tls: ssl.SSLContext | None = None) -> list[AgentAnswer]:
+async def ask_agents(
+    urls: list[str], tls: ssl.SSLContext | None = None, *, within_s: float = ANSWER_S
+) -> list[AgentAnswer]:
     """Ask the agents at these URLs for their state, and return the answers in the same order.
 
     If an agent does not answer, its item contains the reason. Without `tls`, the authorities of the system are trusted.
+    Each agent has `within_s` to answer.
     """
     answers: dict[int, AgentAnswer] = {}
     limit = trio.CapacityLimiter(AT_ONCE)
 
     async def ask(number: int, url: str) -> None:
         async with limit:
-            answers[number] = await _ask(url, tls)
+            answers[number] = await _ask(url, tls, within_s)
 
     async with trio.open_nursery() as nursery:
         for number, url in enumerate(urls):
@@ -61,7 +64,7 @@ async def ask_agents(urls: list[str], tls: ssl.SSLContext | None = None) -> list
     return [answer for _, answer in sorted(answers.items())]
 
 
-async def _ask(url: str, tls: ssl.SSLContext | None) -> AgentAnswer:
+async def _ask(url: str, tls: ssl.SSLContext | None, within_s: float) -> AgentAnswer:
     try:
         address = httpx.URL(f"{url.rstrip('/')}/api/status")
         shown = str(address.copy_with(username=None, password=None)).removesuffix("/api/status")
@@ -74,11 +77,11 @@ async def _ask(url: str, tls: ssl.SSLContext | None) -> AgentAnswer:
     except UnusableProxy as error:
         return AgentAnswer(shown, problem=str(error))
     try:
-        with trio.fail_after(ANSWER_S):
+        with trio.fail_after(within_s):
             is_encrypted = address.scheme == "https"
             async with httpx.AsyncClient(
                 verify=(tls or ssl.create_default_context()) if is_encrypted else False,
-                timeout=ANSWER_S,
+                timeout=within_s,
                 proxy=httpx_proxy(proxy, None),
                 trust_env=False,
                 auth=_passwords(),
@@ -94,7 +97,7 @@ async def _ask(url: str, tls: ssl.SSLContext | None) -> AgentAnswer:
     except httpx.ProxyError as error:
         problem = f"the proxy answered {one_line(str(error))[:QUOTED_MAX]}"
     except (trio.TooSlowError, httpx.TimeoutException):
-        problem = f"no answer within {ANSWER_S:.0f} s"
+        problem = f"no answer within {within_s:.0f} s"
     except (httpx.HTTPError, OSError) as error:
         problem = CONNECTING.sub("", cause_text(error))
     return AgentAnswer(shown, problem=with_proxy(problem, proxy))

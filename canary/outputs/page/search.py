@@ -88,13 +88,15 @@ class FoundHeartbeats(NamedTuple):
     """False if the search ended before it had read everything."""
 
 
-def find_heartbeats(follower: Follower, wanted: HeartbeatFilter) -> FoundHeartbeats:
+def find_heartbeats(
+    follower: Follower, wanted: HeartbeatFilter, *, within_s: float = SEARCH_S
+) -> FoundHeartbeats:
     """Search the journal for the newest heartbeats that match `wanted`: up to 50 failed ones and 30 others.
 
-    The search ends after 3 s, even if it is not complete. If the filter has no begin, it covers the ten minutes before the
+    The search ends after `within_s`, even if it is not complete. If the filter has no begin, it covers the ten minutes before the
     newest heartbeat.
     """
-    end_at = time.monotonic() + SEARCH_S
+    end_at = time.monotonic() + within_s
     if wanted.begin_wall is None and (last := follower.last()) is not None:
         wanted = wanted._replace(begin_wall=last.heartbeat.due_wall - RECENT_S)
     failed = _search(follower, wanted, True, FAILED_MAX, end_at)

@@ -47,18 +47,21 @@ class PageSite:
     """The live page of an agent and the pages it links to. Call `run` in the background, and `answer` for each request.
 
     `status` returns the agent's present state, `say` gets messages for the operator, and `peers` are the other agents to show.
+    `open_process` is called with `journal`, `say` and `peers`.
     """
 
     status: Callable[[], AgentStatus]
     journal: Path
     say: Callable[[str], None]
     peers: PeerSettings | None = None
+    update_s: float = field(default=UPDATE_S, kw_only=True)
+    open_process: Callable[..., PageProcess] = field(default=PageProcess, kw_only=True)
     _process: PageProcess = field(init=False)
     _updates: Mapping[str, "_Updates"] = field(init=False)
 
     def __post_init__(self) -> None:
-        self._process = PageProcess(self.journal, self.say, self.peers)
-        self._updates = {span: _Updates(self._parts_of(span)) for span in SPANS}
+        self._process = self.open_process(self.journal, self.say, self.peers)
+        self._updates = {span: _Updates(self._parts_of(span), self.update_s) for span in SPANS}
 
     async def run(self) -> None:
         """Render web pages when browsers request them, and update those that browsers show, until cancelled."""
@@ -105,6 +108,7 @@ class _Updates:
 
     render: Callable[[], Awaitable[dict[str, str]]]
     """Returns the HTML of each part by the id of its element."""
+    pause_s: float = UPDATE_S
     number: int = 0
     """Counts the updates."""
     changed: bytes = b""
@@ -127,7 +131,7 @@ class _Updates:
                 self.number += 1
                 self._updated.set()
                 self._updated = trio.Event()
-            await trio.sleep(UPDATE_S)
+            await trio.sleep(self.pause_s)
             if not self._waiting:
                 self._wanted = trio.Event()
 

@@ -90,8 +90,15 @@ class Views:
     """
 
     def __init__(
-        self, journal: Path, history: History, peers: Callable[[], Sequence[FleetAgent]] = tuple
+        self,
+        journal: Path,
+        history: History,
+        peers: Callable[[], Sequence[FleetAgent]] = tuple,
+        *,
+        search_s: float = SEARCH_S,
+        clock: Callable[[], float] = monotonic,
     ) -> None:
+        self._search_s, self._clock = search_s, clock
         self._journal, self._history, self._peers = journal, history, peers
         self._levels = RecentLevels(journal)
         self._timelines: dict[str, tuple[float, str]] = {}
@@ -126,7 +133,7 @@ class Views:
             return _message(question.status, "Not a valid address", str(error), 400)
         except JournalError as error:
             if str(error).endswith("interrupted"):
-                text = f"It took more than {SEARCH_S:.0f} s. In a terminal, `canary report` and `canary trace` have no time limit."
+                text = f"It took more than {self._search_s:.0f} s. In a terminal, `canary report` and `canary trace` have no time limit."
                 return _message(question.status, "This takes too long", text, 503)
             return _message(question.status, "The journal cannot be read now", str(error), 503)
 
@@ -162,9 +169,9 @@ class Views:
     def _timeline(self, span: str) -> str:
         # It is ten times as large as all other parts, so it is rendered less often.
         rendered_at, html = self._timelines.get(span, (-inf, ""))
-        if monotonic() >= rendered_at + (TIMELINE_S if self._history.is_complete else READ_EVERY_S):
+        if self._clock() >= rendered_at + (TIMELINE_S if self._history.is_complete else READ_EVERY_S):
             html = self._render_timeline(span)
-            self._timelines[span] = monotonic(), html
+            self._timelines[span] = self._clock(), html
         return html
 
     def _render_timeline(self, span: str) -> str:
@@ -214,7 +221,7 @@ class Views:
     def _heartbeat(self, status: AgentStatus, arguments: Mapping[str, str]) -> RenderedPage:
         name = arguments.get("id", "")
         with follow(self._journal) as follower:
-            follower.limit_time(SEARCH_S)
+            follower.limit_time(self._search_s)
             if probes := [row.probed for row in follower.round(name)]:
                 url = web_address(collected_round_url(follower, name))
                 return _page("round.html.jinja", status, drawn=draw_round(probes, url, name))
@@ -228,7 +235,7 @@ class Views:
 
     def _incident(self, _: AgentStatus, arguments: Mapping[str, str]) -> RenderedPage:
         with follow(self._journal) as follower:
-            follower.limit_time(SEARCH_S)
+            follower.limit_time(self._search_s)
             incident = find_incident(follower, IncidentId(arguments.get("id", "")))
             return RenderedPage(
                 render_page(incident_report(follower, incident)).encode(), policy=REPORT_POLICY

@@ -151,6 +151,7 @@ class Exporter:
     random: Random
     parent: int | None
     """Process id of the agent, or None. When the agent is gone, the exporter ends."""
+    probe_every_s: float = field(default=PROBE_EVERY_S, kw_only=True)
     _failures: int = field(default=0)
     _tracks: list["_Track"] = field(default_factory=list)
     _follows_probes: bool = False
@@ -175,7 +176,7 @@ class Exporter:
                         return False
                 elif stopping or until_drained:
                     return True
-                elif time.monotonic() >= self._asked_at + PROBE_EVERY_S:
+                elif time.monotonic() >= self._asked_at + self.probe_every_s:
                     self._probe()
                 self._wait(batch is not None)
         finally:
@@ -375,10 +376,11 @@ LAST_ATTEMPT_S = 1.0
 """Replaces DRAIN_S as the time to finish after a signal if the collector did not accept the last request."""
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
+def main(arguments: Sequence[str] | None = None, stop: threading.Event | None = None) -> int:
     """Run the exporter and return its exit code.
 
-    It ends at SIGTERM, when its parent process ends or, with `--until-drained`, when everything is sent.
+    It ends at SIGTERM, when its parent process ends or, with `--until-drained`, when everything is sent. A caller that
+    passes `stop` sets it in place of SIGTERM; no signal handlers are installed then.
     """
     parser = argparse.ArgumentParser("python -m canary.outputs.traces.exporter")
     parser.add_argument("--journal", type=Path, required=True)
@@ -401,7 +403,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     collector = open_collector(given.endpoint, given.protocol)
     for line in collector.ignored:
         _complain(line)
-    stop = _stop_on_signals(collector)
+    stop = stop or _stop_on_signals(collector)
     while True:
         try:
             return _export_journal(given, collector, stop)

@@ -55,16 +55,16 @@ async def exporter_process(export: TraceExport, say: Callable[[str], None]) -> A
             stopping.set()
 
 
-async def export_rest(export: TraceExport, say: Callable[[str], None]) -> bool:
+async def export_rest(export: TraceExport, say: Callable[[str], None], *, within_s: float = DRAIN_S) -> bool:
     """Send the remaining traces of a finished run. Return whether all were sent. `say` gets messages for the operator.
 
-    This takes at most DRAIN_S after the start of the process, and as long again while the collector accepts its requests.
+    This takes at most `within_s` after the start of the process, and DRAIN_S more while the collector accepts its requests.
     Traces that the collector refused as malformed count as sent; the journal counts them.
     """
     stopping = trio.Event()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_set_after, stopping, START_MAX_S + DRAIN_S)
-        status = await _run_once(export, stopping, say, "--until-drained", "--within", str(DRAIN_S))
+        nursery.start_soon(_set_after, stopping, START_MAX_S + within_s)
+        status = await _run_once(export, stopping, say, "--until-drained", "--within", str(within_s))
         nursery.cancel_scope.cancel()
     return status == 0
 

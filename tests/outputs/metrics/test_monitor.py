@@ -20,9 +20,13 @@ from canary.events import Aspect, Canary, Kind, Route, Sent
 from canary.journal import database, open_journal
 from canary.judge.batches import Successes
 from canary.outputs.http_server import EndpointError
-from canary.outputs.metrics import monitor as monitor_module
-from canary.outputs.metrics import push as push_module
-from canary.outputs.metrics.monitor import MonitorConfig, PushConfig, monitoring
+from canary.outputs.metrics.monitor import (
+    JOURNAL_CHECK_S,
+    LOOP_CHECK_S,
+    MonitorConfig,
+    PushConfig,
+    monitoring,
+)
 from tests.outputs.metrics.collectors import grpc_collector, http_collector
 from tests.outputs.metrics.ports import free_port
 from tests.outputs.records import (
@@ -121,8 +125,7 @@ async def test_latencies_link_only_to_traces_that_are_exported(watched, successe
         assert {sample.exemplar.labels["trace_id"] for sample in samples if sample.exemplar} == traced
 
 
-async def test_the_backlog_and_the_losses_of_the_journal_are_metrics(watched, monkeypatch):
-    monkeypatch.setattr(monitor_module, "JOURNAL_CHECK_S", 0.01)
+async def test_the_backlog_and_the_losses_of_the_journal_are_metrics(watched, monkeypatch, clock):
     monkeypatch.setattr(database, "CHECK_EVERY_S", 0.0)
     async with running(watched) as (_, client):
         with trio.fail_after(HANG_S):
@@ -132,12 +135,14 @@ async def test_the_backlog_and_the_losses_of_the_journal_are_metrics(watched, mo
             assert await sample(client, "canary_journal_dropped_total", what="unwritten") == 3
             with open_journal(watched.journal, "demo", WALL_OFFSET_S) as journal:
                 journal.append([failed(heartbeat(3))])
+            clock.jump(JOURNAL_CHECK_S)
             while await sample(client, "canary_journal_waiting", follower="traces.failures") != 2:  # noqa: ASYNC110 - a file gives no signal
                 await trio.sleep(0.01)
         assert await sample(client, "canary_journal_size_bytes") > 4096
         damaged = watched.journal.with_name("damaged")
         damaged.write_bytes(b"no database" * 1000)
         damaged.replace(watched.journal)
+        clock.jump(JOURNAL_CHECK_S)
         await trio.sleep(0.1)
         assert await sample(client, "canary_journal_waiting", follower="traces.failures") == 2
 
@@ -161,12 +166,11 @@ def resident_bytes():
     return 1024 * int(re.search(r"VmRSS:\s+(\d+) kB", Path("/proc/self/status").read_text())[1])
 
 
-async def test_loop_lag_memory_and_cpu_time_are_measured(watched, monkeypatch):
-    monkeypatch.setattr(monitor_module, "LOOP_CHECK_S", 0.01)
+async def test_loop_lag_memory_and_cpu_time_are_measured(watched, clock):
     async with running(watched) as (_, client):
         with trio.fail_after(HANG_S):
             while await sample(client, "canary_loop_lag_seconds_count") < 4:
-                pass
+                clock.jump(LOOP_CHECK_S)
         assert 0 <= await sample(client, "canary_loop_lag_seconds_sum") < HANG_S
         memory = await sample(client, "process_resident_memory_bytes")
         assert memory == pytest.approx(resident_bytes(), rel=0.2)
@@ -241,9 +245,8 @@ async def test_pushed_metrics_name_the_agent_that_they_are_from(watched, several
     ("protocol", "collector"), [("http/protobuf", http_collector), ("grpc", grpc_collector)]
 )
 async def test_metrics_are_pushed_at_the_interval_over_the_protocol_and_with_the_time(
-    watched, mock_clock, monkeypatch, protocol, collector
+    watched, mock_clock, protocol, collector
 ):
-    monkeypatch.setattr(push_module, "LAST_PUSH_S", HANG_S)
     collected_at = []
     began_wall = time.time()
     with collector() as (url, came):
@@ -266,8 +269,7 @@ async def test_metrics_are_pushed_at_the_interval_over_the_protocol_and_with_the
     assert began_wall <= evidence.gauge.data_points[0].time_unix_nano / 1e9 <= time.time()
 
 
-async def test_the_operator_reads_that_the_collector_does_not_accept_metrics(watched, monkeypatch):
-    monkeypatch.setattr(push_module, "LAST_PUSH_S", HANG_S)
+async def test_the_operator_reads_that_the_collector_does_not_accept_metrics(watched, mock_clock):
     lines = []
     with http_collector(lambda names: (503, "text/plain", b"")) as (url, _):
         push = PushConfig(url, "http/protobuf", 60.0)

@@ -12,7 +12,6 @@ import trio
 import trustme
 
 from canary.outputs.http_server import HttpResponse, bind, serve_pages
-from canary.outputs.metrics import web_config
 from canary.outputs.metrics.go_tls import TLS12_SUITES
 from canary.outputs.metrics.web_config import COST_MAX, WebAccess, WebConfigError, read_web_config
 from tests.outputs.metrics.web_configs import HASHED, PASSWORD, SALT, TLS, USERS, write_certificate, written
@@ -105,7 +104,7 @@ async def test_a_changed_password_takes_effect_at_once(folder):
 async def test_a_password_is_checked_for_an_unknown_user_too(folder, monkeypatch):
     """Otherwise the time of the response would show which users exist."""
     access, checked = WebAccess(written(folder, USERS)), []
-    monkeypatch.setattr(web_config, "_is_password", lambda password, hashed: checked.append(hashed))
+    monkeypatch.setattr(bcrypt, "checkpw", lambda password, hashed: checked.append(hashed.decode()))
     assert not await access.admits(f"Basic {b64encode(b'someone:guess').decode()}")
     assert checked == [HASHED]
 
@@ -116,7 +115,7 @@ def test_files_that_have_not_changed_are_not_read_again(folder):
 
 
 async def test_a_password_that_is_replaced_while_it_is_checked_is_not_remembered(folder, monkeypatch):
-    access, check = WebAccess(path := written(folder, USERS)), web_config._is_password
+    access, check = WebAccess(path := written(folder, USERS)), bcrypt.checkpw
 
     def replaced_meanwhile(password, hashed):
         path.write_text(USERS.replace(HASHED, bcrypt.hashpw(b"new", bcrypt.gensalt(4)).decode()))
@@ -125,7 +124,7 @@ async def test_a_password_that_is_replaced_while_it_is_checked_is_not_remembered
 
     header = f"Basic {b64encode(f'prometheus:{PASSWORD}'.encode()).decode()}"
     with monkeypatch.context() as patched:
-        patched.setattr(web_config, "_is_password", replaced_meanwhile)
+        patched.setattr(bcrypt, "checkpw", replaced_meanwhile)
         assert await access.admits(header)
     assert not await access.admits(header)
 

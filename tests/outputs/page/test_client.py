@@ -1,8 +1,8 @@
 """Asks agents for their state over real sockets."""
 
-import gzip
 import socket
 import tracemalloc
+import zlib
 
 import pytest
 import trio
@@ -12,8 +12,7 @@ from msgspec.structs import replace
 from canary.cli.configuration import configured_agents
 from canary.outputs.http_server import HttpResponse, bind, serve_pages
 from canary.outputs.metrics.web_config import WebAccess
-from canary.outputs.page import client as client_module
-from canary.outputs.page.client import ask_agents
+from canary.outputs.page.client import BYTES_MAX, ask_agents
 from canary.outputs.text import json_text
 from tests.outputs.metrics.web_configs import PASSWORD, TLS, USERS, write_certificate, written
 from tests.outputs.page.states import HEALTHY
@@ -40,7 +39,6 @@ async def serve(nursery):
 async def test_agents_are_asked_independently_and_listed_in_the_given_order(serve, monkeypatch):
     monkeypatch.setenv("HTTP_PROXY", "http://127.0.0.1:1")
     monkeypatch.setenv("NO_PROXY", "127.0.0.1")
-    monkeypatch.setattr(client_module, "ANSWER_S", 1.0)
     with socket.create_server(("127.0.0.1", 0)) as silent, socket.create_server(("127.0.0.1", 0)) as closed:
         gone = closed.getsockname()[1]
         closed.close()
@@ -56,7 +54,7 @@ async def test_agents_are_asked_independently_and_listed_in_the_given_order(serv
             "http://user:secret@127.0.0.1:99999",
             "ftp://user:secret@127.0.0.1",
         ]
-        answers = await ask_agents(urls)
+        answers = await ask_agents(urls, within_s=1.0)
     assert answers[0].status == HEALTHY
     assert [answer.url for answer in answers[:-4]] == [url.replace("me:secret@", "") for url in urls[:-4]]
     assert [answer.problem for answer in answers] == [
@@ -90,16 +88,21 @@ async def test_an_agent_whose_certificate_is_not_trusted_is_not_believed(serve, 
     assert (await ask_agents([url]))[0].status == HEALTHY
 
 
-async def test_an_answer_above_the_size_limit_is_an_error(serve, monkeypatch):
-    monkeypatch.setattr(client_module, "BYTES_MAX", 1000)
+async def test_an_answer_above_the_size_limit_is_an_error(serve):
     with trio.fail_after(HANG_S):
-        (answer,) = await ask_agents([await serve(page(200, b" " * 100_000))])
+        (answer,) = await ask_agents([await serve(page(200, b" " * (BYTES_MAX + 1)))])
     assert answer.problem == "the answer is too long for that of an agent"
 
 
-async def test_a_packed_answer_does_not_fill_the_memory(nursery, monkeypatch):
-    monkeypatch.setattr(client_module, "BYTES_MAX", 1_000_000)
-    packed, asked = gzip.compress(bytes(50_000_000)), []
+def zeros_packed(size):
+    """Return the beginning of a gzip file with this many zeros."""
+    packer, block = zlib.compressobj(wbits=31), bytes(1_000_000)
+    first, same = (packer.compress(block) + packer.flush(zlib.Z_FULL_FLUSH) for _ in range(2))
+    return first + same * (size // len(block) - 1)
+
+
+async def test_a_packed_answer_does_not_fill_the_memory(nursery):
+    packed, asked = zeros_packed(50 * BYTES_MAX), []
 
     async def handle(stream):
         asked.append((await stream.receive_some()).decode().lower())
@@ -111,7 +114,7 @@ async def test_a_packed_answer_does_not_fill_the_memory(nursery, monkeypatch):
     tracemalloc.start()
     try:
         (answer,) = await ask_agents([f"http://127.0.0.1:{listener.socket.getsockname()[1]}"])
-        assert tracemalloc.get_traced_memory()[1] < 20_000_000
+        assert tracemalloc.get_traced_memory()[1] < 5 * BYTES_MAX
     finally:
         tracemalloc.stop()
     assert answer.problem == "the answer is too long for that of an agent"

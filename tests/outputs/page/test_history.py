@@ -79,8 +79,7 @@ def test_new_heartbeats_are_added_and_a_changed_verdict_replaces_the_old_one(tmp
             assert read(follower).period("hour").steps[0].verdicts == step.verdicts
 
 
-def test_a_dead_shard_is_counted_as_it_is_written_and_as_in_a_report(tmp_path, monkeypatch):
-    monkeypatch.setattr(history_module, "ROWS", 7)
+def test_a_dead_shard_is_counted_as_it_is_written_and_as_in_a_report(tmp_path):
     now = [WALL_OFFSET_S + 100.0]
     with open_journal(tmp_path / "j", "test", WALL_OFFSET_S) as journal, follow(tmp_path / "j") as follower:
         journal.append([closed(heartbeat(seq, float(seq))) for seq in range(100)])

@@ -86,10 +86,9 @@ def test_a_failure_that_concerns_no_receiver_counts_only_for_a_search_without_a_
     assert (len(whole.failed), len(whole.fine), len(cell.failed), len(cell.fine)) == (1, 0, 0, 1)
 
 
-def test_a_search_that_reaches_its_time_limit_is_marked_as_incomplete(tmp_path, monkeypatch):
-    monkeypatch.setattr(search, "SEARCH_S", 0.0)
+def test_a_search_that_reaches_its_time_limit_is_marked_as_incomplete(tmp_path):
     with journal_of(tmp_path, beats(5)) as journal:
-        assert not find_heartbeats(journal, FAR_CELL).is_complete
+        assert not find_heartbeats(journal, FAR_CELL, within_s=0.0).is_complete
 
 
 @pytest.mark.parametrize(

@@ -1,18 +1,20 @@
-"""The site of an agent, over a real socket and with the real process."""
+"""The site of an agent, over a real socket."""
 
 import json
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 
 import h11
 import httpx
-import pytest
 import trio
 from msgspec.structs import replace
 
 from canary.outputs.http_server import HttpResponse, bind, serve_pages
-from canary.outputs.page import process as process_module
 from canary.outputs.page import site as site_module
+from canary.outputs.page.history import History
+from canary.outputs.page.process import RESTART_S, PageProcess, Question
 from canary.outputs.page.site import PageSite
+from canary.outputs.page.views import Views
 from tests.outputs.page.states import HEALTHY
 from tests.outputs.report.outages import journal_of, outage
 from tests.proving import HANG_S
@@ -20,10 +22,27 @@ from tests.proving import HANG_S
 HTML = {"accept": "text/html,application/xhtml+xml"}
 
 
+class InProcess:
+    """Takes the place of a `PageProcess`: it renders the real pages at once. The first `refusals` requests get status 503."""
+
+    def __init__(self, journal, *_, refusals=0):
+        self._views, self._refusals = Views(journal, History(journal)), refusals
+
+    async def run(self):
+        await trio.sleep_forever()
+
+    async def ask(self, path, query, status):
+        if self._refusals:
+            self._refusals -= 1
+            return HttpResponse(503, "text/plain", b"too many requests are waiting")
+        page = self._views.answer(Question(1, path, query, status))
+        return HttpResponse(page.status, page.content_type, page.body)
+
+
 @asynccontextmanager
-async def served(place, status=lambda: HEALTHY):
+async def served(place, status=lambda: HEALTHY, process=InProcess):
     with journal_of(place, outage()):
-        site = PageSite(status, place / "canary.sqlite", print)
+        site = PageSite(status, place / "canary.sqlite", print, update_s=0.05, open_process=process)
         listener = bind("127.0.0.1:0")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(site.run)
@@ -36,7 +55,7 @@ async def served(place, status=lambda: HEALTHY):
 
 
 async def test_only_a_client_that_asks_for_html_gets_the_page(tmp_path):
-    async with served(tmp_path) as client:
+    async with served(tmp_path, process=PageProcess) as client:
         plain = await client.get("/")
         assert (plain.status_code, plain.text) == (404, "not found; the pages are /metrics\n")
         page = await client.get("/", headers=HTML)
@@ -44,10 +63,12 @@ async def test_only_a_client_that_asks_for_html_gets_the_page(tmp_path):
         assert page.headers["content-security-policy"].startswith("default-src 'none'; script-src 'self'")
         assert (await client.get("/parts", headers=HTML)).status_code == 404
         assert "messages arrive late" in (await client.get("/runbook?kind=late")).text
+        async with viewer(client) as next_parts:
+            assert "All is well" in (await next_parts())["state"]
 
 
 async def test_the_state_is_json_without_the_process(tmp_path):
-    async with served(tmp_path, lambda: replace(HEALTHY, fleet="x\ud800")) as client:
+    async with served(tmp_path, lambda: replace(HEALTHY, fleet="x\ud800"), PageProcess) as client:
         answer = await client.get("/api/status")
         assert answer.headers["content-type"] == "application/json"
         assert answer.headers["cache-control"] == "no-store"
@@ -86,12 +107,7 @@ async def viewer(client, span="hour"):
         yield next_parts
 
 
-@pytest.fixture
-def fast(monkeypatch):
-    monkeypatch.setattr(site_module, "UPDATE_S", 0.05)
-
-
-async def test_a_viewer_gets_all_parts_first_and_then_those_that_changed(tmp_path, fast):
+async def test_a_viewer_gets_all_parts_first_and_then_those_that_changed(tmp_path):
     state = [HEALTHY]
     async with served(tmp_path, lambda: state[0]) as client, viewer(client) as next_parts:
         first = await next_parts()
@@ -106,16 +122,14 @@ async def test_a_viewer_gets_all_parts_first_and_then_those_that_changed(tmp_pat
             "shards",
             "timeline",
         }
-        while "timeline" in (parts := await next_parts()):
-            pass  # the journal is still being read
-        assert parts == {}
+        assert await next_parts() == {}
         state[0] = replace(HEALTHY, text="Something else.")
         while not (parts := await next_parts()):
             pass
         assert parts == {"state": "<h1>Something else.</h1>"}
 
 
-async def test_a_viewer_gets_the_timeline_of_its_own_period(tmp_path, fast):
+async def test_a_viewer_gets_the_timeline_of_its_own_period(tmp_path):
     async with served(tmp_path) as client:
         for asked, span, other in (("day", "day", "hour"), ("hour", "hour", "day"), ("year", "hour", "day")):
             async with viewer(client, asked) as next_parts:
@@ -146,7 +160,7 @@ async def test_a_viewer_that_missed_an_update_gets_all_parts(autojump_clock):
         nursery.cancel_scope.cancel()
 
 
-async def test_all_viewers_share_one_rendering_that_stops_when_the_last_one_leaves(tmp_path, fast):
+async def test_all_viewers_share_one_rendering_that_stops_when_the_last_one_leaves(tmp_path):
     calls = []
 
     def status():
@@ -169,26 +183,26 @@ async def test_all_viewers_share_one_rendering_that_stops_when_the_last_one_leav
         assert len(calls) == before
 
 
-async def test_a_viewer_waits_while_the_page_cannot_be_rendered(tmp_path, fast, monkeypatch, capsys):
-    async with served(tmp_path) as client, viewer(client) as next_parts:
-        with monkeypatch.context() as patch:
-            patch.setattr(process_module, "WAITING_MAX", 0)
-            await trio.sleep(0.1)
+async def test_a_viewer_waits_while_the_page_cannot_be_rendered(tmp_path, capsys):
+    async with (
+        served(tmp_path, process=partial(InProcess, refusals=2)) as client,
+        viewer(client) as next_parts,
+    ):
         assert "state" in await next_parts()
     assert capsys.readouterr().out == ""
 
 
-async def test_a_bug_in_the_state_is_reported_and_does_not_end_the_agent(tmp_path, fast, monkeypatch, capsys):
-    monkeypatch.setattr(site_module, "RESTART_S", 0.01)
-    broken = [True]
+async def test_a_bug_in_the_state_is_reported_and_does_not_end_the_agent(tmp_path, clock, capsys):
+    has_failed = trio.Event()
 
     def status():
-        if broken[0]:
+        if not has_failed.is_set():
+            has_failed.set()
             raise KeyError("x")
         return HEALTHY
 
     async with served(tmp_path, status) as client, viewer(client) as next_parts:
-        await trio.sleep(0.1)
-        broken[0] = False
+        await has_failed.wait()
+        clock.jump(RESTART_S)
         assert "state" in await next_parts()
     assert "page: the live page was interrupted by a bug: KeyError('x')\n" in capsys.readouterr().out

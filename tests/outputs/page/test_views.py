@@ -104,12 +104,11 @@ def test_a_search_has_its_conditions_as_its_title(views):
         assert f"<h1>{title}</h1>" in page(views, f"/heartbeats?{query}")
 
 
-def test_the_timeline_is_rendered_again_after_a_pause(tmp_path, monkeypatch):
+def test_the_timeline_is_rendered_again_after_a_pause(tmp_path):
     now = [0.0]
-    monkeypatch.setattr(views_module, "monotonic", lambda: now[0])
     with journal_of(tmp_path, outage()) as journal:
         history = History(tmp_path / "canary.sqlite", lambda: NOW)
-        views = Views(tmp_path / "canary.sqlite", history)
+        views = Views(tmp_path / "canary.sqlite", history, clock=lambda: now[0])
         assert "undelivered 50" not in words_of(page(views, "/"))
         while not history.read(journal):
             pass
@@ -269,9 +268,10 @@ def test_a_missing_journal_is_an_error_page_with_the_reason(tmp_path):
     assert ask(views, "/").status == 200
 
 
-def test_a_report_that_takes_too_long_is_given_up(views, monkeypatch):
-    monkeypatch.setattr(views_module, "SEARCH_S", 0.0)
-    answer = ask(views, "/incident?id=i1")
+def test_a_report_that_takes_too_long_is_given_up(tmp_path):
+    path = tmp_path / "canary.sqlite"
+    with journal_of(tmp_path, outage()):
+        answer = ask(Views(path, History(path), search_s=0.0), "/incident?id=i1")
     assert answer.status == 503
     assert "In a terminal, `canary report` and `canary trace` have no time limit" in words_of(
         answer.body.decode()

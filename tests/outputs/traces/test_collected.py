@@ -7,7 +7,6 @@ import pytest
 
 from canary.journal import JournalUnwritable, open_journal
 from canary.journal.group import JournalGroup
-from canary.outputs.traces import exporter as exporter_module
 from canary.outputs.traces.collected import NOT_TRIED, NOTE, collected_url, has_collector, note_collector
 from canary.outputs.traces.exporter import Exporter, open_collector
 from canary.outputs.traces.sampling import CURSOR, FAILED_CURSOR
@@ -82,14 +81,11 @@ def test_the_exported_traces_of_an_earlier_version_have_links(journal):
     assert has_collector(journal)
 
 
-def test_the_exporter_notes_whether_the_collector_accepts_traces_also_while_it_has_none_to_send(
-    journal, monkeypatch
-):
-    monkeypatch.setattr(exporter_module, "PROBE_EVERY_S", 0.05)
+def test_the_exporter_notes_whether_the_collector_accepts_traces_also_while_it_has_none_to_send(journal):
     said, stop, collector = [], threading.Event(), Collector()
     with collector:
         to = open_collector(collector.endpoint, "http/protobuf")
-        exporter = Exporter(journal, to, 1.0, stop, said.append, Random(1), parent=None)
+        exporter = Exporter(journal, to, 1.0, stop, said.append, Random(1), parent=None, probe_every_s=0.05)
         thread = threading.Thread(target=exporter.run, args=(False,))
         assert not has_collector(journal)
         thread.start()

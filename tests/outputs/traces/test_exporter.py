@@ -6,7 +6,8 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -19,7 +20,7 @@ from grpc import StatusCode
 from msgspec.structs import replace
 
 from canary.events import FailedElsewhere, Flag, Step, Verdict
-from canary.journal import JournalError, open_journal
+from canary.journal import open_journal
 from canary.outputs.traces import exporter as traces
 from canary.outputs.traces import process as process_module
 from canary.outputs.traces.builder import spans_of
@@ -87,11 +88,27 @@ def exporter(journal, collector, *options):
             process.kill()
 
 
-def drain(journal, collector, successes=0.0, protocol="http/protobuf"):
-    """Export the journal in this process, and return the messages."""
+class Unhurried(threading.Event):
+    """Notes how long the exporter would wait, and does not wait. Each of its first pauses runs one of `steps`."""
+
+    def __init__(self, *steps):
+        super().__init__()
+        self.pauses = []
+        self._steps = list(steps)
+
+    def wait(self, timeout=None):
+        self.pauses.append(timeout)
+        assert len(self.pauses) < 1000
+        if self._steps:
+            self._steps.pop(0)()
+        return self.is_set()
+
+
+def drain(journal, collector, successes=0.0, protocol="http/protobuf", steps=()):
+    """Export the journal in this process, and return the messages. `steps` are those of `Unhurried`."""
     told = []
     to = traces.open_collector(collector.endpoint, protocol)
-    exporter = traces.Exporter(journal, to, successes, threading.Event(), told.append, Random(1), parent=None)
+    exporter = traces.Exporter(journal, to, successes, Unhurried(*steps), told.append, Random(1), parent=None)
     assert exporter.run(until_drained=True)
     return "\n".join(told)
 
@@ -125,8 +142,7 @@ def test_traces_can_be_exported_over_grpc(journal):
     assert [span.attributes["canary.sequence"] for span in collector.named("heartbeat")] == [1, 2]
 
 
-def test_a_grpc_collector_that_fails_gets_the_traces_later(journal, monkeypatch):
-    monkeypatch.setattr(traces, "BACKOFF_FIRST_S", 0.01)
+def test_a_grpc_collector_that_fails_gets_the_traces_later(journal):
     answers = iter([StatusCode.INTERNAL, StatusCode.PERMISSION_DENIED])
     journal.append([failed(heartbeat(1))])
     with GrpcCollector(lambda spans: next(answers, StatusCode.OK)) as collector:
@@ -137,8 +153,7 @@ def test_a_grpc_collector_that_fails_gets_the_traces_later(journal, monkeypatch)
     assert journal.waiting()["traces.failures"] == 0
 
 
-def test_a_lasting_outage_is_reported_once_and_so_is_its_end(journal, monkeypatch):
-    monkeypatch.setattr(traces, "BACKOFF_FIRST_S", 0.01)
+def test_a_lasting_outage_is_reported_once_and_so_is_its_end(journal):
     answers = iter([503] * 4)
     journal.append([failed(heartbeat(1)), closed(heartbeat(2))])  # these are sent in two requests
     with Collector(lambda spans: next(answers, 200)) as collector:
@@ -174,10 +189,9 @@ def with_text(seq, text):
 
 @pytest.mark.parametrize("protocol", ["http/protobuf", "grpc"])
 def test_a_collector_that_refuses_some_spans_gets_all_others_exactly_once_and_the_rest_is_counted(
-    protocol, journal, monkeypatch
+    protocol, journal
 ):
     """It refuses one span in ten, one request in ten, and everything above 4 MiB."""
-    monkeypatch.setattr(traces, "BACKOFF_FIRST_S", 0.01)
     records = [with_text(seq, LARGE_TEXT) for seq in range(150)]
     records[42] = with_text(42, "x" * 5 * MIB)
     journal.append(records)
@@ -356,15 +370,11 @@ def test_a_collector_that_was_down_gets_every_trace_afterwards(journal):
     with collector:
         pass  # reserves a port, which is closed from now on
     journal.append([failed(heartbeat(1))])
-    with exporter(journal, collector, "--until-drained") as process:
-        assert (
-            f"the collector at {collector.endpoint} does not accept traces (no answer: "
-            in process.stderr.readline()
-        )
-        journal.append([failed(heartbeat(2))])
-        with collector:
-            assert process.stderr.readline() == "the collector accepts traces again\n"
-            assert process.wait(HANG_S) == 0
+    with ExitStack() as stack:
+        steps = lambda: journal.append([failed(heartbeat(2))]), lambda: stack.enter_context(collector)
+        down, up = drain(journal, collector, steps=steps).splitlines()
+    assert f"the collector at {collector.endpoint} does not accept traces (no answer: " in down
+    assert up == "the collector accepts traces again"
     assert sorted(span.attributes["canary.sequence"] for span in collector.named("heartbeat")) == [1, 2]
 
 
@@ -388,12 +398,13 @@ def test_no_trace_is_lost_when_the_collector_responds_with_an_error(journal, sta
 
 def test_failed_heartbeats_are_exported_before_all_others(journal):
     """An operator is waiting for the failed ones."""
-    journal.append([closed(heartbeat(seq)) for seq in range(1000)])
+    count = 2 * BATCH_MAX + 1
+    journal.append([closed(heartbeat(seq)) for seq in range(count)])
     journal.append([failed(heartbeat(seq)) for seq in range(1000, 1003)])
     with Collector() as collector:
         drain(journal, collector, successes=1.0)
     sent = [span.attributes["canary.sequence"] for span in collector.named("heartbeat")]
-    assert sent == [1000, 1001, 1002, *range(1000)]
+    assert sent == [1000, 1001, 1002, *range(count)]
     assert journal.waiting() == {"traces": 0, "traces.failures": 0}
 
 
@@ -430,14 +441,13 @@ def test_a_server_that_refuses_even_an_empty_request_gets_every_trace_later(jour
 
 def test_traces_stay_in_the_journal_while_a_web_page_answers(journal):
     journal.append([failed(heartbeat())])
-    with (
-        Collector(page=b"<title>Jaeger UI</title>") as collector,
-        exporter(journal, collector, "--until-drained") as process,
-    ):
-        assert "is the port wrong?" in process.stderr.readline()
+
+    def repair():
         assert journal.waiting()["traces.failures"] == 1
         collector.page = b""
-        assert process.wait(HANG_S) == 0
+
+    with Collector(page=b"<title>Jaeger UI</title>") as collector:
+        assert "is the port wrong?" in drain(journal, collector, steps=[repair])
     assert len(collector.named("heartbeat")) == 1
 
 
@@ -493,24 +503,11 @@ def test_an_exporter_that_ends_within_a_batch_leaves_only_the_rest_to_the_next(j
 
 
 @pytest.mark.usefixtures("short_patience")
-def test_a_collector_that_answers_only_small_requests_gets_every_trace(journal, monkeypatch):
-    monkeypatch.setattr(traces, "BACKOFF_FIRST_S", 0.01)
+def test_a_collector_that_answers_only_small_requests_gets_every_trace(journal):
     journal.append([failed(heartbeat(seq)) for seq in range(64)])
     with Collector(lambda spans: HANG if len(spans) > 100 else 200) as collector:
         drain(journal, collector)
     assert len(collector.spans) == len({span.id for span in collector.spans}) == 64 * 6
-
-
-class Unhurried(threading.Event):
-    """Notes how long the exporter would wait, and does not wait."""
-
-    def __init__(self):
-        super().__init__()
-        self.pauses = []
-
-    def wait(self, timeout=None):
-        self.pauses.append(timeout)
-        return self.is_set()
 
 
 @pytest.mark.parametrize(("asked", "pause_s"), [("20", 20), ("86400", RETRY_AFTER_MAX_S)])
@@ -562,36 +559,30 @@ def test_an_idle_exporter_asks_the_collector_rarely(journal):
     assert len(collector.requests) == 1
 
 
-def test_refused_spans_are_reported_at_once_and_then_together(journal, monkeypatch):
-    monkeypatch.setattr(traces, "BATCH_MAX", 1)
-    journal.append([failed(heartbeat(seq)) for seq in range(4)])
+def test_refused_spans_are_reported_at_once_and_then_together(journal):
+    told = []
+    stop = Unhurried(
+        *(partial(journal.append, [failed(heartbeat(seq))]) for seq in range(4)), lambda: stop.set()
+    )
     with Collector(lambda spans: spans[:1]) as collector:
-        told = drain(journal, collector)
-    assert re.findall(r"refused (\d+) spans", told) == ["1", "3"]
+        to = traces.open_collector(collector.endpoint, "http/protobuf")
+        assert traces.Exporter(journal, to, 0.0, stop, told.append, Random(1), parent=None).run(False)
+    assert re.findall(r"refused (\d+) spans", "".join(told)) == ["1", "3"]
     assert journal.dropped() == {"refused_traces.failures": 4}
 
 
+@pytest.mark.usefixtures("same_priority")
 def test_a_second_exporter_waits_until_the_first_has_ended(journal):
     """Both would otherwise send everything."""
     journal.append([failed(heartbeat())])
     with Path(f"{journal.path}.traces.lock").open("w") as lock, Collector() as collector:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        with exporter(journal, collector, "--until-drained") as process:
-            wait_for(lambda: f"{journal.path}.traces.lock" in files_of(process.pid))
-            time.sleep(0.5)
-            assert not collector.requests
-            fcntl.flock(lock, fcntl.LOCK_UN)
-            assert process.wait(HANG_S) == 0
+        requests = []
+        stop = Unhurried(*[lambda: requests.append(len(collector.requests))] * 2, lock.close)
+        words = ["--journal", str(journal.path), "--endpoint", collector.endpoint, "--until-drained"]
+        assert traces.main(words, stop) == 0
+    assert requests == [0, 0]
     assert len(collector.named("heartbeat")) == 1
-
-
-def files_of(pid):
-    """Return the paths of the files that a process has open."""
-    found = []
-    for link in Path(f"/proc/{pid}/fd").iterdir():
-        with suppress(OSError):
-            found.append(str(link.readlink()))
-    return found
 
 
 @pytest.mark.parametrize("protocol", ["http/protobuf", "grpc"])
@@ -609,7 +600,7 @@ def test_a_renewed_certificate_and_authority_are_used_without_a_restart(
     with receiver as collector:
         to = traces.open_collector(collector.endpoint, protocol)
         journal.append([failed(heartbeat(1))])
-        exporter = traces.Exporter(journal, to, 1.0, threading.Event(), print, Random(1), parent=None)
+        exporter = traces.Exporter(journal, to, 1.0, Unhurried(), print, Random(1), parent=None)
         assert exporter.run(until_drained=True)
     receiver.certificate = certificate()
     with receiver as collector:
@@ -635,15 +626,17 @@ def test_after_sigterm_the_exporter_sends_the_last_heartbeats_and_ends(journal):
 
 def test_after_sigterm_the_exporter_ends_soon_if_the_collector_hangs(journal):
     journal.append([failed(heartbeat())])
+    answers = iter([503])
     with (
-        Collector(lambda spans: HANG) as collector,
+        Collector(lambda spans: next(answers, HANG)) as collector,
         exporter(journal, collector) as process,
     ):
-        collector.wait(lambda collector: collector.requests)
+        collector.wait(lambda collector: len(collector.requests) == 2)
         process.terminate()
         began = time.monotonic()
         assert process.wait(HANG_S) == 1
         assert time.monotonic() - began < 40
+        assert "time is up" in process.stderr.read()
     assert journal.cursor("traces") == 0
 
 
@@ -688,26 +681,22 @@ def test_headers_are_sent_over_grpc(journal, monkeypatch):
     assert ("authorization", "Bearer sesame") in collector.metadata
 
 
-def test_a_missing_journal_is_one_line_and_exit_code_2(tmp_path):
-    done = subprocess.run(
-        [sys.executable, "-m", "canary.outputs.traces.exporter", "--journal", tmp_path / "none"],
-        cwd=REPOSITORY,
-        capture_output=True,
-        text=True,
-    )
-    assert done.returncode == 2
-    assert done.stderr.count("\n") == 1
-    assert "there is no journal" in done.stderr
+def test_a_missing_journal_is_one_line_and_exit_code_2(tmp_path, stop, capsys):
+    assert traces.main(["--journal", str(tmp_path / "none")], stop) == 2
+    (line,) = capsys.readouterr().err.splitlines()
+    assert "there is no journal" in line
 
 
 @pytest.fixture
-def stop(monkeypatch):
-    """Return the event that ends `main`, which runs in the process of the test and gets no signals."""
-    stop = threading.Event()
-    monkeypatch.setattr(traces, "_stop_on_signals", lambda collector: stop)
-    monkeypatch.setattr(traces, "JOURNAL_RETRY_S", 0.01)
+def same_priority(monkeypatch):
+    """Keep `main` from lowering the priority of the test's process."""
     monkeypatch.setattr(os, "nice", lambda _: None)
-    return stop
+
+
+@pytest.fixture
+def stop(same_priority):
+    """Return the event that ends `main`."""
+    return Unhurried()
 
 
 def test_an_exporter_that_ends_without_its_collector_reports_how_many_heartbeats_remain(
@@ -716,7 +705,7 @@ def test_an_exporter_that_ends_without_its_collector_reports_how_many_heartbeats
     journal.start_cursor("alerts.hook", "transitions")
     journal.append([failed(heartbeat(1)), closed(heartbeat(2)), alarm()])
     with Collector(lambda spans: stop.set() or 503) as collector:
-        assert traces.main(["--journal", str(journal.path), "--endpoint", collector.endpoint]) == 1
+        assert traces.main(["--journal", str(journal.path), "--endpoint", collector.endpoint], stop) == 1
     assert "\n2 heartbeats are not exported; they remain in the journal\n" in capsys.readouterr().err
 
 
@@ -728,42 +717,38 @@ def test_the_exporter_has_the_given_time_and_reports_the_variables_that_it_ignor
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_COMPRESSION", "zip")
     with Collector() as collector:
         words = ["--journal", str(journal.path), "--endpoint", collector.endpoint, "--until-drained"]
-        assert traces.main([*words, "--within", "7"]) == 0
+        assert traces.main([*words, "--within", "7"], stop) == 0
     assert timers == [7.0]
     assert capsys.readouterr().err.startswith('OTEL_EXPORTER_OTLP_COMPRESSION: "zip" is none of ')
 
 
-def test_after_a_run_the_exporter_does_not_wait_for_a_journal_that_is_missing(tmp_path, stop, monkeypatch):
-    monkeypatch.setattr(stop, "wait", lambda _: pytest.fail("it waits"))
+def test_after_a_run_the_exporter_does_not_wait_for_a_journal_that_is_missing(tmp_path, stop):
     words = ["--journal", str(tmp_path / "none"), "--parent", str(os.getppid()), "--until-drained"]
-    assert traces.main(words) == 2
+    assert traces.main(words, stop) == 2
+    assert stop.pauses == []
 
 
 def test_a_folder_in_which_the_exporter_cannot_write_is_reported(journal, stop, capsys):
     Path(f"{journal.path}.traces.lock").mkdir()
-    assert traces.main(["--journal", str(journal.path), "--endpoint", "http://127.0.0.1:1"]) == 2
+    assert traces.main(["--journal", str(journal.path), "--endpoint", "http://127.0.0.1:1"], stop) == 2
     assert f"cannot write beside the journal {journal.path}: " in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(("is_parent", "code"), [(True, 0), (False, 2)], ids=["agent", "dead agent"])
 def test_beside_an_agent_the_exporter_waits_for_a_journal_that_it_cannot_read_yet(
-    tmp_path, monkeypatch, stop, is_parent, code
+    tmp_path, same_priority, is_parent, code
 ):
-    path, export = tmp_path / "late.journal", traces._export_journal
+    path = tmp_path / "late.journal"
 
-    def repaired_after_the_first_attempt(*arguments):
-        try:
-            return export(*arguments)
-        except JournalError:
-            with open_journal(path, "demo", WALL_OFFSET_S) as journal:
-                journal.append([failed(heartbeat())])
-            raise
+    def repair():
+        with open_journal(path, "demo", WALL_OFFSET_S) as journal:
+            journal.append([failed(heartbeat())])
 
-    monkeypatch.setattr(traces, "_export_journal", repaired_after_the_first_attempt)
+    stop = Unhurried(repair)
     with Collector(lambda spans: stop.set() or 200) as collector:
         parent = os.getppid() if is_parent else os.getpid()
         words = ["--journal", path, "--endpoint", collector.endpoint, "--parent", parent]
-        assert traces.main([str(word) for word in words]) == code
+        assert traces.main([str(word) for word in words], stop) == code
     assert len(collector.named("heartbeat")) == is_parent
 
 
@@ -783,37 +768,30 @@ async def test_the_agent_ends_after_its_last_heartbeats_are_exported(journal, is
         assert len(collector.named("heartbeat")) == 2
 
 
-async def test_a_key_in_the_endpoint_is_not_among_the_arguments_of_the_process(journal, monkeypatch):
-    """Every user of the machine can read them."""
+async def test_an_exporter_that_dies_is_restarted_and_its_arguments_show_no_key(journal, monkeypatch, clock):
+    """Every user of the machine can read the arguments of a process."""
     monkeypatch.setenv(
         "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://127.0.0.1:1"
     )  # the configuration has priority
-    with Collector() as collector:
-        export = TraceExport(journal.path, f"{collector.endpoint}/v1/traces?key=sesame")
-        async with exporter_process(export, print):
-            journal.append([failed(heartbeat(1))])
-            await trio.to_thread.run_sync(collector.wait, lambda collector: collector.spans)
-            (pid,) = exporters_of(journal)
-            assert "sesame" not in cmdline(Path(f"/proc/{pid}/cmdline"))
-            assert os.getsid(pid) == pid  # Ctrl-C in the terminal of the agent does not reach it
-    assert collector.paths == {"/v1/traces?key=sesame"}
-
-
-async def test_an_exporter_that_dies_is_restarted(journal):
     told_send, told = trio.open_memory_channel(10)
     with Collector() as collector:
-        async with exporter_process(TraceExport(journal.path, collector.endpoint), told_send.send_nowait):
+        export = TraceExport(journal.path, f"{collector.endpoint}/v1/traces?key=sesame")
+        async with exporter_process(export, told_send.send_nowait):
             journal.append([failed(heartbeat(1))])
             # If it is killed after the collector accepts and before the cursor is saved, it correctly sends the trace again.
             await trio.to_thread.run_sync(wait_for, lambda: journal.cursor(traces.FAILED_CURSOR) == 1)
             (pid,) = exporters_of(journal)
+            assert "sesame" not in cmdline(Path(f"/proc/{pid}/cmdline"))
+            assert os.getsid(pid) == pid  # Ctrl-C in the terminal of the agent does not reach it
             os.kill(pid, signal.SIGKILL)
             with trio.fail_after(HANG_S):
                 assert "ended with status -9" in await told.receive()
             journal.append([failed(heartbeat(2))])
+            clock.jump(process_module.RESTART_FIRST_S)
             await trio.to_thread.run_sync(
                 collector.wait, lambda collector: len(collector.named("heartbeat")) == 2
             )
+    assert collector.paths == {"/v1/traces?key=sesame"}
 
 
 async def test_a_line_of_the_exporter_may_arrive_in_two_parts():
@@ -848,6 +826,7 @@ async def test_the_exporter_gets_all_settings_of_the_export(monkeypatch):
         "--parent": str(os.getpid()),
     }
     assert words.items() >= expected.items()
+    assert command[-2:] == ["--within", str(process_module.DRAIN_S)]
     assert environ["OTEL_EXPORTER_OTLP_ENDPOINT"] == "http://collector"
 
 
@@ -857,42 +836,40 @@ async def test_an_exporter_that_dies_repeatedly_is_restarted_after_growing_pause
     lives, told = iter([0, 0, 0, 0, 0, 0, 61, 0]), []
     enough = trio.Event()
 
-    async def run_once(*_):
-        await trio.sleep(next(lives, 0))
-        return 1
+    async def open_process(*_, **__):
+        stderr = trio.testing.MemoryReceiveStream()
+        stderr.put_eof()
+        wait = partial(trio.sleep_until, trio.current_time() + next(lives, 0))
+        return SimpleNamespace(stderr=stderr, wait=wait, returncode=1, terminate=lambda: None)
 
     def say(text):
         told.append(text)
         if len(told) == 8:
             enough.set()
 
-    monkeypatch.setattr(process_module, "_run_once", run_once)
+    monkeypatch.setattr(trio.lowlevel, "open_process", open_process)
     monkeypatch.setattr(Random, "uniform", lambda _, shortest, longest: longest)
     async with exporter_process(TraceExport(journal.path, None), say):
         await enough.wait()
     assert [text.split()[-2] for text in told[:8]] == ["1", "2", "4", "8", "16", "30", "1", "2"]
 
 
-async def test_an_exporter_that_ignores_the_signal_to_end_is_killed(tmp_path, monkeypatch):
+async def test_an_exporter_that_ignores_the_signal_to_end_is_killed(journal, mock_clock):
     """Otherwise the agent could not end."""
-    stubborn = (
-        "import pathlib, signal, sys, time; signal.signal(signal.SIGTERM, signal.SIG_IGN); "
-        "print('here', file=sys.stderr, flush=True); time.sleep(3); pathlib.Path('alive').touch()"
-    )
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(process_module, "_command", lambda export: [sys.executable, "-c", stubborn])
-    monkeypatch.setattr(process_module, "DRAIN_S", -0.9)  # 0.1 s remain
-    started = trio.Event()
-    async with exporter_process(TraceExport(tmp_path / "none", None), lambda line: started.set()):
-        await started.wait()
-    assert not (tmp_path / "alive").exists()
+    async with exporter_process(TraceExport(journal.path, "http://127.0.0.1:1"), print):
+        await trio.to_thread.run_sync(wait_for, lambda: exporters_of(journal))
+        (pid,) = exporters_of(journal)
+        os.kill(pid, signal.SIGSTOP)
+        await trio.to_thread.run_sync(wait_for, lambda: "(stopped)" in cmdline(Path(f"/proc/{pid}/status")))
+        mock_clock.autojump_threshold = 0.01
+    assert trio.current_time() > process_module.DRAIN_S
+    assert not exporters_of(journal)
 
 
-async def test_the_rest_of_a_journal_is_exported(journal, monkeypatch):
-    monkeypatch.setattr(process_module, "DRAIN_S", 60.0)  # under load, Python alone may take 5 s
+async def test_the_rest_of_a_journal_is_exported(journal):
     journal.append([failed(heartbeat(seq)) for seq in (1, 2)])
     with Collector() as collector:
-        assert await export_rest(TraceExport(journal.path, collector.endpoint), print)
+        assert await export_rest(TraceExport(journal.path, collector.endpoint), print, within_s=HANG_S)
         assert len(collector.named("heartbeat")) == 2
     assert not any(journal.waiting().values())
 
@@ -904,7 +881,7 @@ async def test_the_wait_for_a_collector_that_accepts_nothing_is_bounded(journal,
     told: list[str] = []
     with Collector(lambda spans: answers) as collector, trio.fail_after(HANG_S):
         endpoint = collector.endpoint if answers else "http://127.0.0.1:1"
-        assert not await export_rest(TraceExport(journal.path, endpoint), told.append)
+        assert not await export_rest(TraceExport(journal.path, endpoint), told.append, within_s=0.3)
     assert journal.waiting()["traces.failures"] == 1
     assert told
     assert not exporters_of(journal)
@@ -973,8 +950,7 @@ def test_the_first_failure_of_a_round_exports_all_its_probes_once(journal):
     assert not any(journal.waiting().values())
 
 
-def test_probes_wait_for_a_collector_that_is_down(journal, monkeypatch):
-    monkeypatch.setattr(traces, "BACKOFF_FIRST_S", 0.01)
+def test_probes_wait_for_a_collector_that_is_down(journal):
     answers = iter([StatusCode.UNAVAILABLE, StatusCode.UNAVAILABLE])
     journal.append([probed(broken=NODES[1:2])])
     with GrpcCollector(lambda spans: next(answers, StatusCode.OK)) as collector:
