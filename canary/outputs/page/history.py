@@ -18,7 +18,7 @@ from typing import NamedTuple
 from canary.events import UNKNOWN, Blind, ClockWrong, Incident
 from canary.journal import Follower, JournalError, Transition, follow
 from canary.journal.sums import HOUR, MINUTE, Sum, slot_of
-from canary.journal.sums.counting import Stored, Summer, slice_end, sums_of_rows
+from canary.journal.sums.counting import SLICE_ROWS, Stored, Summer, slice_end, sums_of_rows
 from canary.journal.sums.reading import sums_between
 from canary.journal.sums.stored import progress_of
 from canary.outputs.page.site import SPANS
@@ -67,11 +67,14 @@ class PastPeriod(NamedTuple):
 class History:
     """Counts the heartbeats of a journal for the charts of the live page. `clock` returns the present Unix time.
 
-    Call `keep_reading` in a thread of its own, and `period` in any thread.
+    Call `keep_reading` in a thread of its own, and `period` in any thread. Of a journal without stored sums, each `read`
+    counts about `slice_rows` rows.
     """
 
-    def __init__(self, journal: Path, clock: Callable[[], float] = time.time) -> None:
-        self._journal, self._clock = journal, clock
+    def __init__(
+        self, journal: Path, clock: Callable[[], float] = time.time, *, slice_rows: int = SLICE_ROWS
+    ) -> None:
+        self._journal, self._clock, self._slice_rows = journal, clock, slice_rows
         self._lock = RLock()
         self._steps: dict[str, defaultdict[int, _Step]] = {span: defaultdict(_Step) for span in SPANS}
         self._summed_wall: float | None = None
@@ -132,7 +135,9 @@ class History:
         if (summer := self._summer) is not None:
             while self._count_new(follower, summer):
                 pass
-        elif (end_wall := slice_end(follower, self._summed_wall, last[0])) is not None:
+        elif (
+            end_wall := slice_end(follower, self._summed_wall, last[0], slice_rows=self._slice_rows)
+        ) is not None:
             self._add([*sums_of_rows(follower, self._summed_wall, end_wall, MINUTE)], SPANS)
             self._summed_wall = end_wall
             return

@@ -33,7 +33,7 @@ from typing import NamedTuple, Protocol, TextIO
 from opentelemetry.sdk.trace import ReadableSpan
 
 from canary.backoff import backoff_s
-from canary.journal import ClosedRow, Follower, JournalError, JournalUnwritable, follow
+from canary.journal import Author, ClosedRow, Follower, JournalError, JournalUnwritable, follow
 from canary.journal.probes import ProbeRow
 from canary.outputs.otlp.collector import (
     ExportAnswer,
@@ -216,10 +216,12 @@ class Exporter:
     def _batch(self, rows: Sequence[ClosedRow | ProbeRow]) -> _Batch:
         # Each failed attempt before this one halves the first request.
         spans: list[ReadableSpan] = []
-        places = []
+        places, author = [], self.journal.author
         for row in rows:
             begin = len(spans)
-            spans += self._spans(row) if isinstance(row, ClosedRow) else self._round_spans(row)
+            spans += (
+                self._spans(row, author) if isinstance(row, ClosedRow) else self._round_spans(row, author)
+            )
             places.append(_Row(row.position, begin, len(spans)))
         batch = _Batch(places, [spans])
         for _ in range(self._failures):
@@ -320,14 +322,14 @@ class Exporter:
             )
             self._refusals = _Refusals(reported_at=time.monotonic())
 
-    def _spans(self, row: ClosedRow) -> list[ReadableSpan]:
+    def _spans(self, row: ClosedRow, author: Author) -> list[ReadableSpan]:
         # Only what changed, if an earlier state of the heartbeat was exported.
         before = self.journal.heartbeat_before(row.closed.heartbeat.id, row.position)
         if before is not None and is_exported(before, self.successes):
-            return spans_since(row.closed, before, self.journal.author)
-        return spans_of(row.closed, self.journal.author) if is_exported(row.closed, self.successes) else []
+            return spans_since(row.closed, before, author)
+        return spans_of(row.closed, author) if is_exported(row.closed, self.successes) else []
 
-    def _round_spans(self, row: ProbeRow) -> list[ReadableSpan]:
+    def _round_spans(self, row: ProbeRow, author: Author) -> list[ReadableSpan]:
         # The first failure of a round that was not sampled brings the earlier probes with it.
         rows = self.journal.round(row.probed.id)
         before = [one.probed for one in rows if one.position < row.position]
@@ -335,7 +337,7 @@ class Exporter:
             return []
         later = [one.probed for one in rows if one.position > row.position]
         first = len(before) if is_round_exported(before, self.successes) else 0
-        return round_spans([*before, row.probed, *later], self.journal.author, range(first, len(before) + 1))
+        return round_spans([*before, row.probed, *later], author, range(first, len(before) + 1))
 
 
 class Collector(Protocol):

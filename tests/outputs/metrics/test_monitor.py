@@ -17,7 +17,7 @@ from prometheus_client.openmetrics import parser as openmetrics
 from prometheus_client.parser import text_string_to_metric_families
 
 from canary.events import Aspect, Canary, Kind, Route, Sent
-from canary.journal import database, open_journal
+from canary.journal import open_journal
 from canary.judge.batches import Successes
 from canary.outputs.http_server import EndpointError
 from canary.outputs.metrics.monitor import (
@@ -125,8 +125,7 @@ async def test_latencies_link_only_to_traces_that_are_exported(watched, successe
         assert {sample.exemplar.labels["trace_id"] for sample in samples if sample.exemplar} == traced
 
 
-async def test_the_backlog_and_the_losses_of_the_journal_are_metrics(watched, monkeypatch, clock):
-    monkeypatch.setattr(database, "CHECK_EVERY_S", 0.0)
+async def test_the_backlog_and_the_losses_of_the_journal_are_metrics(watched, clock):
     async with running(watched) as (_, client):
         with trio.fail_after(HANG_S):
             while "traces.failures" not in (await client.get("/metrics")).text:  # noqa: ASYNC110 - a file gives no signal

@@ -17,7 +17,6 @@ from canary.events import (
     Verdict,
 )
 from canary.journal import follow, open_journal
-from canary.journal.sums import counting
 from canary.outputs.page import history as history_module
 from canary.outputs.page.history import History
 from canary.outputs.report.tally import span_report
@@ -104,6 +103,20 @@ def test_a_dead_shard_is_counted_as_it_is_written_and_as_in_a_report(tmp_path):
         assert total == span_report(follower, TimeSpan(0.0, now[0])).deliveries == Availability(200, 200)
 
 
+def test_more_new_rows_than_are_read_at_once_are_all_counted(tmp_path):
+    now, count = [WALL_OFFSET_S + 100.0], history_module.ROWS + 7
+    with open_journal(tmp_path / "j", "test", WALL_OFFSET_S) as journal:
+        journal.append([closed(heartbeat(99, 99.0))])
+        history = read(journal, lambda: now[0])
+        journal.append(
+            [Skipped(NEAR, seq, float(seq), float(seq), NO_SESSION) for seq in range(100, 100 + count)]
+        )
+        now[0] += count + 5.0
+        history.read(journal)
+    counted = sum((step.deliveries for step in history.period("hour").steps), Availability())
+    assert counted == Availability(2, 2 * count)
+
+
 def test_a_heartbeat_that_failed_at_another_agent_is_counted_once(tmp_path):
     with open_journal(tmp_path / "j", "test", WALL_OFFSET_S) as journal:
         journal.append([closed(heartbeat(10, 10.0))])
@@ -130,14 +143,15 @@ def test_a_journal_that_is_missing_at_first_is_read_later(tmp_path, monkeypatch)
     assert history.period("hour").steps[0].verdicts == {"delivered": 2}
 
 
-def test_a_journal_without_sums_is_read_in_slices(tmp_path, monkeypatch):
-    monkeypatch.setattr(counting, "SLICE_ROWS", 10)
+def test_a_journal_without_sums_is_read_in_slices(tmp_path):
     with journal_of(tmp_path, [closed(heartbeat(seq, float(seq))) for seq in range(1, 251)]) as journal:
         without_sums(tmp_path / "canary.sqlite")
-        history = History(journal._database.path, lambda: NOW)
+        history = History(journal._database.path, lambda: NOW, slice_rows=10)
         assert not history.read(journal)
         assert history.period("hour").read_from_wall > NOW
-        assert sum(step.judged for step in read(journal).period("hour").steps) == 500
+        while not history.read(journal):
+            pass
+        assert sum(step.judged for step in history.period("hour").steps) == 500
 
 
 def test_each_shard_has_the_builds_that_accepted_its_heartbeats(tmp_path):
