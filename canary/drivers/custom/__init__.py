@@ -127,8 +127,9 @@ class CustomDriver(CustomProbes):
     def __init__(self, shard: Shard, fleet: str, period_s: float, network: Network) -> None:
         self._shard, self._fleet, self._period_s = shard, fleet, period_s
         self._description: Description = shard.driver.description
-        names = self._description.rooms or [channel.replace(":", "-") for channel in shard.channels]
-        self._rooms = {channel: names[at % len(names)] for at, channel in enumerate(shard.channels)}
+        self._rooms = {
+            channel: self._description.room_of(channel, at) for at, channel in enumerate(shard.channels)
+        }
         super().__init__(
             self._description, Clients(shard, fleet, network, [*dict.fromkeys(self._rooms.values())])
         )

@@ -117,3 +117,7 @@ class Description:
     """By the name of the function."""
     private: frozenset[str]
     """What no message may show: see `messages.masked`."""
+
+    def room_of(self, channel: str, number: int = 0) -> str | int:
+        """Return the room for a channel. `number` is its position among the shard's channels, which take the existing rooms in turn."""
+        return self.rooms[number % len(self.rooms)] if self.rooms else channel.replace(":", "-")

@@ -120,7 +120,7 @@ class CustomProbes:
     async def attach_probe(
         self, user: Canary, channels: Sequence[str], position: object = None
     ) -> AsyncIterator["CustomProbeSession"]:
-        rooms = [*dict.fromkeys(map(self._room, channels))]
+        rooms = [*dict.fromkeys(map(self._description.room_of, channels))]
         async with self._clients.attach(msgspec.structs.replace(user, sends=True), rooms) as session:
             yield CustomProbeSession(session, lambda event, at: self._signals(rooms, event, at))
 
@@ -143,16 +143,17 @@ class CustomProbes:
     async def sweep(self, users: Sequence[Canary], channels: Sequence[str], before_wall: float) -> None:
         """Do nothing, because a description does not state where the history has the id of a message."""
 
-    def _room(self, channel: str) -> Room:
-        return self._description.rooms[0] if self._description.rooms else channel.replace(":", "-")
-
     async def _post(self, user: Canary, action: Post) -> Performed:
         description, mark = self._description, _mark(action)
         self._posts[mark] = action.id
         if len(self._posts) > POSTS_MAX:
             del self._posts[next(iter(self._posts))]
         submission = Submission(
-            description.send, self._room(action.channel), _own_values(action), description.ack, mark
+            description.send,
+            self._description.room_of(action.channel),
+            _own_values(action),
+            description.ack,
+            mark,
         )
         accepted, values = await self._clients.submit(user, submission)
         if "target" in description.send.take and "target" not in values:
@@ -167,14 +168,14 @@ class CustomProbes:
         name, notice = CAUSES[type(action)]
         event, expected = (
             self._description.events[name],
-            self._expected.setdefault(self._room(action.channel), {}),
+            self._expected.setdefault(self._description.room_of(action.channel), {}),
         )
 
         def expect(values: Values) -> None:
             expected[notice, user.name] = _Expected(action.id, event.arrives, values)
 
         if event.step.frame is None and not event.step.method:  # connecting causes it, before the step runs
-            expect({**await self._login_of(user), "room": self._room(action.channel)})
+            expect({**await self._login_of(user), "room": self._description.room_of(action.channel)})
         return await self._run(user, action, event.step, expect)
 
     async def _run(
@@ -182,7 +183,9 @@ class CustomProbes:
     ) -> Performed:
         # Most chats do not answer events such as typing, so an answer is awaited only if the step describes it.
         ack = "reply" if step.frame is not None and step.expect is not None else ""
-        submission = Submission(step, self._room(action.channel), _own_values(action), ack, announce=announce)
+        submission = Submission(
+            step, self._description.room_of(action.channel), _own_values(action), ack, announce=announce
+        )
         accepted, _ = await self._clients.submit(user, submission)
         return _performed(accepted, action)
 
@@ -204,7 +207,7 @@ class CustomProbes:
         try:
             with self._clients.without_secrets(), looking(user):
                 messages = await read_messages(
-                    self._clients.accounts, history, user, self._room(action.channel)
+                    self._clients.accounts, history, user, self._description.room_of(action.channel)
                 )
         except LookFailed as error:
             raise SendRefused(str(error)) from error
