@@ -11,11 +11,11 @@ from itertools import pairwise
 from math import inf
 from operator import itemgetter
 
-from msgspec import Raw
+from msgspec import Raw, Struct
 from msgspec.structs import replace
 
 from canary.config import Detection, Heartbeats
-from canary.events import Attached, Closed, Counted, Detached, Heartbeat, Skipped, Stalled
+from canary.events import Attached, CanaryName, Closed, Counted, Detached, Heartbeat, Skipped, Stalled
 from canary.journal.database import JournalError, JournalUnwritable
 from canary.journal.reader import Follower
 from canary.journal.rows import Transition
@@ -108,20 +108,41 @@ class Replay:
         return self._meter.provisional(wall)
 
 
+class _Receiver(Struct, frozen=True, gc=False):
+    receiver: CanaryName
+
+
+class _Region(Struct, frozen=True, gc=False):
+    region: str
+
+
+class _Place(Struct, frozen=True, gc=False):
+    shard: str
+    receiver: _Region
+
+
+class _Delivery(Struct, frozen=True, gc=False):
+    route: _Receiver
+    labels: _Place
+
+
+class _Sampled(Struct, gc=False):
+    """The fields of `Closed` from which a plan is inferred. They are decoded much faster than the whole record."""
+
+    heartbeat: Heartbeat
+    settled: tuple[_Delivery, ...]
+
+
 def _inferred_plan(journal: Follower, wall: float) -> DeliveryPlan:
-    members, sample = set[Member](), list[Heartbeat]()
+    deliveries, sample = set[_Delivery](), list[Heartbeat]()
     position = journal.position_at(wall) + SAMPLE // 2
     # A few rows at a time, because one with many receivers is large.
-    while len(sample) < SAMPLE and (rows := journal.heartbeats_before(position, SAMPLE // 20, Closed)):
+    while len(sample) < SAMPLE and (rows := journal.heartbeats_before(position, SAMPLE // 20, _Sampled)):
         position = rows[-1][0]
         for _, closed in rows:
             sample.append(closed.heartbeat)
-            members.update(
-                [
-                    Member(one.route.receiver, one.labels.shard, one.labels.receiver.region)
-                    for one in closed.settled
-                ]
-            )
+            deliveries.update(closed.settled)
+    members = [Member(one.route.receiver, one.labels.shard, one.labels.receiver.region) for one in deliveries]
     # Senders of other agents are not named: their silence cannot be distinguished from a time in which this agent did not run.
     timing = Heartbeats()
     return DeliveryPlan(
