@@ -52,6 +52,8 @@ class Homeserver:
     """May return an answer in place of the homeserver's."""
     headers: dict[str, str] = field(default_factory=lambda: {"server": "Synapse/1.2.3 (x)"})
     """The headers of every answer."""
+    sent: trio.Event = field(default_factory=trio.Event)
+    """Is set, and replaced, when a message is sent."""
 
     async def answer(self, request: httpx.Request) -> httpx.Response:
         self.requests.append(request)
@@ -112,6 +114,8 @@ class Homeserver:
                 "room": room[1],
             }
             self.events.append({**event, "event_id": f"${len(self.events)}"})
+            self.sent.set()
+            self.sent = trio.Event()
             return httpx.Response(200, json={"event_id": self.events[-1]["event_id"]})
         if room[2] == "event":  # read from the database, which all processes share
             found = [
@@ -124,10 +128,9 @@ class Homeserver:
         wanted = json.loads(request.url.params["filter"])["room"]
         asked, names_rooms = wanted["timeline"], "m.room.create" in wanted["state"]["types"]
         since, host = request.url.params.get("since"), request.url.host
-        for _ in range(int(request.url.params["timeout"]) // 10):
-            if since is None or len(self.events[: self.deaf.get(host)]) > int(since):
-                break
-            await trio.sleep(0.01)
+        with trio.move_on_after(int(request.url.params["timeout"]) / 1000):
+            while since is not None and len(self.events[: self.deaf.get(host)]) <= int(since):
+                await self.sent.wait()
         known = self.events[: self.deaf.get(host)]
         new = known[int(since) :] if since else known
         joined = {}

@@ -212,10 +212,16 @@ async def test_a_header_and_a_proxy_follow_the_files_that_contain_them(server, t
     assert (network.headers, str(network.proxy_to(server.url))) == ({"X-Token": "two"}, proxy[1])
 
 
-async def test_renewed_authorities_are_used_after_a_second(server, tmp_path, monkeypatch):
-    """Comparing the files takes longer than a call, so each connection must not do it."""
+@pytest.fixture
+def now(monkeypatch):
+    """Replace the system's clock for the checks of TLS files. The only item of the result is the time."""
     now = [0.0]
     monkeypatch.setattr(tls, "time", SimpleNamespace(monotonic=lambda: now[0]))
+    return now
+
+
+async def test_renewed_authorities_are_used_after_a_second(server, tmp_path, now):
+    """Comparing the files takes longer than a call, so each connection must not do it."""
     network = Sockets().for_shard(at(server.url, ca_file=str(tmp_path / "ca.pem")))
     for _ in range(2):
         (tmp_path / "ca.pem").write_bytes(server.use())
@@ -236,8 +242,7 @@ async def test_a_connection_of_any_network_is_given_up_after_five_seconds(autoju
     assert trio.current_time() - began_at == pytest.approx(5.0)
 
 
-async def test_a_renewed_client_certificate_is_used_without_a_restart(server, tmp_path, monkeypatch):
-    monkeypatch.setattr(tls, "CHECK_EVERY_S", 0.0)
+async def test_a_renewed_client_certificate_is_used_without_a_restart(server, tmp_path, now):
     authority = new_authority()
     server.demand_certificates_of(authority)
     certificate, key = tmp_path / "cert.pem", tmp_path / "key.pem"
@@ -247,8 +252,10 @@ async def test_a_renewed_client_certificate_is_used_without_a_restart(server, tm
     assert await call(network, server.url) == 404
     write_client_certificate(authority, "second", tmp_path / "new.pem", tmp_path / "new.key")
     (tmp_path / "new.pem").replace(certificate)
+    now[0] += tls.CHECK_EVERY_S
     assert await call(network, server.url) == 404, "the old pair is used until the key is replaced too"
     (tmp_path / "new.key").replace(key)
+    now[0] += tls.CHECK_EVERY_S
     assert await call(network, server.url) == 404
     assert [client.split()[-1] for client in server.clients] == ["first", "first", "second"]
 

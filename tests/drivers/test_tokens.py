@@ -16,12 +16,11 @@ import trio.testing
 
 from canary.config import Secret
 from canary.drivers import AttachError, LookFailed, OwnFault, Part, SendRefused, matrix
-from canary.drivers import tokens as module
 from canary.drivers.network import Sockets
-from canary.drivers.tokens import IssuedTokens, sign_token
+from canary.drivers.tokens import COMMANDS_MAX, IssuedTokens, sign_token
 from tests.drivers.conftest import SHARD
 
-EXPIRY_S, RETRY_S = 10.0, 5.0
+COMMAND_S, EXPIRY_S, RETRY_S = 5.0, 10.0, 5.0
 OUTPUT_BYTES_MAX = 8192
 """The limits are written as numbers here, so that a changed one fails a test."""
 
@@ -114,20 +113,6 @@ async def test_concurrent_calls_share_one_run_and_its_token_is_kept(issued, tmp_
     assert len(set(got)) == runs(tmp_path) == 1
 
 
-async def test_only_calls_that_may_wait_renew_a_token_before_it_expires(issued, tmp_path, monkeypatch):
-    monkeypatch.setattr(module, "RETRY_S", 0.0)
-    tokens = issued(f"run; echo {token()}")
-    first = await tokens.user("tweety")
-    tokens._kept["tweety"].renew_at = trio.current_time()  # half of its life is over
-    assert await tokens.user("tweety", may_wait=False) == first
-    assert runs(tmp_path) == 1
-    await tokens.user("tweety")
-    assert runs(tmp_path) == 2
-    tokens._kept["tweety"].expires_at = trio.current_time()
-    await tokens.user("tweety", may_wait=False)
-    assert runs(tmp_path) == 3
-
-
 async def test_a_token_is_renewed_at_half_of_its_life_and_sent_until_it_almost_expires(
     issued, tmp_path, mock_clock
 ):
@@ -170,26 +155,26 @@ async def test_a_program_that_failed_runs_again_after_five_seconds(issued, tmp_p
     assert (await tokens.user("tweety")).startswith("eyJ")
 
 
-async def test_only_so_many_programs_run_at_a_time(issued, tmp_path, monkeypatch):
-    monkeypatch.setattr(module, "COMMANDS_MAX", 2)
-    tokens = issued(f"echo + >> {tmp_path}/steps; sleep 0.2; echo - >> {tmp_path}/steps")
+async def test_only_so_many_programs_run_at_a_time(issued, tmp_path, mock_clock):
+    """Each program waits until all that may run have begun. The clock stands still, so none of them times out."""
+    full = f"until [ $(grep -c + {tmp_path}/steps) -ge {COMMANDS_MAX} ]; do sleep 0.02; done"
+    tokens = issued(f"echo + >> {tmp_path}/steps; {full}; sleep 0.2; echo - >> {tmp_path}/steps")
 
     async def get(user: str) -> None:
         with pytest.raises(AttachError):
             await tokens.user(user)
 
     async with trio.open_nursery() as nursery:
-        for user in "abcde":
-            nursery.start_soon(get, user)
+        for user in range(COMMANDS_MAX + 2):
+            nursery.start_soon(get, str(user))
     steps = (tmp_path / "steps").read_text().split()
-    assert max(accumulate(1 if step == "+" else -1 for step in steps)) == 2
+    assert max(accumulate(1 if step == "+" else -1 for step in steps)) == COMMANDS_MAX
 
 
-async def test_a_send_does_not_wait_while_another_call_renews_the_token(issued, tmp_path, monkeypatch):
-    monkeypatch.setattr(module, "RETRY_S", 0.0)
+async def test_a_send_does_not_wait_while_another_call_renews_the_token(issued, tmp_path, mock_clock):
     tokens = issued(f"run; [ $(wc -l < {tmp_path}/runs) = 1 ] || sleep 60; echo {token()}")
     first = await tokens.user("tweety")
-    tokens._kept["tweety"].renew_at = trio.current_time()
+    mock_clock.jump(1900)  # more than half of its life
     async with trio.open_nursery() as nursery:
         nursery.start_soon(tokens.user, "tweety")
         await trio.testing.wait_all_tasks_blocked()
@@ -198,23 +183,22 @@ async def test_a_send_does_not_wait_while_another_call_renews_the_token(issued, 
         nursery.cancel_scope.cancel()
 
 
-async def test_a_valid_token_is_used_while_the_program_fails(issued, tmp_path, monkeypatch):
-    monkeypatch.setattr(module, "RETRY_S", 0.0)
+async def test_a_valid_token_is_used_while_the_program_fails(issued, tmp_path, mock_clock):
     tokens = issued(f"run; [ $(wc -l < {tmp_path}/runs) = 1 ] && echo {token()}")
     first = await tokens.user("tweety")
-    tokens._kept["tweety"].renew_at = trio.current_time()
+    mock_clock.jump(1900)  # more than half of its life
     assert await tokens.user("tweety") == first
     assert runs(tmp_path) == 2
 
 
 @pytest.mark.parametrize("may_wait", [True, False])
-async def test_a_refused_token_is_replaced_unless_it_is_new(issued, tmp_path, may_wait):
+async def test_a_refused_token_is_replaced_unless_it_is_new(issued, tmp_path, mock_clock, may_wait):
     tokens = issued(f"run; echo {token()}")
     refused = await tokens.user("tweety")
     tokens.renew(refused)
     await tokens.user("tweety", may_wait=may_wait)
     assert runs(tmp_path) == 1
-    tokens._kept["tweety"].retry_at = trio.current_time()
+    mock_clock.jump(RETRY_S)
     tokens.renew("another")
     await tokens.user("tweety", may_wait=may_wait)
     assert runs(tmp_path) == 1
@@ -250,13 +234,21 @@ async def test_the_program_and_its_children_end_with_a_call_that_is_cancelled(is
         (f"echo {jwt.encode({'exp': [1]}, KEY)}", "its output is not a JSON Web Token"),
         ("yes", f"its output is larger than {OUTPUT_BYTES_MAX >> 10} KiB"),
         (f"echo {token(user='sylvester')}", "the claim `user_id` of its token is not this user"),
-        ("sleep 60 & echo $! > child; wait", "it did not end within 0.5 s"),
+        ("sleep 60 & echo $! > child.new; mv child.new child; wait", "it did not end within 5 s"),
     ],
 )
-async def test_a_failure_names_the_program_and_not_the_chat(issued, tmp_path, monkeypatch, script, reason):
-    monkeypatch.setattr(module, "RETRY_S", 60.0)
+async def test_a_failure_names_the_program_and_not_the_chat(
+    issued, tmp_path, monkeypatch, nursery, mock_clock, script, reason
+):
+    async def let_the_time_run_out() -> None:
+        while not child.exists():
+            await trio.to_thread.run_sync(time.sleep, 0.01)
+        await trio.testing.wait_all_tasks_blocked()
+        mock_clock.jump(COMMAND_S)
+
+    child = tmp_path / "child"
     if "sleep" in script:
-        monkeypatch.setattr(module, "COMMAND_S", 0.5)
+        nursery.start_soon(let_the_time_run_out)
     monkeypatch.chdir(tmp_path)
     tokens = issued(f"run; {script}")
     for kind in (AttachError, SendRefused, LookFailed):
@@ -268,7 +260,8 @@ async def test_a_failure_names_the_program_and_not_the_chat(issued, tmp_path, mo
         assert "a secret" not in str(caught.value)
         assert not caught.value.violation
     assert runs(tmp_path) == 1, "a program that fails is not run for every heartbeat"
-    if (child := tmp_path / "child").exists():
+    if child.exists():
+        mock_clock.rate = 1.0
         with trio.fail_after(30):
             while is_running(int(child.read_text())):  # noqa: ASYNC110 - the process of another one gives no signal
                 await trio.sleep(0.01)

@@ -18,7 +18,8 @@ import trio
 from canary.config import Entry, Secret, Shard
 from canary.conformance import CHECKS, Rig, Standing, name_of, run_check
 from canary.drivers import SessionEnded, Unauthorized
-from canary.drivers.centrifugo import CAPABILITIES, logins, open_driver
+from canary.drivers.centrifugo import CAPABILITIES, open_driver
+from canary.drivers.centrifugo.logins import TOKEN_LIFE_S
 from canary.drivers.network import Sockets
 from canary.events import Canary, CanaryName, Heartbeat, HeartbeatId, Shape
 from tests.proving import HANG_S, ROOT, Json
@@ -135,12 +136,19 @@ async def test_the_server_accepts_the_tokens_of_a_program(shard: Shard, canary: 
             await driver.prepare([canary])
 
 
-async def test_a_session_ends_25_s_after_its_token_expired(
-    shard: Shard, canary: Canary, monkeypatch: pytest.MonkeyPatch
-):
-    monkeypatch.setattr(logins, "TOKEN_LIFE_S", 2.0)
+class ClockBehind(Sockets):
+    """The network of a machine whose clock is so far behind that its tokens expire in 2 s."""
+
+    def wall(self) -> float:
+        return super().wall() - TOKEN_LIFE_S + 2.0
+
+
+async def test_a_session_ends_25_s_after_its_token_expired(shard: Shard, canary: Canary):
     began_at = trio.current_time()
-    async with open_driver(shard, "alone", 1.0) as driver, driver.attach(canary) as session:
+    async with (
+        open_driver(shard, "alone", 1.0, ClockBehind(shard=shard)) as driver,
+        driver.attach(canary) as session,
+    ):
         with trio.fail_after(HANG_S), pytest.raises(SessionEnded, match="expired"):
             await anext(session.receipts())
     assert trio.current_time() - began_at > 25

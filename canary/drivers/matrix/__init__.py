@@ -125,6 +125,7 @@ class MatrixDriver(MatrixProbes):
         calls: Calls,
         issued: IssuedTokens | None = None,
         wall: Callable[[], float] = time.time,
+        accepted_max: int = ACCEPTED_MAX,
     ) -> None:
         # Heartbeats at a shorter period show that the operator has raised the limits.
         allowance = Allowance(shard.options["sessions"], wall, is_raised=period_s < EVENTS.interval_s)
@@ -136,6 +137,7 @@ class MatrixDriver(MatrixProbes):
         self._fleet = fleet
         self._period_s = period_s
         self._calls = calls
+        self._accepted_max = accepted_max
         self._accounts: dict[CanaryName, Account] = {}
         self._addresses: dict[str, str] = {}
         """Configured address -> address of the homeserver there."""
@@ -180,7 +182,7 @@ class MatrixDriver(MatrixProbes):
         if not response.is_success and (refused := await account.refused_sender(response, token)):
             raise refused
         self._accepted[heartbeat.id] = _accepted_event_id(response)
-        if len(self._accepted) > ACCEPTED_MAX:
+        if len(self._accepted) > self._accepted_max:
             del self._accepted[next(iter(self._accepted))]
         return Accepted(at, account.node_of(response), build_of(response))
 

@@ -427,7 +427,7 @@ class XmlStream(LiveSession):
             await self._wait(lambda: None)
 
     def _acknowledge(self) -> None:
-        self._websocket.post(element("a", {"xmlns": MANAGEMENT, "h": str(self._taken % COUNTER)}))
+        self._websocket.post(acknowledgement(self._taken))
 
     def _handle(self, message: bytes | Element, arrival: Arrival) -> None:
         try:
@@ -485,6 +485,11 @@ class XmlStream(LiveSession):
 
 def _parsed(data: bytes | Element) -> Element:
     return data if isinstance(data, Element) else fromstring(data, forbid_dtd=True)
+
+
+def acknowledgement(taken: int) -> str:
+    """Return the element that reports to the server that `taken` stanzas were received."""
+    return element("a", {"xmlns": MANAGEMENT, "h": str(taken % COUNTER)})
 
 
 def _acknowledged_count(frame: Element) -> int:

@@ -11,6 +11,7 @@ from msgspec import structs
 
 from canary.config import Secret
 from canary.drivers import AttachError, Unauthorized
+from canary.drivers.tokens import RETRY_S as TOKEN_RETRY_S
 from tests.drivers.conftest import SHARD
 from tests.drivers.matrixserver import Homeserver, open_on, refused
 
@@ -465,17 +466,19 @@ async def test_listed_tokens_need_no_login_and_are_read_again_when_one_is_reject
     assert homeserver.asked("/login") == homeserver.asked("/register") == []
 
 
-async def test_a_program_may_issue_the_tokens(homeserver, canaries, tmp_path, monkeypatch):
-    monkeypatch.setattr("canary.drivers.tokens.RETRY_S", 0.0)
+async def test_a_program_may_issue_the_tokens(homeserver, canaries, tmp_path, mock_clock):
+    mock_clock.rate = 1.0
     (tmp_path / "tokens").write_text(listed(homeserver, *canaries))
     command = ("awk", "-v", "user={user}", "$1 == user { print $2 }", str(tmp_path / "tokens"))
     async with open_on(homeserver, token_command=command) as driver:
         await driver.prepare(canaries)
         homeserver.tokens.clear()
+        mock_clock.jump(TOKEN_RETRY_S)  # a newer token is kept although it is refused
         with pytest.raises(Unauthorized, match=r"check what `token_command` of shard .* issues"):
             async with driver.attach(canaries[0]):
                 pytest.fail("its token is not valid")
         (tmp_path / "tokens").write_text(listed(homeserver, *canaries))
+        mock_clock.jump(TOKEN_RETRY_S)
         async with driver.attach(canaries[0]):
             pass
     assert homeserver.asked("/login") == homeserver.asked("/register") == []

@@ -2,6 +2,7 @@
 
 import errno
 import json
+from contextlib import aclosing
 from functools import partial
 
 import httpx
@@ -22,11 +23,13 @@ from canary.drivers import (
     Unreachable,
     WrongProtocol,
 )
+from canary.drivers.calls import Calls
 from canary.drivers.channels import channel_of
-from canary.drivers.matrix import open_driver
+from canary.drivers.matrix import MatrixDriver, open_driver
+from canary.drivers.matrix.homeserver import PAGES_MAX
 from canary.events import Shape, Stamp
-from tests.drivers.conftest import SHARD, require_proxy
-from tests.drivers.matrixserver import CHAT, Homeserver, open_on, refused
+from tests.drivers.conftest import FLEET, SHARD, require_proxy
+from tests.drivers.matrixserver import CHAT, Homeserver, InMemory, open_on, refused
 
 NEWS_MAX, PAGE, SEARCH_PAGE = 50, 100, 20
 POLL_S, WAIT_MIN_S = 2.0, 0.5
@@ -133,15 +136,19 @@ async def test_a_gap_in_the_sync_answer_is_filled_in_order(
 
 
 async def test_a_session_ends_if_it_missed_more_messages_than_it_can_read(
-    driver, homeserver, canaries, beat, autojump_clock, monkeypatch
+    driver, homeserver, canaries, beat, autojump_clock
 ):
-    monkeypatch.setattr("canary.drivers.matrix.homeserver.PAGES_MAX", 1)
+    endless = {"chunk": [], "start": "1", "end": "1"}
     sender, receiver, _ = canaries
     async with driver.attach(receiver) as session:
-        for seq in range(NEWS_MAX + PAGE + 1):
+        for seq in range(NEWS_MAX + 1):
             await driver.send(sender, beat(sender, seq))
-        with pytest.raises(SessionEnded, match=f"more than {PAGE} messages"):
+        homeserver.odd = lambda request: (
+            httpx.Response(200, json=endless) if request.url.path.endswith("/messages") else None
+        )
+        with pytest.raises(SessionEnded, match=f"more than {PAGES_MAX * PAGE} messages"):
             await anext(session.receipts())
+    assert len(homeserver.asked("/messages")) == PAGES_MAX
 
 
 async def test_other_traffic_is_skipped_but_an_altered_heartbeat_is_reported(
@@ -323,15 +330,15 @@ async def test_heartbeats_of_another_agent_are_found_without_reading_the_whole_r
             assert (await driver.replayed(receiver, [ours, early], 0.0)).ids == {ours.id, early.id}
 
 
-async def test_only_the_newest_event_ids_are_kept(
-    driver, homeserver, canaries, beat, autojump_clock, monkeypatch
-):
+async def test_only_the_newest_event_ids_are_kept(homeserver, canaries, beat, autojump_clock):
     """A heartbeat whose event id is no longer known is searched for."""
-    monkeypatch.setattr("canary.drivers.matrix.ACCEPTED_MAX", 1)
     old, new = (beat(canaries[0], seq, wall=float(seq)) for seq in (1, 2))
-    for heartbeat in (old, new):
-        await driver.send(canaries[0], heartbeat)
-    assert (await driver.stored(canaries[1], [old, new])).ids == {old.id, new.id}
+    async with aclosing(Calls(InMemory({"*": homeserver}), "the chat")) as calls:
+        driver = MatrixDriver(CHAT, FLEET, 1.0, calls, accepted_max=1)
+        await driver.prepare(canaries)
+        for heartbeat in (old, new):
+            await driver.send(canaries[0], heartbeat)
+        assert (await driver.stored(canaries[1], [old, new])).ids == {old.id, new.id}
     assert [len(homeserver.asked(f"/event/${number}")) for number in (0, 1)] == [0, 1]
 
 

@@ -34,6 +34,7 @@ from canary.drivers import (
 )
 from canary.drivers.network import Sockets
 from canary.drivers.stream import CAPABILITIES, open_driver
+from canary.drivers.tokens import RETRY_S
 from canary.events import Canary, CanaryName, Heartbeat, Shape, Stamp
 from canary.testing.memory import Build
 from tests.drivers.conftest import HELLO, SHARD, require_proxy
@@ -382,22 +383,24 @@ async def test_the_proxy_of_the_shard_is_used(shard, canary):
 
 
 async def test_a_token_of_a_program_that_the_chat_refuses_is_replaced(
-    odd, issued, canary, beat, tmp_path, monkeypatch
+    odd, issued, canary, beat, tmp_path, mock_clock
 ):
-    monkeypatch.setattr("canary.drivers.tokens.RETRY_S", 0.0)
+    mock_clock.rate = 1.0
     used = []
 
     def answer(request: httpx.Request) -> httpx.Response:
         used.append(request.headers["authorization"])
-        if len(used) > 1:
+        if len(used) != 2:
             return httpx.Response(200, json={"messages": []})
         (tmp_path / canary.name).write_text(jwt.encode({"user_id": canary.name, "new": True}, "k" * 32))
         return httpx.Response(401, json={"code": 40, "message": "expired"})
 
     odd.rest = answer
     async with open_driver(issued, "drill", 1.0, odd) as driver:
-        await driver.stored(canary, [beat(canary)])
-    assert len(set(used)) == 2
+        for _ in range(2):
+            await driver.stored(canary, [beat(canary)])
+            mock_clock.jump(RETRY_S)  # a newer token is kept although it is refused
+    assert used[0] == used[1] != used[2]
 
 
 @pytest.mark.parametrize(

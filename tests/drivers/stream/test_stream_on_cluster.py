@@ -417,6 +417,7 @@ async def test_a_canary_without_the_secret_can_attach_to_many_channels_again_and
 async def test_old_heartbeats_are_removed_but_nothing_from_the_first_message_of_others_on(
     shard, canaries, monkeypatch
 ):
+    # The cluster runs in real time: the pauses would take 5 s, and a full page 300 sends.
     monkeypatch.setattr(cleanup, "CALL_EVERY_S", 0)
     monkeypatch.setattr(cleanup, "MESSAGES_MAX", 2)
     (sender,) = renamed(canaries[:1], "removing")

@@ -10,7 +10,7 @@ from trio.testing import memory_stream_pair
 
 from canary.drivers import AttachError, Unauthorized
 from canary.drivers.xmpp import open_driver
-from canary.drivers.xmpp.rate import ReadLimit, measure_limit
+from canary.drivers.xmpp.rate import STANZAS, ReadLimit, measure_limit
 from canary.events import CanaryName, ReportingHeartbeat, SenderReport
 from tests.drivers.xmpp.accounts import CANARY, SHARD
 from tests.drivers.xmppserver import TcpXmppConnection, TcpXmppServer
@@ -44,8 +44,15 @@ class SlowReader(trio.abc.HalfCloseableStream):
 
 class LimitingServer(TcpXmppServer):
     rate, burst, reply_s = inf, 0, 0.0
+    recovers = False
+    """Whether connections that are opened after the first measurement have no limit."""
+
+    def padded(self) -> int:
+        return sum("urn:x-canary:padding" in one for one in self.heard)
 
     async def dial(self, host, port):
+        if self.recovers and self.padded():
+            self.rate = inf
         near, far = memory_stream_pair()
         reader = SlowReader(far, self.rate, self.burst, self.reply_s)
         self.connections.append(TcpXmppConnection(self, reader, len(self.connections) + 1, is_direct=False))
@@ -80,15 +87,10 @@ async def test_more_heartbeats_than_the_server_reads_are_refused(server, rate, b
         await prepared(server, 12)
 
 
-async def test_a_server_that_seems_limited_only_once_is_used(server, autojump_clock, monkeypatch):
-    limits = iter([ReadLimit(1000, 0), None])
-
-    async def measured(*_):
-        return next(limits)
-
-    monkeypatch.setattr("canary.drivers.xmpp.measure_limit", measured)
+async def test_a_server_that_seems_limited_only_once_is_used(server, autojump_clock):
+    server.rate, server.recovers = 10_000, True
     assert await prepared(server, 12) == inf
-    assert list(limits) == []
+    assert server.padded() == 2 * STANZAS
 
 
 async def test_a_limit_does_not_matter_to_canaries_that_only_receive(server, autojump_clock):

@@ -27,6 +27,7 @@ from canary.drivers import (
 )
 from canary.drivers.network import Sockets
 from canary.drivers.xmpp import XmppDriver, open_driver
+from canary.drivers.xmpp.xmlstream import acknowledgement
 from canary.events import CanaryName, Shape
 from tests.drivers.conftest import require_proxy
 from tests.drivers.xmpp.accounts import CANARY, PASSWORD, SHARD, Room, stanza
@@ -170,16 +171,18 @@ async def test_requests_to_a_canary_are_declined(driver, server, kind, asker, to
     assert "service-unavailable" in declined
 
 
-@pytest.mark.parametrize(("counter", "count"), [(2**32, 3), (2, 1)])
-async def test_the_server_gets_the_number_of_received_stanzas_when_it_asks(
-    driver, server, counter, count, monkeypatch, autojump_clock
-):
-    """It starts again at 0 after 2**32 stanzas."""
-    monkeypatch.setattr("canary.drivers.xmpp.xmlstream.COUNTER", counter)
+async def test_the_server_gets_the_number_of_received_stanzas_when_it_asks(driver, server, autojump_clock):
     async with driver.attach(CANARY):
         await server.connections[-1].say(stanza("message"), stanza("presence"), f"<r {MANAGEMENT}/>")
         await trio.sleep(0.1)
-        assert server.heard[-1] == f'<a {MANAGEMENT} h="{count}"></a>'  # with the answer about the version
+        assert server.heard[-1] == f'<a {MANAGEMENT} h="3"></a>'  # with the answer about the version
+
+
+def test_the_number_of_received_stanzas_starts_again_at_0_after_32_bits():
+    assert [fromstring(acknowledgement(taken)).get("h") for taken in (2**32 - 1, 2**32)] == [
+        "4294967295",
+        "0",
+    ]
 
 
 async def test_a_request_that_is_answered_several_times_does_not_end_the_session(
