@@ -25,19 +25,37 @@ def opened(path, intervals=AT_EACH_CALL):
     return open_journal(path, "demo", WALL_OFFSET_S, intervals=intervals)
 
 
-def fill(journal):
-    """Write an open incident, an open heartbeat, and 2,000 closed ones."""
-    journal.append([incident_changed(), sent(5000), *(closed(heartbeat(seq)) for seq in range(1, 2001))])
-    journal.start_cursor("traces", "heartbeats", 1500)
+FEW, MANY = 200, 2000
+"""Numbers of closed heartbeats. MANY are more than a replacement copies at once, and fill most pages of the file."""
 
 
-def check_continued(journal, lost_max=0):
+def fill(journal, count=FEW):
+    """Write an open incident, an open heartbeat, and `count` closed ones."""
+    journal.append([incident_changed(), sent(5000), *(closed(heartbeat(seq)) for seq in range(1, count + 1))])
+    journal.start_cursor("traces", "heartbeats", count * 3 // 4)
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory):
+    path = tmp_path_factory.mktemp("original") / "journal"
+    with opened(path) as journal:
+        fill(journal, MANY)
+    return path
+
+
+@pytest.fixture
+def filled(path, original):
+    """Put a journal with MANY heartbeats at `path`."""
+    shutil.copy(original, path)
+
+
+def check_continued(journal, count=FEW, lost_max=0):
     """Check that a journal written by `fill` has what was open, and its other rows at the same positions."""
     assert journal.incidents(open_only=True) == [incident()]
     assert [left.heartbeat.seq for left in journal.unsettled()] == [5000]
-    assert journal.cursor("traces") == 1500
+    assert journal.cursor("traces") == count * 3 // 4
     rows = journal.heartbeats_after(0, 5000)
-    assert len(rows) >= 2000 - lost_max
+    assert len(rows) >= count - lost_max
     assert all(row.position == row.closed.heartbeat.seq for row in rows if row.closed.heartbeat.seq < 5000)
 
 
@@ -103,16 +121,14 @@ def damage_range(path, begin, size):
         (cut_in_half, 1200),
     ],
 )
-def test_a_damaged_journal_is_set_aside_and_continued_in_a_new_file(path, how, lost_max):
-    with opened(path) as journal:
-        fill(journal)
+def test_a_damaged_journal_is_set_aside_and_continued_in_a_new_file(path, filled, how, lost_max):
     how(path)
     damaged = path.read_bytes()
     path.with_name(path.name + ".new").write_text("left by an agent that was killed while it made a new file")
     with opened(path) as journal:
         journal.log_sent([sent(7000)])
         journal.append([closed(heartbeat(6000)), sent(7000), closed(heartbeat(7000))])
-        check_continued(journal, lost_max)
+        check_continued(journal, MANY, lost_max)
         assert journal.last().heartbeat.seq == 7000
         (report,) = journal.take_reports()
     (aside,) = set_aside(path)
@@ -159,9 +175,8 @@ def test_a_damaged_incident_is_noticed_at_the_start_and_the_other_rows_are_kept(
         assert "a row cannot be decoded" in journal.take_reports()[0]
 
 
-def test_a_new_file_takes_at_most_half_of_the_free_space(path, monkeypatch):
+def test_a_new_file_takes_at_most_half_of_the_free_space(path, filled, monkeypatch):
     with opened(path) as journal:
-        fill(journal)
         free = SimpleNamespace(free=round(0.8 * journal.size_bytes()))
         monkeypatch.setattr(file.shutil, "disk_usage", lambda _: free)
         path.unlink()
@@ -169,9 +184,8 @@ def test_a_new_file_takes_at_most_half_of_the_free_space(path, monkeypatch):
         assert len(journal.heartbeats_after(0, 5000)) == 1000, "the newest ones"
 
 
-def test_damaged_results_do_not_keep_an_agent_from_knowing_what_a_killed_one_had_sent(path):
+def test_damaged_results_do_not_keep_an_agent_from_knowing_what_a_killed_one_had_sent(path, filled):
     with opened(path) as journal:
-        fill(journal)
         journal.log_sent([sent(2000), sent(6000)])
     damage_results(path)
     with opened(path) as journal:
@@ -179,12 +193,10 @@ def test_damaged_results_do_not_keep_an_agent_from_knowing_what_a_killed_one_had
         assert "is damaged" in journal.take_reports()[0]
 
 
-def test_damaged_results_are_read_as_far_as_possible_from_a_new_file(path):
+def test_damaged_results_are_read_as_far_as_possible_from_a_new_file(path, filled):
     def count_results():
         return len(journal.heartbeats_after(0, 5000))
 
-    with opened(path) as journal:
-        fill(journal)
     damage_results(path)
     with opened(path) as journal, limited(resource.RLIMIT_FSIZE, 0):
         assert journal.read_sound(count_results, otherwise=-1) == -1
@@ -232,9 +244,7 @@ def test_a_journal_whose_first_page_was_not_written_is_set_aside(path, remains):
     assert [found.stat().st_size for found in set_aside(path)] == [size]
 
 
-def test_damage_that_only_a_reader_meets_is_repaired_by_the_agent(path):
-    with opened(path) as journal:
-        fill(journal)
+def test_damage_that_only_a_reader_meets_is_repaired_by_the_agent(path, filled):
     damage(path, first_page=40, size=8)
     with opened(path) as journal:
         assert journal.take_reports() == []
@@ -288,7 +298,7 @@ def test_a_journal_that_is_lost_under_a_running_agent_is_continued(path, how, fa
         with follow(path) as follower:
             assert follower.incidents(open_only=True) == [incident()]
             assert follower.last().heartbeat.seq == 6001
-            assert follower.last_heartbeat() == 2002
+            assert follower.last_heartbeat() == FEW + 2
     if how in (damage, flip_a_bit_of_the_application):
         (aside,) = set_aside(path)
         assert aside.with_name(aside.name + "-wal").stat().st_size, "it has the newest rows"
@@ -406,7 +416,7 @@ def test_a_journal_that_its_agent_cannot_open_to_read_raises_a_journal_error(pat
     with opened(path) as journal:
         fill(journal)
         with no_more_files(but=files), suppress(JournalError), follow(path) as follower:
-            assert follower.last().heartbeat.seq == 2000
+            assert follower.last().heartbeat.seq == FEW
 
 
 # --- a disk that refuses ---------------------------------------------------------------------------------------------
@@ -535,9 +545,8 @@ def connections(monkeypatch):
 
 
 @pytest.mark.parametrize("how", [damage_header, damage, cut_in_half])
-def test_a_journal_that_is_damaged_at_the_start_leaves_no_connection_open(path, how, connections):
+def test_a_journal_that_is_damaged_at_the_start_leaves_no_connection_open(path, filled, how, connections):
     with opened(path) as journal:
-        fill(journal)
         usual = len(connections)
     assert connections == []
     how(path)

@@ -6,6 +6,7 @@ Each test puts hostile text into every text field of every event and sends the e
 import io
 import json
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any, get_args
 from xml.etree import ElementTree
 
@@ -218,40 +219,43 @@ def report_of(place, events: list[Event]) -> Report:
         return incident_report(journal, journal.incidents()[-1])
 
 
+@pytest.fixture(scope="module", params=HOSTILE)
+def hostile(request, tmp_path_factory) -> tuple[Path, Report]:
+    """Return the folder of a journal that has a hostile text in every event, and the report of its incident."""
+    place = tmp_path_factory.mktemp("hostile")
+    return place, report_of(place, hostile_events(request.param))
+
+
 @pytest.fixture(scope="module")
 def harmless(tmp_path_factory) -> Report:
     return report_of(tmp_path_factory.mktemp("harmless"), [with_text(event, "x") for event in one_of_each()])
 
 
-@pytest.mark.parametrize("text", HOSTILE)
-def test_the_page_of_a_report_has_the_same_elements_for_any_text(tmp_path, harmless, text):
-    def elements(report: Report) -> list[tuple[str, list[str]]]:
-        return [(tag, sorted(attributes)) for tag, attributes in Elements(render_page(report)).found]
+def test_the_page_of_a_report_has_the_same_elements_for_any_text(hostile, harmless):
+    def elements(page: str) -> list[tuple[str, list[str]]]:
+        return [(tag, sorted(attributes)) for tag, attributes in Elements(page).found]
 
-    report = report_of(tmp_path, hostile_events(text))
-    assert elements(report) == elements(harmless)
+    _, report = hostile
     page = render_page(report)
+    assert elements(page) == elements(render_page(harmless))
     assert_plain(page)
 
 
-@pytest.mark.parametrize("text", HOSTILE)
-def test_a_postmortem_has_the_same_structure_for_any_text(tmp_path, harmless, text):
+def test_a_postmortem_has_the_same_structure_for_any_text(hostile, harmless):
     def structure(report: Report) -> Iterator[str]:
         markdown = MarkdownIt("commonmark").enable(["table", "strikethrough"])
         for token in markdown.parse(render_postmortem(report)):
             yield token.type
             yield from (child.type for child in token.children or () if child.type != "text")
 
-    report = report_of(tmp_path, hostile_events(text))
+    _, report = hostile
     assert list(structure(report)) == list(structure(harmless))
     assert_plain(render_postmortem(report))
 
 
-@pytest.mark.parametrize("text", HOSTILE)
-def test_the_commands_that_look_back_print_text_as_text(tmp_path, monkeypatch, text):
-    monkeypatch.chdir(tmp_path)
-    with journal_of(tmp_path, hostile_events(text)):
-        pass
+def test_the_commands_that_look_back_print_text_as_text(hostile, monkeypatch):
+    place, _ = hostile
+    monkeypatch.chdir(place)
     for command in (
         ["incidents"],
         ["incidents", "--json"],

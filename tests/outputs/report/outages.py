@@ -2,7 +2,9 @@
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 from msgspec.structs import replace
@@ -79,6 +81,13 @@ def outage() -> list[Event]:
 def outage_report(place: Path, *more: Event) -> Report:
     with journal_of(place, [*outage(), *more]) as journal:
         return incident_report(journal, journal.incidents()[-1])
+
+
+@cache
+def plain_outage_report() -> Report:
+    """Return `outage_report` without further events. All tests share it, so none may change it."""
+    with TemporaryDirectory() as place:
+        return outage_report(Path(place))
 
 
 def at(seconds: float) -> float:

@@ -19,11 +19,11 @@ from tests.outputs.records import (
     settled,
 )
 from tests.outputs.report.html_pages import Elements, hostile, words_of
-from tests.outputs.report.outages import built, journal_of, outage, outage_report
+from tests.outputs.report.outages import built, journal_of, outage, plain_outage_report
 
 
-def test_the_page_shows_what_happened_and_the_evidence(tmp_path):
-    said = words_of(render_page(outage_report(tmp_path)))
+def test_the_page_shows_what_happened_and_the_evidence():
+    said = words_of(render_page(plain_outage_report()))
     for words in (
         "us-east: messages did not arrive, from 22:15:00 UTC for 1 min",
         "missing inside 100% (16/16), outside 0% (0/56)",
@@ -117,9 +117,9 @@ Missing from the journals: unwritten 3, refused_traces 4.
 """
 
 
-def test_the_incident_is_tinted_and_its_page_has_a_line(tmp_path):
+def test_the_incident_is_tinted_and_its_page_has_a_line():
     """The page shows 180 s from 22:14:00. The incident lasted from 22:15 to 22:16."""
-    report = outage_report(tmp_path)
+    report = plain_outage_report()
     late = replace(report.incident, paged_wall=report.incident.onset_wall + 30.0)
     page = render_page(replace(report, incident=late))
     assert '<i class="band" style="left:33.333%;width:33.334%">' in page
@@ -146,8 +146,8 @@ def test_text_from_the_shard_cannot_become_html(tmp_path):
     assert page.count("</style>") == page.count("</title>") - page.count("<title>") + 1 == 1
 
 
-def test_the_page_loads_nothing(tmp_path):
-    page = render_page(outage_report(tmp_path))
+def test_the_page_loads_nothing():
+    page = render_page(plain_outage_report())
     assert "default-src 'none'" in page
     for tag, attributes in Elements(page).found:
         assert "src" not in attributes

@@ -6,7 +6,7 @@ from canary.events import Detached, Kind, Rate, Rule, Scope, Stalled, Verdict
 from canary.outputs.report.postmortem import render_postmortem
 from tests.outputs.records import FAR, NEAR, alarm, closed, heartbeat, settled
 from tests.outputs.report.html_pages import hostile
-from tests.outputs.report.outages import attached, outage_report
+from tests.outputs.report.outages import attached, outage_report, plain_outage_report
 
 
 def sections(text: str) -> dict[str, list[str]]:
@@ -132,8 +132,8 @@ def test_the_timeline_is_in_order_and_begins_with_the_cause_not_with_the_page(tm
     assert rows == sorted(rows, key=lambda row: row.split(" | ")[0])
 
 
-def test_examples_are_links_to_their_traces(tmp_path):
-    (first, *_, last) = sections(render_postmortem(outage_report(tmp_path)))["## Example traces"]
+def test_examples_are_links_to_their_traces():
+    (first, *_, last) = sections(render_postmortem(plain_outage_report()))["## Example traces"]
     assert " delivered: `canary trace e1." in last
     trace = heartbeat(100).trace_id
     assert first.startswith(f"- [{trace}](<http://127.0.0.1:16686/trace/{trace}>) failed: `canary trace e1.")
@@ -143,12 +143,12 @@ def test_text_from_outside_stays_text(tmp_path):
     text = render_postmortem(hostile(tmp_path))
     assert "<script" not in text.replace("\\<script", "")
     assert "<img" not in text.replace("\\<img", "")
-    assert " of fleet `a'b'`." in render_postmortem(replace(outage_report(tmp_path / "quoted"), fleet="a`b`"))
-    assert list(sections(text))[1:] == list(sections(render_postmortem(outage_report(tmp_path / "calm"))))[1:]
+    assert " of fleet `a'b'`." in render_postmortem(replace(plain_outage_report(), fleet="a`b`"))
+    assert list(sections(text))[1:] == list(sections(render_postmortem(plain_outage_report())))[1:]
 
 
-def test_earlier_explanations_are_numbered(tmp_path):
-    report = outage_report(tmp_path)
+def test_earlier_explanations_are_numbered():
+    report = plain_outage_report()
     assert report.incident is not None
     heading = "## Earlier explanations"
     assert sections(render_postmortem(report))[heading] == ["None: the first explanation was kept."]

@@ -51,13 +51,22 @@ from tests.outputs.records import (
     settled,
     silent,
 )
-from tests.outputs.report.outages import VIEW, at, attached, built, journal_of, outage, outage_report
+from tests.outputs.report.outages import (
+    VIEW,
+    at,
+    attached,
+    built,
+    journal_of,
+    outage,
+    outage_report,
+    plain_outage_report,
+)
 
 # --- what is counted -----------------------------------------------------------------------------------------------
 
 
-def test_an_incident_is_counted_from_its_onset_to_its_end_and_shown_with_a_margin(tmp_path):
-    report = outage_report(tmp_path)
+def test_an_incident_is_counted_from_its_onset_to_its_end_and_shown_with_a_margin():
+    report = plain_outage_report()
     assert (report.shown.begin_wall, report.shown.end_wall) == (at(100 - MARGIN_S), at(160 + MARGIN_S))
     assert report.tried.heartbeats == Rate(50, 60)
     assert report.tried.deliveries == Rate(50, 120)
@@ -66,8 +75,8 @@ def test_an_incident_is_counted_from_its_onset_to_its_end_and_shown_with_a_margi
     assert report.worst.reach == 0.5
 
 
-def test_the_impact_has_figures_with_their_notes(tmp_path):
-    facts = {fact.name: (fact.value, fact.note) for fact in outage_report(tmp_path).impact()}
+def test_the_impact_has_figures_with_their_notes():
+    facts = {fact.name: (fact.value, fact.note) for fact in plain_outage_report().impact()}
     assert facts == {
         "lasted": ("1 min", "22:15:00Z to 22:16:00Z"),
         "paged after": ("4 s", "at 22:15:04Z"),
@@ -79,8 +88,8 @@ def test_the_impact_has_figures_with_their_notes(tmp_path):
     }
 
 
-def test_the_impact_has_separate_rates_for_the_store_and_the_replay(tmp_path):
-    report = outage_report(tmp_path)
+def test_the_impact_has_separate_rates_for_the_store_and_the_replay():
+    report = plain_outage_report()
     for stored, replayed, found in (
         (Rate(4, 16), Rate(16, 20), ("not stored / replayed", "25% / 80%", "of 20 missing live")),
         (Rate(4, 16), Rate(0, 0), ("not stored", "25%", "of 16 missing live")),
@@ -106,8 +115,8 @@ def test_an_incident_during_maintenance_is_reported_as_not_paged(tmp_path):
     assert "the dashed line is the page" not in page
 
 
-def test_an_incident_that_outlasted_its_maintenance_was_paged_at_the_end_of_it(tmp_path):
-    report = outage_report(tmp_path)
+def test_an_incident_that_outlasted_its_maintenance_was_paged_at_the_end_of_it():
+    report = plain_outage_report()
     late = replace(report.incident, paged_wall=report.incident.onset_wall + 30.0)
     assert replace(report, incident=late).impact()[1] == ("paged after", "30 s", "at 22:15:30Z")
 
@@ -160,10 +169,10 @@ def test_the_worst_moment_of_a_month_is_not_the_begin_of_a_step_of_its_chart(tmp
     assert worst.deliveries.share == 70 / 120  # half of the deliveries failed for 50 s of this minute
 
 
-def test_each_cell_is_what_a_node_accepted_on_one_build_for_one_receiving_node(tmp_path):
+def test_each_cell_is_what_a_node_accepted_on_one_build_for_one_receiving_node():
     cells = {
         (cell.sender_build, cell.receiver_node): (cell.failed, cell.kinds)
-        for cell in outage_report(tmp_path).cells
+        for cell in plain_outage_report().cells
     }
     assert cells == {
         ("good-1", "us-east-1"): (Rate(0, 60), {}),
@@ -171,8 +180,8 @@ def test_each_cell_is_what_a_node_accepted_on_one_build_for_one_receiving_node(t
     }
 
 
-def test_features_are_counted_only_if_they_distinguish_failed_deliveries(tmp_path):
-    features = {feature.literal: feature.failed for feature in outage_report(tmp_path).tried.features}
+def test_features_are_counted_only_if_they_distinguish_failed_deliveries():
+    features = {feature.literal: feature.failed for feature in plain_outage_report().tried.features}
     assert features == {("same_node", "yes"): Rate(0, 60), ("same_node", "no"): Rate(50, 60)}
 
 

@@ -5,20 +5,20 @@ from msgspec.structs import replace
 from canary.events import Blind, Change, ClockWrong, Detached, Event, IncidentId, Stalled, Tier
 from canary.outputs.report.timeline import STORY_ENTRIES_MAX, TROUBLES_MAX, Timeline, TimeSpan, Trouble
 from tests.outputs.records import FAR, NEAR, alarm, incident_changed
-from tests.outputs.report.outages import at, attached, outage_report
+from tests.outputs.report.outages import at, attached, outage_report, plain_outage_report
 
 
-def test_a_nodes_lane_has_a_gap_while_no_canary_had_a_session(tmp_path):
+def test_a_nodes_lane_has_a_gap_while_no_canary_had_a_session():
     lanes = {
         lane.name: [(s.begin_wall, s.end_wall, s.text) for s in lane.segments]
-        for lane in outage_report(tmp_path).nodes
+        for lane in plain_outage_report().nodes
     }
     assert lanes["us-east-1"] == [(at(40), at(220), "good-1")]
     assert lanes["us-east-2"] == [(at(40), at(95), "good-1"), (at(98), at(220), "local-fanout")]
 
 
-def test_alarms_and_explanations_have_lanes_and_the_time_before_the_page_is_one(tmp_path):
-    report = outage_report(tmp_path)
+def test_alarms_and_explanations_have_lanes_and_the_time_before_the_page_is_one():
+    report = plain_outage_report()
     (shard,), (told,) = report.alarms, report.explained
     assert [(s.begin_wall, s.text) for s in shard.segments] == [
         (at(102), "SUSPECT undelivered"),
