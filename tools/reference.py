@@ -12,8 +12,10 @@ import re
 import tomllib
 from collections.abc import Callable, Iterator
 from dataclasses import fields, is_dataclass
+from importlib import import_module
 from itertools import groupby
 from pathlib import Path
+from pkgutil import iter_modules
 from textwrap import dedent, indent
 from types import ModuleType
 from typing import Any, get_args, get_type_hints
@@ -554,7 +556,7 @@ def _driver_text(driver: Capabilities) -> str:
 EVENTS = """\
 # Events
 
-{made} from `canary/events.py`. `canary run --json` and `canary rehearse --json` write one JSON object per line and event:
+{made} from `canary/events/`. `canary run --json` and `canary rehearse --json` write one JSON object per line and event:
 
 ```json
 {{"event": "skipped", "wall": 1764000000.25, "sender": "us-east-at-us-east-1", "seq": 7, "due_at": 12.0, "at": 12.1, "reason": "no session"}}
@@ -582,11 +584,21 @@ EVENTS = """\
 """
 
 
+EVENT_MODULES = ("heartbeats", "facts", "verdicts", "alarms", "availability", "probes", "dispatch")
+"""The files of `canary/events/`, in the order in which the page lists their records."""
+
+
 def events() -> str:
-    said = docstrings(canary.events)
+    said = {
+        name: words
+        for module in EVENT_MODULES
+        for name, words in docstrings(import_module(f"canary.events.{module}")).items()
+    }
+    if missing := {one.name for one in iter_modules(canary.events.__path__)} - {*EVENT_MODULES}:
+        raise SystemExit(f"tools/reference.py: add these files of canary/events/ to EVENT_MODULES: {missing}")
     if undescribed := [name for name, words in said.items() if not words[""]]:
         raise SystemExit(
-            f"tools/reference.py: give these classes in canary/events.py a docstring: {undescribed}"
+            f"tools/reference.py: give these classes in canary/events/ a docstring: {undescribed}"
         )
     facts, findings = (
         [kind for kind in EVENT_NAMES if kind in get_args(union)]

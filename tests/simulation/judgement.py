@@ -463,7 +463,7 @@ def entries(thing: object) -> int:
         one = waiting.pop()
         kind = type(one)
         if kind not in slots:
-            ours = kind.__module__.startswith("canary.") and kind.__module__ != "canary.events"
+            ours = kind.__module__.startswith("canary.") and not kind.__module__.startswith("canary.events.")
             slots[kind] = (
                 [name for each in kind.__mro__ for name in getattr(each, "__slots__", ())] if ours else []
             )

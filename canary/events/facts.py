@@ -1,0 +1,369 @@
+"""Facts: what the fleet observed about sends, sessions, lookups, probes and the agent itself."""
+
+from msgspec import Struct
+
+from canary.events.heartbeats import CanaryName, Heartbeat, HeartbeatId, SenderReport, Word
+
+
+class Stamp(Word):
+    """What measured when a heartbeat arrived: the kernel, or the agent when it read the message."""
+
+    KERNEL = "kernel"
+    """The kernel's timestamp for the arrival of the bytes."""
+    COALESCED = "coalesced"
+    """The kernel's timestamp for one read that contained several frames. For all frames but the last it is an upper
+    bound."""
+    USER = "user"
+    """The time at which the program read the frame. The program's own load can make it later than the arrival."""
+
+
+class Oracle(Word):
+    """A place to look up a missing message: the message store, or the replay of missed messages after a reconnect."""
+
+    STORED = "stored"
+    """The message store: the history of a channel."""
+    REPLAYED = "replayed"
+    """The replay: the events that the chat sends to a client which was disconnected."""
+
+
+ORACLE_TEXTS = {Oracle.STORED: "the history", Oracle.REPLAYED: "the replay"}
+"""The name of each oracle, for people."""
+
+
+class Aspect(Word):
+    """A part of a chat service's behaviour that canary tests, such as accepting messages or keeping connections open."""
+
+    LIVE = "live"
+    """Whether a heartbeat arrived in time. These trials are `Outcome` records."""
+    ARRIVAL = "arrival"
+    """How a heartbeat arrived: its latency, order, content, and whether it came twice."""
+    SEND = "send"
+    """The shard's answer to one heartbeat. Sender and receiver of the route are the same canary."""
+    LOOK = "look"
+    """One lookup of one heartbeat. The receiver of the route is the canary that asked."""
+    SESSION = "session"
+    """The session of one canary during one period. Sender and receiver of the route are the same canary."""
+    LEAK = "leak"
+    """Whether an outsider received a heartbeat."""
+    CONNECT = "connect"
+    """Whether a canary with a working session could open a new one. Sender and receiver of the route are the same canary."""
+    READ = "read"
+    """Whether the store or the replay answered a request, whatever it contained. Sender and receiver of the route are the canary that
+    asked."""
+
+
+class Sent(Struct, frozen=True, gc=False):
+    """The event that a canary is about to send a heartbeat to the chat service."""
+
+    heartbeat: Heartbeat
+    at: float
+
+
+NO_SESSION = "no session"
+AGENT_LATE = "the agent was late"
+"""Two reasons of `Skipped`."""
+
+
+class Skipped(Struct, frozen=True, gc=False):
+    """The event that a due heartbeat was not sent, for example because its sender had no connection.
+
+    A skipped heartbeat raises no alarm. Its deliveries count against the availability, unless the agent was at fault.
+    """
+
+    sender: CanaryName
+    seq: int
+    due_at: float
+    at: float
+    reason: str
+
+
+class Acked(Struct, frozen=True, gc=False):
+    """The event that the chat service accepted a heartbeat.
+
+    `node` and `build` name the server that accepted it, and its software.
+    """
+
+    heartbeat: HeartbeatId
+    at: float
+    node: str
+    build: str
+    remark: str = ""
+    """A warning that came with the answer, for people, such as that a rate limit is nearly used up."""
+
+
+class Refused(Struct, frozen=True, gc=False):
+    """The event that the chat service rejected a heartbeat. In contrast to `Unanswered`, it was certainly not accepted."""
+
+    heartbeat: HeartbeatId
+    at: float
+    reason: str
+    excused: bool = False
+    """True if the shard rejected the sender and not the message: the canary sent too often, or its access token had expired.
+    The heartbeat is then no evidence against the shard."""
+
+
+class Unanswered(Struct, frozen=True, gc=False):
+    """The event that it is unknown whether the chat service accepted a heartbeat.
+
+    The answer was missing or unclear: a timeout, a broken connection, or an HTTP status of 500 or above.
+    """
+
+    heartbeat: HeartbeatId
+    at: float
+    reason: str
+    bug: bool = False
+    """True if a bug in canary or its driver ended the send. That proves nothing about the shard."""
+
+
+class Attached(Struct, frozen=True, gc=False):
+    """The event that a canary has opened a session, and the chat service has confirmed the subscription.
+
+    From then on, a heartbeat that does not arrive at this canary counts as missing.
+    """
+
+    canary: CanaryName
+    at: float
+    node: str
+    build: str
+    connection: str
+
+
+class Detached(Struct, frozen=True, gc=False):
+    """The event that a canary lost its connection to the chat service, or could not connect."""
+
+    canary: CanaryName
+    at: float
+    reason: str
+    violation: bool = False
+    """True if the shard broke its own protocol: no greeting, no pong, a close code that rejects clients, or a valid token
+    refused. False for an ordinary end, which a restart or a network problem can cause."""
+    bug: bool = False
+    """True if a bug in canary or its driver ended the session, or kept it from opening. That proves nothing about the
+    shard."""
+    refused: bool = False
+    """True if a server was reached and did not let the canary in. So this machine's network works."""
+
+
+class Alive(Struct, frozen=True, gc=False):
+    """The event that a canary received data of any kind, which proves that its connection works.
+
+    A received heartbeat (`Received`) proves the same.
+    """
+
+    canary: CanaryName
+    at: float
+
+
+class Received(Struct, frozen=True, gc=False):
+    """The event that a heartbeat arrived at one receiver through its open connection."""
+
+    heartbeat: HeartbeatId
+    receiver: CanaryName
+    at: float
+    stamp: Stamp
+    intact: bool
+    """True if the digest of the message that arrived equals the digest that was sent."""
+    fan_out_span_id: str = ""
+    """The id (16 hex digits) of the server's span that delivered the message, if the event names one. Else empty."""
+    fan_out_wall: float | None = None
+    """When that span began, as Unix time on the server's clock. None if the event does not contain it."""
+
+
+class Looked(Struct, frozen=True, gc=False):
+    """The result of one lookup: whether the chat service has a certain heartbeat.
+
+    `oracle` is the place that was searched: the message store, or the replay of missed messages, which the service sends to a
+    client that reconnects.
+    """
+
+    heartbeat: HeartbeatId
+    oracle: Oracle
+    found: bool
+    """A lookup without an answer creates no event."""
+    began_at: float
+    at: float
+    node: str
+    asker: CanaryName = CanaryName("")
+
+
+class Tried(Struct, frozen=True, gc=False):
+    """The result of a call to the chat that is no heartbeat: the renewal of a session, or a request to the store or the replay."""
+
+    canary: CanaryName
+    aspect: Aspect
+    """`connect` or `read`."""
+    began_at: float
+    at: float
+    error: str = ""
+    """Why the call failed. Empty if it succeeded."""
+    oracle: Oracle | None = None
+    """The place that was read. None for other calls."""
+    excused: bool = False
+    """True if this machine, its proxy, or a bug in canary or its driver caused the error. That proves nothing about the shard."""
+    remedy: str = ""
+    """What the operator must change, if the chat forbids this call and has not permitted it since the agent started. That is an error
+    in the configuration and no failure of the shard."""
+
+
+OVERLOADED = "more data arrives than this agent can judge"
+NO_CPU = "the agent got too little CPU"
+STOOD_STILL = "the agent's process stood still"
+OWN_WORK = "the agent's own work held it up"
+GARBAGE = "garbage collection held the agent up"
+BUSY_REASONS = frozenset({NO_CPU, STOOD_STILL, OWN_WORK, GARBAGE})
+"""Reasons of a stall that a busy machine causes."""
+
+
+class Stalled(Struct, frozen=True, gc=False):
+    """The event that the agent itself could not work for `lasted_s` seconds until the time `at`.
+
+    A message that it did not receive in that time is no evidence of a fault of the chat service.
+    """
+
+    at: float
+    lasted_s: float
+    reason: str = "the agent stalled"
+
+
+class Delayed(Struct, frozen=True, gc=False):
+    """The event that the agent was delayed for up to `lasted_s` seconds, until the time `at`.
+
+    This delay is subtracted from the measured latencies, so that the chat service is not blamed for it. A pause that is long
+    enough to miss messages is reported as `Stalled` too.
+    """
+
+    at: float
+    lasted_s: float
+    """How long a heartbeat may have waited for the agent."""
+
+
+class Resumed(Struct, frozen=True, gc=False):
+    """The event that a restarted agent waits for the result of a heartbeat from before the restart."""
+
+    heartbeat: Heartbeat
+    """Its times are converted to the clock of the present run."""
+    at: float
+
+
+class Discovered(Struct, frozen=True, gc=False):
+    """The event that a heartbeat of another agent arrived, or was found in the message store.
+
+    The other agent has its own clock. `due_at` and `due_wall` are converted with the wall clocks as both agents read them when
+    they started, so their error stays the same until one of them restarts.
+    """
+
+    heartbeat: HeartbeatId
+    shard: str
+    seq: int
+    at: float
+    """When it arrived or was found."""
+    due_at: float
+    due_wall: float
+    period_s: float
+    """The time between two heartbeats of its sender."""
+    report: SenderReport | None = None
+    """None: the other agent runs a version of canary that sends no report."""
+    step_s: float = 0.0
+    """What must be added to `due_at` because the wall clocks were set since the agents started."""
+    error_s: float | None = None
+    """The largest difference between the two wall clocks. None: unknown."""
+    arrived: bool = True
+    """False: a search found it in the message store."""
+
+
+class MaintenanceWindow(Struct, frozen=True, gc=False):
+    """A period of planned work on some or all shards, during which no alert about them is sent."""
+
+    id: str
+    begin_wall: float
+    """Its begin in Unix time."""
+    end_wall: float
+    shards: tuple[str, ...]
+    """The shards concerned. Empty: all."""
+    why: str
+    """The reason, as the operator wrote it."""
+
+    def covers(self, shard: str) -> bool:
+        return not self.shards or shard in self.shards
+
+
+class MaintenanceChanged(Struct, frozen=True, gc=False):
+    """The event that a maintenance window (a period of planned work) has begun or ended."""
+
+    window: MaintenanceWindow
+    over: bool
+    """True if it has ended."""
+    at: float
+
+
+class Step(Struct, frozen=True, gc=False):
+    """One call that a probe made, or one event that it waited for."""
+
+    name: str
+    """For people, such as `upload`."""
+    canary: CanaryName
+    began_at: float
+    at: float
+    error: str = ""
+    """Why it failed. Empty if it succeeded."""
+    remedy: str = ""
+    """What the operator must change, if the chat has answered that the function is switched off."""
+    span_id: str = ""
+    """The id of the span that the call named to the chat as its parent, 16 hex digits."""
+
+
+class Excused(Struct, frozen=True, gc=False):
+    """The event that nothing can be concluded from a probe for one receiver, although it was sent."""
+
+    probe: HeartbeatId
+    receiver: CanaryName
+    at: float
+    reason: str
+
+
+class ProbeFact(Struct, frozen=True, gc=False):
+    """A fact about a probe, or about the session of a user of the probes. Only the judge of its function reads `fact`.
+
+    To that judge a probe is a heartbeat, whose id has the function as a fourth part: `k3x9.us-probe-1.42.edit`.
+    """
+
+    function: str
+    fact: (
+        Sent
+        | Skipped
+        | Acked
+        | Refused
+        | Unanswered
+        | Attached
+        | Detached
+        | Alive
+        | Received
+        | Excused
+        | Step
+    )
+    at: float
+    probe: HeartbeatId = HeartbeatId("")
+    """The probe to which the fact belongs. Its second part names the prober of the round, which need not be its sender."""
+    receivers: tuple[CanaryName, ...] = ()
+    """With `Sent` and `Skipped`: the only users that this probe concerns, also those that must see nothing. Empty: all."""
+
+
+Fact = (
+    ProbeFact
+    | Sent
+    | Skipped
+    | Acked
+    | Refused
+    | Unanswered
+    | Attached
+    | Detached
+    | Alive
+    | Received
+    | Looked
+    | Tried
+    | Stalled
+    | Delayed
+    | Resumed
+    | Discovered
+    | MaintenanceChanged
+)

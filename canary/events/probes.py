@@ -1,0 +1,42 @@
+"""Findings about probes: whether a function worked for each user."""
+
+from msgspec import Struct
+
+from canary.events.facts import Step
+from canary.events.heartbeats import End, HeartbeatId
+from canary.events.verdicts import Kind
+
+
+class Observation(Struct, frozen=True, gc=False):
+    """The result of one probe for one user that had to see it, or that must not see it."""
+
+    receiver: End
+    failed: Kind | None = None
+    """The kind of failure. None if it worked, or if it was not judged."""
+    latency_s: float | None = None
+    reason: str = ""
+    """The error text of a failure, or why it was not judged."""
+    is_judged: bool = True
+    """False if nothing can be concluded: the user had no session, or the agent had a fault."""
+
+
+class Probed(Struct, frozen=True, gc=False):
+    """The result of one probe. There is exactly one such event for each probe that was due."""
+
+    id: HeartbeatId
+    function: str
+    shard: str
+    sender: End
+    due_at: float
+    due_wall: float
+    at: float
+    observations: tuple[Observation, ...]
+    """One for each route from the sender. If the chat refused the probe, all have failed. If it was skipped, none is judged."""
+    steps: tuple[Step, ...] = ()
+    remedy: str = ""
+    """What the operator must change, if the function is switched off and has not worked before. No observation is judged then."""
+
+    @property
+    def has_failed(self) -> bool:
+        """True if the probe failed for at least one user."""
+        return any(one.failed is not None for one in self.observations)
