@@ -1,6 +1,6 @@
 """The state directory of a running cluster: its lock, its files, and its removal after a crash.
 
-lock            locked by `up` while it runs; the kernel releases the lock however `up` ends
+lock            locked by `up` while it runs, and names its process; the kernel releases the lock however `up` ends
 cluster.json    the processes of the cluster, for cleaning up after a crash
 secret          the API secret, readable by the file's owner only
 control         the unix socket that `status`, `deploy`, `fault` and `down` connect to
@@ -132,8 +132,8 @@ def clean_up(path: Path) -> None:
 
 
 def _check_ownership(path: Path) -> None:
-    # The directory is deleted in the end, so it must not contain unrelated files.
     """Raise StateError if the path is not a directory, or contains files but no lock."""
+    # The directory is deleted in the end, so it must not contain unrelated files.
     try:
         names = os.listdir(path)
     except FileNotFoundError:
@@ -148,18 +148,33 @@ def _try_lock(path: Path) -> int | None:
     """Return the descriptor of the locked lock file, or None if another process holds the lock."""
     lock = os.open(path / LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     if _flock(lock):
+        os.ftruncate(lock, 0)
+        os.write(lock, f"{os.getpid()} {process_identity(os.getpid())}".encode())
         return lock
     os.close(lock)
     return None
 
 
 def _flock(handle: int) -> bool:
-    """Lock an open file, and return whether that succeeded."""
-    try:
-        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True
+    """Lock the open lock file, and return whether that succeeded.
+
+    A forked child shares the lock until it runs its program. If `up` was killed at that moment, this waits for the end of
+    the child.
+    """
+    give_up_at = time.monotonic() + KILL_TIMEOUT_S
+    while True:
+        with suppress(BlockingIOError):
+            fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return True
+        if not _has_owner_ended(handle) or time.monotonic() > give_up_at:
+            return False
+        time.sleep(0.01)
+
+
+def _has_owner_ended(handle: int) -> bool:
+    """Return whether the open lock file names a process that no longer runs."""
+    pid, _, identity = os.pread(handle, 64, 0).partition(b" ")
+    return pid.isdigit() and process_identity(int(pid)) != identity.decode(errors="replace")
 
 
 def _kill_recorded_processes(path: Path) -> None:
@@ -167,7 +182,9 @@ def _kill_recorded_processes(path: Path) -> None:
     give_up_at = time.monotonic() + KILL_TIMEOUT_S
     while (running := _still_running(path / "cluster.json")) and time.monotonic() < give_up_at:
         for pid in running:
-            os.kill(pid, signal.SIGKILL)
+            # The kernel is killing the children of `up` at the same time.
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
         time.sleep(0.01)
 
 

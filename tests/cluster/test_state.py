@@ -3,6 +3,7 @@
 import json
 import os
 import subprocess
+import sys
 import time
 
 import pytest
@@ -39,6 +40,34 @@ def test_clean_up_does_not_kill_another_process_with_a_reused_id(tmp_path, sleep
     clean_up(tmp_path / "state")
     time.sleep(0.05)
     assert sleeper.poll() is None
+
+
+def test_clean_up_succeeds_if_a_process_ends_just_before_it_is_killed(tmp_path, sleeper, monkeypatch):
+    def kill_too_late(pid, signum):
+        monkeypatch.undo()
+        sleeper.kill()
+        sleeper.wait()
+        raise ProcessLookupError
+
+    write_remains(tmp_path / "state", sleeper.pid, process_identity(sleeper.pid))
+    monkeypatch.setattr(os, "kill", kill_too_late)
+    clean_up(tmp_path / "state")
+    assert not (tmp_path / "state").exists()
+
+
+ENDS_AFTER_A_FORK = """
+import os, pathlib, sys, time
+from cluster.state import StateDirectory
+StateDirectory.claim(pathlib.Path(sys.argv[1]))
+if os.fork() == 0:
+    time.sleep(0.2)
+os._exit(0)
+"""
+
+
+def test_a_directory_is_not_live_if_only_a_forked_child_of_its_ended_owner_has_the_lock(tmp_path):
+    subprocess.run([sys.executable, "-c", ENDS_AFTER_A_FORK, tmp_path / "state"], check=True)
+    assert not is_live(tmp_path / "state")
 
 
 def test_a_directory_is_live_while_it_is_claimed(tmp_path):
