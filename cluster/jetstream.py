@@ -26,13 +26,13 @@ class BinaryMissing(Exception):
     """The program nats-server is not installed."""
 
 
-def find_binary() -> str:
+def find_binary(debian_place: str = DEBIAN_PLACE) -> str:
     """Return the path of nats-server.
 
     A program on PATH is preferred. Otherwise it is the one beside this Python interpreter, or the one of
     Debian's package, whose folder is not on the PATH of every user. Raises BinaryMissing if there is none.
     """
-    places = (None, sysconfig.get_path("scripts"), DEBIAN_PLACE)
+    places = (None, sysconfig.get_path("scripts"), debian_place)
     found = next(filter(None, (shutil.which("nats-server", path=place) for place in places)), None)
     if found is None:
         raise BinaryMissing(f"nats-server not found; install it in one of these ways: {WAYS_TO_INSTALL}")

@@ -8,10 +8,10 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-import jwt
-from jwt.types import Options
+if TYPE_CHECKING:
+    from jwt.types import Options
 
 # The key names the app and is not a secret. The secret is generated for each cluster.
 API_KEY = "proving-ground"
@@ -162,6 +162,9 @@ def authenticate(api_key: str | None, token: str | None, secret: str, clock_ahea
 
 
 def _claims(token: str, secret: str, clock_ahead_s: float) -> Mapping[str, Any]:
+    # PyJWT takes a third of the time that a command needs to start, and only nodes use it.
+    import jwt
+
     # PyJWT cannot be given a clock, but a negative leeway shifts its clock. With a clock that is ahead,
     # tokens expire earlier; with one that is behind, they become valid later. No other effect of a wrong
     # clock matters here.

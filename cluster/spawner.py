@@ -13,9 +13,16 @@ import json
 import os
 import signal
 import sys
+from importlib import import_module
 from pathlib import Path
 from types import FrameType
 from typing import Any, NoReturn
+
+# If aiohttp is installed, `nats` imports it for a transport that the nodes do not use. That takes a third of the start.
+if __name__ == "__main__":
+    sys.modules["aiohttp"] = None  # type: ignore[assignment]
+    import_module("nats")
+    del sys.modules["aiohttp"]
 
 from cluster.children import die_with_parent
 from cluster.node import NodeSettings
@@ -23,8 +30,13 @@ from cluster.process import run
 
 EXIT_FAILED = 1
 
+IMPORTED_LATER = ("jwt", "uvicorn.protocols.http.h11_impl", "uvicorn.lifespan.off", "encodings.idna")
+"""Modules that every node would import when it first uses them."""
+
 
 def main() -> None:
+    for name in IMPORTED_LATER:
+        import_module(name)
     if "--otlp" in sys.argv:
         import cluster.otlp  # noqa: F401 - imported for the nodes forked from here
     # Imported modules are never freed. After this call, the garbage collectors of the nodes skip them, and do

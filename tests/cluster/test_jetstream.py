@@ -31,16 +31,15 @@ def test_a_nats_server_is_found_on_path_then_beside_python_then_in_the_folder_of
     places = [tmp_path / name for name in ("path", "python", "debian")]
     monkeypatch.setenv("PATH", str(places[0]))
     monkeypatch.setattr("sysconfig.get_path", lambda *_: str(places[1]))
-    monkeypatch.setattr("cluster.jetstream.DEBIAN_PLACE", str(places[2]))
     for place in places:
         place.mkdir()
         (place / "nats-server").write_text("")
         (place / "nats-server").chmod(0o755)
     for place in places:
-        assert find_binary() == str(place / "nats-server")
+        assert find_binary(debian_place=str(places[2])) == str(place / "nats-server")
         (place / "nats-server").unlink()
     with pytest.raises(BinaryMissing):
-        find_binary()
+        find_binary(debian_place=str(places[2]))
 
 
 def test_acknowledged_messages_survive_the_loss_of_a_nats_server(

@@ -28,7 +28,7 @@ def collector():
             return
 
     server = ThreadingHTTPServer(("127.47.0.1", 0), Handler)
-    thread = threading.Thread(target=server.serve_forever)
+    thread = threading.Thread(target=server.serve_forever, args=(0.02,))
     thread.start()
     yield f"http://127.47.0.1:{server.server_port}", spans
     server.shutdown()
@@ -37,9 +37,9 @@ def collector():
 
 
 @pytest.fixture
-def three_nodes(start, cluster_of, tmp_path):
-    def go(otlp):
-        up = start(tmp_path / "state", "--net", 46, "--regions", "traced", "--otlp", otlp)
+def traced(start, cluster_of, tmp_path):
+    def go(otlp, nodes):
+        up = start(tmp_path / "state", "--net", 46, "--regions", "traced", "--nodes", nodes, "--otlp", otlp)
         up.wait_ready()
         return cluster_of(up, "traced")
 
@@ -56,10 +56,16 @@ def send_traced(cluster, user, channel=None):
     )
 
 
-def test_the_spans_accept_store_and_fan_out_join_the_callers_trace(collector, three_nodes, name):
+def test_the_spans_join_the_callers_trace_and_a_live_event_carries_that_of_its_node(
+    collector, traced, name, connected
+):
     address, spans = collector
-    cluster = three_nodes(address)
-    message = send_traced(cluster, name("alice")).json()["message"]["id"]
+    cluster, alice = traced(address, nodes=3), name("alice")
+    channel = cluster.make_channel(alice)
+    client = connected(cluster, alice, node=2)
+    cluster.watch(client, channel, node=2)
+    message = send_traced(cluster, alice, channel).json()["message"]["id"]
+    event = client.until(type="message.new")[-1]
     cluster.up.process.terminate()
     assert cluster.up.ended() == 0, "a node exports its remaining spans when it ends"
     joined = [(attributes, span) for attributes, span in spans if span.trace_id.hex() == TRACE]
@@ -74,26 +80,13 @@ def test_the_spans_accept_store_and_fan_out_join_the_callers_trace(collector, th
     assert (attributes["chat.node"], attributes["chat.build"]) == ("traced-1", "good-1")
     assert attributes["messaging.message.id"] == message
     assert all(attributes["service.name"] == attributes["chat.node"] for attributes, _ in joined)
+    own = dict(fan_outs)["traced-2"]
+    assert event["traceparent"] == f"00-{TRACE}-{own.span_id.hex()}-01"
+    assert event["span_start_ns"] == own.start_time_unix_nano
 
 
-def test_a_live_event_carries_the_span_of_the_node_that_sent_it(collector, three_nodes, name, connected):
-    address, spans = collector
-    cluster = three_nodes(address)
-    alice = name("alice")
-    channel = cluster.make_channel(alice)
-    client = connected(cluster, alice, node=2)
-    cluster.watch(client, channel, node=2)
-    send_traced(cluster, alice, channel)
-    event = client.until(type="message.new")[-1]
-    cluster.up.process.terminate()
-    assert cluster.up.ended() == 0
-    fan_outs = {attributes["chat.node"]: span for attributes, span in spans if span.name == "fan out"}
-    assert event["traceparent"] == f"00-{TRACE}-{fan_outs['traced-2'].span_id.hex()}-01"
-    assert event["span_start_ns"] == fan_outs["traced-2"].start_time_unix_nano
-
-
-def test_an_unreachable_collector_delays_neither_calls_nor_the_shutdown(three_nodes, name):
-    cluster = three_nodes("http://127.47.0.1:9")
+def test_an_unreachable_collector_delays_neither_calls_nor_the_shutdown(traced, name):
+    cluster = traced("http://127.47.0.1:9", nodes=1)
     assert send_traced(cluster, name("alice")).elapsed.total_seconds() < 8.0
     cluster.up.process.send_signal(15)
     assert cluster.up.ended() == 0

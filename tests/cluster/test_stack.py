@@ -12,6 +12,7 @@ import pytest
 
 from cluster.__main__ import describe
 from cluster.addresses import Layout
+from tests.proving import run_cluster
 
 SMALL = ("--regions", "lone", "--nodes", 1)
 
@@ -141,7 +142,9 @@ def test_up_can_reuse_the_state_directory_of_a_crashed_cluster(start, until, tmp
     leaves_nothing(again, 45)
 
 
-def test_a_node_that_dies_is_reported_and_shown_as_dead(start, run_cli, tmp_path, until):
+def test_a_node_that_dies_is_reported_and_a_deploy_restarts_it_or_fails_with_the_reason(
+    start, run_cli, tmp_path
+):
     up = start(tmp_path / "state", "--net", 45, *SMALL)
     os.kill(up.wait_ready()["regions"]["lone"]["nodes"]["lone-1"]["pid"], signal.SIGKILL)
     assert up.process.stdout is not None
@@ -150,17 +153,11 @@ def test_a_node_that_dies_is_reported_and_shown_as_dead(start, run_cli, tmp_path
     assert "dead" in run_cli("status", "--state", up.state).stdout
     assert run_cli("deploy", "--build", "good-2", "--state", up.state).returncode == 0
     assert "ready" in run_cli("status", "--state", up.state).stdout
-    up.process.terminate()
-    assert up.ended() == 0
 
-
-def test_a_deploy_fails_with_the_reason_if_a_node_cannot_start(start, run_cli, tmp_path):
-    up = start(tmp_path / "state", "--net", 45, *SMALL)
-    up.wait_ready()
     for file in (up.state / "log").iterdir():
         file.unlink()
     (up.state / "log").rmdir()
-    done = run_cli("deploy", "--build", "good-2", "--state", up.state)
+    done = run_cli("deploy", "--build", "good-1", "--state", up.state)
     assert done.returncode == 1
     assert "ended while starting: FileNotFoundError" in done.stdout
     up.process.terminate()
@@ -226,12 +223,17 @@ def test_a_limit_of_too_few_open_files_is_reported(run_cli, tmp_path):
         (("--regions", "a,b,a"), "a region is named twice"),
         (("--nodes", 0), "between 1 and 9 nodes"),
         (("--net", 240), "--net must be between"),
-        (("--build", "nonsense"), "unknown build 'nonsense'; there are good-1, good-2, local-fanout"),
         (("--wan-jitter-ms", 100), "--wan-jitter-ms must be between 0 and the delay"),
     ],
 )
-def test_invalid_options_are_refused(run_cli, tmp_path, arguments, error_output):
-    assert error_output in refused(run_cli, tmp_path, *arguments)
+def test_invalid_options_are_refused(tmp_path, arguments, error_output):
+    # These are refused before `up` changes its process, so they need none of their own.
+    assert error_output in refused(run_cluster, tmp_path, *arguments)
+
+
+def test_an_unknown_build_is_refused(run_cli, tmp_path):
+    error_output = refused(run_cli, tmp_path, "--build", "nonsense")
+    assert "unknown build 'nonsense'; there are good-1, good-2, local-fanout" in error_output
 
 
 def test_a_directory_with_other_files_is_left_unchanged(run_cli, tmp_path):
@@ -249,7 +251,7 @@ def test_down_succeeds_and_reports_it_if_there_is_no_cluster(run_cli, tmp_path):
     assert done.stdout == f"there is no cluster in {tmp_path / 'none'}; name its directory with --state\n"
 
 
-def test_help_contains_examples(run_cli):
+def test_help_contains_examples():
     for command in ((), ("up",), ("deploy",), ("fault",)):
-        text = run_cli(*command, "--help").stdout
+        text = run_cluster(*command, "--help").stdout
         assert "python -m cluster" in text
