@@ -627,8 +627,8 @@ BUGS = (
     Bug(
         "the gate names every message as an example but those that were lost",
         "judge/gate",
-        "if event.live is Live.OVERDUE:",
-        "if event.live is not Live.OVERDUE:",
+        "if event.live is OVERDUE:",
+        "if event.live is not OVERDUE:",
     ),
     Bug(
         "the pause that a gRPC collector asks for is ignored",

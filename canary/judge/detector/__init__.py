@@ -345,6 +345,8 @@ class Detector:
             shard.settle(event.heartbeat, event.route, event.live)
             if event.live is MISSED:
                 self._evaluate_soon(shard, event.at)
+        if shard.unlearned_settled < RELEARN_EVERY:
+            return findings
         return [*findings, *self._relearn(shard, event.at)]
 
     def _count_late(self, shard: "_Shard", event: Outcome, late: LateArrival) -> list[Trial]:
@@ -354,7 +356,7 @@ class Detector:
         return findings
 
     def _relearn(self, shard: "_Shard", at: float) -> Iterator[Tolerated]:
-        if shard.unlearned_settled >= RELEARN_EVERY and (learned := shard.relearn(at)):
+        if learned := shard.relearn(at):
             yield learned
 
     def _suspect_cutoff(self, now: float) -> SilenceCutoff:
@@ -376,7 +378,8 @@ class Detector:
             yield shard.change(Tier.SUSPECT, now, suspect_cutoff, evidence)
         if shard.tier is Tier.SUSPECT:
             page_cutoff = self._page_cutoff(now)
-            evidence = shard.evidence(page_cutoff)
+            if rounds >= self._page_rounds:  # a page ignores more silence, so its evidence is never higher
+                evidence = shard.evidence(page_cutoff)
             if sum(evidence.values()) >= self._page_rounds:
                 yield shard.change(Tier.PAGE, now, page_cutoff, evidence)
             elif rounds < SUSPECT_ENDS * self._suspect_rounds:
@@ -534,7 +537,8 @@ class _Shard:
             if slot != round_.slot or not round_.has_room(part):
                 round_ = self._next_round(slot)
             round_.join(part, due_at)
-            rounds.update(dict.fromkeys(part, round_))
+            for place in part:
+                rounds[place] = round_
 
     def overdue(self, event: Outcome) -> None:
         # From now on the heartbeat is evidence for a page, until it arrives.
@@ -564,7 +568,8 @@ class _Shard:
         self, heartbeat: HeartbeatId, route: Route, due_at: float, at: float, latency_s: float | None
     ) -> LateArrival | None:
         # `latency_s` is the latency without the delay that this agent itself caused. Returns None if it is normal.
-        self.catch_up()
+        if self._fast:
+            self.catch_up()
         slot = self.settle(heartbeat, route, ARRIVED).number
         self._trials.count(ARRIVAL, slot, (route,))
         return self._learn(self._learned[route], slot, due_at, at, latency_s)

@@ -176,7 +176,8 @@ def bet(scores: Scores, surprise: float) -> Scores:
 
 
 def mean(scores: Scores) -> float:
-    return min(sum(scores) / len(LOSSES), CEILING)
+    found = sum(scores) / len(LOSSES)
+    return found if found < CEILING else CEILING
 
 
 def _after_good_rounds(scores: Scores, rounds: int) -> Scores:

@@ -131,6 +131,8 @@ class Round:
         # one of them, or leaves one silent for so long: for P = 0.001 the result is 1000. `places` are the indexes of
         # the routes, and `cutoff` decides how much silence counts. None if none of the heartbeats can be held against
         # the shard, for example because the receivers had no session.
+        if self.arrived == len(self.live):
+            return 0.0
         joined = counted = 0
         missed = waiting = False
         newest_due_at = inf
@@ -161,13 +163,13 @@ class Round:
         # Heartbeats that arrived are included, because it is chance which of them did.
         if self._cutoff is not cutoff:
             self._cutoff, self._late = cutoff, {}
-        counted = [
-            place for place in places if self.live[place] is not None and self.live[place] is not EXCUSED
-        ]
-        for place in counted:
-            if place not in self._late:
-                self._late[place] = self._chance_of_silence(place, cutoff)
-        return sum([self.tolerated + self._late[place] for place in counted])
+        late, chances = self._late, []
+        for place in places:
+            if (live := self.live[place]) is not None and live is not EXCUSED:
+                if place not in late:
+                    late[place] = self._chance_of_silence(place, cutoff)
+                chances.append(self.tolerated + late[place])
+        return sum(chances)
 
     def _chance_of_silence(self, place: int, cutoff: SilenceCutoff) -> float:
         # The probability that a healthy heartbeat takes longer to arrive than this one has taken so far. `cutoff`

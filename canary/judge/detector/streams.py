@@ -11,7 +11,17 @@ from typing import NamedTuple
 
 from canary.events import Aspect, Route, Trial
 from canary.judge.detector.budget import RARE, Group
-from canary.judge.detector.evidence import HEALTHY, Miss, RoundCounter, Scores, SlotCounter, Stream, mean
+from canary.judge.detector.evidence import (
+    HEALTHY,
+    START,
+    Miss,
+    RoundCounter,
+    Scores,
+    SlotCounter,
+    Stream,
+    bet,
+    mean,
+)
 from canary.judge.detector.rounds import SETTLED, Round, SilenceCutoff
 
 ROUTE_EVIDENCE_MIN = 3600.0
@@ -87,12 +97,14 @@ class LiveStreams:
 
         `rounds` have no final result yet. `cutoff` decides how much the silence of their heartbeats counts.
         """
-        return [
-            stream.scores(
-                [found for one in rounds if (found := one.surprise(group.places, cutoff)) is not None]
-            )
-            for group, stream in self._each()
-        ]
+        found = []
+        for group, stream in self._each():
+            scores = stream.scores() if self._streams else START
+            for round_ in rounds:
+                if (surprise := round_.surprise(group.places, cutoff)) is not None:
+                    scores = bet(scores, surprise)
+            found.append(scores)
+        return found
 
     def evidence(self, rounds: Collection[Round], cutoff: SilenceCutoff) -> float:
         """Return the weighted sum of `scores`."""

@@ -41,7 +41,6 @@ from canary.events import (
     Event,
     HeartbeatId,
     Labels,
-    Live,
     Outcome,
     Probed,
     Rate,
@@ -54,6 +53,7 @@ from canary.events import (
     Unanswered,
     Verdict,
 )
+from canary.judge.detector.rounds import EXCUSED, EXPECTED, OVERDUE
 from canary.judge.gate.calls import Call, CallTest, ComparedCalls
 from canary.judge.gate.evidence import (
     BOUND,
@@ -221,6 +221,14 @@ class Decision:
     """The functions of the shards on which the candidate runs."""
 
 
+@dataclass(frozen=True, slots=True)
+class _Path:
+    """The stratum of a delivery, which is None unless it touches the candidate, and the tests in which it counts."""
+
+    stratum: Stratum | None
+    tests: tuple[LossTest, ...]
+
+
 class Gate:
     """Compares a new build with the other builds, to decide whether it works as well.
 
@@ -259,6 +267,8 @@ class Gate:
         self._candidate_test = LossTest(self._hypotheses)
         self._baseline_test = LossTest(self._hypotheses)
         self._strata: dict[Stratum, LossTest] = {}
+        self._paths: dict[tuple[str, str, bool], _Path] = {}
+        """By the builds of sender and receiver, and whether both are on one node."""
         self._candidate_sessions = LossTest(LossRange(SESSION_ENDS_TOLERATED, excluded_loss))
         self._baseline_sessions = LossTest(LossRange(SESSION_ENDS_TOLERATED, excluded_loss))
         self._latency_tolerance_ms = round(1000 * latency_tolerance_s, 3)
@@ -266,6 +276,7 @@ class Gate:
         self._calls = {call: (CallTest(), CallTest()) for call in Call}
         """On the candidate, and on the baseline."""
         self._functions = FunctionComparison(candidate, self._is_judged, probes)
+        self._has_probes = bool(probes)
         self._nodes = nodes
         self._slots: dict[str, int] = {}
         """By node, the last slot of the schedule in which it accepted a message."""
@@ -364,15 +375,15 @@ class Gate:
     # --- events ----------------------------------------------------------------------------------------------------
 
     def _observe_outcome(self, event: Outcome) -> None:
-        if event.live is Live.EXPECTED:
+        if event.live is EXPECTED:
             self._expect(event)
         elif message := self._open.get(event.heartbeat):
             message.update(event)
-            if event.live is Live.EXCUSED:
+            if event.live is EXCUSED:
                 self._excused += self._touches_candidate(event.labels)
             else:
                 self._routes[event.route] = event.labels
-            if event.live is Live.OVERDUE:
+            if event.live is OVERDUE:
                 self._remember_example(event.heartbeat, event.labels)
             self._close_settled()
 
@@ -430,9 +441,10 @@ class Gate:
         paths, baseline = dict[Stratum, list[Delivery]](), list[Delivery]()
         for route, latency_s in message.latencies.items():
             _, labels = message.routes[route]
-            if (stratum := self._stratum(labels)) is not None:
-                paths.setdefault(stratum, []).append(Delivery(labels, latency_s))
-            elif self._tests(labels):
+            path = self._path(labels)
+            if path.stratum is not None:
+                paths.setdefault(path.stratum, []).append(Delivery(labels, latency_s))
+            elif path.tests:
                 baseline.append(Delivery(labels, latency_s))
         self._latencies.add(message.due_at, paths, baseline)
 
@@ -465,7 +477,8 @@ class Gate:
             message = self._queue.popleft()
             del self._open[message.id]
             self._observe_active_slot(message)
-            self._observe_latencies(message)
+            if message.latencies:
+                self._observe_latencies(message)
             for test, result in self._results(message).items():
                 test.add(result.receivers, result.missing)
 
@@ -492,23 +505,34 @@ class Gate:
         builds = [end.build if end.build == self.candidate else baseline for end in (sender, receiver)]
         return Stratum(builds[0], builds[1], labels.same_node)
 
-    def _tests(self, labels: Labels) -> tuple[LossTest, ...]:
-        stratum = self._stratum(labels)
+    def _path(self, labels: Labels) -> _Path:
+        key = labels.sender.build, labels.receiver.build, labels.same_node
+        path = self._paths.get(key)
+        if path is None:
+            stratum = self._stratum(labels)
+            path = self._paths[key] = _Path(stratum, self._begin_tests(stratum, {key[0], key[1]}))
+        return path
+
+    def _begin_tests(self, stratum: Stratum | None, builds: set[str]) -> tuple[LossTest, ...]:
         if stratum is not None:
             return self._candidate_test, self._strata.setdefault(stratum, LossTest(self._hypotheses))
-        builds = {labels.sender.build, labels.receiver.build}
         if self.candidate in builds or not all(map(self._is_judged, builds)):
             return ()
         self._others |= builds
         return (self._baseline_test,)
 
+    def _tests(self, labels: Labels) -> tuple[LossTest, ...]:
+        return self._path(labels).tests
+
     def _results(self, message: OpenMessage) -> dict[LossTest, MessageResult]:
         if message.results is None:
-            message.results = {}
+            results = message.results = {}
             for live, labels in message.routes.values():
-                if live is not Live.EXCUSED:
-                    for test in self._tests(labels):
-                        message.results.setdefault(test, MessageResult()).count(live)
+                if live is not EXCUSED:
+                    for test in self._path(labels).tests:
+                        if test not in results:
+                            results[test] = MessageResult()
+                        results[test].count(live)
         return message.results
 
     # --- the decision ----------------------------------------------------------------------------------------------
@@ -531,6 +555,8 @@ class Gate:
         return self._functions.results(shards, has_baseline=bool(self._others))
 
     def _reason_for_functions(self) -> Reason | None:
+        if not self._has_probes:
+            return None
         results = {one.result for one in self._compared_functions()}
         if Comparison.BROKEN not in results and Comparison.IN_DOUBT in results:
             return None  # the candidate may break another function than the one that fails everywhere
@@ -550,9 +576,10 @@ class Gate:
         return sum(test.evidence_against for test in self._latencies.tests.values()) / STRATA_MAX
 
     def _failing_calls(self) -> Call | None:
-        return next(
-            (call for call, (own, _) in self._calls.items() if own.evidence >= len(Call) * BOUND), None
-        )
+        for call, (own, _) in self._calls.items():
+            if own.rate.missed and own.evidence >= len(Call) * BOUND:
+                return call
+        return None
 
     @staticmethod
     def _reason_for_calls(own: CallTest, beside: CallTest) -> Reason | None:

@@ -17,6 +17,7 @@ from math import ceil, log
 
 from canary.events import HeartbeatId, Labels, Live, Outcome, Rate, Route
 from canary.judge.detector.evidence import LOSSES
+from canary.judge.detector.rounds import EXPECTED, MISSED, OVERDUE, WAITING
 
 BOUND = 1000.0
 """Evidence that decides a test. A wrong rollback, and a wrong pass of one path, happen in one gate of this many at most."""
@@ -65,8 +66,8 @@ class MessageResult:
 
     def count(self, live: Live) -> None:
         self.receivers += 1
-        self.pending = self.pending or live is Live.EXPECTED
-        self.missing = self.missing or live in (Live.OVERDUE, Live.MISSED)
+        self.pending = self.pending or live is EXPECTED
+        self.missing = self.missing or live is OVERDUE or live is MISSED
 
     @property
     def is_known(self) -> bool:
@@ -78,7 +79,8 @@ class LossTest:
     """A sequential test of whether a build loses too many messages. Pass each result to `add`; read `evidence` at any time."""
 
     def __init__(self, hypotheses: LossRange) -> None:
-        self._hypotheses = hypotheses
+        self._tolerated = hypotheses.tolerated
+        self._clean_weight, self._missed_weight = hypotheses.clean, hypotheses.missed
         self._bets = [1.0] * len(LOSSES)
         """One e-value for each rate in `LOSSES`."""
         self._pass = 0.0
@@ -91,7 +93,7 @@ class LossTest:
     def add(self, receivers: int, missed: bool) -> None:
         """Add one message that had this number of receivers. `missed` is True if at least one did not get it in time."""
         self._bets = _bet(self._bets, self._surprise(receivers, missed))
-        self._pass += self._hypotheses.missed if missed else self._hypotheses.clean
+        self._pass += self._missed_weight if missed else self._clean_weight
         self.messages += 1
         self.missed += missed
         self.receivers += receivers
@@ -111,7 +113,7 @@ class LossTest:
 
     def clean_needed(self) -> int:
         """Return how many more messages must arrive without a loss before the candidate passes, or 0 if it has passed."""
-        return max(ceil((log(BOUND) - self._pass) / self._hypotheses.clean), 0)
+        return max(ceil((log(BOUND) - self._pass) / self._clean_weight), 0)
 
     @property
     def is_loss_likelier(self) -> bool:
@@ -129,7 +131,7 @@ class LossTest:
         return Rate(missed, self.messages + len(known))
 
     def _surprise(self, receivers: int, missed: bool) -> float:
-        return 1 / min(receivers * self._hypotheses.tolerated, 1.0) if missed else 0.0
+        return 1 / min(receivers * self._tolerated, 1.0) if missed else 0.0
 
 
 OpenResults = list[dict[LossTest, MessageResult]]
@@ -137,6 +139,11 @@ OpenResults = list[dict[LossTest, MessageResult]]
 
 
 def _bet(bets: Sequence[float], surprise: float) -> list[float]:
+    # Written out without a loop, because each message does this in each of its tests.
+    a, b, c, d, e = bets
+    qa, qb, qc, qd, qe = LOSSES
+    if not surprise:
+        return [a * (1 - qa), b * (1 - qb), c * (1 - qc), d * (1 - qd), e * (1 - qe)]
     # Without the limit, a long silence would cause an overflow.
     return [min(bet * (1 - q + q * surprise), EVIDENCE_MAX) for bet, q in zip(bets, LOSSES, strict=True)]
 
@@ -161,9 +168,9 @@ class OpenMessage:
 
     @property
     def is_settled(self) -> bool:
-        return not any(live in (Live.EXPECTED, Live.OVERDUE) for live, _ in self.routes.values())
+        return not any(live in WAITING for live, _ in self.routes.values())
 
     @property
     def is_missing(self) -> bool:
         """True if at least one receiver did not get this message in time. It may still arrive there."""
-        return any(live in (Live.OVERDUE, Live.MISSED) for live, _ in self.routes.values())
+        return any(live in (OVERDUE, MISSED) for live, _ in self.routes.values())

@@ -76,7 +76,7 @@ class LatencyTest:
     def add(self, pairs: Sequence[tuple[float, float]], slot: int, is_warm: bool) -> None:
         """Add one message of the period `slot`. `pairs` has latencies of the candidate, each with one of the baseline."""
         score = fmean(
-            (own > other + self._tolerance_s) - (other > own + self._tolerance_s) for own, other in pairs
+            [(own > other + self._tolerance_s) - (other > own + self._tolerance_s) for own, other in pairs]
         )
         self._scores.append(score)
         self._pairs += pairs
@@ -128,8 +128,9 @@ class LatencyComparison:
             for others, used_by in self._baseline.get(deliveries[0].labels.shard, ()):
                 if path not in used_by and (pairs := _pairs(deliveries, others)):
                     used_by.add(path)
-                    test = self.tests.setdefault(path, LatencyTest(self._tolerance_s))
-                    test.add(pairs, floor(due_at / self._period_s), is_warm)
+                    if path not in self.tests:
+                        self.tests[path] = LatencyTest(self._tolerance_s)
+                    self.tests[path].add(pairs, floor(due_at / self._period_s), is_warm)
                     break
 
     def _is_warm(self, deliveries: Sequence[Delivery], due_at: float) -> bool:
@@ -142,7 +143,8 @@ def _pairs(deliveries: Sequence[Delivery], baseline: Sequence[Delivery]) -> list
     # A delivery between nodes has one hop more than a delivery within a node. But a single baseline node has none between nodes.
     pairs = []
     for labels, latency_s in deliveries:
-        near = [one for one in baseline if _regions(one.labels) == _regions(labels)]
+        regions = _regions(labels)
+        near = [one for one in baseline if _regions(one.labels) == regions]
         alike = [one for one in near if one.labels.same_node == labels.same_node]
         pairs += [(latency_s, one.latency_s) for one in alike or near]
     return pairs

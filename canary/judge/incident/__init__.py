@@ -37,6 +37,7 @@ from canary.events import (
     IncidentChanged,
     IncidentId,
     Kind,
+    Labels,
     Looked,
     Measured,
     Outage,
@@ -60,7 +61,7 @@ from canary.judge.incident.cause import (
     usual_reason,
 )
 from canary.judge.incident.deliveries import IncidentDeliveries
-from canary.judge.incident.history import History, TrialChange, TrialRecord, source_of
+from canary.judge.incident.history import ARRIVED, History, TrialChange, TrialRecord, source_of
 from canary.judge.incident.nodes import Nodes
 from canary.judge.incident.scope import add_region, covers, matches, remove_region, rule_set, spell
 from canary.judge.incident.symptom import Claim, LookupResults, Symptom, tolerated_share
@@ -604,21 +605,21 @@ class _OpenIncident:
         if not symptom.scope.rules:
             return []
         recent = history.since(symptom.source, now - RECENT_S)
-
-        def is_own(trial: TrialRecord) -> bool:
-            return any(matches(place, trial.labels) for place in own)
-
         # Mostly there are none, and then only the failed trials need a look.
-        if not any(trial.shows(kind) and not is_own(trial) and symptom.is_counted(trial) for trial in recent):
+        failed = [
+            trial for trial in recent if (trial.live is not ARRIVED or trial.failed) and trial.shows(kind)
+        ]
+        foreign = _outside(own, failed)
+        if not foreign or not any(trial.labels in foreign and symptom.is_counted(trial) for trial in failed):
             return []
         inside, outside = list[TrialRecord](), list[TrialRecord]()
-        for trial in recent:
-            if symptom.is_counted(trial):
-                (inside if is_own(trial) else outside).append(trial)
+        foreign = _outside(own, recent)
+        for trial in filter(symptom.is_counted, recent):
+            (outside if trial.labels in foreign else inside).append(trial)
         if self._cause and self._cause.kind is kind:
             # So far the error texts of all faults were counted together.
             self._cause = dataclasses.replace(self._cause, reason=usual_reason(kind, inside))
-        results = [failed for trial in inside if (failed := trial.shows(kind)) is not None]
+        results = [result for trial in inside if (result := trial.shows(kind)) is not None]
         known = Rate(sum(results), len(results))
         return find_faults(kind, outside, symptom.labels(), symptom.tolerated, known)
 
@@ -666,6 +667,14 @@ class _OpenIncident:
         """Count the trials of the ended incident `other` here too, if they were due at `at` or later."""
         for symptom in self.symptoms.values():
             symptom.stop_excluding(other, at)
+
+
+def _outside(places: Iterable[Conjunction], trials: Iterable[TrialRecord]) -> set[Labels]:
+    # The labels of those trials that are in none of these places.
+    left = {trial.labels for trial in trials}
+    for place in places:
+        left = {labels for labels in left if not matches(place, labels)}
+    return left
 
 
 def _has_lookups(said: Incident | Symptom) -> bool:

@@ -8,7 +8,7 @@ which both sides see. All others have causes of their own.
 When in doubt the answer is one cause, because an incident too many wakes an operator for nothing.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence, Set
 from dataclasses import dataclass, replace
 from math import inf, log
@@ -102,12 +102,8 @@ def place_of(rule: Rule, labels: Collection[Labels]) -> Place:
 def _builds_elsewhere(nodes: Set[str], shards: Set[str], labels: Collection[Labels]) -> Set[str]:
     # The builds of the other servers in these shards. A rollout may have reached other shards too, so those count only if no other server
     # is left.
-    others = {
-        (one.shard in shards, end.build)
-        for one in labels
-        for end in (one.sender, one.receiver)
-        if _node(end) not in nodes
-    }
+    ends = {(one.shard, one.sender) for one in labels} | {(one.shard, one.receiver) for one in labels}
+    others = {(shard in shards, end.build) for shard, end in ends if _node(end) not in nodes}
     near = {build for is_near, build in others if is_near}
     return {"", UNKNOWN} | (near or {build for _, build in others})
 
@@ -191,11 +187,11 @@ def find_faults(
         known: the failure rate of the trials that are left out. If all `trials` are affected, it shows whether they fail more
             often than others.
     """
-    cells: dict[Labels, Rate] = {}
+    results: defaultdict[Labels, list[bool]] = defaultdict(list)
     for trial in trials:
         if (failed := trial.shows(kind)) is not None:
-            rate = cells.get(trial.labels, Rate(0, 0))
-            cells[trial.labels] = Rate(rate.missed + failed, rate.total + 1)
+            results[trial.labels].append(failed)
+    cells = {one: Rate(sum(each), len(each)) for one, each in results.items()}
     scope = explain(cells, tolerated, ASPECTS[kind])
     return [
         replace(

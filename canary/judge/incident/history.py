@@ -26,7 +26,8 @@ Only a loss below 2 % begins earlier than that before its alarm, and its last ni
 it. Trials of the other aspects are less frequent.
 """
 
-LIVE, EXPECTED = Aspect.LIVE, Live.EXPECTED
+LIVE, UNDELIVERED, UNMEASURED = Aspect.LIVE, Kind.UNDELIVERED, Kind.UNMEASURED
+EXPECTED, ARRIVED, OVERDUE, MISSED = Live.EXPECTED, Live.ARRIVED, Live.OVERDUE, Live.MISSED
 """Constants, because looking a member up in its class for each event costs measurable time."""
 
 DISORDER_S = 30.0
@@ -54,7 +55,7 @@ class TrialRecord(Struct, frozen=True, gc=False):
     @property
     def over(self) -> bool:
         # A heartbeat that has arrived may still get further faults.
-        return self.live is not Live.EXPECTED and self.live is not Live.OVERDUE
+        return self.live is not EXPECTED and self.live is not OVERDUE
 
     def shows(self, kind: Kind) -> bool | None:
         """Return whether this trial found this kind of failure, or None if that is not known yet.
@@ -62,21 +63,15 @@ class TrialRecord(Struct, frozen=True, gc=False):
         A heartbeat that is overdue counts as undelivered until it arrives.
         """
         live = self.live
-        if kind is Kind.UNDELIVERED:
-            return (
-                True
-                if live is Live.MISSED or live is Live.OVERDUE
-                else False
-                if live is Live.ARRIVED
-                else None
-            )
+        if kind is UNDELIVERED:
+            return False if live is ARRIVED else True if live is MISSED or live is OVERDUE else None
         if self.failed and kind in self.failed:
             return True
-        if kind is Kind.UNMEASURED:
-            return None if live is Live.EXPECTED else live is Live.EXCUSED
+        if kind is UNMEASURED:
+            return None if live is EXPECTED else live is Live.EXCUSED
         if self.failed and Kind.STALE in self.failed:
             return None  # it is not known yet whether the heartbeat was lost as well
-        return False if live is None or live is Live.ARRIVED else None
+        return False if live is None or live is ARRIVED else None
 
 
 TrialChange = tuple[Aspect, TrialRecord | None, TrialRecord]
@@ -157,18 +152,19 @@ class History:
 
     def _memory(self, source: Aspect) -> _Memory:
         # Returns the records of one type of check, with those of the postponed events.
-        memory = self._heartbeats if source is Aspect.LIVE else self._trials[source]
+        memory = self._heartbeats if source is LIVE else self._trials[source]
+        if not self._postponed[source].size and not (source is LIVE and self._deliveries.size):
+            return memory
         postponed = self._postponed[source].take()
         if source is LIVE:
             postponed += self._deliveries.take()
-        if postponed:
-            for event in sorted(postponed, key=lambda event: event.due_at):
-                if isinstance(event, Outcome):
-                    self._add_outcome(event, memory)
-                elif source is LIVE:
-                    self._add_fault(event, memory)
-                else:
-                    self._add_trial(event, memory)
+        for event in sorted(postponed, key=lambda event: event.due_at):
+            if isinstance(event, Outcome):
+                self._add_outcome(event, memory)
+            elif source is LIVE:
+                self._add_fault(event, memory)
+            else:
+                self._add_trial(event, memory)
         return memory
 
     def of(self, source: Aspect) -> Iterable[TrialRecord]:
@@ -178,16 +174,18 @@ class History:
     def since(self, source: Aspect, from_at: float) -> list[TrialRecord]:
         """Return the trials of one aspect that were due at `from_at` or later, oldest first."""
         found: list[TrialRecord] = []
-        for record in reversed(self._memory(source).values()):
-            if record.due_at < from_at - DISORDER_S:
-                break
+        stop_at = from_at - DISORDER_S
+        # The iterator of an `OrderedDict` would hash each key again. No key is ever moved, so `dict` has the same order.
+        for record in reversed(dict.values(self._memory(source))):
             if record.due_at >= from_at:
                 found.append(record)
+            elif record.due_at < stop_at:
+                break
         return found[::-1]
 
     def outcome(self, event: Outcome) -> TrialChange:
         """Store whether a heartbeat has arrived at one receiver. Returns the same as `trial`, with the aspect `Aspect.LIVE`."""
-        return self._add_outcome(event, self._memory(Aspect.LIVE))
+        return self._add_outcome(event, self._memory(LIVE))
 
     def trial(self, event: Trial) -> TrialChange:
         """Store a trial, and return its aspect, its previous record (or None) and its new record.
@@ -207,7 +205,7 @@ class History:
         failed = before.failed if before else _NOTHING
         after = TrialRecord(event.heartbeat, event.route, event.due_at, event.labels, event.live, failed)
         self._keep(memory, key, after)
-        return Aspect.LIVE, before, after
+        return LIVE, before, after
 
     def _add_fault(self, event: Trial, memory: _Memory) -> TrialChange:
         # The heartbeat may settle before or after this event. The labels of the event are the right ones: they name the session on

@@ -12,13 +12,13 @@ may cover the same cells. No data could tell them apart, so all of them are name
 Of many channels, those that stand out form one condition, `channel=a,b,c`, however many they are.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import reduce
 from heapq import nlargest
 from itertools import combinations
 from math import comb, inf, log
-from operator import and_, or_
+from operator import and_, attrgetter, or_
 
 from msgspec.structs import replace
 
@@ -30,19 +30,19 @@ RuleSet = tuple[frozenset[Conjunction], ...]
 """The rules of a scope without their rates."""
 
 ATTRIBUTES: Mapping[str, Callable[[Labels], str]] = {
-    "sender.build": lambda labels: labels.sender.build,
-    "sender.node": lambda labels: labels.sender.node,
-    "sender.region": lambda labels: labels.sender.region,
-    "sender": lambda labels: labels.sender.canary,
-    "receiver.build": lambda labels: labels.receiver.build,
-    "receiver.node": lambda labels: labels.receiver.node,
-    "receiver.region": lambda labels: labels.receiver.region,
-    "receiver": lambda labels: labels.receiver.canary,
-    "session": lambda labels: labels.session,
-    "shard": lambda labels: labels.shard,
-    "channel": lambda labels: labels.shape.channel,
-    "size": lambda labels: labels.shape.size,
-    "text": lambda labels: labels.shape.text,
+    "sender.build": attrgetter("sender.build"),
+    "sender.node": attrgetter("sender.node"),
+    "sender.region": attrgetter("sender.region"),
+    "sender": attrgetter("sender.canary"),
+    "receiver.build": attrgetter("receiver.build"),
+    "receiver.node": attrgetter("receiver.node"),
+    "receiver.region": attrgetter("receiver.region"),
+    "receiver": attrgetter("receiver.canary"),
+    "session": attrgetter("session"),
+    "shard": attrgetter("shard"),
+    "channel": attrgetter("shape.channel"),
+    "size": attrgetter("shape.size"),
+    "text": attrgetter("shape.text"),
     "same_node": lambda labels: _yes(labels.same_node),
     "same_region": lambda labels: _yes(labels.sender.region == labels.receiver.region),
     "same_build": lambda labels: _yes(labels.sender.build == labels.receiver.build),
@@ -211,12 +211,13 @@ class _Table:
     def _score(self, extension: int, depth: int) -> float:
         # How much better two failure rates, inside and outside these cells, fit the data than a single rate: the logarithm of a
         # likelihood ratio, less a price for each of the `depth` conditions that describe the cells.
-        inside = self.rate(extension)
+        inside = Rate(_count(extension, self._missed), _count(extension, self._total))
         outside = Rate(self.all.missed - inside.missed, self.all.total - inside.total)
-        if inside.share <= outside.share:
+        share, other_share = inside.share, outside.share
+        if share <= other_share:
             return -inf
-        apart = _log_likelihood(inside, inside.share)
-        apart += _log_likelihood(outside, max(outside.share, self._tolerated_loss))
+        apart = _log_likelihood(inside, share)
+        apart += _log_likelihood(outside, max(other_share, self._tolerated_loss))
         return apart - self._single_rate - depth * self._price
 
     def descriptions(self, extension: int) -> list[Conjunction]:
@@ -243,9 +244,10 @@ def _literals(cells: Cells, misses: Sequence[int], names: Iterable[str]) -> dict
     places: dict[Literal, list[int]] = {}
     for name in names:
         read = _channel_reader(cells) if name == "channel" else ATTRIBUTES[name]
-        for place, cell in enumerate(cells):
-            if value := read(cell):
-                places.setdefault((name, value), []).append(place)
+        by_value: defaultdict[str, list[int]] = defaultdict(list)
+        for place, value in enumerate(map(read, cells)):
+            by_value[value].append(place)
+        places |= {(name, value): found for value, found in by_value.items() if value}
     most_missed = nlargest(
         NAMES_MAX, places, key=lambda literal: sum(map(misses.__getitem__, places[literal]))
     )
@@ -299,10 +301,10 @@ def _broken_channels(rates: Mapping[str, Rate]) -> set[str]:
 def _bits(places: Iterable[int], size: int) -> int:
     """Return an int with the given bits set, such as 0b101 for the places 0 and 2. `size` is the number of bits."""
     # Parsing a binary number is faster than setting one bit after the other.
-    written = bytearray(b"0") * size
+    written, one = bytearray(b"0") * size, ord("1")
     for place in places:
-        written[size - 1 - place] = ord("1")
-    return int(written, 2)
+        written[place] = one
+    return int(written[::-1], 2)
 
 
 def _planes(numbers: list[int]) -> list[int]:
@@ -383,10 +385,11 @@ def covers(rule: Rule, labels: Labels) -> bool:
 
 def matches(conjunction: Conjunction, labels: Labels) -> bool:
     """Return True if a trial with these labels meets all conditions of `conjunction`."""
-    return all(
-        labels.shape.channel in value.split(",") if name == "channel" else ATTRIBUTES[name](labels) == value
-        for name, value in conjunction
-    )
+    for name, value in conjunction:
+        found = ATTRIBUTES[name](labels)
+        if found not in value.split(",") if name == "channel" else found != value:
+            return False
+    return True
 
 
 def rule_set(scope: Scope) -> RuleSet:

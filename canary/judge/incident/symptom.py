@@ -26,7 +26,6 @@ from canary.events import (
     IncidentId,
     Kind,
     Labels,
-    Live,
     Looked,
     Oracle,
     Rate,
@@ -35,7 +34,15 @@ from canary.events import (
     Settled,
     Verdict,
 )
-from canary.judge.incident.history import TrialRecord, source_of
+from canary.judge.incident.history import (
+    ARRIVED,
+    EXPECTED,
+    MISSED,
+    OVERDUE,
+    UNDELIVERED,
+    TrialRecord,
+    source_of,
+)
 from canary.judge.incident.scope import RuleSet, covers, explain, matches, rated, rule_set
 
 CELLS_MAX = 4000
@@ -181,7 +188,7 @@ class Symptom:
                 self._count(before, -1)
             if failed is not None:
                 self._count(after, +1)
-        if self.alarm is Kind.UNDELIVERED:
+        if self.alarm is UNDELIVERED:
             self._add_heartbeat(after)
         elif failed is not None and failed is not was:
             self._add_trial(after, failed)
@@ -212,9 +219,9 @@ class Symptom:
 
         It is not if it was due before the failure began, or if it belongs to a failure with another cause.
         """
-        if trial.due_at < self._counted_from(trial.labels.shard):
+        if trial.due_at < self._since.get(trial.labels.shard, self._since_first):
             return False
-        return not any(claim.takes(trial) for claim in self._claims.values())
+        return not self._claims or not any(claim.takes(trial) for claim in self._claims.values())
 
     def labels(self) -> Collection[Labels]:
         """Return the labels of all trials that count for this kind of failure, successful ones included."""
@@ -230,12 +237,14 @@ class Symptom:
     def _count(self, trial: TrialRecord, sign: int) -> None:
         # `sign` is +1 to add a check, and -1 to remove it because it is about to change.
         failed = trial.shows(self.alarm)
-        key = trial.route, trial.labels
         if failed is None or not self.is_counted(trial):
             return
-        if key not in self._counts and (sign < 0 or len(self._counts) >= CELLS_MAX):
-            return
-        cell = self._counts.setdefault(key, [0, 0])
+        key = trial.route, trial.labels
+        cell = self._counts.get(key)
+        if cell is None:
+            if sign < 0 or len(self._counts) >= CELLS_MAX:
+                return
+            cell = self._counts[key] = [0, 0]
         cell[0] += sign * failed
         cell[1] += sign
         if failed:
@@ -274,7 +283,7 @@ class Symptom:
     # --- recovery
 
     def _is_affected(self, trial: TrialRecord) -> bool:
-        if any(claim.concerns(trial) for claim in self._claims.values()):
+        if self._claims and any(claim.concerns(trial) for claim in self._claims.values()):
             return False
         route = trial.route
         if route in self.affected or route.sender in self._senders or route.receiver in self._receivers:
@@ -295,11 +304,11 @@ class Symptom:
     def _add_heartbeat(self, record: TrialRecord) -> None:
         assert record.heartbeat is not None
         affected = self._is_affected(record)
-        if affected and record.live in (Live.OVERDUE, Live.MISSED):
+        if affected and record.live in (OVERDUE, MISSED):
             # The quiet time begins when the last missing heartbeat was due: all later ones arrived, or may still arrive.
             self._recovery.fail(record.due_at)
         message = self._messages.get(record.heartbeat)
-        if affected and record.live is Live.EXPECTED:
+        if affected and record.live is EXPECTED:
             if message is None:
                 message = self._messages[record.heartbeat] = _AffectedMessage()
             message.open.add(record.route)
@@ -378,8 +387,8 @@ class Symptom:
         sums: dict[Labels, Rate] = {}
         for (_, labels), (failed, total) in self._counts.items():
             if total:
-                rate = sums.get(labels, Rate(0, 0))
-                sums[labels] = Rate(rate.missed + failed, rate.total + total)
+                rate = sums.get(labels)
+                sums[labels] = Rate(rate.missed + failed, rate.total + total) if rate else Rate(failed, total)
         return sums
 
     def _ends(self) -> tuple[set[CanaryName], set[CanaryName]]:
@@ -396,8 +405,14 @@ class Symptom:
         return (route for (route, _), (failed, _) in self._counts.items() if failed)
 
     def _failing_routes(self) -> Iterator[Route]:
+        # Yields those that are not yet in `affected`.
+        rules = self.scope.rules
         for (route, labels), (failed, _) in self._counts.items():
-            if failed and (not self.scope.rules or any(covers(rule, labels) for rule in self.scope.rules)):
+            if (
+                failed
+                and route not in self.affected
+                and (not rules or any(covers(one, labels) for one in rules))
+            ):
                 yield route
 
     def examples(self) -> tuple[HeartbeatId, ...]:
@@ -449,8 +464,8 @@ class _AffectedMessage:
     def settle(self, record: TrialRecord) -> None:
         if record.route in self.open:
             self.open.remove(record.route)
-            self.arrived |= record.live is Live.ARRIVED
-            self.missed |= record.live is Live.MISSED
+            self.arrived |= record.live is ARRIVED
+            self.missed |= record.live is MISSED
 
 
 class Recovery:
