@@ -3,6 +3,7 @@
 import heapq
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import cache, lru_cache
 from itertools import count
 from math import inf
 from random import Random
@@ -33,6 +34,7 @@ from canary.events import (
     Trial,
 )
 from canary.judge.detector import Detector
+from canary.judge.detector.rounds import ARRIVED, EXCUSED, EXPECTED, MISSED
 
 TEN_SECONDS = Heartbeats(period_s=1, deadline_s=10, pause_allowance_s=3)
 DEFAULT = Detection()
@@ -92,6 +94,16 @@ def evidence(live: float) -> float:
     return LIVE_WEIGHT * live + (1 - LIVE_WEIGHT) * mean(scores())
 
 
+@lru_cache(maxsize=256, typed=True)
+def heartbeat_id(sender: str, due_at: float) -> HeartbeatId:
+    return HeartbeatId(f"1.{sender}.{due_at}")
+
+
+@cache
+def labels_of(shard: str) -> Labels:
+    return Labels(shard, SOMEWHERE, SOMEWHERE)
+
+
 @dataclass
 class Rig:
     """Feeds one detector, either round by round with all outcomes at once, or along a simulated clock."""
@@ -112,9 +124,8 @@ class Rig:
         self.shard_of = {route: shard for shard, routes in self.routes.items() for route in routes}
 
     def tell(self, live: Live, route: Route, due_at: float, at: float) -> None:
-        labels = Labels(self.shard_of[route], SOMEWHERE, SOMEWHERE)
-        latency_s = at - due_at if live is Live.ARRIVED else None
-        heartbeat = HeartbeatId(f"1.{route.sender}.{due_at}")
+        latency_s = at - due_at if live is ARRIVED else None
+        heartbeat, labels = heartbeat_id(route.sender, due_at), labels_of(self.shard_of[route])
         self.findings += self.detector.observe(Outcome(heartbeat, route, live, due_at, at, latency_s, labels))
 
     def try_(
@@ -149,9 +160,9 @@ class Rig:
         """Play one heartbeat on every route and settle it within the round."""
         due_at = next(self.rounds) * self.heartbeats.period_s
         for route in self.shard_of:
-            self.tell(Live.EXPECTED, route, due_at, due_at)
+            self.tell(EXPECTED, route, due_at, due_at)
         for route in self.shard_of:
-            live = Live.EXCUSED if route in excused else Live.MISSED if route in missing else Live.ARRIVED
+            live = EXCUSED if route in excused else MISSED if route in missing else ARRIVED
             self.tell(live, route, due_at, due_at + 0.1)
         alarms = self.detector.advance(due_at + 0.2)
         self.alarms += alarms
@@ -238,7 +249,7 @@ class Clockwork:
 
     def run(self, until: float, stop: Tier | None = None) -> list[Alarm]:
         alarms: list[Alarm] = []
-        while not any(alarm.tier is stop for alarm in alarms):
+        while not (alarms and stop and any(alarm.tier is stop for alarm in alarms)):
             deadline = self.rig.detector.next_deadline()
             if not self.agenda or min(self.agenda[0][0], until if deadline is None else deadline) >= until:
                 break

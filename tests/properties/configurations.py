@@ -9,6 +9,7 @@ from canary.drivers.plugins import Drivers
 from canary.drivers.stream import CAPABILITIES
 
 ENVIRON = {"THE_SECRET": "s3cret"}
+DRIVERS = Drivers()
 
 names = st.from_regex(r"[a-z0-9]([a-z0-9-]{0,6}[a-z0-9])?", fullmatch=True)
 
@@ -24,7 +25,7 @@ class Written:
     regions: tuple[Region, ...]
 
     def parsed(self) -> Config:
-        return parse(self.text, ENVIRON, lambda path: "", Drivers())
+        return parse(self.text, ENVIRON, lambda path: "", DRIVERS)
 
 
 def toml(value: object) -> str:

@@ -1,6 +1,6 @@
 """The slow reference judge, and the histories that it judges."""
 
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from functools import cached_property
 
 from canary.config import Heartbeats
@@ -49,6 +49,10 @@ class Judge:
     history: list[Seen]
     heartbeat: Heartbeat
     route: Route
+    _: KW_ONLY
+    times: Heartbeats = TIMES
+    names: tuple[CanaryName, ...] = NAMES
+    """The members of the heartbeat's channel."""
 
     @cached_property
     def opening(self) -> int:
@@ -69,7 +73,7 @@ class Judge:
 
     @cached_property
     def deadline_at(self) -> float:
-        return self.began_at + TIMES.deadline_s
+        return self.began_at + self.times.deadline_s
 
     @cached_property
     def after_opening(self) -> list[Seen]:
@@ -102,13 +106,13 @@ class Judge:
     def oracle_says(self, oracle: Oracle) -> bool | None:
         if any(look.found for look in self.looks(oracle)):
             return True
-        patience_ends_at = self.deadline_at + TIMES.audit_window_s
+        patience_ends_at = self.deadline_at + self.times.audit_window_s
         return False if any(look.began_at >= patience_ends_at for look in self.looks(oracle)) else None
 
     def accepted(self) -> bool:
         answer = self.answer()
         said_so = answer is not None and isinstance(answer.fact, Acked)
-        return said_so or bool(self.receipts(NAMES)) or any(look.found for look in self.looks(*Oracle))
+        return said_so or bool(self.receipts(self.names)) or any(look.found for look in self.looks(*Oracle))
 
     def stored(self) -> bool | None:
         """Return the answer of the store; None if the only proof of an acceptance came after the store's last answer."""
@@ -116,13 +120,13 @@ class Judge:
         answer = self.answer()
         if said is not False or (answer is not None and isinstance(answer.fact, Acked)):
             return said
-        if any(look.found for look in self.looks(*Oracle)) or not self.receipts(NAMES):
+        if any(look.found for look in self.looks(*Oracle)) or not self.receipts(self.names):
             return said
-        patience_ends_at = self.deadline_at + TIMES.audit_window_s
+        patience_ends_at = self.deadline_at + self.times.audit_window_s
         asked_at = next(
             look.began_at for look in self.looks(Oracle.STORED) if look.began_at >= patience_ends_at
         )
-        return False if any(seen.fact.at <= asked_at for seen in self.receipts(NAMES)) else None
+        return False if any(seen.fact.at <= asked_at for seen in self.receipts(self.names)) else None
 
     def excuse_at_opening(self) -> Verdict | None:
         told = [

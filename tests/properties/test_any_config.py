@@ -6,14 +6,13 @@ from hypothesis import strategies as st
 
 from canary.config import Config, ConfigError, parse, seconds
 from canary.config.quantities import SECONDS
-from canary.drivers.plugins import Drivers
-from tests.properties.configurations import ENVIRON, Written, toml, written
+from tests.properties.configurations import DRIVERS, ENVIRON, Written, toml, written
 
 
 def read(text: str) -> Config | ConfigError:
     """Parse the text. Return the Config or the ConfigError; any other exception fails the test."""
     try:
-        return parse(text, ENVIRON, lambda path: "secret", Drivers())
+        return parse(text, ENVIRON, lambda path: "secret", DRIVERS)
     except ConfigError as error:
         return error
 

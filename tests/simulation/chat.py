@@ -165,8 +165,11 @@ class Node:
 class World:
     """All shards of a configuration, their nodes, and the links from each region to each shard."""
 
-    def __init__(self, config: Config, random: Random, clock: VirtualClock) -> None:
+    def __init__(
+        self, config: Config, random: Random, clock: VirtualClock, checks_missed_s: float | None = None
+    ) -> None:
         self.config = config
+        self.checks_missed_s = checks_missed_s or CHECKS_MISSED_S
         self.random = random
         self.clock = clock
         self.truth = Truth()
@@ -432,7 +435,7 @@ class Chat:
         node.sessions.append(session)
         self._world.enter(canary.name)
         if build.checkless:
-            self._world.clock.call_at(trio.current_time() + CHECKS_MISSED_S, session.miss_checks)
+            self._world.clock.call_at(trio.current_time() + self._world.checks_missed_s, session.miss_checks)
         try:
             yield session
         finally:

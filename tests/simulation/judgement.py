@@ -174,16 +174,7 @@ def judged(run: Run) -> Iterator[str]:
 
     Heartbeats that were under way while the agent was stopped are left out, because the judge assumes that time is always
     reported without delay."""
-    kept = properties.TIMES, properties.NAMES
-    properties.TIMES = run.config.heartbeat
-    properties.NAMES = tuple(canary.name for canary in run.plan.canaries)
-    try:
-        yield from list(_differences(run))
-    finally:
-        properties.TIMES, properties.NAMES = kept
-
-
-def _differences(run: Run) -> Iterator[str]:
+    names = tuple(canary.name for canary in run.plan.canaries)
     routes: dict[CanaryName, list[Route]] = {}
     for route in run.plan.routes:
         routes.setdefault(route.sender, []).append(route)
@@ -209,8 +200,9 @@ def _differences(run: Run) -> Iterator[str]:
             if any(stall.touches(opening.heartbeat.due_at, until_at + TOLD_S) for stall in run.stalls):
                 continue
             for route in routes[opening.heartbeat.sender]:
+                history = facts.history(name, route.receiver, until_at)
                 judge = properties.Judge(
-                    facts.history(name, route.receiver, until_at), opening.heartbeat, route
+                    history, opening.heartbeat, route, times=run.config.heartbeat, names=names
                 )
                 said = verdicts.get((name, route)), lives.get((name, route))
                 if said != (should := (judge.verdict(), judge.live())):
@@ -444,13 +436,13 @@ def ended_quietly(run: Run) -> Iterator[str]:
         yield f"the last heartbeats took {run.ended_at - run.stopped_at:.0f} s to settle, {patience_s:.0f} s are enough"
 
 
-def bounded(run: Run) -> Iterator[str]:
-    """Check that the watch has settled every heartbeat and holds no more entries than `HELD_MAX`."""
+def bounded(run: Run, held_max: int = HELD_MAX) -> Iterator[str]:
+    """Check that the watch has settled every heartbeat and holds no more entries than `held_max`."""
     assert run.watch is not None
     if run.watch.unsettled:
         yield f"{run.watch.unsettled} heartbeats are still open in the ledger"
-    if (held := entries(run.watch)) > HELD_MAX:
-        yield f"the judgement holds {held} entries; {HELD_MAX} is the bound"
+    if (held := entries(run.watch)) > held_max:
+        yield f"the judgement holds {held} entries; {held_max} is the bound"
 
 
 def entries(thing: object) -> int:

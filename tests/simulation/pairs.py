@@ -26,7 +26,7 @@ from canary.rehearsal.catalogue import Catalogue, Fault, parse_catalogue
 from canary.rehearsal.score import explanations
 from canary.testing.memory import GOOD, Build
 from tests.simulated import demo_config
-from tests.simulation import chat, disruptions
+from tests.simulation import disruptions
 from tests.simulation.chat import Chat, DirectSession, Node, World
 from tests.simulation.clock import VirtualClock
 from tests.simulation.disruptions import GOING_AWAY, Stage
@@ -237,11 +237,7 @@ class Played:
 def play(faults: Sequence[Placed], seed: int, catalogue: Catalogue) -> Played:
     """Play faults that begin within a second and end one after the other."""
     clock, played = VirtualClock(), Played()
-    kept, chat.CHECKS_MISSED_S = chat.CHECKS_MISSED_S, CHECKS_MISSED_S
-    try:
-        run_seeded(seed, clock, _play, faults, seed, catalogue.times.fit(demo_config()), clock, played)
-    finally:
-        chat.CHECKS_MISSED_S = kept
+    run_seeded(seed, clock, _play, faults, seed, catalogue.times.fit(demo_config()), clock, played)
     return played
 
 
@@ -250,7 +246,7 @@ async def _play(
 ) -> None:
     chance, stop = Random(seed), trio.Event()
     async with trio.open_nursery() as nursery:
-        world = World(config, Random(chance.random()), clock)
+        world = World(config, Random(chance.random()), clock, CHECKS_MISSED_S)
         world.chats = {shard.name: CatalogueChat(world, shard) for shard in config.shards}
         plan = make_plan(config, Random(seed), outsiders=True)
         offset_s = world.wall() - trio.current_time()

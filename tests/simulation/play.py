@@ -218,14 +218,16 @@ class Life:
 
     def of(self, *kinds: type[Any]) -> list[tuple[float, Any]]:
         """Return the events of these types in order, with separate ones for each batch."""
-        found, has_batches = list[tuple[float, Any]](), not {Outcome, Settled}.isdisjoint(kinds)
+        if {Outcome, Settled}.isdisjoint(kinds):
+            return [told for told in self.events if type(told[1]) in kinds]
+        found = list[tuple[float, Any]]()
         for told in self.events:
             at, event = told
-            if isinstance(event, kinds):
+            if type(event) in kinds:
                 found.append(told)
-            elif has_batches and isinstance(event, Deliveries) and Outcome not in kinds:
+            elif type(event) is Deliveries and Outcome not in kinds:
                 found += [(at, settled) for settled in map(event.arrivals.verdict, event.places)]
-            elif has_batches and isinstance(event, Expected | Deliveries):
+            elif type(event) is Deliveries or type(event) is Expected:
                 found += [(at, one) for one in event.events() if isinstance(one, kinds)]
         return found
 

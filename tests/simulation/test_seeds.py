@@ -132,7 +132,6 @@ def test_a_page_without_a_fault_and_a_fault_without_a_page_are_detected(disrupte
     assert list(paged_with_cause(disrupted))
 
 
-def test_a_judge_that_keeps_too_many_records_is_detected(disrupted: Run, monkeypatch: pytest.MonkeyPatch):
+def test_a_judge_that_keeps_too_many_records_is_detected(disrupted: Run):
     assert list(bounded(disrupted)) == []
-    monkeypatch.setattr("tests.simulation.judgement.HELD_MAX", 1000)
-    assert list(bounded(disrupted))
+    assert list(bounded(disrupted, held_max=1000))

@@ -75,15 +75,16 @@ class Story:
         self.changes: list[IncidentChanged] = []
         self.waiting: list[tuple[float, Live, Outcome]] = []
 
-    def play(self, seconds: int) -> list[IncidentChanged]:
+    def play(self, seconds: int, evaluate_every: int = 1) -> list[IncidentChanged]:
         before = len(self.changes)
-        for _ in range(seconds):
+        for second in range(1, seconds + 1):
             self._beat()
             for aspect, fails in self.tries.items():
                 self._try(aspect, fails)
             self.now += 1
             self._ripen()
-            self.changes += self.incidents.advance(self.now)
+            if second % evaluate_every == 0:
+                self.changes += self.incidents.advance(self.now)
         return self.changes[before:]
 
     def _beat(self) -> None:

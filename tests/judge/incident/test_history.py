@@ -14,7 +14,6 @@ from canary.events import (
     Route,
     Trial,
 )
-from canary.judge.incident import history
 from canary.judge.incident.history import History, TrialRecord
 
 ANN, BEN = CanaryName("ann"), CanaryName("ben")
@@ -88,9 +87,8 @@ def test_each_send_has_a_record_of_its_own():
     assert len(list(past.of(Aspect.SEND))) == 2
 
 
-def test_the_oldest_records_are_dropped_once_they_are_final(monkeypatch: pytest.MonkeyPatch):
-    monkeypatch.setattr(history, "RECENT_MAX", 3)
-    memory = History()
+def test_the_oldest_records_are_dropped_once_they_are_final():
+    memory = History(kept=3)
     for number in range(6):
         memory.outcome(outcome(number, Live.EXPECTED))
     assert len(list(memory.of(Aspect.LIVE))) == 6

@@ -23,7 +23,7 @@ from canary.events import (
     Scope,
     Trial,
 )
-from canary.judge.incident.symptom import CELLS_MAX, REASONS_MAX
+from canary.judge.incident.symptom import CELLS_MAX, MISSING_MAX, REASONS_MAX
 from tests.judge.incident.stories import OFFSET_S, Story
 from tests.places import (
     NEW_BUILD_TO_OTHER_NODE,
@@ -762,15 +762,16 @@ def test_the_examples_of_a_single_route_are_in_the_order_of_their_loss() -> None
     assert story.incident.examples == tuple(f"1.us-0-us.{due_at}" for due_at in range(4))
 
 
-def test_the_first_examples_are_kept_during_a_long_incident(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("canary.judge.incident.symptom.MISSING_MAX", 20)
+def test_the_first_examples_are_kept_during_a_long_incident() -> None:
     story = a_rollout_begun()
     first = story.incident.examples[:4]
-    story.play(50)
+    route, labels = next(iter(passages(story.places, story.builds).items()))
+    for number in range(MISSING_MAX):
+        heartbeat = HeartbeatId(f"many.{number}")
+        story.incidents.observe(Outcome(heartbeat, route, Live.MISSED, story.now, story.now, None, labels))
     story.page("sg", onset_at=10)
-    assert story.incident.examples[:4] == first
-    assert story.incident.examples[4].endswith(f".{story.now - 3:.0f}")
-    assert len(story.symptoms()[Kind.UNDELIVERED]._missing) == 20
+    assert story.incident.examples == (*first, heartbeat)
+    assert len(story.symptoms()[Kind.UNDELIVERED]._missing) == MISSING_MAX
 
 
 def test_a_shard_with_ever_new_node_names_does_not_fill_the_memory() -> None:
@@ -778,8 +779,8 @@ def test_a_shard_with_ever_new_node_names_does_not_fill_the_memory() -> None:
     numbers: Iterator[int] = count()
     story.builds = lambda place: f"B{next(numbers)}"
     story.loss = lambda labels: 1.0
-    story.play(60)
-    assert len(story.symptoms()[Kind.UNDELIVERED]._counts) <= CELLS_MAX
+    story.play(120, evaluate_every=40)
+    assert len(story.symptoms()[Kind.UNDELIVERED]._counts) == CELLS_MAX
 
 
 # --- a remote shard ------------------------------------------------------------------------------------------------
