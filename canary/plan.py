@@ -160,17 +160,14 @@ def make_plan(
         for receiver in canaries
         if sender.sends and receiver.member and sender.shard == receiver.shard
     )
-    sends = _sends_per_min(config)
+    groups = {shard.name: probe_groups(shard) for shard in config.shards}
+    sends = _sends_per_min(config, groups)
     loads = tuple(
         replace(_load(config, shard, canaries, senders), application_sends_per_min=sends[shard.application])
         for shard in config.shards
         if any(canary.shard == shard.name for canary in canaries)
     )
-    probes = {
-        shard: probe_groups(config.shard(shard))
-        for shard in (load.shard for load in loads)
-        if shard in sent_on
-    }
+    probes = {load.shard: groups[load.shard] for load in loads if load.shard in sent_on}
     problems = [problem for load in loads for problem in _excess(load, config)]
     problems += [problem for load in loads for problem in _excess_of_probes(load, probes.get(load.shard, ()))]
     problems += _long_names(config, canaries)
@@ -426,12 +423,12 @@ def _load(
     )
 
 
-def _sends_per_min(config: Config) -> dict[tuple[str, str], float]:
+def _sends_per_min(config: Config, groups: dict[str, list[ProbeGroup]]) -> dict[tuple[str, str], float]:
     # Returns the messages of all agents by `Shard.application`.
     agents = {region.name: 1 + len(region.instances) for region in config.regions}
     sends = defaultdict[tuple[str, str], float](float)
     for shard in config.shards:
-        probes = sum(group.messages / group.function.period_s for group in probe_groups(shard))
+        probes = sum(group.messages / group.function.period_s for group in groups[shard.name])
         per_s = len(shard.entries) / config.heartbeat.period_s + probes
         sends[shard.application] += 60 * per_s * agents.get(shard.region, 1)
     return sends

@@ -50,14 +50,13 @@ from canary.events import (
     Verdict,
 )
 from canary.fleet import Fleet
-from canary.journal import Author, JournalError, follow, open_journal, thread
+from canary.journal import Author, JournalError, follow, open_journal
 from canary.journal.maintenance import known_shards, read_windows, store_window
 from canary.judge.incident.maintenance import ENDED
 from canary.judge.watch import Watch
 from canary.outputs.alerts.peers import Peers
 from canary.outputs.feed import SelectiveView
 from canary.outputs.metrics.monitor import PushConfig
-from canary.outputs.traces import view as trace_links
 from canary.outputs.traces.collected import note_collector
 from canary.outputs.traces.process import TraceExport
 from canary.plan import make_plan
@@ -112,7 +111,7 @@ async def run(
 
 
 def two_runs(
-    journal: Path, first: Config, second: Config, second_s: float
+    journal: Path, first: Config, second: Config, second_s: float, first_s: float = PAGED_S
 ) -> tuple[list[Event], list[Event]]:
     """Run two agents on the same network: the first with a faulty node, the second after its repair."""
 
@@ -120,7 +119,7 @@ def two_runs(
         async with trio.open_nursery() as nursery:
             network = MemoryNetwork(own_regions().shards, 1, nursery)
             network.nodes["us-east-1"].build = LOCAL_FANOUT
-            before = await run(journal, first, network, PAGED_S)
+            before = await run(journal, first, network, first_s)
             network.nodes["us-east-1"].build = GOOD
             after = await run(journal, second, network, second_s)
             nursery.cancel_scope.cancel()
@@ -239,23 +238,28 @@ def test_an_agent_ends_when_every_output_has_all_events(tmp_path):
         assert follower.last_heartbeat() == 2 * 3
 
 
-def test_the_journal_names_its_agent_and_is_kept_as_long_as_configured(tmp_path, monkeypatch):
-    monkeypatch.setattr(thread, "PRUNE_EVERY", 10)
+def test_the_journal_names_its_agent_and_is_kept_as_long_as_configured(tmp_path):
     journal = tmp_path / "journal.sqlite"
-    config = dataclasses.replace(demo_config(), journal=Retention(keep_s=3.0))
+    config = dataclasses.replace(demo_config(), journal=Retention(keep_s=3600.0))
+    old, recent = (
+        replace(heartbeat(seq, -age_s), due_wall=BORN_WALL - age_s)
+        for seq, age_s in ((1, 3660.0), (2, 3540.0))
+    )
+    with open_journal(journal, "demo", BORN_WALL) as before:
+        before.append([closed(old), closed(recent)])
 
     async def main() -> None:
         async with trio.open_nursery() as nursery:
-            await run(journal, config, MemoryNetwork(config.shards, 1, nursery), for_s=10.0)
+            await run(journal, config, MemoryNetwork(config.shards, 1, nursery), for_s=3.0)
             nursery.cancel_scope.cancel()
 
     trio.run(main, clock=MockClock(autojump_threshold=0.002))
     with follow(journal) as follower:
         assert follower.author == Author("demo", gethostname(), canary.__version__, gethostname())
         assert follower.trace_view == config.traces.view
-        due = [row.closed.heartbeat.due_wall for row in follower.heartbeats_after(0, 1000)]
-        assert 2.0 < max(due) - min(due) < 6.0
-        assert follower.dropped()["heartbeats"] > 0
+        kept = {row.closed.heartbeat.id for row in follower.heartbeats_after(0, 1000)}
+        assert kept & {old.id, recent.id} == {recent.id}
+        assert follower.dropped()["heartbeats"] == 1
 
 
 async def test_an_agent_serves_its_metrics_while_it_runs(tmp_path, nursery):
@@ -358,34 +362,41 @@ def is_delivered(event: Event) -> bool:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="changes the user")
-@pytest.mark.parametrize("locked", ["journal.sqlite", "."])
-def test_an_agent_with_alerts_starts_although_it_cannot_read_its_journal(locked):
-    """As when `canary run` was started by root once, and is now started by its service."""
-    with TemporaryDirectory() as folder, Receiver() as receiver:
-        journal = Path(folder) / "journal.sqlite"
-        with open_journal(journal, "demo", 0.0):
-            pass
+def test_an_agent_with_alerts_starts_although_it_cannot_read_its_journal():
+    """As when `canary run` was started by root once, and is now started by its service.
+
+    One agent cannot read the file, another one the folder. They run side by side, because each waits 10 s at its end.
+    """
+
+    async def check_agent(journal: Path) -> None:
+        lines: list[str] = []
+        async with trio.open_nursery() as nursery:
+            network = MemoryNetwork(one_shard().shards, 1, nursery)
+            events = await run(journal, config, network, 100.0, say=lines.append, is_last=is_delivered)
+            nursery.cancel_scope.cancel()
+        assert any(map(is_delivered, events))
+        assert "events wait in memory" in lines[0]
+        assert len(lines) == 2  # the other one counts the events that are lost with the process
+
+    async def main() -> None:
+        async with trio.open_nursery() as nursery:
+            for journal in journals:
+                nursery.start_soon(check_agent, journal)
+
+    with TemporaryDirectory() as first, TemporaryDirectory() as second, Receiver() as receiver:
         oncall = Destination("oncall", "alertmanager", (Secret(receiver.url),))
         config = dataclasses.replace(demo_config(), alerts=Alerts((oncall,)))
-        Path(folder).chmod(0o755)
-        (Path(folder) / locked).chmod(0o700)
-        lines: list[str] = []
-
-        async def main() -> list[Event]:
-            async with trio.open_nursery() as nursery:
-                network = MemoryNetwork(one_shard().shards, 1, nursery)
-                events = await run(journal, config, network, 100.0, say=lines.append, is_last=is_delivered)
-                nursery.cancel_scope.cancel()
-            return events
-
+        journals = [Path(folder) / "journal.sqlite" for folder in (first, second)]
+        for journal, locked in zip(journals, ("journal.sqlite", "."), strict=True):
+            with open_journal(journal, "demo", 0.0):
+                pass
+            journal.parent.chmod(0o755)
+            (journal.parent / locked).chmod(0o700)
         os.seteuid(65534)
         try:
-            events = trio.run(main)
+            trio.run(main)
         finally:
             os.seteuid(0)
-    assert any(map(is_delivered, events))
-    assert "events wait in memory" in lines[0]
-    assert len(lines) == 2  # the other one counts the events that are lost with the process
 
 
 def test_an_incident_whose_routes_the_plan_no_longer_has_is_closed_with_that_reason(tmp_path):
@@ -567,9 +578,9 @@ def with_wrong_secret(config: Config, shard: str) -> Config:
 def test_a_shard_that_rejects_the_credentials_after_a_restart_does_not_end_the_agent(tmp_path):
     """The chat may be restored from a backup at this moment; the other shards are still monitored."""
     wrong = with_wrong_secret(own_regions(), "singapore")
-    _, after = two_runs(tmp_path / "journal.sqlite", own_regions(), wrong, second_s=30.0)
+    _, after = two_runs(tmp_path / "journal.sqlite", own_regions(), wrong, first_s=2.0, second_s=20.0)
     assert {event.heartbeat.shard for event in after if isinstance(event, Sent)} == {"us-east"}
-    rejected = {event.canary for event in after if isinstance(event, Detached) and event.at > 10}
+    rejected = {event.canary for event in after if isinstance(event, Detached)}
     assert any(name.endswith("singapore-1") for name in rejected)
 
 
@@ -581,9 +592,9 @@ def test_a_shard_that_rejects_the_credentials_of_the_first_run_is_an_error(tmp_p
 
 
 async def test_the_live_page_and_alerts_link_to_traces_only_while_the_collector_accepts_them(
-    tmp_path, monkeypatch
+    tmp_path, mock_clock
 ):
-    monkeypatch.setattr(trace_links, "READ_EVERY_S", 0.01)
+    mock_clock.rate = 100
     traces = Traces("http://example.com", view="http://traces/{trace_id}")
     plan = make_plan(dataclasses.replace(demo_config(), traces=traces), Random(1))
     watch = Watch(plan.config, plan.canaries, plan.routes, 0.0, lambda _: IncidentId("i1"))
@@ -595,11 +606,11 @@ async def test_the_live_page_and_alerts_link_to_traces_only_while_the_collector_
         monitor = _monitor(agent, watch, view, Peers())
         assert monitor is not None
         assert monitor.trace_view() == ""  # the exporter has not tried yet
-        with trio.fail_after(HANG_S):
+        with trio.fail_after(HANG_S * mock_clock.rate):
             for accepts, url in ((True, traces.view), (False, "")):
                 note_collector(journal, accepts)
                 while monitor.trace_view() != url:  # noqa: ASYNC110 - nothing signals it
-                    await trio.sleep(0.01)
+                    await trio.sleep(1)
 
 
 async def test_an_agent_that_exports_no_traces_links_to_none(tmp_path):

@@ -15,8 +15,8 @@ import ssl
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -24,6 +24,7 @@ from typing import Any
 
 import httpx
 import pytest
+import trio
 import trustme
 from click.testing import CliRunner
 from rich.console import Console
@@ -36,6 +37,7 @@ from canary.journal import open_journal
 from canary.judge.detector import promise
 from canary.plan import make_plan
 from canary.usage import usage_of
+from tests.cli.virtual_time import invoke_in_virtual_time
 from tests.outputs.receiver import Receiver
 from tests.outputs.records import closed, failed, heartbeat
 from tests.proving import (
@@ -436,12 +438,6 @@ class Friendly(Plain):
     status = 200
 
 
-class Busy(Plain):
-    """A proxy whose chat service is down."""
-
-    status = 503
-
-
 class Quiet(http.server.ThreadingHTTPServer):
     daemon_threads = True
 
@@ -463,28 +459,30 @@ def web_server(handler: type[Plain], tls: bool = False) -> Iterator[int]:
         server.shutdown()
 
 
-@contextmanager
-def not_http() -> Iterator[int]:
-    """Run a server that greets like an SSH server, and yield its port."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
+async def busy_proxy(stream: trio.SocketStream) -> None:
+    """Answer as a proxy whose chat service is down."""
+    page = b"<html>a page</html>"
+    await stream.receive_some()
+    await stream.send_all(
+        b"HTTP/1.1 503 Busy\r\nconnection: close\r\ncontent-length: %d\r\n\r\n%s" % (len(page), page)
+    )
 
-        def greet() -> None:
-            while True:
-                try:
-                    connection, _ = listener.accept()
-                except OSError:
-                    return
-                with connection:
-                    connection.sendall(b"SSH-2.0-OpenSSH_9.2\r\n")
-                    connection.recv(65536)
-                    connection.sendall(b"Invalid SSH identification string.\r\n")
-                    connection.shutdown(socket.SHUT_WR)
-                    while connection.recv(65536):
-                        pass  # closing earlier would send a reset, which can arrive before the text
 
-        threading.Thread(target=greet, daemon=True).start()
-        yield listener.getsockname()[1]
-        listener.shutdown(socket.SHUT_RDWR)
+async def ssh_server(stream: trio.SocketStream) -> None:
+    await stream.send_all(b"SSH-2.0-OpenSSH_9.2\r\n")
+    await stream.receive_some()
+    await stream.send_all(b"Invalid SSH identification string.\r\n")
+
+
+async def serve(listener: socket.socket, answer: Callable[[trio.SocketStream], Awaitable[None]]) -> None:
+    async def handle(stream: trio.SocketStream) -> None:
+        with suppress(trio.BrokenResourceError):
+            await answer(stream)
+            await stream.send_eof()
+            async for _ in stream:
+                pass  # closing earlier would send a reset, which can arrive before the text
+
+    await trio.serve_listeners(handle, [trio.SocketListener(trio.socket.from_stdlib_socket(listener))])
 
 
 NOT_OURS = "does not speak Stream Chat's protocol"
@@ -512,32 +510,34 @@ def test_a_shard_with_another_protocol_is_reported_in_one_line(regions, server, 
 def test_a_run_exits_if_the_shard_uses_another_protocol(regions, tmp_path):
     with web_server(Plain) as port:
         path = regions(text=GOOD.replace("127.0.0.1:1", f"127.0.0.1:{port}"))
-        done = on(path, "run", "--for", "20s", "--journal", tmp_path / "journal.sqlite", run=canary)
+        done = on(path, "run", "--for", "20s", "--journal", tmp_path / "journal.sqlite")
     assert done.code == 2
     (line,) = done.complaints
     assert NOT_OURS in line
 
 
 def test_a_check_of_an_unreachable_shard_is_inconclusive_and_gives_the_reason(regions):
-    done = on(regions(), "check")
+    done = on(regions(), "check", run=invoke_in_virtual_time)
     assert done.code == 3
     assert "INCONCLUSIVE us-east-at-us-east-1-check has no session (and 3 more)" in flat(done.stdout)
     assert "no answer from http://127.0.0.1:1/users" in flat(done.stdout)
 
 
 @pytest.mark.parametrize(
-    ("server", "complaint", "code"),
+    ("answer", "complaint", "code"),
     [
-        pytest.param(partial(web_server, Busy), "refused the canary: HTTP 503", 1, id="503"),
-        pytest.param(not_http, "no answer from", 3, id="SSH"),
+        pytest.param(busy_proxy, "refused the canary: HTTP 503", 1, id="503"),
+        pytest.param(ssh_server, "no answer from", 3, id="SSH"),
     ],
 )
 def test_a_check_waits_for_a_shard_that_may_still_be_starting_and_then_fails_if_it_answers(
-    regions, server, complaint, code
+    regions, answer, complaint, code
 ):
     """A server that closes connections without an answer looks the same as a shard that is starting."""
-    with server() as port:
-        done = on(regions(text=GOOD.replace("127.0.0.1:1", f"127.0.0.1:{port}")), "check")
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        port = listener.getsockname()[1]
+        path = regions(text=GOOD.replace("127.0.0.1:1", f"127.0.0.1:{port}"))
+        done = on(path, "check", run=invoke_in_virtual_time, server=partial(serve, listener, answer))
     assert done.code == code
     assert complaint in flat(done.stdout)
     assert f"127.0.0.1:{port}" in done.stdout
@@ -669,12 +669,16 @@ def test_a_check_of_a_healthy_shard_measures_every_route_and_exits_with_0(cluste
     assert done.json["took_s"] < DEADLINE_S, "the check waited although all heartbeats had arrived"
 
 
-def test_a_check_prints_a_table_and_a_diagnosis(cluster):
-    done = at(cluster, cluster.config(), "check")
+def test_a_check_prints_a_table_and_a_diagnosis_and_keeps_the_journal_that_the_option_names(
+    cluster, tmp_path
+):
+    kept = tmp_path / "check.sqlite"
+    done = at(cluster, cluster.config(), "check", "--journal", kept)
     assert done.code == 0
     assert "HEALTHY Every delivery was in time, on every route (18 of 18)." in flat(done.stdout)
     rows = [line for line in done.stdout.splitlines() if line.startswith("us-east-")]
     assert [row.count(" ms") for row in rows] == [3, 3, 3]
+    assert "DELIVERED" in invoke("trace", "--journal", kept).stdout
 
 
 def test_a_quiet_check_of_a_healthy_shard_prints_nothing_and_writes_its_report(cluster, tmp_path):
@@ -699,12 +703,6 @@ def test_a_check_on_a_terminal_shows_progress_and_then_only_the_result(cluster):
     assert "HEALTHY  Every delivery was in time" in result
 
 
-def test_a_check_keeps_its_journal_in_the_file_that_the_option_names(cluster, tmp_path):
-    kept = tmp_path / "check.sqlite"
-    assert at(cluster, cluster.config(), "check", "-q", "--journal", kept).code == 0
-    assert "DELIVERED" in invoke("trace", "--journal", kept).stdout
-
-
 def test_sigterm_ends_a_check_and_deletes_its_temporary_files(cluster, tmp_path):
     place = tmp_path / "temporary"
     place.mkdir()
@@ -717,10 +715,9 @@ def test_sigterm_ends_a_check_and_deletes_its_temporary_files(cluster, tmp_path)
     assert list(place.iterdir()) == []
 
 
-def test_a_check_above_its_latency_limit_exits_with_4_and_keeps_the_trace(cluster, tmp_path):
-    done = at(
-        cluster, cluster.config(), "check", "--max-p95", "0.1ms", "--json", run=canary, TMPDIR=str(tmp_path)
-    )
+def test_a_check_above_its_latency_limit_exits_with_4_and_keeps_the_trace(cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    done = at(cluster, cluster.config(), "check", "--max-p95", "0.1ms", "--json")
     assert (done.code, done.json["health"]) == (4, "slow")
     (latency,) = done.json["latencies"]
     assert latency["latency_ms"] > latency["limit_ms"] == 0.1
@@ -788,12 +785,13 @@ def test_a_wrong_api_key_is_reported_in_one_line(cluster, tmp_path):
         pytest.param(2, "this machine's clock is fast: set it", id="not yet valid"),
     ],
 )
-def test_an_expired_token_is_reported_as_a_wrong_clock_of_this_machine(cluster, tmp_path, hours, complaint):
+def test_an_expired_token_is_reported_as_a_wrong_clock_of_this_machine(
+    cluster, monkeypatch, hours, complaint
+):
     """Tokens are created when they are needed, so only a wrong clock causes an expired one."""
-    (tmp_path / "sitecustomize.py").write_text(
-        f"import time\nreal = time.time\ntime.time = lambda: real() + {hours * 3600}\n"
-    )
-    done = at(cluster, cluster.config(), "check", run=canary, PYTHONPATH=str(tmp_path))
+    real = time.time
+    monkeypatch.setattr(time, "time", lambda: real() + hours * 3600)
+    done = at(cluster, cluster.config(), "check")
     assert done.code == 2
     (line,) = done.complaints
     assert complaint in line
@@ -889,7 +887,9 @@ def test_a_run_with_a_time_limit_ignores_the_configured_listen_address(regions, 
     with socket.create_server(("127.0.0.1", 0)) as taken:
         configured = f'[metrics]\nlisten = "127.0.0.1:{taken.getsockname()[1]}"\n'
         path = regions(text=GOOD + configured)
-        done = on(path, "run", "--for", "1s", "--journal", tmp_path / "journal.sqlite")
+        done = on(
+            path, "run", "--for", "1s", "--journal", tmp_path / "journal.sqlite", run=invoke_in_virtual_time
+        )
     assert (done.code, "cannot listen" in done.stderr) == (3, False)
 
 
@@ -958,18 +958,29 @@ def test_a_gate_that_rolls_back_keeps_its_journal_and_names_the_command_for_a_tr
     cluster.order("deploy", "--build", "local-fanout", "--node", "us-east-2", "--pause", "0s")
     try:
         words = ["gate", "--candidate", "local-fanout", "--journal", tmp_path / "gate.sqlite"]
-        done = at(cluster, path, *words, run=canary)
+        done = at(cluster, path, *words)
     finally:
         cluster.order("deploy", "--build", "good-1", "--pause", "0s")
     assert done.code == 1, done.stdout
     named = [line.split() for line in done.stdout.splitlines() if line.startswith("its trace: canary trace ")]
-    shown = [canary(*words[3:]) for words in named]
+    shown = [invoke(*words[3:]) for words in named]
     assert any("UNDELIVERED" in one.stdout for one in shown), done.stdout
 
 
 def test_a_gate_without_a_reachable_shard_is_inconclusive_after_its_timeout(regions, tmp_path):
     report = tmp_path / "gate.xml"
-    done = on(regions(), "gate", "--candidate", "x", "--timeout", "2s", "--json", "--junit", report)
+    done = on(
+        regions(),
+        "gate",
+        "--candidate",
+        "x",
+        "--timeout",
+        "2s",
+        "--json",
+        "--junit",
+        report,
+        run=invoke_in_virtual_time,
+    )
     assert done.code == 3
     assert (done.json["answer"], done.json["reason"], done.json["exit"]) == (
         "inconclusive",
@@ -995,7 +1006,17 @@ def test_a_gate_promotes_a_good_build_on_the_real_cluster(cluster, tmp_path):
 
 
 def test_a_report_that_cannot_be_written_does_not_change_the_exit_code(regions):
-    done = on(regions(), "gate", "--candidate", "x", "--timeout", "1s", "--junit", "/nowhere/gate.xml")
+    done = on(
+        regions(),
+        "gate",
+        "--candidate",
+        "x",
+        "--timeout",
+        "1s",
+        "--junit",
+        "/nowhere/gate.xml",
+        run=invoke_in_virtual_time,
+    )
     assert done.code == 3
     assert done.complaints == ["cannot write /nowhere/gate.xml: No such file or directory"]
     assert done.stdout.splitlines()[-1].startswith("INCONCLUSIVE: no heartbeat passed a node that runs x")
@@ -1054,7 +1075,7 @@ def test_alerts_without_a_destination_is_an_error_with_the_remedy(regions):
 def test_config_needs_the_secrets_of_alert_destinations_and_check_does_not(regions):
     place = regions(text=ALERTED.replace("{url}", "http://127.0.0.1:1"))
     assert "the environment variable CHAT is not set" in on(place, "config").stderr
-    assert "CHAT" not in on(place, "check").stderr
+    assert "CHAT" not in on(place, "check", run=invoke_in_virtual_time).stderr
 
 
 def test_an_alert_receiver_that_others_can_listen_to_is_reported(regions):
@@ -1111,7 +1132,7 @@ def test_a_check_refuses_quiet_together_with_json(regions):
 
 
 def test_a_quiet_check_that_is_not_healthy_prints_only_the_diagnosis_and_the_next_step(regions):
-    done = on(regions(), "check", "--quiet")
+    done = on(regions(), "check", "--quiet", run=invoke_in_virtual_time)
     assert done.code == 3
     first, step = done.stdout.splitlines()
     assert first.startswith("INCONCLUSIVE  us-east-at-us-east-1-check has no session (and 3 more): ")

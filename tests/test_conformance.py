@@ -699,7 +699,7 @@ async def test_a_driver_that_cannot_decode_invalid_data_fails_the_check(
     name, network, monkeypatch, autojump_clock
 ):
     for module in (stream_session, stream_client, calls):
-        monkeypatch.setattr(module, "JUNK", ())
+        monkeypatch.setattr(module, "JUNK", ())  # the bug is inside the decoding, which no subclass reaches
     result = await run_check(check_named(name), Rig(SHARD, open_driver, network))
     assert result.standing is Standing.FAILED
     assert "unexpected exception DecodeError" in result.seen

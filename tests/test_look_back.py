@@ -31,7 +31,7 @@ def calm(tmp_path: Path) -> Path:
 
 
 def test_the_last_incident_becomes_a_page_and_one_sentence(journal, tmp_path):
-    done = canary("report", "--journal", journal, cwd=tmp_path)
+    done = invoke("report", "--journal", journal, cwd=tmp_path)
     assert done.code == 0, done.stderr
     sentence, where = done.stderr.splitlines()
     assert sentence.startswith("us-east: messages did not arrive, from 22:15:00 UTC for 1 min")
@@ -207,7 +207,7 @@ def test_the_trace_of_a_heartbeat_has_the_receivers_of_both_agents(two):
 def test_a_journal_that_cannot_be_read_is_named_and_the_others_are_shown(journal, tmp_path, command):
     (tmp_path / "broken.sqlite").write_bytes(b"no journal" * 1000)
     unreadable = ["--journal", tmp_path / "missing.sqlite", "--journal", tmp_path / "broken.sqlite"]
-    done = canary(*command, *unreadable, "--journal", journal, cwd=tmp_path)
+    done = invoke(*command, *unreadable, "--journal", journal, cwd=tmp_path)
     assert done.code == 3
     missing, broken, *_ = done.complaints
     assert missing == f"there is no journal at {tmp_path}/missing.sqlite; `canary run` writes one"

@@ -1,5 +1,7 @@
 """The generated pages of docs/reference/ are up to date."""
 
+from copy import deepcopy
+
 import pytest
 import yaml
 
@@ -40,17 +42,15 @@ def test_every_key_that_the_shipped_configuration_has_is_in_the_reference():
     }
 
 
-def test_a_key_without_a_sample_configuration_is_an_error(monkeypatch):
+def test_a_key_without_a_sample_configuration_is_an_error():
     samples = [sample.replace("runbook", "# runbook") for sample in reference.SAMPLES]
-    monkeypatch.setattr(reference, "SAMPLES", samples)
     with pytest.raises(SystemExit, match=r"Alerts\.runbook"):
-        PAGES["configuration.md"]()
+        reference._keys(samples)
 
 
-def test_a_key_without_a_description_is_an_error(monkeypatch):
-    monkeypatch.setattr(reference, "WORDS", {})
-    with pytest.raises(SystemExit, match=r"shards\.NAME\.url"):
-        PAGES["configuration.md"]()
+def test_a_key_without_a_description_is_an_error():
+    with pytest.raises(SystemExit, match=r"shards\.NAME\.new"):
+        reference._meaning("shards.NAME.new")
 
 
 def test_the_keys_of_a_driver_are_only_in_its_own_table():
@@ -63,12 +63,11 @@ def test_the_keys_of_a_driver_are_only_in_its_own_table():
             assert f"| `{option.name}` |" not in common
 
 
-def test_a_key_of_the_score_without_an_explanation_is_reported(monkeypatch):
-    said = reference.docstrings(canary.rehearsal.score)
+def test_a_key_of_the_score_without_an_explanation_is_reported():
+    said = deepcopy(reference.docstrings(canary.rehearsal.score))
     del said["Score"]["missed"]
-    monkeypatch.setattr(reference, "docstrings", lambda module: said)
     with pytest.raises(SystemExit, match=r"\['Score\.missed'\]"):
-        PAGES["score.md"]()
+        reference._score_text(said)
 
 
 def test_what_looks_like_markdown_is_shown_as_it_is():

@@ -5,10 +5,12 @@ import re
 import sys
 import tomllib
 from collections import Counter
+from collections.abc import Iterator
 from functools import cache
 from graphlib import TopologicalSorter
 from importlib.metadata import distributions
 from pathlib import Path
+from typing import NamedTuple
 
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
@@ -123,21 +125,42 @@ def part(path: Path) -> str:
     return path.relative_to(ROOT / "canary").parts[0].removesuffix(".py")
 
 
+def statements(node: ast.AST) -> Iterator[ast.AST]:
+    """Yield all statements inside a node, at any depth. `ast.walk` would also visit the expressions, which are ten times as many."""
+    for block in ("body", "orelse", "handlers", "finalbody", "cases"):
+        for child in getattr(node, block, ()):
+            yield child
+            yield from statements(child)
+
+
+class Outline(NamedTuple):
+    imports: list[ast.Import | ast.ImportFrom]
+    functions: list[tuple[int, int]]
+    """The first and the last line of each."""
+    lacks_docstring: bool
+
+
 @cache
-def nodes(path: Path) -> list[ast.AST]:
-    """Return all nodes of the syntax tree of a file. The first is the module."""
-    return list(ast.walk(ast.parse(path.read_text(encoding="utf-8"))))
+def outline(path: Path) -> Outline:
+    module = ast.parse(path.read_text(encoding="utf-8"))
+    nodes = list(statements(module))
+    functions = [node for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
+    return Outline(
+        [node for node in nodes if isinstance(node, ast.Import | ast.ImportFrom)],
+        [(node.lineno, node.end_lineno or 0) for node in functions],
+        bool(module.body) and not ast.get_docstring(module),
+    )
 
 
 @cache
 def imports(path: Path) -> list[str]:
     names = []
-    for node in nodes(path):
+    for node in outline(path).imports:
         if isinstance(node, ast.Import):
             names += [alias.name for alias in node.names]
-        elif isinstance(node, ast.ImportFrom) and node.module == "canary":
+        elif node.module == "canary":
             names += [f"canary.{alias.name}" for alias in node.names]
-        elif isinstance(node, ast.ImportFrom):
+        else:
             names.append(node.module or "")
     return names
 
@@ -192,15 +215,13 @@ def test_the_test_cluster_does_not_import_canary():
 
 def test_a_function_fits_on_a_screen():
     for path in CANARY + CLUSTER:
-        for node in nodes(path):
-            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-                assert (node.end_lineno or 0) - node.lineno < 70, f"{shown(path)}:{node.lineno}"
+        for first, last in outline(path).functions:
+            assert last - first < 70, f"{shown(path)}:{first}"
 
 
 def test_a_module_opens_with_its_contract():
     for path in CANARY + CLUSTER:
-        module = nodes(path)[0]
-        assert not module.body or ast.get_docstring(module), shown(path)
+        assert not outline(path).lacks_docstring, shown(path)
 
 
 def test_no_module_has_a_meaningless_name():

@@ -10,8 +10,9 @@ import ast
 import inspect
 import re
 import tomllib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import fields, is_dataclass
+from functools import cache
 from importlib import import_module
 from itertools import groupby
 from pathlib import Path
@@ -70,6 +71,7 @@ def prose(text: str) -> str:
     return "".join(part if part.startswith("`") else re.sub(r"([<>*_\[\]])", r"\\\1", part) for part in parts)
 
 
+@cache
 def docstrings(module: ModuleType) -> dict[str, dict[str, str]]:
     """Return the docstrings of a module's classes: {class: {field: docstring below the field, "": the class's own}}."""
     found: dict[str, dict[str, str]] = {}
@@ -278,13 +280,19 @@ DEFAULTS = {
 """What applies without the key, if that is not one of its values."""
 
 
-def configuration() -> str:
+def _keys(samples: Iterable[str]) -> dict[str, canary.config.Key]:
+    """Return the keys of the tables in `samples`, and those of every driver, by path. Raises SystemExit if one is missing."""
     keys: dict[str, canary.config.Key] = {}
     shards = [f'[shards.name]\nsecret_env = "A"\nurl = "http://a"\ndriver = "{name}"' for name in FIXED]
-    for sample in (*SAMPLES, *shards):
+    for sample in (*samples, *shards):
         for path, key in canary.config.keys(sample, DRIVERS).items():
             keys.setdefault(".".join("NAME" if part == "name" else part for part in path.split(".")), key)
     _must_be_whole(keys)
+    return keys
+
+
+def configuration() -> str:
+    keys = _keys(SAMPLES)
     shown = {path: key for path, key in keys.items() if key.words != "a table" or path in DEFAULTS}
     places = list(dict.fromkeys(["", *map(_section, shown)]))
     order = sorted(shown, key=lambda path: places.index(_section(path)))
@@ -358,6 +366,7 @@ def _driver_keys(driver: Capabilities) -> str:
     return f"### Keys of `{driver.name}`\n\n{table(('key', 'default', 'means'), rows)}" if rows else ""
 
 
+@cache
 def _field(path: str) -> tuple[type, str, Any]:
     """Return the record that holds the key's value, the name of its field there, and the field's type."""
     record: Any = canary.config.Config
@@ -673,7 +682,10 @@ The file contains one `Score`, with a `RegionScore` for each region.
 
 
 def score() -> str:
-    said = docstrings(canary.rehearsal.score)
+    return _score_text(docstrings(canary.rehearsal.score))
+
+
+def _score_text(said: dict[str, dict[str, str]]) -> str:
     records = (Score, RegionScore)
     names = [(record.__name__, name) for record in records for name in record.__struct_fields__]
     if undescribed := [f"{record}.{name}" for record, name in names if name not in said[record]]:

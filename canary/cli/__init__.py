@@ -88,6 +88,7 @@ def main() -> None:
         from canary.cli.held_signals import hold_signals  # here because Windows lacks these signals
 
         hold_signals()
+    gc.set_threshold(20_000)  # with the default of 700, collections take a tenth of the time of the imports
     atexit.register(gc.freeze)  # the last garbage collection would take a tenth of a second
     _open_closed_streams()
     for stream in (sys.stdout, sys.stderr):

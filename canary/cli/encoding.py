@@ -33,21 +33,21 @@ def file_reader(folder: Path) -> Callable[[str], str]:
     return read
 
 
-def read_text(path: Path) -> str:
+def read_text(path: Path, *, pipe_s: float = PIPE_S) -> str:
     """Read and decode a text file or a pipe.
 
     Raises OSError if it cannot be read, and ValueError if it is larger than 16 MB or no text. A pipe that is not closed
-    within 10 s is an OSError.
+    within `pipe_s` seconds is an OSError.
     """
     # Without O_NONBLOCK, opening a named pipe waits until it has a writer.
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     try:
-        is_pipe, end = stat.S_ISFIFO(os.fstat(descriptor).st_mode), time.monotonic() + PIPE_S
+        is_pipe, end = stat.S_ISFIFO(os.fstat(descriptor).st_mode), time.monotonic() + pipe_s
         os.set_blocking(descriptor, not is_pipe)
         data = bytearray()
         while len(data) <= FILE_BYTES_MAX:
             if is_pipe and not select([descriptor], [], [], max(0.0, end - time.monotonic()))[0]:
-                raise TimeoutError(0, f"this pipe was not written and closed within {PIPE_S:g} s")
+                raise TimeoutError(0, f"this pipe was not written and closed within {pipe_s:g} s")
             part = os.read(descriptor, 1 << 16)
             if not part:
                 return decode(bytes(data))

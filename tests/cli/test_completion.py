@@ -17,7 +17,7 @@ from canary.cli.completion import completion, incident_ids
 from canary.events import Change, IncidentChanged, trace_id
 from canary.journal import open_journal
 from tests.outputs.records import WALL_OFFSET_S, incident
-from tests.proving import CANARY, HANG_S, ROOT, canary
+from tests.proving import CANARY, HANG_S, ROOT, canary, invoke
 
 BASH = """\
 source "{script}"
@@ -39,7 +39,7 @@ def skip_without(shell: str) -> pytest.MarkDecorator:
 
 @pytest.fixture(scope="module")
 def scripts() -> dict[str, str]:
-    return {shell: canary("completion", shell).stdout for shell in ("bash", "zsh", "fish")}
+    return {shell: invoke("completion", shell).stdout for shell in ("bash", "zsh", "fish")}
 
 
 @pytest.fixture

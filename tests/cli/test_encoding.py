@@ -5,7 +5,6 @@ from threading import Thread
 
 import pytest
 
-from canary.cli import encoding
 from canary.cli.encoding import decode, file_reader, read_text
 
 TEXT = 'fleet = "zürich"\n# \U0001f426\n'
@@ -63,13 +62,12 @@ def test_a_named_pipe_is_read_once_when_its_writer_comes(tmp_path: Path):
 
 
 @pytest.mark.parametrize("has_writer", [False, True])
-def test_a_pipe_that_is_not_closed_in_time_is_an_error(tmp_path: Path, monkeypatch, has_writer: bool):
-    monkeypatch.setattr(encoding, "PIPE_S", 0.05)
+def test_a_pipe_that_is_not_closed_in_time_is_an_error(tmp_path: Path, has_writer: bool):
     os.mkfifo(tmp_path / "secret")
     end = os.open(tmp_path / "secret", os.O_RDWR) if has_writer else os.open(os.devnull, os.O_RDWR)
     os.write(end, b"half")
     with pytest.raises(TimeoutError, match="this pipe was not written and closed"):
-        read_text(tmp_path / "secret")
+        read_text(tmp_path / "secret", pipe_s=0.05)
     os.close(end)
 
 

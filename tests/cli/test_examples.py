@@ -3,8 +3,10 @@
 A command that would connect to something is stopped when it starts its event loop: it has then accepted its arguments.
 """
 
+import io
 import re
 import shlex
+import shutil
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -19,6 +21,7 @@ from canary.cli import cli
 from canary.events import IncidentChanged
 from canary.journal import open_journal
 from canary.journal.maintenance import agent_notes
+from tests.cli.virtual_time import SleeplessTime
 from tests.outputs.records import WALL_OFFSET_S, failed, heartbeat
 from tests.outputs.report.outages import outage
 
@@ -44,6 +47,11 @@ class Connecting(BaseException):
     """The command has started its event loop."""
 
 
+class Keyboard(io.BytesIO):
+    def isatty(self) -> bool:
+        return True
+
+
 def examples(command: click.Command) -> Iterator[str]:
     for block in re.findall(r"\x08\n(.*?)(?:\n\s*\n|\Z)", command.help or "", re.DOTALL):
         # An explanation follows two spaces, and a redirection is the shell's business.
@@ -60,15 +68,17 @@ def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(trio, "run", connect)
     monkeypatch.setattr("webbrowser.open", lambda _: True)
-    monkeypatch.setattr("canary.cli.actions.maintenance.CONFIRMED_WITHIN_S", 0.0)
-    monkeypatch.setattr("canary.cli.actions.config.promises", lambda *_: [])  # they take seconds
+    monkeypatch.setattr("canary.cli.actions.maintenance.time", SleeplessTime())
     for name in ("SECRET", "STREAM_SECRET", "SYNAPSE_SECRET"):
         monkeypatch.setenv(name, SECRET)
     (tmp_path / "key").write_text(SECRET)
     return tmp_path
 
 
-def write_journals(place: Path) -> None:
+@pytest.fixture(scope="module")
+def journals(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return a folder with the journals that the examples name."""
+    place = tmp_path_factory.mktemp("journals")
     events = [
         replace(one, incident=replace(one.incident, id="20201209T113006Z"))
         if isinstance(one, IncidentChanged)
@@ -82,6 +92,7 @@ def write_journals(place: Path) -> None:
             place / f"{name}.sqlite", "test", WALL_OFFSET_S, notes=agent_notes([], SHARDS)
         ) as journal:
             journal.append(events)
+    return place
 
 
 def test_every_command_has_an_example():
@@ -89,16 +100,15 @@ def test_every_command_has_an_example():
 
 
 @pytest.mark.parametrize("example", dict.fromkeys(examples(cli)))
-def test_an_example_runs_as_printed(place, monkeypatch, example):
+def test_an_example_runs_as_printed(place, journals, example):
     words, typed = shlex.split(example)[1:], SECRET
     if words[0] in ("incidents", "report", "trace", "maintenance"):
-        write_journals(place)
+        shutil.copytree(journals, place, dirs_exist_ok=True)
     if words[0] != "init":
         for name in ("regions", "mine", "ours"):
             (place / f"{name}.toml").write_text(CONFIG)
     elif len(words) == 1:  # it asks on a terminal
-        monkeypatch.setattr("click.testing._NamedTextIOWrapper.isatty", lambda _: True, raising=False)
-        typed = f"http://127.0.0.1:9\nstream\nkey\n{SECRET}\n"
+        typed = Keyboard(f"http://127.0.0.1:9\nstream\nkey\n{SECRET}\n".encode())
     try:
         done = CliRunner().invoke(cli, words, typed, catch_exceptions=False)
     except Connecting:

@@ -10,6 +10,7 @@ import pytest
 from canary.config import RecurringMaintenance
 from canary.journal import open_journal
 from canary.journal.maintenance import agent_notes
+from tests.cli.virtual_time import SleeplessTime
 from tests.journal.journals import written
 from tests.proving import ROOT, canary, canary_running, invoke, wait_until
 
@@ -19,8 +20,8 @@ DAILY = RecurringMaintenance("backup", "00:00", 3600.0, "UTC", "nightly\nbackup"
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch):
-    """Do not wait for an agent in tests without one."""
-    monkeypatch.setattr("canary.cli.actions.maintenance.CONFIRMED_WITHIN_S", 0.0)
+    """Wait for an agent in virtual time, because most tests have none."""
+    monkeypatch.setattr("canary.cli.actions.maintenance.time", SleeplessTime())
 
 
 @pytest.fixture
@@ -40,7 +41,7 @@ def test_maintenance_is_started_listed_and_ended(place):
     assert done.code == 0
     assert done.stdout.startswith("in effect  20")
     assert "  eu\n  new disks [" in done.stdout
-    assert "no running agent has confirmed this" in done.stderr
+    assert "no running agent has confirmed this within 5 s" in done.stderr
     (window,) = on(place, "list", "--json").json
     assert (window["shards"], window["why"], window["in_effect"]) == (["eu"], "new disks", True)
     assert window["end_wall"] - window["begin_wall"] == pytest.approx(1800.0)
@@ -133,7 +134,7 @@ def test_a_running_agent_confirms_maintenance_and_reports_its_end(tmp_path):
         event = agent.wait_event("maintenance", lambda one: not one["over"])
         assert event["window"]["why"] == "new disks"
         assert event["wall"] >= began - 1.0
-        assert canary("maintenance", "end", cwd=tmp_path).code == 0
+        assert on(tmp_path, "end").code == 0
         agent.wait_event("maintenance", lambda one: one["over"])
 
 

@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 
-from tests.proving import CANARY, HANG_S, ROOT, canary, canary_running, cluster_running, wait_until
+from tests.proving import CANARY, HANG_S, ROOT, canary, canary_running, cluster_running, invoke, wait_until
 from tests.terminal import terminal
 
 NET = 66
@@ -152,7 +152,7 @@ def test_an_agent_continues_when_the_reader_of_its_lines_is_gone(cluster, tmp_pa
     assert "standard output is closed (Broken pipe); the agent continues without it" in said
     assert "Traceback" not in said
     assert agent.returncode == 0  # deliveries were measured to the end, and all arrived
-    assert canary("trace", "--journal", journal).code == 0
+    assert invoke("trace", "--journal", journal).code == 0
 
 
 def test_an_agent_ends_when_its_terminal_is_closed(cluster, tmp_path):

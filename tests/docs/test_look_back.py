@@ -30,7 +30,8 @@ def test_the_how_to_has_all_thirteen_commands():
 
 
 @pytest.mark.parametrize("command", COMMANDS)
-def test_each_command_of_the_how_to_works(place, command):
+def test_each_command_of_the_how_to_works(place, monkeypatch, command):
+    monkeypatch.setattr("webbrowser.open", lambda _: True)
     with follow(place / "canary.sqlite") as journal:
         last = journal.last()
     assert last is not None
