@@ -15,11 +15,11 @@ from canary.config import Traces
 from canary.journal import open_journal
 from canary.judge.spotcheck.latency import LatencyLimit
 from canary.outputs.console.summary import diagnosis_text, summarise
-from canary.outputs.traces import process
 from canary.plan import make_plan
 from tests.outputs.collector import Collector
 from tests.outputs.console.summaries import limited
 from tests.outputs.records import closed, failed, heartbeat
+from tests.proving import HANG_S
 from tests.simulated import demo_config
 
 
@@ -28,18 +28,17 @@ from tests.simulated import demo_config
     [(200, True), (400, False), (503, False)],
     ids=["accepts", "refuses", "is down"],
 )
-async def test_the_journal_is_kept_unless_the_collector_has_all_traces(
-    tmp_path, monkeypatch, status, is_exported
-):
+async def test_the_journal_is_kept_unless_the_collector_has_all_traces(tmp_path, status, is_exported):
     """It is the only record of the failure otherwise."""
-    monkeypatch.setattr(process, "DRAIN_S", 1.0 if status == 503 else 60.0)
     file = CommandJournal(tmp_path / "journal.sqlite", is_kept=False)
     with open_journal(file.path, "demo", 0.0, trace_view="http://traces/{trace_id}") as journal:
         journal.append([failed(heartbeat())])
     # A collector that refuses an empty request too is not taken for one that refuses the spans.
     with Collector(lambda spans: status if spans or status == 503 else 200) as collector:
         config = replace(demo_config(), traces=Traces(endpoint=collector.endpoint))
-        check = SpotCheck(make_plan(config, Random(1)), "canary check")
+        check = SpotCheck(
+            make_plan(config, Random(1)), "canary check", export_s=1.0 if status == 503 else HANG_S
+        )
         found = summarise([failed(heartbeat())], {}, None)
         assert await check._has_exported(file, found, []) is is_exported
     assert file.is_kept is not is_exported

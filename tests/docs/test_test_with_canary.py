@@ -1,5 +1,6 @@
 """The tests on the page about testing with canary pass, and its table of faults names builds that exist."""
 
+import os
 import re
 import subprocess
 import sys
@@ -19,7 +20,8 @@ def test_the_tests_on_the_page_pass(tmp_path: Path):
     for name, fence in zip(names, fences, strict=True):
         (tmp_path / name).write_text(fence.content)
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "."]
-    ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
+    environ = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    ran = subprocess.run(command, cwd=tmp_path, env=environ, capture_output=True, text=True)
     assert ran.returncode == 0, ran.stdout
     assert "4 passed" in ran.stdout
 

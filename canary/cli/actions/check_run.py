@@ -22,7 +22,7 @@ from canary.judge.spotcheck.latency import LatencyLimit
 from canary.outputs.console.functions import function_text, having
 from canary.outputs.console.summary import FollowUp, Summary, forbidden_text, summarise
 from canary.outputs.traces.collected import collected_round_url, collected_url
-from canary.outputs.traces.process import TraceExport, export_rest
+from canary.outputs.traces.process import DRAIN_S, TraceExport, export_rest
 from canary.plan import Plan, shape_of
 from canary.probe_plan import ProbeGroup
 
@@ -73,6 +73,8 @@ class SpotCheck:
     beats: int = CHECK_BEATS
     """The number of heartbeats that each sender sends."""
     limits: Sequence[LatencyLimit] = ()
+    export_s: float = DRAIN_S
+    """How long the export of traces may take after the check."""
     _probed: list[Probed] = field(default_factory=list, init=False, compare=False)
     """The results of the probes of the last check."""
     _repeated: list[Probed] = field(default_factory=list, init=False, compare=False)
@@ -192,7 +194,7 @@ class SpotCheck:
         if traces.endpoint is None:
             return False
         export = TraceExport(journal.path, traces.endpoint, traces.protocol, traces.successes)
-        await export_rest(export, said.append)
+        await export_rest(export, said.append, within_s=self.export_s)
         examples = [example.heartbeat for example in summary.examples]
         return await trio.to_thread.run_sync(_are_collected, journal.path, examples)
 
