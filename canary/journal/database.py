@@ -265,7 +265,6 @@ def check_format(database: sqlite3.Connection, path: Path) -> None:
     Raises JournalMissing if it is empty, JournalDamaged if it is a journal with a damaged header, and JournalError if it is no
     journal or its format is too new.
     """
-    # A disk or a copy may have changed the header.
     try:
         (application,) = database.execute("PRAGMA application_id").fetchone()
         (version,) = database.execute("PRAGMA user_version").fetchone()

@@ -245,8 +245,9 @@ class Follower:
 
         `positions` limits the rows that are searched to those after the first and up to the second. `failed` selects the heartbeats
         with a failure (True) or without one (False).
+
+        The order is that in which these results were stored. The result does not change if an agent writes meanwhile.
         """
-        # The order is that in which these results were stored. The result does not change if an agent writes meanwhile.
         return self._database.query(
             f"SELECT body FROM heartbeats AS one WHERE {_ONLY[failed]} position > ?3 AND position <= ?4"
             " AND due_wall >= ?1 AND due_wall < ?2 AND NOT EXISTS"

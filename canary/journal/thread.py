@@ -164,7 +164,6 @@ class _WriterThread:
 
     async def run(self) -> None:
         """Run the thread until `close` ends it. Cancellation does not interrupt it, so all queued events are written."""
-        # Cancellation does not interrupt it, so every event that was queued before `close` is still written.
         # A limiter of its own: DNS lookups that hang may occupy all threads of the shared one.
         thread = trio.CapacityLimiter(1)
         with trio.CancelScope(shield=True):

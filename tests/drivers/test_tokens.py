@@ -241,9 +241,8 @@ async def test_a_failure_names_the_program_and_not_the_chat(
     issued, tmp_path, monkeypatch, nursery, mock_clock, script, reason
 ):
     async def let_the_time_run_out() -> None:
-        while not child.exists():
+        while not child.exists() or trio.lowlevel.current_statistics().seconds_to_next_deadline > COMMAND_S:
             await trio.to_thread.run_sync(time.sleep, 0.01)
-        await trio.testing.wait_all_tasks_blocked()
         mock_clock.jump(COMMAND_S)
 
     child = tmp_path / "child"
