@@ -213,8 +213,10 @@ def connect(path: Path, options: str) -> sqlite3.Connection:
 
     `options` are query parameters of an SQLite URI, such as `mode=rwc`. Raises sqlite3.OperationalError.
     """
+    uri = f"{path.absolute().as_uri()}?{options}"
+    # A transaction takes the write lock at its begin. SQLite does not wait for it in a transaction that has read already.
     return sqlite3.connect(
-        f"{path.absolute().as_uri()}?{options}", uri=True, timeout=BUSY_WAIT_S, check_same_thread=False
+        uri, uri=True, timeout=BUSY_WAIT_S, isolation_level="IMMEDIATE", check_same_thread=False
     )
 
 

@@ -1,6 +1,8 @@
 import os
 import signal
 import sqlite3
+import threading
+from contextlib import closing
 
 import pytest
 from msgspec.structs import replace
@@ -66,6 +68,18 @@ def test_a_result_that_comes_after_the_report_of_another_agent_is_marked_too(pat
         journal.append([closed(heartbeat(1)), closed(heartbeat(2)), failed_elsewhere(2)])
         rows = journal.heartbeats_after(0, 10)
     assert [(row.closed.heartbeat.seq, row.closed.failed_elsewhere) for row in rows] == [(1, True), (2, True)]
+
+
+def test_an_event_that_is_no_heartbeat_waits_while_a_reader_saves_its_cursor(path):
+    with opened(path) as journal, closing(sqlite3.connect(path, check_same_thread=False)) as reader:
+        reader.execute("INSERT INTO cursors VALUES ('traces', 0, 'heartbeats')")
+        saving = threading.Timer(0.1, reader.commit)
+        saving.start()
+        try:
+            journal.append([Stalled(100.0, 2.0, "too little CPU")])
+        finally:
+            saving.join()
+        assert len(journal.transitions_after(0, 10)) == 1
 
 
 def test_the_reports_of_other_agents_take_bounded_memory(path):
