@@ -116,12 +116,19 @@ class Rig:
     alarms: list[Alarm] = field(default_factory=list)
     findings: list[Alarm | Trial | Tolerated] = field(default_factory=list)
     """What `observe` returned."""
+    idle: tuple[str, ...] = ()
+    """Shards that get no heartbeats, and only take their share of the budget."""
 
     def __post_init__(self) -> None:
         self.detector = Detector(
             self.heartbeats, self.detection, self.routes, {shard: {Kind.UNDELIVERED} for shard in self.paging}
         )
-        self.shard_of = {route: shard for shard, routes in self.routes.items() for route in routes}
+        self.shard_of = {
+            route: shard
+            for shard, routes in self.routes.items()
+            if shard not in self.idle
+            for route in routes
+        }
 
     def tell(self, live: Live, route: Route, due_at: float, at: float) -> None:
         latency_s = at - due_at if live is ARRIVED else None
@@ -346,8 +353,10 @@ def false_pages(
 
 
 def rounds_to_page(
-    routes: dict[str, list[Route]], missing: Missing, runs: int, seed: int = 1
+    routes: dict[str, list[Route]], missing: Missing, runs: int, seed: int = 1, idle: tuple[str, ...] = ()
 ) -> tuple[float, float]:
     """Return the mean and the 99th percentile of the number of rounds until a page."""
-    delays = [Rig(routes).play_until(Tier.PAGE, missing, Random(f"{seed}.{run}")) for run in range(runs)]
+    delays = [
+        Rig(routes, idle=idle).play_until(Tier.PAGE, missing, Random(f"{seed}.{run}")) for run in range(runs)
+    ]
     return mean(delays), quantiles(delays, n=100, method="inclusive")[98]

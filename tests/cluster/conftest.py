@@ -181,9 +181,13 @@ class Cluster:
         """Deploy a build to one node."""
         self.request("deploy", build=build, regions=[], nodes=[f"{self.region}-{node}"], pause_s=0)
 
-    def delivery_log(self) -> list[dict[str, Any]]:
+    def delivery_log(self, what: str = "") -> list[dict[str, Any]]:
+        """Return the entries of all nodes, or only those of the type `what`."""
         files = Path(self.up.ready["log"]).glob("*.jsonl")
-        return [json.loads(line) for file in files for line in file.read_text().splitlines()]
+        entries = [
+            json.loads(line) for file in files for line in file.read_text().splitlines() if what in line
+        ]
+        return [entry for entry in entries if what in ("", entry["what"])]
 
     def token(self, user: str | None = None, secret: str | None = None, **claims: Any) -> str:
         """Return a token for a user, or a server token if `user` is None."""

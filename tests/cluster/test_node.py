@@ -414,7 +414,7 @@ def test_a_client_that_does_not_read_is_disconnected_without_a_gap_in_its_messag
 
 
 def _is_closed(cluster, connection):
-    closed = [line["connection"] for line in cluster.delivery_log() if line["what"] == "close"]
+    closed = [line["connection"] for line in cluster.delivery_log("close")]
     return connection in closed
 
 

@@ -7,6 +7,7 @@ each of its methods answers one question about the finished history.
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import pairwise, repeat
+from operator import add
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -65,9 +66,6 @@ CANARIES = [
 ]
 SESSION_DOWN_S = 3.0
 ROUTES = [Route(sender, receiver) for sender in SENDERS for receiver in NAMES]
-
-
-# --- the judge -----------------------------------------------------------------------------------------------------
 
 
 # --- the judge of trials -------------------------------------------------------------------------------------------
@@ -432,50 +430,54 @@ soon = st.integers(0, 4).map(lambda quarter: quarter / 4)
 ever = st.integers(0, 80).map(lambda quarter: quarter / 4)
 
 
-def answers(name: HeartbeatId, at: float) -> st.SearchStrategy[list[Seen]]:
-    kinds: list[Callable[[float], Fact]] = [
-        lambda when: Acked(name, when, "n1", "good-1"),
-        lambda when: Acked(name, when, "n3", "good-2"),
-        lambda when: Refused(name, when, "no"),
-        lambda when: Refused(name, when, "too often", excused=True),
-        lambda when: Unanswered(name, when, "timed out"),
-        lambda when: Unanswered(name, when, "a bug", bug=True),
-    ]
-    # Acknowledged more often than not, because most histories should be about accepted messages.
-    one = st.builds(
-        lambda kind, delay: [Seen(at + delay, kind(at + delay))],
-        st.sampled_from([kinds[0], kinds[0], *kinds]),
-        st.one_of(soon, ever),
-    )
-    return st.one_of(one, st.just([]))
+# The strategies for the facts about a heartbeat are built once, because building one takes longer than drawing from it.
+# They give functions, which take the id of the heartbeat and the time of its send.
+FactAfter = Callable[[HeartbeatId, float], Seen]
+
+ANSWERS: list[Callable[[HeartbeatId, float], Fact]] = [
+    lambda name, at: Acked(name, at, "n1", "good-1"),
+    lambda name, at: Acked(name, at, "n3", "good-2"),
+    lambda name, at: Refused(name, at, "no"),
+    lambda name, at: Refused(name, at, "too often", excused=True),
+    lambda name, at: Unanswered(name, at, "timed out"),
+    lambda name, at: Unanswered(name, at, "a bug", bug=True),
+]
 
 
-def receipts(name: HeartbeatId, at: float) -> st.SearchStrategy[list[Seen]]:
-    def receipt(receiver: CanaryName, delay: float, lag: float, intact: bool) -> Seen:
-        fact = Received(name, receiver, at + delay, Stamp.KERNEL, intact)
-        return Seen(at + delay + lag, fact)
-
-    intact = st.sampled_from([True, True, True, False])
-    one = st.builds(receipt, st.sampled_from(EVERYBODY), st.one_of(soon, ever), soon, intact)
-    everywhere = st.just([receipt(name, 0.25, 0.0, True) for name in NAMES])
-    return st.one_of(st.lists(one, max_size=4), st.builds(add, everywhere, st.lists(one, max_size=1)))
+def answer_after(kind: Callable[[HeartbeatId, float], Fact], delay: float) -> list[FactAfter]:
+    return [lambda name, at: Seen(at + delay, kind(name, at + delay))]
 
 
-def add(some: list[Seen], more: list[Seen]) -> list[Seen]:
-    return some + more
+def receipt_after(receiver: CanaryName, delay: float, lag: float, intact: bool) -> FactAfter:
+    return lambda name, at: Seen(at + delay + lag, Received(name, receiver, at + delay, Stamp.KERNEL, intact))
 
 
-def looks(name: HeartbeatId, at: float) -> st.SearchStrategy[list[Seen]]:
-    def look(oracle: Oracle, found: bool, delay: float, took: float, node: str, asker: CanaryName) -> Seen:
+def look_after(
+    oracle: Oracle, found: bool, delay: float, took: float, node: str, asker: CanaryName
+) -> FactAfter:
+    def look(name: HeartbeatId, at: float) -> Seen:
         began_at = at + delay
         return Seen(began_at + took, Looked(name, oracle, found, began_at, began_at + took, node, asker))
 
-    askers = st.sampled_from([*NAMES, *NAMES, CanaryName("")])
-    nodes = st.sampled_from(["n1", "n2"])
-    one = st.builds(look, st.sampled_from(Oracle), st.booleans(), ever, soon, nodes, askers)
-    # Several answers of no from one oracle, early and late, which is the case that the trials of look-ups are for.
-    never = st.builds(look, st.just(Oracle.STORED), st.just(False), ever, soon, nodes, askers)
-    return st.one_of(st.lists(one, max_size=5), st.lists(never, min_size=2, max_size=5))
+    return look
+
+
+# Acknowledged more often than not, because most histories should be about accepted messages.
+answer_kinds = st.sampled_from([ANSWERS[0], ANSWERS[0], *ANSWERS])
+answers = st.one_of(st.builds(answer_after, answer_kinds, st.one_of(soon, ever)), st.just([]))
+
+mostly = st.sampled_from([True, True, True, False])
+any_receipt = st.builds(receipt_after, st.sampled_from(EVERYBODY), st.one_of(soon, ever), soon, mostly)
+everywhere = st.just([receipt_after(name, 0.25, 0.0, True) for name in NAMES])
+receipts = st.one_of(
+    st.lists(any_receipt, max_size=4), st.builds(add, everywhere, st.lists(any_receipt, max_size=1))
+)
+
+askers, nodes = st.sampled_from([*NAMES, *NAMES, CanaryName("")]), st.sampled_from(["n1", "n2"])
+any_look = st.builds(look_after, st.sampled_from(Oracle), st.booleans(), ever, soon, nodes, askers)
+# Several answers of no from one oracle, early and late, which is the case that the trials of look-ups are for.
+never_stored = st.builds(look_after, st.just(Oracle.STORED), st.just(False), ever, soon, nodes, askers)
+looks = st.one_of(st.lists(any_look, max_size=5), st.lists(never_stored, min_size=2, max_size=5))
 
 
 @st.composite
@@ -483,16 +485,11 @@ def heartbeats(draw: st.DrawFn) -> list[Seen]:
     sender, seq, due_at = draw(st.sampled_from(SENDERS)), draw(st.integers(0, 19)), draw(clock)
     shape = Shape(draw(st.sampled_from(["c:a", "c:b"])))
     heartbeat = Heartbeat(HeartbeatId(f"e.{sender}.{seq}"), sender, "s", seq, due_at, due_at, shape)
-    if draw(st.integers(0, 5)) == 0:
-        at = due_at + draw(ever)
-        return [
-            Seen(at, Resumed(heartbeat, at)),
-            *draw(receipts(heartbeat.id, at)),
-            *draw(looks(heartbeat.id, at)),
-        ]
-    at = due_at + draw(soon)
-    facts = [draw(make(heartbeat.id, at)) for make in (answers, receipts, looks)]
-    return [Seen(at, Sent(heartbeat, at)), *(seen for part in facts for seen in part)]
+    is_resumed = draw(st.integers(0, 5)) == 0
+    at = due_at + draw(ever if is_resumed else soon)
+    opening = Resumed(heartbeat, at) if is_resumed else Sent(heartbeat, at)
+    facts = [*([] if is_resumed else draw(answers)), *draw(receipts), *draw(looks)]
+    return [Seen(at, opening), *(fact(heartbeat.id, at) for fact in facts)]
 
 
 def attached(canary: CanaryName, at: float, node: str = "n1") -> Seen:

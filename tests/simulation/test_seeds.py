@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 from dataclasses import replace
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -25,14 +26,15 @@ from tests.simulation.play import Life, Run, draw, simulate
 ROOT = Path(__file__).parent.parent.parent
 
 
+@cache
+def short(seed: int) -> Run:
+    return simulate(replace(draw(seed), hours=0.5, gap_rounds=5.0))
+
+
 @pytest.mark.parametrize("seed", [1, 2])
 def test_a_simulated_run_passes_all_checks(seed: int):
-    run = simulate(replace(draw(seed), hours=0.5, gap_rounds=5.0))
+    run = short(seed)
     assert failures(run) == [], run.options
-
-
-def short(seed: int) -> Run:
-    return simulate(replace(draw(seed), hours=0.3, gap_rounds=5.0))
 
 
 def digest(seed: int, hash_seed: str) -> str:
@@ -50,9 +52,9 @@ def digest(seed: int, hash_seed: str) -> str:
 
 
 def test_a_seed_gives_the_same_history_in_every_process():
-    here = short(4).digest()
-    assert digest(4, "1") == here
-    assert short(5).digest() != here
+    here = short(1).digest()
+    assert digest(1, "1") == here
+    assert short(2).digest() != here
 
 
 # --- the checks detect wrong results -----------------------------------------------------------------------------------------------

@@ -16,6 +16,7 @@ from tests.simulated import demo_config
 
 DEMO = make_plan(demo_config(), Random(1))
 LIKE_THE_DEMO = grid(shards=2, senders=3, receivers=6)
+WITHOUT_LOSS = ("shard-1",)
 
 
 @pytest.fixture(scope="module")
@@ -42,14 +43,14 @@ def test_each_loss_rate_has_delays_for_one_route_one_sender_and_all_routes(demo:
     [
         (0.66, LossExtent.ROUTE, one_route(0.66), 200),
         (0.2, LossExtent.ROUTE, one_route(0.2), 80),
-        (0.05, LossExtent.SHARD, lambda random, _, routes: independently(0.05)(random, 0, routes[:18]), 60),
+        (0.05, LossExtent.SHARD, independently(0.05), 60),
     ],
     ids=["66 % of one route", "20 % of one route", "5 % of one shard"],
 )
 def test_the_promised_delay_matches_the_detector_in_rounds(
     demo: Promise, share: float, reach: LossExtent, missing: Missing, runs: int
 ) -> None:
-    rounds, _ = rounds_to_page(LIKE_THE_DEMO, missing, runs)
+    rounds, _ = rounds_to_page(LIKE_THE_DEMO, missing, runs, idle=WITHOUT_LOSS)
     promised = page(demo, share, reach).mean_s - DEMO.config.heartbeat.pause_allowance_s
     # half a period before the first heartbeat, and as much silence after the last
     assert promised == pytest.approx(rounds, rel=0.15)
