@@ -344,6 +344,7 @@ def test_a_place_has_the_servers_at_the_end_that_the_rule_names() -> None:
     [
         ((Kind.DETACHED, "receiver.node=us-1"), (Kind.UNACKED, "sender.node=us-1"), True),
         ((Kind.DETACHED, "receiver.node=us-1"), (Kind.UNACKED, "sender.node=us-2"), False),
+        ((Kind.LATE, "receiver.node=us-1"), (Kind.DUPLICATED, "sender.node=us-1"), True),
         ((Kind.UNACKED, "shard=us"), (Kind.STALE, "receiver.node=us-2"), True),
         ((Kind.UNACKED, "shard=us"), (Kind.STALE, "receiver.node=sg-2"), False),
         ((Kind.DUPLICATED, "shard=us"), (Kind.STALE, "receiver.node=us-2"), False),
