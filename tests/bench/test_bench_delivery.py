@@ -22,7 +22,8 @@ from prometheus_client.registry import Collector
 from canary.agent import frozen_heap
 from canary.events import Closed, Event, EventHandlers, Fact, Received, Settled, Verdict
 from canary.fleet.judging import FactQueue
-from canary.journal import open_journal, thread, write_journal
+from canary.journal import open_journal, write_journal
+from canary.journal.thread import WriterLimits
 from canary.judge.batches import Batch, Completed, flat
 from canary.judge.own_health.selfcheck import TICK_S
 from canary.judge.watch import Watch
@@ -80,15 +81,15 @@ def deliveries(moments: list[Moment]) -> int:
     return sum(isinstance(fact, Received) for _, facts in moments for fact in facts)
 
 
-async def test_cost_of_a_delivery(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(thread, "WRITE_EVERY_S", WRITE_EVERY_S)
+async def test_cost_of_a_delivery(tmp_path: Path) -> None:
+    limits = WriterLimits(write_every_s=WRITE_EVERY_S)
     plan = fleet(SHARDS)
     watch, metrics = watch_over(plan), counting(plan)
     costs: dict[str, list[float]] = {part: [] for part in BARS}
     ratios: dict[str, list[float]] = {part: [] for part in BARS}
     verdicts, heartbeats = set[Verdict](), 0
     with open_journal(tmp_path / "journal.sqlite", "bench", WALL_OFFSET_S) as journal:
-        async with write_journal(journal, print, 86_400.0, 10**9) as put:
+        async with write_journal(journal, print, 86_400.0, 10**9, limits=limits) as put:
             for moments in by_second(traffic(plan, 120 if FULL else 20)):
                 count = deliveries(moments)
                 times = [time.thread_time()]

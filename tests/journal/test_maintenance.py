@@ -5,11 +5,12 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
+import trio.testing
 from msgspec.structs import replace
 
 from canary.config import RecurringMaintenance
 from canary.events import MaintenanceChanged, MaintenanceWindow
-from canary.journal import JournalUnwritable, file, follow, maintenance, open_journal
+from canary.journal import JournalUnwritable, follow, maintenance, open_journal
 from canary.journal.maintenance import (
     MaintenanceReporter,
     agent_notes,
@@ -17,7 +18,7 @@ from canary.journal.maintenance import (
     read_windows,
     store_window,
 )
-from tests.journal.journals import full_disk, opened, written
+from tests.journal.journals import AT_EACH_CALL, full_disk, opened, written
 from tests.outputs.records import incident_changed
 from tests.proving import HANG_S
 
@@ -36,9 +37,8 @@ def test_a_window_that_another_process_stores_survives_the_agent(path):
         assert read_windows(journal, NOW + 1.0) == []
 
 
-def test_a_window_survives_the_replacement_of_a_deleted_journal(path, monkeypatch):
-    monkeypatch.setattr(file, "CHECK_EVERY_S", 0.0)
-    with opened(path) as journal:
+def test_a_window_survives_the_replacement_of_a_deleted_journal(path):
+    with opened(path, intervals=AT_EACH_CALL) as journal:
         store_window(journal, WINDOW, NOW)
         path.unlink()
         journal.maintain()
@@ -91,8 +91,12 @@ def test_a_window_that_cannot_be_decoded_is_ignored(path):
 # --- the report to the agent -------------------------------------------------------------------------------------------
 
 
+RATE = 100
+"""Trio's clock runs this many times as fast as real time."""
+
+
 class Reporting:
-    """A reporter with a clock that only the test moves."""
+    """A reporter with a wall clock that only the test moves."""
 
     def __init__(self, path) -> None:
         self.now_wall = NOW
@@ -112,14 +116,15 @@ class Reporting:
         return self._receive.statistics().current_buffer_used
 
     async def next(self) -> tuple[MaintenanceWindow, bool]:
-        with trio.fail_after(HANG_S):
+        with trio.fail_after(HANG_S * RATE):
             changed = await self._receive.receive()
         return changed.window, changed.over
 
 
 @pytest.fixture(autouse=True)
-def look_often(monkeypatch):
-    monkeypatch.setattr(maintenance, "CHECK_S", 0.01)
+def fast_clock():
+    """The clock must not jump, because the journal is read in a thread."""
+    return trio.testing.MockClock(rate=RATE)
 
 
 async def test_maintenance_in_effect_is_reported_before_the_agent_judges(path):
@@ -161,7 +166,7 @@ async def test_maintenance_ends_also_while_the_journal_cannot_be_read(path):
         async with Reporting(path).running() as reporting:
             assert await reporting.next() == (WINDOW, False)
             path.rename(path.with_name("elsewhere"))
-            await trio.sleep(0.1)
+            await trio.sleep(10 * maintenance.CHECK_S)
             assert reporting.reported() == 0
             reporting.now_wall = WINDOW.end_wall
             assert await reporting.next() == (WINDOW, True)
@@ -169,7 +174,6 @@ async def test_maintenance_ends_also_while_the_journal_cannot_be_read(path):
 
 async def test_maintenance_ends_also_while_the_disk_does_not_answer(path, monkeypatch):
     answers = threading.Event()
-    monkeypatch.setattr(maintenance, "READ_S", 0.01)
     with opened(path) as journal:
         store_window(journal, WINDOW, NOW)
         reporting = Reporting(path)
