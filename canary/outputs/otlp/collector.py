@@ -1,7 +1,7 @@
 """Sends requests to an OTLP collector over HTTP or gRPC, and decides what each answer means for the data.
 
 The rules are those of the OTLP specification: `docs/specification.md` in the repository open-telemetry/opentelemetry-proto.
-The exporters of OpenTelemetry's SDK for Python (1.45) are not used. Over HTTP they count every answer
+The exporters of OpenTelemetry's SDK for Python (1.45) are not used, only its encoder. Over HTTP they count every answer
 below 400 as success, also a web page. Over gRPC they discard the answer, and with it the number of rejected spans.
 """
 
@@ -23,13 +23,13 @@ import trio
 from google.protobuf.message import DecodeError, Message
 from google.rpc.error_details_pb2 import RetryInfo  # type: ignore[import-untyped]
 from google.rpc.status_pb2 import Status  # type: ignore[import-untyped]
+from opentelemetry.exporter.otlp.proto.common.trace_encoder import encode_spans
 from opentelemetry.sdk.trace import ReadableSpan
 
 import canary as package
 from canary.backoff import retry_after_s
 from canary.config.proxies import Proxy, UnusableProxy
 from canary.http.body import read_body
-from canary.outputs.otlp.encoding import encode_spans
 from canary.outputs.otlp.settings import PORTS, OtlpSettings, read_settings
 from canary.outputs.proxies import grpc_proxy_options, httpx_proxy, proxy_to, with_proxy
 from canary.outputs.text import quoted
