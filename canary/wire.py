@@ -105,7 +105,7 @@ def heartbeat_id(epoch: str, sender: str, seq: int) -> HeartbeatId:
 
 
 def longest_id(sender: str) -> HeartbeatId:
-    """Return the longest id that a heartbeat of this sender can have."""
+    """Return the longest id that a heartbeat of this sender can have, for sequence numbers below 10**9."""
     # An epoch is a time in milliseconds as hex digits: eleven until the year 2527. A sender needs years for 10**9 heartbeats.
     return heartbeat_id("f" * 11, sender, 10**9 - 1)
 

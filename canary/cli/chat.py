@@ -236,7 +236,7 @@ HEAD = """\
 # Made by `canary init`. `canary config` checks this file and shows the load that it causes.
 # `canary config --example` prints an example that explains every key.
 
-# Heartbeats (test messages) contain this name. Canaries (test clients) ignore those of other fleets.
+# Each heartbeat contains this name. Canaries ignore the heartbeats of other fleets.
 fleet = "canary"
 
 [heartbeat]

@@ -60,9 +60,9 @@ def read_text(path: Path, *, pipe_s: float = PIPE_S) -> str:
 def decode(data: bytes) -> str:
     r"""Decode the content of a text file in UTF-8 or UTF-16, without its byte order mark and with `\n` line ends.
 
-    Raises ValueError, with a text that says what to do, if the file has another encoding.
+    UTF-16 without a mark is recognised by its NUL bytes. Raises ValueError, with a text that says what to do, if the file
+    has another encoding.
     """
-    # UTF-16 without a mark is recognised by its NUL bytes.
     mark = next((mark for mark in _MARKS if data.startswith(mark)), b"")
     encoding = _MARKS.get(mark, "utf-8")
     if not mark and b"\0" in data[:4]:

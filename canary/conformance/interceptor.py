@@ -118,29 +118,31 @@ class InterceptingNetwork:
         return self._network.wall()
 
     def way(self, url: httpx.URL) -> httpx.URL:
-        # The URL to which the driver's request for `url` is really sent: at the address `leads_to` if that is set,
-        # otherwise `url` with `https` if the chat uses it.
+        """Return the URL to which the driver's request for `url` is really sent.
+
+        It is at the address `leads_to` if that is set. Otherwise it is `url`, with `https` if the chat uses it.
+        """
         if self.leads_to is not None:
             return url.copy_with(host=self.leads_to[0], port=self.leads_to[1])
         return url.copy_with(scheme="https") if address_of(str(url)) in self._secure else url
 
     def loses(self, said: str) -> bool:
-        # Data from the driver is dropped if it contains one of the texts in `lost`. The texts that were found are
-        # removed.
+        """Return True if the driver's data contains a text of `lost`, and so must be dropped. Remove the texts found from `lost`."""
         found = {text for text in self.lost if text in said}
         self.lost -= found
         return bool(found)
 
     def spoil_of(self, said: str) -> Spoil | None:
-        # The entry of `spoil_after` whose text the driver's data contains, or None. The entry is removed, so that it
-        # applies once.
+        """Remove and return the entry of `spoil_after` whose text the driver's data contains, or return None."""
         found = next((text for text in self.spoil_after if text in said), None)
         return None if found is None else self.spoil_after.pop(found)
 
     def heard(self, words: bytes, spoil: Spoil | None, is_said: bool = True) -> bytes:
-        # Returns what the driver receives. `spoil` is None for `self.spoil`. `is_said` is False for the handshake and
-        # the control frames of a websocket: they can be withheld, but not changed. Raises ConnectionCut or
-        # DataWithheld.
+        """Return what the driver receives. Raises ConnectionCut or DataWithheld.
+
+        `spoil` is None for `self.spoil`. `is_said` is False for the handshake and the control frames of a websocket: they
+        can be withheld, but not changed.
+        """
         spoil = spoil or self.spoil
         if not words or not (is_said or spoil is withhold):
             return words
@@ -286,7 +288,7 @@ class _Piece:
     """False for the handshake and the control frames (such as ping) of a websocket."""
 
     def encode(self, data: bytes) -> bytes:
-        # `data` replaces the data of this piece.
+        """Encode this piece with `data` in place of its own data."""
         if self.frame is None:
             return data
         return Frame(self.frame.opcode, data, self.frame.fin).serialize(mask=False)

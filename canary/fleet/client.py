@@ -157,9 +157,9 @@ class Client:
     def sign_of_life(self) -> Alive | None:
         """Return when data last arrived on the session, or None if nothing new has. Call this every 0.5 s.
 
-        Heartbeats do not count, because each of them is reported separately.
+        Heartbeats do not count, because each of them is reported separately. Data on a replaced session does not count,
+        because it does not prove that the new one works.
         """
-        # Signs of life of a replaced session do not prove that the new one works.
         if (
             self._current is None
             or (alive_at := self._current.session.alive_at) <= self._alive_at + ALIVE_EVERY_S

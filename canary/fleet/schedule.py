@@ -46,8 +46,10 @@ class Timetable:
             object.__setattr__(self, name, speedup)
 
     def slots(self) -> range:
-        # Returns the numbers of the moments at which a heartbeat may be due: `speedup` of them in each period. The multiples of
-        # `speedup` are regular heartbeats. The last slot is one of them.
+        """Return the numbers of the moments at which a heartbeat may be due: `speedup` of them in each period.
+
+        The multiples of `speedup` are regular heartbeats. The last slot is one of them.
+        """
         return range(maxsize if self.beats is None else (self.beats - 1) * self.speedup + 1)
 
     def due_at(self, slot: int) -> float:

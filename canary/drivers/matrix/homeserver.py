@@ -44,9 +44,10 @@ JOIN_S = 15.0
 
 
 class Event(msgspec.Struct, frozen=True, gc=False):
-    """An event in a Matrix room, such as a message."""
+    """An event in a Matrix room, such as a message.
 
-    # `content` is Any because users can write anything there, and one odd event must not hide the others.
+    The fields are not validated: users can write anything in `content`, and one odd event must not hide the others.
+    """
 
     content: Any = None
     type: Any = ""

@@ -59,7 +59,10 @@ class Files:
         return url
 
     async def download(self, user: Canary, url: str) -> bytes:
-        """Return the content of a file of `upload`. Raises the errors of `Driver.send`."""
+        """Return the content of a file of `upload`. Raises the errors of `Driver.send`.
+
+        Raises SendRefused, without a request, if `url` is not the address of an upload.
+        """
         # Any user of the chat can send a message with an address of its choice.
         if url not in self._uploaded:
             raise SendRefused("the message names another address than the server gave for the upload")

@@ -43,7 +43,7 @@ broken."""
 
 @runtime_checkable
 class TlsStarter(Protocol):
-    # A byte stream that does TLS itself, so that it sees what is inside: those of `canary driver-check`.
+    """A byte stream that does TLS itself, so that it can read the plain text. The streams of `canary driver-check` do."""
 
     async def start_tls(self, tls: ssl.SSLContext, name: str) -> None:
         """Encrypt the rest of the connection. The server's certificate must be valid for the domain `name`."""

@@ -419,7 +419,10 @@ class XmlStream(LiveSession):
             await self._websocket.send(CLOSE)
 
     async def sign_off(self) -> None:
-        """Do what `close` does, and wait until the server has ended the session too. The account is then offline."""
+        """Acknowledge all received stanzas, do what `close` does, and wait until the server has ended the session too.
+
+        The account is then offline.
+        """
         # The server would keep a message that is not acknowledged, and deliver it again.
         self._acknowledge()
         await self.close()

@@ -515,7 +515,7 @@ class _Shard:
         self.unmeasured_rounds = 0
 
     def end_kinds(self, left: Collection[Kind]) -> None:
-        # Ends the alarms for all kinds of failure except those in `left`.
+        """End the alarms for all kinds of failure except those in `left`."""
         ended = self.paging.difference(left)
         if Kind.UNDELIVERED in ended:
             self._start()
@@ -525,7 +525,7 @@ class _Shard:
     # --- the live path
 
     def places_of(self, routes: Sequence[Route]) -> range:
-        # `routes` is a single route, or all routes of one sender in their order.
+        """Return the places of `routes`, which is a single route, or all routes of one sender in their order."""
         first = self._learned[routes[0]].place
         return range(first, first + len(routes))
 
@@ -541,7 +541,7 @@ class _Shard:
                 rounds[place] = round_
 
     def overdue(self, event: Outcome) -> None:
-        # From now on the heartbeat is evidence for a page, until it arrives.
+        """Count the heartbeat as evidence for a page from now on, until it arrives."""
         place = self._learned[event.route].place
         self._open[event.heartbeat][place].live[place] = event.live
 
@@ -567,7 +567,10 @@ class _Shard:
     def arrive(
         self, heartbeat: HeartbeatId, route: Route, due_at: float, at: float, latency_s: float | None
     ) -> LateArrival | None:
-        # `latency_s` is the latency without the delay that this agent itself caused. Returns None if it is normal.
+        """Record an arrival. Return None if its latency is normal.
+
+        `latency_s` is the latency without the delay that this agent itself caused.
+        """
         if self._fast:
             self.catch_up()
         slot = self.settle(heartbeat, route, ARRIVED).number
@@ -575,8 +578,11 @@ class _Shard:
         return self._learn(self._learned[route], slot, due_at, at, latency_s)
 
     def arrive_fast(self, event: Deliveries) -> bool:
-        # Does the same as `arrive` for each receiver, if no arrival can be late and all are in one round. Nearly all results of an
-        # agent come this way. Otherwise it does nothing and returns False.
+        """Do the same as `arrive` for each receiver, if no arrival can be late and all are in one round.
+
+        Otherwise do nothing and return False.
+        """
+        # Nearly all results of an agent come this way.
         table = event.arrivals
         heartbeat, routes = table.heartbeat.id, self.places_of(table.routes)
         is_whole = len(event.places) == len(routes)
@@ -593,8 +599,8 @@ class _Shard:
         return True
 
     def catch_up(self) -> None:
-        # Learns from what went well since the last call. Every method that reads what was learned calls this first. The data of a
-        # shard are then in the processor's caches for all rounds but the first.
+        """Learn from what went well since the last call. Every method that reads what was learned must call this first."""
+        # The data of a shard are then in the processor's caches for all rounds but the first.
         fast, self._fast, self._fast_count = self._fast, [], 0
         for deliveries, slot in fast:
             table = deliveries.arrivals
@@ -625,7 +631,7 @@ class _Shard:
         return slot, beyond_q99
 
     def count_late(self, event: Outcome, late: LateArrival) -> tuple[float, list[Trial]]:
-        # Returns the evidence that this arrival adds against the shard, and the failed checks to report.
+        """Return the evidence that this arrival adds against the shard, and the failed checks to report."""
         slot, beyond_q99 = late
         added = self._trials.fail_late(event.route, slot, event.due_at, beyond_q99)
         trial = Trial(
@@ -661,7 +667,7 @@ class _Shard:
                 self._unlearned_missed += round_.missed
 
     def relearn(self, at: float) -> Tolerated | None:
-        # Updates the share of heartbeats that the shard may lose without an alarm. Returns None if it stayed the same.
+        """Update the share of heartbeats that the shard may lose without an alarm. Return None if it stayed the same."""
         changed = self.losses.learn(self.unlearned_settled, self._unlearned_missed)
         self.unlearned_settled = self._unlearned_missed = 0
         self._live.forget_healthy()
@@ -673,15 +679,14 @@ class _Shard:
     # --- all other trials
 
     def add_trial(self, event: Trial) -> float:
-        # Returns how much evidence the check adds against the shard, in rounds (periods of the schedule): 0 if it went
-        # well.
+        """Return how much evidence the check adds against the shard, in rounds (periods of the schedule): 0 if it went well."""
         if event.aspect is ARRIVAL:
             self.catch_up()
         slot = self.count_trials(event.aspect, event.due_at, (event.route,))
         return 0.0 if event.failed is None else self._trials.fail(event.failed, event, slot)
 
     def count_trials(self, aspect: Aspect, due_at: float, routes: tuple[Route, ...]) -> int:
-        # Counts checks in the slot of the time `due_at`, whatever their results, and returns the number of the slot.
+        """Count checks in the slot of the time `due_at`, whatever their results, and return the number of the slot."""
         slot = self._slot(due_at)
         if aspect is ARRIVAL:
             # Counted by the outcomes, which have several rounds in a slot while the shard is probed.

@@ -45,13 +45,13 @@ MISSES_KEPT = 256
 
 @dataclass(eq=False, slots=True)
 class RoundCounter:
-    # Several tests share one counter, because they take part in the same rounds.
+    """Counts rounds. Several tests share one counter, because they take part in the same rounds."""
 
     number: int = 0
 
 
 class SlotCounter(RoundCounter):
-    # Counts the periods of the schedule in which a group of routes was checked at least once.
+    """Counts the periods of the schedule in which a group of routes was checked at least once."""
 
     __slots__ = ("slot",)
 
@@ -63,7 +63,7 @@ class SlotCounter(RoundCounter):
 
 @dataclass(frozen=True, slots=True)
 class Miss:
-    # A round that failed. One with a heartbeat that has not arrived yet counts as failed.
+    """A round that failed. One with a heartbeat that has not arrived yet counts as failed."""
 
     number: int
     """Position of the round in its stream."""
@@ -92,13 +92,16 @@ class Stream:
         self._misses: deque[Miss] | None = None  # an empty deque takes 700 bytes
 
     def good(self) -> None:
-        # A further good round, which the shared counter does not contain.
+        """Add a good round that the shared counter does not contain."""
         self._at -= 1
 
     def bad(self, surprise: float, due_at: float, beats: int = 1, *, counted: bool = False) -> None:
-        # `surprise` is 1/P, where P is the probability of such a round on a healthy shard. `due_at` is the time of the
-        # round, and `beats` the number of its checks that failed. `counted`: the shared counter already contains this
-        # round as a good one, and the failed round replaces it.
+        """Add a failed round.
+
+        `surprise` is 1/P, where P is the probability of such a round on a healthy shard. `due_at` is the time of the
+        round, and `beats` the number of its checks that failed. Set `counted` if the shared counter already contains this
+        round as a good one: the failed round then replaces it.
+        """
         if counted:
             self._at = min(self._at + 1, self._rounds.number)
         self._apply_good_rounds()
@@ -109,8 +112,10 @@ class Stream:
         self._scores = _capped(bet(self._scores, surprise))
 
     def scores(self, surprises: Iterable[float] = ()) -> Scores:
-        # With `surprises`, these are the scores after such further rounds: 0 for a good one, 1/P for one that has the probability P on a
-        # healthy shard. The stream stays unchanged.
+        """Return the scores, as they would be after further rounds with these `surprises`. The stream stays unchanged.
+
+        A surprise is 0 for a good round, and 1/P for one that has the probability P on a healthy shard.
+        """
         self._apply_good_rounds()
         scores = self._scores
         for surprise in surprises:
@@ -119,7 +124,7 @@ class Stream:
 
     @property
     def calm(self) -> bool:
-        # True if the test has never seen a failure, or has recovered from it.
+        """True if the test has never had a failure, or has recovered from it."""
         self._apply_good_rounds()
         return self._scores is START
 
@@ -159,10 +164,13 @@ class Stream:
 
 
 def bet(scores: Scores, surprise: float) -> Scores:
-    # Returns the scores after one more round. `surprise` is 0 for a good round, which lowers high scores. For a failed
-    # round, which raises them, it is 1/P, where P is the probability of such a round on a healthy shard.
-    # Written out without a loop, because one evaluation during an incident does this a thousand times.
-    # Each score R becomes (1 + R) (1 - q + q x), where q is its loss rate in `LOSSES` and x the surprise.
+    """Return the scores after one more round.
+
+    `surprise` is 0 for a good round, which lowers high scores. For a failed round, which raises them, it is 1/P, where P
+    is the probability of such a round on a healthy shard.
+    """
+    # Written out without a loop, because one evaluation during an incident does this a thousand times. Each score R
+    # becomes (1 + R) (1 - q + q x), where q is its loss rate in `LOSSES` and x the surprise.
     a, b, c, d, e = scores
     qa, qb, qc, qd, qe = LOSSES
     gain = surprise - 1

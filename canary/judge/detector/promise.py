@@ -201,8 +201,7 @@ class _SimulatedLoss:
         """By the age of a silence, the result of `_missing_shares` for each group."""
 
     def simulate(self, random: Random) -> tuple[float, float]:
-        # Returns after how many seconds the alarms SUSPECT and PAGE are raised, without the pause allowance by which a
-        # page comes later.
+        """Return after how many seconds the alarms SUSPECT and PAGE are raised, without the pause allowance that delays a page."""
         period_s, detection = self._config.heartbeat.period_s, self._config.detection
         suspect, page = detection.suspect_budget_s / period_s, detection.page_budget_s / period_s
         rounds, scores = 0, dict[int, Scores]()

@@ -26,10 +26,12 @@ SILENT = (*WAITING, MISSED)
 
 @dataclass(frozen=True, slots=True, eq=False)
 class SilenceCutoff:
-    # The silence of a missing heartbeat counts as evidence of a failure up to the time `as_of`. It is earlier than now
-    # if some silence must not count, such as a delay of the agent itself. With `overdue_only`, a heartbeat counts only
-    # once it is reported as overdue. A page needs that: until then it may not be known whether the shard accepted the
-    # heartbeat at all.
+    """The silence of a missing heartbeat counts as evidence of a failure up to the time `as_of`.
+
+    `as_of` is earlier than now if some silence must not count, such as a delay of the agent itself. With `overdue_only`,
+    a heartbeat counts only once it is reported as overdue. A page needs that: until then it may not be known whether the
+    shard accepted the heartbeat at all.
+    """
 
     as_of: float
     overdue_only: bool = False
@@ -127,10 +129,12 @@ class Round:
             self.missed += len(places)
 
     def surprise(self, places: Sequence[int], cutoff: SilenceCutoff) -> float | None:
-        # 0 if all heartbeats of these routes arrived, else 1/P, where P is the probability that a healthy shard loses
-        # one of them, or leaves one silent for so long: for P = 0.001 the result is 1000. `places` are the indexes of
-        # the routes, and `cutoff` decides how much silence counts. None if none of the heartbeats can be held against
-        # the shard, for example because the receivers had no session.
+        """Return 0 if all heartbeats of these routes arrived, else 1/P: for P = 0.001 the result is 1000.
+
+        P is the probability that a healthy shard loses one of them, or leaves one silent for so long. `places` are the
+        indexes of the routes, and `cutoff` decides how much silence counts. Returns None if no heartbeat can be held
+        against the shard, for example because the receivers had no session.
+        """
         if self.arrived == len(self.live):
             return 0.0
         joined = counted = 0

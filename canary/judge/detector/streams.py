@@ -152,8 +152,10 @@ class _TrialStream:
 
 
 class TrialStreams:
-    # For one kind of failure on one shard, such as refused sends: a score for each group of routes or clients. A group
-    # gets a score of its own with its first failure. All other groups have the score of a healthy group.
+    """A score for each group of routes or clients, for one kind of failure on one shard, such as refused sends.
+
+    A group gets a score of its own with its first failure. All other groups have the score of a healthy group.
+    """
 
     def __init__(self, weights: dict[Group, float], tolerated: float) -> None:
         self.weights = weights
@@ -168,8 +170,9 @@ class TrialStreams:
         return all(one.stream.calm for one in self._begun.values())
 
     def probability(self, event: Trial) -> float:
-        # The probability that a check like this one fails on a healthy shard.
-        # A session may end in an ordinary way or by a violation of the protocol. Each of the two may use half of the tolerated share.
+        """Return the probability that a check like this one fails on a healthy shard."""
+        # A session may end in an ordinary way or by a violation of the protocol. Each of the two may use half of the
+        # tolerated share.
         if event.aspect is Aspect.SESSION:
             return 2 * (RARE if event.violation else self._tolerated)
         return self._tolerated
@@ -184,9 +187,12 @@ class TrialStreams:
         part: str = "",
         share: float = 1.0,
     ) -> float:
-        # Returns the new weighted score of the group, or 0 if the group is not watched. `slots` counts the slots of the schedule in which
-        # the group was checked, including this `slot`. `probability` is that of the failure on a healthy shard. `part` separates several
-        # tests of one group, each with its `share` of the group's weight.
+        """Record a failure, and return the new weighted score of the group, or 0 if the group is not watched.
+
+        `slots` counts the slots of the schedule in which the group was checked, including this `slot`. `probability` is
+        that of the failure on a healthy shard. `part` separates several tests of one group, each with its `share` of the
+        group's weight.
+        """
         group = self._groups.get(names)
         if group is None:
             return 0.0
@@ -200,7 +206,7 @@ class TrialStreams:
         return one.weight * mean(one.stream.scores())
 
     def evidence(self) -> float:
-        # The weighted sum of the scores of all groups. The call also forgets the groups that are healthy again.
+        """Return the weighted sum of the scores of all groups, and remove the groups that are healthy again."""
         for key in [key for key, one in self._begun.items() if one.stream.calm]:
             del self._begun[key]
         calm = HEALTHY * sum(self.weights.values())

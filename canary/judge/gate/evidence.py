@@ -47,12 +47,12 @@ class LossRange:
 
     @property
     def clean(self) -> float:
-        # The weight of one message that arrived, as evidence for the build: the logarithm of a likelihood ratio.
+        """The weight of one message that arrived, as evidence for the build: the logarithm of a likelihood ratio."""
         return log((1 - self.tolerated) / (1 - self.excluded))
 
     @property
     def missed(self) -> float:
-        # The weight of one missed message, as evidence against the build: a negative logarithm of a likelihood ratio.
+        """The weight of one missed message, as evidence against the build: a negative logarithm of a likelihood ratio."""
         return log(self.tolerated / self.excluded)
 
 

@@ -404,8 +404,11 @@ class _OpenIncident:
         wall_offset_s: float,
         incidents: Sequence["_OpenIncident"],
     ) -> None:
-        # `past` are the recent checks. Those that were due at `since` or later are counted, unless another of the open
-        # `incidents` has them.
+        """Add an alarm to the incident.
+
+        `past` are the recent checks. Those that were due at `since` or later are counted, unless another of the open
+        `incidents` has them.
+        """
         symptom = self.symptoms.get(alarm.kind)
         if symptom is None:
             blank = _without_findings(self.incident, alarm.kind)
@@ -428,8 +431,11 @@ class _OpenIncident:
                 symptom.note(before, after)
 
     def note_outages(self, outages: tuple[Outage, ...]) -> list[str]:
-        """Record which nodes of the incident's shards are down now. Return a sentence if more are down than ever before."""
-        # In an incident without lost sessions, a node that is down has another cause, such as the rollback.
+        """Record which nodes of the incident's shards are down now. Return a sentence if more are down than ever before.
+
+        Does nothing in an incident without lost sessions: there, a node that is down has another cause, such as the
+        rollback.
+        """
         if Kind.DETACHED not in _kinds(self.incident):
             return []
         is_worse = _extent(outages) > _extent(self._worst_outages)

@@ -251,5 +251,8 @@ def _with_failure(event: Trial, failed: Mapping[Kind, str]) -> Mapping[Kind, str
 
 
 def source_of(aspect: Aspect) -> Aspect:
-    # The aspect under which `History` keeps a check. The faults of an arrival are kept in the record of the heartbeat, under LIVE.
+    """Return the aspect under which `History` keeps a check.
+
+    The faults of an arrival are kept in the record of the heartbeat, under LIVE.
+    """
     return Aspect.LIVE if aspect is Aspect.ARRIVAL else aspect

@@ -178,7 +178,7 @@ class _Table:
         return Rate(_count(extension, self._missed), _count(extension, self._total))
 
     def best(self) -> int | None:
-        # The set of cells in which failures stand out most, or None if they stand out nowhere.
+        """Return the set of cells in which failures stand out most, or None if they stand out nowhere."""
         # All single conditions and all pairs are tried, and the best pairs are combined with a third condition.
         scores: dict[int, float] = {}
         level = {self._left}
@@ -193,8 +193,8 @@ class _Table:
         return best if scores.get(best, 0) > 0 else None
 
     def parts(self, extension: int, most: int) -> list[int]:
-        # Two broken nodes of three look like a broken shard at first. If a few smaller places inside `extension` have all of its failures,
-        # the result is these places, and else `extension` alone.
+        """Return a few smaller places inside `extension` if they have all of its failures, and else `extension` alone."""
+        # Two broken nodes of three look like a broken shard at first.
         whole, left = self.rate(extension), self._left
         if whole.missed == whole.total:
             return [extension]
@@ -221,7 +221,7 @@ class _Table:
         return apart - self._single_rate - depth * self._price
 
     def descriptions(self, extension: int) -> list[Conjunction]:
-        # The shortest conjunctions that hold in exactly these cells.
+        """Return the shortest conjunctions that hold in exactly these cells."""
         found = self._describe(extension)
         assert found, "an extension was found without a conjunction"
         return found

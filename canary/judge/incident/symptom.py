@@ -180,7 +180,7 @@ class Symptom:
             self._count(trial, +1)
 
     def note(self, before: TrialRecord | None, after: TrialRecord) -> None:
-        # `before` is the previous record of the check, or None if it is new.
+        """Count the new record of a check. `before` is its previous record, or None if the check is new."""
         was = before.shows(self.alarm) if before else None
         failed = after.shows(self.alarm)
         if before is None or was is not failed or before.labels != after.labels:
@@ -489,12 +489,12 @@ class Recovery:
 
     @property
     def lossy(self) -> float:
-        # The failure rate that must be ruled out before the failure counts as over.
+        """The failure rate that must be ruled out before the failure counts as over."""
         # A quarter of the original rate, because the failure may have become smaller without being over.
         return max(self._loss / 4, 5 * self._tolerated)
 
     def begin(self, alarm: Alarm) -> None:
-        # The failure has raised an alarm on a further shard, so the test starts again.
+        """Start the test again, because the failure has raised an alarm on a further shard."""
         self._loss = max(self._loss, alarm.loss)
         self._odds, self.clean, self._failed_at = 1.0, 0, alarm.at
 
@@ -507,7 +507,7 @@ class Recovery:
             self.clean += 1
 
     def fail(self, at: float) -> None:
-        # Restarts the time that must pass without a failure.
+        """Restart the time that must pass without a failure."""
         if self._strict or self._odds == 1.0:
             self._failed_at = max(at, self._failed_at or at)
 

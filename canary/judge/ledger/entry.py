@@ -202,8 +202,11 @@ class LedgerEntry(Struct, eq=False, gc=False):
 
     @property
     def is_stored(self) -> bool | None:
-        # None: unknown. "Not found" counts as unknown if the shard never confirmed the heartbeat and it arrived at a
-        # receiver only after that lookup: it may have reached the store as late.
+        """Whether the heartbeat is in the store, or None if that is unknown.
+
+        "Not found" counts as unknown if the shard never confirmed the heartbeat and it arrived at a receiver only after
+        that lookup: it may have reached the store as late.
+        """
         found = self.lookups.stored.found
         if found is not False or self.acked is not None or self.lookups.is_found:
             return found
@@ -211,8 +214,11 @@ class LedgerEntry(Struct, eq=False, gc=False):
         return None if arrived_at and min(arrived_at) > self.lookups.stored.denied_at else False
 
     def counts(self, answer: Looked) -> bool:
-        # Whether the answer is valid evidence for or against the shard. That needs a confirmed heartbeat. "Not found"
-        # also needs a lookup that began at least `AUDIT_AFTER_S` seconds after the confirmation.
+        """Return True if the answer is valid evidence for or against the shard.
+
+        That needs a confirmed heartbeat. "Not found" also needs a lookup that began at least `AUDIT_AFTER_S` seconds
+        after the confirmation.
+        """
         if self.acked is None or self.answered_at is None:
             return False
         return answer.found or answer.began_at >= self.answered_at + AUDIT_AFTER_S

@@ -41,13 +41,13 @@ class OracleAnswers(Struct, eq=False, gc=False):
 
     @property
     def fault(self) -> str:
-        # `not`: never found. `late`: found after a first no. Empty: nothing was wrong.
+        """`not` if the heartbeat was never found, `late` if it was found after a first no, and empty if nothing was wrong."""
         if self.first is None or self.first.found:
             return ""
         return "not" if self.found is False else "late"
 
     def absence(self, kind: Kind) -> list[LookupTrial]:
-        # Later calls return nothing, so that the failure is reported once.
+        """Return the failed check if the heartbeat is finally not found. Later calls return nothing, so that it is reported once."""
         if self.found is not False or self.final_no is None or self.is_absence_reported:
             return []
         self.is_absence_reported = True
@@ -80,7 +80,7 @@ class Lookups(Struct, eq=False, gc=False):
 
     @property
     def is_over(self) -> bool:
-        # Only for a heartbeat that arrived everywhere.
+        """Whether the lookups are over. Valid only for a heartbeat that arrived everywhere."""
         return self.due_at == inf or self.expired or not self.pending()
 
     def pending(self) -> tuple[Oracle, ...]:

@@ -104,6 +104,8 @@ class RemoteClock(Struct, eq=False):
 
         The result is the estimated time, the latest possible time, and the largest error of the estimate in seconds, or None if
         the error is unknown.
+
+        Each call also updates the estimate of the difference between the clocks.
         """
         # The kernels' own estimates limit the difference of the clocks. Without them, or if they contradict the arrivals, only
         # the fastest arrival does. A delivery that is always slow cannot be told from a clock that is wrong.

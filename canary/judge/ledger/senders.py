@@ -67,7 +67,10 @@ class SenderRoutes(Struct, eq=False):
         return Route(self.presence.canary.name, receiver) if place is None else self.routes[place]
 
     def newest_sent_at(self, channel: str) -> "array[float]":
-        """Return for each route when the newest heartbeat was sent that has arrived there. The caller updates the times."""
+        """Return for each route when the newest heartbeat of `channel` was sent that has arrived there, or -inf.
+
+        The caller updates the times.
+        """
         # By channel, because a chat keeps the order within a channel and promises none between two.
         if channel not in self._newest_sent_at:
             self._newest_sent_at[channel] = array("d", [-inf]) * len(self.routes)

@@ -218,7 +218,7 @@ class _Notifier:
             receiver.observe_success(at)
 
     def put(self, event: Event) -> None:
-        # Called with each event when the journal gets it.
+        """Observe an event. Call this with each event when the journal gets it."""
         for receiver in self._receivers:
             receiver.observe(event)
         if isinstance(event, MaintenanceChanged):
@@ -229,8 +229,10 @@ class _Notifier:
                 self._unwritten.add(notice, trio.current_time())
 
     async def read(self, recipients: list[_Recipient]) -> None:
-        # Ends when `stopping` is set and everything is read. A journal that cannot be read is reported once, and read
-        # again until it works.
+        """Read the journal until `stopping` is set and everything is read.
+
+        A journal that cannot be read is reported once, and read again until it works.
+        """
         readable = True
         while not self._all_read:
             last_time = self.stopping.is_set()
@@ -277,7 +279,7 @@ class _Notifier:
         return replace(notice, origin=self._memory.origin_of(notice.subject, self._origin))
 
     async def take_unwritten(self, recipients: list[_Recipient]) -> None:
-        # For events that do not appear in the journal in time.
+        """Queue the notifications about events that do not appear in the journal in time."""
         while True:
             self._queue_unwritten(recipients, trio.current_time())
             await trio.sleep(self._around.times.poll_s)
@@ -289,7 +291,7 @@ class _Notifier:
                 recipient.wake()
 
     async def notify(self, recipient: _Recipient) -> None:
-        # After `stopping` is set, this ends when all notifications are sent or an attempt fails.
+        """Send the notifications of one recipient. After `stopping` is set, return when all are sent or an attempt fails."""
         while True:
             last_time = self.stopping.is_set()
             news = recipient.news
@@ -358,7 +360,7 @@ class _Notifier:
                 await unsaved.wait()
 
     async def save(self, recipients: list[_Recipient]) -> bool:
-        # Returns False if the disk refused; the journal's writer reports that.
+        """Store the progress of the recipients. Return False if the disk refused; the journal's writer reports that."""
         all_saved = True
         if self._memory != self._saved_memory:
             memory = deepcopy(self._memory)

@@ -132,8 +132,11 @@ class NotificationQueue:
             self._put(position, notice)
 
     def add_unwritten(self, notice: Notification) -> None:
-        """Queue a notification about an event that is not in the journal yet, because the disk is slow or full."""
-        # Its position will be higher than all that were read, so the cursor stays below it until it is accepted.
+        """Queue a notification about an event that is not in the journal yet, because the disk is slow or full.
+
+        `cursor` stays below the event until the destination accepts the notification.
+        """
+        # Its position will be higher than all that were read.
         self._put(self._read + 1, notice)
 
     def _put(self, position: int, notice: Notification) -> None:

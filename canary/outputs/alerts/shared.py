@@ -54,8 +54,10 @@ class SharedAlerts:
         self._answers = [*recent, (now, found)]
 
     def may_end(self, labels: Labels) -> bool:
-        """Return True if the server has had no alert with these labels for `missing_s`, so that its end may be posted."""
-        # Alertmanager removes empty labels.
+        """Return True if the server has had no alert with these labels for `missing_s`, so that its end may be posted.
+
+        A label with an empty value counts as absent, because Alertmanager removes it.
+        """
         present = {name: value for name, value in labels.items() if value}
         missing_since = math.inf
         for at, found in reversed(self._answers):

@@ -238,7 +238,7 @@ class _Measuring:
             self._metrics.loop_lag.observe(max(0.0, trio.current_time() - due_at))
 
     def time_collection(self, phase: str, _: dict[str, int]) -> None:
-        # Python calls it before and after each garbage collection.
+        """Measure a garbage collection. Python calls this before and after each one."""
         if phase == "start":
             self._collecting_since = time.perf_counter()
         else:

@@ -194,7 +194,10 @@ def served_certificate(path: Path) -> str | None:
 
 
 def trusting(certificate: str, is_only: bool) -> ssl.SSLContext:
-    """Return the TLS settings of a client that trusts this certificate, alone or beside the system's authorities."""
+    """Return the TLS settings of a client that trusts this certificate, alone or beside the system's authorities.
+
+    With `is_only`, the host name is not checked. Raises ConfigError if the certificate is not valid.
+    """
     # If no other certificate is trusted, its names do not matter. They rarely include the address 127.0.0.1.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if is_only else ssl.create_default_context()
     context.check_hostname = not is_only

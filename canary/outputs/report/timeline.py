@@ -225,7 +225,7 @@ class _Lanes:
     _segments: dict[str, list[Segment]] = field(default_factory=dict)
 
     def become(self, name: str, wall: float, text: str = "", look: str = "") -> None:
-        # An empty text leaves a gap. A state that only begins again remains one segment.
+        """Begin a new state of `name` at `wall`. An empty text leaves a gap. A state that only begins again remains one segment."""
         if now := self._open.pop(name, None):
             self.add(name, now[0], wall, *now[1:])
         if text:

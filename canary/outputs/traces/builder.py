@@ -385,7 +385,7 @@ def _status(failed: Failure | None) -> Status:
 
 @cache
 def resource_of(author: Author, region: str, shard: str) -> Resource:
-    # The SDK adds the attributes of OTEL_RESOURCE_ATTRIBUTES.
+    """Return the resource of an agent's spans. The SDK adds the attributes of OTEL_RESOURCE_ATTRIBUTES."""
     attributes = {
         spans.SERVICE: f"canary-{region}" if region else "canary",
         spans.NAMESPACE: author.fleet,

@@ -24,8 +24,11 @@ NOT_TRIED = {NOTE: False}
 
 
 def has_collector(journal: Follower) -> bool:
-    """Return True if the collector accepted the last request of the agent's exporter."""
-    # Earlier versions wrote no note. Their cursors show which traces were accepted.
+    """Return True if the collector accepted the last request of the agent's exporter.
+
+    Also returns True for the journal of an earlier version, which has no note. Its cursors show which traces were
+    accepted.
+    """
     return journal.notes(NOTE, bool).get("", True)
 
 

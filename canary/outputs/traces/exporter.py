@@ -103,14 +103,17 @@ class _Batch:
     """Positions of rows with refused spans that the journal has not counted yet."""
 
     def settle(self, spans: int, refused: int) -> None:
-        # `refused` of the next `spans` spans were refused. A partial success does not name the spans. The first rows of
-        # the request then stand for the refused ones, one for each span.
+        """Record that the next `spans` spans were answered, and that `refused` of them were refused.
+
+        A partial success does not name the spans. The first rows of the request then stand for the refused ones, one for
+        each span.
+        """
         first, self.settled = self.settled, self.settled + spans
         rows = [row.position for row in self.rows if row.begin < self.settled and row.end > first]
         self.refused.update(rows[:refused])
 
     def reached(self, before: int) -> int:
-        # The position up to which all spans are settled, or `before` if the first heartbeat is not.
+        """Return the position up to which all spans are settled, or `before` if the first heartbeat is not."""
         return max((row.position for row in self.rows if row.end <= self.settled), default=before)
 
 

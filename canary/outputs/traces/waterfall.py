@@ -66,7 +66,7 @@ class Waterfall(NamedTuple):
 
 
 def waterfall_of(closed: Closed) -> Waterfall:
-    # The spans of another agent's heartbeat are shown too, as far as this agent knows them.
+    """Return the waterfall of a heartbeat. That of another agent's heartbeat has the spans that this agent has data for."""
     root, *children = spans_of(replace(closed, remote=False), NO_AUTHOR)
     children.sort(key=lambda span: (span.start_time or 0, span.end_time or 0))
     begin, end = root.start_time or 0, root.end_time or 0  # the root lasts as long as all others

@@ -115,8 +115,11 @@ class Framing:
         return None
 
     def read(self, message: bytes) -> Iterator[Part]:
-        """Yield the parts of a websocket message. Raises ValueError or RecursionError if it breaks the framing."""
-        # A broken object is no text of the chat: its clients cannot read it, so it must not count as a delivery.
+        """Yield the parts of a websocket message. Raises ValueError or RecursionError if it breaks the framing.
+
+        A message that begins with `{` and is not valid JSON breaks the framing.
+        """
+        # The chat's clients cannot read a broken object, so it must not count as a delivery.
         events = OBJECTS.decode_lines(message) if message.startswith(b"{") else [from_json_or_text(message)]
         for event in events:
             yield Part(Meaning.EVENT, event)

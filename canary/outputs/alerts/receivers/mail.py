@@ -156,7 +156,8 @@ async def send_mail(
 ) -> AttemptResult:
     """Send a notification by email to one address, and return whether the mail server accepted it.
 
-    `command_s` is the timeout for the connection, and for each answer before the message is sent.
+    `command_s` is the timeout for the connection, and for each answer before the message is sent. After MAIL_S seconds in
+    all, the result is "retry".
     """
     # A limiter of its own: DNS lookups that hang may occupy all threads of the shared one.
     thread = trio.CapacityLimiter(1)
