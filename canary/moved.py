@@ -20,6 +20,7 @@ else:
 
 MODULES: dict[str, tuple[str, ...]] = {
     "canary.cli.telling": ("canary.cli.console", "canary.cli.view"),
+    "canary.config.time_zones": ("canary.config.times", "canary.config.records"),
     "canary.conformance.strange": ("canary.conformance.malformed",),
     "canary.conformance.tampering": ("canary.conformance.interceptor",),
     "canary.conformance.trouble": ("canary.conformance.faults",),
@@ -52,6 +53,7 @@ MODULES: dict[str, tuple[str, ...]] = {
     "canary.failure": ("canary.judge.incident.symptom",),
     "canary.gate": ("canary.judge.gate", "canary.judge.gate.evidence"),
     "canary.incident": ("canary.judge.incident",),
+    "canary.journal.probes": ("canary.journal.rows",),
     "canary.judge.blind": ("canary.judge.own_health.blind",),
     "canary.judge.budget": ("canary.judge.detector.budget",),
     "canary.judge.cause": ("canary.judge.incident.cause",),

@@ -116,7 +116,7 @@ JUDGE = {
     "probes": {"batches", "detector", "ledger", "watch"},
     "__init__": set(),
 }
-FILES_MAX = 16
+FILES_MAX = 15
 WORLD = {"asyncio", "logging", "os", "socket", "subprocess", "sys", "threading", "time"}
 
 

@@ -4,10 +4,9 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from datetime import UTC, datetime, time
 from typing import TypeVar
 
-from canary.config.records import RecurringMaintenance
+from canary.config.records import WEEKDAYS, RecurringMaintenance
 from canary.config.table import Table, suggestion
-from canary.config.time_zones import WEEKDAYS, time_zone
-from canary.config.times import begins, time_of_day, weekdays
+from canary.config.times import begins, time_of_day, time_zone, weekdays
 
 T = TypeVar("T")
 

@@ -9,8 +9,10 @@ from dataclasses import dataclass, field, replace
 from typing import NoReturn
 
 from canary.capabilities import Capabilities
-from canary.config.time_zones import WEEKDAYS
 from canary.functions import Function
+
+WEEKDAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
+"""The weekdays as `RecurringMaintenance` has them, in the order of `datetime.date.weekday`."""
 
 
 class Secret:

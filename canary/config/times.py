@@ -1,16 +1,17 @@
-"""Reads times of day and weekdays as people, cron and Alertmanager write them: "2:30", "2:30 pm", "Sat", "monday:friday".
+"""Reads times of day, weekdays and time zones as people, cron and Alertmanager write them: "2:30 pm", "Sat", "monday:friday".
 
+Time zones have the names of the tz database, such as `Europe/Berlin`; the error for another spelling suggests one.
 Also finds the moments at which recurring maintenance begins.
 """
 
 import re
 from collections.abc import Iterator
 from contextlib import suppress
-from datetime import date, datetime, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from difflib import get_close_matches
+from zoneinfo import ZoneInfo, available_timezones
 
-from canary.config.records import RecurringMaintenance
-from canary.config.time_zones import WEEKDAYS, time_zone
+from canary.config.records import WEEKDAYS, RecurringMaintenance
 
 AHEAD_DAYS = 8
 """How far the begins of recurring maintenance are searched, ahead and back: a week, and a day for time zones."""
@@ -24,6 +25,30 @@ MOMENT = re.compile(
 
 GROUPS = {"weekday": "mon-fri", "weekend": "sat-sun", "daily": "mon-sun", "*": "mon-sun"}
 
+ABBREVIATIONS = {
+    "CEST MEZ MESZ": "Europe/Berlin",
+    "EEST": "Europe/Athens",
+    "WEST": "Europe/Lisbon",
+    "BST": "Europe/London Asia/Dhaka",
+    "MSK": "Europe/Moscow",
+    "IST": "Asia/Kolkata Europe/Dublin Asia/Jerusalem",
+    "JST": "Asia/Tokyo",
+    "KST": "Asia/Seoul",
+    "SGT": "Asia/Singapore",
+    "HKT": "Asia/Hong_Kong",
+    "AEST AEDT": "Australia/Sydney Australia/Brisbane",
+    "NZST NZDT": "Pacific/Auckland",
+    "ET EDT": "America/New_York",
+    "CT CST CDT": "America/Chicago Asia/Shanghai",
+    "MT MDT": "America/Denver",
+    "PT PST PDT": "America/Los_Angeles",
+    "BRT": "America/Sao_Paulo",
+}
+"""Usual abbreviations -> the zones that they may mean. They are not accepted: most are ambiguous, or apply to half of the year."""
+
+OFFSET = re.compile(r"(?:UTC|GMT)?\s*([+-])(\d\d?)(?::?00)?", re.ASCII | re.IGNORECASE)
+"""An offset of whole hours. It is not accepted, because `UTC+2` is east of Greenwich for people and west of it in the variable TZ."""
+
 
 def time_of_day(text: str) -> time:
     """Convert a text such as "02:30", "2:30", "14:00:00" or "2 pm" to a time. Raises ValueError for any other text."""
@@ -35,6 +60,48 @@ def time_of_day(text: str) -> time:
         if (hour, minute) == (24, 0):
             raise ValueError(f'"{text}" is the end of a day; write "00:00" of the next day')
     raise ValueError(f'"{text}" is not a time of day; write it like "02:30" or "14:00"')
+
+
+def time_zone(name: str) -> tzinfo:
+    """Return the time zone with this name, such as `Europe/Berlin`. Case does not matter, and a space may replace `_`.
+
+    A colon may precede the name, as in the variable TZ. `UTC` also works on a machine without a tz database. Raises
+    ValueError if there is no such zone, with a suggestion where one is certain.
+    """
+    plain = name.strip().removeprefix(":").replace(" ", "_")
+    if plain.upper() in ("UTC", "Z"):
+        return UTC
+    with suppress(KeyError, ValueError, OSError):  # OSError: the name is that of a folder, such as `Europe`
+        return ZoneInfo(plain)
+    known = {zone.lower(): zone for zone in available_timezones()}
+    if plain.lower() in known:
+        return ZoneInfo(known[plain.lower()])
+    if not known:
+        remedy = "this machine has no tz database: install the package tzdata, or write UTC"
+    elif (offset := OFFSET.fullmatch(name.strip())) and (fixed := known.get(_fixed_zone(offset))):
+        remedy = f'name a place, like "Europe/Berlin", or write "{fixed}", in which the sign is reversed, for this offset all year'
+    elif meant := _meant_zones(plain.lower(), known):
+        remedy = f"did you mean {' or '.join(f'`{zone}`' for zone in meant)}?"
+    else:
+        remedy = 'write it like "Europe/Berlin" or "UTC"'
+    raise ValueError(f'"{name}" is not a known time zone; {remedy}')
+
+
+def _fixed_zone(offset: re.Match[str]) -> str:
+    return f"etc/gmt{'-' if offset[1] == '+' else '+'}{int(offset[2])}"
+
+
+def _meant_zones(name: str, known: dict[str, str]) -> list[str]:
+    # Only the names of cities are compared: similar abbreviations or offsets are hours apart.
+    for abbreviations, zones in ABBREVIATIONS.items():
+        if name.upper() in abbreviations.split():
+            return zones.split()
+    area, _, city = name.rpartition("/")
+    places = {key: zone for key, zone in sorted(known.items()) if "/" in key and not key.startswith("etc/")}
+    if same := [zone for key, zone in places.items() if key.endswith(f"/{city}")]:
+        return same
+    cities = {key.rpartition("/")[2]: zone for key, zone in places.items() if key.startswith(f"{area}/")}
+    return [cities[close] for close in get_close_matches(city, cities, 1, 0.8)]
 
 
 def moment(text: str, now_wall: float) -> float:

@@ -29,8 +29,7 @@ from canary.journal.database import (
     file_id,
     open_to_read,
 )
-from canary.journal.probes import PROBE_TABLES
-from canary.journal.rows import INDEXES, SCHEMA_VERSION, SUMS_TABLE
+from canary.journal.rows import INDEXES, PROBE_TABLES, SCHEMA_VERSION, SUMS_TABLE
 from canary.journal.salvage import (
     PAGE_BYTES,
     KeptRows,

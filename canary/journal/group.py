@@ -14,9 +14,8 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from canary.events import Closed, Incident, IncidentChanged, IncidentId, Route, Settled
-from canary.journal.probes import ProbeRow
 from canary.journal.reader import Follower
-from canary.journal.rows import Transition, TransitionRow
+from canary.journal.rows import ProbeRow, Transition, TransitionRow
 from canary.judge.incident.merging import AgentIncident, MergedIncident, merge_incidents
 
 

@@ -21,17 +21,18 @@ from canary.events import (
     trace_url,
 )
 from canary.journal.database import CHECK_EVERY_S, Database, FollowedDatabase
-from canary.journal.probes import ProbeRow, unpack_probe
 from canary.journal.rows import (
     FOLLOWED,
     TRANSITIONS,
     Author,
     ClosedRow,
+    ProbeRow,
     Transition,
     TransitionRow,
     same_heartbeat,
     transition_row,
     unpack_closed,
+    unpack_probe,
     unpacked,
 )
 

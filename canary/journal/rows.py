@@ -5,7 +5,7 @@ agent that wrote it, so the `at` fields of an event that was read back are Unix 
 """
 
 from dataclasses import dataclass
-from typing import NamedTuple, get_args
+from typing import Any, NamedTuple, get_args
 
 import msgspec
 from msgspec.structs import replace
@@ -21,14 +21,15 @@ from canary.events import (
     Heartbeat,
     IncidentChanged,
     MaintenanceChanged,
+    Probed,
     Settled,
     Skipped,
     Stalled,
     Tolerated,
+    trace_id,
 )
 from canary.journal.compact import compact_text, is_compact
 from canary.journal.packing import compress, decompress
-from canary.journal.probes import PROBE_TABLES
 
 Transition = (
     Alarm
@@ -62,7 +63,7 @@ In format 6, the shape of a heartbeat and the ages of the sessions are no longer
 
 Format 7 has sums (`canary/journal/sums/`). The next agent that writes an older file makes them from its rows.
 
-Format 8 has probes and their sums (`canary/journal/probes.py`), and incidents of other functions than text.
+Format 8 has probes and their sums, and incidents of other functions than text.
 """
 
 APPLICATION_ID = 0x634E5259
@@ -81,6 +82,16 @@ heartbeats of all senders. So they are written to the same few pages, and pages 
 
 SUMS_TABLE = """CREATE TABLE IF NOT EXISTS sums (
     width_s INTEGER NOT NULL, begin_wall REAL NOT NULL, body BLOB NOT NULL, PRIMARY KEY (width_s, begin_wall))"""
+
+PROBE_TABLES = (
+    """CREATE TABLE IF NOT EXISTS probes (
+    position INTEGER PRIMARY KEY AUTOINCREMENT, trace BLOB NOT NULL, function TEXT NOT NULL, due_wall REAL NOT NULL,
+    failed INTEGER NOT NULL, planned INTEGER NOT NULL, body BLOB NOT NULL)""",
+    "CREATE INDEX IF NOT EXISTS probes_by_trace ON probes (trace)",
+    "CREATE INDEX IF NOT EXISTS probes_failed ON probes (position) WHERE failed",
+    """CREATE TABLE IF NOT EXISTS probe_sums (
+    width_s INTEGER NOT NULL, begin_wall REAL NOT NULL, body BLOB NOT NULL, PRIMARY KEY (width_s, begin_wall))""",
+)
 
 SCHEMA = f"""
 CREATE TABLE open (heartbeat TEXT PRIMARY KEY, sent_wall REAL NOT NULL, body BLOB NOT NULL) WITHOUT ROWID;
@@ -112,6 +123,23 @@ Failed heartbeats have a cursor of their own because they are exported before th
 
 TRANSITIONS: dict[str, type[Transition]] = {EVENT_NAMES[kind]: kind for kind in get_args(Transition)}
 """Event name in the file -> event type."""
+
+PROBES = "probes (trace, function, due_wall, failed, planned, body)"
+"""The table of probes with the columns that `probe_values` returns."""
+
+SUMMED_NOTE = "probes.summed"
+"""The name of the note with the position of the last probe that is in the stored sums."""
+
+_PROBE_SKELETON = (
+    b'{"id":"","function":"","shard":"","sender":{"region":"","node":"","build":"","canary":""},"due_at":17,"due_wall":17,"at":17,'
+    b'"observations":[{"receiver":{"region":"","node":"","build":"","canary":""},"failed":"undelivered","latency_s":null,"reason":"",'
+    b'"is_judged":false},{"receiver":{"region":"","node":"","build":"","canary":""},"failed":null,"latency_s":0.0,"reason":"",'
+    b'"is_judged":true}],"steps":[{"name":"","canary":"","began_at":17,"at":17,"error":"","remedy":"","span_id":""},{"name":"",'
+    b'"canary":"","began_at":17,"at":17,"error":"","remedy":"","span_id":""}],"remedy":""}'
+)
+"""Preset dictionary for compressing probes. It is part of the file format: if one byte of it changes, no existing row can be read."""
+
+_PROBE_DECODER = msgspec.json.Decoder(Probed)
 
 
 def same_heartbeat(one: str, other: str) -> str:
@@ -162,6 +190,17 @@ class TransitionRow:
     """The name of the agent that reported the event, if several journals are read as one."""
 
 
+@dataclass(frozen=True, slots=True)
+class ProbeRow:
+    """A row with the result of one probe. All its times are Unix times."""
+
+    position: int
+    probed: Probed
+    failed: bool
+    is_planned: bool
+    """True if it ended during a maintenance window of its shard."""
+
+
 def pack_closed(closed: Closed) -> bytes:
     """Encode the result of a heartbeat as compressed JSON."""
     return compress(msgspec.json.encode(closed))
@@ -179,6 +218,32 @@ def unpacked(body: bytes) -> bytes:
 
 def transition_row(position: int, wall: float, name: str, body: bytes) -> TransitionRow:
     return TransitionRow(position, wall, msgspec.json.decode(body, type=TRANSITIONS[name]))
+
+
+def probe_values(probed: Probed, offset_s: float, is_planned: bool) -> tuple[Any, ...]:
+    """Return the row of a probe. `offset_s` is added to each monotonic time, and the result is rounded to microseconds."""
+
+    def wall(at: float) -> float:
+        return round(at + offset_s, 6)
+
+    stored = replace(
+        probed,
+        due_at=wall(probed.due_at),
+        at=wall(probed.at),
+        steps=tuple(replace(one, began_at=wall(one.began_at), at=wall(one.at)) for one in probed.steps),
+        observations=tuple(
+            replace(one, latency_s=one.latency_s and round(one.latency_s, 6)) for one in probed.observations
+        ),
+    )
+    body = compress(msgspec.json.encode(stored), skeleton=_PROBE_SKELETON)
+    trace = bytes.fromhex(trace_id(probed.id))
+    return trace, probed.function, probed.due_wall, probed.has_failed, is_planned, body
+
+
+def unpack_probe(position: int, failed: int, planned: int, body: bytes) -> ProbeRow:
+    return ProbeRow(
+        position, _PROBE_DECODER.decode(decompress(body, _PROBE_SKELETON)), bool(failed), bool(planned)
+    )
 
 
 def closed_on_wall(closed: Closed, offset_s: float) -> Closed:

@@ -20,8 +20,7 @@ from canary.journal.database import (
     decoded,
     errors_of_writing,
 )
-from canary.journal.probes import SUMMED_NOTE, unpack_probe
-from canary.journal.rows import FOLLOWED, transition_row, unpacked
+from canary.journal.rows import FOLLOWED, SUMMED_NOTE, transition_row, unpack_probe, unpacked
 
 Row = tuple[Any, ...]
 KeptRows = Mapping[str, Iterable[Row]]

@@ -33,16 +33,17 @@ from canary.events import (
 from canary.journal.compact import CompactRows
 from canary.journal.database import JournalDamaged, JournalUnwritable
 from canary.journal.file import FILE_INTERVALS, FileIntervals, JournalFile
-from canary.journal.probes import PROBES, probe_values
 from canary.journal.reader import Follower, count
 from canary.journal.rows import (
     FOLLOWED,
+    PROBES,
     TRANSITIONS,
     Transition,
     Unsettled,
     closed_on_wall,
     heartbeat_on_wall,
     pack_closed,
+    probe_values,
     transition_on_wall,
 )
 from canary.journal.salvage import Row

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 import pytest
 
 from canary.config import Config, ConfigError, RecurringMaintenance, parse
-from canary.config.time_zones import WEEKDAYS
+from canary.config.records import WEEKDAYS
 from canary.drivers.stream import CAPABILITIES
 from canary.judge.incident.maintenance import coming_windows
 from tests.proving import ROOT

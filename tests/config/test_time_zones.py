@@ -3,8 +3,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from canary.config import time_zones
-from canary.config.time_zones import time_zone
+from canary.config import times
+from canary.config.times import time_zone
 
 
 def test_a_time_zone_is_found_by_its_name():
@@ -28,7 +28,7 @@ def test_the_error_shows_how_to_write_a_time_zone():
 
 
 def test_a_machine_without_a_tz_database_has_only_utc_and_the_error_names_the_package(monkeypatch):
-    monkeypatch.setattr(time_zones, "available_timezones", set)
+    monkeypatch.setattr(times, "available_timezones", set)
     assert time_zone("UTC") is UTC
     with pytest.raises(ValueError, match="install the package tzdata, or write UTC"):
         time_zone("Europe/Nowhere")
@@ -59,5 +59,5 @@ def test_a_suggestion_is_right_or_missing(written: str, remedy: str):
 
 
 def test_every_suggested_zone_exists():
-    for zone in " ".join(time_zones.ABBREVIATIONS.values()).split():
+    for zone in " ".join(times.ABBREVIATIONS.values()).split():
         assert str(time_zone(zone)) == zone

@@ -15,8 +15,8 @@ from math import inf
 from canary.events import Availability, Observation
 from canary.functions import TEXT
 from canary.journal.group import JournalRecords
-from canary.journal.probes import SUMMED_NOTE, ProbeRow
 from canary.journal.reader import Follower
+from canary.journal.rows import SUMMED_NOTE, ProbeRow
 from canary.journal.sums import DAY, HOUR, MINUTE, Sum, SumKey, add_counts, coarser, latency_bucket, slot_of
 from canary.journal.sums.counting import CELL, FAILED, KIND, TOTAL, UNJUDGED_KEY
 from canary.journal.sums.reading import followers, without_doubles

@@ -34,7 +34,7 @@ from opentelemetry.sdk.trace import ReadableSpan
 
 from canary.backoff import backoff_s
 from canary.journal import Author, ClosedRow, Follower, JournalError, JournalUnwritable, follow
-from canary.journal.probes import ProbeRow
+from canary.journal.rows import ProbeRow
 from canary.outputs.otlp.collector import (
     ExportAnswer,
     ExportOutcome,
