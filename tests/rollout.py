@@ -50,20 +50,20 @@ WHERE = (("sender.build", "local-fanout"), ("same_node", "no"))
 EARLY = (("sender.node", "us-east-1"), ("same_node", "no"))
 
 
-def write_rollout(path: Path, incident_s: int = 1800) -> None:
-    """Write a journal to `path` with an incident that lasts `incident_s` seconds."""
+def write_rollout(path: Path, incident_s: int = 1800, begin_wall: float = BEGIN_WALL) -> None:
+    """Write a journal to `path` that begins at `begin_wall`, with an incident that lasts `incident_s` seconds."""
     with open_journal(path, "demo", 0.0, trace_view=VIEW) as journal:
-        journal.append(list(events(incident_s)))
+        journal.append(list(events(incident_s, begin_wall)))
 
 
-def events(incident_s: int) -> Iterator[Event]:
+def events(incident_s: int, begin_wall: float = BEGIN_WALL) -> Iterator[Event]:
     random = Random(1)
-    yield from _sessions(incident_s)
-    yield from _judgement(incident_s)
+    yield from _sessions(incident_s, begin_wall)
+    yield from _judgement(incident_s, begin_wall)
     for second in range(CALM_S + incident_s + 60):
         for region in REGIONS:
             for node in NODES:
-                yield _closed(region, node, second, incident_s, random)
+                yield _closed(region, node, second, incident_s, begin_wall, random)
 
 
 def _stage(node: int, incident_s: int) -> tuple[float, float]:
@@ -80,25 +80,25 @@ def _name(region: str, shard: str, node: int) -> CanaryName:
     return CanaryName(f"{region}-at-{shard}-{node}")
 
 
-def _sessions(incident_s: int) -> Iterator[Event]:
+def _sessions(incident_s: int, begin_wall: float) -> Iterator[Event]:
     for node in NODES:
         begin, end = _stage(node, incident_s)
         for shard in REGIONS:
             name = f"{shard}-{node}"
             canaries = [_name(region, shard, node) for region in REGIONS]
             for canary in canaries:
-                yield Attached(canary, BEGIN_WALL, name, "good-1", "c1")
+                yield Attached(canary, begin_wall, name, "good-1", "c1")
             for wall, build in ((begin, "local-fanout"), (end, "good-1")):
                 for canary in canaries:
                     yield Detached(
-                        canary, BEGIN_WALL + wall - RESTART_S, "the chat closed with 1001 (going away)"
+                        canary, begin_wall + wall - RESTART_S, "the chat closed with 1001 (going away)"
                     )
                 for canary in canaries:
-                    yield Attached(canary, BEGIN_WALL + wall, name, build, "c2")
+                    yield Attached(canary, begin_wall + wall, name, build, "c2")
 
 
-def _judgement(incident_s: int) -> Iterator[Event]:
-    onset, end = BEGIN_WALL + CALM_S, BEGIN_WALL + CALM_S + incident_s
+def _judgement(incident_s: int, begin_wall: float) -> Iterator[Event]:
+    onset, end = begin_wall + CALM_S, begin_wall + CALM_S + incident_s
     first, second = (Scope((Rule((found,), Rate(40, 40)),), Rate(0, 200)) for found in (EARLY, WHERE))
     opened = Incident(
         id=IncidentId("20201209T113006Z"),
@@ -115,27 +115,27 @@ def _judgement(incident_s: int) -> Iterator[Event]:
         examples=(_id("us-east", 1, CALM_S + 1),),
     )
     for shard in REGIONS:
-        yield _alarm(shard, Tier.SUSPECT, Tier.OK, onset + 2)
-        yield _alarm(shard, Tier.PAGE, Tier.SUSPECT, onset + 6)
+        yield _alarm(shard, Tier.SUSPECT, Tier.OK, onset + 2, onset)
+        yield _alarm(shard, Tier.PAGE, Tier.SUSPECT, onset + 6, onset)
     yield IncidentChanged(opened, Change.OPENED, "page", onset + 6)
     known = replace(opened, scope=second, earlier=(first,))
     yield IncidentChanged(known, Change.UPDATED, "a second node", onset + incident_s / 6 + 5)
     yield IncidentChanged(replace(known, resolved_wall=end), Change.RESOLVED, "nothing missed", end)
     for shard in REGIONS:
-        yield _alarm(shard, Tier.OK, Tier.PAGE, end)
+        yield _alarm(shard, Tier.OK, Tier.PAGE, end, onset)
 
 
-def _alarm(shard: str, tier: Tier, was: Tier, wall: float) -> Alarm:
+def _alarm(shard: str, tier: Tier, was: Tier, wall: float, onset: float) -> Alarm:
     route = Route(_name(shard, shard, 1), _name(shard, shard, 2))
-    return Alarm(shard, tier, was, wall, 1e6, 0.66, BEGIN_WALL + CALM_S, (route,))
+    return Alarm(shard, tier, was, wall, 1e6, 0.66, onset, (route,))
 
 
 def _id(shard: str, node: int, second: int) -> HeartbeatId:
     return HeartbeatId(f"e1.{_name(shard, shard, node)}.{second}")
 
 
-def _closed(shard: str, node: int, second: int, incident_s: int, random: Random) -> Closed:
-    due = BEGIN_WALL + second + node / 10
+def _closed(shard: str, node: int, second: int, incident_s: int, begin_wall: float, random: Random) -> Closed:
+    due = begin_wall + second + node / 10
     build = _build(node, second, incident_s)
     shape = Shape(
         "canary:heartbeats" + ("-2" if second % 5 > 2 else ""),

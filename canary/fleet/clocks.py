@@ -59,15 +59,19 @@ def rare_garbage_collection() -> Iterator[None]:
 
 
 class Clocks:
-    """Measures time, CPU time and garbage collection, to detect the agent's own delays. The wall clock is that of `network`."""
+    """Measures time, CPU time and garbage collection, to detect the agent's own delays.
 
-    def __init__(self, network: Network) -> None:
+    The wall clock is that of `network`. The time on a CPU and the time of waiting for one are read from the file `schedstat`.
+    """
+
+    def __init__(self, network: Network, schedstat: Path = SCHEDSTAT) -> None:
         self._network = network
+        self._schedstat_path = schedstat
         self._wanted_s = 0.0
         self._garbage_s = 0.0
         self._collecting_since: float | None = None
         self._schedstat: int | None = None
-        """File descriptor of SCHEDSTAT, which stays open because opening a file takes ten times as long as reading it."""
+        """File descriptor of `schedstat`, which stays open because opening a file takes ten times as long as reading it."""
 
     def __del__(self) -> None:
         if self._schedstat is not None:
@@ -107,7 +111,7 @@ class Clocks:
         if isinstance(self._network, Sockets):
             try:
                 if self._schedstat is None:
-                    self._schedstat = os.open(SCHEDSTAT, os.O_RDONLY)
+                    self._schedstat = os.open(self._schedstat_path, os.O_RDONLY)
                 ran_ns, waited_ns, _ = os.pread(self._schedstat, 100, 0).split()
                 self._wanted_s = (int(ran_ns) + int(waited_ns)) / 1e9
             except FileNotFoundError:

@@ -49,9 +49,10 @@ class Timer:
 
 
 class _KernelTimer(Timer):
-    def __init__(self, descriptor: int) -> None:
+    def __init__(self, descriptor: int, longest_s: float) -> None:
         super().__init__()
         self._descriptor = descriptor
+        self._longest_s = longest_s
         self._time = (ctypes.c_long * 4)()
         """`struct itimerspec`: seconds and nanoseconds of an interval, which stays 0, and of the time that is left."""
 
@@ -63,14 +64,14 @@ class _KernelTimer(Timer):
                 return
 
     def _set(self) -> None:
-        left_s = min(max(self._at - trio.current_time(), 0.0), LONGEST_S)
+        left_s = min(max(self._at - trio.current_time(), 0.0), self._longest_s)
         self._time[2], self._time[3] = divmod(int(left_s * 1e9) + 1, 1_000_000_000)  # 0 would stop the timer
         c_library().timerfd_settime(self._descriptor, 0, self._time, None)
 
 
 @contextmanager
-def open_timer() -> Iterator[Timer]:
-    """Yield a `Timer` for the length of a `with` block.
+def open_timer(longest_s: float = LONGEST_S) -> Iterator[Timer]:
+    """Yield a `Timer` for the length of a `with` block. The kernel's timer is set to `longest_s` seconds at most.
 
     It uses trio's timers if the clock is simulated, if the system is not Linux, or if no file descriptor is left.
     """
@@ -82,7 +83,7 @@ def open_timer() -> Iterator[Timer]:
         yield Timer()
         return
     try:
-        yield _KernelTimer(descriptor)
+        yield _KernelTimer(descriptor, longest_s)
     finally:
         trio.lowlevel.notify_closing(descriptor)
         os.close(descriptor)

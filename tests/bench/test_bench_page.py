@@ -12,10 +12,10 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests import rollout
 from tests.bench.figures import show
 from tests.outputs.metrics.ports import free_port
 from tests.proving import ROOT, wait_until
+from tests.rollout import write_rollout
 
 pytestmark = pytest.mark.bench
 
@@ -41,9 +41,8 @@ def share_of_a_core(pid: int) -> float:
     return (cpu_s(pid) - used) / (time.monotonic() - began)
 
 
-def test_cost_of_ten_viewers(tmp_path, monkeypatch):
-    monkeypatch.setattr(rollout, "BEGIN_WALL", time.time() - 900)
-    rollout.write_rollout(tmp_path / "canary.sqlite", 600)
+def test_cost_of_ten_viewers(tmp_path):
+    write_rollout(tmp_path / "canary.sqlite", 600, begin_wall=time.time() - 900)
     port = free_port()
     command = [sys.executable, "-m", "tests.bench.paged_agent", str(port), str(tmp_path / "canary.sqlite")]
     with subprocess.Popen(command, cwd=ROOT) as agent, ExitStack() as stack:

@@ -68,14 +68,14 @@ def test_garbage_is_collected_as_before_after_a_run():
     assert gc.get_threshold() == before
 
 
-async def test_without_the_file_of_linux_the_time_on_a_cpu_counts(monkeypatch, tmp_path):
-    monkeypatch.setattr(clocks, "SCHEDSTAT", tmp_path / "schedstat")
-    measured = Clocks(Sockets())
+async def test_without_the_file_of_linux_the_time_on_a_cpu_counts(tmp_path):
+    schedstat = tmp_path / "schedstat"
+    measured = Clocks(Sockets(), schedstat)
     wanted_s = measured.read().wanted_s
     assert 0 < wanted_s <= time.thread_time()
-    clocks.SCHEDSTAT.write_text("")  # the file cannot be read at the moment, so the last value stays
+    schedstat.write_text("")  # the file cannot be read at the moment, so the last value stays
     assert measured.read().wanted_s == wanted_s
-    clocks.SCHEDSTAT.write_text("1500000000 250000000 7\n")
+    schedstat.write_text("1500000000 250000000 7\n")
     assert measured.read().wanted_s == 1.75, "the time on a CPU, and the time of waiting for one"
 
 
@@ -107,7 +107,7 @@ def test_the_estimate_is_in_seconds_and_unknown_without_synchronisation(monkeypa
 
 
 def test_a_machine_without_an_id_is_like_no_other(monkeypatch, tmp_path):
-    monkeypatch.setattr(clocks, "BOOT_ID", tmp_path / "none")
+    monkeypatch.setattr(clocks, "BOOT_ID", tmp_path / "none")  # imitates a system without this file of Linux
     assert machine_id() == ""
 
 

@@ -11,7 +11,6 @@ from canary.events import (
     Refused,
     Stamp,
 )
-from canary.fleet import notices
 from canary.fleet.clocks import MachineClock
 from canary.fleet.notices import FailureNotices
 from canary.fleet.remote import RemoteReader, SendHistory
@@ -20,7 +19,7 @@ from tests.fleet.world import OFFSET_S, World
 from tests.outputs import records
 from tests.plan_configs import TWO, config, plan, shard
 
-NAMED_MAX, REPEATS = 500, 3
+NAMED_MAX, KNOWN_MAX, REPEATS = 500, 8192, 3
 """The limits are written as numbers here, so that a changed one fails a test."""
 
 THREE = config(
@@ -147,15 +146,13 @@ async def test_more_failures_than_can_be_named_are_left_out():
     assert len(west.notices._named) == NAMED_MAX
 
 
-async def test_a_new_failure_takes_the_place_of_one_that_was_named_already(monkeypatch):
-    monkeypatch.setattr(notices, "NAMED_MAX", 3)
-    west, newest = AgentStub(plan(TWO, "west")), heartbeat("east-at-east-1", 99)
-    for seq in range(3):
-        west.fail(heartbeat("east-at-east-1", seq))
-    west.beat()
+async def test_a_new_failure_takes_the_place_of_one_that_was_named_already():
+    *missed, newest = (heartbeat("east-at-east-1", seq) for seq in range(NAMED_MAX + 1))
+    west = AgentStub(plan(TWO, "west"), tuple(one.id for one in missed))
+    west.notices.count(one.id for one in missed)
     west.fail(newest)
-    names = west.notices.next_names()
-    assert (len(names), names[0]) == (3, newest.id)
+    assert west.notices.next_names()[:2] == (newest.id, missed[1].id)
+    assert len(west.notices._named) == NAMED_MAX
 
 
 async def test_a_restarted_agent_names_what_failed_shortly_before():
@@ -167,14 +164,15 @@ async def test_a_restarted_agent_names_what_failed_shortly_before():
     assert west.told == []
 
 
-async def test_if_too_many_failures_are_known_the_oldest_are_forgotten(monkeypatch):
-    monkeypatch.setattr(notices, "KNOWN_MAX", 2)
-    monkeypatch.setattr(notices, "REPEATS", 0)  # each is named once
-    east, west = AgentStub(plan(TWO, "east")), AgentStub(plan(TWO, "west"))
-    for seq in (0, 1, 2, 2, 0):
+async def test_if_too_many_failures_are_known_the_oldest_are_forgotten():
+    missed = tuple(wire.heartbeat_id("e1", CanaryName("east-at-east-1"), seq) for seq in range(KNOWN_MAX + 1))
+    east, west = AgentStub(plan(TWO, "east"), missed), AgentStub(plan(TWO, "west"), missed)
+    west.notices.count(missed[-NAMED_MAX:] * REPEATS * len(west.senders))
+    for seq in (KNOWN_MAX, 1, 0):
         west.fail(heartbeat("east-at-east-1", seq))
-        west.beat(east)
-    assert [name.rpartition(".")[2] for name in east.told] == ["0", "1", "2", "0"]
+    assert west.notices.next_names() == (missed[0],)
+    west.beat(east)
+    assert east.told == [missed[0]]
 
 
 async def test_names_of_unknown_senders_are_ignored():

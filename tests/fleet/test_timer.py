@@ -7,7 +7,6 @@ import pytest
 import trio
 import trio.testing
 
-from canary.fleet import timer as module
 from canary.fleet.timer import Timer, open_timer
 
 
@@ -18,8 +17,7 @@ async def timer(request):
         yield kernel if request.param == "kernel" else Timer()
 
 
-async def test_a_wait_never_ends_early(timer, monkeypatch):
-    monkeypatch.setattr(module, "LONGEST_S", 0.004)
+async def test_a_wait_never_ends_early(timer):
     for after_s in (-1.0, 0.0, 0.0001, 0.002, 0.02):
         at = trio.current_time() + after_s
         with trio.testing.assert_checkpoints():
@@ -35,6 +33,12 @@ async def test_another_task_ends_a_wait_earlier_but_not_later(timer, after_s):
             await trio.testing.wait_all_tasks_blocked()
             timer.wake_by(at := trio.current_time() + after_s)
             timer.wake_by(at + 3600)
+    assert trio.current_time() >= at
+
+
+async def test_a_long_wait_takes_several_turns_of_the_kernels_timer():
+    with open_timer(longest_s=0.004) as timer:
+        await timer.sleep_until(at := trio.current_time() + 0.02)
     assert trio.current_time() >= at
 
 

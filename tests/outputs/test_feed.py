@@ -1,9 +1,10 @@
+from math import inf
+
 import trio
 import trio.testing
 
 from canary.events import Alive, Sent, Stalled
-from canary.outputs.feed import Feed, SelectiveView
-from tests.proving import HANG_S
+from canary.outputs.feed import GATHERED_S, Feed, SelectiveView
 
 
 async def read(feed, read):
@@ -35,16 +36,19 @@ async def test_a_feed_that_is_closed_empty_ends_at_once(autojump_clock):
     assert (got, trio.current_time()) == ([], closed_at)
 
 
-async def test_a_reader_without_items_does_nothing(nursery, monkeypatch):
-    monkeypatch.setattr("canary.outputs.feed.GATHERED_S", 0.0)
+async def test_a_reader_without_items_does_nothing(nursery, mock_clock):
     feed, got = Feed(), []
     feed.put(1)
     nursery.start_soon(read, feed, got)
-    with trio.fail_after(HANG_S):
-        await trio.testing.wait_all_tasks_blocked()
-        assert got == [1]
-        feed.put(2)
-        await trio.testing.wait_all_tasks_blocked()
+    await trio.testing.wait_all_tasks_blocked()
+    mock_clock.jump(GATHERED_S)
+    await trio.testing.wait_all_tasks_blocked()
+    assert got == [1]
+    assert trio.lowlevel.current_statistics().seconds_to_next_deadline == inf, "the reader has no timer"
+    feed.put(2)
+    await trio.testing.wait_all_tasks_blocked()
+    mock_clock.jump(GATHERED_S)
+    await trio.testing.wait_all_tasks_blocked()
     assert got == [1, 2]
     feed.close()
 

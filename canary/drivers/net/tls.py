@@ -35,17 +35,28 @@ class SystemTls(ssl.SSLContext):
     cannot be used.
 
     Each new connection through `wrap_bio`, which trio uses, compares the files with those that were read. While a changed
-    file is missing or invalid, for example because it is being replaced, the previous ones apply.
+    file is missing or invalid, for example because it is being replaced, the previous ones apply. The files are compared at most once
+    in `check_every_s` seconds.
     """
 
-    def __new__(cls, ca_file: str = "", certificate_file: str = "", key_file: str = "") -> "SystemTls":
+    def __new__(
+        cls, ca_file: str = "", certificate_file: str = "", key_file: str = "", **_: float
+    ) -> "SystemTls":
         return super().__new__(cls, ssl.PROTOCOL_TLS_CLIENT)
 
-    def __init__(self, ca_file: str = "", certificate_file: str = "", key_file: str = "") -> None:
+    def __init__(
+        self,
+        ca_file: str = "",
+        certificate_file: str = "",
+        key_file: str = "",
+        *,
+        check_every_s: float = CHECK_EVERY_S,
+    ) -> None:
         self._alpn: Sequence[str] = ()
         self._files = ca_file, certificate_file, key_file
         self._seen = self._state_of_files()
-        self._check_at = time.monotonic() + CHECK_EVERY_S
+        self._check_every_s = check_every_s
+        self._check_at = time.monotonic() + check_every_s
         self._current = self._read_files()
         self._known_problems = set(_problems())
         for problem in self._known_problems:
@@ -70,7 +81,7 @@ class SystemTls(ssl.SSLContext):
     def _reread_changed_files(self) -> None:
         if time.monotonic() < self._check_at:  # comparing the files takes 2 ms, and reading them up to 40 ms
             return
-        self._check_at = time.monotonic() + CHECK_EVERY_S
+        self._check_at = time.monotonic() + self._check_every_s
         if (state := self._state_of_files()) != self._seen and self._known_problems.issuperset(_problems()):
             with suppress(TlsFileError):  # of a certificate and its key, one is replaced before the other
                 self._seen, self._current = state, self._read_files()

@@ -26,9 +26,13 @@ async def server(nursery):
 
 
 @pytest.fixture(autouse=True)
-def no_pause_between_checks(monkeypatch):
-    monkeypatch.setattr(tls, "CHECK_EVERY_S", 0.0)
+def no_earlier_warnings():
     tls.warn_once.cache_clear()
+
+
+def settings_in_use(settings: ssl.SSLContext) -> ssl.SSLContext:
+    """Return the settings that a new connection gets. They are another object each time that the files were read."""
+    return settings.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_hostname="chat.example").context
 
 
 async def status_of(calls: Calls, url: str) -> int:
@@ -51,7 +55,7 @@ async def test_authorities_that_change_on_disk_are_read_again(server, monkeypatc
     file, size = tmp_path / "authorities.pem", 10_000  # the new file is as large as the old one
     file.write_bytes(server.use().ljust(size, b"\n"))
     monkeypatch.setenv("SSL_CERT_FILE", str(file))
-    network = Sockets()
+    network = Sockets(SystemTls(check_every_s=0.0))
     calls = Calls(network, "Chat")
     assert await status_of(calls, server.url) == 404
     renewed = server.use()
@@ -65,13 +69,18 @@ async def test_authorities_that_change_on_disk_are_read_again(server, monkeypatc
     shutil.copystat(file, replacement)
     replacement.replace(file)
     assert await status_of(calls, server.url) == 404
-    monkeypatch.setattr(tls, "_read_authorities", lambda: pytest.fail("the files are the same"))
+    read = settings_in_use(network.tls())
     assert await status_of(calls, server.url) == 404
     file.unlink()
     assert await status_of(calls, server.url) == 404, (
         "the previous authorities apply while the file is missing"
     )
+    assert settings_in_use(network.tls()) is read, "the files were not read again"
     await calls.aclose()
+
+
+def test_the_default_network_follows_the_authorities():
+    assert isinstance(Sockets().tls(), SystemTls)
 
 
 @pytest.mark.skipif(not shutil.which("openssl"), reason="needs the hash by which OpenSSL names the files")
@@ -84,7 +93,7 @@ async def test_an_authority_that_gets_a_new_key_is_read_again_from_its_directory
     openssl = ["openssl", "x509", "-noout", "-hash", "-in", tmp_path / "authority.pem"]
     found = await trio.run_process(openssl, capture_stdout=True)
     (tmp_path / f"{found.stdout.decode().strip()}.0").symlink_to("authority.pem")
-    network = Sockets()
+    network = Sockets(SystemTls(check_every_s=0.0))
     assert await handshake(network, server.url) == "HTTP 404"
     (tmp_path / "authority.pem").write_bytes(server.use())
     assert await handshake(network, server.url) == "HTTP 404"
@@ -96,10 +105,7 @@ def test_the_authorities_of_a_shard_are_trusted_in_addition_to_those_of_the_syst
     monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path))
     for file in (system, own):
         new_authority().cert_pem.write_to_path(file)
-    connection = SystemTls(str(own)).wrap_bio(
-        ssl.MemoryBIO(), ssl.MemoryBIO(), server_hostname="chat.example"
-    )
-    assert len(connection.context.get_ca_certs()) == 2
+    assert len(settings_in_use(SystemTls(str(own))).get_ca_certs()) == 2
 
 
 def test_the_offered_protocols_remain_when_the_authorities_are_read_again(monkeypatch, tmp_path):
@@ -113,7 +119,7 @@ def test_the_offered_protocols_remain_when_the_authorities_are_read_again(monkey
     for first in (True, False):
         new_authority().cert_pem.write_to_path(tmp_path / "authorities.pem")
         if first:
-            settings = SystemTls()
+            settings = SystemTls(check_every_s=0.0)
             settings.set_alpn_protocols(["canary/1"])
         assert b"canary/1" in offer()
 
