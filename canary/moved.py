@@ -43,7 +43,7 @@ MODULES: dict[str, tuple[str, ...]] = {
     "canary.drivers.reactor": ("canary.drivers.net.reactor",),
     "canary.drivers.stream_api": ("canary.drivers.stream.api",),
     "canary.drivers.tls": ("canary.drivers.net.tls",),
-    "canary.drivers.transport": ("canary.drivers.net.transport",),
+    "canary.drivers.transport": ("canary.drivers.net.transport", "canary.drivers.net.http1"),
     "canary.drivers.tunnel": ("canary.drivers.net.tunnel",),
     "canary.drivers.waiting": ("canary.drivers.net.waiting",),
     "canary.drivers.xmlstream": ("canary.drivers.xmpp.xmlstream",),

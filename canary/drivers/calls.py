@@ -183,7 +183,7 @@ class Calls:
         Raises trio.TooSlowError after 5 s, and httpx.RequestError for every other failure.
         """
         try:
-            with trio.fail_after(CALL_S):
+            with trio.move_on_after(CALL_S):
                 response = await self._transport(canary).handle_async_request(request)
                 response.request, stream = request, response.stream
                 assert isinstance(stream, httpx.AsyncByteStream)
@@ -191,14 +191,14 @@ class Calls:
                     if "set-cookie" in response.headers:
                         self._cookies.setdefault(canary.name, httpx.Cookies()).extract_cookies(response)
                     _reject_redirect(response)
-                    await _read_unpacked(response)
-                    return response
+                    return _ReadResponse(response, await read_body(response, ANSWER_BYTES_MAX))
                 finally:
                     await stream.aclose()
-        except (httpx.RequestError, trio.TooSlowError, Redirected):
+        except (httpx.RequestError, Redirected):
             raise
         except Exception as error:  # a transport passes on whatever its libraries raise for an odd answer
             raise httpx.RemoteProtocolError(f"its answer is invalid: {error_text(error)}") from error
+        raise trio.TooSlowError
 
     def _transport(self, canary: Canary) -> httpx.AsyncBaseTransport:
         if self._is_closed:
@@ -236,14 +236,20 @@ def _reject_redirect(response: httpx.Response) -> None:
         )
 
 
-async def _read_unpacked(response: httpx.Response) -> None:
-    """Read the body of an answer, so that `response.content` has it."""
-    body = await read_body(response, ANSWER_BYTES_MAX)
-    if len(body) > ANSWER_BYTES_MAX:
-        raise httpx.RemoteProtocolError(f"its answer is larger than {ANSWER_BYTES_MAX >> 20} MiB")
-    response.headers.pop("Content-Encoding", None)  # httpx would unpack the body again
-    response.stream = httpx.ByteStream(body)
-    response.read()
+class _ReadResponse(httpx.Response):
+    """An answer with its unpacked body. `httpx.Response.read` would pass the body through three generators."""
+
+    def __init__(self, head: httpx.Response, body: bytes) -> None:
+        if len(body) > ANSWER_BYTES_MAX:
+            raise httpx.RemoteProtocolError(f"its answer is larger than {ANSWER_BYTES_MAX >> 20} MiB")
+        stream = httpx.ByteStream(body)
+        super().__init__(head.status_code, stream=stream, request=head.request, extensions=head.extensions)
+        self.headers, self._body = head.headers, body
+        self.headers.pop("Content-Encoding", None)
+
+    @property
+    def content(self) -> bytes:
+        return self._body
 
 
 def decode_acknowledgement(

@@ -43,7 +43,7 @@ IDLE_S = 2.5
 """How long an idle HTTP connection is kept for reuse. Servers close idle connections after 5 s or more. A heartbeat
 written at that moment would end as SendUnanswered although the chat is healthy."""
 BROKEN_OFF = ("disconnected", "closed connection")
-"""What the transport and h11 say if the connection ended before the answer did. It is the only RemoteProtocolError that the
+"""What the transport of canary and that of httpx report if the connection ended before the answer did. It is the only RemoteProtocolError that the
 network can cause."""
 
 

@@ -3,6 +3,7 @@
 from calendar import timegm
 from collections.abc import Mapping
 from email.utils import parsedate
+from functools import lru_cache
 from typing import NamedTuple
 
 import trio
@@ -31,11 +32,7 @@ class ServerDates:
         """
         if "age" in headers:
             return  # a cache answered, with the date of the original answer
-        try:
-            parsed = parsedate(headers.get("date", ""))
-            wall = None if parsed is None else timegm(parsed)
-        except (TypeError, ValueError, OverflowError):
-            return
+        wall = _unix_time(headers.get("date", ""))
         if wall is not None:
             self._new[server] = ServerDate(wall, asked_at, trio.current_time())
 
@@ -43,3 +40,13 @@ class ServerDates:
         """Return the latest `Date` of each server that has sent one since the previous call."""
         new, self._new = self._new, {}
         return new
+
+
+@lru_cache(maxsize=4)
+def _unix_time(date: str) -> int | None:
+    # All answers of one second have the same text.
+    try:
+        parsed = parsedate(date)
+        return None if parsed is None else timegm(parsed)
+    except (TypeError, ValueError, OverflowError):
+        return None

@@ -7,16 +7,16 @@ chat's. httpx's own transport needs several times the CPU time.
 
 import select
 import ssl
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
-from contextlib import AsyncExitStack, contextmanager, nullcontext
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack
 from math import inf
 
-import h11
 import httpx
 import trio
 
 from canary.drivers.net.arrival import Arrival
 from canary.drivers.net.dates import ServerDates
+from canary.drivers.net.http1 import AnswerReader, Head, request_bytes
 from canary.drivers.net.reactor import Link, TlsLink, reactor_running
 from canary.drivers.net.waiting import WaitingTasks
 from canary.drivers.text import error_text
@@ -26,8 +26,6 @@ Dial = Callable[[str, int], Awaitable[trio.abc.HalfCloseableStream]]
 
 READ_BYTES = 65536
 """While more of an answer than this is unread, nothing more is read from its socket."""
-HEAD_BYTES_MAX = 100 * 1024
-"""The maximum size of the status line and the headers of an answer, as in httpx's own transport."""
 LATE_S = 0.25
 """A connection that is kept for an announced request must last this much longer, because the request may be late."""
 REPEATABLE = "canary.repeatable"
@@ -37,6 +35,8 @@ FOREIGN = "canary.foreign"
 REPEATABLE_IDLE_S = 50.0
 """How long an idle connection is kept for such requests. Routers forget idle connections after a few minutes without notice."""
 PORTS = {"http": 80, "https": 443}
+BROKEN = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
+"""What a connection raises when it fails."""
 
 Origin = tuple[str, str, int]
 """Scheme, host and port."""
@@ -85,19 +85,20 @@ class DialledTransport(httpx.AsyncBaseTransport):
         timeout = request.extensions.get("timeout", {}).get("read")
         asked_at = trio.current_time()
         try:
-            with _httpx_errors(httpx.ReadTimeout, httpx.ReadError, timeout):
-                answer = await connection.ask(request, await request.aread())
+            head = await connection.ask(request, await request.aread(), timeout)
         except BaseException:
             await connection.aclose()
             raise
-        headers = answer.headers.raw_items()
-        self._dates.note(origin[1], _texts(headers), asked_at)
-        return httpx.Response(
-            answer.status_code,
-            headers=headers,
+        self._dates.note(origin[1], head.by_name, asked_at)
+        response = httpx.Response(
+            head.status,
+            headers=head.headers,
             stream=_Body(self, origin, connection, timeout),
-            extensions={"http_version": b"HTTP/" + answer.http_version, "reason_phrase": answer.reason},
+            extensions={"http_version": head.version, "reason_phrase": head.reason},
         )
+        if b"".join(map(b"".join, head.headers)).isascii():
+            response.headers.encoding = "ascii"  # httpx would decode each header to find that out
+        return response
 
     async def connect_ahead(self, url: httpx.URL, needed_at: float) -> None:
         """Open a connection for a request to `url` at the monotonic time `needed_at`, unless an idle one lasts until then.
@@ -111,21 +112,27 @@ class DialledTransport(httpx.AsyncBaseTransport):
             self._idle.setdefault(origin, []).append(connection)
 
     async def _connect(self, origin: Origin, timeout: float | None) -> "_Connection":
-        scheme, host, port = origin
-        with _httpx_errors(httpx.ConnectTimeout, httpx.ConnectError, timeout):
-            async with AsyncExitStack() as closing:
-                reactor = await closing.enter_async_context(reactor_running())
-                stream = await self._dial(host, port)
-                descriptor, link = _descriptor_of(stream), reactor.link(stream)
-                closing.callback(link.close)
-                if scheme == "https":
-                    link = TlsLink(link, self._tls, host)
-                # Before the handshake, because the server may end the connection as soon as TLS is ready.
-                connection = _Connection(link, descriptor)
-                if isinstance(link, TlsLink):
-                    await link.handshake()
-                connection.idle_since, connection.closing = trio.current_time(), closing.pop_all()
-                return connection
+        try:
+            with trio.move_on_after(inf if timeout is None else timeout):
+                return await self._open(*origin)
+        except BROKEN as error:
+            raise httpx.ConnectError(error_text(error)) from error
+        raise httpx.ConnectTimeout(f"no connection within {timeout:g} s")
+
+    async def _open(self, scheme: str, host: str, port: int) -> "_Connection":
+        async with AsyncExitStack() as closing:
+            reactor = await closing.enter_async_context(reactor_running())
+            stream = await self._dial(host, port)
+            descriptor, link = _descriptor_of(stream), reactor.link(stream)
+            closing.callback(link.close)
+            if scheme == "https":
+                link = TlsLink(link, self._tls, host)
+            # Before the handshake, because the server may end the connection as soon as TLS is ready.
+            connection = _Connection(link, descriptor)
+            if isinstance(link, TlsLink):
+                await link.handshake()
+            connection.idle_since, connection.closing = trio.current_time(), closing.pop_all()
+            return connection
 
     async def _take_idle(self, origin: Origin, idle_s: float) -> "_Connection | None":
         """Return an open connection that has been idle for less than `idle_s` seconds. Older ones are closed."""
@@ -160,7 +167,7 @@ class _Connection:
         """Closes the link, and ends its use of the reactor."""
         self._link = link
         self._descriptor = descriptor
-        self._state = h11.Connection(h11.CLIENT, max_incomplete_event_size=HEAD_BYTES_MAX)
+        self._answer = AnswerReader()
         self._unread = bytearray()
         self._has_ended = self._is_closed = False
         self._changed = WaitingTasks()
@@ -173,46 +180,50 @@ class _Connection:
             self._link.pause()
         self._changed.wake()
 
-    async def ask(self, request: httpx.Request, body: bytes) -> h11.Response:
-        """Send a request with this body, and return the status and headers of the answer."""
-        head = h11.Request(method=request.method, target=request.url.raw_path, headers=request.headers.raw)
-        events = (head, h11.Data(data=body), h11.EndOfMessage()) if body else (head, h11.EndOfMessage())
-        self._link.write(b"".join([self._state.send(event) or b"" for event in events]))
-        while not isinstance(event := await self._next(), h11.Response):
-            pass  # an informational answer
-        return event
+    async def ask(self, request: httpx.Request, body: bytes, timeout: float | None) -> Head:
+        """Send a request with this body, and return the status and headers of the answer.
 
-    async def read(self) -> bytes:
+        `timeout` limits each wait for data, here and in `read`. Both raise httpx.TransportError.
+        """
+        self._link.write(request_bytes(request, body))
+        self._answer.expect(request.method)
+        while self._answer.head is None:
+            await self._read_more(timeout)
+        return self._answer.head
+
+    async def read(self, timeout: float | None) -> bytes:
         """Return the next part of the response body, or empty bytes at its end."""
-        event = await self._next()
-        return bytes(event.data) if isinstance(event, h11.Data) else b""
+        answer = self._answer
+        while self._is_closed or not (answer.body or answer.is_complete):
+            await self._read_more(timeout)
+        part = bytes(answer.body)
+        answer.body.clear()
+        return part
 
-    async def _next(self) -> h11.Event | type[h11.NEED_DATA] | type[h11.PAUSED]:
-        while not self._is_closed:
-            if (event := self._state.next_event()) is not h11.NEED_DATA:
-                return event
-            if self._unread:
-                self._state.receive_data(bytes(self._unread))
-                if len(self._unread) > READ_BYTES:
-                    self._link.resume()
-                self._unread.clear()
-            elif not self._has_ended:
-                await self._changed.wait()
-            elif self._link.failure is not None:
-                raise self._link.failure
-            elif self._state.their_state is h11.SEND_RESPONSE:
-                raise httpx.RemoteProtocolError("Server disconnected without sending a response.")
-            else:
-                self._state.receive_data(b"")
-        raise trio.ClosedResourceError("the connection was closed")
+    async def _read_more(self, timeout: float | None) -> None:
+        while not (self._unread or self._has_ended or self._is_closed):
+            await (self._changed.wait() if timeout is None else self._wait_at_most(timeout))
+        if self._is_closed:
+            raise httpx.ReadError("the connection was closed")
+        if not self._unread and (failure := self._link.failure) is not None:
+            if isinstance(failure, BROKEN):
+                raise httpx.ReadError(error_text(failure)) from failure
+            raise failure
+        data = bytes(self._unread)
+        self._unread.clear()
+        if len(data) > READ_BYTES:
+            self._link.resume()
+        self._answer.feed(data)
+
+    async def _wait_at_most(self, timeout: float) -> None:
+        with trio.move_on_after(timeout):
+            return await self._changed.wait()
+        raise httpx.ReadTimeout(f"no data within {timeout:g} s")
 
     def is_reusable(self) -> bool:
-        """Return whether the connection can carry another request. If so, reset its HTTP state for that request."""
-        if self._state.our_state is not h11.DONE or self._state.their_state is not h11.DONE:
-            return False
-        self._state.start_next_cycle()
+        """Return whether the connection can carry another request. If so, it is idle from now on."""
         self.idle_since = trio.current_time()
-        return True
+        return self._answer.keeps_alive and not self._answer.body
 
     def is_quiet(self) -> bool:
         """Return whether the server has sent nothing since its last answer. Otherwise it has closed the connection."""
@@ -227,6 +238,7 @@ class _Connection:
 
     async def aclose(self) -> None:
         self._is_closed = True
+        self._answer.close()
         self._changed.wake()
         await self.closing.aclose()
 
@@ -244,21 +256,13 @@ class _Body(httpx.AsyncByteStream):
         self._is_closed = False
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
-        while True:
-            with _httpx_errors(httpx.ReadTimeout, httpx.ReadError, self._timeout):
-                part = await self._connection.read()
-            if not part:
-                return
+        while part := await self._connection.read(self._timeout):
             yield part
 
     async def aclose(self) -> None:
         if not self._is_closed:
             self._is_closed = True
             await self._transport.put_back(self._origin, self._connection)
-
-
-def _texts(headers: Iterable[tuple[bytes, bytes]]) -> dict[str, str]:
-    return {name.decode("ascii", "replace").lower(): value.decode("latin-1") for name, value in headers}
 
 
 def _origin_of(url: httpx.URL) -> Origin:
@@ -277,20 +281,3 @@ def _descriptor_of(stream: object) -> int | None:
         else:
             return None
     return stream.socket.fileno()
-
-
-@contextmanager
-def _httpx_errors(
-    late: type[httpx.TimeoutException], broken: type[httpx.NetworkError], timeout: float | None
-) -> Iterator[None]:
-    try:
-        with nullcontext() if timeout is None else trio.fail_after(timeout):
-            yield
-    except trio.TooSlowError as error:
-        raise late(error_text(error)) from error
-    except (OSError, trio.BrokenResourceError, trio.ClosedResourceError) as error:
-        raise broken(error_text(error)) from error
-    except h11.LocalProtocolError:  # its text has the value of the header, which may be a secret
-        raise httpx.LocalProtocolError("a header of the request has a character that HTTP forbids") from None
-    except h11.RemoteProtocolError as error:
-        raise httpx.RemoteProtocolError(error_text(error)) from error

@@ -147,7 +147,7 @@ class StreamDriver(StreamProbes):
             return {"message": version.message(message), "skip_push": True, "skip_enrich_url": True}
 
         path = f"{channel_path(channel_of(heartbeat, self._shard))}/message"
-        trace = {"traceparent": heartbeat.traceparent}
+        trace = {"traceparent": message[wire.FIELD]["traceparent"]}
         response, at = await self._api.send(canary, Call("POST", path, {}, body, canary.name, trace))
         sent = decode_acknowledgement(response, Sent, CHAT, lambda response: problem_of(response).text)
         sent.message.require_accepted(heartbeat.id, message["text"], response.status_code)

@@ -315,12 +315,18 @@ class _RateLimit:
         return f"{datetime.fromtimestamp(self.reset, UTC):%H:%M:%S} UTC"
 
 
+_FIRST_NUMBER = re.compile(r"\s*([0-9]{1,10})\s*(?:,|$)")
+
+
 def _rate_limit_in(headers: Mapping[str, str]) -> _RateLimit | None:
     # If several proxies count calls, each appends its own numbers to the headers. The first number is the shard's. It has
     # at most ten digits, which is enough for the seconds of Unix time until the year 2286. A longer one has another unit.
-    texts = [headers.get(f"x-ratelimit-{name}", "").split(",")[0] for name in ("limit", "remaining", "reset")]
-    numbers = [int(text) for text in texts if re.fullmatch(r"\s*[0-9]{1,10}\s*", text)]
-    return _RateLimit(*numbers) if len(numbers) == len(texts) else None
+    numbers = []
+    for name in ("x-ratelimit-limit", "x-ratelimit-remaining", "x-ratelimit-reset"):
+        if (first := _FIRST_NUMBER.match(headers.get(name, ""))) is None:
+            return None
+        numbers.append(int(first[1]))
+    return _RateLimit(*numbers)
 
 
 # --- errors ------------------------------------------------------------------------------------------------------
