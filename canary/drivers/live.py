@@ -230,7 +230,7 @@ class LiveSession(ABC):
         self._take = take
         if not self._is_checked:
             self._is_checked = True
-            call_at(self._check_at, self._check_again)
+            call_at(self._check_at, self._check_again, may_join=True)
         try:
             while self._take is not None:
                 await self._raise_if_ended()

@@ -7,7 +7,9 @@ Each read is reported as `Tried`, and the ledger requests a failed lookup again.
 requests for longer and longer, so that it reads less from a failing store than from a healthy one.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import cached_property
 from typing import NamedTuple
 
 import trio
@@ -19,8 +21,8 @@ from canary.fleet.client import Client
 from canary.fleet.remote import StoreSearch
 from canary.fleet.sender import ReportFact
 
-BATCH_WAIT_S = 0.05
-"""Time from the first request of a batch until the batch is sent. Requests that come meanwhile join it."""
+BATCH_WAIT_S = 0.0
+"""For programs written for earlier versions. A batch does not wait, because the judge makes all requests of a tick at once."""
 
 CONFIRM_S = 1.0
 """Timeout of the one request that confirms a whole batch. After it, store and replay are asked separately, because only one of them
@@ -62,18 +64,26 @@ async def keep_auditing(
     reads = _Reads(driver, tell, bugs or BugReporter(), min(2 * sample_s * len(members), PAUSE_MAX_S))
     async with trio.open_nursery() as nursery:
         waiting: dict[CanaryName, list[AuditDue]] = {}
-        async for request in due:
-            if isinstance(request, SearchDue):
-                if search is not None:
-                    askers = [client.canary for client in members.values() if client.attached]
-                    nursery.start_soon(_search, search, request, askers, tell)
-                continue
-            asker = _choose_asker(members, request)
-            if asker not in waiting:
-                waiting[asker] = [request]
-                nursery.start_soon(reads.look_up_batches, members[asker].canary, waiting)
-            elif len(waiting[asker]) < QUEUE_MAX:
-                waiting[asker].append(request)
+        async for first in due:
+            for request in (first, *_ready(due)):
+                if isinstance(request, SearchDue):
+                    if search is not None:
+                        askers = [client.canary for client in members.values() if client.attached]
+                        nursery.start_soon(_search, search, request, askers, tell)
+                    continue
+                asker = _choose_asker(members, request)
+                if asker not in waiting:
+                    waiting[asker] = [request]
+                    nursery.start_soon(reads.look_up_batches, members[asker].canary, waiting)
+                elif len(waiting[asker]) < QUEUE_MAX:
+                    waiting[asker].append(request)
+
+
+def _ready(due: trio.MemoryReceiveChannel[AuditDue | SearchDue]) -> Iterator[AuditDue | SearchDue]:
+    # Without a switch to another task, so that a lookup begins with all of them.
+    with suppress(trio.WouldBlock, trio.EndOfChannel):
+        while True:
+            yield due.receive_nowait()
 
 
 async def _search(
@@ -102,10 +112,14 @@ class _Reads:
         self._pauses: dict[tuple[CanaryName, Oracle], _Pause] = {}
         """For each canary and oracle whose last read failed."""
 
+    @cached_property
+    def _quick(self) -> QuickLookup | None:
+        # Cached, because the test of a protocol is slow.
+        return self._driver if isinstance(self._driver, QuickLookup) else None
+
     async def look_up_batches(self, asker: Canary, waiting: dict[CanaryName, list[AuditDue]]) -> None:
         # Ends when no request waits for this canary. A task and a channel that stay would take 3 kB of memory for each canary.
         while waiting[asker.name]:
-            await trio.sleep(BATCH_WAIT_S)
             batch, waiting[asker.name] = waiting[asker.name], []
             if await self._confirm(asker, batch):
                 continue
@@ -124,9 +138,9 @@ class _Reads:
             return False
         began_at, node = trio.current_time(), None
         try:
-            if isinstance(self._driver, QuickLookup):
+            if self._quick is not None:
                 with trio.move_on_after(CONFIRM_S):
-                    node = await self._driver.has_all(asker, [request.heartbeat for request in batch])
+                    node = await self._quick.has_all(asker, [request.heartbeat for request in batch])
         except Exception as error:  # noqa: BLE001 - as in `_look_up`
             self._bugs.driver_error(error, f"a lookup in shard {asker.shard}")
         if node is None:

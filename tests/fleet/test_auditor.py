@@ -27,7 +27,7 @@ from canary.plan import make_plan
 from canary.testing.memory import Build, MemoryNetwork
 from tests.simulated import Simulation, demo_config, simulate
 
-BATCH_WAIT_S, CONFIRM_S, REPLAY_MARGIN_S = 0.05, 1.0, 5.0
+CONFIRM_S, REPLAY_MARGIN_S = 1.0, 5.0
 """The limits are written as numbers here, so that a changed one fails a test."""
 
 
@@ -251,7 +251,7 @@ async def test_a_heartbeat_with_an_unknown_lookup_result_creates_no_fact(autojum
 
         stored = replayed = look
 
-    began_at = trio.current_time() + BATCH_WAIT_S
+    began_at = trio.current_time()
     facts, _ = await looked_up(PartialLookups(), *[(Oracle.STORED,)] * 3)
     assert facts == [
         Looked(HeartbeatId(name), Oracle.STORED, found, began_at, began_at + 0.5, "n1", CANARY.name)
@@ -279,7 +279,7 @@ async def test_store_and_replay_are_asked_separately_if_one_request_does_not_con
 
         stored = replayed = look
 
-    began_at = trio.current_time() + BATCH_WAIT_S
+    began_at = trio.current_time()
     facts, _ = await looked_up(Quick(), BOTH, BOTH)
     assert asked == [["h0", "h1"]]
     at = began_at + min(answers_after_s, CONFIRM_S)
@@ -341,13 +341,14 @@ async def test_later_requests_are_sent_when_the_answer_to_the_earlier_ones_is_th
 
     async def ignore(_: object) -> None: ...
 
-    requests, due = trio.open_memory_channel(1)
+    requests, due = trio.open_memory_channel(2)
     client = Client(CANARY, Slow(), ignore, None, Random(1), 100.0)
     nursery.start_soon(keep_auditing, Slow(), [client], due, ignore)
-    for number, pause_s in enumerate((0.04, 0.5, 0.1, 3.0, 0.1)):
+    for number, pause_s in enumerate((0.0, 0.5, 0.1, 3.0, 0.1)):
         heartbeat = Heartbeat(HeartbeatId(f"h{number}"), CANARY.name, CANARY.shard, number, 0.0, 0.0)
-        await requests.send(AuditDue(heartbeat, (CANARY.name,), (Oracle.STORED,), 0))
-        await trio.sleep(pause_s)
+        requests.send_nowait(AuditDue(heartbeat, (CANARY.name,), (Oracle.STORED,), 0))
+        if pause_s:
+            await trio.sleep(pause_s)
     assert asked == [["h0", "h1"], ["h2", "h3"], ["h4"]]
 
 

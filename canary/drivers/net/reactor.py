@@ -59,6 +59,9 @@ TOGETHER_S = 0.5
 """Timers that are due within this time are called together, because waking up costs more than most of them. A session sets its timer
 again for the same time after each call, so the timers of many sessions stay together."""
 
+SHARING_MAX = 100
+"""While there are fewer timers, a new one may join the next. More of them at one time would keep the agent busy for too long."""
+
 Timer = Callable[[], float | None]
 """Returns when to call it again in monotonic seconds, or None."""
 
@@ -147,11 +150,14 @@ class Reactor:
                 if self.behind_since is None:
                     self.behind_since = trio.current_time()
 
-    def call_at(self, at: float, call: "Timer") -> None:
+    def call_at(self, at: float, call: "Timer", *, may_join: bool = False) -> None:
         """Call the function `call` at the monotonic time `at`, or up to 0.5 s earlier.
 
-        If `call` returns a time, it is called again at that time.
+        If `call` returns a time, it is called again at that time. With `may_join`, the first call may be any time earlier, together
+        with the next timer.
         """
+        if may_join and 0 < len(self._timers) < SHARING_MAX:
+            at = min(at, self._timers[0][0])
         heappush(self._timers, (at, next(self._numbers), call))
         if self._timers[0][2] is call:
             self._has_earlier_timer.set()
@@ -245,15 +251,14 @@ def unread_since() -> float | None:
     return None if reactor is None else reactor.behind_since
 
 
-def call_at(at: float, call: Timer) -> None:
-    """Call the function `call` at the monotonic time `at`, or up to 0.5 s earlier.
+def call_at(at: float, call: Timer, *, may_join: bool = False) -> None:
+    """Call `Reactor.call_at` of the running reactor.
 
-    If `call` returns a time, it is called again at that time. It must not block or raise an exception. All calls are
-    cancelled when the last open websocket is closed.
+    `call` must not block or raise an exception. All calls are cancelled when the last open websocket is closed.
     """
     reactor = _running.get()
     assert reactor is not None, "only the sessions of open connections have timers"
-    reactor.call_at(at, call)
+    reactor.call_at(at, call, may_join=may_join)
 
 
 class Link(Protocol):

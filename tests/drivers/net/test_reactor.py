@@ -23,7 +23,15 @@ from websockets.trio.client import connect
 from websockets.uri import parse_uri
 
 from canary.drivers.net.arrival import Arrival
-from canary.drivers.net.reactor import READ_BYTES, SocketLink, TlsLink, call_at, reactor_running, unread_since
+from canary.drivers.net.reactor import (
+    READ_BYTES,
+    SHARING_MAX,
+    SocketLink,
+    TlsLink,
+    call_at,
+    reactor_running,
+    unread_since,
+)
 from canary.drivers.websocket import DatedConnection
 from tests.drivers.net.scripted import BINARY, CONTINUATION, ScriptedLink, accept
 from tests.fast_chat import CLOSE, PING, PONG, TEXT, frame, frames_in
@@ -329,6 +337,18 @@ async def test_only_timers_that_are_due_at_nearly_the_same_time_are_called_toget
             call_at(began_at + after_s, lambda: called_s.append(trio.current_time() - began_at))
         await trio.sleep(3)
     assert called_s == pytest.approx([1.0, 1.0, 2.0])
+
+
+@pytest.mark.parametrize(("others", "joins_at"), [(0, 3.0), (1, 1.0), (SHARING_MAX, 3.0)])
+async def test_a_timer_may_join_the_next_one_while_timers_are_few(others, joins_at, autojump_clock):
+    called_s = []
+    began_at = trio.current_time()
+    async with reactor_running():
+        for _ in range(others):
+            call_at(began_at + 1.0, lambda: None)
+        call_at(began_at + 3.0, lambda: called_s.append(trio.current_time() - began_at), may_join=True)
+        await trio.sleep(4)
+    assert called_s == pytest.approx([joins_at])
 
 
 async def test_other_tasks_run_while_data_arrives_faster_than_it_is_handled(nursery):
