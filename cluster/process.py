@@ -27,6 +27,8 @@ CLOSE_TIMEOUT_S = 1
 SEND_BUFFER_BYTES = 65536
 # Interval of the websocket protocol's own pings, by which the server detects clients that are gone.
 PING_EVERY_S = 20.0
+# How long an idle HTTP connection stays open, as at Stream's load balancer: see `client.go` of GetStream/stream-chat-go. Its SDKs rely on that.
+IDLE_S = 60
 
 
 class NodeServer(uvicorn.Server):
@@ -104,6 +106,7 @@ def _server_config(node: Node) -> uvicorn.Config:
         http="h11",
         ws=WebSocketsSansIOProtocol if is_answering else NoPongProtocol,
         ws_ping_interval=PING_EVERY_S if is_answering else None,
+        timeout_keep_alive=IDLE_S,
         lifespan="off",
         log_config=None,
         access_log=False,
