@@ -43,7 +43,8 @@ from canary.fleet.client import ALIVE_EVERY_S, Client
 from canary.fleet.clocks import Clocks, MachineClock
 from canary.fleet.timer import open_timer
 from canary.judge.batches import BATCHES, Batch, Expected
-from canary.judge.own_health.selfcheck import TICK_S, SelfCheck
+from canary.judge.own_health.pace import Pace
+from canary.judge.own_health.selfcheck import SelfCheck
 from canary.judge.watch import JOINED, Watch
 
 FACTS_MAX = 10_000
@@ -140,7 +141,10 @@ class FactQueue:
 
 
 class JudgeTask:
-    """Passes the queued facts to the judge, and both facts and findings to the outputs. No other task uses `Watch`."""
+    """Passes the queued facts to the judge, and both facts and findings to the outputs. No other task uses `Watch`.
+
+    The higher `tolerated_latency_s` is, the less often this task wakes while nothing is wrong: see `Pace`.
+    """
 
     def __init__(
         self,
@@ -151,6 +155,7 @@ class JudgeTask:
         clients: Sequence[Client],
         clocks: Clocks,
         machine_clock: MachineClock | None = None,
+        tolerated_latency_s: float = 0.0,
     ) -> None:
         self._watch = watch
         by_name = {client.canary.name: client for client in clients}
@@ -159,7 +164,7 @@ class JudgeTask:
                 AuditDue: lambda event: self._request_lookup(event.heartbeat.shard, event),
                 SearchDue: lambda event: self._request_lookup(event.shard, event),
                 RenewalDue: lambda event: by_name[event.canary].renew_early(),
-                Alarm: self._send_extra_heartbeats_if_suspected,
+                Alarm: self._follow_alarm,
             }
         )
         self._handlers = {
@@ -172,6 +177,7 @@ class JudgeTask:
         self._clocks = clocks
         self._machine_clock = machine_clock
         self.check = SelfCheck(clocks.read())
+        self._pace = Pace(self.check.looked_at, tolerated_latency_s)
         self._attached_at: dict[CanaryName, float] = {}
         """When the newest session of each canary opened."""
         self._stalled_at = 0.0
@@ -187,14 +193,14 @@ class JudgeTask:
         """When the judge next has something to do, as of the last call of `advance_all`."""
 
     async def run(self) -> None:
-        # Facts gather for a tenth of a second, because waking this task costs more than judging a heartbeat.
+        # Facts gather between two ticks, because waking this task costs more than judging a heartbeat.
         with self._clocks.timing_garbage(), open_timer() as timer:
             is_behind = False
             while True:
                 if is_behind:
                     await trio.lowlevel.checkpoint()
                 else:
-                    await timer.sleep_until(self.check.looked_at + TICK_S)
+                    await timer.sleep_until(self.check.looked_at + self._pace.tick_s)
                 now = trio.current_time()
                 self._measure_delay(now)
                 self._observe_signs_of_life(now)
@@ -245,10 +251,14 @@ class JudgeTask:
                     self._observe([alive])
 
     def _measure_delay(self, now: float) -> None:
-        if now < self.check.looked_at + TICK_S:
+        if now < self.check.looked_at + self._pace.tick_s:
             return  # too soon for anything to be late
-        stalls = self.check.look(self._clocks.read())
-        for delayed in self.check.take_delays():
+        stalls = self.check.look(self._clocks.read(), self._pace.tick_s)
+        delays = self.check.take_delays()
+        if stalls or delays or self._ending or len(self._facts) > JUDGED_TOGETHER:
+            self._pace.hurry(now)
+        self._pace.begin_tick(now)
+        for delayed in delays:
             self._observe([delayed])
         for stalled in stalls:
             # What happened before it began is judged without it, and what it caused is judged after it.
@@ -297,7 +307,9 @@ class JudgeTask:
             for handler in handlers[type(event)]:
                 handler(event)
 
-    def _send_extra_heartbeats_if_suspected(self, alarm: Alarm) -> None:
+    def _follow_alarm(self, alarm: Alarm) -> None:
+        # While a shard is suspected, its senders send extra heartbeats.
+        self._pace.hurry(alarm.at)
         if alarm.kind in WITHOUT_HEARTBEATS and alarm.tier in (Tier.SUSPECT, Tier.PAGE):
             return
         for client in self._clients:

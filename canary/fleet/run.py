@@ -93,11 +93,7 @@ async def _run(fleet: Fleet, nursery: trio.Nursery) -> dict[CanaryName, str]:
     ways = ways_to([config.shard(shard) for shard in fleet.drivers], fleet.network)
     control = ControlTargets(config.agent.control, ways[0], facts.put, ways[1:])
     bugs = BugReporter(fleet.say)
-    timing = config.heartbeat
-    regions = {canary.name: canary.region for canary in fleet.plan.remote_senders}
-    clock = MachineClock(
-        fleet.network, fleet.wall_offset_s, config.agent.void_alarm_s, regions, fleet.clock_corrected
-    )
+    timing, clock = config.heartbeat, _machine_clock(fleet)
     readers = {canary.shard: RemoteReader(canary.shard, clock) for canary in fleet.plan.remote_senders}
     in_flight = {
         shard: (RemoteInFlight if shard in readers else InFlight)(timing.deadline_s, timing.pause_allowance_s)
@@ -143,7 +139,8 @@ async def _run(fleet: Fleet, nursery: trio.Nursery) -> dict[CanaryName, str]:
         nursery.start_soon(_prepare_and_start_shard, fleet, shard, here, control, bugs, nursery)
     probes = _probes_of(fleet, clients, facts, control, bugs)
     nursery.start_soon(probes.listen)
-    judging = JudgeTask(fleet.watch, outputs, facts, auditors, clients, Clocks(fleet.network), clock)
+    clocks, tolerated_s = Clocks(fleet.network), config.detection.tolerated_latency_s
+    judging = JudgeTask(fleet.watch, outputs, facts, auditors, clients, clocks, clock, tolerated_s)
     for source in fleet.sources:
         await nursery.start(source, facts.put)
     nursery.start_soon(judging.run)
@@ -158,6 +155,12 @@ async def _run(fleet: Fleet, nursery: trio.Nursery) -> dict[CanaryName, str]:
         troubles = {client.canary.name: client.trouble for client in clients if client.trouble}
     await judging.wait_settled()
     return troubles
+
+
+def _machine_clock(fleet: Fleet) -> MachineClock:
+    regions = {canary.name: canary.region for canary in fleet.plan.remote_senders}
+    alarm_after_s = fleet.plan.config.agent.void_alarm_s
+    return MachineClock(fleet.network, fleet.wall_offset_s, alarm_after_s, regions, fleet.clock_corrected)
 
 
 def _probes_of(

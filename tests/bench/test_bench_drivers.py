@@ -16,6 +16,7 @@ import pytest
 
 from canary.drivers.stream import CAPABILITIES as STREAM
 from canary.events import Verdict
+from canary.judge.own_health.pace import CALM_AFTER_S
 from tests.bench.figures import show
 from tests.bench.measured_agent import cpu_s, verdicts
 from tests.bench.peer import FULL
@@ -49,7 +50,7 @@ def measure(
             return bool(agent.out.read_text() and journal.exists() and verdicts(journal)[Verdict.DELIVERED])
 
         wait_until(has_verdicts, 120.0)
-        time.sleep(WARM_UP_S)
+        time.sleep(WARM_UP_S if bar is None else max(WARM_UP_S, CALM_AFTER_S))
         shares = [share_of_a_core(agent.process.pid) for _ in range(WINDOWS)]
         agent.end(signal.SIGTERM)
     # On a busy machine the server may fall behind. The figure is then that of an outage.

@@ -2,6 +2,7 @@
 
 import gc
 from collections.abc import Sequence
+from itertools import pairwise
 from types import SimpleNamespace
 
 import pytest
@@ -9,11 +10,13 @@ import trio
 
 from canary.events import (
     Acked,
+    Alarm,
     Alive,
     Attached,
     AuditDue,
     CanaryName,
     ClockWrong,
+    Delayed,
     Discovered,
     Event,
     EventHandlers,
@@ -28,6 +31,7 @@ from canary.events import (
     Settled,
     Stalled,
     Stamp,
+    Tier,
 )
 from canary.fleet import judging
 from canary.fleet.clocks import Clocks
@@ -193,12 +197,60 @@ async def running(nursery, autojump_clock):
     return queue, stalls
 
 
-async def test_facts_that_found_a_full_queue_are_judged_too(running, monkeypatch, autojump_clock):
-    monkeypatch.setattr(judging, "FACTS_MAX", 3)
+async def test_facts_that_found_a_full_queue_are_judged_too(running, autojump_clock):
     queue, _ = running
     with trio.fail_after(5):
-        for _ in range(10):
+        for _ in range(FACTS_MAX + 10):
             await queue.put(Alive(CanaryName("c"), trio.current_time()))
+
+
+class Paced(Watching):
+    """A running judge that records when it is advanced and the delays of the agent. It raises the `alarms` when it is next advanced."""
+
+    def __init__(self, nursery, tolerated_latency_s: float = 0.5) -> None:
+        self.queue, self.times, self.delays, self.alarms = FactQueue(), [], [], []
+        outputs, clocks = EventHandlers({Delayed: self.delays.append}), Clocks(MemoryNetwork((), 1, nursery))
+        task = JudgeTask(self, [outputs], self.queue, {}, [], clocks, None, tolerated_latency_s)
+        nursery.start_soon(task.run)
+
+    def advance_all(self, now: float) -> Sequence[Event]:
+        self.times.append(now)
+        alarms, self.alarms = self.alarms, []
+        return alarms
+
+    async def ticks_after(self, seconds: float) -> set[float]:
+        """Wait for this time, and return the intervals between the wake-ups of the next second."""
+        await trio.sleep(seconds)
+        self.times.clear()
+        await trio.sleep(1.0)
+        return {round(later - earlier, 3) for earlier, later in pairwise(self.times)}
+
+
+@pytest.mark.parametrize(("tolerated_s", "tick_s"), [(5.0, 0.25), (0.5, 0.25), (0.3, 0.15), (0.05, 0.1)])
+async def test_the_judge_wakes_less_often_after_ten_calm_seconds(
+    tolerated_s, tick_s, nursery, autojump_clock
+):
+    judge = Paced(nursery, tolerated_s)
+    assert await judge.ticks_after(8.5) == {0.1}
+    assert await judge.ticks_after(1.0) == {tick_s}
+    assert judge.delays == []
+
+
+@pytest.mark.parametrize("reason", ["alarm", "delay", "many facts"])
+async def test_a_calm_judge_wakes_often_again_for_ten_seconds(reason, nursery, autojump_clock):
+    judge = Paced(nursery)
+    await trio.sleep(20.0)
+    now = trio.current_time()
+    if reason == "alarm":
+        judge.alarms.append(Alarm("chat", Tier.SUSPECT, Tier.OK, now, 1.0, 0.5, now, ()))
+    elif reason == "delay":
+        autojump_clock.jump(0.35)
+    else:
+        for _ in range(JUDGED_TOGETHER + 1):
+            await judge.queue.put(Alive(CanaryName("c"), now))
+    assert await judge.ticks_after(0.6) == await judge.ticks_after(7.0) == {0.1}
+    assert await judge.ticks_after(1.5) == {0.25}
+    assert len(judge.delays) == (reason == "delay")
 
 
 async def test_what_arrived_before_the_agent_stood_still_is_judged_before_that(nursery, autojump_clock):

@@ -1,6 +1,6 @@
 """Writes requests and reads answers of HTTP/1.1 (RFC 9112), without input or output.
 
-httptools parses the answers, with the parser of Node.js. h11 would take a twelfth of the CPU time of a small fleet.
+httptools parses the answers, with the parser of Node.js. h11 would take about a tenth of the CPU time of a small fleet.
 """
 
 import re

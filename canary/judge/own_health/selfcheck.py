@@ -88,16 +88,17 @@ class SelfCheck:
     def looked_at(self) -> float:
         return self._last.at
 
-    def look(self, now: Reading) -> list[Stalled]:
+    def look(self, now: Reading, tick_s: float | None = None) -> list[Stalled]:
         """Return an event for each stall of this process since the previous call.
 
         A stall is a pause of over a second, many shorter pauses within a few seconds, or a step of the wall clock. Call this
-        every `TICK_S` seconds: a call that comes much later counts as a stall.
+        `tick_s` seconds after the previous call, by default `TICK_S`: a call that comes much later counts as a stall.
         """
         was, self._last = self._last, now
-        if (delay_s := _delay_s(was, now)) > DELAY_S:
+        late_s = now.at - was.at - (TICK_S if tick_s is None else tick_s)
+        if (delay_s := max(late_s, _crowded_s(was, now))) > DELAY_S:
             self._delays.append(Delayed(now.at, delay_s))
-        return list(self._judge(was, now))
+        return list(self._judge(was, now, late_s))
 
     def take_delays(self) -> list[Delayed]:
         """Return the delays of this process since the previous call: an event for each time that it woke up over 0.05 s late.
@@ -119,11 +120,10 @@ class SelfCheck:
         """
         return self.heard_at + SILENT_S
 
-    def _judge(self, was: Reading, now: Reading) -> Iterator[Stalled]:
+    def _judge(self, was: Reading, now: Reading, late_s: float) -> Iterator[Stalled]:
         step_s = (now.wall - now.at) - (was.wall - was.at)
         if abs(step_s) > STEP_S:
             yield Stalled(now.at, 0.0, f"the wall clock stepped by {step_s:+.0f} s")
-        late_s = now.at - was.at - TICK_S
         if late_s > STALL_S:
             yield Stalled(now.at, late_s, _why_late(was, now))
         elif late_s > 0:
@@ -141,11 +141,10 @@ class SelfCheck:
             yield Stalled(at, at - first_at + first_s, NO_CPU)
 
 
-def _delay_s(was: Reading, now: Reading) -> float:
-    # How long a heartbeat may have waited for the agent between the two readings.
+def _crowded_s(was: Reading, now: Reading) -> float:
+    # How long a heartbeat may have waited for other tasks of the agent between the two readings.
     passed_s, wanted_s = now.at - was.at, now.wanted_s - was.wanted_s
-    is_crowded = wanted_s > CROWDED_SHARE * passed_s
-    return max(passed_s - TICK_S, min(wanted_s, passed_s) if is_crowded else 0.0)
+    return min(wanted_s, passed_s) if wanted_s > CROWDED_SHARE * passed_s else 0.0
 
 
 def _why_late(was: Reading, now: Reading) -> str:
