@@ -948,7 +948,7 @@ def test_a_gate_does_not_warn_if_a_node_runs_the_candidate(capsys, found):
     ],
 )
 def test_invalid_options_of_a_gate_are_refused(regions, words, complaint):
-    done = on(regions(), "gate", "--candidate", "x", *words)
+    done = on(regions(), "gate", "--candidate", "x", "--timeout", "1s", *words)
     assert done.code == 2
     assert complaint in flat(done.stderr)
 
