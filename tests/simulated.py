@@ -69,6 +69,11 @@ def own_regions(**detection: float) -> Config:
     )
 
 
+def with_period(config: Config, period_s: float) -> Config:
+    """Return `config` with another time between two heartbeats of a sender."""
+    return replace(config, heartbeat=replace(config.heartbeat, period_s=period_s))
+
+
 @dataclass(slots=True)
 class Simulation:
     """The result of a run: the events of the fleet, and the deliveries of the network."""

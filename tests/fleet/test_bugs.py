@@ -33,7 +33,7 @@ from canary.fleet.bugs import NO_THREAD, BugReporter
 from canary.fleet.client import Client
 from canary.fleet.sender import InFlight
 from canary.testing.memory import Build
-from tests.simulated import Simulation, own_regions, simulate
+from tests.simulated import Simulation, own_regions, simulate, with_period
 
 REPEAT_AFTER_S = 60.0
 """The limits are written as numbers here, so that a changed one fails a test."""
@@ -143,7 +143,7 @@ def test_a_bug_that_lasts_pages_for_the_agent_and_never_for_the_shard(singapore,
         singapore.is_broken = False
         await trio.sleep(15)
 
-    simulation = simulate(timeline, config=own_regions())
+    simulation = simulate(timeline, config=with_period(own_regions(), 4.0))
     assert simulation.pages() == []
     assert simulation.incidents() == []
     begin, end = simulation.of(Blind)
@@ -158,7 +158,7 @@ def test_sends_that_fail_by_a_bug_are_no_evidence_against_the_shard(singapore, c
         singapore.broken = {"send"}
         await trio.sleep(70)
 
-    simulation = simulate(timeline, config=own_regions())
+    simulation = simulate(timeline, config=with_period(own_regions(), 4.0))
     assert simulation.pages() == []
     assert [trial for trial in simulation.of(Trial) if trial.failed] == []
     assert [blind.over for blind in simulation.of(Blind)] == [False]

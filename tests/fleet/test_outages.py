@@ -12,7 +12,7 @@ from trio.testing import memory_stream_pair
 from canary.events import Alarm, Aspect, Change, Kind, Tier, Trial, Tried, Verdict
 from canary.outputs.console.lines import LogBuilder
 from canary.testing.memory import Build, MemoryNetwork
-from tests.simulated import Simulation, one_shard, simulate
+from tests.simulated import Simulation, one_shard, simulate, with_period
 
 NODES = ("us-east-1", "us-east-2", "us-east-3")
 HISTORY, REPLAY, SEND = "messages", "sync", "message"
@@ -97,10 +97,12 @@ def is_resolved(simulation: Simulation) -> bool:
 
 
 @pytest.mark.parametrize(
-    ("handshake", "nodes", "resolves"),
-    [("refused", NODES, False), ("hangs", NODES[1:2], False), ("reset", NODES[1:2], True)],
+    ("handshake", "nodes", "period_s", "resolves"),
+    [("refused", NODES, 1.0, False), ("hangs", NODES[1:2], 4.0, False), ("reset", NODES[1:2], 4.0, True)],
 )
-def test_failing_handshakes_page_as_unconnectable(handshake, nodes, resolves):
+def test_failing_handshakes_page_as_unconnectable(handshake, nodes, period_s, resolves):
+    """The renewal of sessions decides when it pages, and the period does not. So the long runs have fewer heartbeats."""
+
     async def timeline(simulation: Simulation) -> None:
         network = simulation.network
         await trio.sleep(5)
@@ -110,14 +112,16 @@ def test_failing_handshakes_page_as_unconnectable(handshake, nodes, resolves):
             await trio.sleep(20)
             calls = await count_calls(network, 40)
             assert calls["connect"] <= 8, "two canaries retry every 20 s, and the others renew as usual"
-            assert calls[SEND] == 3 * 40
+            assert calls[SEND] == 3 * 40 / period_s
             assert not is_resolved(simulation)
             network.broken = ()
             await until(lambda: is_resolved(simulation), 200)
             await trio.sleep(10)
             assert (await count_calls(network, 20))["connect"] <= 2
 
-    simulation = simulate(timeline, config=with_short_hold(one_shard()), network=Gateway)
+    simulation = simulate(
+        timeline, config=with_short_hold(with_period(one_shard(), period_s)), network=Gateway
+    )
     assert_one_incident(simulation, Kind.UNCONNECTABLE, nodes)
 
 
@@ -217,7 +221,5 @@ def test_a_shard_that_refuses_sends_pages_and_gets_no_extra_heartbeats(status):
         network.paths, network.answer, network.broken = (SEND,), httpx.Response(status), NODES
         assert (await count_calls(network, 40))[SEND] <= 3 * 20
 
-    config = one_shard()
-    config = replace(config, heartbeat=replace(config.heartbeat, period_s=2.0))
-    simulation = simulate(timeline, config=config, network=Gateway)
+    simulation = simulate(timeline, config=with_period(one_shard(), 2.0), network=Gateway)
     assert simulation.incidents()[0].incident.kind is (Kind.REJECTED if status == 429 else Kind.UNACKED)

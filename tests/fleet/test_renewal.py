@@ -392,6 +392,16 @@ def renewals(simulation: Simulation) -> dict[str, float]:
     return {name: times[1] for name, times in attached.items()}
 
 
+@pytest.fixture(scope="module")
+def first_renewals() -> dict[str, float]:
+    """Return the `renewals` of a run without a fault."""
+
+    async def undisturbed(simulation: Simulation) -> None:
+        await trio.sleep(RENEW_S)
+
+    return renewals(simulate(undisturbed, config=one_shard(RENEW_S)))
+
+
 @pytest.mark.parametrize("delay_s", [1.5, 4.5])
 def test_a_slow_heartbeat_may_arrive_over_the_old_session(delay_s: float):
     async def timeline(simulation: Simulation) -> None:
@@ -438,13 +448,8 @@ def test_heartbeats_lost_with_a_replaced_session_that_breaks_count_as_detached()
     assert back[0].at - ended.at < 0.01
 
 
-def test_heartbeats_lost_with_a_session_that_was_dead_before_its_renewal_count_as_detached():
-    async def undisturbed(simulation: Simulation) -> None:
-        await trio.sleep(RENEW_S)
-
-    name, renewed_at = max(
-        renewals(simulate(undisturbed, config=one_shard(RENEW_S))).items(), key=lambda one: one[1]
-    )
+def test_heartbeats_lost_with_a_session_that_was_dead_before_its_renewal_count_as_detached(first_renewals):
+    name, renewed_at = max(first_renewals.items(), key=lambda one: one[1])
 
     async def timeline(simulation: Simulation) -> None:
         async def write_nothing() -> None:
@@ -459,13 +464,8 @@ def test_heartbeats_lost_with_a_session_that_was_dead_before_its_renewal_count_a
     assert [event.canary for event in simulation.of(Detached)] == [name]
 
 
-def test_copies_from_a_replaced_session_are_not_duplicates_when_the_new_session_ends():
-    async def undisturbed(simulation: Simulation) -> None:
-        await trio.sleep(RENEW_S)
-
-    name, renewed_at = min(
-        renewals(simulate(undisturbed, config=one_shard(RENEW_S))).items(), key=lambda one: one[1]
-    )
+def test_copies_from_a_replaced_session_are_not_duplicates_when_the_new_session_ends(first_renewals):
+    name, renewed_at = min(first_renewals.items(), key=lambda one: one[1])
 
     async def timeline(simulation: Simulation) -> None:
         await trio.sleep_until(renewed_at + 0.5)

@@ -50,6 +50,9 @@ from canary.wire import heartbeat_id
 from tests.simulated import Simulation, demo_config, fleet_on, one_shard, own_regions, simulate
 
 RENEW_S = 20.0
+RENEWING_S = 100
+"""A run of this length has more heartbeats than the canaries remember."""
+
 ATTACH_PATIENCE_S, COPIES_MAX, OVERLAP_S = 5.0, 256, 1.0
 """The limits are written as numbers here, so that a changed one fails a test."""
 
@@ -62,6 +65,19 @@ async def quiet(simulation: Simulation) -> None:
 def healthy() -> Simulation:
     """Return a run of five seconds without a fault. Tests must not change it."""
     return simulate(quiet)
+
+
+@pytest.fixture(scope="module")
+def renewing() -> tuple[Simulation, list[Counter[str]]]:
+    """Return a run without a fault in which sessions are renewed, and the number of sessions of each user at every tenth of a second."""
+    sessions = []
+
+    async def timeline(simulation: Simulation) -> None:
+        for _ in range(RENEWING_S * 10):
+            await trio.sleep(0.1)
+            sessions.append(Counter(socket.user for socket in simulation.network.sockets("us-east")))
+
+    return simulate(timeline, config=one_shard(RENEW_S)), sessions
 
 
 def test_on_a_healthy_shard_every_heartbeat_is_delivered_and_nothing_pages(healthy):
@@ -82,27 +98,13 @@ def test_revoked_tokens_are_replaced_without_a_failure():
     assert simulation.of(Refused) == simulation.of(Detached) == simulation.of(Alarm) == []
 
 
-def test_users_connections_and_messages_match_the_plan():
+def test_users_connections_and_messages_match_the_plan(renewing):
     """The numbers include outsiders, and the sessions that replace others."""
-    users: Counter[str] = Counter()
-    peaks: Counter[str] = Counter()
-
-    async def timeline(simulation: Simulation) -> None:
-        for _ in range(round(RENEW_S / 0.5)):
-            await trio.sleep(0.5)
-            open_now = [
-                (node.shard, one.user) for node in simulation.network.nodes.values() for one in node.sockets
-            ]
-            users.update(open_now)
-            for shard, count in Counter(shard for shard, _ in open_now).items():
-                peaks[shard] = max(peaks[shard], count)
-
-    simulation = simulate(timeline, config=one_shard(RENEW_S))
-    sent = Counter(event.heartbeat.shard for event in simulation.of(Sent))
-    for load in simulation.plan.loads:
-        assert len([user for shard, user in users if shard == load.shard and user]) == load.users
-        assert load.users < peaks[load.shard] <= load.connections_max
-        assert sent[load.shard] == pytest.approx(load.messages_per_month * RENEW_S / MONTH_S, rel=0.02)
+    simulation, sessions = renewing
+    (load,) = simulation.plan.loads
+    assert len({user for users in sessions for user in users if user}) == load.users
+    assert load.users < max(users.total() for users in sessions) <= load.connections_max
+    assert len(simulation.of(Sent)) == pytest.approx(load.messages_per_month * RENEWING_S / MONTH_S, rel=0.02)
 
 
 def test_the_first_heartbeat_is_sent_after_every_canary_is_attached(healthy):
@@ -481,11 +483,8 @@ def attachments(simulation: Simulation) -> dict[str, list[Attached]]:
     return found
 
 
-def test_renewing_the_sessions_neither_loses_nor_duplicates_a_heartbeat():
-    async def timeline(simulation: Simulation) -> None:
-        await trio.sleep(100)  # more heartbeats than the canaries remember
-
-    simulation = simulate(timeline, config=one_shard(20.0))
+def test_renewing_the_sessions_neither_loses_nor_duplicates_a_heartbeat(renewing):
+    simulation, _ = renewing
     assert len(simulation.of(Sent)) > COPIES_MAX
     for first, second, *later in attachments(simulation).values():
         assert second.at - first.at <= 20.5
@@ -503,16 +502,8 @@ def test_renewing_the_sessions_neither_loses_nor_duplicates_a_heartbeat():
     assert max(twice.values()) == 2, "no heartbeat arrived while a canary had two sessions"
 
 
-def test_a_replaced_session_is_closed_soon_after_the_overlap():
-    seen = []
-
-    async def timeline(simulation: Simulation) -> None:
-        for _ in range(400):
-            await trio.sleep(0.1)
-            sockets = [socket for node in simulation.network.nodes.values() for socket in node.sockets]
-            seen.append(Counter(socket.user for socket in sockets))
-
-    simulation = simulate(timeline, config=one_shard(20.0))
+def test_a_replaced_session_is_closed_soon_after_the_overlap(renewing):
+    simulation, seen = renewing
     for canary in simulation.plan.canaries:
         doubled = sum(users[canary.name] == 2 for users in seen)
         renewals = len(attachments(simulation)[canary.name]) - 1
@@ -566,10 +557,10 @@ def test_a_session_that_ends_during_its_renewal_is_reported_as_detached():
 def test_a_fault_of_old_sessions_does_not_affect_new_sessions():
     async def timeline(simulation: Simulation) -> None:
         for node in simulation.network.nodes.values():
-            node.build = Build("forgetful", deaf_after_s=20.0)
-        await trio.sleep(90)
+            node.build = Build("forgetful", deaf_after_s=RENEW_S / 2)
+        await trio.sleep(2.25 * RENEW_S)
 
-    simulation = simulate(timeline, config=one_shard(40.0))
+    simulation = simulate(timeline, config=one_shard(RENEW_S))
     verdicts = simulation.verdicts()
     assert set(verdicts) == {Verdict.DELIVERED, Verdict.UNDELIVERED}
     assert 0.3 < verdicts[Verdict.UNDELIVERED] / sum(verdicts.values()) < 0.7
