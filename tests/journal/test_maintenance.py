@@ -121,20 +121,20 @@ class Reporting:
         return changed.window, changed.over
 
 
-@pytest.fixture(autouse=True)
+@pytest.fixture
 def fast_clock():
-    """The clock must not jump, because the journal is read in a thread."""
+    """Trio's clock for a test that has it as an argument. It must not jump, because the journal is read in a thread."""
     return trio.testing.MockClock(rate=RATE)
 
 
-async def test_maintenance_in_effect_is_reported_before_the_agent_judges(path):
+async def test_maintenance_in_effect_is_reported_before_the_agent_judges(path, fast_clock):
     with opened(path) as journal:
         store_window(journal, WINDOW, NOW)
         async with Reporting(path).running() as reporting:
             assert reporting.reported() == 1
 
 
-async def test_maintenance_is_reported_when_it_is_stored_and_when_it_is_ended(path):
+async def test_maintenance_is_reported_when_it_is_stored_and_when_it_is_ended(path, fast_clock):
     with opened(path) as journal:
         async with Reporting(path).running() as reporting:
             assert reporting.reported() == 0
@@ -147,7 +147,7 @@ async def test_maintenance_is_reported_when_it_is_stored_and_when_it_is_ended(pa
             assert await reporting.next() == (longer, True)
 
 
-async def test_planned_maintenance_begins_and_ends_by_itself(path):
+async def test_planned_maintenance_begins_and_ends_by_itself(path, fast_clock):
     with opened(path) as journal:
         store_window(journal, WINDOW, NOW)
         reporting = Reporting(path)
@@ -160,7 +160,7 @@ async def test_planned_maintenance_begins_and_ends_by_itself(path):
             assert await reporting.next() == (WINDOW, True)
 
 
-async def test_maintenance_ends_also_while_the_journal_cannot_be_read(path):
+async def test_maintenance_ends_also_while_the_journal_cannot_be_read(path, fast_clock):
     with opened(path) as journal:
         store_window(journal, WINDOW, NOW)
         async with Reporting(path).running() as reporting:
@@ -172,7 +172,7 @@ async def test_maintenance_ends_also_while_the_journal_cannot_be_read(path):
             assert await reporting.next() == (WINDOW, True)
 
 
-async def test_maintenance_ends_also_while_the_disk_does_not_answer(path, monkeypatch):
+async def test_maintenance_ends_also_while_the_disk_does_not_answer(path, fast_clock, monkeypatch):
     answers = threading.Event()
     with opened(path) as journal:
         store_window(journal, WINDOW, NOW)
