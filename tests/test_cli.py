@@ -468,6 +468,10 @@ async def busy_proxy(stream: trio.SocketStream) -> None:
     )
 
 
+async def silent_server(stream: trio.SocketStream) -> None:
+    await stream.receive_some()
+
+
 async def ssh_server(stream: trio.SocketStream) -> None:
     await stream.send_all(b"SSH-2.0-OpenSSH_9.2\r\n")
     await stream.receive_some()
@@ -483,6 +487,14 @@ async def serve(listener: socket.socket, answer: Callable[[trio.SocketStream], A
                 pass  # closing earlier would send a reset, which can arrive before the text
 
     await trio.serve_listeners(handle, [trio.SocketListener(trio.socket.from_stdlib_socket(listener))])
+
+
+def check_of(regions: Any, answer: Callable[[trio.SocketStream], Awaitable[None]]) -> tuple[Done, int]:
+    """Return the result of `canary check` for a server that answers so, and the port of that server."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        port = listener.getsockname()[1]
+        path = regions(text=GOOD.replace("127.0.0.1:1", f"127.0.0.1:{port}"))
+        return on(path, "check", run=invoke_in_virtual_time, server=partial(serve, listener, answer)), port
 
 
 NOT_OURS = "does not speak Stream Chat's protocol"
@@ -507,6 +519,13 @@ def test_a_shard_with_another_protocol_is_reported_in_one_line(regions, server, 
     assert complaint in line
 
 
+def test_a_shard_that_does_not_answer_in_http_is_reported_in_one_line(regions):
+    done, port = check_of(regions, ssh_server)
+    assert done.code == 2
+    (line,) = done.complaints
+    assert f"127.0.0.1:{port}/users {NOT_OURS}: its answer begins with b'SSH-2.0" in line
+
+
 def test_a_run_exits_if_the_shard_uses_another_protocol(regions, tmp_path):
     with web_server(Plain) as port:
         path = regions(text=GOOD.replace("127.0.0.1:1", f"127.0.0.1:{port}"))
@@ -527,17 +546,14 @@ def test_a_check_of_an_unreachable_shard_is_inconclusive_and_gives_the_reason(re
     ("answer", "complaint", "code"),
     [
         pytest.param(busy_proxy, "refused the canary: HTTP 503", 1, id="503"),
-        pytest.param(ssh_server, "no answer from", 3, id="SSH"),
+        pytest.param(silent_server, "no answer from", 3, id="no answer"),
     ],
 )
 def test_a_check_waits_for_a_shard_that_may_still_be_starting_and_then_fails_if_it_answers(
     regions, answer, complaint, code
 ):
     """A server that closes connections without an answer looks the same as a shard that is starting."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        port = listener.getsockname()[1]
-        path = regions(text=GOOD.replace("127.0.0.1:1", f"127.0.0.1:{port}"))
-        done = on(path, "check", run=invoke_in_virtual_time, server=partial(serve, listener, answer))
+    done, port = check_of(regions, answer)
     assert done.code == code
     assert complaint in flat(done.stdout)
     assert f"127.0.0.1:{port}" in done.stdout
