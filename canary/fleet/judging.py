@@ -56,6 +56,9 @@ RECEIPTS_MAX = FACTS_MAX // 2
 JUDGED_TOGETHER = 100
 """The most facts that are judged together, which takes about a millisecond."""
 
+CALM_FACTS_MAX = 500
+"""If more facts gather in one tick, the ticks become short, so that judging them does not delay a send. A round of probes has fewer."""
+
 LOOKUPS_MAX = 1_000
 """While more facts than this wait, no lookup is requested."""
 
@@ -255,7 +258,7 @@ class JudgeTask:
             return  # too soon for anything to be late
         stalls = self.check.look(self._clocks.read(), self._pace.tick_s)
         delays = self.check.take_delays()
-        if stalls or delays or self._ending or len(self._facts) > JUDGED_TOGETHER:
+        if stalls or delays or self._ending or len(self._facts) > CALM_FACTS_MAX:
             self._pace.hurry(now)
         self._pace.begin_tick(now)
         for delayed in delays:

@@ -246,7 +246,7 @@ async def test_a_calm_judge_wakes_often_again_for_ten_seconds(reason, nursery, a
     elif reason == "delay":
         autojump_clock.jump(0.35)
     else:
-        for _ in range(JUDGED_TOGETHER + 1):
+        for _ in range(judging.CALM_FACTS_MAX + 1):
             await judge.queue.put(Alive(CanaryName("c"), now))
     assert await judge.ticks_after(0.6) == await judge.ticks_after(7.0) == {0.1}
     assert await judge.ticks_after(1.5) == {0.25}
