@@ -1,6 +1,6 @@
 """Keeps the maintenance windows of an agent in its journal, where commands in other processes start, plan and end them.
 
-`canary maintenance` writes a window to the journal, and the running agent looks for changes every second. So they need no
+`canary maintenance` writes a window to the journal, and the running agent looks for changes every two seconds. So they need no
 connection to each other, and an agent that was killed or restarted finds its windows again.
 """
 
@@ -18,8 +18,8 @@ from canary.journal.polling import polling
 from canary.journal.reader import Follower
 from canary.judge.incident.maintenance import coming_windows
 
-CHECK_S = 1.0
-"""Pause between two looks for windows that begin or end."""
+CHECK_S = 2.0
+"""Pause between two looks for windows that begin or end. It is shorter than the default pause allowance, before which nothing pages."""
 
 READ_S = 5.0
 """A disk that does not answer within this time is tried again later. Until then the known windows continue, and end in time."""
@@ -48,7 +48,7 @@ def read_windows(journal: Follower, now_wall: float) -> list[MaintenanceWindow]:
 
 
 def store_window(journal: Follower, window: MaintenanceWindow, now_wall: float) -> None:
-    """Store a maintenance window, replacing one with the same id. The agent reads it within a second.
+    """Store a maintenance window, replacing one with the same id. The agent reads it within two seconds.
 
     Windows that ended more than KEPT_S before `now_wall` are deleted. Raises JournalUnwritable if the disk refuses the write.
     """

@@ -20,7 +20,7 @@ DURATION_MAX_S = 7 * 86400.0
 """The longest maintenance. No alert is sent meanwhile, so a forgotten one must end by itself."""
 
 CONFIRMED_WITHIN_S = 5.0
-"""How long to wait for the agent, which looks for new maintenance every second."""
+"""How long to wait for the agent, which looks for new maintenance every two seconds."""
 
 
 def start(

@@ -8,7 +8,7 @@ import trio
 from canary.journal.polling import polling
 from canary.outputs.traces.collected import has_collector
 
-READ_EVERY_S = 2.0
+READ_EVERY_S = 4.0
 """Pause between two looks into the journal."""
 
 
@@ -20,7 +20,7 @@ class CollectorState:
     accepts: bool = False
 
     async def keep_reading(self) -> None:
-        """Read every two seconds whether the collector accepts traces, until the caller cancels it."""
+        """Read every four seconds whether the collector accepts traces, until the caller cancels it."""
         with polling(self.journal) as poller:
             while True:
                 self.accepts = await poller.read(has_collector, self.accepts)
