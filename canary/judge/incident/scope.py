@@ -387,7 +387,8 @@ def matches(conjunction: Conjunction, labels: Labels) -> bool:
     """Return True if a trial with these labels meets all conditions of `conjunction`."""
     for name, value in conjunction:
         found = ATTRIBUTES[name](labels)
-        if found not in value.split(",") if name == "channel" else found != value:
+        holds = found in value.split(",") if name == "channel" else found == value
+        if not holds:
             return False
     return True
 
