@@ -32,6 +32,7 @@ from canary.events import (
     Received,
     Refused,
     RenewalDue,
+    Resumed,
     SearchDue,
     Sent,
     Stalled,
@@ -117,8 +118,9 @@ class FactQueue:
         """Add a fact about a probe without waiting. The schedule of the probes limits their number."""
         self._facts.append(fact)
 
-    def has_probes(self) -> bool:
-        return any(type(fact) is ProbeFact for fact in self._facts)
+    def has_unsettled(self) -> bool:
+        """Return True if a fact waits about a heartbeat or probe that the judge may not have yet."""
+        return any(type(fact) in (Sent, Resumed, ProbeFact) for fact in self._facts)
 
     def take(self, before: float = inf, deadline: float = inf) -> list[Fact]:
         """Remove and return the oldest fact, with the next ones if all are of frequent types: JUDGED_TOGETHER at most.
@@ -210,6 +212,8 @@ class JudgeTask:
                 is_behind = self._observe_waiting_facts(now)
                 self._advance(now)
                 self._facts.make_room()
+                if self._ending and not self._watch.unsettled and not self._facts.has_unsettled():
+                    self._settled.set()
 
     async def wait_settled(self) -> None:
         self._watch.close_remote()
@@ -289,8 +293,6 @@ class JudgeTask:
         self._pass_on(self._watch.advance_all(now))
         deadline = self._watch.next_deadline()
         self._deadline = inf if deadline is None else deadline
-        if self._ending and not self._watch.unsettled and not self._facts.has_probes():
-            self._settled.set()
 
     def _observe(self, facts: Sequence[Fact]) -> None:
         # `facts` has one event, or several of frequent types.

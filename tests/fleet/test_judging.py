@@ -253,6 +253,32 @@ async def test_a_calm_judge_wakes_often_again_for_ten_seconds(reason, nursery, a
     assert len(judge.delays) == (reason == "delay")
 
 
+async def test_a_run_does_not_end_before_the_judge_has_its_last_heartbeat(nursery, autojump_clock):
+    """The judge is due before that heartbeat, so it is advanced while it has nothing unsettled."""
+
+    class Awaiting(Watching):
+        def close_remote(self) -> None: ...
+
+        def next_deadline(self) -> float:
+            return 0.0
+
+        def observe_all(self, facts: Sequence[Fact]) -> Sequence[Event]:
+            self.unsettled += len(facts)
+            return ()
+
+    queue, watch = FactQueue(), Awaiting()
+    task = JudgeTask(watch, [], queue, {}, [], Clocks(MemoryNetwork((), 1, nursery)))
+    nursery.start_soon(task.run)
+    await trio.sleep(1.05)
+    await queue.put(Sent(heartbeat(), trio.current_time()))
+    with trio.move_on_after(5.0) as waiting:
+        await task.wait_settled()
+    assert waiting.cancelled_caught
+    watch.unsettled = 0
+    with trio.fail_after(1.0):
+        await task.wait_settled()
+
+
 async def test_what_arrived_before_the_agent_stood_still_is_judged_before_that(nursery, autojump_clock):
     observed: list[type[Fact]] = []
 
