@@ -194,7 +194,7 @@ class Calls:
                     return _ReadResponse(response, await read_body(response, ANSWER_BYTES_MAX))
                 finally:
                     await stream.aclose()
-        except (httpx.RequestError, Redirected):
+        except (httpx.RequestError, trio.TooSlowError, Redirected):
             raise
         except Exception as error:  # a transport passes on whatever its libraries raise for an odd answer
             raise httpx.RemoteProtocolError(f"its answer is invalid: {error_text(error)}") from error
