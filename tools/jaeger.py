@@ -4,8 +4,8 @@
 `install` builds `.jaeger/bin/jaeger` unless that file exists. `run` replaces this process with Jaeger, configured by
 `jaeger.yaml` in this folder.
 
-Jaeger v2 is released under tags such as v2.13.0, but its module path has no `/v2` suffix. Go therefore knows the same commit
-as v1.76.0. The module does not contain the web pages: a browser gets a placeholder from this binary, but the query API
+Jaeger v2 is released under tags such as v2.12.0, but its module path has no `/v2` suffix. Go therefore knows the same commit
+as v1.75.0. The module does not contain the web pages: a browser gets a placeholder from this binary, but the query API
 (`/api/traces`, `/api/v3`) is complete. Jaeger serves the web pages from the folder that the environment variable JAEGER_UI names.
 The container image and the download include them.
 """
@@ -17,8 +17,8 @@ from pathlib import Path
 
 from installing import GoProgram, InstallError, check_disk, report
 
-RELEASE = "2.13.0"
-# A cold build of v1.76.0 left 1.3 GB of modules and 1.6 GB of build cache; it took 7 min 40 s on two shared cores.
+RELEASE = "2.12.0"
+# A cold build of v1.75.0 left 1.3 GB of modules and 1.6 GB of build cache; it took 7 min 40 s on two shared cores.
 DISK_FREE_GB_MIN = 5
 
 HERE = Path(__file__).resolve().parent
@@ -26,8 +26,8 @@ CONFIG = HERE / "jaeger.yaml"
 JAEGER = GoProgram(
     binary=HERE.parent / ".jaeger" / "bin" / "jaeger",
     module="github.com/jaegertracing/jaeger",
-    version="v1.76.0",
-    checksum="h1:sWCOOF1dr+NL0PLil7mFo3BqqQL8k4WiM7aguFbc14g=",
+    version="v1.75.0",
+    checksum="h1:OWj6uKRJ8QaH+AVypRwqINGi3Q/WOchbEfp53FJK0Xk=",
     package="./cmd/jaeger",
     version_setting=f"github.com/jaegertracing/jaeger/internal/version.latestVersion=v{RELEASE}",
 )

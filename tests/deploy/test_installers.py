@@ -85,7 +85,7 @@ def test_jaeger_is_built_with_its_release_number(clone):
     (checksum,) = re.findall(r'checksum="(.*)"', (ROOT / "tools/jaeger.py").read_text())
     done = clone.run("tools/jaeger.py", "install", GO_SUM=checksum)
     assert done.returncode == 0, done.stderr
-    assert f"-ldflags -s -w -X {module}/internal/version.latestVersion=v2.13.0 -o" in clone.go_commands[1]
+    assert f"-ldflags -s -w -X {module}/internal/version.latestVersion=v2.12.0 -o" in clone.go_commands[1]
     assert (clone.place / ".jaeger/bin/jaeger").exists()
 
 

@@ -44,5 +44,5 @@ def test_the_web_pages_are_served_from_the_folder_that_the_user_names(later_jaeg
     with later_jaeger.running() as jaeger:
         page = httpx.get(f"{jaeger.query_url}/search").raise_for_status().text
         assert page.startswith("<script>const JAEGER_VERSION = {")
-        assert "v2.13.0" in page
+        assert "v2.12.0" in page
         assert httpx.get(f"{jaeger.query_url}/static/app.js").text == "show(traces)"
