@@ -46,13 +46,13 @@ from canary.outputs.alerts.notifications import NotificationOrigin
 from canary.outputs.alerts.notifier import alert_notifier
 from canary.outputs.alerts.peers import Peers
 from canary.outputs.feed import Feed, SelectiveView
-from canary.outputs.metrics.monitor import MonitorConfig, PushConfig, monitoring
-from canary.outputs.metrics.web_config import tls_for_peers
-from canary.outputs.page.address import page_url
+from canary.outputs.monitor import MonitorConfig, PushConfig, monitoring
 from canary.outputs.slo.stored import objectives_note
 from canary.outputs.traces.collected import NOT_TRIED
 from canary.outputs.traces.process import TraceExport, exporter_process
 from canary.outputs.traces.view import CollectorState
+from canary.outputs.web.address import page_url
+from canary.outputs.web.web_config import tls_for_peers
 from canary.plan import Plan
 
 FAILED_BACK_S, FAILED_BACK_MAX = 60.0, 100

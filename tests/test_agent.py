@@ -56,7 +56,7 @@ from canary.judge.incident.maintenance import ENDED
 from canary.judge.watch import Watch
 from canary.outputs.alerts.peers import Peers
 from canary.outputs.feed import SelectiveView
-from canary.outputs.metrics.monitor import PushConfig
+from canary.outputs.monitor import PushConfig
 from canary.outputs.traces.collected import note_collector
 from canary.outputs.traces.process import TraceExport
 from canary.plan import make_plan

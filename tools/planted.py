@@ -506,19 +506,19 @@ BUGS = (
     ),
     Bug(
         "an unknown user with the password of another is admitted at the second request",
-        "outputs/metrics/web_config",
+        "outputs/web/web_config",
         "if is_right and user in users and users is self._config.users:",
         "if is_right and users is self._config.users:",
     ),
     Bug(
         "a password that is replaced while it is checked stays valid",
-        "outputs/metrics/web_config",
+        "outputs/web/web_config",
         "if is_right and user in users and users is self._config.users:",
         "if is_right and user in users:",
     ),
     Bug(
         "canary status believes an agent with any certificate",
-        "outputs/page/client",
+        "outputs/status/client",
         'is_encrypted = address.scheme == "https"',
         "is_encrypted = False",
     ),
@@ -956,13 +956,13 @@ BUGS = (
     ),
     Bug(
         "metrics are pushed by HTTP to a collector for gRPC",
-        "outputs/metrics/monitor",
+        "outputs/monitor",
         "open_exporter(to.endpoint, to.protocol)",
         'open_exporter(to.endpoint, "http/protobuf")',
     ),
     Bug(
         "the readable log holds back the last events until the next failure",
-        "outputs/console/lines",
+        "outputs/log/lines",
         "(self._waiting() or event.at >= self._folding.due_at)",
         "False",
     ),

@@ -15,8 +15,8 @@ from canary.agent import View, wall_offset_s
 from canary.cli.console import journal_words, output_console, say
 from canary.config import Config
 from canary.events import Event, Incident, Kind
-from canary.outputs.console.lines import run_lines
 from canary.outputs.console.terminal import FittedTable, TextConsole, WrappedText
+from canary.outputs.log.lines import run_lines
 from canary.rehearsal.catalogue import Catalogue
 from canary.rehearsal.confusion import HEALTHY, NOTHING, CatalogueScore, FaultScore, catalogue_score
 from canary.rehearsal.play_catalogue import CatalogueRehearsal, Progress, journal_path, play_catalogue

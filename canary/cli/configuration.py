@@ -76,7 +76,7 @@ def agent_addresses(config_path: str) -> list[str]:
 
 def configured_agents(config_path: str) -> tuple[list[str], ssl.SSLContext | None]:
     """Return `agent_addresses`, and TLS settings that trust the certificate in the web configuration, if there is one."""
-    from canary.outputs.metrics.web_config import (
+    from canary.outputs.web.web_config import (
         served_certificate,  # here because only `canary status` needs it
         trusting,
     )

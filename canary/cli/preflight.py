@@ -14,8 +14,8 @@ from canary.drivers.plugins import Drivers
 from canary.errors import UserError
 from canary.events import Canary
 from canary.http.server import listening_socket
-from canary.outputs.http_server import EndpointError, bind
-from canary.outputs.metrics.web_config import read_web_config
+from canary.outputs.web.http_server import EndpointError, bind
+from canary.outputs.web.web_config import read_web_config
 from canary.plan import Plan
 from canary.probe_plan import ProbeGroup
 

@@ -13,9 +13,9 @@ from canary.agent import View
 from canary.cli.console import can_redraw, say, trace_command, write
 from canary.events import EVENT_NAMES, Event
 from canary.outputs.console.changes import CHANGES, write_changes
-from canary.outputs.console.lines import TICKS, UNLOGGED, LogBuilder, LogEntry, run_lines, write_log
 from canary.outputs.console.screen import run_screen
 from canary.outputs.feed import SelectiveView
+from canary.outputs.log.lines import TICKS, UNLOGGED, LogBuilder, LogEntry, run_lines, write_log
 from canary.outputs.traces.view import CollectorState
 from canary.plan import Plan
 

@@ -23,7 +23,7 @@ from canary.events import (
     Route,
     Sent,
 )
-from canary.outputs.metrics.monitor import MonitorConfig, monitoring
+from canary.outputs.monitor import MonitorConfig, monitoring
 from tests.rollout import NODES, REGIONS, _name
 
 CANARIES = [

@@ -12,7 +12,7 @@ from canary.cli import reload
 from canary.cli.reload import AgentRunner
 from canary.cli.systemd import SystemdNotifier
 from canary.drivers.net.tls import TlsFileError
-from canary.outputs.http_server import EndpointError
+from canary.outputs.web.http_server import EndpointError
 from canary.plan import Plan, make_plan
 from tests.proving import HANG_S
 from tests.simulated import demo_config

@@ -11,7 +11,7 @@ from canary.cli.preflight import ShardRefused, check_changed_shards
 from canary.config import parse
 from canary.drivers import Unauthorized, Unreachable
 from canary.drivers.plugins import Drivers
-from canary.outputs.http_server import bind
+from canary.outputs.web.http_server import bind
 from canary.plan import make_plan
 from tests.proving import invoke
 

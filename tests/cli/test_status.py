@@ -9,10 +9,10 @@ from msgspec.structs import replace
 
 from canary.cli.actions.status import health_of
 from canary.judge.spotcheck import Health
-from canary.outputs.http_server import HttpResponse, bind, serve_pages
-from canary.outputs.page.client import AgentAnswer
-from canary.outputs.page.status import PairStatus
+from canary.outputs.status.agent_status import PairStatus
+from canary.outputs.status.client import AgentAnswer
 from canary.outputs.text import json_text
+from canary.outputs.web.http_server import HttpResponse, bind, serve_pages
 from tests.outputs.page.states import HEALTHY
 from tests.outputs.records import incident, maintenance
 from tests.proving import canary, invoke

@@ -8,9 +8,9 @@ import pytest
 import trio
 import trustme
 
-from canary.outputs.http_server import bind, serve_pages
 from canary.outputs.metrics.endpoint import health_page
-from canary.outputs.metrics.web_config import WebAccess
+from canary.outputs.web.http_server import bind, serve_pages
+from canary.outputs.web.web_config import WebAccess
 from tests.outputs.metrics.web_configs import TLS, write_certificate, written
 
 pytestmark = [

@@ -40,14 +40,14 @@ from canary.judge.spotcheck import Health, judge_spot_check
 from canary.judge.spotcheck.latency import LatencyLimit
 from canary.outputs.console.screen import ScreenState, render
 from canary.outputs.metrics import instruments
-from canary.outputs.page.client import AgentAnswer
 from canary.outputs.page.history import History
 from canary.outputs.page.process import Question
-from canary.outputs.page.status import AgentFacts, AgentStatus, agent_status
 from canary.outputs.page.views import Views
 from canary.outputs.report.page import render_page
 from canary.outputs.report.tally import span_report
 from canary.outputs.report.timeline import TimeSpan
+from canary.outputs.status.agent_status import AgentFacts, AgentStatus, agent_status
+from canary.outputs.status.client import AgentAnswer
 from canary.plan import Plan, make_plan
 from canary.rehearsal.catalogue import Fault
 from tests.proving import Json

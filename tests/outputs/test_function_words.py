@@ -19,8 +19,8 @@ from canary.outputs.briefing import briefing
 from canary.outputs.briefing.functions import FUNCTION_WORDINGS
 from canary.outputs.console.changes import write_changes
 from canary.outputs.console.incidents import incident_text
-from canary.outputs.console.lines import LogBuilder, json_line
 from canary.outputs.feed import Feed
+from canary.outputs.log.lines import LogBuilder, json_line
 from tests.outputs.alerts.notices import AT, HERE, told
 from tests.outputs.probes import NODES, PROBERS, function_incident, probed, refused, skipped
 

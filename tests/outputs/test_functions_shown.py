@@ -18,13 +18,13 @@ from canary.outputs.console.screen import ScreenState, render
 from canary.outputs.functions import LatestProbes
 from canary.outputs.metrics import instruments
 from canary.outputs.metrics.functions import FunctionMetrics
-from canary.outputs.page.client import AgentAnswer
-from canary.outputs.page.fleet import FleetAgent, fleet_status
 from canary.outputs.page.history import History
 from canary.outputs.page.views import Views
 from canary.outputs.report.page import render_page
 from canary.outputs.report.postmortem import render_postmortem
 from canary.outputs.report.tally import incident_report, last_report
+from canary.outputs.status.client import AgentAnswer
+from canary.outputs.status.fleet_status import FleetAgent, fleet_status
 from tests.journal.journals import opened, written
 from tests.outputs.page.states import CANARIES, HEALTHY, ROUTES, attached, heard, status_of
 from tests.outputs.page.views_rig import links, page

@@ -33,8 +33,8 @@ from canary.cli.signals import run_until_signal
 from canary.cli.view import view_of
 from canary.config import Config
 from canary.judge.spotcheck import Health
-from canary.outputs.console.lines import LogEntry, run_lines
 from canary.outputs.console.terminal import WrappedText
+from canary.outputs.log.lines import LogEntry, run_lines
 from canary.plan import Plan
 from canary.rehearsal.agents import journal_of
 from canary.rehearsal.catalogue import Catalogue, parse_catalogue

@@ -38,7 +38,7 @@ from canary.journal import JournalError, follow
 from canary.judge.spotcheck import Health
 from canary.outputs.availability import FAILED_MAX, RunningAvailability, availability_text, share_text
 from canary.outputs.functions import NAMED_MAX, incident_state
-from canary.outputs.page.status import untested_texts
+from canary.outputs.status.agent_status import untested_texts
 from canary.outputs.text import moment_text
 from canary.plan import Plan, make_plan, of_shards
 

@@ -24,8 +24,8 @@ from msgspec.structs import replace
 from canary.events import Incident
 from canary.functions import TEXT
 from canary.judge.incident.merging import are_one_incident
-from canary.outputs.page.client import AgentAnswer, ask_agents
-from canary.outputs.page.status import AlertStatus
+from canary.outputs.status.agent_status import AlertStatus
+from canary.outputs.status.client import AgentAnswer, ask_agents
 
 OPENING_S, ENDING_S = 1.0, 3.0
 """How long the answers of peers are waited for before an alert is opened, and before it is ended."""

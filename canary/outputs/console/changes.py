@@ -1,6 +1,6 @@
 """Writes the changes of an agent's state as lines of JSON, for a log that is collected and kept.
 
-The lines have the form of `canary.outputs.console.lines.json_line`. There is none for a single heartbeat or delivery, so a healthy
+The lines have the form of `canary.outputs.log.lines.json_line`. There is none for a single heartbeat or delivery, so a healthy
 fleet writes nothing. A probe has one if it failed, or if it is the first to find its function switched off.
 """
 
@@ -10,7 +10,7 @@ from typing import get_args
 
 from canary.events import Attached, CanaryName, Detached, Event, Probed, Skipped
 from canary.journal.rows import Transition
-from canary.outputs.console.lines import json_line
+from canary.outputs.log.lines import json_line
 
 CHANGES: tuple[type[Event], ...] = (*(kind for kind in get_args(Transition) if kind is not Skipped), Probed)
 """The types of the events that can be a change: probes, and those that the journal keeps and that concern no single heartbeat."""

@@ -27,11 +27,11 @@ from canary.judge.spotcheck import MatrixPlace
 from canary.outputs.availability import share_text, unwatched_text
 from canary.outputs.briefing import briefing
 from canary.outputs.console.function_states import STYLES, function_lines
-from canary.outputs.console.lines import LogBuilder, LogEntry
 from canary.outputs.console.terminal import TextConsole
 from canary.outputs.functions import FunctionStatus, LatestProbes
 from canary.outputs.live import TREND_STEP_S, LiveState
-from canary.outputs.page.status import (
+from canary.outputs.log.lines import LogBuilder, LogEntry
+from canary.outputs.status.agent_status import (
     BLIND,
     OK,
     UNKNOWN_STATE,

@@ -15,7 +15,7 @@ import msgspec
 
 from canary.events import Blind, Event, Sent, Skipped, Trial
 from canary.judge.batches import Successes
-from canary.outputs.http_server import HttpResponse, Page
+from canary.outputs.web.http_server import HttpResponse, Page
 
 STUCK_AFTER_PERIODS = 10
 """The agent is stuck when it has neither sent nor skipped a heartbeat for this many periods and for STUCK_AFTER_S."""

@@ -18,9 +18,9 @@ from pathlib import Path
 import msgspec
 import trio
 
-from canary.outputs.http_server import HttpResponse
-from canary.outputs.page.status import AgentStatus
+from canary.outputs.status.agent_status import AgentStatus
 from canary.outputs.text import json_text
+from canary.outputs.web.http_server import HttpResponse
 
 IDLE_S = 300.0
 """The process ends when there was no request for this time."""

@@ -15,10 +15,10 @@ from urllib.parse import parse_qs
 import msgspec
 import trio
 
-from canary.outputs.http_server import HttpRequest, HttpResponse, HttpStream
 from canary.outputs.page.process import RESTART_S, PageProcess, PeerSettings
-from canary.outputs.page.status import AgentStatus
+from canary.outputs.status.agent_status import AgentStatus
 from canary.outputs.text import json_text
+from canary.outputs.web.http_server import HttpRequest, HttpResponse, HttpStream
 
 UPDATE_S = 1.0
 """Pause between two updates of the live page."""

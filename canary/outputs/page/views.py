@@ -20,13 +20,12 @@ from canary.journal import JournalError, follow
 from canary.outputs.availability import availability_text
 from canary.outputs.briefing import briefing, runbook_name
 from canary.outputs.functions import CELL_WORDS, function_tables
-from canary.outputs.page.fleet import FleetAgent, FleetIncident, FleetStatus, fleet_status, web_address
+from canary.outputs.node_matrix import delivery_matrix
 from canary.outputs.page.history import READ_EVERY_S, History, PastPeriod
 from canary.outputs.page.process import Question
 from canary.outputs.page.runbooks import first_steps, runbook
 from canary.outputs.page.search import HeartbeatFilter, find_heartbeats
 from canary.outputs.page.site import SPANS
-from canary.outputs.page.status import ORDER, AgentStatus, CellStatus
 from canary.outputs.report.charts import (
     Axis,
     Bar,
@@ -41,12 +40,19 @@ from canary.outputs.report.charts import (
     time_axis,
     verdict_chart,
 )
-from canary.outputs.report.matrix import delivery_matrix
 from canary.outputs.report.page import render_page
 from canary.outputs.report.steps import ChartStep, silences
 from canary.outputs.report.tally import NothingToReport, find_incident, incident_report
 from canary.outputs.report.templates import template
 from canary.outputs.slo.recent import RecentLevels
+from canary.outputs.status.agent_status import ORDER, AgentStatus, CellStatus
+from canary.outputs.status.fleet_status import (
+    FleetAgent,
+    FleetIncident,
+    FleetStatus,
+    fleet_status,
+    web_address,
+)
 from canary.outputs.text import DAY_S, clock_text, moment_text
 from canary.outputs.traces.collected import collected_round_url, collected_url
 

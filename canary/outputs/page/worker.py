@@ -19,10 +19,10 @@ from traceback import extract_tb
 import msgspec
 import trio
 
-from canary.outputs.page.fleet import FleetAgent
 from canary.outputs.page.history import History
 from canary.outputs.page.process import SEARCHES, AnswerHead, PeerSettings, Question
 from canary.outputs.page.views import RenderedPage, Views
+from canary.outputs.status.fleet_status import FleetAgent
 
 NICE = 10
 """The priority of the process is lower by this, because an agent that gets too little CPU time cannot judge the chat."""
@@ -59,10 +59,10 @@ def main() -> None:
 
 def _ask_peers(peers: PeerSettings) -> Callable[[], Sequence[FleetAgent]]:
     """Start a thread that keeps asking the peers, and return a function that returns their latest answers."""
-    from canary.outputs.metrics.web_config import (
+    from canary.outputs.status.survey import PeerSurvey
+    from canary.outputs.web.web_config import (
         tls_for_peers,  # here because only an agent with peers needs them
     )
-    from canary.outputs.page.survey import PeerSurvey
 
     survey = PeerSurvey(peers.fleet, peers.urls, tls_for_peers(peers.urls, peers.web_config))
     Thread(target=trio.run, args=(survey.run,), daemon=True).start()

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from canary.events import Kind, Rate, trace_id
+from canary.outputs.node_matrix import delivery_matrix
 from canary.outputs.report.charts import (
     TraceLink,
     availability_chart,
@@ -19,7 +20,6 @@ from canary.outputs.report.charts import (
     time_axis,
     verdict_chart,
 )
-from canary.outputs.report.matrix import delivery_matrix
 from canary.outputs.report.tally import (
     ExampleHeartbeat,
     Feature,

@@ -70,7 +70,7 @@ from canary.outputs.availability import (
     whole_numbers,
 )
 from canary.outputs.briefing import incident_headline
-from canary.outputs.console.lines import LogEntry
+from canary.outputs.log.lines import LogEntry
 from canary.outputs.report.probes import (
     ExampleProbe,
     FunctionFigures,

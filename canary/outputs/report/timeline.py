@@ -24,7 +24,7 @@ from canary.events import (
     Tier,
 )
 from canary.journal import Transition
-from canary.outputs.console.lines import LogBuilder, LogEntry
+from canary.outputs.log.lines import LogBuilder, LogEntry
 from canary.outputs.text import scope_text
 
 STORY_ENTRIES_MAX = 200

@@ -7,13 +7,13 @@ from pathlib import Path
 
 from canary.journal import JournalError, follow
 from canary.journal.sums.stored import progress_of
-from canary.outputs.page.status import AgentStatus
 from canary.outputs.report.tally import NothingToReport
 from canary.outputs.slo.levels import level_report
 from canary.outputs.slo.period import recent_days
 from canary.outputs.slo.records import LevelReport
 from canary.outputs.slo.render import render_badge, render_days, render_page
 from canary.outputs.slo.stored import stored_objectives
+from canary.outputs.status.agent_status import AgentStatus
 
 DAYS = 30
 

@@ -17,8 +17,8 @@ from canary.outputs.alerts.peers import SILENT_S, Peers
 from canary.outputs.alerts.queue import DueNotification
 from canary.outputs.alerts.receiver import Surroundings
 from canary.outputs.alerts.receivers.pagerduty import REFRESH_S, PagerDuty, pagerduty_event
-from canary.outputs.page.client import AgentAnswer
-from canary.outputs.page.status import AgentStatus
+from canary.outputs.status.agent_status import AgentStatus
+from canary.outputs.status.client import AgentAnswer
 from tests.outputs.records import incident, incident_changed
 
 PAGER = Destination("pager", "pagerduty", (Secret("http://127.0.0.1"),), Secret("0" * 32))

@@ -2,8 +2,8 @@ import json
 
 from canary.events import Attached, Blind, CanaryName, Detached
 from canary.outputs.console.changes import write_changes
-from canary.outputs.console.lines import json_line
 from canary.outputs.feed import Feed
+from canary.outputs.log.lines import json_line
 from tests.outputs.records import closed, heartbeat
 
 ONE = CanaryName("one")

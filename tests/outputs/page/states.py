@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from canary.events import Acked, Attached, Canary, Event, HeartbeatId, Live, Outcome, Route
 from canary.outputs.functions import LatestProbes
 from canary.outputs.live import LiveState
-from canary.outputs.page.status import AgentFacts, AgentStatus, agent_status
+from canary.outputs.status.agent_status import AgentFacts, AgentStatus, agent_status
 from tests.outputs.probes import group
 from tests.outputs.records import FAR, NEAR, SENDER, WALL_OFFSET_S, heartbeat, labels, with_counts
 

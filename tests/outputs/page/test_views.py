@@ -15,11 +15,11 @@ from msgspec.structs import replace
 from canary.events import Availability, Blind
 from canary.outputs.page import views as views_module
 from canary.outputs.page.history import History, PastPeriod
-from canary.outputs.page.status import CellStatus
 from canary.outputs.page.views import POLICY, Views, _incident_lanes, _step_links
 from canary.outputs.report.charts import Axis, Bar, Scale
 from canary.outputs.report.steps import ChartStep
 from canary.outputs.report.timeline import TimeSpan
+from canary.outputs.status.agent_status import CellStatus
 from canary.outputs.text import printable
 from tests.outputs.hostile_text import SURROGATE, hostile_events, texts, thorough
 from tests.outputs.page.states import HEALTHY, attached, heard, status_of

@@ -5,7 +5,7 @@ from socket import gethostname
 
 from canary.config import listen_address
 from canary.config.records import Metrics
-from canary.outputs.metrics.web_config import own_certificate
+from canary.outputs.web.web_config import own_certificate
 
 
 def page_url(metrics: Metrics, listen: str) -> str:

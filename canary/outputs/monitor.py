@@ -29,17 +29,17 @@ from canary.journal import Follower
 from canary.journal.polling import polling
 from canary.judge.batches import Deliveries, Successes
 from canary.outputs.functions import LatestProbes
-from canary.outputs.http_server import EndpointError, HttpResponse, Page, bind, serve_pages
 from canary.outputs.live import IGNORED, LiveState
 from canary.outputs.metrics.endpoint import AgentHealth, health_page
 from canary.outputs.metrics.exposition import exposition
 from canary.outputs.metrics.functions import FunctionMetrics
 from canary.outputs.metrics.instruments import Family, Measurements, Metrics
-from canary.outputs.metrics.web_config import WebAccess, WebConfigError
 from canary.outputs.page.process import PeerSettings
 from canary.outputs.page.site import PageSite
-from canary.outputs.page.status import AgentFacts, AgentStatus, AlertStatus, agent_status
+from canary.outputs.status.agent_status import AgentFacts, AgentStatus, AlertStatus, agent_status
 from canary.outputs.traces.sampling import is_sampled
+from canary.outputs.web.http_server import EndpointError, HttpResponse, Page, bind, serve_pages
+from canary.outputs.web.web_config import WebAccess, WebConfigError
 from canary.probe_plan import ProbeGroup
 
 LOOP_CHECK_S = 1.0

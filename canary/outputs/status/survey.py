@@ -10,8 +10,8 @@ from time import monotonic
 
 import trio
 
-from canary.outputs.page.client import ANSWER_S, AgentAnswer, ask_agents
-from canary.outputs.page.fleet import FleetAgent
+from canary.outputs.status.client import ANSWER_S, AgentAnswer, ask_agents
+from canary.outputs.status.fleet_status import FleetAgent
 
 PAUSE_S = 2.0
 """Pause between an answer of a peer and the next request."""

@@ -12,7 +12,7 @@ from canary.errors import UserError
 from canary.http.server import HttpResponse as HttpResponse
 from canary.http.server import HttpServer, Request, bind_failure, listening_socket
 from canary.http.server import HttpStream as HttpStream
-from canary.outputs.metrics.web_config import WebAccess
+from canary.outputs.web.web_config import WebAccess
 
 STREAMS_MAX = 64
 """The most open streams. They are counted apart from the other connections and have no limit for one address, because all viewers

@@ -21,7 +21,7 @@ from canary.events import (
     Tolerated,
 )
 from canary.outputs.live import LiveState
-from canary.outputs.page.status import (
+from canary.outputs.status.agent_status import (
     AgentFacts,
     AgentStatus,
     CellStatus,

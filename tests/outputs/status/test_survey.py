@@ -3,10 +3,10 @@
 import trio
 from msgspec.structs import replace
 
-from canary.outputs.page import survey as survey_module
-from canary.outputs.page.client import AgentAnswer
-from canary.outputs.page.fleet import FleetAgent
-from canary.outputs.page.survey import PAUSE_S, STALE_S, PeerSurvey
+from canary.outputs.status import survey as survey_module
+from canary.outputs.status.client import AgentAnswer
+from canary.outputs.status.fleet_status import FleetAgent
+from canary.outputs.status.survey import PAUSE_S, STALE_S, PeerSurvey
 from tests.outputs.page.states import HEALTHY
 
 

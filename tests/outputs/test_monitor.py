@@ -19,14 +19,14 @@ from prometheus_client.parser import text_string_to_metric_families
 from canary.events import Aspect, Canary, Kind, Route, Sent
 from canary.journal import open_journal
 from canary.judge.batches import Successes
-from canary.outputs.http_server import EndpointError
-from canary.outputs.metrics.monitor import (
+from canary.outputs.monitor import (
     JOURNAL_CHECK_S,
     LOOP_CHECK_S,
     MonitorConfig,
     PushConfig,
     monitoring,
 )
+from canary.outputs.web.http_server import EndpointError
 from tests.outputs.metrics.collectors import grpc_collector, http_collector
 from tests.outputs.metrics.ports import free_port
 from tests.outputs.records import (

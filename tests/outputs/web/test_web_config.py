@@ -11,9 +11,9 @@ import pytest
 import trio
 import trustme
 
-from canary.outputs.http_server import HttpResponse, bind, serve_pages
-from canary.outputs.metrics.go_tls import TLS12_SUITES
-from canary.outputs.metrics.web_config import COST_MAX, WebAccess, WebConfigError, read_web_config
+from canary.outputs.web.go_tls import TLS12_SUITES
+from canary.outputs.web.http_server import HttpResponse, bind, serve_pages
+from canary.outputs.web.web_config import COST_MAX, WebAccess, WebConfigError, read_web_config
 from tests.outputs.metrics.web_configs import HASHED, PASSWORD, SALT, TLS, USERS, write_certificate, written
 from tests.proving import HANG_S
 

@@ -23,7 +23,7 @@ from canary.http.server import (
     REQUEST_S,
     RESPONSE_S,
 )
-from canary.outputs.http_server import (
+from canary.outputs.web.http_server import (
     STREAMS_MAX,
     EndpointError,
     HttpResponse,
@@ -31,7 +31,7 @@ from canary.outputs.http_server import (
     bind,
     serve_pages,
 )
-from canary.outputs.metrics.web_config import WebAccess
+from canary.outputs.web.web_config import WebAccess
 from tests.outputs.metrics.web_configs import PASSWORD, USERS, written
 from tests.proving import HANG_S
 
@@ -426,7 +426,7 @@ def test_of_a_name_with_several_addresses_that_of_ipv4_is_used(monkeypatch):
 
 WITHOUT_IPV6 = """
 import errno, socket, sys
-from canary.outputs.http_server import bind
+from canary.outputs.web.http_server import bind
 
 def refuse(event, arguments):
     if event == "socket.__new__" and arguments[1] == socket.AF_INET6:

@@ -5,7 +5,7 @@ import re
 from msgspec.structs import replace
 
 from canary.events import Rate, Verdict
-from canary.outputs.report.matrix import delivery_matrix
+from canary.outputs.node_matrix import delivery_matrix
 from canary.outputs.report.page import render_page
 from canary.outputs.report.tally import ReportCell
 from tests.outputs.records import FAR, closed, heartbeat, settled

@@ -22,7 +22,7 @@ import trio
 
 from canary.config import ConfigError, Problem
 from canary.errors import UserError
-from canary.outputs.metrics.go_tls import CURVES, HYBRID_CURVES, TLS12_SUITES, TLS13_SUITES
+from canary.outputs.web.go_tls import CURVES, HYBRID_CURVES, TLS12_SUITES, TLS13_SUITES
 
 KEYS = {
     "tls_server_config": (

@@ -17,8 +17,8 @@ from canary.http.body import read_body
 from canary.outputs.alerts.attempt import cause_text
 from canary.outputs.availability import share_text
 from canary.outputs.briefing import briefing
-from canary.outputs.page.status import AgentStatus
 from canary.outputs.proxies import httpx_proxy, proxy_to, with_proxy
+from canary.outputs.status.agent_status import AgentStatus
 from canary.outputs.text import duration_text, moment_text, one_line, statistics_lines
 
 ANSWER_S = 5.0

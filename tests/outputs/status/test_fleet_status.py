@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from canary.outputs.page.fleet import FleetAgent, fleet_status
 from canary.outputs.page.history import History
 from canary.outputs.page.views import Views
+from canary.outputs.status.fleet_status import FleetAgent, fleet_status
 from tests.outputs.page.states import HEALTHY
 from tests.outputs.page.views_rig import FAILING, links, page
 from tests.outputs.report.html_pages import HOSTILE, Elements, words_of

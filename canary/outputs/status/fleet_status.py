@@ -9,7 +9,7 @@ from canary.functions import TEXT
 from canary.judge.incident.merging import AgentIncident, merge_incidents
 from canary.outputs.briefing import briefing
 from canary.outputs.functions import FAILING_STATES, FunctionStatus, names_text, rank_of
-from canary.outputs.page.status import (
+from canary.outputs.status.agent_status import (
     BLIND,
     OK,
     ORDER,

@@ -13,8 +13,8 @@ from canary.outputs.alerts.receivers.alertmanager import alertmanager_body
 from canary.outputs.alerts.receivers.pagerduty import pagerduty_event
 from canary.outputs.alerts.receivers.slack import slack_body
 from canary.outputs.alerts.receivers.webhook import webhook_body
-from canary.outputs.page import address
-from canary.outputs.page.address import default_page_url
+from canary.outputs.web import address
+from canary.outputs.web.address import default_page_url
 from canary.plan import make_plan
 from tests.outputs.alerts.howto_rig import FLEET
 from tests.outputs.alerts.notices import AT, HERE, told

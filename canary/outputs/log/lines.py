@@ -65,8 +65,8 @@ from canary.events import (
 from canary.judge.incident.restart import NOT_PLANNED, STILL_OPEN
 from canary.judge.probes.results import TEXT_FAILS
 from canary.outputs.briefing import briefing, symptom_text
-from canary.outputs.console.folding import Fold, Folding, Line
 from canary.outputs.functions import failure_text
+from canary.outputs.log.folding import Fold, Folding, Line
 from canary.outputs.text import (
     clock_text,
     incident_label,
