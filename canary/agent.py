@@ -54,6 +54,7 @@ from canary.outputs.traces.view import CollectorState
 from canary.outputs.web.address import page_url
 from canary.outputs.web.web_config import tls_for_peers
 from canary.plan import Plan
+from canary.supervision import supervising
 
 FAILED_BACK_S, FAILED_BACK_MAX = 60.0, 100
 """A restarted agent reports again the heartbeats that failed in this time before its start, and at most so many."""
@@ -135,6 +136,7 @@ async def run_agent(agent: Agent) -> dict[CanaryName, str]:
     config = agent.plan.config
     installed = Drivers()
     async with AsyncExitStack() as stack:
+        stack.enter_context(supervising(agent.say, agent.random))
         journal = _open_journal(stack, agent)
         drivers = {
             load.shard: await stack.enter_async_context(
