@@ -3,8 +3,9 @@
     SIGTERM, SIGINT    stop sending, wait for the verdicts on the last heartbeats, end; a second signal ends at once
     SIGHUP             read the configuration again. If the run belongs to a terminal that was closed: end as with SIGTERM
 
-The old agent runs until the new configuration has been read and tried. The new agent takes over what the old one left in the journal: open incidents continue under their ids, and open heartbeats
-get their verdicts. An agent is also replaced after the machine's clock has been corrected.
+The old agent runs until the new configuration has been read and tried. The new agent takes over what the old one left in the
+journal: open incidents continue under their ids, and open heartbeats get their verdicts. An agent is also replaced after the
+machine's clock has been corrected.
 """
 
 import os
@@ -13,18 +14,20 @@ import sys
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 from math import inf
+from random import Random
 
 import trio
 
 from canary.agent import Agent, ClockCorrection, run_agent
-from canary.cli.console import say
+from canary.cli import console
 from canary.cli.held_signals import HANDLED, take_held
 from canary.cli.new_secrets import CHECK_S, CheckPlan, try_new_secrets
 from canary.cli.systemd import SystemdNotifier
 from canary.config import ConfigError
-from canary.errors import UserError
+from canary.errors import UserError, innermost_errors
 from canary.outputs.text import one_line
 from canary.plan import Plan
+from canary.supervision import bug_text, isolated, keep_running, supervising
 
 CORRECTION_EVERY_S = 300.0
 """A clock that is set again and again replaces the agent at most this often, because each start loses the recent evidence."""
@@ -32,7 +35,10 @@ CORRECTION_EVERY_S = 300.0
 
 @dataclass(slots=True)
 class AgentRunner:
-    """Runs the agent of `canary run`. On SIGHUP, it reads the configuration again and replaces the agent."""
+    """Runs the agent of `canary run`. On request, it reads the configuration again and replaces the agent.
+
+    `run` takes the requests from the signals of the process. With `run_without_signals`, the caller makes them.
+    """
 
     make_agent: Callable[[Plan, trio.Event], Agent]
     """Returns an agent for a plan. It must end when the event is set."""
@@ -41,11 +47,17 @@ class AgentRunner:
     systemd: SystemdNotifier
     """Reports reloads and the end of the run. `make_agent` must let it follow each agent."""
     for_s: float | None = None
-    """Stop after this many seconds. None: run until a signal comes."""
+    """Stop after this many seconds. None: run until a stop is requested."""
     config_path: str = ""
     """The configuration file, for error messages."""
     check_plan: CheckPlan | None = None
     """Tries a new configuration or secret before it is used."""
+    say: Callable[[str], None] = field(default=console.say, kw_only=True)
+    """Called with each line for the operator."""
+    random: Random = field(default_factory=Random, kw_only=True)
+    """For the backoff of parts that have had a bug."""
+    reads_in_thread: bool = field(default=True, kw_only=True)
+    """Call `read_plan` in a thread, because a secret may come from a pipe or a slow disk, and the agent continues meanwhile."""
     correction: ClockCorrection = field(default=ClockCorrection(), init=False)
     """For the agent that `make_agent` is asked for."""
     _started_at: float = field(default=0.0, init=False)
@@ -66,130 +78,168 @@ class AgentRunner:
         return self._reload_problem or self._secret_problem
 
     async def run(self, plan: Plan) -> bool:
-        """Run an agent with `plan`, and those that replace it after SIGHUP, until one ends.
+        """Do the same as `run_without_signals`, and request a reload after SIGHUP, and a stop after SIGINT or SIGTERM.
 
-        Returns False if no agent was started, because SIGINT or SIGTERM had arrived before. Raises an exception group, for example
-        with a JournalError, or with Unauthorized if a shard rejects the credentials at the start.
+        Returns False if no agent was started, because SIGINT or SIGTERM had arrived before.
         """
         has_terminal = sys.stdout.isatty()
-        with trio.open_signal_receiver(*HANDLED) as signals:
+        with trio.open_signal_receiver(*HANDLED) as signals, supervising(self.say, self.random):
             for number in take_held():
-                self._on_signal(number, has_terminal)
+                _pass_on_signal(number, self, has_terminal)
                 if self._stop.is_set():
-                    say(f"canary: stopped by {number.name} during the start; no heartbeat was sent")
+                    self.say(f"canary: stopped by {number.name} during the start; no heartbeat was sent")
                     return False
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._handle_signals, signals, has_terminal)
-                nursery.start_soon(self._keep_reloading)
-                nursery.start_soon(self._report_to_systemd)
-                if self.check_plan is not None:
-                    nursery.start_soon(self._keep_trying_secrets, self.check_plan)
-                if self.for_s is not None:
-                    nursery.start_soon(self._stop_after, self.for_s)
-                await self._run_agents(plan)
+                nursery.start_soon(keep_running, "signals", _pass_on_signals, signals, self, has_terminal)
+                await self.run_without_signals(plan)
                 nursery.cancel_scope.cancel()
         return True
 
-    async def _run_agents(self, plan: Plan) -> None:
-        previous: Plan | None = None
+    async def run_without_signals(self, plan: Plan) -> None:
+        """Run an agent with `plan`, and those that replace it, until one ends.
+
+        Raises an exception group, for example with a JournalError, or with Unauthorized if a shard rejects the credentials at
+        the start.
+        """
         self._started_at = trio.current_time()
-        while True:
-            self._plan = plan
+        with supervising(self.say, self.random):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(keep_running, "reloads", self._keep_reloading)
+                nursery.start_soon(keep_running, "systemd", self._report_to_systemd)
+                if self.check_plan is not None:
+                    nursery.start_soon(keep_running, "secrets", self._keep_trying_secrets, self.check_plan)
+                if self.for_s is not None:
+                    stop_at = self._started_at + self.for_s
+                    nursery.start_soon(keep_running, "time limit", self._stop_at, stop_at)
+                await self._run_agents(plan)
+                nursery.cancel_scope.cancel()
+
+    def request_reload(self) -> None:
+        """Have the configuration read again, and the agent replaced. All requests during a reload cause one more reload."""
+        self._reload_due.set()
+
+    def request_stop(self) -> None:
+        """Have the agent stop sending, and end once its last heartbeats have their verdicts. A second request ends it at once."""
+        if self._stop.is_set():
             self._next = None
-            try:
-                with trio.CancelScope() as self._running:
-                    agent, self.correction = self.make_agent(plan, self._stop), ClockCorrection()
-                    await run_agent(agent)
-            except (UserError, BaseExceptionGroup) as error:
-                if previous is None or not _is_mistake(error):
-                    raise
-                self._refuse(_first(error))
-                plan, previous = previous, None
-                continue
-            if self._next is None:
-                return
-            previous, plan = plan, self._next
+            self._running.cancel()
+        self._stop.set()
 
     def follow_clock(self, step_s: float) -> None:
         """Replace the agent by one with the right time, because the clock was set forward by `step_s` since its start."""
         now = trio.current_time()
         if self._stop.is_set() or now < self._corrected_at + CORRECTION_EVERY_S:
             return
-        say(f"canary: the clock was set by {step_s:+.0f} s; the agent starts again with the new time")
-        self._corrected_at, self.correction = now, ClockCorrection(step_s, self._started_at)
+        self.say(f"canary: the clock was set by {step_s:+.0f} s; the agent starts again with the new time")
+        self._corrected_at = now
+        self.correction = ClockCorrection(step_s, self._started_at)
         self._next = self._next or self._plan
         self._running.cancel()
 
-    async def _handle_signals(self, signals: AsyncIterator[int], has_terminal: bool) -> None:
-        async for number in signals:
-            self._on_signal(number, has_terminal)
-
-    def _on_signal(self, number: int, has_terminal: bool) -> None:
-        if number == signal.SIGHUP and not (has_terminal and _is_terminal_closed()):
-            self._reload_due.set()
-        elif self._stop.is_set():
-            self._running.cancel()
-        else:
-            self._stop.set()
+    async def _run_agents(self, plan: Plan) -> None:
+        fallback: Plan | None = None  # the plan before the last reload
+        while True:
+            self._plan = plan
+            self._next = None
+            try:
+                with trio.CancelScope() as self._running:
+                    agent = self.make_agent(plan, self._stop)
+                    self.correction = ClockCorrection()
+                    await run_agent(agent)
+            except (UserError, BaseExceptionGroup) as error:
+                if fallback is None or not _is_mistake(error):
+                    raise
+                self._refuse(innermost_errors(error)[0])
+                plan, fallback = fallback, None
+                continue
+            if self._next is None:
+                return
+            fallback, plan = plan, self._next
 
     async def _keep_reloading(self) -> None:
-        # A task of its own, so that SIGTERM does not wait for a reload. All SIGHUPs during a reload cause one more.
+        # A task of its own, so that a stop does not wait for a reload.
         while True:
             await self._reload_due.wait()
             self._reload_due = trio.Event()
-            if not self._stop.is_set():
+            if self._stop.is_set():
+                continue
+            # No backoff: after a bug that the new configuration triggers, the corrected one is read at once.
+            with isolated("reloads"):
                 await self._reload()
 
     async def _reload(self) -> None:
-        await self.systemd.report_reload()
         try:
-            # A thread, because a secret may come from a pipe or a slow disk, and the agent continues meanwhile.
-            plan = await trio.to_thread.run_sync(self.read_plan, abandon_on_cancel=True)
-            if self.check_plan is not None:
-                await self.check_plan(plan, self._plan)
-        except Exception as error:  # noqa: BLE001 - not even a bug that the new configuration triggers may end the running agent
+            await self.systemd.report_reload()
+            plan = await self._read_and_try_plan()
+        except Exception as error:
             self.systemd.keep_agent()
-            self._refuse(_first(error))
-            return
+            errors = innermost_errors(error)
+            self._refuse(errors[0])
+            if all(isinstance(inner, UserError) for inner in errors):
+                return
+            raise
         if self._stop.is_set():
             return  # the present agent settles its heartbeats
         shards = ", ".join(load.shard for load in plan.loads)
-        say(f"canary: the configuration was read again; {len(plan.canaries)} clients on {shards}")
-        self._next, self._reload_problem = plan, ""
+        self.say(f"canary: the configuration was read again; {len(plan.canaries)} clients on {shards}")
+        self._next = plan
+        self._reload_problem = ""
         self._running.cancel()
+
+    async def _read_and_try_plan(self) -> Plan:
+        if self.reads_in_thread:
+            plan = await trio.to_thread.run_sync(self.read_plan, abandon_on_cancel=True)
+        else:
+            plan = self.read_plan()
+        if self.check_plan is not None:
+            await self.check_plan(plan, self._plan)
+        return plan
 
     def _refuse(self, error: BaseException) -> None:
         if isinstance(error, ConfigError):
             place = f"{self.config_path}: " if self.config_path else ""
             for problem in error.problems:
-                say(f"canary: {place}{problem}")
-            say("canary: the configuration has errors; the previous one stays in effect")
+                self.say(f"canary: {place}{problem}")
+            self.say("canary: the configuration has errors; the previous one stays in effect")
             self._reload_problem = one_line(f"{place}{error.problems[0]}")
         else:
             self._reload_problem = _problem_text(error)
-            say(f"canary: {self._reload_problem}; the previous configuration stays in effect")
+            self.say(f"canary: {self._reload_problem}; the previous configuration stays in effect")
 
     async def _keep_trying_secrets(self, check: CheckPlan) -> None:
         while True:
             await trio.sleep(CHECK_S)
             errors = await try_new_secrets(self._plan, check)
-            problem = _problem_text(_first(errors[0])) if errors else ""
+            problem = _problem_text(innermost_errors(errors[0])[0]) if errors else ""
             if problem and not self._secret_problem:
-                say(
+                self.say(
                     f"canary: a `secret_file` has changed, but the previous secret stays in effect: {problem}"
                 )
             self._secret_problem = problem
 
     async def _report_to_systemd(self) -> None:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.systemd.keep_reporting)
+            nursery.start_soon(keep_running, "systemd", self.systemd.keep_reporting)
             await self._stop.wait()
             nursery.cancel_scope.cancel()
         await self.systemd.report_stop()
 
-    async def _stop_after(self, after_s: float) -> None:
-        await trio.sleep(after_s)
+    async def _stop_at(self, stop_at: float) -> None:
+        await trio.sleep_until(stop_at)
         self._stop.set()
+
+
+async def _pass_on_signals(signals: AsyncIterator[int], runner: AgentRunner, has_terminal: bool) -> None:
+    async for number in signals:
+        _pass_on_signal(number, runner, has_terminal)
+
+
+def _pass_on_signal(number: int, runner: AgentRunner, has_terminal: bool) -> None:
+    is_hang_up = has_terminal and _is_terminal_closed()
+    if number == signal.SIGHUP and not is_hang_up:
+        runner.request_reload()
+    else:
+        runner.request_stop()
 
 
 def _is_terminal_closed() -> bool:
@@ -201,15 +251,9 @@ def _is_terminal_closed() -> bool:
 
 def _is_mistake(error: BaseException) -> bool:
     """Return whether the user can correct the cause in the configuration, such as an address that is in use."""
-    if isinstance(error, BaseExceptionGroup):
-        return all(map(_is_mistake, error.exceptions))
-    return isinstance(error, UserError) and error.exit_code == 2
+    return all(isinstance(inner, UserError) and inner.exit_code == 2 for inner in innermost_errors(error))
 
 
 def _problem_text(error: BaseException) -> str:
     # The text of another exception may contain a secret, and the live page shows this one.
-    return one_line(str(error)) if isinstance(error, UserError) else f"a bug ({type(error).__name__})"
-
-
-def _first(error: BaseException) -> BaseException:
-    return _first(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else error
+    return one_line(str(error)) if isinstance(error, UserError) else f"a bug ({bug_text(error)})"

@@ -14,6 +14,7 @@ from canary.cli.systemd import SystemdNotifier
 from canary.drivers.net.tls import TlsFileError
 from canary.outputs.web.http_server import EndpointError
 from canary.plan import Plan, make_plan
+from canary.supervision import current_supervisor
 from tests.proving import HANG_S
 from tests.simulated import demo_config
 
@@ -103,3 +104,39 @@ async def test_a_corrected_clock_replaces_the_agent_but_not_again_and_again(monk
     runner = AgentRunner(make_agent, pytest.fail, SystemdNotifier("", inf, pytest.fail))
     await runner.run(FIRST)
     assert started == [(0, 0), (1, 5), (301, 5)]
+
+
+async def test_without_signals_the_caller_requests_reloads_and_a_bug_in_one_is_counted(
+    monkeypatch, autojump_clock
+):
+    plans: list[Plan] = []
+    said: list[str] = []
+    bugs: list[dict[str, int]] = []
+    readings = iter([lambda: {}["s3cret"], lambda: SECOND])
+
+    async def run_agent(stop: trio.Event) -> None:
+        await stop.wait()
+        bugs.append(dict(current_supervisor().bugs))
+
+    def make_agent(plan: Plan, stop: trio.Event) -> trio.Event:
+        plans.append(plan)
+        return stop
+
+    monkeypatch.setattr(reload, "run_agent", run_agent)
+    systemd = SystemdNotifier("", inf, pytest.fail)
+    runner = AgentRunner(
+        make_agent, lambda: next(readings)(), systemd, say=said.append, reads_in_thread=False
+    )
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(runner.run_without_signals, FIRST)
+        runner.request_reload()
+        await trio.sleep(1)
+        assert plans == [FIRST]
+        assert "KeyError" in runner.problem
+        runner.request_reload()
+        await trio.sleep(1)
+        runner.request_stop()
+    assert plans == [FIRST, SECOND]
+    assert runner.problem == ""
+    assert bugs == [{"reloads": 1}]
+    assert "s3cret" not in "".join(said)
