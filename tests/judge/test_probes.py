@@ -38,7 +38,7 @@ from canary.judge.detector.evidence import HEALTHY
 from canary.judge.incident.merging import AgentIncident, merge_incidents
 from canary.judge.incident.restart import can_continue
 from canary.judge.incident.scope import spell
-from canary.judge.probes import TEXT_SHARE, _config_of, _share_of, watch_of
+from canary.judge.probes.probing_watch import TEXT_SHARE, _config_of, _share_of, watch_of
 from canary.judge.probes.results import TEXT_FAILS
 from canary.judge.watch import Watch
 from tests.judge.probed_fleet import Fault, ProbedFleet, fails, plan_with

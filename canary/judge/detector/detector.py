@@ -1,0 +1,377 @@
+"""Decides when each shard is evaluated, and raises its alarms. The package's docstring explains the method."""
+
+from collections import deque
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from heapq import heappop, heappush, heapreplace
+from math import inf
+
+from canary.config import Detection, Heartbeats
+from canary.events import (
+    Alarm,
+    Change,
+    HeartbeatId,
+    IncidentChanged,
+    Kind,
+    Outcome,
+    Route,
+    Tier,
+    Tolerated,
+    Trial,
+)
+from canary.judge.batches import Deliveries, Expected, Successes
+from canary.judge.detector.budget import WEIGHTS
+from canary.judge.detector.rounds import (
+    ARRIVED,
+    EXPECTED,
+    MISSED,
+    OVERDUE,
+    SETTLED,
+    SilenceCutoff,
+)
+from canary.judge.detector.shard import (
+    SESSION,
+    LateArrival,
+    ShardState,
+    shard_states,
+)
+
+SUSPECT_ENDS = 0.1
+"""SUSPECT ends when the evidence falls below this share of its bound.
+
+At a higher share, a shard whose score stays near the bound would switch back and forth. To fall to a tenth, it must
+see as many clean heartbeats as it takes to tell its loss from none.
+"""
+
+POLL_S = 0.1
+"""Silence is evaluated this often at most, which delays an alarm by half of it on average."""
+
+URGENT_ROUNDS = 1.0
+"""A failure is evaluated at once only if its stream adds at least this much evidence.
+
+All streams of a shard together could not make it SUSPECT with less.
+"""
+
+RELEARN_EVERY = 1000
+"""Settled heartbeats between two updates of the shard's tolerated loss."""
+
+DELAYS_S = 30.0
+"""Delays of the agent are kept for this long, because an arrival may be reported as late as the heartbeat's deadline."""
+
+
+@dataclass(frozen=True, slots=True)
+class ShardEvidence:
+    """The evidence that one shard is failing, as of the last `Detector.advance`.
+
+    A healthy shard reaches a value of 3600 by chance only once in 3600 rounds. The settings `suspect_budget` and `page_budget`
+    are the values that raise an alarm.
+    """
+
+    suspect_rounds: float
+    """Counts all silence. Compared with the budget for SUSPECT."""
+    page_rounds: float
+    """Ignores silence up to the pause allowance. Compared with the budget for PAGE."""
+    tier: Tier
+    by_kind: Mapping[Kind, float]
+    """Each kind's part of `suspect_rounds`."""
+
+
+class Detector:
+    """Raises an alarm when a shard fails, with a limited rate of false alarms.
+
+    Pass every `Outcome` and `Trial` to `observe`, and call `advance` at the time that `next_deadline` returns. When an incident
+    is resolved, pass that event to `observe`, or call `end_alarms` if other incidents are still open.
+    """
+
+    def __init__(
+        self,
+        heartbeats: Heartbeats,
+        detection: Detection,
+        routes: Mapping[str, Sequence[Route]],
+        paging: Mapping[str, Collection[Kind]] | None = None,
+        weights: Mapping[Kind, float] = WEIGHTS,
+    ) -> None:
+        """Watch all shards in `routes`.
+
+        `paging` has, for each shard, the kinds of failure that an earlier run reported and that are not over yet. These shards
+        start in the state PAGE, and these kinds raise no second alarm. `weights` divides the budget among the kinds.
+        """
+        self._allowance_s = heartbeats.pause_allowance_s
+        self._suspect_rounds = detection.suspect_budget_s / heartbeats.period_s
+        self._page_rounds = detection.page_budget_s / heartbeats.period_s
+        self._shards = shard_states(heartbeats, detection, routes, weights)
+        for shard in self._configured(paging or {}):
+            shard.start_paging((paging or {})[shard.name])
+        self._delays = _AgentDelays()
+        self._now = self._evaluated_at = -inf
+        self._failed = False
+        """Whether a shard must be evaluated at once; see `ShardState.is_urgent`."""
+        self._planned: list[tuple[float, int, ShardState]] = []
+        """A heap of the shards with heartbeats under way, by the time of their next evaluation, or by an earlier time."""
+        self._due_at = inf
+        """No evaluation is due before this time. Heartbeats that settled since it was computed may postpone it."""
+        self._has_settled = False
+
+    def observe(self, event: Outcome | Trial | IncidentChanged) -> Sequence[Alarm | Trial | Tolerated]:
+        """Process one event, and return the findings that follow from it, such as a late arrival or a new tolerated loss.
+
+        Most calls return none. Alarms are raised by `advance`: after an event that leads to one, `next_deadline` is due
+        immediately.
+        """
+        if isinstance(event, Outcome):
+            shard, live = self._shards[event.labels.shard], event.live
+            if live is EXPECTED:
+                self._expect(shard, event.heartbeat, event.due_at, shard.places_of((event.route,)))
+            elif live is OVERDUE:
+                shard.overdue(event)
+            else:
+                return self._settle(shard, event)
+        elif isinstance(event, Trial):
+            shard = self._shards[event.labels.shard]
+            added = shard.add_trial(event)
+            if added >= URGENT_ROUNDS or shard.is_unmeasured:
+                self._evaluate_soon(shard, event.at)
+        elif event.change is Change.RESOLVED:
+            return self.end_alarms(event.incident.shards, {}, event.at)
+        return ()
+
+    def expect(self, event: Expected) -> None:
+        """Begin to wait for a heartbeat at several receivers."""
+        heartbeat = event.heartbeat
+        shard = self._shards[heartbeat.shard]
+        self._expect(shard, heartbeat.id, heartbeat.due_at, shard.places_of(event.routes))
+
+    def deliver(self, event: Deliveries) -> Sequence[Trial | Tolerated]:
+        """Process a heartbeat's arrival at several receivers, as `observe` does for each `Outcome`."""
+        shard = self._shards[event.arrivals.heartbeat.shard]
+        if not shard.arrive_fast(event):
+            return [finding for outcome in event.outcomes() for finding in self._settle(shard, outcome)]
+        self._has_settled = True
+        return [*self._relearn(shard, event.at)] if shard.unlearned_settled >= RELEARN_EVERY else ()
+
+    def count_successes(self, event: Successes) -> None:
+        """Process several successful tests of one shard, as `observe` does for each `Trial`."""
+        shard = self._shards[event.labels[0].shard]
+        shard.count_trials(event.aspect, event.due_at, event.routes)
+        if event.aspect is SESSION and shard.is_unmeasured:
+            self._evaluate_soon(shard, event.at)
+
+    def delay(self, at: float, lasted_s: float) -> None:
+        """Record that the agent ran late for `lasted_s` seconds until `at`.
+
+        This time is subtracted from all latencies, so that no shard is blamed for it.
+        """
+        self._delays.add(at, lasted_s)
+
+    def restart_measurement(self, shard: str) -> None:
+        """Restart the count of rounds in which no heartbeat counted for or against the shard.
+
+        `UNMEASURED_ROUNDS` such rounds in a row raise an alarm. Call this while the agent is the reason, and not the shard.
+        """
+        for state in self._configured([shard]):
+            state.unmeasured_rounds = 0
+
+    def advance(self, now: float) -> list[Alarm]:
+        """Evaluate all shards, and return an alarm for each change of state, including the return to OK.
+
+        A heartbeat that has not arrived yet is evidence too: the more unusual its delay, the stronger. Before `next_deadline`
+        the result is empty.
+        """
+        self._now = now
+        if now < self._due_at:
+            return []
+        alarms = list[Alarm]()
+        if self._failed or self._next_evaluation_at() <= now:
+            self._evaluated_at, self._failed = now, False
+            due = [
+                shard
+                for shard in self._shards.values()
+                if shard.take_urgent() or shard.next_evaluation_at() <= now
+            ]
+            alarms = [alarm for shard in due for alarm in self._evaluate(shard, now)]
+            if alarms:
+                self._plan_all()
+        self._due_at = self._next_evaluation_at()
+        return alarms
+
+    def next_deadline(self) -> float | None:
+        """Return the monotonic time at which `advance` must be called next, or None if no call is needed."""
+        if self._has_settled and not self._failed:
+            self._has_settled, self._due_at = False, self._next_evaluation_at()
+        return None if self._due_at == inf else self._due_at
+
+    def _next_evaluation_at(self) -> float:
+        # The first shard of the heap may have settled heartbeats since it was planned. It then moves back in the heap. So the cost of
+        # a call does not grow with the number of shards.
+        planned = self._planned
+        while planned:
+            at, place, shard = planned[0]
+            evaluate_at = shard.next_evaluation_at()
+            if evaluate_at <= at:
+                return max(at, self._evaluated_at + POLL_S)
+            if evaluate_at == inf:
+                heappop(planned)
+                shard.is_planned = False
+            else:
+                heapreplace(planned, (evaluate_at, place, shard))
+        return inf
+
+    def _plan(self, shard: ShardState) -> float:
+        # Returns the time of the next evaluation. If it is inf, the next heartbeat of the shard plans it.
+        evaluate_at = shard.next_evaluation_at()
+        shard.is_planned = evaluate_at < inf
+        if shard.is_planned:
+            heappush(self._planned, (evaluate_at, shard.place, shard))
+        return evaluate_at
+
+    def _plan_all(self) -> None:
+        # After a change of state, the next evaluation of a shard may be earlier than planned.
+        self._planned.clear()
+        for shard in self._shards.values():
+            self._plan(shard)
+
+    def _evaluate_soon(self, shard: ShardState, at: float) -> None:
+        self._failed, self._due_at = True, at
+        shard.is_urgent = True
+
+    def evidence(self, shard: str) -> ShardEvidence:
+        """Return the evidence that this shard is failing, as of the last `advance`."""
+        state = self._shards[shard]
+        suspect = state.evidence(self._suspect_cutoff(self._now))
+        page = state.evidence(self._page_cutoff(self._now))
+        return ShardEvidence(sum(suspect.values()), sum(page.values()), state.tier, suspect)
+
+    def is_suspected(self, shard: str, kind: Kind) -> bool:
+        """Return whether this kind of failure pages in the shard, or has enough evidence to matter for its state SUSPECT."""
+        return any(
+            kind in state.paging or state.evidence(SETTLED)[kind] >= SUSPECT_ENDS * self._suspect_rounds / 2
+            for state in self._configured([shard])
+        )
+
+    def tolerated_loss(self, shard: str) -> float:
+        """Return the share of its heartbeats, 0 to 1, that this shard may lose without an alarm.
+
+        The share is learned from what the shard normally loses. It is never below the configured one.
+        """
+        return self._shards[shard].losses.tolerated
+
+    def _configured(self, names: Iterable[str]) -> list[ShardState]:
+        # An incident may name shards that have been removed from the configuration since it opened.
+        return [self._shards[name] for name in names if name in self._shards]
+
+    def end_alarms(
+        self, shards: Iterable[str], paging: Mapping[str, Collection[Kind]], at: float
+    ) -> Sequence[Alarm]:
+        """End the alarms of `shards` about failures that are over, and return an event for each shard that works again.
+
+        `paging` has the failures of each shard that are not over yet. Their alarms continue, and a shard without any works
+        again.
+        """
+        resets = []
+        for shard in self._configured(shards):
+            if left := paging.get(shard.name):
+                shard.end_kinds(left)
+            else:
+                resets.append(self._reset(shard, at))
+        self._plan_all()
+        self._due_at = self._next_evaluation_at()
+        return resets
+
+    def _expect(self, shard: ShardState, heartbeat: HeartbeatId, due_at: float, places: range) -> None:
+        shard.expect(heartbeat, due_at, places)
+        if not shard.is_planned:
+            evaluate_at = self._plan(shard)
+            self._due_at = min(self._due_at, max(evaluate_at, self._evaluated_at + POLL_S))
+
+    def _settle(self, shard: ShardState, event: Outcome) -> Sequence[Trial | Tolerated]:
+        self._has_settled = True
+        findings: Sequence[Trial] = ()
+        if event.live is ARRIVED:
+            latency_s = event.latency_s
+            if latency_s is not None:
+                latency_s -= self._delays.delayed_s(event.due_at, event.at)
+            late = shard.arrive(event.heartbeat, event.route, event.due_at, event.at, latency_s)
+            if late is not None:
+                findings = self._count_late(shard, event, late)
+        else:
+            shard.settle(event.heartbeat, event.route, event.live)
+            if event.live is MISSED:
+                self._evaluate_soon(shard, event.at)
+        if shard.unlearned_settled < RELEARN_EVERY:
+            return findings
+        return [*findings, *self._relearn(shard, event.at)]
+
+    def _count_late(self, shard: ShardState, event: Outcome, late: LateArrival) -> list[Trial]:
+        added, findings = shard.count_late(event, late)
+        if added >= URGENT_ROUNDS:
+            self._evaluate_soon(shard, event.at)
+        return findings
+
+    def _relearn(self, shard: ShardState, at: float) -> Iterator[Tolerated]:
+        if learned := shard.relearn(at):
+            yield learned
+
+    def _suspect_cutoff(self, now: float) -> SilenceCutoff:
+        # The agent may not have read yet what arrived while it was late, so it ignores as much silence. That is never more than the
+        # pause allowance, which a page ignores anyway, so a page does not come later.
+        return SilenceCutoff(now - self._delays.delayed_s(now - self._allowance_s, now))
+
+    def _page_cutoff(self, now: float) -> SilenceCutoff:
+        return SilenceCutoff(now - self._allowance_s, overdue_only=True)
+
+    def _evaluate(self, shard: ShardState, now: float) -> Iterator[Alarm]:
+        if shard.tier is Tier.PAGE:
+            yield from self._evaluate_other_kinds(shard, now)
+            return
+        suspect_cutoff = self._suspect_cutoff(now)
+        evidence = shard.evidence(suspect_cutoff)
+        rounds = sum(evidence.values())
+        if shard.tier is Tier.OK and rounds >= self._suspect_rounds:
+            yield shard.change(Tier.SUSPECT, now, suspect_cutoff, evidence)
+        if shard.tier is Tier.SUSPECT:
+            page_cutoff = self._page_cutoff(now)
+            if rounds >= self._page_rounds:  # a page ignores more silence, so its evidence is never higher
+                evidence = shard.evidence(page_cutoff)
+            if sum(evidence.values()) >= self._page_rounds:
+                yield shard.change(Tier.PAGE, now, page_cutoff, evidence)
+            elif rounds < SUSPECT_ENDS * self._suspect_rounds:
+                yield shard.change(Tier.OK, now, suspect_cutoff, shard.evidence(suspect_cutoff))
+        if shard.is_unmeasured:
+            yield shard.page_unmeasured(now)
+
+    def _evaluate_other_kinds(self, shard: ShardState, now: float) -> Iterator[Alarm]:
+        # Each further kind must reach the budget by itself. A kind that pages already ends only with its incident.
+        page_cutoff = self._page_cutoff(now)
+        for kind, rounds in shard.evidence(page_cutoff).items():
+            if kind not in shard.paging and rounds >= self._page_rounds:
+                yield shard.change(Tier.PAGE, now, page_cutoff, {kind: rounds})
+
+    def _reset(self, shard: ShardState, at: float) -> Alarm:
+        shard.reset()
+        return shard.change(Tier.OK, at, SETTLED, shard.evidence(SETTLED))
+
+
+class _AgentDelays:
+    def __init__(self) -> None:
+        self._spans: deque[tuple[float, float]] = deque()
+        """Beginning and end of each delay, in the order of their ends."""
+        self.ended_at = -inf
+        """End of the latest one."""
+
+    def add(self, at: float, lasted_s: float) -> None:
+        self._spans.append((at - lasted_s, at))
+        self.ended_at = at
+        while self._spans[0][1] < at - DELAYS_S:
+            self._spans.popleft()
+
+    def delayed_s(self, from_at: float, to_at: float) -> float:
+        # Spans may overlap, because a delay may be part of a stall that is reported later.
+        if self.ended_at <= from_at:
+            return 0.0
+        total_s, counted_from = 0.0, to_at
+        for began_at, ended_at in reversed(self._spans):
+            if ended_at <= from_at:
+                break
+            total_s += max(min(ended_at, counted_from) - max(began_at, from_at), 0.0)
+            counted_from = min(counted_from, began_at)
+        return total_s

@@ -1,0 +1,377 @@
+"""The detector's state of one shard: heartbeats under way, scores, and what is normal."""
+
+from collections.abc import Collection, Mapping, Sequence
+from math import floor, inf
+
+from canary.config import Detection, Heartbeats
+from canary.events import (
+    Alarm,
+    Aspect,
+    HeartbeatId,
+    Kind,
+    Live,
+    Outcome,
+    Route,
+    Tier,
+    Tolerated,
+    Trial,
+)
+from canary.judge.batches import Deliveries
+from canary.judge.detector.budget import Budget
+from canary.judge.detector.evidence import CEILING
+from canary.judge.detector.learned import Latencies, Losses, Silences
+from canary.judge.detector.rounds import (
+    ARRIVED,
+    EXCUSED,
+    LearnedRoute,
+    Round,
+    SilenceCutoff,
+)
+from canary.judge.detector.streams import LiveGroup, LiveStreams, failing_routes
+from canary.judge.detector.trials import ShardTrials
+
+QUIET_S = 0.25
+"""Nothing is evaluated until a heartbeat has been silent for this long, so a healthy shard needs no polls."""
+
+ROUNDS_IN_SLOT = 64
+"""Upper limit of rounds in one slot. A shard that is probed more often begins a new round with each route's next heartbeat."""
+
+OK, ARRIVAL, SESSION = Tier.OK, Aspect.ARRIVAL, Aspect.SESSION
+"""Constants, because the lookup of an enum's member takes ten times as long and happens often for every heartbeat."""
+
+UNMEASURED_ROUNDS = 30
+"""Number of rounds in a row without a heartbeat that counts, for or against the shard, that raises the alarm `unmeasured`."""
+
+FAST_ROUNDS = 8
+"""Arrivals that went well are counted after this many rounds, or when something else needs the counts."""
+
+LateArrival = tuple[int, bool]
+"""The number of the round, and whether the latency is above the 99 % quantile and not only above the 95 % quantile."""
+
+_RoundsByKind = dict[Kind, float]
+"""Rounds of normal operation that it would take to see this once, by kind of failure."""
+
+
+class ShardState:
+    """The detector's state of one shard: arrivals, evidence and alarm state."""
+
+    def __init__(
+        self,
+        name: str,
+        place: int,
+        heartbeats: Heartbeats,
+        detection: Detection,
+        routes: Sequence[Route],
+        live_groups: Sequence[LiveGroup],
+        trials: ShardTrials,
+    ) -> None:
+        self.name = name
+        self.place = place
+        """Position among the shards, which orders shards with equal times."""
+        self.is_planned = False
+        """Whether the detector has planned the next evaluation of this shard."""
+        self.is_urgent = False
+        """Whether the shard must be evaluated at once, because something has failed."""
+        self.tier = Tier.OK
+        self.paging: set[Kind] = set()
+        self.losses = Losses(detection.tolerated_loss)
+        self.unmeasured_rounds = 0
+        """Rounds in a row without a heartbeat that counts, for or against the shard."""
+        self._period_s = heartbeats.period_s
+        self._routes = len(routes)
+        self._live_groups = live_groups
+        self._trials = trials
+        pooled = Silences(prior=None)
+        self._learned = {
+            route: LearnedRoute(place, Silences(prior=pooled), Latencies(detection.tolerated_latency_s))
+            for place, route in enumerate(routes)
+        }
+        self._by_place = [*self._learned.values()]
+        self._fast_s = detection.tolerated_latency_s
+        """Up to this latency, an arrival is in time whatever is normal on its route."""
+        self._fast: list[tuple[Deliveries, int]] = []
+        """Such arrivals that `catch_up` has not counted, each with the number of their round."""
+        self._fast_count = 0
+        self._open: dict[HeartbeatId, dict[int, Round]] = {}
+        """The heartbeats that are on their way. Each has its round for the place of each route on which it is not settled."""
+        self._session_slot = -1
+        self._start()
+
+    def _start(self) -> None:
+        self._live = LiveStreams(self._live_groups)
+        self._rounds: list[Round] = []
+        self._newest = Round(-1, -1, (), 1.0, closed=True)
+        self.unlearned_settled = self._unlearned_missed = 0
+
+    def start_paging(self, kinds: Collection[Kind]) -> None:
+        self.tier, self.paging = Tier.PAGE, set(kinds)
+
+    def reset(self) -> None:
+        # Heartbeats on the way are discarded too. Otherwise the evidence that raised one alarm would raise it again.
+        self._start()
+        self._trials.reset()
+        self.paging.clear()
+        self.unmeasured_rounds = 0
+
+    def end_kinds(self, left: Collection[Kind]) -> None:
+        """End the alarms for all kinds of failure except those in `left`."""
+        ended = self.paging.difference(left)
+        if Kind.UNDELIVERED in ended:
+            self._start()
+        self._trials.reset(ended)
+        self.paging.intersection_update(left)
+
+    # --- the live path
+
+    def places_of(self, routes: Sequence[Route]) -> range:
+        """Return the places of `routes`, which is a single route, or all routes of one sender in their order."""
+        first = self._learned[routes[0]].place
+        return range(first, first + len(routes))
+
+    def expect(self, heartbeat: HeartbeatId, due_at: float, places: range) -> None:
+        slot, rounds = self._slot(due_at), self._open.setdefault(heartbeat, {})
+        is_late = slot < self._newest.slot
+        for part in [range(place, place + 1) for place in places] if is_late else [places]:
+            round_ = self._newest
+            if slot != round_.slot or not round_.has_room(part):
+                round_ = self._next_round(slot)
+            round_.join(part, due_at)
+            for place in part:
+                rounds[place] = round_
+
+    def overdue(self, event: Outcome) -> None:
+        """Count the heartbeat as evidence for a page from now on, until it arrives."""
+        place = self._learned[event.route].place
+        self._open[event.heartbeat][place].live[place] = event.live
+
+    def settle(self, heartbeat: HeartbeatId, route: Route, live: Live) -> Round:
+        place = self._learned[route].place
+        round_ = self._open[heartbeat][place]
+        self._settle(heartbeat, round_, (place,), live)
+        return round_
+
+    def _settle(self, heartbeat: HeartbeatId, round_: Round, places: Sequence[int], live: Live) -> None:
+        rounds = self._open[heartbeat]
+        if len(places) == len(rounds):
+            del self._open[heartbeat]
+        else:
+            for place in places:
+                del rounds[place]
+        round_.settle(places, live)
+        if live is not EXCUSED:
+            self.unmeasured_rounds = 0
+        if not round_.pending:
+            self._fold()
+
+    def arrive(
+        self, heartbeat: HeartbeatId, route: Route, due_at: float, at: float, latency_s: float | None
+    ) -> LateArrival | None:
+        """Record an arrival. Return None if its latency is normal.
+
+        `latency_s` is the latency without the delay that this agent itself caused.
+        """
+        if self._fast:
+            self.catch_up()
+        slot = self.settle(heartbeat, route, ARRIVED).number
+        self._trials.count(ARRIVAL, slot, (route,))
+        return self._learn(self._learned[route], slot, due_at, at, latency_s)
+
+    def arrive_fast(self, event: Deliveries) -> bool:
+        """Do the same as `arrive` for each receiver, if no arrival can be late and all are in one round.
+
+        Otherwise do nothing and return False.
+        """
+        # Nearly all results of an agent come this way.
+        table = event.arrivals
+        heartbeat, routes = table.heartbeat.id, self.places_of(table.routes)
+        is_whole = len(event.places) == len(routes)
+        places = routes if is_whole else [routes[place] for place in event.places]
+        times = table.received_at if is_whole else [table.received_at[place] for place in event.places]
+        round_ = self._open[heartbeat][places[0]]
+        if self.tier is not OK or max(times) - table.began_at > self._fast_s or round_.joined < len(routes):
+            return False
+        self._settle(heartbeat, round_, places, ARRIVED)
+        self._fast.append((event, round_.number))
+        self._fast_count += len(places)
+        if self._fast_count >= FAST_ROUNDS * self._routes:
+            self.catch_up()
+        return True
+
+    def catch_up(self) -> None:
+        """Learn from what went well since the last call. Every method that reads what was learned must call this first."""
+        # The data of a shard are then in the processor's caches for all rounds but the first.
+        fast, self._fast, self._fast_count = self._fast, [], 0
+        for deliveries, slot in fast:
+            table = deliveries.arrivals
+            first, due_at = self.places_of(table.routes).start, table.heartbeat.due_at
+            for place in deliveries.places:
+                learned = self._by_place[first + place]
+                learned.silences.learn(table.settled_at[place] - due_at)
+                learned.latencies.learn(0.0)  # all latencies up to the floor count alike
+            for place in deliveries.places if self._trials.is_counted(ARRIVAL) else ():
+                self._trials.count(ARRIVAL, slot, (table.routes[place],))
+
+    def _learn(
+        self, learned: LearnedRoute, slot: int, due_at: float, at: float, latency_s: float | None
+    ) -> LateArrival | None:
+        # Silence lasts longer than the latency: an arrival is reported only once the send is answered.
+        learned.silences.learn(at - due_at)
+        if latency_s is None:
+            return None
+        latencies = learned.latencies
+        beyond_q95 = beyond_q99 = False
+        if latency_s > latencies.floor_s:
+            beyond_q95, beyond_q99 = latencies.exceeded(latency_s)
+        if self.tier is OK:
+            latencies.learn(latency_s)
+        if not beyond_q95 or learned.is_behind_a_late_one(due_at, at):
+            return None
+        learned.late_at = at
+        return slot, beyond_q99
+
+    def count_late(self, event: Outcome, late: LateArrival) -> tuple[float, list[Trial]]:
+        """Return the evidence that this arrival adds against the shard, and the failed checks to report."""
+        slot, beyond_q99 = late
+        added = self._trials.fail_late(event.route, slot, event.due_at, beyond_q99)
+        trial = Trial(
+            Aspect.ARRIVAL, Kind.LATE, event.route, event.due_at, event.at, event.labels, event.heartbeat
+        )
+        return added, [trial] if beyond_q99 else []
+
+    def _slot(self, due_at: float) -> int:
+        # Due times are sums of floats. The small shift keeps n * period in slot n.
+        return floor(due_at / self._period_s + 1e-6)
+
+    def _next_round(self, slot: int) -> Round:
+        if slot < self._newest.slot:
+            # A round of its own, because a closed round must not change its evidence.
+            return self._begin(slot, closed=True)
+        self._newest.closed = True
+        self._newest = self._begin(slot, closed=False)
+        return self._newest
+
+    def _begin(self, slot: int, closed: bool) -> Round:
+        number = self._newest.number + 1 if slot == self._newest.slot else slot * ROUNDS_IN_SLOT
+        round_ = Round(number, slot, self._by_place, self.losses.tolerated, closed)
+        self._rounds.append(round_)
+        return round_
+
+    def _fold(self) -> None:
+        # Rounds are added to the scores in the order of sending.
+        while self._rounds and self._rounds[0].closed and not self._rounds[0].pending:
+            round_ = self._rounds.pop(0)
+            self._live.fold(round_)
+            if self.tier is OK:
+                self.unlearned_settled += round_.arrived + round_.missed
+                self._unlearned_missed += round_.missed
+
+    def relearn(self, at: float) -> Tolerated | None:
+        """Update the share of heartbeats that the shard may lose without an alarm. Return None if it stayed the same."""
+        changed = self.losses.learn(self.unlearned_settled, self._unlearned_missed)
+        self.unlearned_settled = self._unlearned_missed = 0
+        self._live.forget_healthy()
+        self._trials.forget_healthy()
+        if not changed:
+            return None
+        return Tolerated(self.name, self.losses.tolerated, self.losses.missed, self.losses.settled, at)
+
+    # --- all other trials
+
+    def add_trial(self, event: Trial) -> float:
+        """Return how much evidence the check adds against the shard, in rounds (periods of the schedule): 0 if it went well."""
+        if event.aspect is ARRIVAL:
+            self.catch_up()
+        slot = self.count_trials(event.aspect, event.due_at, (event.route,))
+        return 0.0 if event.failed is None else self._trials.fail(event.failed, event, slot)
+
+    def count_trials(self, aspect: Aspect, due_at: float, routes: tuple[Route, ...]) -> int:
+        """Count checks in the slot of the time `due_at`, whatever their results, and return the number of the slot."""
+        slot = self._slot(due_at)
+        if aspect is ARRIVAL:
+            # Counted by the outcomes, which have several rounds in a slot while the shard is probed.
+            slot = self._newest.number if slot == self._newest.slot else slot * ROUNDS_IN_SLOT
+        elif aspect is SESSION and slot > self._session_slot:
+            # There is a trial of sessions in every slot in which this agent is able to judge.
+            self._session_slot = slot
+            self.unmeasured_rounds += 1
+        self._trials.count(aspect, slot, routes)
+        return slot
+
+    # --- evidence and alarms
+
+    def take_urgent(self) -> bool:
+        was_urgent, self.is_urgent = self.is_urgent, False
+        return was_urgent
+
+    def next_evaluation_at(self) -> float:
+        if self.tier is not OK:
+            if self.tier is Tier.SUSPECT:
+                return -inf
+            if Kind.UNDELIVERED in self.paging:
+                return inf
+        for oldest in self._open.values():  # they were added in the order of their due times
+            place = next(iter(oldest))
+            return oldest[place].due_at[place] + QUIET_S
+        return inf
+
+    def evidence(self, cutoff: SilenceCutoff) -> _RoundsByKind:
+        self.catch_up()
+        return {Kind.UNDELIVERED: self._live.evidence(self._rounds, cutoff)} | self._trials.evidence()
+
+    def change(self, tier: Tier, now: float, cutoff: SilenceCutoff, evidence: _RoundsByKind) -> Alarm:
+        was, self.tier = self.tier, tier
+        # The alarm names the strongest kind of failure, and the routes where it occurs.
+        kind = max(evidence, key=evidence.__getitem__)
+        if tier is Tier.PAGE:
+            self.paging.add(kind)
+        if kind is Kind.UNDELIVERED:
+            readings = self._live.read(self._rounds, cutoff, [*self._learned])
+        else:
+            readings = self._trials.read(kind)
+        strongest = max(readings, key=lambda one: (one.weight * one.score, -one.onset_at), default=None)
+        return Alarm(
+            shard=self.name,
+            tier=tier,
+            was=was,
+            at=now,
+            evidence_rounds=sum(evidence.values()),
+            loss=strongest.loss if strongest else 0.0,
+            onset_at=min(strongest.onset_at, now) if strongest else now,
+            routes=failing_routes(readings),
+            kind=kind,
+        )
+
+    @property
+    def is_unmeasured(self) -> bool:
+        return self.unmeasured_rounds >= UNMEASURED_ROUNDS and self.tier is not Tier.PAGE
+
+    def page_unmeasured(self, now: float) -> Alarm:
+        was, self.tier = self.tier, Tier.PAGE
+        self.paging.add(Kind.UNMEASURED)
+        onset_at = now - self.unmeasured_rounds * self._period_s
+        return Alarm(self.name, Tier.PAGE, was, now, CEILING, 1.0, onset_at, (), Kind.UNMEASURED)
+
+
+def shard_states(
+    heartbeats: Heartbeats,
+    detection: Detection,
+    routes: Mapping[str, Sequence[Route]],
+    weights: Mapping[Kind, float],
+) -> dict[str, ShardState]:
+    budget, shards = Budget(detection, routes.values(), weights), dict[str, ShardState]()
+    shared: dict[tuple[LiveGroup, ...], tuple[LiveGroup, ...]] = {}
+    for name, members in routes.items():
+        places = {route: place for place, route in enumerate(_by_sender(members))}
+        groups = tuple(
+            LiveGroup(tuple([places[route] for route in group.routes]), weight, group.single)
+            for group, weight in budget.weights(Kind.UNDELIVERED, members).items()
+        )
+        groups, trials = shared.setdefault(groups, groups), ShardTrials(members, budget)
+        shards[name] = ShardState(name, len(shards), heartbeats, detection, [*places], groups, trials)
+    return shards
+
+
+def _by_sender(routes: Sequence[Route]) -> list[Route]:
+    # Returns the routes in their order, except that those of one sender follow each other.
+    senders = {sender: number for number, sender in enumerate(dict.fromkeys(one.sender for one in routes))}
+    return sorted(routes, key=lambda route: senders[route.sender])

@@ -1,0 +1,131 @@
+"""The result of a gate: the answer, its reason, and the evidence."""
+
+from dataclasses import dataclass
+from enum import Enum
+
+from canary.events import (
+    HeartbeatId,
+    Rate,
+)
+from canary.judge.gate.calls import ComparedCalls
+from canary.judge.gate.evidence import Stratum
+from canary.judge.gate.functions import ComparedFunction
+from canary.judge.gate.latency import (
+    TOLERANCE_S,
+    ComparedLatency,
+)
+
+
+class GateAnswer(Enum):
+    """The decision about a new build: promote it, roll it back, or hold the rollout (INCONCLUSIVE).
+
+    Each value is the exit code of `canary gate`.
+    """
+
+    PROMOTE = 0
+    ROLL_BACK = 1
+    INCONCLUSIVE = 3
+
+
+class Reason(Enum):
+    """The reason why `canary gate` recommends to promote a new build, to roll it back or to hold the rollout."""
+
+    LOSS_EXCLUDED = "loss-excluded"
+    CANDIDATE_LOSES = "candidate-loses"
+    CANDIDATE_LOSES_ALONE = "candidate-loses-alone"
+    """No other build runs, so the candidate cannot be compared with the environment. It is blamed."""
+    CANDIDATE_SLOWER = "candidate-slower"
+    CANDIDATE_CALLS_FAIL = "candidate-calls-fail"
+    """New sessions, reads or lookups fail on the candidate, and not on the baseline."""
+    CANDIDATE_BREAKS_FUNCTION = "candidate-breaks-function"
+    FUNCTION_FAILS_EVERYWHERE = "function-fails-everywhere"
+    FUNCTION_OFF = "function-off"
+    """The chat has switched off a function that the configuration lists, on every build."""
+    ENVIRONMENT = "environment"
+    CALLS_FAIL_EVERYWHERE = "calls-fail-everywhere"
+    NOT_PERMITTED = "not-permitted"
+    """The chat has never permitted the gate's reads, on any build. That is an error in the configuration."""
+    NO_CANDIDATE = "no-candidate"
+    NOT_COVERED = "not-covered"
+    VOID = "void"
+    """The agent itself stalled and could not observe enough."""
+
+
+ANSWERS = {
+    Reason.LOSS_EXCLUDED: GateAnswer.PROMOTE,
+    Reason.CANDIDATE_LOSES: GateAnswer.ROLL_BACK,
+    Reason.CANDIDATE_LOSES_ALONE: GateAnswer.ROLL_BACK,
+    Reason.CANDIDATE_SLOWER: GateAnswer.ROLL_BACK,
+    Reason.CANDIDATE_CALLS_FAIL: GateAnswer.ROLL_BACK,
+    Reason.CANDIDATE_BREAKS_FUNCTION: GateAnswer.ROLL_BACK,
+    Reason.FUNCTION_FAILS_EVERYWHERE: GateAnswer.INCONCLUSIVE,
+    Reason.FUNCTION_OFF: GateAnswer.INCONCLUSIVE,
+    Reason.ENVIRONMENT: GateAnswer.INCONCLUSIVE,
+    Reason.CALLS_FAIL_EVERYWHERE: GateAnswer.INCONCLUSIVE,
+    Reason.NOT_PERMITTED: GateAnswer.INCONCLUSIVE,
+    Reason.NO_CANDIDATE: GateAnswer.INCONCLUSIVE,
+    Reason.NOT_COVERED: GateAnswer.INCONCLUSIVE,
+    Reason.VOID: GateAnswer.INCONCLUSIVE,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Coverage:
+    """How many messages from one build to another were clean, and how many were lost.
+
+    `stratum` names the build that accepted the messages and the one that delivered them. A message is clean if all its
+    receivers in the stratum got it in time.
+    """
+
+    stratum: Stratum
+    clean: int
+    missed: int
+    clean_needed: int
+    """Clean messages that are still needed to exclude the loss; 0 if it is excluded."""
+    latency: ComparedLatency | None = None
+    """None if no message between baseline nodes of the same shard could be compared."""
+
+
+@dataclass(frozen=True, slots=True)
+class Decision:
+    """The decision of `canary gate` about a new build, with its evidence."""
+
+    answer: GateAnswer
+    reason: Reason
+    text: str
+    """The reason in a sentence."""
+    candidate: str
+    others: tuple[str, ...]
+    """The baseline builds."""
+    excluded_loss: float
+    evidence: float
+    """Against the candidate: a build within the tolerated loss reaches A in one gate of A at most."""
+    evidence_beside: float
+    """The same against the baseline builds."""
+    messages: Rate
+    """Messages that the candidate accepted or received."""
+    messages_beside: Rate
+    """Messages between baseline builds."""
+    wrong: dict[str, int]
+    """Failures other than silence that count as missing, by kind."""
+    strata: tuple[Coverage, ...]
+    examples: tuple[HeartbeatId, ...]
+    """The latest messages that the candidate lost."""
+    at: float
+    latency_tolerance_ms: float = 1000 * TOLERANCE_S
+    evidence_slower: float = 0.0
+    """That the candidate is slower: a build within the tolerance reaches A in one gate of A at most."""
+    calls: tuple[ComparedCalls, ...] = ()
+    """The kinds of call that were made on the candidate."""
+    functions: tuple[ComparedFunction, ...] = ()
+    """The functions of the shards on which the candidate runs."""
+
+
+def stratum_text(stratum: Stratum) -> str:
+    """Describe a path, such as `good-2 -> baseline, other node`.
+
+    In this example, a node with the build `good-2` accepted the messages, and another node with a baseline build delivered
+    them.
+    """
+    where = "same node" if stratum.same_node else "other node"
+    return f"{stratum.accepted} -> {stratum.received}, {where}"

@@ -1,0 +1,310 @@
+"""Keeps the list of open incidents: decides which one an alarm joins, separates causes, and reports each change."""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from math import exp, inf, log
+
+from msgspec.structs import replace
+
+from canary.config import Detection, Heartbeats
+from canary.events import (
+    ASPECTS,
+    Alarm,
+    Attached,
+    Canary,
+    Change,
+    Detached,
+    Incident,
+    IncidentChanged,
+    IncidentId,
+    Kind,
+    Looked,
+    Measured,
+    Outcome,
+    Rate,
+    Scope,
+    Settled,
+    Tier,
+    Trial,
+)
+from canary.judge.batches import Deliveries, Expected, Successes
+from canary.judge.incident.cause import (
+    Fault,
+    find_faults,
+)
+from canary.judge.incident.deliveries import IncidentDeliveries
+from canary.judge.incident.history import History, TrialChange, source_of
+from canary.judge.incident.nodes import Nodes
+from canary.judge.incident.open_incident import (
+    OpenIncident,
+)
+from canary.judge.incident.scope import spell
+from canary.judge.incident.symptom import LookupResults, tolerated_share
+
+EVALUATE_S = 1.0
+"""An open incident is evaluated this often at most. People read no faster, and an evaluation takes some milliseconds."""
+
+RECOUNTED = "counted again"
+"""The reason of an update in which only the evidence has changed. It is no news for people."""
+
+REFIRE_S = 1800.0
+"""A failure that returns within this time after its resolution must stay away twice as long before it is resolved again."""
+
+HOLD_DOUBLINGS_MAX = 5
+"""Limit of these doublings: 32 times the usual time. So a shard that keeps failing and recovering pages once, not each time."""
+
+
+class Incidents:
+    """Opens, updates and resolves incidents.
+
+    Pass every alarm, outcome and trial to `observe`, and call `advance` at the time that `next_deadline` returns. Both return
+    the changes of incidents.
+    """
+
+    def __init__(
+        self,
+        heartbeats: Heartbeats,
+        detection: Detection,
+        wall_offset_s: float,
+        new_id: Callable[[float], IncidentId],
+        carried: Sequence[Incident] = (),
+        region_of: Mapping[str, str] | None = None,
+        canaries: Iterable[Canary] = (),
+        kept: int | None = None,
+    ) -> None:
+        """Create a tracker of incidents.
+
+        Args:
+            wall_offset_s: Unix time minus monotonic time.
+            new_id: returns the id for a new incident, given the Unix time at which it opens. Times that are a second apart must
+                give different ids.
+            carried: the incidents that an earlier run left open. The tracker continues them.
+            region_of: maps each remote shard to the region from which this agent connects to it.
+            canaries: the canaries of this agent. Their sessions show deploys and nodes that are down.
+            kept: as for `History`.
+        """
+        self._look_back_s = heartbeats.period_s / 1000
+        self._detection = detection
+        self._proof = log(detection.page_budget_s / heartbeats.period_s)
+        """Evidence that a further fault needs, as a logarithm: that of a page."""
+        self._wall_offset_s = wall_offset_s
+        self._new_id = new_id
+        self._id_wall = max((incident.opened_wall for incident in carried), default=-inf) + len(carried)
+        """The time in the last new id."""
+        self._history = History(kept)
+        self._lookups = LookupResults()
+        self._deliveries = IncidentDeliveries(heartbeats, wall_offset_s, carried)
+        self._nodes = Nodes(canaries, detection.session_down_s / 2, wall_offset_s)
+        self._resolved: dict[str, tuple[float, int]] = {}
+        """For each shard, when its last incident was resolved, and how often the hold time had doubled."""
+        self._evaluated_at = -inf
+        self._region_of = region_of or {}
+        self._open = [
+            OpenIncident(incident, detection, self._region_of, carried=True) for incident in carried
+        ]
+        """The open incidents, oldest first."""
+        self._share_out()
+
+    def observe(self, event: Outcome | Trial | Looked | Settled | Alarm) -> list[IncidentChanged]:
+        """Process one event, and return the changes of incidents. Only an alarm in the state PAGE opens or extends one."""
+        if isinstance(event, (Outcome, Trial)):
+            if self._open:
+                self._note(
+                    self._history.outcome(event) if isinstance(event, Outcome) else self._history.trial(event)
+                )
+            else:
+                self._history.postpone(event)
+        elif isinstance(event, Settled):
+            self._lookups.settle(event)
+        elif isinstance(event, Looked):
+            self._lookups.observe(event)
+        elif event.tier is Tier.PAGE:
+            return [self._page(event)]
+        return []
+
+    def observe_session(self, fact: Attached | Detached) -> None:
+        self._nodes.observe(fact)
+
+    def observe_availability(self, event: Measured) -> None:
+        self._deliveries.observe(event, [current.incident for current in self._open])
+
+    def observe_all(self, event: Expected | Deliveries | Successes) -> None:
+        """Process a batch, as `observe` does for each of its events."""
+        if not self._open:
+            self._history.postpone_all(event)
+        elif isinstance(event, Successes):
+            for trial in event.events():
+                self._note(self._history.trial(trial))
+        else:
+            for outcome in event.outcomes():
+                self._note(self._history.outcome(outcome))
+
+    def advance(self, now: float) -> list[IncidentChanged]:
+        """Evaluate the open incidents, and return an event for each one that opens, changes or ends.
+
+        Before `next_deadline` the result is empty.
+        """
+        if not self._open or now < self._evaluated_at + EVALUATE_S:
+            return []
+        self._evaluated_at = now
+        changes = [change for current in list(self._open) for change in self._evaluate(current, now)]
+        self._share_out()
+        return changes
+
+    def recount(self, now: float) -> list[IncidentChanged]:
+        """Return an update with the reason `RECOUNTED` for each open incident whose reported evidence is outdated.
+
+        Call it after `advance`.
+        """
+        return [
+            self._report(current, Change.UPDATED, RECOUNTED, now)
+            for current in self._open
+            if current.is_outdated(now + self._wall_offset_s)
+        ]
+
+    def next_deadline(self) -> float | None:
+        """Return the time at which `advance`, which updates the open incidents, must be called next.
+
+        The result is None if no incident is open.
+        """
+        return self._evaluated_at + EVALUATE_S if self._open else None
+
+    @property
+    def paging(self) -> dict[str, set[Kind]]:
+        """For each shard, the kinds of failure that have raised an alarm and are not over yet."""
+        paging: dict[str, set[Kind]] = {}
+        for current in self._open:
+            for kind, symptom in current.symptoms.items():
+                for shard in symptom.shards:
+                    paging.setdefault(shard, set()).add(kind)
+        return paging
+
+    def _note(self, step: TrialChange) -> None:
+        for current in self._open:
+            current.note(step)
+
+    def _report(self, current: OpenIncident, change: Change, reason: str, now: float) -> IncidentChanged:
+        current.incident = current.reported = replace(
+            current.incident, deploys=self._nodes.deploys(current.incident)
+        )
+        return IncidentChanged(current.incident, change, reason, now)
+
+    def _update(self, current: OpenIncident, now: float) -> list[str]:
+        reasons = current.evaluate(self._lookups, now + self._wall_offset_s)
+        current.incident = replace(current.incident, deliveries=self._deliveries.of(current.incident))
+        return reasons + current.note_outages(self._nodes.outages(current.incident.shards, now))
+
+    def _evaluate(self, current: OpenIncident, now: float) -> Iterator[IncidentChanged]:
+        reasons = self._update(current, now)
+        for fault in current.other_faults(self._history, now, self._proof):
+            separated = self._separate(current, fault, now)
+            yield separated
+            where = spell(fault.rule.conjunctions[0])
+            reasons.append(f"{fault.kind.value} at {where} has another cause: {separated.incident.id}")
+        if recovered := current.recovery(now, self._detection.resolve_hold_s * 2.0**current.doublings):
+            self._open.remove(current)
+            for shard in current.incident.shards:
+                self._resolved[shard] = now, current.doublings
+            for other in self._open:
+                other.stop_excluding(current.incident.id, now)
+            current.resolve(now + self._wall_offset_s)
+            yield self._report(current, Change.RESOLVED, recovered, now)
+        elif reasons:
+            yield self._report(current, Change.UPDATED, "; ".join(reasons), now)
+
+    def _page(self, alarm: Alarm) -> IncidentChanged:
+        self._evaluated_at = alarm.at
+        current = self._incident_for(alarm)
+        change = Change.UPDATED if current else Change.OPENED
+        current = current or self._opened(alarm)
+        self._join(current, alarm)
+        lost = "lost" if alarm.kind is Kind.UNDELIVERED else alarm.kind.value
+        pages = f"{alarm.shard} pages: {alarm.loss:.0%} {lost}, once in {alarm.evidence_rounds:.3g} rounds by chance"
+        reasons = self._update(current, alarm.at)
+        return self._report(current, change, "; ".join([pages, *reasons]), alarm.at)
+
+    def _incident_for(self, alarm: Alarm) -> OpenIncident | None:
+        # The open incident with the same cause, or else one that may turn out to have it.
+        if not self._open:
+            return None
+        recent = self._history.since(source_of(ASPECTS[alarm.kind]), alarm.onset_at - self._look_back_s)
+        labels = {trial.labels for trial in recent}
+        tolerated = tolerated_share(alarm.kind, self._detection)
+        faults = find_faults(alarm.kind, recent, labels, tolerated, Rate(0, 0))
+        for fault in faults:
+            for current in self._open:
+                if alarm.shard in fault.shards and current.has_cause_of(fault):
+                    return current
+        return next(
+            (
+                current
+                for current in self._open
+                if alarm.shard in current.incident.shards or alarm.kind in current.symptoms
+            ),
+            None,
+        )
+
+    def _join(self, current: OpenIncident, alarm: Alarm) -> None:
+        past = self._history.of(source_of(ASPECTS[alarm.kind]))
+        current.join(alarm, alarm.onset_at - self._look_back_s, list(past), self._wall_offset_s, self._open)
+
+    def _separate(self, current: OpenIncident, fault: Fault, now: float) -> IncidentChanged:
+        # Moves a fault to the open incident with its cause, or to a new one.
+        shards = [shard for shard in fault.shards if shard in current.symptoms[fault.kind].shards]
+        alarms = [_alarm_of(fault, shard, now) for shard in shards]
+        others = [other for other in self._open if other is not current and other.has_cause_of(fault)]
+        owner = others[0] if others else self._opened(alarms[0])
+        for alarm in alarms:
+            self._join(owner, alarm)
+        # The second evaluation confirms what the first one finds. The failures are some seconds old already.
+        self._update(owner, now)
+        self._update(owner, now)
+        past = list(self._history.of(source_of(ASPECTS[fault.kind])))
+        current.give_up(fault, owner, past, self._wall_offset_s)
+        reason = f"another cause than that of {current.incident.id}: {spell(fault.rule.conjunctions[0])}"
+        return self._report(owner, Change.UPDATED if others else Change.OPENED, reason, now)
+
+    def _share_out(self) -> None:
+        # Each failure is counted in one incident. Where two places overlap, that is the older one.
+        for number, older in enumerate(self._open):
+            for younger in self._open[number + 1 :]:
+                older.exclude(younger, self._history, keeps=True)
+                younger.exclude(older, self._history, keeps=False)
+
+    def _opened(self, alarm: Alarm) -> OpenIncident:
+        wall, nothing = alarm.at + self._wall_offset_s, Rate(0, 0)
+        resolved_at, doublings = self._resolved.get(alarm.shard, (-inf, 0))
+        refired = alarm.at <= resolved_at + REFIRE_S
+        # Ids have whole seconds, and two incidents may open at once.
+        self._id_wall = max(wall, self._id_wall + 1)
+        incident = Incident(
+            id=self._new_id(self._id_wall),
+            kind=alarm.kind,
+            shards=(),
+            scope=Scope((), nothing),
+            earlier=(),
+            onset_wall=inf,
+            opened_wall=wall,
+            resolved_wall=None,
+            stored=nothing,
+            replayed=nothing,
+            routes=(),
+            examples=(),
+        )
+        opened = OpenIncident(incident, self._detection, self._region_of)
+        opened.doublings = min(doublings + 1, HOLD_DOUBLINGS_MAX) if refired else 0
+        self._open.append(opened)
+        return opened
+
+
+def _alarm_of(fault: Fault, shard: str, now: float) -> Alarm:
+    return Alarm(
+        shard=shard,
+        tier=Tier.PAGE,
+        was=Tier.PAGE,
+        at=now,
+        evidence_rounds=exp(min(fault.evidence, 30.0)),  # a limit far above any budget
+        loss=fault.rule.inside.share,
+        onset_at=fault.onset_at,
+        routes=fault.routes,
+        kind=fault.kind,
+    )

@@ -1,0 +1,416 @@
+"""One incident while it is open: its symptoms, its cause, and the faults in it that have another cause."""
+
+import dataclasses
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from math import inf
+
+from msgspec.structs import replace
+
+from canary.config import Detection
+from canary.events import (
+    ASPECTS,
+    GRAVITY,
+    Alarm,
+    Aspect,
+    Conjunction,
+    Incident,
+    IncidentId,
+    Kind,
+    Labels,
+    Outage,
+    Rate,
+    Rule,
+    Scope,
+)
+from canary.judge.incident.cause import (
+    BY_ORACLES,
+    Fault,
+    find_faults,
+    have_one_cause,
+    onset_of,
+    place_of,
+    share_a_place,
+    usual_reason,
+)
+from canary.judge.incident.history import ARRIVED, History, TrialChange, TrialRecord
+from canary.judge.incident.scope import add_region, covers, matches, remove_region, rule_set, spell
+from canary.judge.incident.symptom import Claim, LookupResults, Symptom
+
+RECOUNT_S = (5.0, 60.0)
+"""Shortest and longest time between two such updates. Between these limits it is a tenth of the incident's age."""
+
+RECENT_S = 120.0
+"""Other faults are searched among the trials of this time. In it a loss of 5 % on one node of three has shown some 30 times."""
+
+CONFIRMED = 4
+"""A fault gets an incident of its own when it was found this many times in a row, each time with a further failure."""
+
+LIKE_MAX = 100
+"""Places that are kept for an incident that spreads. It protects the memory from a shard that reports new node names without end."""
+
+DISTINCT = 10.0
+"""How much likelier the trials must be with a failure rate of its own for the other place, as a logarithm.
+
+By chance, one of the hundred or so conditions reaches this once in some thousand evaluations.
+"""
+
+
+class OpenIncident:
+    """An incident that is open now, with a `Symptom` for each kind of failure, such as late or lost messages."""
+
+    def __init__(
+        self, incident: Incident, detection: Detection, region_of: Mapping[str, str], carried: bool = False
+    ) -> None:
+        self.incident = incident
+        self.reported = incident
+        """The state in the last event about it."""
+        self._worst_outages = incident.outages
+        self.symptoms: dict[Kind, Symptom] = {}
+        self.doublings = 0
+        """How often the hold time is doubled, because the failure has returned."""
+        self._detection = detection
+        self._region_of = region_of
+        self._carried_also = incident.also
+        self._named_after: Symptom | None = None
+        self._cause: Fault | None = None
+        self._own_rules: dict[Kind, list[Rule]] = {}
+        """For each kind of failure, the parts of its scope that belong to the cause."""
+        self._carried_places = {words for rule in incident.scope.rules for words in rule.conjunctions}
+        self._like_it: dict[frozenset[str], Fault] = {}
+        """Further faults with the same cause, by their servers."""
+        self._taken_over: dict[Kind, set[Conjunction]] = {}
+        """The places of faults that other incidents gave up."""
+        self._others: dict[tuple[Kind, frozenset[str]], tuple[int, float]] = {}
+        """Faults that seem to have another cause: how often they were found in a row, and the time of their last failure."""
+        # An incident of an earlier run continues with its gravest symptom only, because the scopes of the others were not stored. Their
+        # kinds stay listed in the incident, and they are followed again if they page again.
+        if carried:
+            source = Kind.UNDELIVERED if _is_silence(incident) else incident.kind
+            found = replace(
+                incident,
+                scope=remove_region(incident.scope, region_of),
+                earlier=tuple(remove_region(scope, region_of) for scope in incident.earlier),
+            )
+            self.symptoms[source] = Symptom(source, detection, -inf, found)
+            self._own_rules[source] = list(found.scope.rules)
+
+    def join(
+        self,
+        alarm: Alarm,
+        since: float,
+        past: Sequence[TrialRecord],
+        wall_offset_s: float,
+        incidents: Sequence["OpenIncident"],
+    ) -> None:
+        """Add an alarm to the incident.
+
+        `past` are the recent checks. Those that were due at `since` or later are counted, unless another of the open
+        `incidents` has them.
+        """
+        symptom = self.symptoms.get(alarm.kind)
+        if symptom is None:
+            blank = _without_findings(self.incident, alarm.kind)
+            symptom = self.symptoms[alarm.kind] = Symptom(alarm.kind, self._detection, since, blank)
+            for other in incidents:
+                if other is not self and (places := other.places(alarm.kind)):
+                    symptom.exclude(other.incident.id, Claim(places), ())
+            symptom.recall(past)
+        symptom.join(alarm, since, past)
+        self.incident = replace(
+            self.incident,
+            shards=tuple(dict.fromkeys([*self.incident.shards, alarm.shard])),
+            onset_wall=min(self.incident.onset_wall, alarm.onset_at + wall_offset_s),
+        )
+
+    def note(self, step: TrialChange) -> None:
+        aspect, before, after = step
+        for symptom in self.symptoms.values():
+            if symptom.source is aspect:
+                symptom.note(before, after)
+
+    def note_outages(self, outages: tuple[Outage, ...]) -> list[str]:
+        """Record which nodes of the incident's shards are down now. Return a sentence if more are down than ever before.
+
+        Does nothing in an incident without lost sessions: there, a node that is down has another cause, such as the
+        rollback.
+        """
+        if Kind.DETACHED not in _kinds(self.incident):
+            return []
+        is_worse = _extent(outages) > _extent(self._worst_outages)
+        if is_worse:
+            self._worst_outages = outages
+        self.incident = replace(self.incident, outages=outages or self.incident.outages)
+        places = (outage.shard if outage.is_total else ", ".join(outage.down) for outage in outages)
+        return [f"no session on {', '.join(places)}"] if is_worse else []
+
+    def is_outdated(self, wall: float) -> bool:
+        """Return True if the evidence has changed since the last event, and this event is old enough for another one."""
+        now, last = self.incident, self.reported
+        shortest_s, longest_s = RECOUNT_S
+        if wall - last.counted_wall < min(max((wall - now.opened_wall) / 10, shortest_s), longest_s):
+            return False
+        return replace(now, counted_wall=last.counted_wall) != last
+
+    def resolve(self, wall: float) -> None:
+        self.incident = replace(self.incident, resolved_wall=wall, outages=self._worst_outages)
+
+    def recovery(self, now: float, hold_s: float) -> str | None:
+        """Return the reason to close this incident, or None if it must stay open.
+
+        At least `hold_s` seconds must have passed without a failure.
+        """
+        reasons = [symptom.recovery(now, hold_s) for symptom in self.symptoms.values()]
+        return None if None in reasons else "; ".join(reason for reason in reasons if reason)
+
+    def evaluate(self, lookups: LookupResults, wall: float) -> list[str]:
+        """Update this incident from the trials that it has received. Return a sentence for each change to report.
+
+        `lookups` has which of the missing heartbeats are in the store and in the replay. `wall` is the present Unix time.
+        """
+        before = self.incident
+        for symptom in self.symptoms.values():
+            symptom.evaluate(lookups)
+        self._find_cause()
+        gravest = self._describe(wall)
+        return list(self._changes(before, gravest, self.symptoms.get(Kind.UNDELIVERED)))
+
+    def _describe(self, wall: float) -> Symptom:
+        # Updates `incident`, and returns the gravest symptom, after which it is named. A symptom that seems to have another cause is only
+        # listed.
+        own = [
+            symptom
+            for kind, symptom in self.symptoms.items()
+            if self._own_rules.get(kind) or not symptom.scope.rules
+        ]
+        gravest = self._named_after = self._gravest(own or list(self.symptoms.values()))
+        kinds = {*self._carried_also, *(symptom.kind for symptom in self.symptoms.values())}
+        silence = self.symptoms.get(Kind.UNDELIVERED)
+        region_of = self._region_of if ASPECTS[gravest.kind] is Aspect.SESSION else {}
+        self.incident = replace(
+            self.incident,
+            kind=gravest.kind,
+            also=tuple(sorted(kinds - {gravest.kind}, key=GRAVITY.index)),
+            scope=add_region(gravest.scope, region_of),
+            earlier=tuple(add_region(scope, region_of) for scope in gravest.earlier),
+            stored=silence.stored if silence else self.incident.stored,
+            replayed=silence.replayed if silence else self.incident.replayed,
+            unfound=silence.unfound if silence else 0,
+            routes=tuple(sorted(gravest.affected, key=lambda route: (route.sender, route.receiver))),
+            examples=gravest.examples(),
+            reason=gravest.reason(),
+            counted_wall=wall,
+        )
+        return gravest
+
+    def _gravest(self, symptoms: Sequence[Symptom]) -> Symptom:
+        # A brief symptom does not take the name from another one, and does not lose it either.
+        lasting = [
+            symptom
+            for symptom in symptoms
+            if symptom is self._named_after or not any(map(symptom.is_brief_beside, symptoms))
+        ]
+        return min(lasting, key=lambda symptom: GRAVITY.index(symptom.kind))
+
+    def _changes(self, before: Incident, gravest: Symptom, silence: Symptom | None) -> Iterator[str]:
+        after = self.incident
+        if rule_set(before.scope) != rule_set(after.scope) and after.scope.rules:
+            yield "the failure is " + ", and ".join(spell(rule.conjunctions[0]) for rule in after.scope.rules)
+        if before.kind != after.kind:
+            yield f"{after.kind.value}, so far {before.kind.value}: {gravest.evidence()}"
+        elif (
+            silence
+            and _has_lookups(silence)
+            and not (_has_lookups(before) and _kinds(before) <= _kinds(after))
+        ):
+            yield f"{silence.kind.value}: {silence.evidence()}"
+        if also := _kinds(after) - _kinds(before) - {after.kind}:
+            yield "also " + ", ".join(kind.value for kind in after.also if kind in also)
+        if after.reason and not before.reason:
+            yield after.reason
+
+    # --- the cause
+
+    def places(self, kind: Kind) -> tuple[Conjunction, ...]:
+        """Return the places where this kind of failure occurs, such as `sender.node=us-1`.
+
+        A place can consist of several conditions, which must all be true.
+        """
+        found = [rule.conjunctions[0] for rule in self._own_rules.get(kind, ())]
+        return tuple(dict.fromkeys([*found, *sorted(self._taken_over.get(kind, ()))]))
+
+    def has_cause_of(self, fault: Fault) -> bool:
+        """Return True if `fault` probably has the same cause as this incident, such as the same broken node."""
+        known = [self._cause] if self._cause else []
+        return any(have_one_cause(own, fault) for own in (*known, *self._like_it.values()))
+
+    def _find_cause(self) -> None:
+        # The cause is the first place that was found, wherever it spreads later. Sets `_own_rules`, the parts of the scopes that belong to it.
+        faults = [
+            Fault(kind, rule, place_of(rule, labels), symptom.onset_at, symptom.reason())
+            for kind, symptom in self.symptoms.items()
+            for labels in [symptom.labels()]
+            for rule in symptom.scope.rules
+        ]
+        if not faults:
+            return
+        last = self._cause
+        if last is None:
+            self._cause = faults[0]
+        else:
+            self._cause = max(faults, key=lambda fault: (share_a_place(last, fault), fault.kind is last.kind))
+        own = [self._cause, *self._like_it.values()]
+        self._own_rules = {
+            kind: [
+                fault.rule
+                for fault in faults
+                if fault.kind is kind
+                and (
+                    fault is self._cause
+                    or any(share_a_place(known, fault) for known in own)
+                    or not self._carried_places.isdisjoint(fault.rule.conjunctions)
+                )
+            ]
+            for kind in self.symptoms
+        }
+
+    def other_faults(self, history: History, now: float, proof: float) -> list[Fault]:
+        """Return the faults in `history` that were counted in this incident, but certainly have another cause.
+
+        `proof` is the evidence needed for each fault: the natural logarithm of the likelihood ratio of failure to normal
+        operation.
+        """
+        confirmed = []
+        for kind, symptom in self.symptoms.items():
+            if self._cause is None or not symptom.has_news:
+                continue
+            doubtful = {key: found for key, found in self._others.items() if key[0] is kind}
+            for key in doubtful:
+                del self._others[key]
+            for fault in self._faults_elsewhere(symptom, history, now):
+                is_strong = fault.evidence >= proof and fault.distinctness >= DISTINCT
+                if self.has_cause_of(fault):
+                    # While one of the error texts is not known, the two may still turn out to differ.
+                    is_known = bool(fault.reason) is bool(self._cause.reason)
+                    if kind is self._cause.kind and is_known and len(self._like_it) < LIKE_MAX:
+                        self._like_it[fault.place.nodes] = fault
+                elif is_strong and not symptom.shards.isdisjoint(fault.shards):
+                    key = kind, fault.place.nodes
+                    times, last_at = doubtful.get(key, (0, -inf))
+                    times += fault.last_at > last_at
+                    if times >= CONFIRMED:
+                        confirmed.append(fault)
+                    else:
+                        self._others[key] = times, fault.last_at
+        return confirmed
+
+    def _faults_elsewhere(self, symptom: Symptom, history: History, now: float) -> list[Fault]:
+        # The faults outside the known place of this incident, from recent trials.
+        kind, own = symptom.alarm, self.places(symptom.alarm)
+        if not symptom.scope.rules:
+            return []
+        recent = history.since(symptom.source, now - RECENT_S)
+        # Mostly there are none, and then only the failed trials need a look.
+        failed = [
+            trial for trial in recent if (trial.live is not ARRIVED or trial.failed) and trial.shows(kind)
+        ]
+        foreign = _outside(own, failed)
+        if not foreign or not any(trial.labels in foreign and symptom.is_counted(trial) for trial in failed):
+            return []
+        inside, outside = list[TrialRecord](), list[TrialRecord]()
+        foreign = _outside(own, recent)
+        for trial in filter(symptom.is_counted, recent):
+            (outside if trial.labels in foreign else inside).append(trial)
+        if self._cause and self._cause.kind is kind:
+            # So far the error texts of all faults were counted together.
+            self._cause = dataclasses.replace(self._cause, reason=usual_reason(kind, inside))
+        results = [result for trial in inside if (result := trial.shows(kind)) is not None]
+        known = Rate(sum(results), len(results))
+        return find_faults(kind, outside, symptom.labels(), symptom.tolerated, known)
+
+    def give_up(
+        self, fault: Fault, owner: "OpenIncident", past: Sequence[TrialRecord], wall_offset_s: float
+    ) -> None:
+        """Move one fault from this incident to `owner`, and compute the failure rates again from `past`, oldest trial first."""
+        symptom = self.symptoms[fault.kind]
+        owner.take_over(fault)
+        symptom.exclude(owner.incident.id, Claim(owner.places(fault.kind), self.places(fault.kind)), past)
+        # What is left of a kind without a place here, such as a session that a restart ended, is followed by the other incident.
+        has_place = bool(self.places(fault.kind))
+        symptom.shards -= {shard for shard in fault.shards if not has_place or not symptom.fails_in(shard)}
+        if not symptom.shards:
+            del self.symptoms[fault.kind]
+        shards = {shard for symptom in self.symptoms.values() for shard in symptom.shards}
+        self.incident = replace(
+            self.incident, shards=tuple(shard for shard in self.incident.shards if shard in shards)
+        )
+        self._find_cause()
+        self._describe(self.incident.counted_wall)
+        cause = self._cause
+        if cause and cause.kind is fault.kind and past[0].due_at < fault.onset_at <= cause.onset_at:
+            # So far the onset was that of the fault that began first.
+            own = [trial for trial in past if covers(cause.rule, trial.labels)]
+            onset_at = onset_of(cause.kind, own, cause.rule.inside.share, symptom.tolerated)
+            if onset_at < inf:
+                self.incident = replace(self.incident, onset_wall=onset_at + wall_offset_s)
+
+    def take_over(self, fault: Fault) -> None:
+        self._taken_over.setdefault(fault.kind, set()).add(fault.rule.conjunctions[0])
+
+    def exclude(self, other: "OpenIncident", history: History, keeps: bool) -> None:
+        """Stop counting the trials in the place of the incident `other`, so that no failure is counted twice.
+
+        The failure rates are computed again from `history`. With `keeps`, trials on nodes that both incidents affect still
+        count here.
+        """
+        for kind, symptom in self.symptoms.items():
+            if kind in other.symptoms and (places := other.places(kind)):
+                claim = Claim(places, self.places(kind) if keeps else ())
+                symptom.exclude(other.incident.id, claim, history.of(symptom.source))
+
+    def stop_excluding(self, other: IncidentId, at: float) -> None:
+        """Count the trials of the ended incident `other` here too, if they were due at `at` or later."""
+        for symptom in self.symptoms.values():
+            symptom.stop_excluding(other, at)
+
+
+def _outside(places: Iterable[Conjunction], trials: Iterable[TrialRecord]) -> set[Labels]:
+    # The labels of those trials that are in none of these places.
+    left = {trial.labels for trial in trials}
+    for place in places:
+        left = {labels for labels in left if not matches(place, labels)}
+    return left
+
+
+def _has_lookups(said: Incident | Symptom) -> bool:
+    return said.stored.total + said.replayed.total > 0
+
+
+def _extent(outages: Sequence[Outage]) -> tuple[int, int]:
+    return sum(outage.is_total for outage in outages), sum(len(outage.down) for outage in outages)
+
+
+def _kinds(incident: Incident) -> set[Kind]:
+    return {incident.kind, *incident.also}
+
+
+def _without_findings(incident: Incident, kind: Kind) -> Incident:
+    nothing = Rate(0, 0)
+    return replace(
+        incident,
+        kind=kind,
+        shards=(),
+        scope=Scope((), nothing),
+        earlier=(),
+        stored=nothing,
+        replayed=nothing,
+        routes=(),
+        examples=(),
+        reason="",
+    )
+
+
+def _is_silence(incident: Incident) -> bool:
+    # The incident is about heartbeats that did not arrive. Its kind may be another one by now, such as `lost`, because lookups decide it.
+    # Only such an incident has lookup rates.
+    renamed = _has_lookups(incident) and incident.kind in BY_ORACLES and Kind.UNDELIVERED not in incident.also
+    return incident.kind is Kind.UNDELIVERED or renamed

@@ -1,0 +1,744 @@
+"""Applies each fact to the entry of its heartbeat, and reports what follows. The package's docstring has the life of a heartbeat."""
+
+from collections import OrderedDict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from heapq import heappop, heappush
+from math import inf
+
+from canary.config import Heartbeats
+from canary.events import (
+    ACCEPTED,
+    OVERLOADED,
+    UNKNOWN,
+    Acked,
+    Alive,
+    Aspect,
+    Attached,
+    AuditDue,
+    Canary,
+    CanaryName,
+    Detached,
+    End,
+    Fact,
+    Finding,
+    Flag,
+    Heartbeat,
+    HeartbeatId,
+    Kind,
+    Labels,
+    Live,
+    Looked,
+    Oracle,
+    Outcome,
+    Received,
+    Refused,
+    Resumed,
+    Route,
+    Sent,
+    SentElsewhere,
+    Settled,
+    Stalled,
+    Trial,
+    Tried,
+    Unanswered,
+    Verdict,
+)
+from canary.judge.batches import NO_FLAGS, Arrivals, Batch, Completed, Deliveries, Expected, Successes, flat
+from canary.judge.ledger.calls import Calls
+from canary.judge.ledger.entry import WAITING, LedgerEntry, RouteState
+from canary.judge.ledger.lookups import AUDIT_AFTER_S, Lookups, choose_asker, is_sampled
+from canary.judge.ledger.senders import LabelledRoutes, SenderRoutes, senders_of
+from canary.judge.ledger.sessions import AFTERMATH_S, Presence, Sessions
+from canary.judge.ledger.verdicts import judge
+
+REMEMBERED_MAX = 4096
+"""Closed heartbeats kept for late and duplicate arrivals: over ten minutes of six senders at 1 Hz."""
+
+ALL_ORACLES = tuple(Oracle)
+
+SHARD_EXCUSES = (Verdict.DETACHED, Verdict.UNACKED)
+"""Excuses whose cause is the shard or the connection to it."""
+
+AWAY = (Verdict.DETACHED, Verdict.VOID)
+"""Excuses with which the receiver may have had no session for a time."""
+
+UNKNOWN_ERROR_S = 1.0
+"""If it is unknown how much the clocks of two agents differ, a heartbeat may have been sent this much earlier than assumed: it is
+dated by the fastest arrival, which took less than this."""
+
+CORRUPTED = frozenset({Flag.CORRUPTED})
+
+FLAG_KINDS = {
+    Flag.CORRUPTED: Kind.CORRUPTED,
+    Flag.DUPLICATED: Kind.DUPLICATED,
+    Flag.REORDERED: Kind.REORDERED,
+}
+"""The kind of failure that each flag shows, in the order in which they are reported."""
+
+
+class Ledger:
+    """Records all heartbeats, and decides the verdict on each of their routes.
+
+    Pass every fact to `observe`. Call `advance` at the time that `next_deadline` returns: it reports overdue heartbeats.
+
+    A canary without a session for longer than `session_down_s` counts as detached; a shorter gap may be the restart of a node.
+    `oracles` lists the oracles of each shard; a shard that is not in it has both. `kept` replaces `REMEMBERED_MAX`.
+    """
+
+    def __init__(
+        self,
+        canaries: Iterable[Canary],
+        routes: Iterable[Route],
+        heartbeats: Heartbeats,
+        session_down_s: float,
+        oracles: Mapping[str, tuple[Oracle, ...]] = {},
+        remote_senders: Iterable[Canary] = (),
+        kept: int | None = None,
+    ) -> None:
+        self._kept = kept or REMEMBERED_MAX
+        self._oracles = oracles
+        self._sessions = Sessions(canaries, heartbeats.period_s, session_down_s)
+        self._presences = self._sessions.presences
+        self._calls = Calls(self._presences, session_down_s)
+        self._senders = senders_of(routes, self._presences, remote_senders)
+        self._timing = heartbeats
+        self._open: dict[HeartbeatId, LedgerEntry] = {}
+        self._finished: OrderedDict[HeartbeatId, LedgerEntry | Completed] = OrderedDict()
+        """The latest heartbeats that are settled. Nearly all need only their record, which takes less memory."""
+        self._due: list[tuple[float, HeartbeatId]] = []
+        self._stall_reason = ""
+        """The reason of the latest stall of the agent."""
+        self._overloaded_at = -inf
+        self._arrived: dict[HeartbeatId, LedgerEntry] = {}
+        """The plain entries that are accepted and have arrivals without a verdict. `_deliver_arrived` reports these together."""
+        self._out: list[Finding | Batch] = []
+
+    def observe(self, fact: Fact) -> list[Finding]:
+        """Process one fact, and return the findings that follow from it. Facts about unknown heartbeats are ignored."""
+        return flat(self.observe_all((fact,)))
+
+    def observe_all(self, facts: Sequence[Fact]) -> list[Finding | Batch]:
+        """Process several events, as `observe` does. Events that concern several receivers of one heartbeat are joined."""
+        out = self._out = []
+        number = 0
+        while number < len(facts):
+            fact, start = facts[number], number
+            if type(fact) is Received and (entry := self._open.get(fact.heartbeat)) is not None:
+                number = entry.add_plain(facts, start)
+                if number > start:
+                    self._note_arrived(entry)
+                    continue
+            self._observe(fact)
+            number += 1
+        self._deliver_arrived()
+        return out
+
+    def expect_remote(self, sent: SentElsewhere) -> list[Finding | Batch]:
+        """Begin to wait for a heartbeat that another agent has sent, and return that it is expected at each of its receivers."""
+        out = self._out = []
+        self._open_remote(sent)
+        return out
+
+    def excuse(
+        self, heartbeat: HeartbeatId, receivers: Collection[CanaryName], at: float, reason: str
+    ) -> list[Finding | Batch]:
+        """Void the silence of these receivers of one heartbeat, and return the findings that follow."""
+        out = self._out = []
+        if entry := self._open.get(heartbeat):
+            for state in [state for name, state in entry.routes.items() if name in receivers]:
+                self._excuse(entry, state, at, Verdict.VOID, reason)
+        return out
+
+    def date_acceptance(self, heartbeat: HeartbeatId, at: float) -> None:
+        """Record that the shard had accepted another agent's heartbeat by the time `at`.
+
+        The heartbeat is reported as reordered if one that was sent after `at` arrives before it.
+        """
+        entry = self._open.get(heartbeat) or self._finished.get(heartbeat)
+        if isinstance(entry, LedgerEntry):  # the others have arrived everywhere
+            entry.accepted_at = min(entry.accepted_at, at)
+
+    def advance(self, now: float) -> list[Finding]:
+        return flat(self.advance_all(now))
+
+    def advance_all(self, now: float) -> list[Finding | Batch]:
+        """Return the findings that are due at `now`, such as overdue heartbeats.
+
+        Call this at the time that `next_deadline` returns, after passing all earlier facts to `observe`.
+        """
+        out = self._out = []
+        while self._due and self._due[0][0] <= now:
+            wake_at, name = heappop(self._due)
+            entry = self._open.get(name)
+            if entry is not None and entry.wake_at == wake_at:
+                self._advance_entry(entry, now)
+        if self._sessions.period_ends_at <= now:
+            out += self._sessions.advance_all(now)
+            out += self._calls.advance(now)
+        return out
+
+    def next_deadline(self) -> float | None:
+        """Return the time at which `advance` must be called next, or None if no call is needed."""
+        while self._due and self._due[0][1] not in self._open:
+            heappop(self._due)  # its heartbeat was settled earlier
+        period_ends_at = self._sessions.period_ends_at
+        if self._due and self._due[0][0] < period_ends_at:
+            return self._due[0][0]
+        return period_ends_at if period_ends_at < inf else None
+
+    @property
+    def unsettled(self) -> int:
+        """The number of heartbeats that await their last verdict or the answer of a lookup."""
+        return len(self._open)
+
+    def _observe(self, fact: Fact) -> None:
+        if type(fact) is Alive:
+            if (presence := self._presences.get(fact.canary)) and fact.at > presence.alive_at:
+                presence.alive_at = fact.at
+        elif type(fact) is Sent:
+            self._open_sent(fact.heartbeat, fact.at)
+        elif type(fact) is not Acked or not self._accept_plain(fact):
+            self._deliver_arrived()  # first, because this fact may change their entries
+            self._observe_rare(fact)
+
+    def _observe_rare(self, fact: Fact) -> None:
+        match fact:
+            case Received():
+                self._receive(fact)
+            case Acked() | Refused() | Unanswered() | Looked():
+                if entry := self._entry(fact.heartbeat):
+                    self._add_answer(entry, fact)
+                    self._settle(entry, fact.at)
+            case Tried():
+                self._out += self._calls.observe(fact)
+            case Attached():
+                self._sessions.observe(fact)
+            case Detached(canary, at, reason, bug=bug):
+                self._sessions.observe(fact)
+                self._calls.excuse(fact)
+                self._excuse_receiver(canary, at, Verdict.VOID if bug else Verdict.DETACHED, reason)
+            case Stalled(at, _, reason):
+                self._sessions.observe(fact)
+                self._calls.excuse(fact)
+                self._excuse_all(at, reason)
+                self._overloaded_at = at if reason == OVERLOADED else self._overloaded_at
+            case Resumed(heartbeat, at):
+                self._open_resumed(heartbeat, at)
+
+    # --- opening an entry ------------------------------------------------------------------------------------------
+
+    def _open_sent(self, heartbeat: Heartbeat, at: float) -> None:
+        assert heartbeat.sender in self._senders, (
+            f"{heartbeat.sender} sends and has no receiver; the plan must not allow this"
+        )
+        entry = self._open_entry(heartbeat, sent_at=at, began_at=max(at, heartbeat.due_at))
+        entry.is_send_tried = at <= self._sessions.stalled_at
+        self._report_expected(entry, at)
+        is_complete = entry.labelled is not None and entry.labelled.is_complete
+        for state in () if is_complete else entry.routes.values():
+            if bug := state.receiver.bug:
+                self._excuse(entry, state, at, Verdict.VOID, bug)
+            elif state.receiver.session is None:
+                self._excuse(entry, state, at, Verdict.DETACHED, "the receiver had no session")
+        if at < self._sessions.stalled_at:  # the stall was observed first, and began before it was over
+            self._excuse_entry(entry, at, self._stall_reason)
+        self._wake(entry, entry.overdue_at)
+
+    def _open_remote(self, sent: SentElsewhere) -> None:
+        # The heartbeat may have been sent seconds ago. What has happened to the receivers since then excuses them, as it
+        # would have excused them if the heartbeat had been known.
+        heartbeat, at = sent.heartbeat, sent.at
+        entry = self._open_entry(heartbeat, sent.sent_at, max(sent.sent_at, heartbeat.due_at))
+        entry.latency_error_s = sent.error_s
+        entry.is_send_tried = True  # the agent that sent it reports the answer
+        earliest_at = sent.sent_at - (UNKNOWN_ERROR_S if sent.error_s is None else 2 * sent.error_s)
+        self._report_expected(entry, at)
+        for receiver in entry.sender.receivers.members if entry.sender else ():
+            name = receiver.canary.name
+            if receiver.bug:
+                self._excuse(entry, entry.routes[name], at, Verdict.VOID, receiver.bug)
+            elif receiver.session is None or receiver.attached_since > earliest_at:
+                self._excuse(entry, entry.routes[name], at, Verdict.DETACHED, "the receiver had no session")
+        if earliest_at < self._sessions.stalled_at:
+            self._excuse_entry(entry, at, self._stall_reason)
+        self._wake(entry, entry.overdue_at)
+
+    def _open_resumed(self, heartbeat: Heartbeat, at: float) -> None:
+        # The agent was not running since the heartbeat was sent, so silence is excused as its own fault. Store and replay are still asked.
+        entry = self._open_entry(heartbeat, sent_at=heartbeat.due_at, began_at=heartbeat.due_at)
+        entry.answer, reason = "unknown: the agent restarted", "the agent restarted"
+        entry.resumed, entry.overdue_at = True, at
+        for state in entry.routes.values():
+            state.live, state.excuse, state.excuse_reason = Live.EXCUSED, Verdict.VOID, reason
+        if entry.routes:
+            self._wake(entry, at)
+        else:  # today's plan has no such sender: close it, or the journal would wait for it for ever
+            self._close(entry, at)
+            self._finish(entry, at)
+
+    def _open_entry(self, heartbeat: Heartbeat, sent_at: float, began_at: float) -> LedgerEntry:
+        entry = self._open[heartbeat.id] = self._new_entry(heartbeat, sent_at, began_at)
+        return entry
+
+    def _new_entry(self, heartbeat: Heartbeat, sent_at: float, began_at: float) -> LedgerEntry:
+        deadline_at = began_at + self._timing.deadline_s
+        entry = LedgerEntry(
+            heartbeat,
+            self._senders.get(heartbeat.sender),
+            sent_at,
+            began_at,
+            began_at + self._timing.pause_allowance_s,
+            deadline_at,
+            Lookups(
+                self._oracles.get(heartbeat.shard, ALL_ORACLES), deadline_at + self._timing.audit_window_s
+            ),
+        )
+        if (sender := entry.sender) is not None:
+            entry.sender_end, entry.undecided = sender.presence.here, len(sender.routes)
+            labels = self._labelled(entry, sender).members
+            entry.arrivals = Arrivals.awaited(heartbeat, began_at, sender.routes, labels)
+        return entry
+
+    def _entry(self, name: HeartbeatId) -> LedgerEntry | None:
+        known = self._open.get(name) or self._finished.get(name)
+        if isinstance(known, Completed):
+            known = self._finished[name] = self._reopened(known)
+        return known
+
+    def _reopened(self, record: Completed) -> LedgerEntry:
+        # Returns the entry from which this record was made.
+        heartbeat, table = record.heartbeat, record.arrivals
+        entry = self._new_entry(heartbeat, record.sent_at, table.began_at)
+        entry.arrivals, entry.sender_end = table, table.labels[0].sender
+        entry.accept(Acked(heartbeat.id, record.answered_at, record.node, record.build))
+        entry.answered_at, entry.answer, entry.is_send_tried = record.answered_at, ACCEPTED, True
+        entry.undecided, entry.closed, entry.latency_error_s = 0, record, record.latency_error_s
+        return entry
+
+    # --- plain heartbeats: accepted, and in time and without a fault at each receiver --------------------------------
+
+    def _accept_plain(self, acked: Acked) -> bool:
+        # Returns False, and does nothing, unless this is the first answer about a plain heartbeat.
+        entry = self._open.get(acked.heartbeat)
+        if entry is None or entry.arrivals is None or entry.answered_at is not None:
+            return False
+        self._accept(entry, acked)
+        entry.answered_at, entry.answer = acked.at, ACCEPTED
+        self._report_send(entry, acked.at, None, "")
+        for place in entry.unreported:
+            entry.arrivals.settled_at[place] = acked.at
+        self._note_arrived(entry)
+        return True
+
+    def _note_arrived(self, entry: LedgerEntry) -> None:
+        # An arrival counts when the answer is known, which names the accepting node.
+        if entry.acked is not None and entry.unreported:
+            self._arrived[entry.heartbeat.id] = entry
+
+    def _deliver_arrived(self) -> None:
+        for entry in self._arrived.values():
+            table, places, entry.unreported = entry.arrivals, entry.unreported, []
+            assert table is not None
+            at, entry.undecided = table.settled_at[places[-1]], entry.undecided - len(places)
+            is_whole = len(places) == len(table.routes)
+            self._out.append(Deliveries(table, range(len(places)) if is_whole else places, at))
+            self._conclude(entry, at)
+        self._arrived.clear()
+
+    # --- all other arrivals ----------------------------------------------------------------------------------------
+
+    def _receive(self, fact: Received) -> None:
+        entry = self._entry(fact.heartbeat)
+        if entry is None or (state := entry.routes.get(fact.receiver)) is None:
+            self._receive_off_route(entry, fact)
+            return
+        at, receiver = fact.at, state.receiver
+        receiver.alive_at = max(receiver.alive_at, at)
+        flags = NO_FLAGS if fact.intact else CORRUPTED
+        if state.receipt is not None:
+            # In a flood, a canary that renews its session cannot remember which heartbeats the other session has received.
+            if at > self._overloaded_at + AFTERMATH_S:
+                self._add_flags(entry, state, flags | {Flag.DUPLICATED}, at)
+            return
+        # A receiver that was away may get new messages before those that were kept for it.
+        if entry.is_overtaken(fact.receiver) and state.excuse not in AWAY:
+            flags |= {Flag.REORDERED}
+        state.receipt, state.flags = fact, flags
+        if state.labels.receiver is not receiver.end and receiver.session is not None:
+            state.labels = entry.labels(receiver)  # on another session than when it was sent
+        if not entry.is_answer_final:
+            return  # the arrival counts when the answer is known, which names the accepting node
+        self._count_arrival(entry, state, fact, at)
+        if entry.acked is None and (entry.deadline_passed or entry.refused):
+            # The arrival proves the acceptance, which may change the routes whose silence was judged.
+            self._settle(entry, at)
+        elif self._settle_route(entry, state, at):
+            self._conclude(entry, at)
+
+    def _receive_off_route(self, entry: LedgerEntry | None, fact: Received) -> None:
+        # The heartbeat is unknown, or it was leaked to an outsider.
+        presence = self._presences.get(fact.receiver)
+        if presence is None:
+            return
+        presence.alive_at = max(presence.alive_at, fact.at)
+        if entry is not None and not presence.canary.member:
+            self._receive_leak(entry, presence, fact.at)
+
+    def _receive_leak(self, entry: LedgerEntry, outsider: Presence, at: float) -> None:
+        if outsider.canary.name in entry.leaks:
+            return
+        entry.leaks += (outsider.canary.name,)
+        if entry.is_answer_final:
+            self._report_leak(entry, outsider, at)
+        if entry.closed:
+            self._close(entry, at)
+
+    def _count_waiting(self, entry: LedgerEntry, at: float) -> None:
+        # These were observed before the shard answered the send.
+        for state in entry.routes.values():
+            if state.settled is None and state.receipt is not None:
+                self._count_arrival(entry, state, state.receipt, at)
+        for name in entry.leaks:
+            self._report_leak(entry, self._presences[name], at)
+
+    def _count_arrival(self, entry: LedgerEntry, state: RouteState, receipt: Received, at: float) -> None:
+        if state.live in WAITING and receipt.at > entry.deadline_at:
+            state.live = Live.MISSED
+            self._report_outcome(entry, state, at)
+        elif state.live in WAITING:
+            state.live = Live.ARRIVED
+            self._report_outcome(entry, state, at, receipt.at - entry.began_at)
+        if state.flags:
+            self._report_arrival_faults(entry, state, state.flags, at)
+
+    def _add_flags(self, entry: LedgerEntry, state: RouteState, flags: frozenset[Flag], at: float) -> None:
+        new = flags - state.flags
+        if not new:
+            return
+        state.flags |= new
+        if entry.is_answer_final:
+            self._report_arrival_faults(entry, state, new, at)
+        if state.settled is not None:  # flags change the record, and leave the verdict as it is
+            self._report_verdict(entry, state, state.settled.verdict, state.settled.reason, at)
+        if entry.closed:
+            self._close(entry, at)
+
+    # --- answers of the shard, its store and its replay ------------------------------------------------------------
+
+    def _add_answer(self, entry: LedgerEntry, fact: Acked | Refused | Unanswered | Looked) -> None:
+        match fact:
+            case Acked():
+                entry.unfold()
+                self._accept(entry, fact)
+                self._answer(entry, fact.at, None, ACCEPTED)
+            case Refused(_, at, reason, excused):
+                entry.refused, entry.is_refusal_excused = True, excused
+                entry.is_send_tried = entry.is_send_tried or excused
+                self._answer(entry, at, Kind.REJECTED, reason)
+                self._excuse_routes(entry, at, Verdict.VOID if excused else Verdict.REJECTED, reason)
+            case Unanswered(_, at, reason, bug):
+                entry.bug, entry.is_send_tried = bug, entry.is_send_tried or bug
+                self._answer(entry, at, Kind.UNACKED, reason)
+                self._excuse_routes(entry, at, Verdict.VOID if bug else Verdict.UNACKED, reason)
+            case Looked():
+                counts = entry.counts(fact) and fact.asker in self._presences
+                has_arrived = fact.asker not in entry.missing()
+                for answer, failed in entry.lookups.add(fact, counts, has_arrived):
+                    self._report_lookup(entry, answer, failed, fact.at)
+
+    def _accept(self, entry: LedgerEntry, acked: Acked) -> None:
+        entry.accept(acked)
+        if not entry.lookups.expired and self._is_sampled(entry):
+            entry.lookups.due_at = acked.at + AUDIT_AFTER_S
+            self._wake(entry, entry.lookups.due_at)
+
+    def _answer(self, entry: LedgerEntry, at: float, failed: Kind | None, answer: str) -> None:
+        was_final = entry.is_answer_final
+        entry.answered_at, entry.answer = at, answer
+        self._report_send(entry, at, failed, answer if failed else "")
+        if not was_final:
+            self._count_waiting(entry, at)
+
+    # --- trials ----------------------------------------------------------------------------------------------------
+
+    def _report_send(self, entry: LedgerEntry, at: float, failed: Kind | None, reason: str) -> None:
+        if entry.is_send_tried or entry.sender is None:
+            return
+        entry.is_send_tried = True
+        if failed is None:
+            if not entry.resumed:
+                own, own_labels = entry.sender.own, self._labelled(entry, entry.sender).own
+                self._report_successes(entry, Aspect.SEND, own, own_labels, at)
+            return
+        end = entry.sender_end
+        labels = Labels(entry.heartbeat.shard, end, end, entry.heartbeat.shape)
+        self._report_trial(entry, Aspect.SEND, failed, entry.sender.presence.route, labels, at, reason)
+
+    def _report_arrival_faults(
+        self, entry: LedgerEntry, state: RouteState, flags: frozenset[Flag], at: float
+    ) -> None:
+        for flag, kind in FLAG_KINDS.items():
+            if flag in flags:
+                self._report_trial(entry, Aspect.ARRIVAL, kind, state.route, state.labels, at)
+
+    def _report_leak(self, entry: LedgerEntry, outsider: Presence, at: float) -> None:
+        if entry.sender is not None:
+            route = Route(entry.heartbeat.sender, outsider.canary.name)
+            self._report_trial(entry, Aspect.LEAK, Kind.MISDELIVERED, route, entry.labels(outsider), at)
+
+    def _report_no_leaks(self, entry: LedgerEntry, at: float) -> None:
+        if entry.sender is None or entry.acked is None or entry.resumed:
+            return
+        labelled = self._labelled(entry, entry.sender)
+        routes, labels = labelled.outsiders, labelled.outsider_labels
+        if entry.leaks:
+            pairs = zip(routes, labels, strict=True)
+            clean = [pair for pair in pairs if pair[0].receiver not in entry.leaks]
+            routes, labels = tuple([route for route, _ in clean]), tuple([one for _, one in clean])
+        if routes:
+            self._report_successes(entry, Aspect.LEAK, routes, labels, at)
+
+    def _report_successes(
+        self,
+        entry: LedgerEntry,
+        aspect: Aspect,
+        routes: tuple[Route, ...],
+        labels: tuple[Labels, ...],
+        at: float,
+    ) -> None:
+        of = entry.heartbeat
+        self._out.append(Successes(aspect, of.due_at, at, of.id, routes, labels, of.shape))
+
+    def _labelled(self, entry: LedgerEntry, sender: SenderRoutes) -> LabelledRoutes:
+        # The accepting node, or a session of the shard, may have changed since the heartbeat was sent.
+        known, changes = entry.labelled, self._sessions.changes[entry.heartbeat.shard]
+        if known is None or known.changes != changes or known.sender_end is not entry.sender_end:
+            known = entry.labelled = sender.labelled(entry.sender_end, entry.sent_at, changes)
+        return known
+
+    def _report_lookup(self, entry: LedgerEntry, answer: Looked, failed: Kind | None, at: float) -> None:
+        entry.is_record_due = entry.is_record_due or failed is not None
+        asker = self._presences[answer.asker]
+        end = asker.end
+        if end.node != answer.node:
+            end = End(asker.canary.region, answer.node, UNKNOWN, answer.asker)
+        labels = Labels(entry.heartbeat.shard, entry.sender_end, end, entry.heartbeat.shape)
+        route = (
+            entry.sender.route_to(answer.asker)
+            if entry.sender
+            else Route(entry.heartbeat.sender, answer.asker)
+        )
+        self._report_trial(entry, Aspect.LOOK, failed, route, labels, at)
+
+    def _report_trial(
+        self,
+        entry: LedgerEntry,
+        aspect: Aspect,
+        failed: Kind | None,
+        route: Route,
+        labels: Labels,
+        at: float,
+        reason: str = "",
+    ) -> None:
+        if not entry.resumed:  # a heartbeat of an earlier run has no trials
+            heartbeat = entry.heartbeat
+            self._out.append(Trial(aspect, failed, route, heartbeat.due_at, at, labels, heartbeat.id, reason))
+
+    # --- excuses: why silence on a route proves nothing ------------------------------------------------------------
+
+    def _excuse_receiver(self, canary: CanaryName, at: float, verdict: Verdict, reason: str) -> None:
+        for entry in self._open.values():
+            if entry.sender is not None and canary in entry.sender.receivers.places:
+                state = entry.routes[canary]
+                self._excuse(entry, state, at, verdict, reason)
+                # If the heartbeat turns out to be accepted, the missing session is why it did not arrive here.
+                self._replace_excuse(entry, state, at, verdict, reason, (Verdict.UNACKED,))
+
+    def _excuse_all(self, at: float, reason: str) -> None:
+        self._stall_reason = reason
+        for entry in self._open.values():
+            entry.is_send_tried = True  # the send is no trial any more, whatever its answer
+            self._excuse_entry(entry, at, reason)
+
+    def _excuse_entry(self, entry: LedgerEntry, at: float, reason: str) -> None:
+        self._excuse_routes(entry, at, Verdict.VOID, reason)
+        # The stall may also have caused a session to end or an answer to be missed, so it replaces those excuses.
+        for state in entry.routes.values():
+            self._replace_excuse(entry, state, at, Verdict.VOID, reason, SHARD_EXCUSES)
+
+    def _replace_excuse(
+        self,
+        entry: LedgerEntry,
+        state: RouteState,
+        at: float,
+        verdict: Verdict,
+        reason: str,
+        weaker: Collection[Verdict],
+    ) -> None:
+        if state.excuse in weaker and not state.settled and at <= entry.deadline_at:
+            state.excuse, state.excuse_reason = verdict, reason
+
+    def _excuse_routes(self, entry: LedgerEntry, at: float, verdict: Verdict, reason: str) -> None:
+        for state in entry.routes.values():
+            self._excuse(entry, state, at, verdict, reason)
+
+    def _excuse(
+        self, entry: LedgerEntry, state: RouteState, at: float, verdict: Verdict, reason: str
+    ) -> None:
+        if state.is_silent:  # a heartbeat that was missed before stays missed
+            state.live, state.excuse, state.excuse_reason = Live.EXCUSED, verdict, reason
+            self._report_outcome(entry, state, at)
+
+    # --- time ------------------------------------------------------------------------------------------------------
+
+    def _advance_entry(self, entry: LedgerEntry, now: float) -> None:
+        entry.wake_at = inf
+        if now >= entry.deadline_at:
+            if not entry.deadline_passed:
+                self._pass_deadline(entry, now)
+        elif now >= entry.overdue_at:
+            self._report_silence(entry, Live.OVERDUE, now)
+        entry.lookups.advance(now)
+        self._settle(entry, now)
+        if entry.heartbeat.id in self._open:
+            self._look_up(entry, now)
+            self._wake(entry, entry.next_wake_at(now))
+
+    def _pass_deadline(self, entry: LedgerEntry, now: float) -> None:
+        was_final = entry.is_answer_final
+        entry.deadline_passed = True
+        self._report_send(entry, now, Kind.UNACKED, "no answer by the deadline")
+        if not was_final:
+            self._count_waiting(entry, now)
+        self._report_silence(entry, Live.MISSED, now)
+        if entry.acked is None:  # not known to be accepted, so silence proves nothing about the fan-out
+            self._excuse_routes(entry, now, Verdict.UNACKED, "no answer by the deadline")
+        else:
+            self._excuse_routes(entry, now, Verdict.DETACHED, "no sign of life from the session")
+
+    def _report_silence(self, entry: LedgerEntry, live: Live, now: float) -> None:
+        # A receiver counts only if the shard accepted the heartbeat and the receiver's session has shown a sign of life since.
+        for state in entry.routes.values():
+            lived = state.receiver.alive_at > entry.began_at
+            if entry.acked is not None and lived and state.is_silent and state.live is not live:
+                state.live = live
+                self._report_outcome(entry, state, now)
+
+    def _wake(self, entry: LedgerEntry, at: float) -> None:
+        if at < entry.wake_at:
+            entry.wake_at = at
+            heappush(self._due, (at, entry.heartbeat.id))
+
+    # --- look-ups --------------------------------------------------------------------------------------------------
+
+    def _look_up(self, entry: LedgerEntry, now: float) -> None:
+        lookups = entry.lookups
+        pending = lookups.pending()
+        # Every receiver that misses the heartbeat asks. If none does, one receiver asks about a heartbeat that is sampled or was asked
+        # about before.
+        missing = entry.missing() if now >= entry.overdue_at else ()
+        receivers = missing or (self._asker(entry) if now >= lookups.due_at else ())
+        if receivers and pending:
+            if entry.acked is not None:
+                lookups.due_at = min(lookups.due_at, now)
+            self._out.append(AuditDue(entry.heartbeat, receivers, pending, now))
+
+    def _is_sampled(self, entry: LedgerEntry) -> bool:
+        sender = entry.sender
+        return sender is not None and is_sampled(entry.heartbeat.seq, sender.index, self._timing.audit_each)
+
+    def _asker(self, entry: LedgerEntry) -> tuple[CanaryName, ...]:
+        if entry.sender is None:
+            return ()
+        members, lookups = entry.sender.receivers.members, entry.lookups
+        attached = [receiver.canary.name for receiver in members if receiver.session is not None]
+        # The same receiver asks each time, as long as it has a session.
+        if attached and lookups.asker not in attached:
+            each = self._timing.audit_each
+            lookups.asker = choose_asker(attached, entry.heartbeat.seq, entry.sender.index, each)
+        return (lookups.asker,) if lookups.asker in attached else ()
+
+    # --- findings --------------------------------------------------------------------------------------------------
+
+    def _report_outcome(
+        self, entry: LedgerEntry, state: RouteState, at: float, latency_s: float | None = None
+    ) -> None:
+        name, due_at = entry.heartbeat.id, entry.heartbeat.due_at
+        self._out.append(Outcome(name, state.route, state.live, due_at, at, latency_s, state.labels))
+
+    def _report_expected(self, entry: LedgerEntry, at: float) -> None:
+        if (table := entry.arrivals) is not None:
+            self._out.append(Expected(entry.heartbeat, at, table.routes, table.labels))
+
+    def _settle(self, entry: LedgerEntry, at: float) -> None:
+        changed = not (entry.undecided or entry.closed)
+        silence_decides = entry.deadline_passed or entry.refused
+        if entry.undecided or silence_decides:
+            for state in entry.routes.values():
+                if silence_decides or state.receipt is not None:
+                    changed = self._settle_route(entry, state, at) or changed
+        if changed or entry.closed:
+            self._conclude(entry, at, changed)
+
+    def _settle_route(self, entry: LedgerEntry, state: RouteState, at: float) -> bool:
+        # Returns True if the verdict is new.
+        before = state.settled
+        if before is not None and before.received_at is not None:
+            return False  # the verdict of an arrival is final
+        judged = judge(entry, state)
+        if judged is None or (before is not None and judged[0] is before.verdict):
+            return False
+        verdict, reason = judged
+        self._report_verdict(entry, state, verdict, reason, at)
+        return True
+
+    def _report_verdict(
+        self, entry: LedgerEntry, state: RouteState, verdict: Verdict, reason: str, at: float
+    ) -> None:
+        before, receipt = None, state.receipt
+        if state.settled is None:
+            entry.undecided -= 1
+        else:
+            before = state.settled.verdict
+        state.settled = Settled(
+            entry.heartbeat.id,
+            state.route,
+            verdict,
+            reason,
+            at,
+            receipt.at if receipt else None,
+            receipt.at - entry.heartbeat.due_at if receipt else None,
+            receipt.stamp if receipt else None,
+            entry.lookups.stored.found,
+            entry.lookups.replayed.found,
+            state.flags,
+            state.labels,
+            before,
+            receipt.fan_out_span_id if receipt else "",
+            receipt.fan_out_wall if receipt else None,
+        )
+        self._out.append(state.settled)
+
+    def _conclude(self, entry: LedgerEntry, at: float, changed: bool = True) -> None:
+        if changed and not entry.undecided:  # closed again after each change of a verdict
+            self._close(entry, at)
+        if entry.closed and entry.lookups.is_over:
+            self._finish(entry, at)
+
+    def _close(self, entry: LedgerEntry, at: float) -> None:
+        is_first, entry.closed = entry.closed is None, entry.record(at)
+        self._out.append(entry.closed)
+        entry.is_record_due = entry.is_record_due and not entry.lookups.is_over
+        if is_first:
+            self._report_no_leaks(entry, at)
+
+    def _finish(self, entry: LedgerEntry, at: float) -> None:
+        if entry.is_record_due:  # a lookup has failed since the last record
+            for state in entry.routes.values():
+                if state.receipt is not None and (judged := judge(entry, state)):
+                    self._report_verdict(entry, state, *judged, at)
+            self._close(entry, at)
+        if self._open.pop(entry.heartbeat.id, None):
+            self._finished[entry.heartbeat.id] = entry.whole_record() or entry
+            if len(self._finished) > self._kept:
+                self._finished.popitem(last=False)

@@ -1,0 +1,125 @@
+"""Collects the result of a spot check from its events."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from math import inf
+
+from canary.events import (
+    FAILED,
+    Alive,
+    Attached,
+    CanaryName,
+    Closed,
+    Detached,
+    Event,
+    Labels,
+    Probed,
+    Rate,
+    Received,
+    Scope,
+    Sent,
+    Settled,
+    Skipped,
+    Stalled,
+    Tried,
+    Verdict,
+)
+from canary.judge.availability import counts_of_run, total
+from canary.judge.incident.scope import explain
+from canary.judge.spotcheck.functions import check_functions
+from canary.judge.spotcheck.latency import LatencyLimit
+from canary.judge.spotcheck.result import SpotCheckResult
+from canary.probe_plan import ProbeGroup
+
+
+def judge_spot_check(
+    events: Iterable[Event],
+    troubles: Mapping[CanaryName, str] | None,
+    limits: Sequence[LatencyLimit] = (),
+    probes: Sequence[ProbeGroup] = (),
+) -> SpotCheckResult:
+    """Return the result of `canary check`, given all its events.
+
+    `troubles` has the error text of each canary that could not connect, or is None if the check was interrupted. `probes` are those of the plan.
+    """
+    events = list(events)
+    last_detached = {event.canary: event for event in events if isinstance(event, Detached)}
+    # A heartbeat is closed again when a late fact changes a verdict; the last one counts.
+    closed = {event.heartbeat.id: event for event in events if isinstance(event, Closed)}
+    known = troubles if troubles is not None else _troubles_so_far(events)
+    settled = {(one.heartbeat, one.route): one for one in events if isinstance(one, Settled)}
+    stalls = [event for event in events if isinstance(event, Stalled)]
+    calls = [event for event in events if isinstance(event, Tried) and event.error and not event.excused]
+    refusals, endings = _interruptions(events)
+    last_sent_at = max((event.at for event in events if isinstance(event, Sent)), default=-inf)
+    return SpotCheckResult(
+        closed=list(closed.values()),
+        skipped=any(isinstance(event, Skipped) for event in events),
+        violations=[event for event in events if isinstance(event, Detached) and event.violation],
+        stalls=stalls,
+        troubles=known,
+        disabled={name for name in known if name in last_detached and last_detached[name].bug},
+        limits=limits,
+        is_interrupted=troubles is None,
+        unfinished=[one for one in settled.values() if one.heartbeat not in closed],
+        failed_calls=[call for call in calls if not call.remedy and not _is_stalled(call, stalls)],
+        forbidden=[call for call in calls if call.remedy],
+        refusals=refusals,
+        endings=endings,
+        has_contact=not stalls and any(_is_contact(event, last_sent_at) for event in events),
+        availability=total(counts_of_run(events)),
+        functions=check_functions(probes, (event for event in events if isinstance(event, Probed))),
+    )
+
+
+def _is_contact(event: Event, last_sent_at: float) -> bool:
+    is_refusal = isinstance(event, Detached) and event.refused
+    return is_refusal or (isinstance(event, Alive | Received) and event.at > last_sent_at)
+
+
+def _is_stalled(call: Tried, stalls: Iterable[Stalled]) -> bool:
+    return any(stall.at - stall.lasted_s <= call.at and call.began_at <= stall.at for stall in stalls)
+
+
+def _interruptions(events: Iterable[Event]) -> tuple[list[Detached], list[Detached]]:
+    # Returns `refusals` and `endings` of the result.
+    has_session: dict[CanaryName, bool] = {}
+    refusals, endings = list[Detached](), list[Detached]()
+    for event in events:
+        match event:
+            case Attached():
+                has_session[event.canary] = True
+            case Detached(bug=False, violation=False) if event.canary not in has_session:
+                refusals.append(event)
+            case Detached(bug=False, violation=False) if has_session[event.canary]:
+                has_session[event.canary] = False
+                endings.append(event)
+    return [one for one in refusals if one.canary in has_session], endings
+
+
+def _troubles_so_far(events: Iterable[Event]) -> dict[CanaryName, str]:
+    # Canaries that have not tried to connect yet are left out, because nothing is known about them.
+    troubles: dict[CanaryName, str] = {}
+    for event in events:
+        match event:
+            case Attached():
+                troubles.pop(event.canary, None)
+            case Detached():
+                troubles[event.canary] = event.reason
+    return troubles
+
+
+def locate_losses(events: Iterable[Event], tolerated_loss: float) -> Scope:
+    """Return what the missing heartbeats of a spot check have in common, such as the node that accepted them.
+
+    The result has no rules if no place stands out. If a verdict was replaced later, the last one counts. `tolerated_loss` is
+    the share, 0 to 1, that a healthy shard may lose.
+    """
+    last = {(one.heartbeat, one.route): one for one in events if isinstance(one, Settled)}
+    counts: dict[Labels, list[int]] = {}
+    for settled in last.values():
+        if settled.verdict is Verdict.DELIVERED or settled.verdict in FAILED:
+            count = counts.setdefault(settled.labels, [0, 0])
+            count[0] += settled.verdict in FAILED
+            count[1] += 1
+    rates = {labels: Rate(missed, total) for labels, (missed, total) in counts.items()}
+    return explain(rates, tolerated_loss)

@@ -1,0 +1,104 @@
+"""The table of deliveries of a spot check: one cell for each pair of sending and receiving node."""
+
+from collections import Counter
+from collections.abc import Container, Iterable, Sequence
+from statistics import median
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from canary.events import (
+    Canary,
+    CanaryName,
+    Kind,
+    Outcome,
+    Settled,
+    Verdict,
+)
+
+AMBIGUOUS = frozenset({Kind.UNACKED, Kind.DETACHED, Kind.UNCONNECTABLE, Kind.UNREADABLE})
+"""Kinds of failure that a fault of this machine's own network can cause as well.
+
+They count against the shard only if this network has worked in the same check: see `SpotCheckResult.has_network`.
+"""
+
+
+class SilentNode(Struct, frozen=True):
+    """A node to which no canary could connect, by its name in the configuration."""
+
+    shard: str
+    node: str
+
+
+def silent_nodes(canaries: Iterable[Canary], troubles: Container[CanaryName]) -> list[SilentNode]:
+    """Return the configured nodes on which no canary has a session. `troubles` names the canaries without one."""
+    has_session: dict[SilentNode, bool] = {}
+    for canary in canaries:
+        if canary.node:
+            node = SilentNode(canary.shard, canary.node)
+            has_session[node] = has_session.get(node, False) or canary.name not in troubles
+    return [node for node, one in has_session.items() if not one]
+
+
+class MatrixPlace(NamedTuple):
+    """The position of one cell in the table of deliveries.
+
+    The row is the node that accepted the heartbeats. The column is the node that delivered them, with the region of the
+    receivers.
+    """
+
+    shard: str
+    sender_node: str
+    receiver_region: str
+    receiver_node: str
+
+
+class SpotCheckCell(Struct, frozen=True):
+    """A cell of the table of deliveries: verdicts and median latency from one node to one region's receivers on another."""
+
+    shard: str
+    sender_node: str
+    receiver_region: str
+    receiver_node: str
+    heartbeats: int
+    delivered: int
+    verdicts: dict[str, int]
+    flags: dict[str, int]
+    latency_ms: float | None
+    """Median of the delivered heartbeats, measured from the intended send time; None if none was delivered."""
+
+    @property
+    def failures(self) -> dict[str, int]:
+        """The number of failed deliveries by fault, such as `{"late": 2, "lost": 1}`."""
+        verdicts = {name: count for name, count in self.verdicts.items() if name != Verdict.DELIVERED.value}
+        return verdicts | self.flags
+
+    @property
+    def is_failing(self) -> bool:
+        """True if the shard caused the failure of at least one delivery. Other failures may be due to this machine's network."""
+        return bool(self.failures.keys() & {kind.value for kind in Kind if kind not in AMBIGUOUS})
+
+
+def place_of(settled: Settled | Outcome) -> MatrixPlace:
+    """Return the cell of the table of deliveries in which this delivery is counted."""
+    labels = settled.labels
+    return MatrixPlace(labels.shard, labels.sender.node, labels.receiver.region, labels.receiver.node)
+
+
+def cell_of(place: MatrixPlace, group: Sequence[Settled]) -> SpotCheckCell:
+    """Return the cell for the deliveries in `group`, which is empty before any heartbeat is judged.
+
+    `place` is the row and the column: the sending node, and the receiving region and node.
+    """
+    verdicts = [one.verdict for one in group]
+    latencies = [
+        one.latency_s for one in group if one.verdict is Verdict.DELIVERED and one.latency_s is not None
+    ]
+    return SpotCheckCell(
+        **place._asdict(),
+        heartbeats=len(group),
+        delivered=verdicts.count(Verdict.DELIVERED),
+        verdicts={verdict.value: verdicts.count(verdict) for verdict in Verdict if verdict in verdicts},
+        flags=dict(sorted(Counter(flag.value for one in group for flag in one.flags).items())),
+        latency_ms=round(median(latencies) * 1000, 1) if latencies else None,
+    )

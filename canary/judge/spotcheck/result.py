@@ -1,0 +1,317 @@
+"""The result of a spot check, and the conclusions that follow from it."""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence, Set
+from dataclasses import dataclass, field
+from enum import Enum
+from functools import cached_property
+
+from canary.events import (
+    ACCEPTED,
+    FAILED,
+    UNKNOWN,
+    Aspect,
+    Availability,
+    CanaryName,
+    Closed,
+    Detached,
+    Flag,
+    HeartbeatId,
+    Kind,
+    Labels,
+    Rate,
+    Settled,
+    Stalled,
+    Tried,
+    Verdict,
+)
+from canary.judge.coverage import single_nodes
+from canary.judge.failures import Failure, failures, route_failures
+from canary.judge.spotcheck.functions import CheckedFunction, FunctionState
+from canary.judge.spotcheck.latency import LatencyLimit, MeasuredLatency, measure_latencies
+from canary.judge.spotcheck.matrix import (
+    AMBIGUOUS,
+    MatrixPlace,
+    SpotCheckCell,
+    cell_of,
+    place_of,
+)
+
+UNJUDGED = frozenset({Verdict.UNACKED, Verdict.DETACHED, Verdict.VOID})
+"""Verdicts that say neither that the shard delivered a heartbeat nor that it failed to."""
+
+ARRIVED = frozenset({Verdict.DELIVERED, Verdict.LATE})
+"""Verdicts on heartbeats that arrived, so that their latency is known."""
+
+CALL_KINDS = {Aspect.CONNECT: Kind.UNCONNECTABLE, Aspect.READ: Kind.UNREADABLE}
+"""The kind of failure of a `Tried`."""
+
+
+class Health(Enum):
+    """The conclusion of `canary check`. The value is its exit code."""
+
+    HEALTHY = 0
+    FAILING = 1
+    INCONCLUSIVE = 3
+    SLOW = 4
+    """Nothing failed, but a latency exceeds a limit that the user has set, such as `--max-p95`."""
+
+
+@dataclass(frozen=True)
+class SpotCheckResult:
+    """Everything that `canary check` observed, and its conclusion."""
+
+    closed: Sequence[Closed]
+    """Every heartbeat that was sent, with its verdicts, as last known."""
+    skipped: bool
+    """True if at least one scheduled heartbeat was not sent."""
+    violations: Sequence[Detached]
+    """Sessions that ended because the shard broke its own protocol."""
+    stalls: Sequence[Stalled]
+    """Times in which this agent itself could not observe."""
+    troubles: Mapping[CanaryName, str]
+    """Canaries without a session, each with the reason."""
+    disabled: Set[CanaryName] = frozenset()
+    """The canaries among them that a bug in canary or its driver keeps from connecting. That proves nothing about the shard."""
+    limits: Sequence[LatencyLimit] = ()
+    """The highest latencies that the user accepts."""
+    is_interrupted: bool = False
+    """True if the user ended the check before every heartbeat was judged."""
+    unfinished: Sequence[Settled] = ()
+    """After an interruption, the known results of heartbeats that are not in `closed`."""
+    failed_calls: Sequence[Tried] = ()
+    """Reads and renewals of sessions that failed through no fault of this agent or its configuration."""
+    forbidden: Sequence[Tried] = ()
+    """Reads that the chat has never permitted. That is an error in the configuration."""
+    refusals: Sequence[Detached] = ()
+    """Failed attempts to open the first session of a canary that succeeded later. A restart of a node explains them as well as a failure."""
+    endings: Sequence[Detached] = ()
+    """Sessions that ended in an ordinary way."""
+    has_contact: bool = False
+    """True if the chat refused a session, or a session received data after the last heartbeat was sent, and the agent had no fault."""
+    availability: Availability = field(default_factory=Availability)
+    functions: Sequence[CheckedFunction] = ()
+
+    @cached_property
+    def settled(self) -> list[Settled]:
+        """The last verdict of each heartbeat at each receiver."""
+        return [*(one for closed in self.closed for one in closed.settled), *self.unfinished]
+
+    @cached_property
+    def failures(self) -> list[Failure]:
+        """All failures that the heartbeats of the check have shown."""
+        return [
+            *(failure for closed in self.closed for failure in failures(closed)),
+            *(failure for settled in self.unfinished for failure in route_failures(settled)),
+        ]
+
+    @cached_property
+    def kinds(self) -> Counter[Kind]:
+        """The number of failures of each kind. A session that a protocol violation ended counts as `detached`."""
+        kinds = Counter(failure.kind for failure in self.failures)
+        calls = Counter(CALL_KINDS[call.aspect] for call in self.failed_calls)
+        return kinds + Counter({Kind.DETACHED: len(self.violations)}) + calls
+
+    @property
+    def has_network(self) -> bool:
+        """True if this machine's network has worked, so that failures which it could cause are those of the shard."""
+        return self.delivered > 0 or self.has_contact
+
+    @property
+    def excused_refusal(self) -> str:
+        """Why a send failed through no fault of the shard, such as a rate limit. Empty if none did."""
+        void = [one for one in self.closed if any(each.verdict is Verdict.VOID for each in one.settled)]
+        return next((one.answer for one in void if one.answer != ACCEPTED), "")
+
+    @property
+    def single_nodes(self) -> dict[str, str]:
+        """The node of each shard on which one node accepted and delivered everything. Empty if sessions were missing."""
+        labels = [] if self.troubles else [one.labels for one in self.settled]
+        return single_nodes((one.shard, end.node) for one in labels for end in (one.sender, one.receiver))
+
+    @property
+    def delivered(self) -> int:
+        return sum(one.verdict is Verdict.DELIVERED for one in self.settled)
+
+    @property
+    def judged(self) -> int:
+        """The number of deliveries with a known result. Verdicts such as `void` are not counted."""
+        return self.delivered + sum(one.verdict in FAILED for one in self.settled)
+
+    @property
+    def failed_functions(self) -> list[CheckedFunction]:
+        """The functions that failed by a fault of the chat, those that page first."""
+        failed = [
+            one for one in self.functions if one.kind and (self.has_network or one.kind not in AMBIGUOUS)
+        ]
+        return sorted(failed, key=lambda one: not one.pages)
+
+    @cached_property
+    def health(self) -> Health:
+        """The conclusion of the check. A function that only makes a ticket counts like any other."""
+        if self.failed_functions:
+            return Health.FAILING
+        is_complete = all(one.state in (FunctionState.OK, FunctionState.UNCHECKED) for one in self.functions)
+        return (
+            Health.INCONCLUSIVE
+            if self.text_health is Health.HEALTHY and not is_complete
+            else self.text_health
+        )
+
+    @cached_property
+    def text_health(self) -> Health:
+        """The conclusion from the heartbeats alone."""
+        detached = self.troubles.keys() - self.disabled
+        # A heartbeat is skipped also while the first check creates its accounts, without any error of the chat.
+        has_gap = bool(self.endings or self.refusals) and not self.is_interrupted
+        is_unavailable = has_gap and self.availability.failed > 0
+        if self.kinds.keys() - AMBIGUOUS or (self.has_network and (self.kinds or detached or is_unavailable)):
+            return Health.FAILING
+        if any(latency.is_exceeded for latency in self.latencies):
+            return Health.SLOW
+        incomplete = (
+            self.is_interrupted
+            or self.skipped
+            or self.disabled
+            or self.forbidden
+            or self.refusals
+            or self.availability.failed
+            or any(one.verdict in UNJUDGED for one in self.settled)
+            or any(latency.latency_ms is None for latency in self.latencies)
+        )
+        if not self.delivered or incomplete:
+            return Health.INCONCLUSIVE
+        return Health.HEALTHY
+
+    @cached_property
+    def measured(self) -> dict[str, list[Settled]]:
+        """The deliveries whose latencies are compared with limits such as `--max-p95`, by shard.
+
+        The first heartbeat of each sender is left out: it may be slow only because the shard has just created the channel and
+        its caches are cold.
+        """
+        measured: dict[str, list[Settled]] = {closed.heartbeat.shard: [] for closed in self.closed}
+        for closed in self.closed:
+            if closed.heartbeat.seq:
+                measured[closed.heartbeat.shard] += [one for one in closed.settled if one.verdict in ARRIVED]
+        return measured
+
+    @cached_property
+    def latencies(self) -> list[MeasuredLatency]:
+        """The measured latency percentiles of each shard.
+
+        Empty if the user has set no limit for them, such as `--max-p95`.
+        """
+        seconds = {
+            shard: [one.latency_s for one in found if one.latency_s is not None]
+            for shard, found in self.measured.items()
+        }
+        return measure_latencies(seconds, self.limits)
+
+    @property
+    def slowest(self) -> list[Settled]:
+        """All deliveries of the shards whose latency exceeds a limit, the slowest first."""
+        shards = {latency.shard for latency in self.latencies if latency.is_exceeded}
+        found = [one for shard in shards for one in self.measured[shard]]
+        return sorted(found, key=lambda one: one.latency_s or 0.0, reverse=True)
+
+    @cached_property
+    def main_failures(self) -> list[Failure]:
+        """All failures of the most frequent kind; of equally frequent kinds, the first in `Kind`. Empty if nothing failed."""
+        counts = Counter(failure.kind for failure in self.failures)
+        main = max(Kind, key=lambda kind: counts[kind])
+        return [failure for failure in self.failures if failure.kind is main]
+
+    @cached_property
+    def recorded(self) -> frozenset[HeartbeatId]:
+        """The ids of the heartbeats whose traces can be shown: those with a final result for each receiver."""
+        return frozenset(closed.heartbeat.id for closed in self.closed)
+
+    @property
+    def main_heartbeats(self) -> list[HeartbeatId]:
+        """The ids of all heartbeats that show the most frequent kind of failure."""
+        return list(dict.fromkeys(failure.heartbeat for failure in self.main_failures))
+
+    @property
+    def failed_deliveries(self) -> Rate | None:
+        """The number of failed deliveries and of all deliveries in the whole check.
+
+        None if no delivery failed, or if something else failed more often, such as lookups in the message store.
+        """
+        main = {failure.kind for failure in self.main_failures}
+        failed = [kinds for one in self.settled if (kinds := {each.kind for each in route_failures(one)})]
+        return Rate(len(failed), len(self.settled)) if any(main & kinds for kinds in failed) else None
+
+    def is_all_repeated(self, shard: str) -> bool:
+        """Return True if heartbeats arrived on this shard, and all of them more than once.
+
+        The copy of a sender's last heartbeat may come after the end of the check, so one repetition on each route is enough.
+        """
+        arrived = [one for one in self.settled if one.labels.shard == shard and one.verdict in ARRIVED]
+        repeated = {one.route for one in arrived if Flag.DUPLICATED in one.flags}
+        return bool(repeated) and repeated == {one.route for one in arrived}
+
+    def is_not_echoed(self, shard: str) -> bool:
+        """Return True if the heartbeats of this shard arrived everywhere except at their own senders."""
+        seen = {
+            (one.route.sender == one.route.receiver, one.verdict in ARRIVED)
+            for one in self.settled
+            if one.labels.shard == shard
+        }
+        return seen == {(True, False), (False, True)}
+
+    @property
+    def cut_off_node(self) -> str:
+        """The node that explains all failed deliveries: nothing passed to or from other nodes, and all else arrived.
+
+        Empty if there is none, or if two nodes fit, as on a shard that has only two.
+        """
+        failed = {one.labels.shard for one in self.settled if one.verdict in FAILED}
+        seen = {
+            (one.labels.sender.node, one.labels.receiver.node, one.verdict in FAILED)
+            for one in self.settled
+            if one.labels.shard in failed and (one.verdict in FAILED or one.verdict is Verdict.DELIVERED)
+        }
+        broken = {(sender, receiver) for sender, receiver, has_failed in seen if has_failed}
+        nodes = [
+            node
+            for node in {sender for sender, _ in broken} & {receiver for _, receiver in broken}
+            if all(
+                has_failed == ((sender == node) != (receiver == node))
+                for sender, receiver, has_failed in seen
+            )
+        ]
+        return nodes[0] if len(nodes) == len(failed) == 1 and nodes != [UNKNOWN] else ""
+
+    @property
+    def broken_channels(self) -> list[str]:
+        """The channels in which all deliveries failed, if that explains all failures and no node, size or text does.
+
+        A check sends only one or two heartbeats in each of many channels, which is too few for `locate_losses` to name them.
+        """
+        failed = [one.labels for one in self.settled if one.verdict in FAILED]
+        shards = {labels.shard for labels in failed}
+        good = [
+            one.labels
+            for one in self.settled
+            if one.verdict is Verdict.DELIVERED and one.labels.shard in shards
+        ]
+        broken, working = ({labels.shape.channel for labels in group} for group in (failed, good))
+
+        def others(labels: Labels) -> set[object]:
+            return {labels.sender, labels.shape.size, labels.shape.text}
+
+        is_explained = not set[object]().union(*map(others, failed)) <= set[object]().union(
+            *map(others, good)
+        )
+        return [] if is_explained or broken & working or len(broken | working) <= 2 else sorted(broken)
+
+    def cells(self) -> list[SpotCheckCell]:
+        """Return the table of deliveries: the failures and the latency for each pair of sending and receiving node.
+
+        Receivers in different regions are counted separately, even if they are on the same node.
+        """
+        groups: dict[MatrixPlace, list[Settled]] = {}
+        for one in self.settled:
+            groups.setdefault(place_of(one), []).append(one)
+        return [cell_of(place, group) for place, group in sorted(groups.items())]
