@@ -5,16 +5,17 @@ entries is a route. So the load on a user does not depend on the size of the sha
 Each entry has one user for each `Role` that the listed functions need.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from enum import Enum
 from hashlib import blake2b
+from itertools import pairwise
+from math import ceil
 
 from msgspec import structs
 
 from canary.config import Entry, Shard
 from canary.events import Canary, CanaryName, Route
-from canary.functions import Function
+from canary.functions import FUNCTIONS, Function, Role, SharedStep, Trait
 
 TEAM_MAX = 3
 """Three nodes are enough to tell a sending from a receiving node. On Stream a session follows the presence of at most ten users."""
@@ -23,95 +24,15 @@ STEM_CHARS_MAX = 40
 """So much of the id of `Shard.channel` begins the id of a channel of the probes, which then has at most 64 characters."""
 
 
-class Role(Enum):
-    """What a user of the probes is for. The value is a part of its name: `REGION-ROLE-ENTRY`."""
-
-    PROBER = "probe"
-    PEER = "peer"
-    """Sees what the probers do. It also acts, so that the two share the load within the rate limits of a user."""
-    STARTER = "start"
-    """Opens a session and closes it at once."""
-    VISITOR = "visit"
-    """Changes its presence."""
-    READER = "read"
-    """Gets no other messages than those whose unread count is probed."""
-    AWAY = "away"
-    """Is offline, and then catches up."""
-    OFFLINE = "push"
-    """Is always offline, and gets push notifications."""
-    IDLE = "idle"
-    LONG_IDLE = "rest"
-
+MEMBERSHIP_CALLS = 3
+"""The calls of `SharedStep.MEMBERSHIP`: add, join and remove."""
 
 IN_COMMON_CHANNEL = (Role.PROBER, Role.PEER, Role.VISITOR)
 ADDRESSED = (Role.READER, Role.AWAY, Role.OFFLINE, Role.IDLE, Role.LONG_IDLE)
 """Each of these users has a channel of its own, in which the peers send to it."""
 
 
-class Reach(Enum):
-    """The entries of its team at which the result of one probe must be seen."""
-
-    ALL = "all"
-    NEXT = "next"
-    """One, and another one in each round, because each would need calls of its own."""
-    OWN = "own"
-
-
-@dataclass(frozen=True, slots=True)
-class Cast:
-    """Who takes part in the probes of a function, and what one probe costs."""
-
-    actor: Role
-    receivers: tuple[Role, ...]
-    reach: Reach
-    calls: float = 0.0
-    """Without `messages`, `reads` and the deletion of messages. Opening a session counts as one."""
-    messages: float = 0.0
-    deletions: float = 0.0
-    """The messages that the clean-up deletes."""
-    reads: int = 0
-    """The calls of each receiver."""
-    on_target: bool = False
-    """Whether it refers to the target of its round: one message of the prober that serves all such functions."""
-
-
-_PROBER, _PEER = Role.PROBER, Role.PEER
-_LONG_IDLE_SHARE = 0.1
-"""At the default period, two of 21 probes also test the session that is idle for minutes."""
-
-CASTS = {
-    "login": Cast(_PROBER, (_PROBER,), Reach.OWN, calls=1),
-    "connect": Cast(Role.STARTER, (Role.STARTER,), Reach.OWN, calls=1),
-    "channel_list": Cast(_PROBER, (_PROBER,), Reach.OWN, calls=1),
-    "history": Cast(_PROBER, (_PEER,), Reach.ALL, reads=1, on_target=True),
-    "edit": Cast(_PROBER, (_PEER,), Reach.ALL, calls=1, on_target=True),
-    "delete": Cast(_PROBER, (_PEER,), Reach.ALL, calls=1, on_target=True),
-    "reaction": Cast(_PEER, (_PROBER,), Reach.ALL, calls=1, on_target=True),
-    "thread": Cast(_PEER, (_PROBER,), Reach.ALL, messages=1, on_target=True),
-    "read_marker": Cast(_PEER, (_PROBER,), Reach.ALL, calls=1, on_target=True),
-    "unread_count": Cast(_PEER, (Role.READER,), Reach.NEXT, calls=2, messages=1, deletions=1),
-    "typing": Cast(_PROBER, (_PEER,), Reach.ALL, calls=2),
-    "presence": Cast(Role.VISITOR, (_PEER,), Reach.ALL, calls=2),
-    "new_channel": Cast(_PROBER, (_PEER,), Reach.NEXT, calls=3, messages=1),
-    "direct_message": Cast(_PROBER, (_PEER,), Reach.NEXT, messages=1, deletions=1),
-    "member_added": Cast(_PROBER, (_PEER,), Reach.NEXT, messages=1, deletions=1),
-    "member_removed": Cast(_PROBER, (_PEER,), Reach.NEXT, messages=1, deletions=1),
-    "attachment": Cast(_PROBER, (_PEER,), Reach.ALL, calls=2, messages=1, deletions=1, reads=1),
-    "search": Cast(_PROBER, (_PEER,), Reach.ALL, calls=1, reads=1, on_target=True),
-    "catch_up": Cast(_PEER, (Role.AWAY,), Reach.NEXT, calls=2, messages=1, deletions=1),
-    "idle_session": Cast(
-        _PEER,
-        (Role.IDLE, Role.LONG_IDLE),
-        Reach.NEXT,
-        messages=1 + _LONG_IDLE_SHARE,
-        deletions=1 + _LONG_IDLE_SHARE,
-    ),
-    "push": Cast(_PEER, (Role.OFFLINE,), Reach.NEXT, calls=2, messages=1, deletions=1),
-    "webhook": Cast(_PEER, (_PEER,), Reach.OWN, messages=1, deletions=1),
-}
-
-MEMBERSHIP = ("member_added", "member_removed")
-"""These share three calls: add, join and remove."""
+CASTS = {name: function.users for name, function in FUNCTIONS.items()}  # old name
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,6 +51,10 @@ class Team:
     @property
     def size(self) -> int:
         return len(next(iter(self.users.values())))
+
+    @property
+    def all_users(self) -> list[Canary]:
+        return [user for of_role in self.users.values() for user in of_role]
 
     def own_channel(self, user: Canary) -> str:
         """Return the channel that exists for one user. That of a prober is where it adds and removes members."""
@@ -163,7 +88,9 @@ def addressed_place(place: int, number: int, size: int) -> int:
     Each entry is addressed once in each round. The first round, which is the only one of a spot check, crosses nodes everywhere. Later,
     one of three probers stays on its node, so that a fault between the nodes shows in every round and can be told from one everywhere.
     """
-    return (number - place) % size if number and size == TEAM_MAX else (place + 1 + number) % size
+    if number > 0 and size == TEAM_MAX:
+        return (number - place) % size
+    return (place + 1 + number) % size
 
 
 def channel_for(stem: str, purpose: str, unique: str) -> str:
@@ -174,40 +101,50 @@ def channel_for(stem: str, purpose: str, unique: str) -> str:
 
 
 def roles_of(functions: Iterable[Function]) -> list[Role]:
-    casts = [CASTS[function.name] for function in functions]
-    return [role for role in Role if any(role is cast.actor or role in cast.receivers for cast in casts)]
+    """Return the roles that these functions need, in the order of `Role`."""
+    needed = {role for function in functions for role in function.users.roles}
+    return [role for role in Role if role in needed]
+
+
+def changes_membership(functions: Iterable[Function]) -> bool:
+    """Return True if the probers need a channel of their own, to which they add guests."""
+    return any(function.shared_step is SharedStep.MEMBERSHIP for function in functions)
 
 
 def probe_groups(shard: Shard) -> list[ProbeGroup]:
     """Return a group for each function that the shard lists. All users connect from the shard's own region."""
     if not shard.functions:
         return []
-    number, entries = -(-len(shard.entries) // TEAM_MAX), shard.entries
-    bounds = [len(entries) * place // number for place in range(number + 1)]
-    teams = tuple(_team(shard, entries[bounds[place] : bounds[place + 1]]) for place in range(number))
+    entries = shard.entries
+    team_count = ceil(len(entries) / TEAM_MAX)
+    # The sizes differ by one at most: four entries make two teams of two.
+    bounds = [len(entries) * place // team_count for place in range(team_count + 1)]
+    teams = tuple(_team(shard, entries[start:end]) for start, end in pairwise(bounds))
     return [_group(shard, function, teams) for function in shard.functions]
 
 
 def probe_users(groups: Iterable[ProbeGroup]) -> list[Canary]:
     """Return each chat user that takes part in these groups once."""
-    return list({user.name: user for group in groups for user in group.canaries}.values())
+    by_name = {user.name: user for group in groups for user in group.canaries}
+    return list(by_name.values())
 
 
 def _team(shard: Shard, entries: Sequence[Entry]) -> Team:
     users = {
         role: tuple(_user(shard, role, entry) for entry in entries) for role in roles_of(shard.functions)
     }
+    entry_names = " ".join(entry.name for entry in entries)
+    common = channel_for(shard.channel, "team", f"{shard.region} {entry_names}")
     channels: dict[str, tuple[Canary, ...]] = {}
-    common = channel_for(shard.channel, "team", " ".join([shard.region, *(one.name for one in entries)]))
     team = Team(users, channels, shard.channel, common)
     if members := tuple(user for role in IN_COMMON_CHANNEL for user in users.get(role, ())):
         channels[common] = members
-    has_membership = any(function.name in MEMBERSHIP for function in shard.functions)
     for role, of_role in users.items():
-        if role in ADDRESSED:
-            channels |= {team.own_channel(user): (*users[Role.PEER], user) for user in of_role}
-        elif role is Role.STARTER or (role is Role.PROBER and has_membership):
-            channels |= {team.own_channel(user): (user,) for user in of_role}
+        for user in of_role:
+            if role in ADDRESSED:
+                channels[team.own_channel(user)] = (*users[Role.PEER], user)
+            elif role is Role.STARTER or (role is Role.PROBER and changes_membership(shard.functions)):
+                channels[team.own_channel(user)] = (user,)
     return team
 
 
@@ -218,50 +155,57 @@ def _user(shard: Shard, role: Role, entry: Entry) -> Canary:
 
 
 def _group(shard: Shard, function: Function, teams: tuple[Team, ...]) -> ProbeGroup:
-    cast, is_removal = CASTS[function.name], function.name == "member_removed"
-    canaries = tuple(
-        structs.replace(user, sends=role is cast.actor, member=role is cast.actor or not is_removal)
-        for team in teams
-        for role in dict.fromkeys((cast.actor, *cast.receivers))
-        for user in team.users[role]
-    )
-    # A removed member must get nothing. The prober's own session proves that the message was delivered.
-    routes = tuple(
-        Route(actor.name, receiver.name)
-        for team in teams
-        for actor in team.users[cast.actor]
-        for receiver in (
-            (actor,)
-            if cast.reach is Reach.OWN or is_removal
-            else (user for role in cast.receivers for user in team.users[role])
-        )
-    )
+    canaries = tuple(canary for team in teams for canary in _canaries(function, team))
+    routes = tuple(route for team in teams for route in _routes(function, team))
     calls, messages = _cost(shard, function)
-    reads = cast.reads * sum(team.size**2 for team in teams)
+    reads = function.cost.reads * sum(team.size**2 for team in teams)
     probers = len(shard.entries)
     return ProbeGroup(
         function, shard.name, canaries, routes, probers * calls + reads, probers * messages, teams
     )
 
 
+def _canaries(function: Function, team: Team) -> Iterator[Canary]:
+    receivers_are_members = Trait.EXPECTS_NO_DELIVERY not in function.traits
+    for role in function.users.roles:
+        is_actor = role is function.users.actor
+        for user in team.users[role]:
+            yield structs.replace(user, sends=is_actor, member=is_actor or receivers_are_members)
+
+
+def _routes(function: Function, team: Team) -> list[Route]:
+    actors = team.users[function.users.actor]
+    if function.is_local or Trait.EXPECTS_NO_DELIVERY in function.traits:
+        return [Route(actor.name, actor.name) for actor in actors]
+    receivers = [user for role in function.users.receivers for user in team.users[role]]
+    return [Route(actor.name, receiver.name) for actor in actors for receiver in receivers]
+
+
 def _cost(shard: Shard, function: Function) -> tuple[float, float]:
-    # Returns the calls of one probe without the reads, and its messages. Only functions with the same period share steps.
-    cast = CASTS[function.name]
-    calls, messages, deletions = cast.calls, cast.messages, cast.deletions
-    together = [other.name for other in shard.functions if other.period_s == function.period_s]
-    if [name for name in together if CASTS[name].on_target][:1] == [function.name]:
-        messages += 1
-        deletions += "delete" not in together
-    if [name for name in together if name in MEMBERSHIP][:1] == [function.name]:
-        calls += 3
-    return calls + messages + deletions * shard.driver.deletes_probes, messages
+    """Return the calls of one probe without the reads, and its messages. A shared step counts for the first function that has it."""
+    calls, messages, deletions = function.cost.calls, function.cost.messages, function.cost.deletions
+    sharing = [
+        other
+        for other in shard.functions
+        if other.shared_step is function.shared_step and other.period_s == function.period_s
+    ]
+    if function is sharing[0]:
+        if function.shared_step is SharedStep.TARGET:
+            messages += 1
+            if not any(Trait.DELETES_TARGET in other.traits for other in sharing):
+                deletions += 1
+        elif function.shared_step is SharedStep.MEMBERSHIP:
+            calls += MEMBERSHIP_CALLS
+    if not shard.driver.deletes_probes:
+        deletions = 0
+    return calls + messages + deletions, messages
 
 
 def busiest(groups: Sequence[ProbeGroup]) -> tuple[float, float]:
     """Return the most messages that one user of a shard's groups sends in a minute, and that one receives in a second."""
-    sent = dict.fromkeys(Role, 0.0)
+    sent_per_s = dict.fromkeys(Role, 0.0)
     for group in groups:
         actors = sum(user.sends for user in group.canaries)
-        sent[CASTS[group.function.name].actor] += group.messages / actors / group.function.period_s
-    size = max((team.size for group in groups for team in group.teams), default=0)
-    return 60 * max(sent.values()), size * sum(sent.values())
+        sent_per_s[group.function.users.actor] += group.messages / actors / group.function.period_s
+    largest_team = max((team.size for group in groups for team in group.teams), default=0)
+    return 60 * max(sent_per_s.values()), largest_team * sum(sent_per_s.values())

@@ -7,7 +7,7 @@ import pytest
 from canary.config import Config, ConfigError
 from canary.functions import FUNCTIONS
 from canary.plan import Plan, spot_check
-from canary.probe_plan import CASTS, probe_users
+from canary.probe_plan import probe_users
 from tests.plan_configs import config, plan, shard
 
 
@@ -22,10 +22,6 @@ def names(made: Plan) -> set[str]:
     """Return the users and channels of the probes."""
     channels = {channel for team in made.probes[0].teams for channel in team.channels}
     return channels | {user.name for user in probe_users(made.probes)}
-
-
-def test_every_function_has_a_cast():
-    assert list(CASTS) == list(FUNCTIONS)
 
 
 def test_only_the_users_exist_that_the_listed_functions_need():

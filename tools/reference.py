@@ -34,7 +34,7 @@ from canary.capabilities import Acceptance, Capabilities, Repeat, Support
 from canary.conformance import CHECKS, PROBE_CHECKS, duty_of, name_of
 from canary.drivers.plugins import GROUP, Drivers
 from canary.events import EVENT_NAMES, KIND_TEXTS
-from canary.functions import FUNCTIONS, Function
+from canary.functions import DEADLINE_S, FUNCTIONS, Function
 from canary.outputs.alerts.receivers import RECEIVERS
 from canary.outputs.metrics.exposition import prometheus_name
 from canary.outputs.metrics.instruments import INSTRUMENTS
@@ -501,7 +501,7 @@ def functions() -> str:
     ]
     return FUNCTION_PAGE.format(
         made=MADE,
-        deadline_s=Function("", "", "").deadline_s,
+        deadline_s=DEADLINE_S,
         functions=table(("function", "works if", "period", "alert", "check"), rows),
         support=table(("function", *(f"`{name}`" for name in DRIVERS)), support),
         notes="\n\n".join(map(_function_notes, FIXED.values())),

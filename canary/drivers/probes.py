@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol, runtime_checkable
 
-from canary.drivers import SendRefused
+from canary.drivers import SenderRefused, SendRefused
 from canary.events import UNKNOWN, Canary
 
 FIELD = "canary_probe"
@@ -30,6 +30,10 @@ class FunctionOff(SendRefused):
     def __init__(self, reason: str, remedy: str) -> None:
         super().__init__(reason)
         self.remedy = remedy
+
+
+class Rationed(SenderRefused):
+    """Raised by `RatedProbes.wait_turn` if a rate limit allows an action only rarely. A spot check does without such a probe."""
 
 
 class Notice(Enum):

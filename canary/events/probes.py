@@ -18,6 +18,8 @@ class Observation(Struct, frozen=True, gc=False):
     """The error text of a failure, or why it was not judged."""
     is_judged: bool = True
     """False if nothing can be concluded: the user had no session, or the agent had a fault."""
+    is_rationed: bool = False
+    """True if it was not judged because a rate limit of the chat allows such a probe only rarely."""
 
 
 class Probed(Struct, frozen=True, gc=False):

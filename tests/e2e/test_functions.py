@@ -12,8 +12,7 @@ import httpx
 import jwt
 import pytest
 
-from canary.functions import FUNCTIONS
-from canary.probe_plan import CASTS, Reach
+from canary.functions import FUNCTIONS, Reach
 from cluster.builds import chance
 from cluster.defects import DEFECTS
 from tests.proving import Cluster, canary, canary_running, cluster_running, wait_until
@@ -129,7 +128,7 @@ def test_a_check_names_exactly_the_broken_functions_and_their_nodes(cluster, rel
     for name, node in broken.items():
         named = {other for other, state in rows[name]["nodes"].items() if state == "failed"}
         # A function that is probed from one node to the next cannot tell in one round which of the two is at fault.
-        is_pair = CASTS[name].reach is Reach.NEXT
+        is_pair = FUNCTIONS[name].users.reach is Reach.NEXT
         assert named == {node} or (is_pair and node in named and len(named) == 2), rows[name]
 
 

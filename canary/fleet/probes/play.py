@@ -12,7 +12,8 @@ from canary.fleet.probes.chat import NotJudged
 from canary.fleet.probes.probe import Probe
 from canary.fleet.probes.scene import Lane, Scene
 from canary.fleet.probes.steps import STEPS, add_member, check_target, send_target
-from canary.probe_plan import ADDRESSED, CASTS, MEMBERSHIP
+from canary.functions import SharedStep, Trait
+from canary.probe_plan import ADDRESSED
 
 LAST_CLEAN_UP_S = 2.0
 """The time for the clean-up at the end of a run. The next run sweeps the rest."""
@@ -20,19 +21,16 @@ LAST_CLEAN_UP_S = 2.0
 
 def scenes_of(lane: Lane, probes: Iterable[Probe]) -> list[Scene]:
     """Group the probes of a round by the steps that they share."""
-    scenes: dict[str, list[Probe]] = {}
+    scenes: dict[SharedStep | str, list[Probe]] = {}
     for probe in probes:
-        name = probe.function.name
-        scenes.setdefault(
-            "target" if CASTS[name].on_target else "member" if name in MEMBERSHIP else name, []
-        ).append(probe)
+        scenes.setdefault(probe.function.shared_step or probe.function.name, []).append(probe)
     return [Scene(lane, sharing) for sharing in scenes.values()]
 
 
 async def play(scene: Scene) -> None:
     """Run the probes of a scene, and clean up. If this is cancelled, the caller must give them up."""
     first = scene.probes[0]
-    is_addressed = CASTS[first.function.name].receivers[0] in ADDRESSED
+    is_addressed = first.function.users.receivers[0] in ADDRESSED
     async with first.receivers[0].lock if is_addressed else nullcontext():
         try:
             scene.began_at = trio.current_time()
@@ -63,7 +61,7 @@ def obstruct(lane: Lane, what: str, probes: Sequence[Probe], error: DriverError 
 def _fail_shared(lane: Lane, what: str, probes: Sequence[Probe], error: DriverError | NotJudged) -> None:
     # The step belongs to no function. If it keeps failing, the first function reports that, so that there is one incident.
     if isinstance(error, DriverError) and (
-        probes[0].function.name == "member_added" or lane.has_lasted(what)
+        Trait.TESTS_SHARED_STEP in probes[0].function.traits or lane.has_lasted(what)
     ):
         probes[0].fail(error, f"cannot {what}: ")
         probes = probes[1:]
@@ -72,11 +70,13 @@ def _fail_shared(lane: Lane, what: str, probes: Sequence[Probe], error: DriverEr
 
 async def _share(scene: Scene) -> bool:
     # Returns False if the shared steps have failed.
-    name = scene.probes[0].function.name
-    if not CASTS[name].on_target and name not in MEMBERSHIP:
+    name, shared = scene.probes[0].function.name, scene.probes[0].function.shared_step
+    if shared is None:
         return True
     what, steps = (
-        ("add a member", add_member) if name in MEMBERSHIP else ("send the message to refer to", send_target)
+        ("add a member", add_member)
+        if shared is SharedStep.MEMBERSHIP
+        else ("send the message to refer to", send_target)
     )
     try:
         _check_session(scene.probes[0])

@@ -24,15 +24,12 @@ from canary.fleet.probes.play import give_up, obstruct, play, scenes_of
 from canary.fleet.probes.probe import Probe, Reporter
 from canary.fleet.probes.scene import Lane, Scene, head_of
 from canary.fleet.probes.users import BACKOFF_FIRST_S, Inbox, ListenerWitness, User
-from canary.functions import Function
-from canary.probe_plan import CASTS, MEMBERSHIP, ProbeGroup, Reach, Role, Team, addressed_place, roles_of
+from canary.functions import Function, Reach, Role, Trait
+from canary.probe_plan import ProbeGroup, Team, addressed_place, changes_membership, roles_of
 from canary.wire import heartbeat_id
 
 CONNECTED = (Role.PROBER, Role.PEER, Role.IDLE, Role.LONG_IDLE)
 """The users that always have a session."""
-
-LONG = ("catch_up", "idle_session")
-"""These need their receiver for most of a period. The probers of a team begin them together, so that each finds its receiver free."""
 
 START_S = 5.0
 """The first probes wait this long at most for the sessions, and as long for the first sweep."""
@@ -167,7 +164,7 @@ class ShardProbes:
         async with trio.open_nursery() as nursery:
             # Another spot check may be using the same users.
             nursery.start_soon(self._sweep, 0.0 if self._run.rounds is None else SWEEP_AGE_S)
-            if any(function.name in MEMBERSHIP for function in self._functions):
+            if changes_membership(self._functions):
                 for lane in lanes:
                     for place in range(lane.team.size):
                         nursery.start_soon(remove, lane, place)
@@ -203,7 +200,9 @@ class ShardProbes:
         # Yields a team's lanes, the place of one of them, the functions that share its rounds, and when the first is due.
         together: dict[tuple[float, bool], list[Function]] = {}
         for function in self._functions:
-            together.setdefault((function.period_s, function.name in LONG), []).append(function)
+            together.setdefault((function.period_s, Trait.OCCUPIES_RECEIVER in function.traits), []).append(
+                function
+            )
         now, probers = trio.current_time(), sum(map(len, self._lanes))
         for (period_s, is_long), functions in together.items():
             # The start is random, so that shards and agents do not probe at the same moments.
@@ -244,9 +243,9 @@ class ShardProbes:
         seq, probes = next(lane.rounds), []
         round_id = heartbeat_id(self._run.epoch, next(iter(lane.users.values())).name, seq)
         for function in functions:
-            cast = CASTS[function.name]
+            cast = function.users
             receivers = [other.users[role] for other in seeing[cast.reach] for role in cast.receivers]
-            if function.name == "member_removed":
+            if Trait.EXPECTS_NO_DELIVERY in function.traits:
                 receivers.append(lane.users[cast.actor])
             probes.append(Probe(self._reporter, function, round_id, seq, lane.users[cast.actor], receivers))
         return probes

@@ -15,7 +15,8 @@ from canary.events import UNKNOWN, HeartbeatId, trace_id
 from canary.fleet.probes.chat import Chat, NotJudged
 from canary.fleet.probes.probe import Probe, perform
 from canary.fleet.probes.users import ListenerWitness, User
-from canary.probe_plan import Role, Team
+from canary.functions import Role
+from canary.probe_plan import Team
 
 EXCUSED_ROUNDS = 2
 """For so many rounds in a row, a failed step that belongs to no function only keeps probes from being judged. Then it counts."""

@@ -1,4 +1,4 @@
-"""The steps of each function, for all drivers. `STEPS` is the table; `canary.probe_plan.CASTS` has who takes part.
+"""The steps of each function, for all drivers. `STEPS` is the table; `canary.functions` has who takes part.
 
 A function raises DriverError if a step of its actor has failed, and NotJudged if it cannot go on for another reason.
 """
@@ -19,7 +19,8 @@ from canary.fleet.probes.chat import NotJudged
 from canary.fleet.probes.probe import Missed, Probe, Seen, step
 from canary.fleet.probes.scene import Scene
 from canary.fleet.probes.users import User
-from canary.probe_plan import Role, channel_for
+from canary.functions import Role
+from canary.probe_plan import channel_for
 
 TARGET_S = 5.0
 """The time in which the target must arrive. That is the default deadline of a heartbeat."""

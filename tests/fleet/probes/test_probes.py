@@ -11,11 +11,10 @@ from canary.drivers import probes as do
 from canary.events import Kind, Sent, Skipped
 from canary.fleet.probes.runner import PREPARING
 from canary.fleet.probes.steps import PATIENCE_S, STEPS
-from canary.functions import FUNCTIONS
-from canary.probe_plan import CASTS
+from canary.functions import FUNCTIONS, SharedStep
 from tests.fleet.probes.fake_chat import BUILD, FakeChat, plan_of, run
 
-ON_TARGET = {name for name, cast in CASTS.items() if cast.on_target}
+ON_TARGET = {name for name, function in FUNCTIONS.items() if function.shared_step is SharedStep.TARGET}
 PERIOD_S = FUNCTIONS["edit"].period_s
 SENDS = (do.Post, do.PostDirect, do.Reply)
 
