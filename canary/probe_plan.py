@@ -16,6 +16,7 @@ from msgspec import structs
 from canary.config import Entry, Shard
 from canary.events import Canary, CanaryName, Route
 from canary.functions import FUNCTIONS, Function, Role, SharedStep, Trait
+from canary.functions import Reach as Reach  # old name
 
 TEAM_MAX = 3
 """Three nodes are enough to tell a sending from a receiving node. On Stream a session follows the presence of at most ten users."""
