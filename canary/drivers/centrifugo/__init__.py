@@ -8,54 +8,32 @@ The server handles one command of a connection at a time, so lookups use connect
 while, because opening one costs much more than a lookup.
 """
 
-from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, asynccontextmanager
-from dataclasses import dataclass
-from functools import partial
-from math import inf
+from contextlib import AbstractAsyncContextManager, aclosing
 
-import trio
-
-from canary import wire
 from canary.capabilities import Acceptance, Capabilities, InitialChannel, Limits, Option, Repeat
 from canary.config import Shard
-from canary.drivers import (
-    Accepted,
-    DriverError,
-    Found,
-    LookFailed,
-    LookForbidden,
-)
 from canary.drivers import AttachError as AttachError
 from canary.drivers import SessionEnded as SessionEnded
 from canary.drivers import Unauthorized as Unauthorized
 from canary.drivers import WrongProtocol as WrongProtocol
-from canary.drivers.calls import CALL_S
-from canary.drivers.centrifugo.connection import LiveOffsets
-from canary.drivers.centrifugo.logins import Logins
-from canary.drivers.centrifugo.lookups import CentrifugoSession
+from canary.drivers.centrifugo.driver import IDLE_S as IDLE_S  # old name
+from canary.drivers.centrifugo.driver import CentrifugoDriver
+from canary.drivers.centrifugo.lookups import CentrifugoSession as CentrifugoSession  # old name
 from canary.drivers.centrifugo.messages import CHAT as CHAT
-from canary.drivers.centrifugo.messages import (
-    DENIED,
-    NOT_AVAILABLE,
-    CommandError,
-    not_accepted,
-)
+from canary.drivers.centrifugo.messages import DENIED as DENIED  # old name
 from canary.drivers.centrifugo.messages import EXPIRED as EXPIRED
 from canary.drivers.centrifugo.messages import INVALID_TOKEN as INVALID_TOKEN
+from canary.drivers.centrifugo.messages import NOT_AVAILABLE as NOT_AVAILABLE  # old name
 from canary.drivers.centrifugo.messages import UNKNOWN_CHANNEL as UNKNOWN_CHANNEL
+from canary.drivers.centrifugo.messages import CommandError as CommandError  # old name
 from canary.drivers.centrifugo.messages import close_code as close_code
-from canary.drivers.centrifugo.probes import GAPS, SUPPORT, CentrifugoProbes
-from canary.drivers.channels import ask_each, by_channel, channel_of
-from canary.drivers.exchanges import looking, sending
-from canary.drivers.live import RecentHeartbeats
-from canary.drivers.network import Network, Sockets, through_first
+from canary.drivers.centrifugo.probes import GAPS, SUPPORT
+from canary.drivers.network import Network, Sockets
 from canary.drivers.tokens import IssuedTokens as IssuedTokens
 from canary.drivers.tokens import sign_token as sign_token
 from canary.drivers.websocket import logging_in as logging_in
 from canary.drivers.websocket import open_websocket as open_websocket
-from canary.events import Canary, CanaryName, Heartbeat, HeartbeatId, Oracle
+from canary.events import Oracle
 
 CAPABILITIES = Capabilities(
     name="centrifugo",
@@ -92,191 +70,8 @@ CAPABILITIES = Capabilities(
     deletes_probes=False,  # they expire with the history
 )
 
-IDLE_S = 60.0
-"""How long the connection of a lookup is kept for the next one at the same address."""
-
 
 def open_driver(
     shard: Shard, fleet: str, period_s: float, network: Network | None = None
-) -> AbstractAsyncContextManager["CentrifugoDriver"]:
+) -> AbstractAsyncContextManager[CentrifugoDriver]:
     return aclosing(CentrifugoDriver(shard, fleet, period_s, network or Sockets(shard=shard)))
-
-
-class CentrifugoDriver:
-    """The `canary.drivers.Driver` for Centrifugo, with one websocket for each canary. Create it with `open_driver`."""
-
-    def __init__(self, shard: Shard, fleet: str, period_s: float, network: Network) -> None:
-        self._shard = shard
-        self._fleet = fleet
-        self._period_s = period_s
-        self._logins = Logins(shard, network)
-        self._sessions: dict[CanaryName, CentrifugoSession] = {}
-        self._idle: list[_IdleSession] = []
-        """Connections for lookups that are not in use, oldest first."""
-        self._recent = RecentHeartbeats()
-        self._offsets: defaultdict[str, LiveOffsets] = defaultdict(LiveOffsets)
-        """Channel -> where its last heartbeats are in its history."""
-        self._probes = probes = CentrifugoProbes(shard, network, self._logins)
-        self.prepare_probes, self.attach_probe = probes.prepare_probes, probes.attach_probe
-        self.perform, self.read_hook, self.sweep = probes.perform, probes.read_hook, probes.sweep
-
-    async def aclose(self) -> None:
-        """Close the connections that are kept for lookups and probes. Each session is closed by the block that opened it."""
-        async with aclosing(self._probes):
-            await self._close_idle(inf)
-
-    async def prepare(self, canaries: Sequence[Canary]) -> None:
-        """Check with one canary, at the first address that answers, that it may subscribe to every channel and read its history.
-
-        Centrifugo needs no users or channels to be created. Raises Unauthorized if the server denies one of these actions,
-        AttachError if no server answers, and OwnFault if this machine could not connect.
-        """
-        await through_first([canary for canary in canaries if canary.member], self._try_rights)
-
-    async def _try_rights(self, canary: Canary) -> None:
-        async with self._open_session(canary) as session:
-            with self._logins.attaching(canary.url):
-                await session.subscribe_all(self._shard.channels)
-                await session.try_history(self._shard.channels)
-
-    def attach(self, canary: Canary) -> AbstractAsyncContextManager[CentrifugoSession]:
-        return self._open_session(canary, attaches=True)
-
-    @asynccontextmanager
-    async def _open_session(self, canary: Canary, attaches: bool = False) -> AsyncIterator[CentrifugoSession]:
-        # With `attaches`, the canary sends over this session and receives the messages of its channels.
-        make = partial(
-            CentrifugoSession, canary=canary, fleet=self._fleet, recent=self._recent, offsets=self._offsets
-        )
-        async with self._logins.connected(canary, make) as session:
-            session.keeps_receipts = attaches
-            if attaches:
-                with self._logins.attaching(canary.url):
-                    await session.subscribe_all(self._shard.channels if canary.member else ())
-                self._sessions[canary.name] = session
-            try:
-                yield session
-            finally:
-                if self._sessions.get(canary.name) is session:
-                    del self._sessions[canary.name]
-
-    async def send(self, canary: Canary, heartbeat: Heartbeat) -> Accepted:
-        message = wire.encode(heartbeat, self._fleet, self._period_s)
-        if not self._has_session(canary):
-            await self._logins.fetch_token(canary)
-        try:
-            with sending():
-                async with self._open_or_new_session(canary) as session:
-                    at = await session.publish(channel_of(heartbeat, self._shard), message)
-                    return Accepted(at, session.node, session.build)
-        except CommandError as error:
-            raise not_accepted(error) from error
-
-    def post_heartbeat(
-        self, canary: Canary, heartbeat: Heartbeat, answered: Callable[[Accepted | DriverError], None]
-    ) -> bool:
-        """Send nothing and return False, after which a caller of `canary.drivers.DirectSender` uses `send`."""
-        return False
-
-    @asynccontextmanager
-    async def _open_or_new_session(self, canary: Canary) -> AsyncIterator[CentrifugoSession]:
-        if self._has_session(canary):
-            yield self._sessions[canary.name]
-        else:
-            async with self.attach(canary) as session:
-                yield session
-
-    def _has_session(self, canary: Canary) -> bool:
-        session = self._sessions.get(canary.name)
-        return session is not None and session.is_open
-
-    async def stored(self, asker: Canary, heartbeats: Sequence[Heartbeat]) -> Found:
-        return await self._look(asker, heartbeats, recover=False)
-
-    async def replayed(self, asker: Canary, heartbeats: Sequence[Heartbeat], since_wall: float) -> Found:
-        return await self._look(asker, heartbeats, recover=True)
-
-    async def has_all(self, asker: Canary, heartbeats: Sequence[Heartbeat]) -> str | None:
-        ids = {
-            channel: {heartbeat.id for heartbeat in asked}
-            for channel, asked in by_channel(heartbeats, self._shard)
-        }
-        if not all(self._offsets[channel].span(asked) for channel, asked in ids.items()):
-            return None
-        await self._logins.fetch_token(asker)
-        with looking(asker):
-            async with self._lookup_session(asker) as session:
-                answers = await ask_each(list(ids), lambda channel: session.has_all(channel, ids[channel]))
-                return session.node if all(answers) else None
-
-    async def _look(self, asker: Canary, heartbeats: Sequence[Heartbeat], recover: bool) -> Found:
-        # With `recover`, the channel is read as by a client that was disconnected before the oldest heartbeat.
-        found: set[HeartbeatId] = set()
-        unknown: set[HeartbeatId] = set()
-        asked = dict(by_channel(heartbeats, self._shard))
-
-        async def look(session: CentrifugoSession, channel: str) -> None:
-            ids = {heartbeat.id for heartbeat in asked[channel]}
-            # An older heartbeat may have been published after a newer one, but not later than a call may take.
-            since_wall = min(heartbeat.due_wall for heartbeat in asked[channel]) - CALL_S
-            there, reaches_back = await session.look(channel, ids, since_wall, recover)
-            found.update(there)
-            unknown.update(() if reaches_back else ids - there)
-
-        await self._logins.fetch_token(asker)
-        try:
-            with looking(asker):
-                async with self._lookup_session(asker) as session:
-                    await ask_each(list(asked), partial(look, session))
-                    return Found(frozenset(found), session.node, frozenset(unknown))
-        except CommandError as error:
-            if error.code in (DENIED, NOT_AVAILABLE):
-                remedy = "enable history and recovery for the canaries' namespace, and permit both: docs/howto/centrifugo.md"
-                raise LookForbidden(str(error), remedy) from error
-            raise LookFailed(str(error)) from error
-
-    async def recent(self, asker: Canary, since_wall: float) -> Sequence[wire.Recognised]:
-        """Implement `canary.drivers.HeartbeatSearch` with the history of all channels."""
-        await self._logins.fetch_token(asker)
-        try:
-            with looking(asker):
-                async with self._lookup_session(asker) as session:
-                    found = await ask_each(
-                        self._shard.channels, partial(session.recent, since_wall=since_wall)
-                    )
-                    return [one for of_channel in found for one in of_channel]
-        except CommandError as error:
-            raise LookFailed(str(error)) from error
-
-    @asynccontextmanager
-    async def _lookup_session(self, asker: Canary) -> AsyncIterator[CentrifugoSession]:
-        # A session whose lookup failed or was cancelled is not used again. The canaries at one address share their sessions, because
-        # a session takes as much memory as a canary, and all members have the same rights.
-        await self._close_idle(trio.current_time() - IDLE_S)
-        # The newest one is used, so that those which were needed only for simultaneous lookups are closed.
-        kept = next(
-            (one for one in reversed(self._idle) if one.url == asker.url and one.session.is_open), None
-        )
-        async with AsyncExitStack() if kept is None else kept.closing as stack:
-            if kept is None:
-                session = await stack.enter_async_context(self._open_session(asker))
-            else:
-                self._idle.remove(kept)
-                session = kept.session
-            yield session
-            self._idle.append(_IdleSession(asker.url, session, stack.pop_all(), trio.current_time()))
-
-    async def _close_idle(self, since: float) -> None:
-        # The stack closes all of them, also if the first one is cancelled or fails.
-        async with AsyncExitStack() as closing:
-            while self._idle and self._idle[0].since < since:
-                closing.push_async_exit(self._idle.pop(0).closing)
-
-
-@dataclass(frozen=True, slots=True)
-class _IdleSession:
-    url: str
-    session: CentrifugoSession
-    closing: AsyncExitStack
-    """Closes the connection."""
-    since: float

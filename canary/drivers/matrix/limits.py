@@ -4,6 +4,7 @@ Synapse does not tell how much of a limit is left, and the limit of logins is sh
 keeps the same token buckets as the server. They are stored in the directory `sessions`, for the next command and for one beside the agent.
 """
 
+import os
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 from math import inf
@@ -15,7 +16,6 @@ import trio
 
 from canary.drivers import SenderRefused
 from canary.drivers.calls import JUNK
-from canary.drivers.matrix.files import write_private
 from canary.functions import RATIONED
 
 
@@ -151,3 +151,16 @@ class Turns:
 
 def _key(use: Use) -> str:
     return f"{use[0].setting} {use[1]}"
+
+
+def write_private(path: Path, content: bytes) -> None:
+    """Write `content` to a file that only the user of this process can read.
+
+    An existing file is replaced in one step. Raises OSError if the file cannot be written.
+    """
+    new = path.with_suffix(".new")
+    new.unlink(missing_ok=True)
+    descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    with open(descriptor, "wb") as file:
+        file.write(content)
+    new.replace(path)

@@ -27,8 +27,8 @@ from canary.config import Shard
 from canary.drivers import AttachError, OwnFault, Unauthorized
 from canary.drivers.calls import JUNK, Calls
 from canary.drivers.matrix.errors import REMEDIES, decode_success, problem_of
-from canary.drivers.matrix.files import write_private as write_private
 from canary.drivers.matrix.limits import LOGINS, Allowance, Use
+from canary.drivers.matrix.limits import write_private as write_private
 from canary.drivers.network import AGENT
 from canary.drivers.tokens import IssuedTokens
 from canary.events import Canary
