@@ -2,7 +2,7 @@
 
 0  healthy, or the result is as expected          2  usage or configuration error
 1  failing, or the result is not as expected      3  inconclusive: too little could be measured
-                                                  4  slower than a limit that an option sets
+70 a bug in canary                                4  slower than a limit that an option sets
 """
 
 import atexit
@@ -96,5 +96,11 @@ def main() -> None:
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors="backslashreplace")
     ignore_invalid_numbers(os.environ, lambda line: click.echo(f"canary: {line}", err=True))
-    with exit_if_output_is_lost():  # of --help
-        cli()
+    try:
+        with exit_if_output_is_lost():  # of --help
+            cli()
+    except (Exception, BaseExceptionGroup) as error:  # noqa: BLE001 - any error that gets here is a bug
+        from canary.cli.bug_report import BUG_EXIT_CODE, print_bug_report  # here because it loads trio
+
+        print_bug_report(error)
+        sys.exit(BUG_EXIT_CODE)

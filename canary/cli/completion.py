@@ -52,7 +52,7 @@ def _names(context: click.Context, table: str, incomplete: str) -> list[str]:
     # The configuration is the file that the option --config names, or regions.toml.
     import tomllib
 
-    from canary.cli.encoding import read_text
+    from canary.loading.encoding import read_text
 
     path = Path(context.params.get("config_path") or "regions.toml")
     try:

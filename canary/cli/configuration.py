@@ -1,4 +1,4 @@
-"""Loads the configuration and the plan that a command uses."""
+"""Loads the plan that a command uses, or the addresses of the agents, and ends the command if the configuration has errors."""
 
 import os
 import ssl
@@ -8,13 +8,9 @@ from pathlib import Path
 from random import Random
 
 from canary.cli.console import exit_on_error
-from canary.cli.encoding import file_reader, read_text
-from canary.config import Config, ConfigError, Destination, Problem, listen_address, parse, parse_agent
-from canary.drivers.net.tls import warn_once
-from canary.drivers.network import is_confidential
-from canary.drivers.plugins import Drivers
+from canary.config import Config, listen_address, parse_agent
 from canary.errors import UserError
-from canary.outputs.alerts.receivers import RECEIVERS
+from canary.loading.config_file import load_config, read_config_text
 from canary.plan import Plan, make_plan
 
 
@@ -37,35 +33,6 @@ def load_plan(
         return make_plan(config, Random(seed), regions, outsiders, instance)
 
 
-def load_config(
-    config_path: str, read_secret: Callable[[str], str] | None = None, alerts: bool = False
-) -> Config:
-    """Read a configuration file. Raises ConfigError if it is not valid.
-
-    `read_secret` returns the content of a secret file for its path as written; by default the path is relative to the
-    configuration's folder. Without `alerts`, the section `[alerts]` is ignored, so that its secrets need not be available.
-    """
-    path = Path(config_path)
-    text = _read(path)
-    read = read_secret or file_reader(path.parent)
-    config = parse(text, os.environ, read, Drivers(), alerts, str(path.parent.absolute()), RECEIVERS)
-    for destination in config.alerts.destinations:
-        _warn_of_eavesdroppers(destination)
-    return config
-
-
-def _warn_of_eavesdroppers(destination: Destination) -> None:
-    # Plain HTTP is usual inside a cluster for a collector (the example `http://collector:4318` of OpenTelemetry's
-    # `specification/protocol/exporter.md`) and for an Alertmanager (the default of `scheme` in Prometheus), but not with a token.
-    if destination.kind == "alertmanager" and destination.secret is None:
-        return
-    urls = (url.reveal() for url in destination.urls)  # those of Apprise have schemes of their own
-    if any(url.lower().startswith("http:") and not is_confidential(url) for url in urls):
-        warn_once(
-            f"alerts.{destination.name}: its URL has no TLS, so an eavesdropper can read what is sent there; use https://"
-        )
-
-
 def agent_addresses(config_path: str) -> list[str]:
     """Return the URLs in `[agent] peers` of a configuration, or else that of `[metrics] listen`, or else an empty list.
 
@@ -83,7 +50,7 @@ def configured_agents(config_path: str) -> tuple[list[str], ssl.SSLContext | Non
 
     path = Path(config_path)
     with exit_on_error(config_path):
-        agent, metrics = parse_agent(_read(path), os.environ, str(path.parent.absolute()))
+        agent, metrics = parse_agent(read_config_text(path), os.environ, str(path.parent.absolute()))
         web_config = Path(metrics.web_config_file)
         if agent.peers or not metrics.listen:
             with suppress(UserError):  # this may be a machine without an agent and its files
@@ -94,13 +61,7 @@ def configured_agents(config_path: str) -> tuple[list[str], ssl.SSLContext | Non
         tls = trusting(certificate, is_only=True) if certificate else None
     host, port = listen_address(metrics.listen)
     host = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1"}.get(host, host)
-    return [f"{'https' if tls else 'http'}://{f'[{host}]' if ':' in host else host}:{port}"], tls
-
-
-def _read(path: Path) -> str:
-    try:
-        return read_text(path)
-    except (OSError, ValueError) as error:
-        reason = getattr(error, "strerror", None) or str(error)
-        remedy = "give another with --config, or create one: canary init"
-        raise ConfigError([Problem("", None, f"cannot be read: {reason}; {remedy}")]) from None
+    if ":" in host:
+        host = f"[{host}]"
+    scheme = "https" if tls else "http"
+    return [f"{scheme}://{host}:{port}"], tls

@@ -11,7 +11,8 @@ from typing import Any, NoReturn, TypeVar
 import msgspec
 from rich.console import Console
 
-from canary.errors import UserError
+from canary.cli.default_files import DEFAULT_JOURNAL
+from canary.errors import UserError, innermost_errors
 from canary.outputs.console.terminal import TextConsole, wrap
 from canary.outputs.text import json_text, printable
 
@@ -78,7 +79,7 @@ def journal_words(*journals: Path) -> str:
 
     The result begins with a space. It is empty for the default file.
     """
-    if journals == (Path("canary.sqlite"),):
+    if journals == (DEFAULT_JOURNAL,):
         return ""
     return "".join(f" --journal {quote(str(path))}" for path in journals)
 
@@ -121,7 +122,7 @@ def exit_on_error(config_path: str = "") -> Iterator[None]:
     """Run the `with` block. If it raises a UserError, print the error and exit.
 
     The exit code is 2 if the user can correct the error, and 3 if not. After Ctrl-C, it is 130. Any other exception is
-    a bug and is raised with its traceback. `config_path` is printed before each configuration error.
+    a bug, and passes. `config_path` is printed before each configuration error.
     """
     try:
         yield
@@ -131,14 +132,7 @@ def exit_on_error(config_path: str = "") -> Iterator[None]:
         _, unknown = group.split(KNOWN_ERRORS)
         if unknown is not None:
             raise
-        _print_and_exit(_flattened(group), config_path)
-
-
-def _flattened(group: BaseExceptionGroup[BaseException]) -> list[BaseException]:
-    leaves: list[BaseException] = []
-    for error in group.exceptions:
-        leaves += _flattened(error) if isinstance(error, BaseExceptionGroup) else [error]
-    return leaves
+        _print_and_exit(innermost_errors(group), config_path)
 
 
 def _print_and_exit(errors: Sequence[BaseException], config_path: str) -> NoReturn:

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any
 
 from canary.cli.console import exit_with
-from canary.cli.encoding import read_text
-from canary.cli.options import DEFAULT_CONFIG, DEFAULT_JOURNAL
+from canary.cli.default_files import DEFAULT_CONFIG, DEFAULT_JOURNAL
 from canary.config.variables import expand
+from canary.loading.encoding import read_text
 
 SIDE_FILES = ("-wal", "-shm", "-journal", ".sent", ".lock")
 """The endings of the files that SQLite and the agent keep beside a journal."""

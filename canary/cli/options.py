@@ -9,13 +9,12 @@ from typing import Any
 import click
 
 from canary.cli.completion import shard_names
+from canary.cli.default_files import DEFAULT_CONFIG, DEFAULT_JOURNAL
 from canary.functions import FUNCTIONS, TEXT
 
 PACKAGE = Path(__file__).parent.parent
 SHIPPED_FILES = PACKAGE if (PACKAGE / "scenarios").is_dir() else PACKAGE.parent
 """Folder with the shipped scenarios and the example configuration: the package in a wheel, the repository in a clone."""
-
-DEFAULT_CONFIG, DEFAULT_JOURNAL = "regions.toml", Path("canary.sqlite")
 
 Command = Callable[..., None]
 

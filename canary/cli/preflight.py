@@ -2,22 +2,21 @@
 
 import errno
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from pathlib import Path
+from typing import cast
 
 import trio
 
+from canary.api.spot_check import without_used_listener as without_used_listener  # old name
 from canary.config import Config, listen_address
 from canary.drivers import AttachError, Driver, DriverError, Unauthorized, WrongProtocol
 from canary.drivers.network import Network
 from canary.drivers.plugins import Drivers
-from canary.errors import UserError
+from canary.errors import UserError, innermost_errors
 from canary.events import Canary
-from canary.http.server import listening_socket
 from canary.outputs.web.http_server import EndpointError, bind
 from canary.outputs.web.web_config import read_web_config
 from canary.plan import Plan
-from canary.probe_plan import ProbeGroup
 
 RELOAD_CONNECT_S = 20.0
 """The time limit for trying a shard before a reload. systemd waits 90 s for the end of a reload."""
@@ -45,35 +44,14 @@ def check_listen(config: Config) -> str:
         if listen:
             bind(listen).close()
     except EndpointError as error:
-        port, number = listen_address(listen).port, getattr(error.__cause__, "errno", None)
-        if number == errno.EADDRINUSE:
+        port = listen_address(listen).port
+        cause = getattr(error.__cause__, "errno", None)
+        if cause == errno.EADDRINUSE:
             return f"Port {port} is in use. A running agent can reload this file; another one needs --listen."
-        if number == errno.EACCES:
+        if cause == errno.EACCES:
             return f"This user may not listen on port {port}. The agent needs that permission, or a port from 1024 on."
         raise
     return ""
-
-
-def without_used_listener(plan: Plan) -> Plan:
-    """Return the plan of a spot check or gate, which leaves out push and webhooks if their address `[probes] listen` is in use.
-
-    A running agent has the address then, and probes them. They are marked as not quick, so that the result names them as not checked.
-    """
-
-    def needs_listener(group: ProbeGroup) -> bool:
-        return plan.config.shard(group.shard).driver.functions[group.function.name].needs_listener
-
-    try:
-        if any(map(needs_listener, plan.probes)):
-            listening_socket(*listen_address(plan.config.probes.listen)).close()
-    except OSError as error:
-        if error.errno == errno.EADDRINUSE:
-            probes = (
-                replace(one, function=replace(one.function, quick=False)) if needs_listener(one) else one
-                for one in plan.probes
-            )
-            return replace(plan, probes=tuple(probes))
-    return plan
 
 
 async def check_changed_shards(plan: Plan, running: Plan, network: Network) -> None:
@@ -87,19 +65,19 @@ async def check_changed_shards(plan: Plan, running: Plan, network: Network) -> N
 
     async def check(shard: str) -> None:
         failed = await try_shard(plan, shard, network, RELOAD_CONNECT_S)
-        known = {canary.url for canary in _canaries(running, shard)}
+        known_urls = {canary.url for canary in _canaries(running, shard)}
         is_down = failed.keys() == {canary.url for canary in _canaries(plan, shard)}
         for url, error in failed.items():
             if isinstance(error, Unauthorized | WrongProtocol):
                 raise ShardRefused(f"shard {shard}: {error}")
-            if is_down or url not in known:
+            if is_down or url not in known_urls:
                 remedy = "correct its settings, or restart the agent to use them untried"
                 raise ShardRefused(f"shard {shard}: {error}; {remedy}")
 
     async with trio.open_nursery() as nursery:
         for shard in (load.shard for load in plan.loads):
-            is_same = _canaries(plan, shard) == _canaries(running, shard)
-            if not (is_same and plan.config.shard(shard) == running.config.shard(shard)):
+            has_other_canaries = _canaries(plan, shard) != _canaries(running, shard)
+            if has_other_canaries or plan.config.shard(shard) != running.config.shard(shard):
                 nursery.start_soon(check, shard)
 
 
@@ -108,10 +86,12 @@ async def try_shard(plan: Plan, shard: str, network: Network, within_s: float) -
 
     Returns the error of each address that failed. Raises UserError if the shard's proxy or TLS files cannot be used.
     """
-    config, canaries = plan.config, _canaries(plan, shard)
-    doors = {canary.url: canary for canary in canaries if canary.member}
+    config = plan.config
+    canary_by_url = {canary.url: canary for canary in _canaries(plan, shard) if canary.member}
+    # Each address counts as timed out until its attempt has ended.
     failed: dict[str, DriverError] = {
-        url: AttachError(f"{url} did not complete the connection within {within_s:g} s") for url in doors
+        url: AttachError(f"{url} did not complete the connection within {within_s:g} s")
+        for url in canary_by_url
     }
 
     async def attach(driver: Driver, canary: Canary) -> None:
@@ -119,7 +99,7 @@ async def try_shard(plan: Plan, shard: str, network: Network, within_s: float) -
             async with driver.attach(canary):
                 del failed[canary.url]
         except* DriverError as errors:
-            failed[canary.url] = _first(errors)
+            failed[canary.url] = cast(DriverError, innermost_errors(errors)[0])
 
     async with Drivers().open(
         config.shard(shard), config.fleet, config.heartbeat.period_s, network
@@ -128,17 +108,12 @@ async def try_shard(plan: Plan, shard: str, network: Network, within_s: float) -
             try:
                 await driver.prepare(plan.to_prepare(shard))
             except DriverError as error:
-                return dict.fromkeys(doors, error)
+                return dict.fromkeys(canary_by_url, error)
             async with trio.open_nursery() as nursery:
-                for canary in doors.values():
+                for canary in canary_by_url.values():
                     nursery.start_soon(attach, driver, canary)
     return failed
 
 
 def _canaries(plan: Plan, shard: str) -> Sequence[Canary]:
     return [canary for canary in plan.canaries if canary.shard == shard]
-
-
-def _first(errors: BaseExceptionGroup[DriverError]) -> DriverError:
-    first = errors.exceptions[0]
-    return _first(first) if isinstance(first, BaseExceptionGroup) else first

@@ -3,7 +3,7 @@
 import errno
 import os
 import sys
-from collections.abc import AsyncIterable, Collection
+from collections.abc import AsyncIterable, AsyncIterator, Collection
 from functools import partial
 from pathlib import Path
 
@@ -11,6 +11,7 @@ import trio
 
 from canary.agent import View
 from canary.cli.console import can_redraw, say, trace_command, write
+from canary.cli.default_files import DEFAULT_JOURNAL
 from canary.events import EVENT_NAMES, Event
 from canary.outputs.console.changes import CHANGES, write_changes
 from canary.outputs.console.screen import run_screen
@@ -18,13 +19,14 @@ from canary.outputs.feed import SelectiveView
 from canary.outputs.log.lines import TICKS, UNLOGGED, LogBuilder, LogEntry, run_lines, write_log
 from canary.outputs.traces.view import CollectorState
 from canary.plan import Plan
+from canary.supervision import isolated, keep_running
 
 
 def view_of(
     plan: Plan,
     offset_s: float,
     as_json: bool,
-    journal: Path = Path("canary.sqlite"),
+    journal: Path = DEFAULT_JOURNAL,
     steps: Collection[LogEntry] = (),
 ) -> View:
     """Return the view of an agent's events: a live screen on a terminal, otherwise lines of text; with `as_json`, lines of JSON.
@@ -33,30 +35,32 @@ def view_of(
     commands that the output suggests. `steps` are log entries from outside the agent, which the live screen shows among its
     own; entries may be added while it is shown.
     """
-    collector, view = CollectorState(journal), plan.config.traces.view
+    collector = CollectorState(journal)
+    trace_view = plan.config.traces.view
     command = trace_command(journal)
-    if can_redraw() and not as_json:
-        screen = partial(
-            run_screen,
-            fleet=plan.config.fleet,
-            wall_offset_s=offset_s,
-            trace_view=view,
-            trace_command=command,
-            steps=steps,
-            has_collector=lambda: collector.accepts,
-            probes=plan.probes,
-        )
-        return partial(_with_collector, partial(_while_open, screen), collector)
     write_lines = LineWriter().write
     if as_json:
         return partial(
-            _while_open, partial(run_lines, write=write_lines, as_json=True, wall_offset_s=offset_s)
+            _keep_showing, partial(run_lines, write=write_lines, as_json=True, wall_offset_s=offset_s)
         )
-    log = LogBuilder(offset_s, view, command, lambda: collector.accepts)
-    lines = partial(_while_open, partial(write_log, log=log, write=write_lines))
-    lines = partial(_with_collector, lines, collector)
-    needs = dict.fromkeys(EVENT_NAMES.keys() - UNLOGGED | TICKS, log.needs)
-    return SelectiveView(lines, needs, skips_successes=True)
+    log = LogBuilder(offset_s, trace_view, command, lambda: collector.accepts)
+    lines = partial(write_log, log=log, write=write_lines)
+    if not can_redraw():
+        view = partial(_with_collector, partial(_keep_showing, lines), collector)
+        needs = dict.fromkeys(EVENT_NAMES.keys() - UNLOGGED | TICKS, log.needs)
+        return SelectiveView(view, needs, skips_successes=True)
+    screen = partial(
+        run_screen,
+        fleet=plan.config.fleet,
+        wall_offset_s=offset_s,
+        trace_view=trace_view,
+        trace_command=command,
+        steps=steps,
+        has_collector=lambda: collector.accepts,
+        probes=plan.probes,
+    )
+    # A new screen would lack the open incidents and look healthy. Lines show only what happens from then on.
+    return partial(_with_collector, partial(_keep_showing, screen, after_bug=lines), collector)
 
 
 def changes_view(offset_s: float) -> View:
@@ -65,7 +69,7 @@ def changes_view(offset_s: float) -> View:
     `offset_s` is Unix time minus the agent's monotonic time, in seconds.
     """
     lines = partial(write_changes, write=LineWriter().write, wall_offset_s=offset_s)
-    return SelectiveView(partial(_while_open, lines), dict.fromkeys(CHANGES, lambda _: True))
+    return SelectiveView(partial(_keep_showing, lines), dict.fromkeys(CHANGES, lambda _: True))
 
 
 class LineWriter:
@@ -90,9 +94,40 @@ class LineWriter:
 
 async def _with_collector(view: View, collector: CollectorState, events: AsyncIterable[Event]) -> None:
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(collector.keep_reading)
+        nursery.start_soon(keep_running, "console", collector.keep_reading)
         await view(events)
         nursery.cancel_scope.cancel()
+
+
+async def _keep_showing(view: View, events: AsyncIterable[Event], after_bug: View | None = None) -> None:
+    """Pass all events to `view`. After a bug in it, pass the remaining ones to `after_bug`, or to `view` again.
+
+    The next event starts the view again, not a timer. During a backoff the events would pile up, and delay the end of the agent.
+    """
+    remaining = aiter(events)
+    with isolated("console"):
+        await _while_open(view, remaining)
+        return
+    async for event in remaining:
+        with isolated("console"):
+            await _while_open(after_bug or view, _Resumed(event, remaining))
+            return
+
+
+class _Resumed:
+    """An iterator of one event that was read already, and of the events after it."""
+
+    def __init__(self, first: Event, remaining: AsyncIterator[Event]) -> None:
+        self._unread = [first]
+        self._remaining = remaining
+
+    def __aiter__(self) -> "_Resumed":
+        return self
+
+    async def __anext__(self) -> Event:
+        if self._unread:
+            return self._unread.pop()
+        return await anext(self._remaining)
 
 
 async def _while_open(view: View, events: AsyncIterable[Event]) -> None:

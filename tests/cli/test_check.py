@@ -7,7 +7,8 @@ from random import Random
 import pytest
 from click.testing import CliRunner
 
-from canary.cli.actions.check_run import CHECK_BEATS, SpotCheck, beats_for
+from canary.api.spot_check import CHECK_BEATS, beats_for
+from canary.cli.actions.check_run import CommandCheck
 from canary.cli.actions.check_watch import _Watch
 from canary.cli.actions.journal_file import CommandJournal
 from canary.cli.check import check as check_command
@@ -36,7 +37,7 @@ async def test_the_journal_is_kept_unless_the_collector_has_all_traces(tmp_path,
     # A collector that refuses an empty request too is not taken for one that refuses the spans.
     with Collector(lambda spans: status if spans or status == 503 else 200) as collector:
         config = replace(demo_config(), traces=Traces(endpoint=collector.endpoint))
-        check = SpotCheck(
+        check = CommandCheck(
             make_plan(config, Random(1)), "canary check", export_s=1.0 if status == 503 else HANG_S
         )
         found = summarise([failed(heartbeat())], {}, None)
@@ -49,7 +50,7 @@ async def test_the_traces_of_a_slow_check_are_not_exported(tmp_path):
     file = CommandJournal(tmp_path / "journal.sqlite", is_kept=False)
     with Collector() as collector:
         config = replace(demo_config(), traces=Traces(endpoint=collector.endpoint))
-        check = SpotCheck(make_plan(config, Random(1)), "canary check")
+        check = CommandCheck(make_plan(config, Random(1)), "canary check")
         assert not await check._has_exported(file, limited(11, 0.4), [])
         assert collector.requests == []
     assert file.is_kept
@@ -60,7 +61,7 @@ async def test_a_repeated_check_keeps_only_the_journal_of_the_last_failure(tmp_p
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     kept = []
 
-    class Failing(SpotCheck):
+    class Failing(CommandCheck):
         async def run(self, journal, views=()):
             journal.path.touch()
             journal.is_kept = True
@@ -123,7 +124,7 @@ def test_a_check_has_the_settings_of_its_options_and_the_exit_code_of_its_result
         checks.append(self)
         return result, 0.1
 
-    monkeypatch.setattr(SpotCheck, "run", run)
+    monkeypatch.setattr(CommandCheck, "run", run)
     monkeypatch.setenv("EAST", "hush")
     path = tmp_path / "chat.toml"
     path.write_text(REGIONS)

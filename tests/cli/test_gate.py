@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from canary.cli.actions.gate import BUG_EXIT_CODE, _EvidenceWait, _exit_code_for_bugs, _gate_config
+from canary.cli.actions.gate import _EvidenceWait, _gate_config
 from canary.cli.options import parse_share
 from canary.config import ConfigError
 from tests.outputs.console.decisions import BAD, GOOD
@@ -32,11 +32,3 @@ def test_a_decision_waits_some_seconds_for_the_result_of_a_lost_message():
     evidence = _EvidenceWait(3.0)
     evidence.observe(failed(heartbeat(2)))
     assert evidence.is_complete(lost, 10.0)
-
-
-def test_a_bug_is_printed_and_does_not_roll_the_build_back(capsys):
-    """Python itself would end with 1, which means that the build is faulty."""
-    with pytest.raises(SystemExit) as ended, _exit_code_for_bugs():
-        raise KeyError("a bug")
-    assert ended.value.code == BUG_EXIT_CODE == 70
-    assert "KeyError: 'a bug'" in capsys.readouterr().err

@@ -13,16 +13,16 @@ import click
 import msgspec
 from click.core import ParameterSource
 
-from canary.cli.actions.check_run import SpotCheck, beats_for
+from canary.api.spot_check import beats_for, plan_check
+from canary.cli.actions.check_run import CommandCheck
 from canary.cli.actions.check_watch import watch_checks
 from canary.cli.actions.journal_file import journal_at
 from canary.cli.chat import chat_from_options, configuration_text, function_lines, parse_chat
-from canary.cli.configuration import load_plan
 from canary.cli.console import exit_on_error, output_console, print_json, run_main, write_report
-from canary.cli.preflight import without_used_listener
 from canary.events import Event
 from canary.judge.spotcheck import Health
 from canary.judge.spotcheck.latency import LatencyLimit
+from canary.loading.config_file import load_config
 from canary.outputs.console.screen import show_live
 from canary.outputs.console.spotcheck import SpotCheckView
 from canary.outputs.console.summary import Summary, diagnosis_text, junit, render_summary
@@ -76,19 +76,19 @@ def check(
             "--driver, --api-key, --secret-env, --secret-file and --set need the URL of a chat"
         )
     else:
-        plan = load_plan(config_path, regions, alter=lambda config: spot_check(config, regions, shards, only))
-        plan = plan if only else without_used_listener(plan)
+        with exit_on_error(config_path):
+            plan = plan_check(load_config(config_path), regions, shards, only)
         again = _repeat_command(regions, shards, config_path)
     again += "".join(f" --max-p{limit.percentile} {limit.limit_s * 1000:.10g}ms" for limit in limits)
     again += f" --heartbeats {heartbeats}" if heartbeats else ""
     again += f" --only {','.join(only)}" if only else ""
-    found = SpotCheck(plan, again, heartbeats or beats_for(plan, limits), limits)
+    command_check = CommandCheck(plan, again, heartbeats or beats_for(plan, limits), limits)
     if frames:
         click.get_current_context().with_resource(_printing_frames(plan))
     if watch:
-        health = run_main(partial(watch_checks, found, as_json))
+        health = run_main(partial(watch_checks, command_check, as_json))
         sys.exit(INTERRUPTED_CODE if health is None else health.value)
-    summary = _check_once(found, journal, junit_path, quiet, as_json)
+    summary = _check_once(command_check, journal, junit_path, quiet, as_json)
     sys.exit(INTERRUPTED_CODE if summary.interrupted else summary.health.value)
 
 
@@ -108,7 +108,7 @@ def _printing_frames(plan: Plan) -> Iterator[None]:
 
 
 def _check_once(
-    check: SpotCheck, journal: Path | None, junit_path: Path | None, quiet: bool, as_json: bool
+    check: CommandCheck, journal: Path | None, junit_path: Path | None, quiet: bool, as_json: bool
 ) -> Summary:
     """Run the spot check once, print its summary, and return it.
 

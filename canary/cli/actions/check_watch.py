@@ -12,7 +12,7 @@ import trio
 from rich.console import Group, RenderableType
 from rich.text import Text
 
-from canary.cli.actions.check_run import SpotCheck
+from canary.cli.actions.check_run import CommandCheck
 from canary.cli.actions.journal_file import journal_at
 from canary.cli.console import can_redraw, output_console, write
 from canary.cli.signals import run_until_signal
@@ -29,7 +29,7 @@ PAUSE_S = 5.0
 """Time between two checks. Each one opens its sessions anew, and a chat may limit how often a user connects."""
 
 
-async def watch_checks(check: SpotCheck, as_json: bool) -> Health | None:
+async def watch_checks(check: CommandCheck, as_json: bool) -> Health | None:
     """Repeat the check until Ctrl-C or SIGTERM, and return the worst result, or None if no check was complete.
 
     A terminal shows one table, in which new results replace the old ones. Otherwise each result is printed as a line of text,
@@ -58,7 +58,7 @@ async def watch_checks(check: SpotCheck, as_json: bool) -> Health | None:
 class _Watch:
     """Repeats a spot check, and shows the results in a table on the terminal if `is_live` is set."""
 
-    def __init__(self, check: SpotCheck, is_live: bool) -> None:
+    def __init__(self, check: CommandCheck, is_live: bool) -> None:
         self.history = CheckHistory()
         self._check = check
         self._is_live = is_live

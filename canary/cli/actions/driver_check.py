@@ -17,9 +17,7 @@ from rich.text import Text
 
 from canary.cli.actions.function_trial import obstacle, probe_once
 from canary.cli.chat import NOT_SETTINGS, errors_name_options, likely_driver, parse_settings, split_node
-from canary.cli.configuration import load_config
 from canary.cli.console import exit_on_error, output_console, print_json, run_main, say, write_report
-from canary.cli.encoding import file_reader
 from canary.config import Config, ConfigError, Problem, Shard, parse
 from canary.conformance import (
     CHECKS,
@@ -38,6 +36,8 @@ from canary.drivers.network import Sockets
 from canary.drivers.plugins import Drivers
 from canary.functions import FUNCTIONS
 from canary.judge.spotcheck.functions import CheckedFunction, FunctionState
+from canary.loading.config_file import load_config
+from canary.loading.encoding import file_reader
 from canary.outputs.console.functions import function_text
 from canary.outputs.console.terminal import WrappedText
 from canary.outputs.junit import Case, CaseOutcome, junit_text

@@ -1,7 +1,6 @@
 """`canary gate`: decides during a rollout whether a new build delivers as well as the old. The exit code is the decision."""
 
 import sys
-import traceback
 from collections.abc import AsyncIterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
@@ -15,10 +14,11 @@ import trio
 from rich.text import Text
 
 from canary.agent import Agent, run_agent, wall_offset_s
+from canary.api.spot_check import without_used_listener
 from canary.cli.actions.journal_file import CommandJournal, journal_at
+from canary.cli.bug_report import BUG_EXIT_CODE as BUG_EXIT_CODE  # old name
 from canary.cli.configuration import load_plan
 from canary.cli.console import exit_with, print_json, run_main, say, trace_command, write_report
-from canary.cli.preflight import without_used_listener
 from canary.config import Config, ConfigError, Problem
 from canary.events import Acked, Attached, Closed, Event, HeartbeatId
 from canary.journal import JournalError, follow
@@ -29,9 +29,6 @@ from canary.outputs.console.decision import decision_text, junit, progress_text
 from canary.outputs.console.terminal import TextConsole
 from canary.outputs.text import same_line
 from canary.plan import Plan, gate_fleet
-
-BUG_EXIT_CODE = 70
-"""Exit code when the gate itself fails on a bug: EX_SOFTWARE of sysexits.h. A rollout should hold on it."""
 
 CANDIDATE_SEEN_WITHIN_S = 10.0
 """After this time without a node that runs the candidate, the gate prints a warning and continues."""
@@ -79,7 +76,7 @@ def gate(
     plan = replace(
         plan, probes=tuple(one for one in plan.probes if one.function.quick), probe_rounds=sys.maxsize
     )
-    with _exit_code_for_bugs(), _journal_or_none(journal) as file:
+    with _journal_or_none(journal) as file:
         quiet = as_json or not sys.stderr.isatty()
         decision, took_s = run_main(partial(_judge, plan, judge, timeout_s, quiet, file))
         if decision.reason in (Reason.NOT_PERMITTED, Reason.FUNCTION_OFF):
@@ -162,16 +159,6 @@ class _EvidenceWait:
             self.decided_at = now
         has_example = not self.closed.isdisjoint(decision.examples)
         return not decision.examples or has_example or now >= self.decided_at + self.wait_s
-
-
-@contextmanager
-def _exit_code_for_bugs() -> Iterator[None]:
-    # Python's own exit code for an exception would be 1, which means "roll the build back" here.
-    try:
-        yield
-    except Exception:  # noqa: BLE001 - the traceback is printed, and the rollout holds
-        traceback.print_exc()
-        sys.exit(BUG_EXIT_CODE)
 
 
 def _gate_config(

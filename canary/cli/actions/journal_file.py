@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from shutil import rmtree
 
+from canary.api.spot_check import require_new
 from canary.journal import JournalError
 
 
@@ -17,13 +18,6 @@ class CommandJournal:
     path: Path
     is_kept: bool
     """False if the file is deleted at the end."""
-
-
-def require_new(path: Path, command: str) -> Path:
-    """Return `path`. Raise JournalError if it exists, because the run could resolve the open incident of an agent."""
-    if path.exists():
-        raise JournalError(f"{path} exists already; a {command} needs a journal of its own: name a new file")
-    return path
 
 
 @contextmanager

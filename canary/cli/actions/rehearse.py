@@ -14,7 +14,6 @@ import click
 
 from canary.agent import View, wall_offset_s
 from canary.cli.catalogue import play_all, print_catalogue_score, print_faults, print_result
-from canary.cli.configuration import load_config
 from canary.cli.console import (
     can_redraw,
     exit_on_error,
@@ -24,7 +23,6 @@ from canary.cli.console import (
     run_main,
     say,
 )
-from canary.cli.encoding import read_text
 from canary.cli.inputs import refuse_overwriting
 from canary.cli.options import SHIPPED_FILES
 from canary.cli.scenarios import CATALOGUE, SCENARIOS, known_scenarios
@@ -33,6 +31,8 @@ from canary.cli.signals import run_until_signal
 from canary.cli.view import view_of
 from canary.config import Config
 from canary.judge.spotcheck import Health
+from canary.loading.config_file import load_config
+from canary.loading.encoding import read_text
 from canary.outputs.console.terminal import WrappedText
 from canary.outputs.log.lines import LogEntry, run_lines
 from canary.plan import Plan

@@ -14,7 +14,7 @@ import trio
 
 from canary.agent import Agent, wall_offset_s
 from canary.cli.actions.costs import application_lines
-from canary.cli.configuration import load_config, load_plan
+from canary.cli.configuration import load_plan
 from canary.cli.console import can_redraw, exit_on_error, journal_words, run_main, say
 from canary.cli.inputs import refuse_journal_over_input
 from canary.cli.new_secrets import with_tried_secrets
@@ -36,6 +36,7 @@ from canary.events import (
 )
 from canary.journal import JournalError, follow
 from canary.judge.spotcheck import Health
+from canary.loading.config_file import load_config
 from canary.outputs.availability import FAILED_MAX, RunningAvailability, availability_text, share_text
 from canary.outputs.functions import NAMED_MAX, incident_state
 from canary.outputs.status.agent_status import untested_texts

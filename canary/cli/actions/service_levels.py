@@ -4,12 +4,12 @@ import os
 from pathlib import Path
 
 from canary.cli.console import exit_on_error, exit_with
-from canary.cli.encoding import read_text
-from canary.cli.options import DEFAULT_CONFIG
+from canary.cli.default_files import DEFAULT_CONFIG
 from canary.config import Objectives
 from canary.config.document import parse_objectives
 from canary.config.table import suggestion
 from canary.journal.group import JournalRecords
+from canary.loading.encoding import read_text
 from canary.outputs.slo.levels import level_report
 from canary.outputs.slo.period import Period
 from canary.outputs.slo.records import LevelReport, Result

@@ -5,7 +5,7 @@ from threading import Thread
 
 import pytest
 
-from canary.cli.encoding import decode, file_reader, read_text
+from canary.loading.encoding import decode, file_reader, read_text
 
 TEXT = 'fleet = "zürich"\n# \U0001f426\n'
 

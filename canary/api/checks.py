@@ -1,34 +1,20 @@
-"""Runs a spot check from Python and returns its result, as `canary check` does without printing or exiting.
-
-from canary.api import Health, check
-
-result = check("regions.toml", shards=["us-east"], max_p95_s=0.3)
-assert result.health is Health.HEALTHY, result.diagnosis
-"""
+"""The spot check as one call, for programs."""
 
 import logging
 import os
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from random import Random
 
 import trio
 
-from canary.cli.actions.check_run import SpotCheck, beats_for
-from canary.cli.actions.journal_file import require_new
-from canary.cli.configuration import load_config
-from canary.cli.preflight import without_used_listener
+from canary.api.spot_check import SpotCheck, beats_for, plan_check, require_new
 from canary.config import Config
-from canary.errors import UserError
+from canary.errors import UserError, innermost_errors
 from canary.events import Event
-from canary.judge.spotcheck import Health
-from canary.judge.spotcheck.functions import CheckedFunction, FunctionState
 from canary.judge.spotcheck.latency import LatencyLimit
+from canary.loading.config_file import load_config
 from canary.outputs.console.summary import Summary
-from canary.plan import make_plan, spot_check
-
-__all__ = ["CheckedFunction", "FunctionState", "Health", "Summary", "UserError", "check", "check_async"]
 
 
 def check(
@@ -101,26 +87,18 @@ async def check_async(
         raise ValueError("heartbeats and latency limits must be above zero")
     path = None if journal is None else require_new(Path(journal), "check")
     loaded = config if isinstance(config, Config) else load_config(os.fspath(config))
-    plan = make_plan(
-        spot_check(loaded, _names(regions), _names(shards), _names(only)), Random(), _names(regions)
-    )
-    plan = plan if only else without_used_listener(plan)
+    plan = plan_check(loaded, _names(regions), _names(shards), _names(only))
     spot = SpotCheck(plan, "canary check", heartbeats or beats_for(plan, limits), limits)
     events: list[Event] = []
     try:
         troubles = await spot.send(events, path, logging.getLogger("canary").warning)
     except ExceptionGroup as group:
-        raise _user_error(group) or group from None
+        errors = innermost_errors(group)
+        if all(isinstance(error, UserError) for error in errors):
+            raise errors[0] from None  # several canaries raise the same one
+        raise
     return spot.summary(events, troubles, path)
 
 
 def _names(names: Sequence[str]) -> tuple[str, ...]:
     return (names,) if isinstance(names, str) else tuple(names)
-
-
-def _user_error(group: ExceptionGroup[Exception]) -> Exception | None:
-    # Returns the first error if all are for the user. Several canaries raise the same one.
-    if group.split(UserError)[1] is not None:
-        return None
-    first = group.exceptions[0]
-    return _user_error(first) if isinstance(first, ExceptionGroup) else first
