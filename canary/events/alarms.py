@@ -1,6 +1,7 @@
 """Findings that can lead to an alert: alarms of the detector, incidents, and faults of the agent itself."""
 
 from msgspec import Struct
+from msgspec.structs import force_setattr
 
 from canary.events.heartbeats import HeartbeatId, IncidentId, Route, Word
 from canary.events.verdicts import Kind
@@ -190,6 +191,22 @@ class Incident(Struct, frozen=True, gc=False):
         return self.paged_wall or (None if self.maintenance else self.opened_wall)
 
 
+class Occasion(Word):
+    """Why an incident is reported although no new observation has changed it."""
+
+    CARRIED = "carried"
+    """The agent has started, and continues an incident of its earlier run."""
+    UNPLANNED = "unplanned"
+    """The incident is resolved because the agent's new plan cannot observe its end."""
+
+
+_OCCASIONS_IN_OLD_RECORDS = {
+    "still open when the agent was started again": Occasion.CARRIED,
+    "none of its routes is in the plan any more": Occasion.UNPLANNED,
+}
+"""The records of earlier versions have a `reason` and no `occasion`. These texts stay, also if the reasons are reworded."""
+
+
 class IncidentChanged(Struct, frozen=True, gc=False):
     """The event that an incident was opened, updated or resolved.
 
@@ -200,6 +217,12 @@ class IncidentChanged(Struct, frozen=True, gc=False):
     change: Change
     reason: str
     at: float
+    occasion: Occasion | None = None
+    """None if the change follows from observations, or from the end of a maintenance."""
+
+    def __post_init__(self) -> None:
+        if self.occasion is None:
+            force_setattr(self, "occasion", _OCCASIONS_IN_OLD_RECORDS.get(self.reason))
 
 
 class Blind(Struct, frozen=True, gc=False):

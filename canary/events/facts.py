@@ -1,6 +1,7 @@
 """Facts: what the fleet observed about sends, sessions, lookups, probes and the agent itself."""
 
 from msgspec import Struct
+from msgspec.structs import force_setattr
 
 from canary.events.heartbeats import CanaryName, Heartbeat, HeartbeatId, SenderReport, Word
 
@@ -59,9 +60,25 @@ class Sent(Struct, frozen=True, gc=False):
     at: float
 
 
+class Excuse(Word):
+    """Why a heartbeat or a probe was not sent or not judged. Code reads this; the `reason` beside it is for people."""
+
+    NO_SESSION = "no-session"
+    """The sender had no session."""
+    AGENT_LATE = "agent-late"
+    """The agent could not send it in time."""
+    RATIONED = "rationed"
+    """A rate limit of the chat allows this probe only rarely. A spot check does without it."""
+    TEXT_FAILS = "text-fails"
+    """The probe failed while the shard's heartbeats failed too."""
+
+
 NO_SESSION = "no session"
 AGENT_LATE = "the agent was late"
 """Two reasons of `Skipped`."""
+
+_EXCUSES_IN_OLD_RECORDS = {"no session": Excuse.NO_SESSION, "the agent was late": Excuse.AGENT_LATE}
+"""The journals of earlier versions have a `reason` and no `cause`. These texts stay, also if the reasons are reworded."""
 
 
 class Skipped(Struct, frozen=True, gc=False):
@@ -75,6 +92,12 @@ class Skipped(Struct, frozen=True, gc=False):
     due_at: float
     at: float
     reason: str
+    cause: Excuse | None = None
+    """None for any other cause."""
+
+    def __post_init__(self) -> None:
+        if self.cause is None:
+            force_setattr(self, "cause", _EXCUSES_IN_OLD_RECORDS.get(self.reason))
 
 
 class Acked(Struct, frozen=True, gc=False):
@@ -100,6 +123,8 @@ class Refused(Struct, frozen=True, gc=False):
     excused: bool = False
     """True if the shard rejected the sender and not the message: the canary sent too often, or its access token had expired.
     The heartbeat is then no evidence against the shard."""
+    cause: Excuse | None = None
+    """Why it is excused. None for any other cause."""
 
 
 class Unanswered(Struct, frozen=True, gc=False):
@@ -214,6 +239,15 @@ BUSY_REASONS = frozenset({NO_CPU, STOOD_STILL, OWN_WORK, GARBAGE})
 """Reasons of a stall that a busy machine causes."""
 
 
+class StallCause(Word):
+    """Why the agent could not work. Code reads this; the `reason` beside it is for people."""
+
+    OVERLOAD = "overload"
+    """More data arrived than the agent could judge."""
+    BUSY = "busy"
+    """The agent got no CPU, or used it for other work."""
+
+
 class Stalled(Struct, frozen=True, gc=False):
     """The event that the agent itself could not work for `lasted_s` seconds until the time `at`.
 
@@ -223,6 +257,8 @@ class Stalled(Struct, frozen=True, gc=False):
     at: float
     lasted_s: float
     reason: str = "the agent stalled"
+    cause: StallCause | None = None
+    """None for any other cause, such as a fault of this machine's network, and in records of earlier versions."""
 
 
 class Delayed(Struct, frozen=True, gc=False):
@@ -296,7 +332,7 @@ class MaintenanceChanged(Struct, frozen=True, gc=False):
     at: float
 
 
-class Step(Struct, frozen=True, gc=False):
+class ProbeStep(Struct, frozen=True, gc=False):
     """One call that a probe made, or one event that it waited for."""
 
     name: str
@@ -312,6 +348,9 @@ class Step(Struct, frozen=True, gc=False):
     """The id of the span that the call named to the chat as its parent, 16 hex digits."""
 
 
+Step = ProbeStep  # old name
+
+
 class Excused(Struct, frozen=True, gc=False):
     """The event that nothing can be concluded from a probe for one receiver, although it was sent."""
 
@@ -319,6 +358,8 @@ class Excused(Struct, frozen=True, gc=False):
     receiver: CanaryName
     at: float
     reason: str
+    cause: Excuse | None = None
+    """None for any other cause."""
 
 
 class ProbeFact(Struct, frozen=True, gc=False):
@@ -339,7 +380,7 @@ class ProbeFact(Struct, frozen=True, gc=False):
         | Alive
         | Received
         | Excused
-        | Step
+        | ProbeStep
     )
     at: float
     probe: HeartbeatId = HeartbeatId("")

@@ -23,8 +23,6 @@ from msgspec import Struct, field
 from canary.config import Config
 from canary.events import (
     ACCEPTED,
-    AGENT_LATE,
-    NO_SESSION,
     UNKNOWN,
     Attached,
     Availability,
@@ -36,6 +34,7 @@ from canary.events import (
     Detached,
     Event,
     EventHandlers,
+    Excuse,
     Heartbeat,
     HeartbeatId,
     Labels,
@@ -341,10 +340,12 @@ class AvailabilityMeter:
     def _skip(self, event: Skipped) -> None:
         if event.sender in self._remote:
             return  # its turns stay empty
-        if event.reason == NO_SESSION:
+        if event.cause is Excuse.NO_SESSION:
             counts_as = None
-        else:  # after a refusal, the sender waits for as long as the shard has asked it to
-            counts_as = FAILED if event.reason != AGENT_LATE and event.sender in self._refused else UNWATCHED
+        elif event.cause is not Excuse.AGENT_LATE and event.sender in self._refused:
+            counts_as = FAILED  # after a refusal, the sender waits for as long as the shard has asked it to
+        else:
+            counts_as = UNWATCHED
         self._turn(event.sender, event.due_at).heartbeats[event.seq] = _Unsent(event.due_at, counts_as)
 
     def _attach(self, event: Attached) -> None:

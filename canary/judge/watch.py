@@ -51,7 +51,7 @@ from canary.judge.detector.budget import WEIGHTS
 from canary.judge.incident import Incidents
 from canary.judge.incident.maintenance import AlertHold
 from canary.judge.ledger import Ledger
-from canary.judge.ledger.calls import FUNCTIONS
+from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.ledger.remote import Acceptance, RemoteFinding, RemoteSenders
 from canary.judge.own_health.blind import Attempt, BlindDetector
 from canary.judge.renewals import EarlyRenewals
@@ -118,7 +118,7 @@ class Watch:
         self._renewals = EarlyRenewals(
             canaries,
             lambda shard: self._detector.is_suspected(shard, Kind.UNCONNECTABLE),
-            FUNCTIONS[Aspect.CONNECT].outlast * config.detection.session_down_s + config.heartbeat.period_s,
+            CALL_RULES[Aspect.CONNECT].outlast * config.detection.session_down_s + config.heartbeat.period_s,
         )
         # One stall voids the heartbeats of a whole deadline, and may void the only trials of a period.
         spoilt_s = max(config.heartbeat.deadline_s, config.heartbeat.period_s)

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from canary.events import Attached, Finding, IncidentId, Outcome, Received, Sent, Trial
 from canary.judge.batches import Batch, Completed, Deliveries, Expected, Successes, flat
 from canary.judge.detector import Detector
-from canary.judge.incident.history import RECENT_MAX, History, TrialRecord, source_of
+from canary.judge.incident.history import RECENT_MAX, TrialHistory, TrialRecord, source_of
 from canary.judge.watch import JOINED, Watch
 from canary.outputs.live import LiveState
 from canary.outputs.metrics.instruments import REACH, Measurements, Metrics
@@ -95,7 +95,7 @@ def test_the_detector_finds_the_same():
 
 
 def test_the_history_has_the_same_records():
-    one, other = History(), History()
+    one, other = TrialHistory(), TrialHistory()
     for finding in findings():
         if isinstance(finding, Deliveries | Successes):
             one.postpone_all(finding)
@@ -115,7 +115,7 @@ def place(record: TrialRecord) -> tuple[float, tuple[str, str]]:
 
 def test_the_history_forgets_the_oldest_arrivals():
     (event, *_) = [one for one in findings() if isinstance(one, Deliveries) and len(one.places) > 1]
-    history, size = History(), len(event.places)
+    history, size = TrialHistory(), len(event.places)
     for _ in range(2 * RECENT_MAX // size):
         history.postpone_all(event)
     assert RECENT_MAX <= history._deliveries.size < RECENT_MAX + size

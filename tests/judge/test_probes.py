@@ -22,6 +22,7 @@ from canary.events import (
     MaintenanceChanged,
     MaintenanceWindow,
     ProbeFact,
+    ProbeStep,
     Received,
     Refused,
     RenewalDue,
@@ -29,7 +30,6 @@ from canary.events import (
     Skipped,
     Stalled,
     Stamp,
-    Step,
     Unanswered,
 )
 from canary.functions import FUNCTIONS, TEXT
@@ -72,7 +72,7 @@ def worked(at: float = 1.0) -> list[object]:
 
 def switched_off(number: int) -> list[object]:
     name, at = HeartbeatId(f"e.probe-n1.{number}.edit"), 1 + 50.0 * number
-    step = Step("edit", PROBERS[0], at, at, "HTTP 403", remedy="permit edits")
+    step = ProbeStep("edit", PROBERS[0], at, at, "HTTP 403", remedy="permit edits")
     return [sent(at, name), ProbeFact("edit", step, at, name), Refused(name, at, "HTTP 403")]
 
 
@@ -84,7 +84,7 @@ def test_a_plan_without_probes_gets_the_judge_of_heartbeats_alone():
 
 
 def test_a_probe_that_works_is_reported_at_once_with_its_steps():
-    before, after = Step("post", PROBERS[0], 0.5, 0.9), Step("wait", PROBERS[1], 1.0, 1.3)
+    before, after = ProbeStep("post", PROBERS[0], 0.5, 0.9), ProbeStep("wait", PROBERS[1], 1.0, 1.3)
     steps = [ProbeFact("edit", step, step.at, PROBE) for step in (before, after)]
     fleet = by_hand(*worked(), *steps, until=2.0)
     (result,) = fleet.results
@@ -152,7 +152,7 @@ def test_a_read_that_is_switched_off_counts_only_if_the_function_has_worked(has_
     facts = worked() if has_worked else []
     for at in (51.0, 101.0, 151.0):
         name = HeartbeatId(f"e.probe-n1.{at:.0f}.edit")
-        step = Step("search", PROBERS[1], at, at + 1, "HTTP 403", remedy="permit searches")
+        step = ProbeStep("search", PROBERS[1], at, at + 1, "HTTP 403", remedy="permit searches")
         facts += [sent(at, name), Acked(name, at, "n1", "v1"), ProbeFact("edit", step, step.at, name)]
     fleet = by_hand(*facts, until=160.0)
     assert [one.kind for one in fleet.opened] == [Kind.REJECTED] * has_worked

@@ -24,6 +24,7 @@ A candidate that loses nothing must also be as fast as the baseline (`canary.jud
 and lookups must work (`canary.judge.gate.calls`). So must the functions that the shards list (`canary.judge.gate.functions`).
 """
 
+from canary.events import UNKNOWN
 from canary.judge.gate.decision import ANSWERS, Coverage, Decision, GateAnswer, Reason, stratum_text
 from canary.judge.gate.evidence import Stratum
 from canary.judge.gate.gate import (
@@ -50,6 +51,7 @@ __all__ = [
     "POLL_S",  # old name
     "SESSIONS_WEIGHT",  # old name
     "SESSION_ENDS_TOLERATED",  # old name
+    "UNKNOWN",  # old name
     "Coverage",
     "Decision",
     "Gate",

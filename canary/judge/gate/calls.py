@@ -21,7 +21,7 @@ FAILURES_EXPECTED = 5.0
 """The baseline counts as sound once it would have had this many failures at the candidate's rate. It has none in under 1 % of such cases."""
 
 
-class Call(Enum):
+class CallKind(Enum):
     """A kind of call. The value is its name for people."""
 
     CONNECT = "new sessions"
@@ -31,11 +31,14 @@ class Call(Enum):
     """Fails if the answer lacks the message."""
 
 
+Call = CallKind  # old name
+
+
 @dataclass(frozen=True, slots=True)
 class ComparedCalls:
     """How many calls of one kind failed on the candidate, and on the baseline builds."""
 
-    call: Call
+    call: CallKind
     failed: Rate
     failed_beside: Rate
     error: str

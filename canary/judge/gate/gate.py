@@ -28,7 +28,7 @@ from canary.events import (
     Verdict,
 )
 from canary.judge.detector.rounds import EXCUSED, EXPECTED, OVERDUE
-from canary.judge.gate.calls import Call, CallTest, ComparedCalls
+from canary.judge.gate.calls import CallKind, CallTest, ComparedCalls
 from canary.judge.gate.decision import ANSWERS, Coverage, Decision, Reason, stratum_text
 from canary.judge.gate.evidence import (
     BOUND,
@@ -142,7 +142,7 @@ class Gate:
         self._baseline_sessions = LossTest(LossRange(SESSION_ENDS_TOLERATED, excluded_loss))
         self._latency_tolerance_ms = round(1000 * latency_tolerance_s, 3)
         self._latencies = LatencyComparison(latency_tolerance_s, heartbeats.period_s)
-        self._calls = {call: (CallTest(), CallTest()) for call in Call}
+        self._calls = {call: (CallTest(), CallTest()) for call in CallKind}
         """On the candidate, and on the baseline."""
         self._functions = FunctionComparison(candidate, self._is_judged, probes)
         self._has_probes = bool(probes)
@@ -182,7 +182,7 @@ class Gate:
                 )
             case Attached():
                 self._sessions[event.canary] = event
-                self._observe_call(Call.CONNECT, (event.build,), event.at)
+                self._observe_call(CallKind.CONNECT, (event.build,), event.at)
             case Detached() if session := self._sessions.pop(event.canary, None):
                 if not event.bug:
                     self._observe_session_end(session, event.at)
@@ -193,7 +193,7 @@ class Gate:
             case Trial(aspect=Aspect.LOOK):
                 builds = event.labels.sender.build, event.labels.receiver.build
                 self._observe_call(
-                    Call.LOOK, builds, event.at, KIND_TEXTS[event.failed] if event.failed else ""
+                    CallKind.LOOK, builds, event.at, KIND_TEXTS[event.failed] if event.failed else ""
                 )
             case Probed():
                 self._functions.add(event)
@@ -291,16 +291,16 @@ class Gate:
         # A node without any session may be restarting, and its build is unknown.
         node = self._nodes.get(event.canary)
         if builds := [session.build for session in self._sessions.values() if session.node == node]:
-            self._observe_call(Call.CONNECT, builds, event.at, event.reason)
+            self._observe_call(CallKind.CONNECT, builds, event.at, event.reason)
 
     def _observe_tried(self, event: Tried, build: str) -> None:
-        call = Call.READ if event.aspect is Aspect.READ else Call.CONNECT
-        is_counted = call is Call.CONNECT and not event.error  # by its `Attached`
+        call = CallKind.READ if event.aspect is Aspect.READ else CallKind.CONNECT
+        is_counted = call is CallKind.CONNECT and not event.error  # by its `Attached`
         if not is_counted and event.began_at > self._stalled_at:
             self._observe_call(call, (build,), event.at, event.error, event.remedy)
 
     def _observe_call(
-        self, call: Call, builds: Sequence[str], at: float, error: str = "", remedy: str = ""
+        self, call: CallKind, builds: Sequence[str], at: float, error: str = "", remedy: str = ""
     ) -> None:
         own, beside = self._calls[call]
         if all(map(self._is_judged, builds)):
@@ -444,9 +444,9 @@ class Gate:
     def _evidence_slower(self) -> float:
         return sum(test.evidence_against for test in self._latencies.tests.values()) / STRATA_MAX
 
-    def _failing_calls(self) -> Call | None:
+    def _failing_calls(self) -> CallKind | None:
         for call, (own, _) in self._calls.items():
-            if own.rate.missed and own.evidence >= len(Call) * BOUND:
+            if own.rate.missed and own.evidence >= len(CallKind) * BOUND:
                 return call
         return None
 
@@ -612,7 +612,7 @@ class Gate:
             return f"{self._calls_text(call)}, and others on the baseline builds: check what all builds have in common"
         return self._calls_text(call)
 
-    def _calls_text(self, call: Call) -> str:
+    def _calls_text(self, call: CallKind) -> str:
         own, _ = self._calls[call]
         return f"{own.rate.missed} of {own.rate.total} {call.value} failed on {self.candidate} ({own.error})"
 

@@ -16,10 +16,12 @@ Missing heartbeats are named by the results of their lookups. The scope is found
 (`canary/judge/incident/scope.py`).
 """
 
+from canary.judge.incident.cause import BY_ORACLES
 from canary.judge.incident.incidents import EVALUATE_S, HOLD_DOUBLINGS_MAX, RECOUNTED, REFIRE_S, Incidents
 from canary.judge.incident.open_incident import CONFIRMED, DISTINCT, LIKE_MAX, RECENT_S
 
 __all__ = [
+    "BY_ORACLES",  # old name
     "CONFIRMED",  # old name
     "DISTINCT",  # old name
     "EVALUATE_S",  # old name

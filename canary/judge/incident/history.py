@@ -118,7 +118,7 @@ class _Postponed:
         return taken
 
 
-class History:
+class TrialHistory:
     """The recent trials, to find out when a failure began. Each is kept at least until its result is final.
 
     `kept` replaces `RECENT_MAX`.
@@ -235,6 +235,9 @@ class History:
         return None, self._numbered
 
 
+History = TrialHistory  # old name
+
+
 def _lookup_key(event: Trial, lookups: _Memory) -> _Key:
     # A lookup that finds nothing has two events: STALE after the first answer, LOST or UNREPLAYED at the end. Both get the same key.
     number = 0
@@ -251,7 +254,7 @@ def _with_failure(event: Trial, failed: Mapping[Kind, str]) -> Mapping[Kind, str
 
 
 def source_of(aspect: Aspect) -> Aspect:
-    """Return the aspect under which `History` keeps a check.
+    """Return the aspect under which `TrialHistory` keeps a check.
 
     The faults of an arrival are kept in the record of the heartbeat, under LIVE.
     """

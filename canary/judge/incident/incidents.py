@@ -32,7 +32,7 @@ from canary.judge.incident.cause import (
     find_faults,
 )
 from canary.judge.incident.deliveries import IncidentDeliveries
-from canary.judge.incident.history import History, TrialChange, source_of
+from canary.judge.incident.history import TrialChange, TrialHistory, source_of
 from canary.judge.incident.nodes import Nodes
 from canary.judge.incident.open_incident import (
     OpenIncident,
@@ -80,7 +80,7 @@ class Incidents:
             carried: the incidents that an earlier run left open. The tracker continues them.
             region_of: maps each remote shard to the region from which this agent connects to it.
             canaries: the canaries of this agent. Their sessions show deploys and nodes that are down.
-            kept: as for `History`.
+            kept: as for `TrialHistory`.
         """
         self._look_back_s = heartbeats.period_s / 1000
         self._detection = detection
@@ -90,7 +90,7 @@ class Incidents:
         self._new_id = new_id
         self._id_wall = max((incident.opened_wall for incident in carried), default=-inf) + len(carried)
         """The time in the last new id."""
-        self._history = History(kept)
+        self._history = TrialHistory(kept)
         self._lookups = LookupResults()
         self._deliveries = IncidentDeliveries(heartbeats, wall_offset_s, carried)
         self._nodes = Nodes(canaries, detection.session_down_s / 2, wall_offset_s)

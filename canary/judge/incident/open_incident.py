@@ -32,7 +32,7 @@ from canary.judge.incident.cause import (
     share_a_place,
     usual_reason,
 )
-from canary.judge.incident.history import ARRIVED, History, TrialChange, TrialRecord
+from canary.judge.incident.history import ARRIVED, TrialChange, TrialHistory, TrialRecord
 from canary.judge.incident.scope import add_region, covers, matches, remove_region, rule_set, spell
 from canary.judge.incident.symptom import Claim, LookupResults, Symptom
 
@@ -273,7 +273,7 @@ class OpenIncident:
             for kind in self.symptoms
         }
 
-    def other_faults(self, history: History, now: float, proof: float) -> list[Fault]:
+    def other_faults(self, history: TrialHistory, now: float, proof: float) -> list[Fault]:
         """Return the faults in `history` that were counted in this incident, but certainly have another cause.
 
         `proof` is the evidence needed for each fault: the natural logarithm of the likelihood ratio of failure to normal
@@ -303,7 +303,7 @@ class OpenIncident:
                         self._others[key] = times, fault.last_at
         return confirmed
 
-    def _faults_elsewhere(self, symptom: Symptom, history: History, now: float) -> list[Fault]:
+    def _faults_elsewhere(self, symptom: Symptom, history: TrialHistory, now: float) -> list[Fault]:
         # The faults outside the known place of this incident, from recent trials.
         kind, own = symptom.alarm, self.places(symptom.alarm)
         if not symptom.scope.rules:
@@ -356,7 +356,7 @@ class OpenIncident:
     def take_over(self, fault: Fault) -> None:
         self._taken_over.setdefault(fault.kind, set()).add(fault.rule.conjunctions[0])
 
-    def exclude(self, other: "OpenIncident", history: History, keeps: bool) -> None:
+    def exclude(self, other: "OpenIncident", history: TrialHistory, keeps: bool) -> None:
         """Stop counting the trials in the place of the incident `other`, so that no failure is counted twice.
 
         The failure rates are computed again from `history`. With `keeps`, trials on nodes that both incidents affect still

@@ -6,7 +6,7 @@ Such a call tests one function of a node that otherwise works. Two rules keep re
     and the trials of the session report that.
 *   The failures of a shard in the first `down_s` seconds of a burst count once, because one disturbance fails all calls that it meets.
 
-To judge a further function of the chat, give it an `Aspect`, a `Kind` with a weight, and a row in `FUNCTIONS`.
+To judge a further kind of call, give it an `Aspect`, a `Kind` with a weight, and a row in `CALL_RULES`.
 """
 
 from collections import deque
@@ -30,7 +30,7 @@ from canary.events import (
 from canary.judge.ledger.sessions import Presence
 
 
-class Function(NamedTuple):
+class CallRule(NamedTuple):
     """How the calls of one aspect are judged."""
 
     kind: Kind
@@ -38,10 +38,10 @@ class Function(NamedTuple):
     """For how long the session must outlast a failure, as a multiple of `down_s`."""
 
 
-FUNCTIONS = {
+CALL_RULES = {
     # A node that drains refuses new sessions for some time before it ends the open ones: on Kubernetes for up to 30 s by default.
-    Aspect.CONNECT: Function(Kind.UNCONNECTABLE, outlast=3),
-    Aspect.READ: Function(Kind.UNREADABLE, outlast=1),
+    Aspect.CONNECT: CallRule(Kind.UNCONNECTABLE, outlast=3),
+    Aspect.READ: CallRule(Kind.UNREADABLE, outlast=1),
 }
 
 STALL_MARGIN_S = 1.0
@@ -109,7 +109,7 @@ class Calls:
     def advance(self, now: float) -> list[Trial]:
         trials = []
         for (shard, aspect), series in list(self._series.items()):
-            outlasted_at = now - FUNCTIONS[aspect].outlast * self._down_s
+            outlasted_at = now - CALL_RULES[aspect].outlast * self._down_s
             while series.held and (series.held[0].call.at <= outlasted_at or not series.held[0].call.error):
                 held = series.held.popleft()
                 if not held.call.error or self._counts(held.call, series):
@@ -132,7 +132,7 @@ class Calls:
 
     def _trial(self, held: _Held, now: float = -inf) -> Trial:
         call, route = held.call, self._presences[held.call.canary].route
-        failed = FUNCTIONS[call.aspect].kind if call.error else None
+        failed = CALL_RULES[call.aspect].kind if call.error else None
         return Trial(
             call.aspect, failed, route, call.at, max(call.at, now), held.labels, None, self._reason(call)
         )

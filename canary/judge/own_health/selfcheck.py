@@ -21,6 +21,7 @@ from canary.events import (
     Fact,
     Looked,
     Received,
+    StallCause,
     Stalled,
 )
 
@@ -125,7 +126,7 @@ class SelfCheck:
         if abs(step_s) > STEP_S:
             yield Stalled(now.at, 0.0, f"the wall clock stepped by {step_s:+.0f} s")
         if late_s > STALL_S:
-            yield Stalled(now.at, late_s, _why_late(was, now))
+            yield Stalled(now.at, late_s, _why_late(was, now), StallCause.BUSY)
         elif late_s > 0:
             yield from self._starve(now.at, late_s)
 
@@ -138,7 +139,7 @@ class SelfCheck:
             first_at, first_s = self._late[0]
             self._late.clear()
             self._late_s = 0.0
-            yield Stalled(at, at - first_at + first_s, NO_CPU)
+            yield Stalled(at, at - first_at + first_s, NO_CPU, StallCause.BUSY)
 
 
 def _crowded_s(was: Reading, now: Reading) -> float:

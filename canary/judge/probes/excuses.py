@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from canary.events import Aspect, Attached, CanaryName, Detached, Finding, Kind, Live, Outcome, Trial
 from canary.functions import Function
-from canary.judge.ledger.calls import FUNCTIONS
+from canary.judge.ledger.calls import CALL_RULES
 
 EXPLAINS_ONLY = {
     Kind.UNCONNECTABLE: ("login", "connect", "presence", "catch_up", "push"),
@@ -64,7 +64,7 @@ class Excuses:
     def __init__(self, function: Function, health: TextHealth, down_s: float) -> None:
         self._function = function
         self._health = health
-        self._hold_s = FUNCTIONS[Aspect.CONNECT].outlast * down_s
+        self._hold_s = CALL_RULES[Aspect.CONNECT].outlast * down_s
         self._held: dict[CanaryName, deque[Trial]] = {}
         """For each prober, a failed call that waits, and its later calls, so that they keep their order."""
         self._failed_at: dict[CanaryName, float] = {}

@@ -24,13 +24,13 @@ from canary.events import (
     Labels,
     Probed,
     ProbeFact,
+    ProbeStep,
     Rate,
     Received,
     Refused,
     Route,
     Sent,
     Skipped,
-    Step,
     Trial,
     Unanswered,
     sender_of,
@@ -129,7 +129,7 @@ class FunctionWatch(Watch):
         # ends as `unmeasured`.
         name, fact = wrapped.probe, wrapped.fact
         match fact:
-            case Step():
+            case ProbeStep():
                 self._add_step(name, fact)
             case Sent(heartbeat, at):
                 self._results.begin(name, heartbeat.sender, heartbeat.due_at, wrapped.receivers)
@@ -157,7 +157,7 @@ class FunctionWatch(Watch):
             case Acked() | Refused() | Unanswered() | Alive() | Received():
                 self.observe(fact)
 
-    def _add_step(self, name: HeartbeatId, step: Step) -> None:
+    def _add_step(self, name: HeartbeatId, step: ProbeStep) -> None:
         self._results.add_step(name, step)
         if step.remedy and not self._results.has_worked:
             self._detector.restart_measurement(self._group.shard)

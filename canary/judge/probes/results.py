@@ -18,8 +18,8 @@ from canary.events import (
     Observation,
     Outcome,
     Probed,
+    ProbeStep,
     Settled,
-    Step,
     Trial,
     Verdict,
 )
@@ -49,7 +49,7 @@ class OpenProbe:
     members: dict[CanaryName, End]
     """The users that must see it."""
     outsiders: dict[CanaryName, End]
-    steps: list[Step]
+    steps: list[ProbeStep]
     seen: dict[CanaryName, Observation] = field(default_factory=dict)
     is_accepted: bool = False
     report_at: float = inf
@@ -92,7 +92,7 @@ class Results:
             user.name: End(user.region, user.node or UNKNOWN, UNKNOWN, user.name) for user in group.canaries
         }
         """Where each user had its last session."""
-        self._early_steps: dict[HeartbeatId, list[Step]] = {}
+        self._early_steps: dict[HeartbeatId, list[ProbeStep]] = {}
 
     @property
     def due_at(self) -> float:
@@ -116,7 +116,7 @@ class Results:
             self._early_steps.pop(name, []),
         )
 
-    def add_step(self, name: HeartbeatId, step: Step) -> None:
+    def add_step(self, name: HeartbeatId, step: ProbeStep) -> None:
         (self.open[name].steps if name in self.open else self._early_steps.setdefault(name, [])).append(step)
         if len(self._early_steps) > EARLY_MAX:
             del self._early_steps[next(iter(self._early_steps))]
@@ -174,7 +174,7 @@ class Results:
         return next((step.remedy for step in steps if step.remedy), "")
 
 
-def _observation(settled: Settled, steps: Iterable[Step]) -> Observation:
+def _observation(settled: Settled, steps: Iterable[ProbeStep]) -> Observation:
     end = settled.labels.receiver
     if settled.verdict is not Verdict.DELIVERED and settled.verdict not in FAILURES:
         return _unjudged(end, settled.reason)

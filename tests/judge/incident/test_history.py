@@ -14,7 +14,7 @@ from canary.events import (
     Route,
     Trial,
 )
-from canary.judge.incident.history import History, TrialRecord
+from canary.judge.incident.history import TrialHistory, TrialRecord
 
 ANN, BEN = CanaryName("ann"), CanaryName("ben")
 ROUTE = Route(ANN, BEN)
@@ -32,7 +32,7 @@ def trial(number: int, aspect: Aspect, failed: Kind | None, labels: Labels = HER
 
 
 def test_each_change_of_a_heartbeat_comes_with_its_previous_record():
-    past = History()
+    past = TrialHistory()
     _, before, after = past.outcome(outcome(1, Live.EXPECTED))
     assert (before, after.over, after.shows(Kind.UNDELIVERED)) == (None, False, None)
     _, before, overdue = past.outcome(outcome(1, Live.OVERDUE))
@@ -45,7 +45,7 @@ def test_each_change_of_a_heartbeat_comes_with_its_previous_record():
 
 @pytest.mark.parametrize("first", [True, False], ids=["fault first", "arrival first"])
 def test_the_fault_of_an_arrival_is_added_to_the_record_of_its_heartbeat(first: bool):
-    past = History()
+    past = TrialHistory()
     past.outcome(outcome(1, Live.EXPECTED))
     events = [
         lambda: past.trial(trial(1, Aspect.ARRIVAL, Kind.CORRUPTED, THERE)),
@@ -60,7 +60,7 @@ def test_the_fault_of_an_arrival_is_added_to_the_record_of_its_heartbeat(first: 
 
 
 def test_a_heartbeat_that_did_not_arrive_is_no_evidence_about_late_arrivals():
-    past = History()
+    past = TrialHistory()
     _, _, missed = past.outcome(outcome(1, Live.MISSED))
     _, _, excused = past.outcome(outcome(2, Live.EXCUSED))
     assert missed.shows(Kind.LATE) is excused.shows(Kind.LATE) is None
@@ -69,7 +69,7 @@ def test_a_heartbeat_that_did_not_arrive_is_no_evidence_about_late_arrivals():
 
 
 def test_a_lookup_that_is_stale_and_then_lost_has_one_record():
-    past = History()
+    past = TrialHistory()
     _, _, stale = past.trial(trial(1, Aspect.LOOK, Kind.STALE))
     assert (stale.shows(Kind.STALE), stale.shows(Kind.LOST)) == (True, None)
     _, before, lost = past.trial(trial(1, Aspect.LOOK, Kind.LOST, reason="not there"))
@@ -80,7 +80,7 @@ def test_a_lookup_that_is_stale_and_then_lost_has_one_record():
 
 
 def test_each_send_has_a_record_of_its_own():
-    past = History()
+    past = TrialHistory()
     for _ in range(2):
         _, before, refused = past.trial(trial(1, Aspect.SEND, Kind.REJECTED, reason="403"))
         assert (before, refused.failed) == (None, {Kind.REJECTED: "403"})
@@ -88,7 +88,7 @@ def test_each_send_has_a_record_of_its_own():
 
 
 def test_the_oldest_records_are_dropped_once_they_are_final():
-    memory = History(kept=3)
+    memory = TrialHistory(kept=3)
     for number in range(6):
         memory.outcome(outcome(number, Live.EXPECTED))
     assert len(list(memory.of(Aspect.LIVE))) == 6
@@ -110,7 +110,7 @@ def test_postponed_events_give_the_same_records():
         outcome(2, Live.MISSED),
     ]
     for postponed in (0, 3, 4, len(events)):
-        past = History()
+        past = TrialHistory()
         for number, event in enumerate(events):
             if number < postponed:
                 past.postpone(event)
@@ -126,7 +126,7 @@ def test_postponed_events_give_the_same_records():
 
 
 def test_recent_records_are_returned_in_order():
-    memory = History()
+    memory = TrialHistory()
     for number in range(100):
         memory.outcome(outcome(number, Live.ARRIVED))
     assert [one.due_at for one in memory.since(Aspect.LIVE, 97.0)] == [97.0, 98.0, 99.0]

@@ -3,6 +3,10 @@
 import pytest
 
 from canary.events import (
+    GARBAGE,
+    NO_CPU,
+    OWN_WORK,
+    STOOD_STILL,
     Acked,
     Alive,
     Attached,
@@ -14,6 +18,7 @@ from canary.events import (
     Received,
     Refused,
     Skipped,
+    StallCause,
     Stalled,
     Stamp,
 )
@@ -65,16 +70,16 @@ def test_a_loop_that_wakes_in_time_is_no_stall():
 @pytest.mark.parametrize(
     ("cpu_s", "gc_s", "reason"),
     [
-        (0.0, 0.0, "the agent's process stood still"),
-        (2.9, 0.0, "the agent's own work held it up"),
-        (0.2, 0.0, "the agent's own work held it up"),
-        (2.9, 2.9, "garbage collection held the agent up"),
+        (0.0, 0.0, STOOD_STILL),
+        (2.9, 0.0, OWN_WORK),
+        (0.2, 0.0, OWN_WORK),
+        (2.9, 2.9, GARBAGE),
     ],
 )
 def test_a_loop_that_wakes_late_is_a_stall_with_its_cause(cpu_s: float, gc_s: float, reason: str):
     rig = Rig()
     (stalled,) = rig.look(TICK_S + 3.0, cpu_s=cpu_s, gc_s=gc_s)
-    assert stalled == Stalled(rig.now.at, pytest.approx(3.0), reason)
+    assert stalled == Stalled(rig.now.at, pytest.approx(3.0), reason, StallCause.BUSY)
     assert rig.look() == []
 
 
@@ -86,7 +91,7 @@ def test_repeated_small_delays_are_reported_as_too_little_cpu():
     rig = Rig()
     found = [stalled for _ in range(7) for stalled in rig.look(TICK_S + 0.35)]
     (stalled,) = found
-    assert stalled.reason == "the agent got too little CPU"
+    assert (stalled.reason, stalled.cause) == (NO_CPU, StallCause.BUSY)
     assert stalled.lasted_s == pytest.approx(6 * (TICK_S + 0.35) - TICK_S)
     assert len([one for _ in range(12) for one in rig.look(TICK_S + 0.35)]) == 2
 
