@@ -44,6 +44,7 @@ from canary.drivers.network import (
 from canary.drivers.own_fault import own_fault
 from canary.drivers.text import client_rejection, error_text
 from canary.events import Stamp
+from canary.memory import count_new_websocket
 
 HELLO_S = 5.0
 """Timeout of the websocket handshake, counted from the TCP connection. The chat's first messages, up to a complete
@@ -108,6 +109,7 @@ async def open_websocket(
 
     Raises AttachError if there is no websocket, and OwnFault if this machine could not connect.
     """
+    count_new_websocket()
     async with reactor_running() as reactor:
         async with reactor.turn_to_connect():
             stream = await dial(network, url)

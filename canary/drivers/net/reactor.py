@@ -34,8 +34,8 @@ from canary.drivers.net.arrival import (
     read_clocks,
     stamp_arrivals,
 )
-from canary.drivers.net.libc import release_free_memory
 from canary.drivers.net.waiting import WaitingTasks
+from canary.memory import RELEASE_EVERY as RELEASE_EVERY  # old name
 
 BATCH_S = 0.01
 """How long data is processed before other tasks run. A heartbeat is sent late by this much at most."""
@@ -46,10 +46,6 @@ SOCKETS_MAX = 64
 """The most sockets that are read before their data is processed. Each read returns up to 64 KiB."""
 RECORD_BYTES = 16384
 """The most data in one TLS record: RFC 8446, section 5.1."""
-
-RELEASE_EVERY = 100
-"""After so many new websockets, free memory is returned to the kernel. Sessions are renewed all the time, and the gaps that they
-leave in the heap would grow to a third of it."""
 
 CONNECTING_MAX, TURN_S = 8, 0.005
 """The number of connections that may be opened at a time before the next one has to wait, and how long it waits at most. A TLS handshake
@@ -92,7 +88,6 @@ class Reactor:
         self._timers: list[tuple[float, int, Timer]] = []
         """A heap of the calls to make: time, number and function of each."""
         self._numbers = count()
-        self._turns = count(1)
         self._has_earlier_timer = trio.Event()
         self._connecting, self._is_next = trio.Semaphore(CONNECTING_MAX), trio.Lock()
 
@@ -102,8 +97,6 @@ class Reactor:
 
         The blocks begin in the order of the calls, and at least 200 in a second.
         """
-        if next(self._turns) % RELEASE_EVERY == 0:
-            release_free_memory()
         async with self._is_next:
             with trio.move_on_after(TURN_S) as waiting:
                 await self._connecting.acquire()

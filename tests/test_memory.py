@@ -1,11 +1,11 @@
-"""Functions of the C library."""
+"""The tuning of memory."""
 
 import subprocess
 import sys
 
 FRAGMENTS = """
 from pathlib import Path
-from canary.drivers.net.libc import release_free_memory
+from canary.memory import release_free_memory
 
 def resident() -> int:
     return int(Path("/proc/self/statm").read_text().split()[1])
