@@ -213,7 +213,7 @@ class Capabilities:
     functions: Mapping[str, Support] = field(default_factory=dict, hash=False)
     """The functions that the driver can probe, by their names in `canary.functions`. It then implements `ProbeDriver`."""
     gaps: Mapping[str, str] = field(default_factory=dict, hash=False)
-    """Why it cannot probe each other function, as a clause for people."""
+    """Why it cannot probe another function, as a clause for people. A function in neither table is not implemented."""
     secrets: Mapping[str, str] = field(default_factory=dict, hash=False)
     """NAME -> one sentence for the reference, for each further secret that a shard may give as `NAME_env` or `NAME_file`.
     Its value must fit into an HTTP header."""
@@ -225,3 +225,12 @@ class Capabilities:
     """The `channels` that `canary init` writes: 24, or as many as a server as installed lets the canaries create and join at once."""
     application_option: str = ""
     """The one of `options` that names the application. Shards with the same value share `Limits.sends_per_application_per_min`."""
+    actions: frozenset[type] = frozenset()
+    """The subclasses of `canary.drivers.probes.Action` that `ProbeDriver.perform` implements. If there are any, `canary driver-check`
+    compares them and `notices` with what `functions` need."""
+    notices: frozenset[Enum] = frozenset()
+    """The members of `canary.drivers.probes.Notice` that the driver can report."""
+
+    def gap(self, function: str) -> str:
+        """Return why the driver cannot probe a function that is not in `functions`, as a clause for people."""
+        return self.gaps.get(function, "the driver does not implement it")

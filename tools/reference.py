@@ -509,7 +509,9 @@ def functions() -> str:
 
 
 def _support_word(driver: Capabilities, name: str) -> str:
-    return "no" if name in driver.gaps else "yes" if name in driver.functions else "if described"
+    if name in driver.functions:
+        return "yes"
+    return "if described" if driver.of_shard and name not in driver.gaps else "no"
 
 
 def _function_notes(driver: Capabilities) -> str:
@@ -517,7 +519,8 @@ def _function_notes(driver: Capabilities) -> str:
     notes: dict[str, list[str]] = {}
     for name in FUNCTIONS:
         support = driver.functions.get(name)
-        if note := _needs_text(FUNCTIONS[name], support) if support else f"Not probed: {driver.gaps[name]}.":
+        note = _needs_text(FUNCTIONS[name], support) if support else f"Not probed: {driver.gap(name)}."
+        if note:
             notes.setdefault(note, []).append(f"`{name}`")
     rows = [(", ".join(names), prose(note)) for note, names in notes.items()]
     return f"### `{driver.name}`\n\n{table(('function', 'note'), rows)}"

@@ -68,14 +68,15 @@ def read_functions(shard: Table, driver: Capabilities, probes: Probes) -> tuple[
 
 
 def function_of(name: str, driver: Capabilities, probes: Probes) -> Function:
-    """Return the row of a function that the driver has, with the driver's shortest period and the settings of `[probes.NAME]`."""
-    row = FUNCTIONS[name]
+    """Return the record of a function that the driver has, with the driver's shortest period and the settings of `[probes.NAME]`."""
+    record = FUNCTIONS[name]
     given = next((table for table in probes.tables if table.name == name), ProbeSettings(name))
+    default_period_s = max(record.period_s, probes.period_s, driver.functions[name].period_min_s)
     return replace(
-        row,
-        period_s=given.period_s or max(row.period_s, probes.period_s, driver.functions[name].period_min_s),
-        deadline_s=given.deadline_s or row.deadline_s,
-        pages=row.pages if given.pages is None else given.pages,
+        record,
+        period_s=given.period_s or default_period_s,
+        deadline_s=given.deadline_s or record.deadline_s,
+        pages=record.pages if given.pages is None else given.pages,
     )
 
 
@@ -83,18 +84,19 @@ def _problem(name: str, shard: Table, driver: Capabilities, probes: Probes) -> s
     if name not in FUNCTIONS:
         return _unknown(name)
     if name not in driver.functions:
-        why = driver.gaps.get(name, "it does not implement this function")
-        return f"the driver `{driver.name}` cannot probe `{name}`: {why}. Remove it from the list"
-    key = driver.functions[name].needs_key
-    keys = (f"{key}_env", f"{key}_file") if key in driver.secrets else (key,)
-    if key and not shard.any_of(*keys):
-        return f"`{name}` needs the key `{'` or `'.join(keys)}` in this shard; give it, or remove `{name}` from the list"
-    if driver.functions[name].needs_listener and not probes.listen:
+        return (
+            f"the driver `{driver.name}` cannot probe `{name}`: {driver.gap(name)}. Remove it from the list"
+        )
+    support = driver.functions[name]
+    if key := support.needs_key:
+        spellings = (f"{key}_env", f"{key}_file") if key in driver.secrets else (key,)
+        if not shard.any_of(*spellings):
+            return f"`{name}` needs the key `{'` or `'.join(spellings)}` in this shard; give it, or remove `{name}` from the list"
+    if support.needs_listener and not probes.listen:
         return f"the chat reports `{name}` to the agent; give `listen` and `url` in [probes], or remove it from the list"
     return ""
 
 
 def _unknown(name: str) -> str:
-    return (
-        f"there is no function `{name}`{suggestion(name, FUNCTIONS) or '; there are ' + ', '.join(FUNCTIONS)}"
-    )
+    hint = suggestion(name, FUNCTIONS) or f"; there are {', '.join(FUNCTIONS)}"
+    return f"there is no function `{name}`{hint}"

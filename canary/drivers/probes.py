@@ -37,24 +37,35 @@ class Rationed(SenderRefused):
 
 
 class Notice(Enum):
-    """The types of event that a probe waits for."""
+    """The types of event that a probe waits for.
 
-    MESSAGE = "message"
+    Each has its value and a `noun`. The step that waits for it is named `receive NOUN`.
+    """
+
+    _value_: str
+    noun: str
+
+    def __new__(cls, value: str, noun: str) -> "Notice":
+        notice = object.__new__(cls)
+        notice._value_, notice.noun = value, noun
+        return notice
+
+    MESSAGE = "message", "message"
     """A new message, also in a thread or a direct conversation. The key is the `id` of its action."""
-    EDITED = "edited"
-    DELETED = "deleted"
-    REACTED = "reacted"
-    READ = "read"
-    UNREAD = "unread"
+    EDITED = "edited", "edit"
+    DELETED = "deleted", "deletion"
+    REACTED = "reacted", "reaction"
+    READ = "read", "read marker"
+    UNREAD = "unread", "unread count"
     """The user's count of unread messages was reported. The key is the channel."""
-    TYPING = "typing"
+    TYPING = "typing", "typing indicator"
     """A user began to type."""
-    PRESENT = "present"
-    ADDED = "added"
+    PRESENT = "present", "presence"
+    ADDED = "added", "membership"
     """This session's user was added or invited to a channel."""
-    PUSH = "push"
+    PUSH = "push", "push notification"
     """A push notification. The key is the `id` of the `Post` that caused it."""
-    WEBHOOK = "webhook"
+    WEBHOOK = "webhook", "webhook"
     """A webhook about a message. The key is the `id` of its `Post`."""
 
 
@@ -272,7 +283,7 @@ class Performed:
     """As `Accepted.node`."""
     build: str = UNKNOWN
     key: str = ""
-    """The `Signal.key` of the events that the action causes: its id if that can ride in them, else for example the target, or channel
+    """The `Signal.key` of the events that the action causes: its id if the events can carry it, else for example the target, or channel
     and user. The fleet has only one action under way for each key, and matches no event that arrived before the action began."""
     ref: str = ""
     """What later actions, of any user, need to refer to the message or file."""

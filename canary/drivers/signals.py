@@ -50,6 +50,7 @@ class OpenSessions(Generic[S]):
 
     @contextmanager
     def holding(self, user: Canary, session: S) -> Iterator[None]:
+        """List the session during a `with` block."""
         self._sessions[user.name].append(session)
         try:
             yield
@@ -58,4 +59,5 @@ class OpenSessions(Generic[S]):
 
     def of(self, user: Canary) -> S | None:
         """Return the user's newest session that has not ended."""
-        return next((one for one in reversed(self._sessions[user.name]) if one.is_open), None)
+        newest_first = reversed(self._sessions[user.name])
+        return next((session for session in newest_first if session.is_open), None)

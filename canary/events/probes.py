@@ -41,4 +41,4 @@ class Probed(Struct, frozen=True, gc=False):
     @property
     def has_failed(self) -> bool:
         """True if the probe failed for at least one user."""
-        return any(one.failed is not None for one in self.observations)
+        return any(observation.failed is not None for observation in self.observations)

@@ -27,7 +27,8 @@ from canary.drivers.centrifugo.messages import NOT_AVAILABLE as NOT_AVAILABLE  #
 from canary.drivers.centrifugo.messages import UNKNOWN_CHANNEL as UNKNOWN_CHANNEL
 from canary.drivers.centrifugo.messages import CommandError as CommandError  # old name
 from canary.drivers.centrifugo.messages import close_code as close_code
-from canary.drivers.centrifugo.probes import GAPS, SUPPORT
+from canary.drivers.centrifugo.probe_session import MATCHERS
+from canary.drivers.centrifugo.probes import GAPS, HANDLERS, SUPPORT
 from canary.drivers.network import Network, Sockets
 from canary.drivers.tokens import IssuedTokens as IssuedTokens
 from canary.drivers.tokens import sign_token as sign_token
@@ -65,6 +66,8 @@ CAPABILITIES = Capabilities(
         "server_key": "For the functions `member_added` and `member_removed`: the server's `http_api.key`."
     },
     functions=SUPPORT,
+    actions=frozenset(HANDLERS),
+    notices=frozenset(MATCHERS),
     gaps=GAPS,
     initial_channels=24,
     deletes_probes=False,  # they expire with the history

@@ -22,7 +22,7 @@ MATCHERS: dict[Notice, Callable[[Push], str | None]] = {
 
 
 def presence_key(channel: str, user: str) -> str:
-    """Return the key of a user's arrival in a channel. No id can ride in it, because `token_command` may issue the user's token."""
+    """Return the key of a user's arrival in a channel. It cannot carry an id, because `token_command` may issue the user's token."""
     return f"{channel} {user}"
 
 
@@ -51,8 +51,10 @@ class CentrifugoProbeSession(Connection):
         """Subscribe to those of the channels to which it is not subscribed, and recover what was published after a `position`."""
         before = position if isinstance(position, Mapping) else {}
         missing = [channel for channel in channels if channel not in self.channels]
-        recovery = {channel: {"recover": True, **before[channel]} for channel in missing if channel in before}
-        commands = [{"subscribe": {"channel": channel, **recovery.get(channel, {})}} for channel in missing]
+        commands = []
+        for channel in missing:
+            recovery = {"recover": True, **before[channel]} if channel in before else {}
+            commands.append({"subscribe": {"channel": channel, **recovery}})
         self.channels.update(missing)  # at once, because the server refuses a second subscription
         try:
             replies = await self._ask_together(*commands)
@@ -63,16 +65,17 @@ class CentrifugoProbeSession(Connection):
             subscribed = result_of(reply.subscribe)
             self._positions[channel] = {"epoch": subscribed.epoch, "offset": subscribed.offset}
             for publication in subscribed.publications:
-                self._notice(Push(channel, publication), at)
+                self._take_signals(Push(channel, publication), at)
 
     async def wait_removed(self, channel: str) -> None:
         """Wait until the server has ended the subscription to a channel."""
-        await self._wait(lambda: channel not in self.channels or None)
+        await self._wait(lambda: None if channel in self.channels else True)
 
     async def newest(self, channel: str) -> frozenset[str]:
         """Return the ids of the probes' messages in the newest page of a channel's history."""
         reply, _ = await self.ask("history", channel=channel, limit=PAGE, reverse=True)
-        return frozenset(filter(None, (_text(one, FIELD) for one in result_of(reply.history).publications)))
+        probe_ids = (_text(publication, FIELD) for publication in result_of(reply.history).publications)
+        return frozenset(probe_id for probe_id in probe_ids if probe_id)
 
     def _handle_push(self, push: Push, arrival: Arrival) -> None:
         if push.subscribe is not None:
@@ -82,9 +85,9 @@ class CentrifugoProbeSession(Connection):
                 raise SessionEnded(f"the chat cancelled the subscription: {push.unsubscribe.reason}")
             self.channels.discard(push.channel)
             self._news.wake()
-        self._notice(push, arrival.at)
+        self._take_signals(push, arrival.at)
 
-    def _notice(self, push: Push, at: float) -> None:
+    def _take_signals(self, push: Push, at: float) -> None:
         if push.pub is not None and (position := self._positions.get(push.channel)):
             self._positions[push.channel] = position | {"offset": push.pub.offset}
         for notice, key_of in MATCHERS.items():

@@ -77,13 +77,13 @@ class _ApiAnswer(msgspec.Struct):
 
 
 class CentrifugoProbes:
-    """The `canary.drivers.probes.ProbeDriver` for the Centrifugo servers of one shard."""
+    """The base class of `CentrifugoDriver`, which implements `ProbeDriver`."""
 
     def __init__(self, shard: Shard, network: Network, logins: Logins) -> None:
         self._shard = shard
         self._logins = logins
         self._calls = Calls(network, CHAT)
-        self._sessions = OpenSessions[CentrifugoProbeSession]()
+        self._probe_sessions = OpenSessions[CentrifugoProbeSession]()
 
     async def aclose(self) -> None:
         await self._calls.aclose()
@@ -99,18 +99,19 @@ class CentrifugoProbes:
             session.needs = frozenset(channels)
             with self._logins.attaching(user.url):
                 await session.enter(channels, position)
-            with self._sessions.holding(user, session):
+            with self._probe_sessions.holding(user, session):
                 yield session
 
     async def perform(self, user: Canary, action: Action) -> Performed:
-        request = REQUESTS[type(action)]
+        handler = HANDLERS[type(action)]
         try:
-            result = await request.make(self, user, action) or {}
+            result = await handler.make(self, user, action) or {}
         except CommandError as error:
-            raise _failure(error, request.needs) from error
-        session = self._sessions.of(user)
+            raise _failure(error, handler.needs) from error
+        session = self._probe_sessions.of(user)
         build = UNKNOWN if session is None else session.build
-        return Performed(trio.current_time(), user.node or UNKNOWN, build, **{"key": action.id, **result})
+        fields = {"key": action.id, **result}
+        return Performed(trio.current_time(), user.node or UNKNOWN, build, **fields)
 
     def read_hook(self, request: HookRequest) -> HookAnswer | None:
         """Return None: the server sends nothing to the agent's listener."""
@@ -122,22 +123,24 @@ class CentrifugoProbes:
     @asynccontextmanager
     async def _acting(self, user: Canary, *channels: str) -> AsyncIterator[CentrifugoProbeSession]:
         # Only a subscriber may publish, and read history and presence.
-        if (session := self._sessions.of(user)) is None:
+        if (session := self._probe_sessions.of(user)) is None:
             await self._logins.fetch_token(user)
+        connection = nullcontext(session) if session else self.attach_probe(user, ())
         with sending():
-            async with nullcontext(session) if session else self.attach_probe(user, ()) as acting:
+            async with connection as acting:
                 await acting.enter(channels)
                 yield acting
 
     async def _call_api(self, user: Canary, method: str, body: Mapping[str, Any]) -> None:
         if (key := self._shard.secrets.get("server_key")) is None:
             raise FunctionOff("the shard has no key of the server API", f"it needs {API}")
-        there = structs.replace(user, url=self._shard.options.get("api_url", "").rstrip("/") or user.url)
+        api_url = self._shard.options.get("api_url", "").rstrip("/") or user.url
+        at_api = structs.replace(user, url=api_url)
         request = self._calls.request(
-            there, "POST", f"/api/{method}", None, {"X-API-Key": key.reveal()}, body
+            at_api, "POST", f"/api/{method}", None, {"X-API-Key": key.reveal()}, body
         )
-        response, _ = await self._calls.send(there, request)
-        problem = f"the server API at {there.url} answers HTTP {response.status_code}"
+        response, _ = await self._calls.send(at_api, request)
+        problem = f"the server API at {api_url} answers HTTP {response.status_code}"
         if response.status_code in NOT_PERMITTED:
             raise FunctionOff(
                 problem, "check that `server_key` is the server's `http_api.key`, and check `api_url`"
@@ -179,7 +182,7 @@ class CentrifugoProbes:
             if channel not in session.channels:
                 await _require_limited(session, stem + action.to.name)
             await session.enter([channel])
-            if (addressee := self._sessions.of(action.to)) is not None:
+            if (addressee := self._probe_sessions.of(action.to)) is not None:
                 with suppress(SessionEnded):  # the fleet reports that itself
                     await addressee.enter([channel])
             await session.publish(channel, {FIELD: action.id, "text": action.text})
@@ -196,7 +199,7 @@ class CentrifugoProbes:
 
     async def _remove_member(self, user: Canary, action: probes.RemoveMember) -> None:
         await self._call_api(user, "unsubscribe", {"user": action.member.name, "channel": action.channel})
-        if (session := self._sessions.of(action.member)) is not None:
+        if (session := self._probe_sessions.of(action.member)) is not None:
             with trio.move_on_after(REMOVAL_S), suppress(SessionEnded):
                 await session.wait_removed(action.channel)
 
@@ -205,22 +208,22 @@ class CentrifugoProbes:
 
 
 @dataclass(frozen=True, slots=True)
-class _Request:
+class _Handler:
     make: Callable[[CentrifugoProbes, Canary, Any], Awaitable[Mapping[str, Any] | None]]
     """Returns the fields of `Performed` that the action sets."""
     needs: str = ""
     """What the server needs if it denies the request."""
 
 
-REQUESTS: dict[type[Action], _Request] = {
-    probes.ReadHistory: _Request(CentrifugoProbes._read_history, HISTORY),
-    probes.Post: _Request(CentrifugoProbes._post),
-    probes.PostDirect: _Request(CentrifugoProbes._post_direct, LIMITED),
-    probes.Appear: _Request(CentrifugoProbes._appear, PRESENCE),
-    probes.Disappear: _Request(CentrifugoProbes._nothing),  # the session of `Appear` has ended
-    probes.AddMember: _Request(CentrifugoProbes._add_member),
-    probes.RemoveMember: _Request(CentrifugoProbes._remove_member),
-    probes.Join: _Request(CentrifugoProbes._nothing),  # `AddMember` has subscribed the session
+HANDLERS: dict[type[Action], _Handler] = {
+    probes.ReadHistory: _Handler(CentrifugoProbes._read_history, HISTORY),
+    probes.Post: _Handler(CentrifugoProbes._post),
+    probes.PostDirect: _Handler(CentrifugoProbes._post_direct, LIMITED),
+    probes.Appear: _Handler(CentrifugoProbes._appear, PRESENCE),
+    probes.Disappear: _Handler(CentrifugoProbes._nothing),  # the session of `Appear` has ended
+    probes.AddMember: _Handler(CentrifugoProbes._add_member),
+    probes.RemoveMember: _Handler(CentrifugoProbes._remove_member),
+    probes.Join: _Handler(CentrifugoProbes._nothing),  # `AddMember` has subscribed the session
 }
 
 

@@ -25,7 +25,7 @@ from canary.config import Shard
 from canary.config.table import Table
 from canary.drivers.custom.driver import CustomDriver, SearchingDriver
 from canary.drivers.custom.guide import GUIDE
-from canary.drivers.custom.probes import functions_of, gaps_of
+from canary.drivers.custom.probes import ACTIONS, NOTICES, functions_of, gaps_of
 from canary.drivers.custom.reading import read_description
 from canary.drivers.network import Network, Sockets
 from canary.events import Oracle
@@ -85,6 +85,8 @@ CAPABILITIES = Capabilities(
     of_shard=_of_shard,
     guide=GUIDE,
     gaps=gaps_of(None),
+    actions=ACTIONS,
+    notices=NOTICES,
 )
 
 

@@ -64,6 +64,13 @@ CAUSES: Mapping[type[Action], tuple[str, Notice]] = {
 """The table of `events` that describes each action, and what the other members get."""
 
 STOPS: Mapping[type[Action], str] = {StopTyping: "typing", Disappear: "presence"}
+"""The table of `events` whose step `stop` describes each action."""
+
+ACTIONS = frozenset({Post, LogIn, ReadHistory, *CAUSES, *STOPS})
+NOTICES = frozenset({Notice.MESSAGE, *(notice for _, notice in CAUSES.values())})
+
+DESCRIBABLE = ("login", "connect", "history", "idle_session", *EVENTS)
+"""The functions that the driver can probe, if the description has their steps."""
 
 MARKED = re.compile(rf"{MARK}[0-9a-f]{{16}}\b")
 
@@ -74,24 +81,26 @@ POSTS_MAX = 2000
 def functions_of(description: Description) -> dict[str, Support]:
     """Return the functions that can be probed with a description."""
     gaps = gaps_of(description)
-    return {name: Support(is_described=name in description.events) for name in FUNCTIONS if name not in gaps}
+    return {
+        name: Support(is_described=name in description.events) for name in DESCRIBABLE if name not in gaps
+    }
 
 
 def gaps_of(description: Description | None) -> dict[str, str]:
     """Return why each other function cannot be probed. Without a description, return the functions that none can have."""
-    lacks = dict.fromkeys(("connect", "login", "history", "idle_session", *EVENTS), "")
-    if description is not None:
-        lacks |= {
-            name: f"the description has no table `events.{name}`"
-            for name in EVENTS.keys() - description.events
-        }
-        if not description.login:
-            lacks["login"] = "the description has no requests in `login`"
-        if description.history is None:
-            lacks["history"] = "the description has no table `history`"
-        if description.rooms:
-            lacks["idle_session"] = "no session is idle in the existing `rooms`, which carry the heartbeats"
-    return {name: why for name in FUNCTIONS if (why := lacks.get(name, "a description cannot express it"))}
+    gaps = {name: "a description cannot express it" for name in FUNCTIONS if name not in DESCRIBABLE}
+    if description is None:
+        return gaps
+    for name in EVENTS:
+        if name not in description.events:
+            gaps[name] = f"the description has no table `events.{name}`"
+    if not description.login:
+        gaps["login"] = "the description has no requests in `login`"
+    if description.history is None:
+        gaps["history"] = "the description has no table `history`"
+    if description.rooms:
+        gaps["idle_session"] = "no session is idle in the existing `rooms`, which carry the heartbeats"
+    return gaps
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,10 +113,11 @@ class _Expected:
 
 
 class CustomProbes:
-    """Implements `canary.drivers.probes.ProbeDriver`."""
+    """The base class of `CustomDriver`, which implements `ProbeDriver`."""
 
     def __init__(self, description: Description, clients: Clients) -> None:
-        self._description, self._clients = description, clients
+        self._description = description
+        self._clients = clients
         self._posts: dict[str, str] = {}
         """The id of each message by its mark, the oldest first."""
         self._expected: dict[Room, dict[tuple[Notice, str], _Expected]] = {}
@@ -120,7 +130,7 @@ class CustomProbes:
     async def attach_probe(
         self, user: Canary, channels: Sequence[str], position: object = None
     ) -> AsyncIterator["CustomProbeSession"]:
-        rooms = [*dict.fromkeys(map(self._description.room_of, channels))]
+        rooms = list(dict.fromkeys(self._description.room_of(channel) for channel in channels))
         async with self._clients.attach(msgspec.structs.replace(user, sends=True), rooms) as session:
             yield CustomProbeSession(session, lambda event, at: self._signals(rooms, event, at))
 
@@ -144,38 +154,36 @@ class CustomProbes:
         """Do nothing, because a description does not state where the history has the id of a message."""
 
     async def _post(self, user: Canary, action: Post) -> Performed:
-        description, mark = self._description, _mark(action)
+        description = self._description
+        mark = _mark(action)
         self._posts[mark] = action.id
         if len(self._posts) > POSTS_MAX:
-            del self._posts[next(iter(self._posts))]
-        submission = Submission(
-            description.send,
-            self._description.room_of(action.channel),
-            _own_values(action),
-            description.ack,
-            mark,
-        )
+            oldest = next(iter(self._posts))
+            del self._posts[oldest]
+        room = description.room_of(action.channel)
+        submission = Submission(description.send, room, _own_values(action), description.ack, mark)
         accepted, values = await self._clients.submit(user, submission)
-        if "target" in description.send.take and "target" not in values:
+        # Later steps refer to the message by the chat's id of it, or else by the id that the client has chosen.
+        if "target" not in description.send.take:
+            return _performed(accepted, action, to_json(values["uuid"]))
+        if "target" not in values:
             raise SendUnanswered(
                 f"step `send` got an answer without `{description.send.take['target']}`, which `take.target` needs"
             )
-        return _performed(
-            accepted, action, to_json(values["target" if "target" in description.send.take else "uuid"])
-        )
+        return _performed(accepted, action, to_json(values["target"]))
 
     async def _cause(self, user: Canary, action: Action) -> Performed:
+        """Run the step of an event in `events`, and from then on recognise that event in the action's room."""
         name, notice = CAUSES[type(action)]
-        event, expected = (
-            self._description.events[name],
-            self._expected.setdefault(self._description.room_of(action.channel), {}),
-        )
+        event = self._description.events[name]
+        room = self._description.room_of(action.channel)
+        expected = self._expected.setdefault(room, {})
 
         def expect(values: Values) -> None:
             expected[notice, user.name] = _Expected(action.id, event.arrives, values)
 
         if event.step.frame is None and not event.step.method:  # connecting causes it, before the step runs
-            expect({**await self._login_of(user), "room": self._description.room_of(action.channel)})
+            expect({**await self._login_of(user), "room": room})
         return await self._run(user, action, event.step, expect)
 
     async def _run(
@@ -183,9 +191,8 @@ class CustomProbes:
     ) -> Performed:
         # Most chats do not answer events such as typing, so an answer is awaited only if the step describes it.
         ack = "reply" if step.frame is not None and step.expect is not None else ""
-        submission = Submission(
-            step, self._description.room_of(action.channel), _own_values(action), ack, announce=announce
-        )
+        room = self._description.room_of(action.channel)
+        submission = Submission(step, room, _own_values(action), ack, announce=announce)
         accepted, _ = await self._clients.submit(user, submission)
         return _performed(accepted, action)
 
@@ -231,9 +238,14 @@ class CustomProbeSession:
     position = None
 
     def __init__(self, session: CustomSession, find: Callable[[Any, float], Iterator[Signal]]) -> None:
-        self.node, self.build, self.connection = session.node, session.build, session.connection
-        self._session, self._find, self._signals = session, find, Signals()
-        session.on_event, session.keeps_receipts = self._handle, False
+        self.node = session.node
+        self.build = session.build
+        self.connection = session.connection
+        self._session = session
+        self._find = find
+        self._signals = Signals()
+        session.on_event = self._handle
+        session.keeps_receipts = False
 
     @property
     def alive_at(self) -> float:
@@ -254,10 +266,13 @@ def _mark(action: Action) -> str:
 
 
 def _own_values(action: Action) -> Values:
-    text = f"{action.text} {_mark(action)}" if isinstance(action, Post | Edit | Reply) else _mark(action)
-    return {"text": text} | (
-        {"target": msgspec.json.decode(action.target)} if isinstance(action, OnMessage) else {}
-    )
+    """Return the placeholders of a step that come from its action."""
+    values: dict[str, Any] = {"text": _mark(action)}
+    if isinstance(action, Post | Edit | Reply):
+        values["text"] = f"{action.text} {_mark(action)}"
+    if isinstance(action, OnMessage):
+        values["target"] = msgspec.json.decode(action.target)
+    return values
 
 
 def _performed(accepted: Accepted, action: Action, ref: str = "") -> Performed:

@@ -18,8 +18,10 @@ from canary.drivers.matrix.driver import MatrixDriver
 from canary.drivers.matrix.driver import MatrixSession as MatrixSession  # old name
 from canary.drivers.matrix.driver import States as States  # old name
 from canary.drivers.matrix.errors import CHAT
-from canary.drivers.matrix.functions import FUNCTIONS, SECRETS
+from canary.drivers.matrix.functions import SECRETS, SUPPORT
 from canary.drivers.matrix.homeserver import POLL_S as POLL_S
+from canary.drivers.matrix.probes import ACTIONS
+from canary.drivers.matrix.signals import NOTICES
 from canary.drivers.network import Network, Sockets
 from canary.drivers.tokens import IssuedTokens
 from canary.events import Oracle
@@ -64,7 +66,9 @@ CAPABILITIES = Capabilities(
     opaque_tokens=True,
     initial_period_s=5,  # Synapse's `rc_message`: docs/howto/matrix.md
     initial_channels=8,  # a user may join ten rooms at once, and each join counts as a message
-    functions=FUNCTIONS,
+    functions=SUPPORT,
+    actions=ACTIONS,
+    notices=NOTICES,
     secrets=SECRETS,
     deletes_probes=False,  # a redaction is one more event; the rooms' retention removes messages
 )

@@ -1,11 +1,11 @@
 """The request of each action of a probe, and what its answer means. Sends nothing.
 
-The id of a message's action is its transaction id, and rides in the field `FIELD` of its content.
+The id of a message's action is its transaction id, and is also in the field `FIELD` of its content.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Protocol, TypeVar
 from urllib.parse import quote
 
 import httpx
@@ -27,9 +27,11 @@ FILE_NAME = "canary-probe"
 TYPING_MS = 20_000
 """Synapse ends a typing indicator after this time, also if the agent was killed."""
 
+T = TypeVar("T")
+
 
 @dataclass(frozen=True, slots=True)
-class Scene:
+class ActionContext:
     """What a request needs to know besides its action."""
 
     user: str
@@ -37,12 +39,13 @@ class Scene:
     room: str
     """The id of the action's room. Empty if the action needs none."""
     user_id: Callable[[Canary], str]
+    """Returns the id of another user that the action names."""
     push_secret: str
     wall: float
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class MatrixRequest:
     """One request to the homeserver."""
 
     method: str
@@ -59,6 +62,9 @@ class Call:
     """The access token, if it is not the user's."""
 
 
+Call = MatrixRequest  # old name
+
+
 def in_room(room: str, *parts: str) -> str:
     """Return the path of a call about a room."""
     return f"{CLIENT}/rooms/" + "/".join(quote(part, safe="") for part in (room, *parts))
@@ -71,9 +77,9 @@ def media_path(file: str) -> str:
 
 
 def _event(
-    action: probes.Action, scene: Scene, content: Mapping[str, Any], kind: str = "m.room.message"
-) -> Call:
-    return Call("PUT", in_room(scene.room, "send", kind, action.id), {**content, FIELD: action.id})
+    action: probes.Action, context: ActionContext, content: Mapping[str, Any], kind: str = "m.room.message"
+) -> MatrixRequest:
+    return MatrixRequest("PUT", in_room(context.room, "send", kind, action.id), {**content, FIELD: action.id})
 
 
 def _text(text: str) -> dict[str, Any]:
@@ -84,103 +90,129 @@ def _related(action: probes.OnMessage, relation: str, **more: str) -> dict[str, 
     return {"m.relates_to": {"rel_type": relation, "event_id": action.target, **more}}
 
 
-def _post(action: probes.Post, scene: Scene) -> Call:
-    file = {"msgtype": "m.file", "url": action.file} if action.file else {}
-    return _event(action, scene, _text(action.text) | file)
+def _post(action: probes.Post, context: ActionContext) -> MatrixRequest:
+    content = _text(action.text)
+    if action.file:
+        content |= {"msgtype": "m.file", "url": action.file}
+    return _event(action, context, content)
 
 
-def _edit(action: probes.Edit, scene: Scene) -> Call:
+def _post_direct(action: probes.PostDirect, context: ActionContext) -> MatrixRequest:
+    return _event(action, context, _text(action.text))
+
+
+def _delete(action: probes.Delete, context: ActionContext) -> MatrixRequest:
+    return MatrixRequest("PUT", in_room(context.room, "redact", action.target, action.id), {FIELD: action.id})
+
+
+def _react(action: probes.React, context: ActionContext) -> MatrixRequest:
+    return _event(action, context, _related(action, "m.annotation", key=action.id), "m.reaction")
+
+
+def _reply(action: probes.Reply, context: ActionContext) -> MatrixRequest:
+    return _event(action, context, _text(action.text) | _related(action, "m.thread"))
+
+
+def _edit(action: probes.Edit, context: ActionContext) -> MatrixRequest:
     new = {"m.new_content": {**_text(action.text), FIELD: action.id}}
-    return _event(action, scene, _text(f"* {action.text}") | new | _related(action, "m.replace"))
+    return _event(action, context, _text(f"* {action.text}") | new | _related(action, "m.replace"))
 
 
-def _history(_: probes.ReadHistory, scene: Scene) -> Call:
+def _history(_: probes.ReadHistory, context: ActionContext) -> MatrixRequest:
     query = {"dir": "b", "limit": str(PAGE), "filter": '{"types":["m.room.message"]}'}
-    return Call("GET", in_room(scene.room, "messages"), query=query)
+    return MatrixRequest("GET", in_room(context.room, "messages"), query=query)
 
 
-def _search(action: probes.Search, scene: Scene) -> Call:
-    asked = {"search_term": action.word, "order_by": "recent", "filter": {"rooms": [scene.room]}}
+def _search(action: probes.Search, context: ActionContext) -> MatrixRequest:
+    asked = {"search_term": action.word, "order_by": "recent", "filter": {"rooms": [context.room]}}
     body = {"search_categories": {"room_events": asked}}
-    return Call("POST", f"{CLIENT}/search", body, off_remedy="set `enable_search: true` in Synapse")
+    return MatrixRequest("POST", f"{CLIENT}/search", body, off_remedy="set `enable_search: true` in Synapse")
 
 
-def _mark_read(action: probes.MarkRead, scene: Scene) -> Call:
-    path = in_room(scene.room, "receipt", "m.read", action.target)
-    return Call("POST", path, {}, key=user_key(action.target, scene.user), is_routed=True)
+def _mark_read(action: probes.MarkRead, context: ActionContext) -> MatrixRequest:
+    path = in_room(context.room, "receipt", "m.read", action.target)
+    return MatrixRequest("POST", path, {}, key=user_key(action.target, context.user), is_routed=True)
 
 
-def _typing(scene: Scene, **body: object) -> Call:
-    path = in_room(scene.room, "typing", scene.user)
-    return Call("PUT", path, body, key=user_key(scene.room, scene.user), is_routed=True)
+def _typing(context: ActionContext, **body: object) -> MatrixRequest:
+    path = in_room(context.room, "typing", context.user)
+    return MatrixRequest("PUT", path, body, key=user_key(context.room, context.user), is_routed=True)
 
 
 def presence_path(user: str) -> str:
     return f"{CLIENT}/presence/{quote(user, safe='')}/status"
 
 
-def _create(action: probes.CreateChannel, scene: Scene) -> Call:
+def _create(action: probes.CreateChannel, context: ActionContext) -> MatrixRequest:
     room = {
         "name": f"Probe of canaries: {action.channel}",
         "preset": "private_chat",
-        "invite": [scene.user_id(member) for member in action.members],
+        "invite": [context.user_id(member) for member in action.members],
         "initial_state": [RETENTION],
-        "creation_content": {FIELD: int(scene.wall)},  # by this mark a sweep finds the room
+        "creation_content": {FIELD: int(context.wall)},  # a sweep finds the room by this mark
     }
-    return Call("POST", f"{CLIENT}/createRoom", room)
+    return MatrixRequest("POST", f"{CLIENT}/createRoom", room)
 
 
-def _invite(action: probes.AddMember, scene: Scene) -> Call:
-    body = {"user_id": scene.user_id(action.member), "reason": action.id}
-    return Call("POST", in_room(scene.room, "invite"), body, key=invitation_key(scene.room))
+def _invite(action: probes.AddMember, context: ActionContext) -> MatrixRequest:
+    body = {"user_id": context.user_id(action.member), "reason": action.id}
+    return MatrixRequest("POST", in_room(context.room, "invite"), body, key=invitation_key(context.room))
 
 
-def kick(room: str, user: str) -> Call:
-    return Call("POST", in_room(room, "kick"), {"user_id": user})
+def kick(room: str, user: str) -> MatrixRequest:
+    return MatrixRequest("POST", in_room(room, "kick"), {"user_id": user})
 
 
-def _set_pusher(scene: Scene, **pusher: object) -> Call:
+def _set_pusher(context: ActionContext, **pusher: object) -> MatrixRequest:
     # With the same key, a new pusher replaces one that a killed agent has left.
-    body = {"app_id": "canary-fleet", "pushkey": scene.user, **pusher}
+    body = {"app_id": "canary-fleet", "pushkey": context.user, **pusher}
     remedy = "write `url` in [probes] without a path"
-    return Call("POST", f"{CLIENT}/pushers/set", body, is_routed=True, off_remedy=remedy)
+    return MatrixRequest("POST", f"{CLIENT}/pushers/set", body, is_routed=True, off_remedy=remedy)
 
 
-def _enable_push(action: probes.EnablePush, scene: Scene) -> Call:
-    data = {"url": action.url + PUSH_PATH, FIELD: action.post, SECRET: scene.push_secret}
+def _enable_push(action: probes.EnablePush, context: ActionContext) -> MatrixRequest:
+    data = {"url": action.url + PUSH_PATH, FIELD: action.post, SECRET: context.push_secret}
     names = {"app_display_name": "canary", "device_display_name": "canary", "lang": "en"}
-    return _set_pusher(scene, kind="http", data=data, **names)
+    return _set_pusher(context, kind="http", data=data, **names)
 
 
-CALLS: Mapping[type[probes.Action], Callable[[Any, Scene], Call]] = {
-    probes.ListChannels: lambda _, __: Call("GET", f"{CLIENT}/joined_rooms"),
+def _appear(action: probes.Appear, context: ActionContext) -> MatrixRequest:
+    return MatrixRequest("PUT", presence_path(context.user), {"presence": "online", "status_msg": action.id})
+
+
+def _upload(action: probes.Upload, _: ActionContext) -> MatrixRequest:
+    return MatrixRequest(
+        "POST", "/_matrix/media/v3/upload", action.data, {"filename": FILE_NAME}, is_routed=True
+    )
+
+
+def _download(action: probes.Download, _: ActionContext) -> MatrixRequest:
+    return MatrixRequest(
+        "GET", f"/_matrix/client/v1/media/download/{media_path(action.file)}", is_routed=True
+    )
+
+
+REQUESTS: Mapping[type[probes.Action], Callable[[Any, ActionContext], MatrixRequest]] = {
+    probes.ListChannels: lambda _, context: MatrixRequest("GET", f"{CLIENT}/joined_rooms"),
     probes.ReadHistory: _history,
     probes.Search: _search,
     probes.Post: _post,
-    probes.PostDirect: lambda it, scene: _event(it, scene, _text(it.text)),
+    probes.PostDirect: _post_direct,
     probes.Edit: _edit,
-    probes.Delete: lambda it, scene: Call(
-        "PUT", in_room(scene.room, "redact", it.target, it.id), {FIELD: it.id}
-    ),
-    probes.React: lambda it, scene: _event(it, scene, _related(it, "m.annotation", key=it.id), "m.reaction"),
-    probes.Reply: lambda it, scene: _event(it, scene, _text(it.text) | _related(it, "m.thread")),
+    probes.Delete: _delete,
+    probes.React: _react,
+    probes.Reply: _reply,
     probes.MarkRead: _mark_read,
-    probes.StartTyping: lambda _, scene: _typing(scene, typing=True, timeout=TYPING_MS),
-    probes.StopTyping: lambda _, scene: _typing(scene, typing=False),
-    probes.Appear: lambda it, scene: Call(
-        "PUT", presence_path(scene.user), {"presence": "online", "status_msg": it.id}
-    ),
+    probes.StartTyping: lambda _, context: _typing(context, typing=True, timeout=TYPING_MS),
+    probes.StopTyping: lambda _, context: _typing(context, typing=False),
+    probes.Appear: _appear,
     probes.CreateChannel: _create,
     probes.AddMember: _invite,
-    probes.Join: lambda _, scene: Call("POST", in_room(scene.room, "join"), {}),
-    probes.Upload: lambda it, _: Call(
-        "POST", "/_matrix/media/v3/upload", it.data, {"filename": FILE_NAME}, is_routed=True
-    ),
-    probes.Download: lambda it, _: Call(
-        "GET", f"/_matrix/client/v1/media/download/{media_path(it.file)}", is_routed=True
-    ),
+    probes.Join: lambda _, context: MatrixRequest("POST", in_room(context.room, "join"), {}),
+    probes.Upload: _upload,
+    probes.Download: _download,
     probes.EnablePush: _enable_push,
-    probes.DisablePush: lambda _, scene: _set_pusher(scene, kind=None),
+    probes.DisablePush: lambda _, context: _set_pusher(context, kind=None),
 }
 """The other actions take no request or several: see `MatrixProbes`."""
 
@@ -220,41 +252,43 @@ class _Searched(msgspec.Struct):
     search_categories: _Categories
 
 
-def _ids(events: list[Event]) -> dict[str, Any]:
-    return {"found": frozenset(filter(None, (probe_id(event.content) for event in events)))}
+def _probe_ids(events: Iterable[Event]) -> frozenset[str]:
+    return frozenset(probe_id(event.content) for event in events) - {""}
 
 
-_MESSAGE = (_Sent, lambda sent, _, __: {"ref": sent.event_id})
+class Decodable(Protocol):
+    """A successful answer of the homeserver."""
 
-ANSWERS: Mapping[type[probes.Action], tuple[type[Any], Callable[[Any, Any, Scene], dict[str, Any]]]] = {
-    probes.ListChannels: (
-        JoinedRooms,
-        lambda rooms, it, scene: {
-            "found": frozenset([it.channel] if scene.room in rooms.joined_rooms else [])
-        },
-    ),
-    probes.ReadHistory: (_Page, lambda page, _, __: _ids(page.chunk)),
-    probes.Search: (
-        _Searched,
-        lambda found, _, __: _ids([hit.result for hit in found.search_categories.room_events.results]),
-    ),
-    probes.Post: _MESSAGE,
-    probes.PostDirect: _MESSAGE,
-    probes.Reply: _MESSAGE,
-    probes.CreateChannel: (
-        _Created,
-        lambda room, _, __: {"ref": room.room_id, "key": invitation_key(room.room_id)},
-    ),
-    probes.Upload: (_Uploaded, lambda file, _, __: {"ref": file.content_uri}),
-}
-"""The type of the answer, and a function of answer, action and scene that returns fields of `Performed`."""
+    def decoded(self, kind: type[T]) -> T: ...
 
 
-def switched_off(response: httpx.Response, call: Call) -> FunctionOff | None:
+def result_of(action: probes.Action, context: ActionContext, answer: Decodable) -> dict[str, Any]:
+    """Return the fields of `Performed` that follow from the JSON answer to an action. Raises as `answer.decoded` does."""
+    match action:
+        case probes.Post() | probes.PostDirect() | probes.Reply():
+            return {"ref": answer.decoded(_Sent).event_id}
+        case probes.ListChannels():
+            is_listed = context.room in answer.decoded(JoinedRooms).joined_rooms
+            return {"found": frozenset([action.channel] if is_listed else [])}
+        case probes.ReadHistory():
+            return {"found": _probe_ids(answer.decoded(_Page).chunk)}
+        case probes.Search():
+            hits = answer.decoded(_Searched).search_categories.room_events.results
+            return {"found": _probe_ids(hit.result for hit in hits)}
+        case probes.CreateChannel():
+            room = answer.decoded(_Created).room_id
+            return {"ref": room, "key": invitation_key(room)}
+        case probes.Upload():
+            return {"ref": answer.decoded(_Uploaded).content_uri}
+    answer.decoded(dict)  # the answer must be JSON, although nothing in it is needed
+    return {}
+
+
+def switched_off(response: httpx.Response, request: MatrixRequest) -> FunctionOff | None:
     """Return the error for an answer by which the homeserver does not offer or permit a call. None for any other answer."""
     problem = problem_of(response)
-    if problem.status == 400 and call.off_remedy:
-        return FunctionOff(problem.text, call.off_remedy)
+    if problem.status == 400 and request.off_remedy:
+        return FunctionOff(problem.text, request.off_remedy)
     if problem.status in (404, 405) and problem.code in ("", "M_UNRECOGNIZED"):
         remedy = (
             "switch the function on, or set `router_url` to an address that routes this call to its worker"

@@ -1,7 +1,6 @@
-"""What it takes to probe each function of Matrix. The shortest periods follow from `canary.drivers.matrix.limits`."""
+"""The functions that the driver probes, and what each takes. The shortest periods follow from `canary.drivers.matrix.limits`."""
 
 from canary.capabilities import Support
-from canary.functions import FUNCTIONS as ALL_FUNCTIONS
 
 HS_TOKEN, AS_TOKEN, ADMIN_TOKEN = "hs_token", "as_token", "admin_token"
 SECRETS = {
@@ -12,15 +11,28 @@ SECRETS = {
 
 _MEMBERSHIP = Support(period_min_s=360)
 
-FUNCTIONS = dict.fromkeys(ALL_FUNCTIONS, Support()) | {
+SUPPORT = {
     "login": Support(period_min_s=2400),  # seven probers share one limit
+    "connect": Support(),
+    "channel_list": Support(),
+    "history": Support(),
+    "edit": Support(),
+    "delete": Support(),
+    "reaction": Support(),
+    "thread": Support(),
+    "read_marker": Support(),
+    "unread_count": Support(),
+    "typing": Support(),
     "presence": Support("`presence.enabled` must not be false", period_min_s=15),
-    "new_channel": Support(
-        period_min_s=600
-    ),  # a room remains in the database unless an administrator deletes it
+    # A room remains in the database unless an administrator deletes it.
+    "new_channel": Support(period_min_s=600),
+    "direct_message": Support(),
     "member_added": _MEMBERSHIP,
     "member_removed": _MEMBERSHIP,
+    "attachment": Support(),
     "search": Support("`enable_search` must not be false"),
+    "catch_up": Support(),
+    "idle_session": Support(),
     "push": Support(
         "the agent's address, if it is private, must be in Synapse's `ip_range_whitelist`",
         needs_listener=True,

@@ -22,7 +22,15 @@ from canary.drivers import (
     SessionEnded,
     probes,
 )
-from canary.drivers.matrix.actions import ANSWERS, CALLS, Call, Scene, in_room, kick, presence_path
+from canary.drivers.matrix.actions import (
+    REQUESTS,
+    ActionContext,
+    MatrixRequest,
+    in_room,
+    kick,
+    presence_path,
+    result_of,
+)
 from canary.drivers.matrix.cleanup import (
     has_admin,
     invited_to,
@@ -73,9 +81,17 @@ WITHOUT_ROOM = (
 )
 """The actions whose channel need not have a room."""
 
+ACTIONS = frozenset(
+    {*REQUESTS, probes.LogIn, probes.RemoveMember, probes.DeleteChannel, probes.DeleteFile, probes.Disappear}
+)
+"""The actions that `MatrixProbes.perform` implements."""
+
 
 class MatrixProbes:
-    """The part of `MatrixDriver` that probes. `logged_in` returns the account of a user, and logs it in if necessary."""
+    """The base class of `MatrixDriver`, which implements `ProbeDriver`.
+
+    `logged_in` returns the account of a user, and logs it in if necessary.
+    """
 
     def __init__(
         self,
@@ -101,9 +117,11 @@ class MatrixProbes:
 
     async def prepare_probes(self, users: Sequence[Canary], channels: Mapping[str, Sequence[Canary]]) -> None:
         self._members |= channels
-        await at_once(await in_turn(users, self._account_of), self._in_its_rooms)
+        logged_in = await in_turn(users, self._account_of)
+        await at_once(logged_in, self._in_its_rooms)
 
     async def _in_its_rooms(self, user: Canary) -> Account:
+        """Return the user's account, after it has entered the lasting rooms of which it is a member."""
         account = await self._account_of(user)
         plans = [
             await self._lasting_room(channel)
@@ -141,7 +159,7 @@ class MatrixProbes:
                 await self._rooms.enter(member, [RoomPlan(channel, account, account.server, settings)])
         return account.rooms[channel]
 
-    async def _scene(self, user: Canary, action: Action) -> tuple[Account, Scene]:
+    async def _context_of(self, user: Canary, action: Action) -> tuple[Account, ActionContext]:
         """Prepare all users and rooms that an action needs. Raises SendRefused or OwnFault."""
         try:
             account = await self._in_its_rooms(user)
@@ -155,7 +173,7 @@ class MatrixProbes:
             raise SendRefused(str(error)) from error
         if not room and not isinstance(action, WITHOUT_ROOM):
             raise SendRefused(f"there is no room for {action.channel}")
-        return account, Scene(
+        return account, ActionContext(
             account.name, room, lambda other: others[other.name].name, self._push_secret, self._wall()
         )
 
@@ -179,13 +197,14 @@ class MatrixProbes:
 
     async def wait_turn(self, user: Canary, action: Action) -> None:
         with suppress(SendRefused, OwnFault):  # `perform` reports it
-            await self._scene(user, action)
+            await self._context_of(user, action)
         uses = self._uses(user, action)
         await self._allowance.take(uses, WAIT_MAX_S)
         await self._turns.begin(action, stores=(EVENTS, user.name) in uses)
         self._allowance.postpone(uses)
 
     def _uses(self, user: Canary, action: Action) -> list[Use]:
+        """Return the rate limits against which the action counts."""
         event = (EVENTS, user.name)
         invited = self._invited.get(action.channel, ())
         match action:
@@ -225,12 +244,12 @@ class MatrixProbes:
             self._turns.end(action)
 
     async def _perform(self, user: Canary, action: Action) -> Performed:
-        account, scene = await self._scene(user, action)
+        account, context = await self._context_of(user, action)
         match action:
             case probes.LogIn():
                 return await _log_in(account, action)
             case probes.RemoveMember():
-                await self._remove_member(account, action, scene)
+                await self._remove_member(account, action, context)
             case probes.DeleteChannel():
                 await self._delete_channel(account, action.channel)
             case probes.DeleteFile():
@@ -238,52 +257,52 @@ class MatrixProbes:
             case probes.Disappear():
                 pass  # each `Appear` has a new status text, and Synapse allows one change in 10 s
             case _:
-                return await self._call(account, action, scene)
+                return await self._call(account, action, context)
         return Performed(trio.current_time(), account.canary.node or UNKNOWN, key=action.id)
 
-    async def _call(self, account: Account, action: Action, scene: Scene) -> Performed:
+    async def _call(self, account: Account, action: Action, context: ActionContext) -> Performed:
         if isinstance(action, probes.Post) and action.hooked:
             await _wake_application_service(account)
         elif isinstance(action, probes.AddMember):
-            await self._remove_member(account, action, scene)  # one that a killed agent has left
+            await self._remove_member(account, action, context)  # one that a killed agent has left
             self._invited[action.channel] = (*self._invited.get(action.channel, ()), action.member)
-        call = CALLS[type(action)](action, scene)
-        answer = await send(account, call, action.traceparent)
-        fields: dict[str, Any] = {"key": call.key or action.id}
+        request = REQUESTS[type(action)](action, context)
+        answer = await send(account, request, action.traceparent)
+        fields: dict[str, Any] = {"key": request.key or action.id}
         if isinstance(action, probes.Download):
             fields["data"] = answer.response.content
         else:
-            kind, read = ANSWERS.get(type(action), (dict, lambda *_: {}))
-            fields |= read(answer.decoded(kind), action, scene)
+            fields |= result_of(action, context, answer)
         if isinstance(action, probes.CreateChannel):
-            self._rooms.ids[action.channel], self._invited[action.channel] = fields["ref"], action.members
+            self._rooms.ids[action.channel] = fields["ref"]
+            self._invited[action.channel] = action.members
         elif isinstance(action, probes.Appear):
             await _require_presence(account)
         return _performed(account, answer, **fields)
 
     async def _remove_member(
-        self, owner: Account, action: probes.AddMember | probes.RemoveMember, scene: Scene
+        self, owner: Account, action: probes.AddMember | probes.RemoveMember, context: ActionContext
     ) -> None:
-        member, invited = scene.user_id(action.member), self._invited.get(action.channel, ())
-        self._invited[action.channel] = [one for one in invited if one != action.member]
-        if action.member not in invited or isinstance(action, probes.AddMember):
-            state = await send(
-                owner, Call("GET", in_room(scene.room, "state", "m.room.member", member)), allowed=[404]
-            )
-            if not state.response.is_success or state.decoded(dict).get("membership") not in (
-                "join",
-                "invite",
-            ):
+        member_id = context.user_id(action.member)
+        invited = self._invited.get(action.channel, ())
+        self._invited[action.channel] = [user for user in invited if user != action.member]
+        # `wait_turn` has reserved the kick only for the removal of a user whom this agent has invited.
+        is_reserved = isinstance(action, probes.RemoveMember) and action.member in invited
+        if not is_reserved:
+            if not await _is_joined_or_invited(owner, context.room, member_id):
                 return
             await self._allowance.take([(EVENTS, owner.canary.name)])
-        await send(owner, kick(scene.room, member), action.traceparent)
+        await send(owner, kick(context.room, member_id), action.traceparent)
 
     async def _delete_channel(self, owner: Account, channel: str) -> None:
-        members, room = self._invited.pop(channel, ()), self._rooms.ids.pop(channel, "")
-        if room:  # else its creation got no answer, and `sweep` finds it
-            for member in () if has_admin(owner) else members:
+        members = self._invited.pop(channel, ())
+        room = self._rooms.ids.pop(channel, "")
+        if not room:  # its creation got no answer, and `sweep` finds it
+            return
+        if not has_admin(owner):  # each member must leave by itself
+            for member in members:
                 await remove_room(await self._account_of(member), room)
-            await remove_room(owner, room)
+        await remove_room(owner, room)
 
     def read_hook(self, request: HookRequest) -> HookAnswer | None:
         if request.path.endswith(PUSH_PATH):
@@ -317,6 +336,12 @@ def _others(action: Action) -> Sequence[Canary]:
     return []
 
 
+async def _is_joined_or_invited(asker: Account, room: str, user_id: str) -> bool:
+    request = MatrixRequest("GET", in_room(room, "state", "m.room.member", user_id))
+    state = await send(asker, request, allowed=[404])
+    return state.response.is_success and state.decoded(dict).get("membership") in ("join", "invite")
+
+
 def _performed(account: Account, answer: Answer, **fields: Any) -> Performed:
     return Performed(answer.at, account.node_of(answer.response), build_of(answer.response), **fields)
 
@@ -324,20 +349,20 @@ def _performed(account: Account, answer: Answer, **fields: Any) -> Performed:
 async def _log_in(account: Account, action: Action) -> Performed:
     if not has_password(account.shard):
         await account.reissue()
-        answer = await send(account, Call("GET", f"{CLIENT}/account/whoami"), action.traceparent)
+        answer = await send(account, MatrixRequest("GET", f"{CLIENT}/account/whoami"), action.traceparent)
         return _performed(account, answer, key=action.id)
     remedy = "set `password_config.enabled: true` in Synapse"
-    call = Call("POST", f"{CLIENT}/login", account.probing_login(), off_remedy=remedy)
-    answer = await send(account, call, action.traceparent)
+    request = MatrixRequest("POST", f"{CLIENT}/login", account.probing_login(), off_remedy=remedy)
+    answer = await send(account, request, action.traceparent)
     token = answer.decoded(MatrixTokens).access_token
     with suppress(SendRefused, SendUnanswered, OwnFault):  # the next logout ends all logins of the device
-        await send(account, Call("POST", f"{CLIENT}/logout", {}, is_routed=True, token=token))
+        await send(account, MatrixRequest("POST", f"{CLIENT}/logout", {}, is_routed=True, token=token))
     return _performed(account, answer, key=action.id)
 
 
 async def _require_presence(account: Account) -> None:
     # With presence switched off, Synapse confirms a change and drops it.
-    answer = await send(account, Call("GET", presence_path(account.name), is_routed=True))
+    answer = await send(account, MatrixRequest("GET", presence_path(account.name), is_routed=True))
     if answer.decoded(dict) == {"presence": "offline"}:
         raise FunctionOff(
             "the homeserver ignores changes of presence", "set `presence.enabled: true` in Synapse"
@@ -355,7 +380,7 @@ async def _wake_application_service(account: Account) -> None:
     try:
         answer = await send(
             account,
-            Call("POST", PING_PATH, {}, is_routed=True, token=given[AS_TOKEN].reveal()),
+            MatrixRequest("POST", PING_PATH, {}, is_routed=True, token=given[AS_TOKEN].reveal()),
             allowed=[401],
         )
     except (SendRefused, SendUnanswered):

@@ -1,8 +1,7 @@
 """The session of a user of the probes, and the signal that each event of `/sync` stands for."""
 
-from collections.abc import Callable, Iterator, Mapping
-from itertools import chain
-from typing import Any
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -19,7 +18,7 @@ def probe_id(content: Any) -> str:
 
 
 def user_key(subject: str, user: str) -> str:
-    """Return the key of what a user does to an event or in a room, where no id can ride."""
+    """Return the key of what a user does to an event or in a room, where the event cannot carry the action's id."""
     return f"{subject} {user}"
 
 
@@ -35,42 +34,74 @@ def at_path(value: Any, *path: str) -> Any:
 
 
 def _text_at(value: Any, *path: str) -> str | None:
-    return found if isinstance(found := at_path(value, *path), str) else None
+    text = at_path(value, *path)
+    return text if isinstance(text, str) else None
 
 
-def _members(value: Any) -> list[Any]:
-    return list(value) if isinstance(value, list | dict) else []
+def _entries_at(value: Any, *path: str) -> list[Any]:
+    """Return the items of an array or the keys of an object, and nothing for any other JSON."""
+    container = at_path(value, *path)
+    return list(container) if isinstance(container, list | dict) else []
 
 
-def _message(content: Any, _: str, at: float) -> list[Signal]:
-    if at_path(content, "m.relates_to", "rel_type") == "m.replace":
-        return [Signal(Notice.EDITED, probe_id(content), at, _text_at(content, "m.new_content", "body"))]
+class Matcher(NamedTuple):
+    """How a notice is found in the events of `/sync`."""
+
+    event_type: str
+    keys: Callable[[Any, str], list[str]]
+    """Gets an event's content and its room, and returns the key of each signal in it. Empty keys are ignored."""
+
+
+def _is_edit(content: Any) -> bool:
+    return bool(at_path(content, "m.relates_to", "rel_type") == "m.replace")
+
+
+def _text_of(content: Any) -> str | None:
+    return _text_at(content, "m.new_content", "body") if _is_edit(content) else _text_at(content, "body")
+
+
+def _action_keys(content: Any, room: str) -> list[str]:
+    return [probe_id(content)]
+
+
+def _message_keys(content: Any, room: str) -> list[str]:
+    return [] if _is_edit(content) else [probe_id(content)]
+
+
+def _edit_keys(content: Any, room: str) -> list[str]:
+    return [probe_id(content)] if _is_edit(content) else []
+
+
+def _receipt_keys(content: Any, room: str) -> list[str]:
+    # The content is {EVENT: {"m.read": {USER: ...}}}.
     return [
-        Signal(
-            Notice.MESSAGE, probe_id(content), at, _text_at(content, "body"), _text_at(content, "url") or ""
-        )
+        user_key(event, user)
+        for event in _entries_at(content)
+        for user in _entries_at(content, str(event), "m.read")
     ]
 
 
-def _receipts(content: Any, _: str, at: float) -> list[Signal]:
-    return [
-        Signal(Notice.READ, user_key(event, user), at)
-        for event in _members(content)
-        for user in _members(at_path(content, str(event), "m.read"))
-    ]
+def _typing_keys(content: Any, room: str) -> list[str]:
+    return [user_key(room, user) for user in _entries_at(content, "user_ids")]
 
 
-MATCHERS: Mapping[str, Callable[[Any, str, float], list[Signal]]] = {
-    "m.room.message": _message,
-    "m.room.redaction": lambda content, _, at: [Signal(Notice.DELETED, probe_id(content), at)],
-    "m.reaction": lambda content, _, at: [Signal(Notice.REACTED, probe_id(content), at)],
-    "m.receipt": _receipts,
-    "m.typing": lambda content, room, at: [
-        Signal(Notice.TYPING, user_key(room, user), at) for user in _members(at_path(content, "user_ids"))
-    ],
-    "m.presence": lambda content, _, at: [Signal(Notice.PRESENT, _text_at(content, "status_msg") or "", at)],
+def _presence_keys(content: Any, room: str) -> list[str]:
+    return [_text_at(content, "status_msg") or ""]
+
+
+MATCHERS: Mapping[Notice, Matcher] = {
+    Notice.MESSAGE: Matcher("m.room.message", _message_keys),
+    Notice.EDITED: Matcher("m.room.message", _edit_keys),
+    Notice.DELETED: Matcher("m.room.redaction", _action_keys),
+    Notice.REACTED: Matcher("m.reaction", _action_keys),
+    Notice.READ: Matcher("m.receipt", _receipt_keys),
+    Notice.TYPING: Matcher("m.typing", _typing_keys),
+    Notice.PRESENT: Matcher("m.presence", _presence_keys),
 }
-"""Type of event -> a function of its content, its room and its arrival that returns its signals."""
+"""An event of a room's timeline arrives only if `FILTER` lists its type too."""
+
+NOTICES = frozenset({*MATCHERS, Notice.ADDED, Notice.UNREAD, Notice.PUSH, Notice.WEBHOOK})
+"""Those without a matcher are no events: `/sync` has sections for the first two, and `hooks` reads the others."""
 
 _NOTHING: dict[str, Any] = {"types": []}
 FILTER = msgspec.json.encode(
@@ -140,21 +171,28 @@ class MatrixProbeSession:
                 self._signals.add(signal)
 
     def _signals_in(self, news: NewEvents, synced: _Synced) -> Iterator[Signal]:
-        rooms = synced.rooms
-        for room, events in chain(
-            news.events.items(),
-            ((room, left.timeline.events) for room, left in rooms.leave.items()),  # a leak could be there
-            ((room, joined.ephemeral.events) for room, joined in rooms.join.items()),
-            [("", synced.presence.events)],
-        ):
+        for room, events in _events_by_room(news, synced):
             for event in events:
-                if matcher := MATCHERS.get(str(event.type)):
-                    yield from matcher(event.content, room, news.at)
-        for room in rooms.invite:
+                yield from _matching_signals(event, room, news.at)
+        for room in synced.rooms.invite:
             yield Signal(Notice.ADDED, invitation_key(room), news.at)
         for channel, room in self._account.rooms.items():
-            if (
-                room in rooms.join
-                and (count := rooms.join[room].unread_notifications.notification_count) is not None
-            ):
+            joined = synced.rooms.join.get(room)
+            if joined and (count := joined.unread_notifications.notification_count) is not None:
                 yield Signal(Notice.UNREAD, channel, news.at, count=count)
+
+
+def _events_by_room(news: NewEvents, synced: _Synced) -> Iterator[tuple[str, Sequence[Event]]]:
+    yield from news.events.items()
+    for room, left in synced.rooms.leave.items():  # a leak to a removed member could be there
+        yield room, left.timeline.events
+    for room, joined in synced.rooms.join.items():
+        yield room, joined.ephemeral.events
+    yield "", synced.presence.events
+
+
+def _matching_signals(event: Event, room: str, at: float) -> Iterator[Signal]:
+    for notice, matcher in MATCHERS.items():
+        if event.type == matcher.event_type:
+            for key in matcher.keys(event.content, room):
+                yield Signal(notice, key, at, _text_of(event.content), _text_at(event.content, "url") or "")

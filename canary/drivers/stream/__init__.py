@@ -17,9 +17,10 @@ from canary.drivers.stream.driver import IDS_MAX as IDS_MAX  # old name
 from canary.drivers.stream.driver import LIMITS, StreamDriver
 from canary.drivers.stream.driver import READS_MAX as READS_MAX  # old name
 from canary.drivers.stream.driver import REPLAYED_MAX as REPLAYED_MAX  # old name
-from canary.drivers.stream.probes import FUNCTIONS, GAPS
+from canary.drivers.stream.probes import ACTIONS, GAPS, SUPPORT
 from canary.drivers.stream.session import StreamSession as StreamSession  # old name
 from canary.drivers.stream.session import recogniser as recogniser  # old name
+from canary.drivers.stream.signals import NOTICES
 from canary.events import UNKNOWN as UNKNOWN  # old name
 from canary.events import Oracle
 
@@ -53,7 +54,9 @@ CAPABILITIES = Capabilities(
         "The canaries' own channel, as `type:id`. The type must exist in the app; canary creates the channel.",
     ),
     headers=("authorization", "stream-auth-type", "x-stream-client"),
-    functions=FUNCTIONS,
+    functions=SUPPORT,
+    actions=ACTIONS,
+    notices=NOTICES,
     gaps=GAPS,
     removes_heartbeats=True,
     initial_channels=24,

@@ -41,7 +41,7 @@ class Actor:
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class StreamRequest:
     """One call for an action, and what its answer means."""
 
     method: str
@@ -56,11 +56,12 @@ class Request:
 
 
 @dataclass(frozen=True, slots=True)
-class Row:
+class RestAction:
     """How an action is performed, and what it needs of the channel type."""
 
-    request: Callable[[Any, Actor], Request]
+    request: Callable[[Any, Actor], StreamRequest]
     permission: str
+    """The permission that the user's role needs, for the remedy if the chat refuses."""
     switch: str = ""
     """The setting of the channel type that must be on."""
     by_server: bool = False
@@ -104,11 +105,11 @@ def decode(response: httpx.Response, kind: type[T]) -> T:
     return decode_acknowledgement(response, kind, CHAT, lambda response: problem_of(response).text)
 
 
-def _ids(messages: list[Message]) -> dict[str, Any]:
+def _found_probes(messages: list[Message]) -> dict[str, Any]:
     return {"found": frozenset(message.field(FIELD) for message in messages) - {""}}
 
 
-def _accepted(name: str, text: str) -> Callable[[httpx.Response], Mapping[str, Any]]:
+def _acceptance_reader(name: str, text: str) -> Callable[[httpx.Response], Mapping[str, Any]]:
     def read(response: httpx.Response) -> Mapping[str, Any]:
         decode(response, Sent).message.require_accepted(name, text, response.status_code)
         return {"ref": name}
@@ -116,121 +117,131 @@ def _accepted(name: str, text: str) -> Callable[[httpx.Response], Mapping[str, A
     return read
 
 
-def _send(action: probes.Post | probes.Reply, **fields: Any) -> Request:
+def _send(action: probes.Post | probes.Reply, **fields: Any) -> StreamRequest:
     def body(version: Version) -> dict[str, Any]:
         message = {"id": action.id, "text": action.text, **fields, **version.custom(FIELD, action.id)}
         return {"message": message, "skip_push": True, "skip_enrich_url": True}
 
     path = f"{channel_path(action.channel)}/message"
-    return Request("POST", path, body, key=action.id, read=_accepted(action.id, action.text))
+    return StreamRequest("POST", path, body, key=action.id, read=_acceptance_reader(action.id, action.text))
 
 
-def _post(action: probes.Post, _: Actor) -> Request:
+def _post(action: probes.Post, _: Actor) -> StreamRequest:
     if action.file:
         return _send(action, attachments=[{"type": "file", "asset_url": action.file}])
     return _send(action)
 
 
-def _reply(action: probes.Reply, _: Actor) -> Request:
+def _reply(action: probes.Reply, _: Actor) -> StreamRequest:
     return _send(action, parent_id=action.target)
 
 
-def _open_direct(action: probes.PostDirect, actor: Actor) -> Request:
+def _open_direct(action: probes.PostDirect, actor: Actor) -> StreamRequest:
     # The chat derives the id from the members. `ref` is the conversation, to which a `Post` follows.
+    def read(response: httpx.Response) -> dict[str, Any]:
+        return {"ref": decode(response, ChannelState).channel.cid}
+
     query = {"data": {"members": as_members([actor.name, action.to.name]), **actor.team}, "state": False}
-    path = f"{channel_path(action.channel).rpartition('/')[0]}/query"
-    return Request(
-        "POST", path, lambda _: query, read=lambda answer: {"ref": decode(answer, ChannelState).channel.cid}
-    )
+    type_path = channel_path(action.channel).rpartition("/")[0]
+    return StreamRequest("POST", f"{type_path}/query", lambda _: query, read=read)
 
 
-def _list_channels(action: probes.ListChannels, actor: Actor) -> Request:
+def _list_channels(action: probes.ListChannels, actor: Actor) -> StreamRequest:
     def read(response: httpx.Response) -> dict[str, Any]:
         return {"found": frozenset(state.channel.cid for state in decode(response, ChannelStates).channels)}
 
     # With the `cid`, the channel is on the first page however many the user has.
     conditions = {"members": {"$in": [actor.name]}, "cid": {"$in": [action.channel]}}
     query = {"filter_conditions": conditions, "state": True, "watch": False, "message_limit": 1}
-    return Request("POST", "/channels", lambda _: query, read=read)
+    return StreamRequest("POST", "/channels", lambda _: query, read=read)
 
 
-def _read_history(action: probes.ReadHistory, _: Actor) -> Request:
-    return Request(
+def _read_history(action: probes.ReadHistory, _: Actor) -> StreamRequest:
+    return StreamRequest(
         "POST",
         f"{channel_path(action.channel)}/query",
         lambda _: {"state": True, "watch": False, "messages": {"limit": PAGE}},
-        read=lambda answer: _ids(messages_in(decode(answer, ChannelState).messages)),
+        read=lambda answer: _found_probes(messages_in(decode(answer, ChannelState).messages)),
     )
 
 
-def _search(action: probes.Search, _: Actor) -> Request:
+def _search(action: probes.Search, _: Actor) -> StreamRequest:
     def read(response: httpx.Response) -> dict[str, Any]:
-        return _ids([result.message for result in decode(response, _Results).results if result.message])
+        return _found_probes(
+            [result.message for result in decode(response, _Results).results if result.message]
+        )
 
     payload = {"filter_conditions": {"cid": {"$in": [action.channel]}}, "query": action.word, "limit": PAGE}
-    return Request("GET", "/search", query={"payload": msgspec.json.encode(payload).decode()}, read=read)
+    return StreamRequest(
+        "GET", "/search", query={"payload": msgspec.json.encode(payload).decode()}, read=read
+    )
 
 
-def _edit(action: probes.Edit, _: Actor) -> Request:
+def _edit(action: probes.Edit, _: Actor) -> StreamRequest:
     # A partial update names custom fields in the same way in both versions.
     body = {"set": {"text": action.text, EDIT_FIELD: action.id}, "skip_push": True, "skip_enrich_url": True}
-    read = _accepted(action.target, action.text)
-    return Request("PUT", message_path(action.target), lambda _: body, key=action.id, read=read)
+    read = _acceptance_reader(action.target, action.text)
+    return StreamRequest("PUT", message_path(action.target), lambda _: body, key=action.id, read=read)
 
 
-def _delete(action: probes.Delete, _: Actor) -> Request:
-    return Request("DELETE", message_path(action.target), query={"hard": "true"}, key=action.target)
+def _delete(action: probes.Delete, _: Actor) -> StreamRequest:
+    return StreamRequest("DELETE", message_path(action.target), query={"hard": "true"}, key=action.target)
 
 
-def _react(action: probes.React, _: Actor) -> Request:
+def _react(action: probes.React, _: Actor) -> StreamRequest:
     def body(version: Version) -> dict[str, Any]:
         return {"reaction": {"type": "like", **version.custom(FIELD, action.id)}, "skip_push": True}
 
-    return Request("POST", f"{message_path(action.target)}/reaction", body, key=action.id)
+    return StreamRequest("POST", f"{message_path(action.target)}/reaction", body, key=action.id)
 
 
-def _mark_read(action: probes.MarkRead, actor: Actor) -> Request:
-    path, key = f"{channel_path(action.channel)}/read", member_key(action.channel, actor.name)
-    return Request("POST", path, lambda _: {"message_id": action.target}, key=key)
+def _mark_read(action: probes.MarkRead, actor: Actor) -> StreamRequest:
+    path = f"{channel_path(action.channel)}/read"
+    key = member_key(action.channel, actor.name)
+    return StreamRequest("POST", path, lambda _: {"message_id": action.target}, key=key)
 
 
-def _typing(kind: str) -> Callable[[Action, Actor], Request]:
-    def request(action: Action, actor: Actor) -> Request:
-        path, key = f"{channel_path(action.channel)}/event", member_key(action.channel, actor.name)
-        return Request("POST", path, lambda _: {"event": {"type": kind}}, key=key)
+def _typing(kind: str) -> Callable[[Action, Actor], StreamRequest]:
+    def request(action: Action, actor: Actor) -> StreamRequest:
+        path = f"{channel_path(action.channel)}/event"
+        key = member_key(action.channel, actor.name)
+        return StreamRequest("POST", path, lambda _: {"event": {"type": kind}}, key=key)
 
     return request
 
 
-def _create_channel(action: probes.CreateChannel, actor: Actor) -> Request:
-    members = as_members(list(dict.fromkeys([actor.name, *(member.name for member in action.members)])))
+def _create_channel(action: probes.CreateChannel, actor: Actor) -> StreamRequest:
+    invited = [member.name for member in action.members if member.name != actor.name]
+    members = as_members([actor.name, *invited])
 
     def body(version: Version) -> dict[str, Any]:
-        # By the custom field a sweep knows that it may delete the channel.
+        # A sweep deletes only a channel with the custom field.
         return {
             "data": {"members": members, **actor.team, **version.custom(FIELD, action.id)},
             "state": False,
         }
 
-    return Request("POST", f"{channel_path(action.channel)}/query", body, key=action.channel)
+    return StreamRequest("POST", f"{channel_path(action.channel)}/query", body, key=action.channel)
 
 
-def _delete_channel(action: probes.DeleteChannel, _: Actor) -> Request:
-    return Request("DELETE", channel_path(action.channel), query={"hard_delete": "true"})
+def _delete_channel(action: probes.DeleteChannel, _: Actor) -> StreamRequest:
+    return StreamRequest("DELETE", channel_path(action.channel), query={"hard_delete": "true"})
 
 
-def _add_member(action: probes.AddMember, _: Actor) -> Request:
+def _add_member(action: probes.AddMember, _: Actor) -> StreamRequest:
     body = {"add_members": as_members([action.member.name])}
-    return Request("POST", channel_path(action.channel), lambda _: body, key=action.channel)
+    return StreamRequest("POST", channel_path(action.channel), lambda _: body, key=action.channel)
 
 
-def _remove_member(action: probes.RemoveMember, _: Actor) -> Request:
-    return Request("POST", channel_path(action.channel), lambda _: {"remove_members": [action.member.name]})
+def _remove_member(action: probes.RemoveMember, _: Actor) -> StreamRequest:
+    return StreamRequest(
+        "POST", channel_path(action.channel), lambda _: {"remove_members": [action.member.name]}
+    )
 
 
-def _join(action: probes.Join, actor: Actor) -> Request:
+def _join(action: probes.Join, actor: Actor) -> StreamRequest:
     body = {"watch": bool(actor.watch), "state": False}
-    return Request("POST", f"{channel_path(action.channel)}/query", lambda _: body, actor.watch)
+    return StreamRequest("POST", f"{channel_path(action.channel)}/query", lambda _: body, actor.watch)
 
 
 @dataclass(frozen=True, slots=True)
@@ -238,18 +249,18 @@ class StopWatching(Action):
     """Undo `Join`. Only this driver has this action."""
 
 
-def _stop_watching(action: StopWatching, actor: Actor) -> Request:
-    return Request("POST", f"{channel_path(action.channel)}/stop-watching", lambda _: {}, actor.watch)
+def _stop_watching(action: StopWatching, actor: Actor) -> StreamRequest:
+    return StreamRequest("POST", f"{channel_path(action.channel)}/stop-watching", lambda _: {}, actor.watch)
 
 
-def _upload(action: probes.Upload, _: Actor) -> Request:
+def _upload(action: probes.Upload, _: Actor) -> StreamRequest:
     boundary = blake2b(action.data, digest_size=16).hexdigest()  # the data cannot contain its own hash
     head = (
         f'--{boundary}\r\nContent-Disposition: form-data; name="file"; filename="{action.id}.bin"\r\n'
         "Content-Type: application/octet-stream\r\n\r\n"
     )
     body = head.encode() + action.data + f"\r\n--{boundary}--\r\n".encode()
-    return Request(
+    return StreamRequest(
         "POST",
         f"{channel_path(action.channel)}/file",
         lambda _: body,
@@ -258,30 +269,30 @@ def _upload(action: probes.Upload, _: Actor) -> Request:
     )
 
 
-def _delete_file(action: probes.DeleteFile, _: Actor) -> Request:
-    return Request("DELETE", f"{channel_path(action.channel)}/file", query={"url": action.file})
+def _delete_file(action: probes.DeleteFile, _: Actor) -> StreamRequest:
+    return StreamRequest("DELETE", f"{channel_path(action.channel)}/file", query={"url": action.file})
 
 
-ROWS: Mapping[type[Action], Row] = {
-    probes.ListChannels: Row(_list_channels, "read-channel"),
-    probes.ReadHistory: Row(_read_history, "read-channel"),
-    probes.Search: Row(_search, "read-channel", "search"),
-    probes.Post: Row(_post, "create-message"),
-    probes.PostDirect: Row(_open_direct, "create-channel"),
-    probes.Edit: Row(_edit, "update-message-owner"),
-    probes.Delete: Row(_delete, "delete-message-owner"),
-    probes.React: Row(_react, "create-reaction", "reactions"),
-    probes.Reply: Row(_reply, "create-message", "replies"),
-    probes.MarkRead: Row(_mark_read, "read-channel", "read_events"),
-    probes.StartTyping: Row(_typing("typing.start"), "create-message", "typing_events"),
-    probes.StopTyping: Row(_typing("typing.stop"), "create-message", "typing_events"),
-    probes.CreateChannel: Row(_create_channel, "create-channel"),
-    probes.DeleteChannel: Row(_delete_channel, "delete-channel-owner", by_server=True),
-    probes.AddMember: Row(_add_member, "update-channel-members-owner"),
-    probes.RemoveMember: Row(_remove_member, "update-channel-members-owner"),
-    probes.Join: Row(_join, "read-channel"),
-    StopWatching: Row(_stop_watching, "read-channel"),
-    probes.Upload: Row(_upload, "upload-attachment", "uploads"),
-    probes.DeleteFile: Row(_delete_file, "delete-attachment-owner", by_server=True),
+REST_ACTIONS: Mapping[type[Action], RestAction] = {
+    probes.ListChannels: RestAction(_list_channels, "read-channel"),
+    probes.ReadHistory: RestAction(_read_history, "read-channel"),
+    probes.Search: RestAction(_search, "read-channel", "search"),
+    probes.Post: RestAction(_post, "create-message"),
+    probes.PostDirect: RestAction(_open_direct, "create-channel"),
+    probes.Edit: RestAction(_edit, "update-message-owner"),
+    probes.Delete: RestAction(_delete, "delete-message-owner"),
+    probes.React: RestAction(_react, "create-reaction", "reactions"),
+    probes.Reply: RestAction(_reply, "create-message", "replies"),
+    probes.MarkRead: RestAction(_mark_read, "read-channel", "read_events"),
+    probes.StartTyping: RestAction(_typing("typing.start"), "create-message", "typing_events"),
+    probes.StopTyping: RestAction(_typing("typing.stop"), "create-message", "typing_events"),
+    probes.CreateChannel: RestAction(_create_channel, "create-channel"),
+    probes.DeleteChannel: RestAction(_delete_channel, "delete-channel-owner", by_server=True),
+    probes.AddMember: RestAction(_add_member, "update-channel-members-owner"),
+    probes.RemoveMember: RestAction(_remove_member, "update-channel-members-owner"),
+    probes.Join: RestAction(_join, "read-channel"),
+    StopWatching: RestAction(_stop_watching, "read-channel"),
+    probes.Upload: RestAction(_upload, "upload-attachment", "uploads"),
+    probes.DeleteFile: RestAction(_delete_file, "delete-attachment-owner", by_server=True),
 }
 """The actions that are calls of the REST API."""

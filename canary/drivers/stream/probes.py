@@ -13,7 +13,7 @@ from canary.config import Shard
 from canary.drivers import AttachError, SenderRefused, SendRefused, SendUnanswered, probes
 from canary.drivers.network import Network
 from canary.drivers.probes import Action, FunctionOff, HookAnswer, HookRequest, Performed
-from canary.drivers.stream.actions import ROWS, Actor, StopWatching, decode, switched_off
+from canary.drivers.stream.actions import REST_ACTIONS, Actor, StopWatching, decode, switched_off
 from canary.drivers.stream.answers import ChannelState
 from canary.drivers.stream.api import Api, Call, Version, build_of, channel_path, node_of, problem_of
 from canary.drivers.stream.cleanup import sweep
@@ -27,7 +27,7 @@ def _needs(switch: str) -> Support:
     return Support(f"the channel type has `{switch}` on")
 
 
-FUNCTIONS = {
+SUPPORT = {
     "connect": Support(),
     "channel_list": Support(),
     "history": Support(),
@@ -57,6 +57,8 @@ GAPS = {
     "login": "Stream has no login: the application signs the tokens, and `connect` presents one",
     "push": "Stream sends push notifications only to Apple, Google, Huawei and Xiaomi, where the agent cannot receive them",
 }
+ACTIONS = frozenset({*REST_ACTIONS, probes.Appear, probes.Disappear, probes.Download}) - {StopWatching}
+"""The actions of the fleet that `StreamProbes.perform` implements."""
 
 
 class _Replay(msgspec.Struct):
@@ -74,13 +76,20 @@ class _Application(msgspec.Struct):
     """The only webhook of an older application."""
     event_hooks: list[_Hook] | None = None
 
+    @property
+    def reports_new_messages(self) -> bool:
+        # A hook without `event_types` gets all events.
+        hooks = [hook for hook in self.event_hooks or () if hook.enabled and hook.webhook_url]
+        has_hook = any(not hook.event_types or "message.new" in hook.event_types for hook in hooks)
+        return has_hook or bool(self.webhook_url)
+
 
 class _Settings(msgspec.Struct):
     app: _Application
 
 
 class StreamProbes:
-    """Probes the functions of one shard."""
+    """The base class of `StreamDriver`, which implements `ProbeDriver`."""
 
     def __init__(self, shard: Shard, network: Network) -> None:
         self._shard = shard
@@ -100,7 +109,8 @@ class StreamProbes:
         async with AsyncExitStack() as stack:
             stack.push_async_callback(self._api.aclose)
             while self._appeared:
-                stack.push_async_exit(self._appeared.popitem()[1])
+                _, connection = self._appeared.popitem()
+                stack.push_async_exit(connection)
 
     async def prepare_probes(self, users: Sequence[Canary], channels: Mapping[str, Sequence[Canary]]) -> None:
         await self._client.prepare(users, channels)
@@ -152,21 +162,20 @@ class StreamProbes:
         return await self._call(user, action)
 
     async def _call(self, user: Canary, action: Action) -> Performed:
-        row = ROWS[type(action)]
-        await self._require_switch(user, action.channel, row.switch)
+        rest = REST_ACTIONS[type(action)]
+        await self._require_switch(user, action.channel, rest.switch)
         sessions = self._sessions.get(user.name)
         watch = {"connection_id": sessions[-1].connection_id} if sessions else {}
-        request = row.request(action, Actor(user.name, team_of(self._shard), watch))
-        headers = {"Content-Type": request.content_type} | (
-            {"traceparent": action.traceparent} if action.traceparent else {}
-        )
-        caller = "" if row.by_server else user.name
-        response, at = await self._send(
-            user, Call(request.method, request.path, request.query or {}, request.body, caller, headers)
-        )
-        if not response.is_success and (off := row.refusal(action.channel, response)):
+        request = rest.request(action, Actor(user.name, team_of(self._shard), watch))
+        headers = {"Content-Type": request.content_type}
+        if action.traceparent:
+            headers["traceparent"] = action.traceparent
+        caller = "" if rest.by_server else user.name
+        call = Call(request.method, request.path, request.query or {}, request.body, caller, headers)
+        response, at = await self._send(user, call)
+        if not response.is_success and (off := rest.refusal(action.channel, response)):
             raise off
-        decode(response, dict)
+        decode(response, dict)  # raises for any other refusal
         fields = request.read(response) if request.read else {}
         return Performed(
             at, node_of(response.headers, user), build_of(response.headers), request.key, **fields
@@ -174,7 +183,7 @@ class StreamProbes:
 
     async def _send(self, user: Canary, call: Call) -> tuple[httpx.Response, float]:
         response, at = await self._api.send(user, call)
-        if response.status_code == 429:  # it says nothing about the function
+        if response.status_code == 429:  # a rate limit is no result of the function
             raise SenderRefused(problem_of(response).text, self._api.wait_s(response))
         return response, at
 
@@ -194,7 +203,8 @@ class StreamProbes:
         switches = decode(response, ChannelState).channel.config or {}
         if switches.get(switch) is False:
             raise switched_off(switch, channel, f"the channel type `{kind}` has `{switch}` off")
-        self._switched_on |= {(kind, name) for name in (switch, *switches) if switches.get(name) is not False}
+        self._switched_on.add((kind, switch))  # also if the answer does not list it
+        self._switched_on.update((kind, name) for name, is_on in switches.items() if is_on is not False)
 
     async def _require_webhook(self, user: Canary) -> None:
         if not self._api.is_server:
@@ -203,11 +213,7 @@ class StreamProbes:
         if self._has_webhook:
             return
         response, _ = await self._send(user, Call("GET", "/app", {}, None))
-        app = decode(response, _Settings).app
-        hooks = [hook for hook in app.event_hooks or () if hook.enabled and hook.webhook_url]
-        if not app.webhook_url and not any(
-            "message.new" in (hook.event_types or ["message.new"]) for hook in hooks
-        ):
+        if not decode(response, _Settings).app.reports_new_messages:
             remedy = (
                 "add one that leads to `url` of [probes]; canary never changes the hooks of an application"
             )

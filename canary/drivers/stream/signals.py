@@ -3,12 +3,12 @@
 import hmac
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
 from canary.config import Shard
-from canary.drivers.calls import ANSWER_BYTES_MAX, JUNK
+from canary.drivers.calls import JUNK
 from canary.drivers.net.arrival import Arrival
 from canary.drivers.probes import FIELD, HookAnswer, HookRequest, Notice, Signal
 from canary.drivers.signals import Signals
@@ -23,9 +23,11 @@ EDIT_FIELD = "canary_probe_edit"
 """The custom field with the id of an `Edit`. Stream also sends `message.updated` for other reasons, such as a reply."""
 SKEW_S = 5.0
 """A position lies this long before the last event, because the clocks of the chat's nodes differ."""
+WEBHOOK_BYTES_MAX = 2**17
+"""The largest webhook that is read, after unpacking. One about a probe lists at most nine members, and has a few kB."""
 
 
-class Event(msgspec.Struct):
+class StreamEvent(msgspec.Struct):
     """An event of the chat."""
 
     type: str = ""
@@ -45,78 +47,83 @@ class Event(msgspec.Struct):
 
 
 def member_key(channel: str, user: str) -> str:
-    """Return the key of an event in which no id can ride."""
+    """Return the key of an event that cannot carry the id of its action."""
     return f"{channel} {user}"
 
 
-def _message(notice: Notice, field: str) -> Callable[[Event, float], Signal | None]:
-    def match(event: Event, at: float) -> Signal | None:
-        if (message := event.message) is None:
-            return None
-        text = message.text if isinstance(message.text, str) else ""
-        return Signal(notice, message.field(field), at, text, next(iter(message.files), ""))
+class Matcher(NamedTuple):
+    """How a notice is found in the chat's events."""
 
-    return match
+    event_types: tuple[str, ...]
+    key: Callable[[StreamEvent], str]
+    """Returns `Signal.key`, or an empty text if this event is no such notice."""
 
 
-def _by_member(notice: Notice) -> Callable[[Event, float], Signal | None]:
-    return lambda event, at: (
-        Signal(notice, member_key(event.where, event.user.id), at) if event.user else None
-    )
+def _message_key(event: StreamEvent) -> str:
+    return event.message.field(FIELD) if event.message else ""
 
 
-def _deleted(event: Event, at: float) -> Signal | None:
-    return Signal(Notice.DELETED, event.message.id, at) if event.message else None
+def _edit_key(event: StreamEvent) -> str:
+    return event.message.field(EDIT_FIELD) if event.message else ""
 
 
-def _reacted(event: Event, at: float) -> Signal | None:
-    return Signal(Notice.REACTED, event.reaction.field(FIELD), at) if event.reaction else None
+def _message_id(event: StreamEvent) -> str:
+    return event.message.id if event.message else ""
 
 
-def _unread(event: Event, at: float) -> Signal | None:
-    # This is the sum of all channels. A user whose count is probed has only one.
-    count = event.total_unread_count
-    return None if count is None else Signal(Notice.UNREAD, event.where, at, count=count)
+def _reaction_key(event: StreamEvent) -> str:
+    return event.reaction.field(FIELD) if event.reaction else ""
 
 
-def _present(event: Event, at: float) -> Signal | None:
-    return Signal(Notice.PRESENT, event.user.id, at) if event.user and event.user.online is True else None
+def _acting_member(event: StreamEvent) -> str:
+    return member_key(event.where, event.user.id) if event.user else ""
 
 
-def _added(event: Event, at: float) -> Signal | None:
-    return Signal(Notice.ADDED, event.where, at)
+def _counted_channel(event: StreamEvent) -> str:
+    # The count is the sum of all channels. A user whose count is probed has only one.
+    return "" if event.total_unread_count is None else event.where
 
 
-_new_message = _message(Notice.MESSAGE, FIELD)
+def _online_user(event: StreamEvent) -> str:
+    return event.user.id if event.user and event.user.online is True else ""
 
-MATCHERS: Mapping[str, Sequence[Callable[[Event, float], Signal | None]]] = {
-    "message.new": (_new_message, _unread),
-    "notification.message_new": (_new_message, _unread),  # to a member that does not watch
-    "message.updated": (_message(Notice.EDITED, EDIT_FIELD),),
-    "message.deleted": (_deleted,),
-    "reaction.new": (_reacted,),
-    "reaction.updated": (_reacted,),
-    "message.read": (_by_member(Notice.READ),),
-    "notification.mark_read": (_unread,),
-    "typing.start": (_by_member(Notice.TYPING),),
-    "user.presence.changed": (_present,),
-    "notification.added_to_channel": (_added,),
+
+_NEW_MESSAGE = ("message.new", "notification.message_new")
+"""The second is sent to a member that does not watch the channel."""
+
+MATCHERS: Mapping[Notice, Matcher] = {
+    Notice.MESSAGE: Matcher(_NEW_MESSAGE, _message_key),
+    Notice.EDITED: Matcher(("message.updated",), _edit_key),
+    Notice.DELETED: Matcher(("message.deleted",), _message_id),
+    Notice.REACTED: Matcher(("reaction.new", "reaction.updated"), _reaction_key),
+    Notice.READ: Matcher(("message.read",), _acting_member),
+    Notice.UNREAD: Matcher((*_NEW_MESSAGE, "notification.mark_read"), _counted_channel),
+    Notice.TYPING: Matcher(("typing.start",), _acting_member),
+    Notice.PRESENT: Matcher(("user.presence.changed",), _online_user),
+    Notice.ADDED: Matcher(("notification.added_to_channel",), lambda event: event.where),
 }
-"""The type of an event -> the functions that find a signal in it, given its arrival time."""
+
+NOTICES = frozenset({*MATCHERS, Notice.WEBHOOK})
+"""`read_webhook` finds the one without a matcher."""
 
 
-def event_in(data: bytes | msgspec.Raw) -> Event:
+def event_in(data: bytes | msgspec.Raw) -> StreamEvent:
     """Decode an event. One of an unknown form has no type."""
     try:
-        return msgspec.json.decode(data, type=Event)
+        return msgspec.json.decode(data, type=StreamEvent)
     except JUNK:
-        return Event()
+        return StreamEvent()
 
 
-def signals_in(event: Event, at: float) -> Iterator[Signal]:
+def signals_in(event: StreamEvent, at: float) -> Iterator[Signal]:
     """Yield the signals in an event that arrived at the monotonic time `at`."""
-    signals = (match(event, at) for match in MATCHERS.get(event.type, ()))
-    return (signal for signal in signals if signal is not None and signal.key)
+    text, file = None, ""
+    if (message := event.message) is not None:
+        text = message.text if isinstance(message.text, str) else ""
+        file = next(iter(message.files), "")
+    for notice, matcher in MATCHERS.items():
+        if event.type in matcher.event_types and (key := matcher.key(event)):
+            yield Signal(notice, key, at, text, file, event.total_unread_count or 0)
 
 
 class SignalSession(CheckedSession):
@@ -144,7 +151,7 @@ class SignalSession(CheckedSession):
     def ping(self) -> None:
         self._websocket.post_ping()
 
-    def put_first(self, events: Sequence[Event], at: float) -> None:
+    def put_first(self, events: Sequence[StreamEvent], at: float) -> None:
         """Put the messages of a replay before the signals that have arrived live."""
         signals = (signal for event in events for signal in signals_in(event, at))
         self._missed = [signal for signal in signals if signal.notice is Notice.MESSAGE]
@@ -164,25 +171,32 @@ class SignalSession(CheckedSession):
 
 
 def read_webhook(request: HookRequest, shard: Shard) -> HookAnswer | None:
-    """Implement `ProbeDriver.read_hook`. A webhook of another application is not one of this shard."""
-    headers, key = request.headers, shard.options["api_key"]
+    """Implement `ProbeDriver.read_hook`. A webhook of another application is not one of this shard.
+
+    One with a wrong signature is read too, because its probe must report that. So any client of the listener can have
+    `WEBHOOK_BYTES_MAX` parsed, and no more.
+    """
+    headers, api_key = request.headers, shard.options["api_key"]
     is_webhook = request.method == "POST" and ("x-signature" in headers or "x-webhook-id" in headers)
-    if not is_webhook or headers.get("x-api-key", key) != key:
+    if not is_webhook or headers.get("x-api-key", api_key) != api_key:
         return None
     body = _unpacked(request.body)
-    event = event_in(body)
-    if event.type != "message.new" or not (probe := event.message and event.message.field(FIELD)):
+    if len(body) > WEBHOOK_BYTES_MAX or FIELD.encode() not in body:
         return HookAnswer(())
     expected = hmac.new(shard.secret.reveal().encode(), body, "sha256").hexdigest()
     intact = hmac.compare_digest(expected.encode(), headers.get("x-signature", "").encode(errors="replace"))
-    return HookAnswer((Signal(Notice.WEBHOOK, probe, request.at, intact=intact),))
+    event = event_in(body)
+    if event.type == "message.new" and (key := _message_key(event)):
+        return HookAnswer((Signal(Notice.WEBHOOK, key, request.at, intact=intact),))
+    return HookAnswer(())
 
 
 def _unpacked(body: bytes) -> bytes:
-    # The signature is that of the unpacked bytes. Stream's SDKs go by the first bytes, because a proxy may drop the header.
+    """Return the bytes that Stream has signed. Unpacking stops one byte after `WEBHOOK_BYTES_MAX`."""
+    # Stream's SDKs recognise gzip by the first bytes, because a proxy may drop the header.
     if not body.startswith(b"\x1f\x8b"):
         return body
     try:
-        return zlib.decompressobj(zlib.MAX_WBITS | 16).decompress(body, ANSWER_BYTES_MAX)
+        return zlib.decompressobj(zlib.MAX_WBITS | 16).decompress(body, WEBHOOK_BYTES_MAX + 1)
     except zlib.error:
         return b""

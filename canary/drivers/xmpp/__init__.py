@@ -39,7 +39,8 @@ from canary.drivers.xmpp.extensions import FORWARD as FORWARD  # old name
 from canary.drivers.xmpp.extensions import NOT_THERE as NOT_THERE  # old name
 from canary.drivers.xmpp.extensions import ORIGIN as ORIGIN  # old name
 from canary.drivers.xmpp.extensions import PAGES as PAGES  # old name
-from canary.drivers.xmpp.probes import GAPS, SUPPORT
+from canary.drivers.xmpp.probe_session import MATCHERS
+from canary.drivers.xmpp.probes import GAPS, HANDLERS, SUPPORT
 from canary.drivers.xmpp.tcp import PORTS, SCHEMES
 from canary.drivers.xmpp.tcp import TcpConnection as TcpConnection
 from canary.drivers.xmpp.tcp import open_tcp as open_tcp
@@ -70,6 +71,8 @@ CAPABILITIES = Capabilities(
     ),
     initial_period_s=5,  # ejabberd and prosody limit the bytes of a client: docs/howto/xmpp.md
     functions=SUPPORT,
+    actions=frozenset(HANDLERS),
+    notices=frozenset(MATCHERS),
     gaps=GAPS,
     deletes_probes=False,  # a retraction would only be one more message in the archive
 )

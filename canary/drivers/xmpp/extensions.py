@@ -27,9 +27,11 @@ FORWARD = "urn:xmpp:forward:0"
 """Stanza forwarding (XEP-0297)."""
 
 NOT_THERE = ("not-acceptable", "item-not-found", "gone")
-"""The error conditions with which a room answers someone who is not, or no longer, in it."""
+"""The error conditions with which a room answers a user who is not, or no longer, in it."""
 NO_MODULE = ("service-unavailable", "feature-not-implemented")
 """The error conditions with which a server answers a request for which it has no module, such as a search without an archive."""
+CREATED = "201"
+"""The status with which a room reports that joining has created it."""
 VERSION_CHARS_MAX = 40
 """The maximum length of the server's version. It is used as a label."""
 
@@ -85,12 +87,15 @@ def nick_of(canary: Canary, stream: XmlStream) -> str:
 async def join_rooms(stream: XmlStream, rooms: Iterable[str], nick: str) -> list[str]:
     """Join rooms, all at once. Return those that this has created: they wait for `configure_rooms`."""
     history = element("x", {"xmlns": ROOM}, element("history", {"maxstanzas": "0"}))
-    places = {f"{room}/{nick}": room for room in rooms}
+    room_by_occupant = {f"{room}/{nick}": room for room in rooms}
+    presences = {
+        occupant: element("presence", {"xmlns": CLIENT, "to": occupant}, history)
+        for occupant in room_by_occupant
+    }
     # Each answer is this session's own presence, with which the room lists it as present.
-    answers = await stream.exchange_all(
-        {here: element("presence", {"xmlns": CLIENT, "to": here}, history) for here in places}
-    )
-    return [room for room, seen in zip(places.values(), answers, strict=True) if has_status(seen, "201")]
+    answers = await stream.exchange_all(presences)
+    joined = zip(room_by_occupant.values(), answers, strict=True)
+    return [room for room, answer in joined if has_status(answer, CREATED)]
 
 
 async def configure_rooms(stream: XmlStream, rooms: Iterable[str], settings: Mapping[str, str]) -> None:

@@ -45,17 +45,20 @@ class Files:
 
     async def upload(self, stream: XmlStream, user: Canary, name: str, data: bytes) -> str:
         """Upload a file and return its URL. Raises StanzaError if the server gives no slot, and the errors of `Driver.send`."""
-        service, self._service = self._service or await self._find_service(stream), ""
+        service = self._service or await self._find_service(stream)
+        self._service = ""  # if it gives no slot, the next upload looks for the service again
         wish = {"xmlns": UPLOAD, "filename": f"{name}.bin", "size": str(len(data)), "content-type": TYPE}
         slot = await stream.ask("get", service, element("request", wish))
         self._service = service
-        put, get = (slot.find(f"{{{UPLOAD}}}slot/{{{UPLOAD}}}{verb}") for verb in ("put", "get"))
+        put = slot.find(f"{{{UPLOAD}}}slot/{{{UPLOAD}}}put")
+        get = slot.find(f"{{{UPLOAD}}}slot/{{{UPLOAD}}}get")
         if put is None or get is None:
             raise SendRefused(f"{service} gave a slot without an address", violation=True)
-        named = {header.get("name", ""): header.text or "" for header in put.iter(f"{{{UPLOAD}}}header")}
-        headers = {key: value for key, value in named.items() if key.lower() in SLOT_HEADERS}
+        demanded = {header.get("name", ""): header.text or "" for header in put.iter(f"{{{UPLOAD}}}header")}
+        headers = {key: value for key, value in demanded.items() if key.lower() in SLOT_HEADERS}
         await self._call(user, "PUT", put.get("url", ""), headers | {"Content-Type": TYPE}, data)
-        self._uploaded.append(url := get.get("url", ""))
+        url = get.get("url", "")
+        self._uploaded.append(url)
         return url
 
     async def download(self, user: Canary, url: str) -> bytes:
@@ -86,11 +89,11 @@ class Files:
         # Errors show only the origin, because the rest of the URL permits the access.
         parts = urlsplit(url)
         origin = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
-        there = structs.replace(user, url=origin)
+        at_origin = structs.replace(user, url=origin)
         path = parts._replace(scheme="", netloc="", fragment="").geturl()
-        request = self._calls.request(there, method, path, headers=headers, body=data)
+        request = self._calls.request(at_origin, method, path, headers=headers, body=data)
         request.extensions[FOREIGN] = (parts.scheme, parts.hostname) not in self._hosts
-        response, _ = await self._calls.send(there, request)
+        response, _ = await self._calls.send(at_origin, request)
         if not response.is_success:
             failure = SendUnanswered if response.is_server_error else SendRefused
             raise failure(f"{origin} answers the {method} of a file with HTTP {response.status_code}")

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from typing import NamedTuple
 from xml.etree.ElementTree import Element
 
 from canary.drivers import SessionEnded
@@ -29,28 +30,39 @@ LINK = "jabber:x:oob"
 PUBSUB = "http://jabber.org/protocol/pubsub"
 """Publish-subscribe (XEP-0060). A push notification has the form of a publication."""
 
-MATCHERS: dict[str, tuple[tuple[Notice, str, str], ...]] = {
-    f"{{{CLIENT}}}message": (
-        (Notice.MESSAGE, f"{{{PROBE}}}probe", ""),
-        (Notice.ADDED, f"{{{ROOM}#user}}x/{{{ROOM}#user}}invite/{{{ROOM}#user}}reason", ""),
-    ),
-    f"{{{CLIENT}}}presence": ((Notice.PRESENT, f"{{{PROBE}}}probe", ""),),
-    f"{{{CLIENT}}}iq": ((Notice.PUSH, f"{{{PUBSUB}}}pubsub/{{{PUBSUB}}}publish", "node"),),
-}
-"""Kind of stanza -> its notices. Each has the path of the element with the key, and the attribute if the key is not the element's text."""
 REMOVED = "321"
 """The status with which a room reports that an occupant is no longer a member."""
 NEWEST = 50
 """The number of messages in the newest page of an archive. prosody returns no more."""
 
 
+class Matcher(NamedTuple):
+    """Where a stanza has the key of a notice."""
+
+    stanza: str
+    path: str
+    """Of the element with the key."""
+    attribute: str = ""
+    """Empty if the key is the element's text."""
+
+
+MATCHERS = {
+    Notice.MESSAGE: Matcher(f"{{{CLIENT}}}message", f"{{{PROBE}}}probe"),
+    Notice.ADDED: Matcher(
+        f"{{{CLIENT}}}message", f"{{{ROOM}#user}}x/{{{ROOM}#user}}invite/{{{ROOM}#user}}reason"
+    ),
+    Notice.PRESENT: Matcher(f"{{{CLIENT}}}presence", f"{{{PROBE}}}probe"),
+    Notice.PUSH: Matcher(f"{{{CLIENT}}}iq", f"{{{PUBSUB}}}pubsub/{{{PUBSUB}}}publish", "node"),
+}
+
+
 def signal_of(stanza: Element, at: float) -> Signal | None:
-    """Return what a stanza means to the probes, or None."""
-    for notice, path, attribute in MATCHERS.get(stanza.tag, ()):
-        if (found := stanza.find(path)) is not None:
-            key = found.get(attribute, "") if attribute else found.text or ""
+    """Return the signal of the first matcher that fits a stanza, or None."""
+    for notice, matcher in MATCHERS.items():
+        if stanza.tag == matcher.stanza and (carrier := stanza.find(matcher.path)) is not None:
+            key = carrier.get(matcher.attribute) if matcher.attribute else carrier.text
             file = stanza.findtext(f"{{{LINK}}}x/{{{LINK}}}url", "")
-            return Signal(notice, key, at, stanza.findtext(f"{{{CLIENT}}}body"), file)
+            return Signal(notice, key or "", at, stanza.findtext(f"{{{CLIENT}}}body"), file)
     return None
 
 
@@ -74,7 +86,7 @@ class XmppProbeSession:
         """Message that is being sent -> the errors with which copies of it came back."""
         self._pages: dict[str, set[str]] = {}
         """Search in an archive -> the ids of the probes' messages that it has returned."""
-        stream.accepts = self._notice
+        stream.accepts = self._take_signal
         stream.listen(self._handle_stanza)
 
     @property
@@ -122,35 +134,38 @@ class XmppProbeSession:
     async def newest(self, name: str, archive: str) -> frozenset[str]:
         """Return the ids of the probes' messages in the newest page of an archive. No other search under way has this `name`."""
         page = element("set", {"xmlns": PAGES}, element("max", {}, str(NEWEST)), element("before", {}))
-        found = self._pages[name] = set()
+        probe_ids = self._pages[name] = set()
         try:
             await self.stream.ask("set", archive, element("query", {"xmlns": ARCHIVE, "queryid": name}, page))
         finally:
             del self._pages[name]
-        return frozenset(found)
+        return frozenset(probe_ids)
 
     def _handle_stanza(self, stanza: Element, arrival: Arrival) -> None:
         place, _, nick = stanza.get("from", "").partition("/")
         if stanza.get("type") == "error":
             problem = StanzaError(problem_in(stanza))
-            self._refusals.get(stanza.get("id", ""), []).append(problem)
+            if (refusals := self._refusals.get(stanza.get("id", ""))) is not None:
+                refusals.append(problem)
             if problem.condition in NOT_THERE:
                 self._lose(place, is_expected=False)
         elif stanza.get("type") == "unavailable":
             if nick == self._nick:
-                self._lose(place, has_status(stanza, REMOVED))
+                self._lose(place, is_expected=has_status(stanza, REMOVED))
         elif (result := stanza.find(f"{{{ARCHIVE}}}result")) is not None:
-            if name := result.findtext(f"{{{FORWARD}}}forwarded/{{{CLIENT}}}message/{{{PROBE}}}probe"):
-                self._pages.get(result.get("queryid", ""), set()).add(name)
+            probe_id = result.findtext(f"{{{FORWARD}}}forwarded/{{{CLIENT}}}message/{{{PROBE}}}probe")
+            page = self._pages.get(result.get("queryid", ""))
+            if probe_id and page is not None:
+                page.add(probe_id)
         else:
-            self._notice(stanza, arrival)
+            self._take_signal(stanza, arrival)
 
     def _lose(self, room: str, is_expected: bool) -> None:
         self.rooms.discard(room)
         if room in self.needs and not is_expected:
             raise SessionEnded(f"this user is no longer in {room}")
 
-    def _notice(self, stanza: Element, arrival: Arrival) -> bool:
+    def _take_signal(self, stanza: Element, arrival: Arrival) -> bool:
         if (signal := signal_of(stanza, arrival.at)) is not None:
             self._signals.add(signal)
         return signal is not None

@@ -74,16 +74,16 @@ NOT_OFFERED = (*NO_MODULE, "forbidden", "not-allowed", "remote-server-not-found"
 
 
 class XmppProbes:
-    """The `canary.drivers.probes.ProbeDriver` for the XMPP servers of one shard."""
+    """The base class of `XmppDriver`, which implements `ProbeDriver` and `RatedProbes`."""
 
     def __init__(self, shard: Shard, network: Network) -> None:
         self._domain = shard.options["domain"]
-        self._rooms = shard.options["rooms"]
+        self._room_domain = shard.options["rooms"]
         self._accounts = Accounts(shard, network)
         self._files = Files(shard, network)
-        self._members: dict[str, Sequence[Canary]] = {}
+        self._channel_members: dict[str, Sequence[Canary]] = {}
         """Channel of `prepare_probes` -> its members, the owner first."""
-        self._sessions = OpenSessions[XmppProbeSession]()
+        self._probe_sessions = OpenSessions[XmppProbeSession]()
         self._listed: set[tuple[CanaryName, str]] = set()
         """Each user and channel that was put into the user's contact list."""
         self._subscribers: dict[CanaryName, set[str]] = {}
@@ -92,18 +92,21 @@ class XmppProbes:
         """User -> the address to which the server sends its push notifications."""
 
     async def aclose(self) -> None:
+        """Close the HTTP connections of the probes. Each session is closed by the block that opened it."""
         await self._files.aclose()
 
     async def prepare_probes(self, users: Sequence[Canary], channels: Mapping[str, Sequence[Canary]]) -> None:
-        self._members |= channels
-        await through_first(users, partial(self._prepare, users, channels))
+        self._channel_members |= channels
+        await through_first(users, partial(self._prepare_through, users, channels))
 
-    async def _prepare(
+    async def _prepare_through(
         self, users: Sequence[Canary], channels: Mapping[str, Sequence[Canary]], door: Canary
     ) -> None:
         for user in users:
             await self._accounts.create_if_missing(door.url, user.name)
-        for channel, members in channels.items() if self._rooms else ():
+        if not self._room_domain:
+            return
+        for channel, members in channels.items():
             async with self._opened(members[0], door.url) as session:
                 try:
                     with logging_in(door.url, "did not set up a room"):
@@ -124,43 +127,42 @@ class XmppProbes:
         async with self._opened(user, user.url) as session:
             try:
                 with logging_in(user.url):
-                    await session.stream.say(
-                        _presence()
-                    )  # the server then sends the messages that it has kept
-                    if self._rooms:
+                    # After the first presence, the server sends the messages that it has kept.
+                    await session.stream.say(_presence())
+                    if self._room_domain:
                         await self._enter(session, channels)
                         session.needs = frozenset(session.rooms)
                     session.build = await version_of(session.stream, self._domain)
             except (StanzaError, SessionEnded) as error:
                 raise AttachError(f"the login succeeded, but joining the rooms failed: {error}") from error
-            with self._sessions.holding(user, session):
+            with self._probe_sessions.holding(user, session):
                 yield session
 
     async def wait_turn(self, user: Canary, action: Action) -> None:
         """Implement `RatedProbes`: before `Appear`, subscribe the connected members to the user's presence, unless they are."""
         if not isinstance(action, probes.Appear):
             return
-        known = {self._account(user), *self._subscribers.get(user.name, ())}
-        connected = filter(self._sessions.of, self._members[action.channel])
-        missing = [member for member in connected if self._account(member) not in known]
+        known = {self._address_of(user), *self._subscribers.get(user.name, ())}
+        connected = filter(self._probe_sessions.of, self._channel_members[action.channel])
+        missing = [member for member in connected if self._address_of(member) not in known]
         for member in missing:
             async with self._acting(member) as session:
-                await session.stream.deliver([_presence(to=self._account(user), type="subscribe")])
-        approvals = [_presence(to=self._account(member), type="subscribed") for member in missing]
+                await session.stream.deliver([_presence(to=self._address_of(user), type="subscribe")])
+        approvals = [_presence(to=self._address_of(member), type="subscribed") for member in missing]
         for first in range(0, len(approvals), APPROVALS_MAX):
             async with self._acting(user, is_new=True) as session:
                 await session.stream.deliver(approvals[first : first + APPROVALS_MAX])
 
     async def perform(self, user: Canary, action: Action) -> Performed:
-        request = REQUESTS[type(action)]
+        handler = HANDLERS[type(action)]
         try:
-            result = await request.make(self, user, action) or {}
+            result = await handler.make(self, user, action) or {}
         except StanzaError as error:
             problem = f"the server answers: {error}"
-            if request.needs and error.condition in NOT_OFFERED:
-                raise FunctionOff(problem, f"enable {request.needs}") from error
+            if handler.needs and error.condition in NOT_OFFERED:
+                raise FunctionOff(problem, f"enable {handler.needs}") from error
             raise SendRefused(problem) from error
-        session = self._sessions.of(user)
+        session = self._probe_sessions.of(user)
         build = UNKNOWN if session is None else session.build
         return Performed(trio.current_time(), user.node or UNKNOWN, build, action.id, **result)
 
@@ -189,7 +191,7 @@ class XmppProbes:
     async def _acting(self, user: Canary, is_new: bool = False) -> AsyncIterator[XmppProbeSession]:
         # A new session sends no presence, so it does not take the messages that wait for its user.
         with sending():
-            if not is_new and (session := self._sessions.of(user)) is not None:
+            if not is_new and (session := self._probe_sessions.of(user)) is not None:
                 yield session
             else:
                 async with self._opened(user, user.url) as session:
@@ -197,15 +199,16 @@ class XmppProbes:
 
     async def _enter(self, session: XmppProbeSession, channels: Sequence[str]) -> None:
         # To join a room that does not exist creates it.
-        rooms = {self._room(channel): channel for channel in channels}
-        for room in await session.join(rooms):
-            if rooms[room] not in self._members:
+        channel_of = {self._room(channel): channel for channel in channels}
+        created = await session.join(channel_of)
+        for room in created:
+            if channel_of[room] not in self._channel_members:
                 await session.leave(room)
                 raise StanzaError(f"item-not-found (the room {room} does not exist)")
-            await self._set_up(session, rooms[room])
+            await self._set_up(session, channel_of[room])
 
     async def _set_up(self, session: XmppProbeSession, channel: str) -> None:
-        owner, *others = self._members[channel]
+        owner, *others = self._channel_members[channel]
         await configure_rooms(
             session.stream, [self._room(channel)], {"membersonly": "1", "persistentroom": "1"}
         )
@@ -215,68 +218,70 @@ class XmppProbes:
     async def _affiliate(
         self, session: XmppProbeSession, channel: str, users: Sequence[Canary], affiliation: str
     ) -> None:
-        items = (element("item", {"affiliation": affiliation, "jid": self._account(user)}) for user in users)
+        items = (
+            element("item", {"affiliation": affiliation, "jid": self._address_of(user)}) for user in users
+        )
         queries = (element("query", {"xmlns": f"{ROOM}#admin"}, item) for item in items)
         await session.stream.ask_all("set", [(self._room(channel), query) for query in queries])
 
     async def _invite(self, session: XmppProbeSession, action: Action, users: Sequence[Canary]) -> None:
         await self._affiliate(session, action.channel, users, "member")
         for user in users:
-            invitation = element("invite", {"to": self._account(user)}, element("reason", {}, action.id))
+            invitation = element("invite", {"to": self._address_of(user)}, element("reason", {}, action.id))
             inside = element("x", {"xmlns": f"{ROOM}#user"}, invitation)
             await session.send(action.id, "normal", [self._room(action.channel)], inside)
 
     def _room(self, channel: str) -> str:
-        if not self._rooms:
+        if not self._room_domain:
             raise FunctionOff(
                 "the shard has no rooms", "give `rooms`, the domain of the server's group chats"
             )
-        return room_of(channel, self._rooms)
+        return room_of(channel, self._room_domain)
 
-    def _account(self, user: Canary) -> str:
+    def _address_of(self, user: Canary) -> str:
         return f"{user.name}@{self._domain}"
 
     async def _contacts(self, session: XmppProbeSession, user: Canary) -> dict[str, Element]:
-        answer = await session.stream.ask("get", self._account(user), element("query", {"xmlns": ROSTER}))
+        answer = await session.stream.ask("get", self._address_of(user), element("query", {"xmlns": ROSTER}))
         return {item.get("jid", ""): item for item in answer.iter(f"{{{ROSTER}}}item")}
 
     # --- one request for each action ------------------------------------------------------------------------------
 
-    async def _log_in(self, user: Canary, _: probes.LogIn) -> None:
+    async def _try_login(self, user: Canary, _: probes.LogIn) -> None:
         with sending():
             async with self._accounts.connected(user.url) as connection:
                 await (await self._accounts.log_in(connection, user.url, user.name)).close()
 
     async def _list_channels(self, user: Canary, action: probes.ListChannels) -> dict[str, Any]:
         # The server keeps no list of a user's rooms. Its list of contacts is what a client reads at its start.
-        entry = room_of(action.channel, self._rooms or self._domain)
+        entry = room_of(action.channel, self._room_domain or self._domain)
         async with self._acting(user) as session:
             if (user.name, action.channel) not in self._listed:
                 addition = element("query", {"xmlns": ROSTER}, element("item", {"jid": entry}))
-                await session.stream.ask("set", self._account(user), addition)
+                await session.stream.ask("set", self._address_of(user), addition)
                 self._listed.add((user.name, action.channel))
             is_listed = entry in await self._contacts(session, user)
         return {"found": frozenset({action.channel} if is_listed else ())}
 
     async def _read_history(self, user: Canary, action: probes.ReadHistory) -> dict[str, Any]:
-        archive = self._room(action.channel) if self._rooms else self._account(user)
+        archive = self._room(action.channel) if self._room_domain else self._address_of(user)
         async with self._acting(user) as session:
-            found = await session.newest(action.id, archive)
-            if not found and not await is_archiving(session.stream, archive, bool(self._rooms)):
+            probe_ids = await session.newest(action.id, archive)
+            if not probe_ids and not await is_archiving(session.stream, archive, bool(self._room_domain)):
                 raise FunctionOff(f"the server keeps no archive of {archive}", f"enable {ARCHIVES}")
-        return {"found": found}
+        return {"found": probe_ids}
 
     async def _post(self, user: Canary, action: probes.Post) -> dict[str, Any]:
         if action.to is not None:
             return await self._post_direct(user, action)
         async with self._acting(user) as session:
-            if self._rooms:
+            if self._room_domain:
                 await self._enter(session, [action.channel])
                 await session.send(action.id, "groupchat", [self._room(action.channel)], *_content(action))
             else:
                 # As in a room, a member without a session gets nothing. The server would keep the message for it.
-                members = (one for one in self._members[action.channel] if self._sessions.of(one))
-                accounts = sorted({self._account(one) for one in (user, *members)})
+                members = filter(self._probe_sessions.of, self._channel_members[action.channel])
+                accounts = sorted({self._address_of(member) for member in (user, *members)})
                 await session.send(action.id, "chat", accounts, *_content(action))
         return {"ref": action.id}
 
@@ -284,9 +289,9 @@ class XmppProbes:
         assert action.to is not None
         async with self._acting(user) as session:
             try:
-                await session.send(action.id, "chat", [self._account(action.to)], *_content(action))
+                await session.send(action.id, "chat", [self._address_of(action.to)], *_content(action))
             except StanzaError as error:
-                if error.condition in NO_MODULE and self._sessions.of(action.to) is None:
+                if error.condition in NO_MODULE and self._probe_sessions.of(action.to) is None:
                     problem = f"the server returns a message to an offline user: {error}"
                     raise FunctionOff(problem, f"enable {OFFLINE}") from error
                 raise
@@ -306,12 +311,14 @@ class XmppProbes:
             await session.join([room])
             # The server deletes a room that is not persistent when it is empty, so also after the agent was killed.
             await configure_rooms(session.stream, [room], {"membersonly": "1", "persistentroom": "0"})
-            await self._invite(session, action, [one for one in action.members if one.name != user.name])
+            guests = [member for member in action.members if member.name != user.name]
+            await self._invite(session, action, guests)
 
     async def _delete_channel(self, user: Canary, action: probes.DeleteChannel) -> None:
-        room, destruction = self._room(action.channel), element("destroy", {})
+        room = self._room(action.channel)
+        destruction = element("query", {"xmlns": f"{ROOM}#owner"}, element("destroy", {}))
         async with self._acting(user) as session:
-            await session.stream.ask("set", room, element("query", {"xmlns": f"{ROOM}#owner"}, destruction))
+            await session.stream.ask("set", room, destruction)
 
     async def _add_member(self, user: Canary, action: probes.AddMember) -> None:
         async with self._acting(user) as session:
@@ -334,28 +341,27 @@ class XmppProbes:
         return {"data": await self._files.download(user, action.file)}
 
     async def _enable_push(self, user: Canary, action: probes.EnablePush) -> None:
-        if (service := self._sessions.of(action.service)) is None:
+        if (service := self._probe_sessions.of(action.service)) is None:
             raise SendRefused(f"{action.service.name}, which is to get the push notification, has no session")
         async with self._acting(user) as session:
             await self._stop_pushes(session, user)
             self._pushed_to[user.name] = service.stream.jid
             # A notification has neither the text nor the id of its message, but it names this node.
             enable = element("enable", {"xmlns": PUSH, "jid": service.stream.jid, "node": action.post})
-            await session.stream.ask("set", self._account(user), enable)
+            await session.stream.ask("set", self._address_of(user), enable)
 
     async def _disable_push(self, user: Canary, _: probes.DisablePush) -> None:
         async with self._acting(user, is_new=True) as session:
             await self._stop_pushes(session, user)
-            await session.stream.deliver(
-                [_presence()]
-            )  # takes the message, so that the server does not keep it
+            # With a presence, the session takes the message, so that the server does not keep it.
+            await session.stream.deliver([_presence()])
 
     async def _stop_pushes(self, session: XmppProbeSession, user: Canary) -> None:
         if jid := self._pushed_to.pop(user.name, ""):
             # ejabberd refuses if it has dropped the registration itself, which it does after an error of the service.
             with suppress(StanzaError):
                 await session.stream.ask(
-                    "set", self._account(user), element("disable", {"xmlns": PUSH, "jid": jid})
+                    "set", self._address_of(user), element("disable", {"xmlns": PUSH, "jid": jid})
                 )
 
     async def _nothing(self, user: Canary, action: Action) -> None:
@@ -363,31 +369,31 @@ class XmppProbes:
 
 
 @dataclass(frozen=True, slots=True)
-class _Request:
+class _Handler:
     make: Callable[[XmppProbes, Canary, Any], Awaitable[Mapping[str, Any] | None]]
     """Returns the fields of `Performed` that the action sets."""
     needs: str = ""
     """What the operator must enable if the server does not offer the request."""
 
 
-REQUESTS: dict[type[Action], _Request] = {
-    probes.LogIn: _Request(XmppProbes._log_in),
-    probes.ListChannels: _Request(XmppProbes._list_channels, CONTACTS),
-    probes.ReadHistory: _Request(XmppProbes._read_history, ARCHIVES),
-    probes.Post: _Request(XmppProbes._post),
-    probes.PostDirect: _Request(XmppProbes._post_direct),
-    probes.Appear: _Request(XmppProbes._appear, CONTACTS),
-    probes.Disappear: _Request(XmppProbes._nothing),  # the session of `Appear` has ended
-    probes.CreateChannel: _Request(XmppProbes._create_channel, ROOMS),
-    probes.DeleteChannel: _Request(XmppProbes._delete_channel),
-    probes.AddMember: _Request(XmppProbes._add_member),
-    probes.RemoveMember: _Request(XmppProbes._remove_member),
-    probes.Join: _Request(XmppProbes._join),
-    probes.Upload: _Request(XmppProbes._upload, UPLOADS),
-    probes.Download: _Request(XmppProbes._download),
-    probes.DeleteFile: _Request(XmppProbes._nothing),  # only the server can delete a file
-    probes.EnablePush: _Request(XmppProbes._enable_push, PUSHES),
-    probes.DisablePush: _Request(XmppProbes._disable_push),
+HANDLERS: dict[type[Action], _Handler] = {
+    probes.LogIn: _Handler(XmppProbes._try_login),
+    probes.ListChannels: _Handler(XmppProbes._list_channels, CONTACTS),
+    probes.ReadHistory: _Handler(XmppProbes._read_history, ARCHIVES),
+    probes.Post: _Handler(XmppProbes._post),
+    probes.PostDirect: _Handler(XmppProbes._post_direct),
+    probes.Appear: _Handler(XmppProbes._appear, CONTACTS),
+    probes.Disappear: _Handler(XmppProbes._nothing),  # the session of `Appear` has ended
+    probes.CreateChannel: _Handler(XmppProbes._create_channel, ROOMS),
+    probes.DeleteChannel: _Handler(XmppProbes._delete_channel),
+    probes.AddMember: _Handler(XmppProbes._add_member),
+    probes.RemoveMember: _Handler(XmppProbes._remove_member),
+    probes.Join: _Handler(XmppProbes._join),
+    probes.Upload: _Handler(XmppProbes._upload, UPLOADS),
+    probes.Download: _Handler(XmppProbes._download),
+    probes.DeleteFile: _Handler(XmppProbes._nothing),  # only the server can delete a file
+    probes.EnablePush: _Handler(XmppProbes._enable_push, PUSHES),
+    probes.DisablePush: _Handler(XmppProbes._disable_push),
 }
 
 

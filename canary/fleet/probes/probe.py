@@ -40,21 +40,6 @@ EARLY_S = 0.25
 
 ALIVE_EVERY_S = 1.0
 
-AWAITED = {
-    Notice.MESSAGE: "message",
-    Notice.EDITED: "edit",
-    Notice.DELETED: "deletion",
-    Notice.REACTED: "reaction",
-    Notice.READ: "read marker",
-    Notice.UNREAD: "unread count",
-    Notice.TYPING: "typing indicator",
-    Notice.PRESENT: "presence",
-    Notice.ADDED: "membership",
-    Notice.PUSH: "push notification",
-    Notice.WEBHOOK: "webhook",
-}
-"""What each notice announces, for the names of steps."""
-
 
 class Missed(DriverError):
     """Raised when the result of a probe has not arrived in time."""
@@ -262,7 +247,7 @@ class Probe:
             return signal.notice is notice and signal.key == key and (fits is None or fits(signal))
 
         with (
-            step(f"receive {AWAITED[notice]}", user, [self]),
+            step(f"receive {notice.noun}", user, [self]),
             user.awaiting(-inf if notice in HOOKS else since),
         ):
             # Nearly all signals come sooner, and need no other sign of life.
@@ -274,6 +259,6 @@ class Probe:
                     self.tell(Alive(user.name, alive_at))
                     (witness if isinstance(witness, User) else user).ping()
                 if now >= until:
-                    raise Missed(f"no {AWAITED[notice]} within {self.function.deadline_s:g} s")
+                    raise Missed(f"no {notice.noun} within {self.function.deadline_s:g} s")
                 await inbox.wait(tell_at, matches)
             return signal

@@ -11,9 +11,8 @@ import pytest
 from canary.drivers import SenderRefused, SendRefused, probes
 from canary.drivers.net.transport import FOREIGN
 from canary.drivers.probes import FunctionOff, HookRequest, Notice, Signal
-from canary.drivers.stream import CAPABILITIES, open_driver
-from canary.drivers.stream.signals import MATCHERS, event_in, signals_in
-from canary.functions import FUNCTIONS
+from canary.drivers.stream import open_driver
+from canary.drivers.stream.signals import MATCHERS, WEBHOOK_BYTES_MAX, event_in, signals_in
 
 HEAD = ("p.1", "messaging:team", "")
 
@@ -25,10 +24,6 @@ def canary(canaries):
 
 def error(status: int, code: int, message: str = "no") -> httpx.Response:
     return httpx.Response(status, json={"code": code, "message": message})
-
-
-def test_each_function_is_probed_or_has_a_reason():
-    assert sorted([*CAPABILITIES.functions, *CAPABILITIES.gaps]) == sorted(FUNCTIONS)
 
 
 async def test_a_switch_that_is_off_is_named_until_it_is_switched_on(odd, odd_driver, canary):
@@ -116,8 +111,19 @@ async def test_a_webhook_is_intact_only_with_the_signature_of_its_unpacked_body(
     assert read(pack(body)) is read(pack(body), signature=signature, api_key="another") is None
 
 
+@pytest.mark.parametrize("pack", [bytes, gzip.compress])
+async def test_a_webhook_is_read_only_up_to_a_size_after_unpacking(odd_driver, pack):
+    body = json.dumps({"type": "message.new", "message": {"id": "p.1", "canary_probe": "p.1"}}).encode()
+
+    def signals(size: int) -> int:
+        request = HookRequest("POST", "/", {"x-signature": "wrong"}, pack(body.ljust(size)), 7.0)
+        return len(odd_driver.read_hook(request).signals)
+
+    assert (signals(WEBHOOK_BYTES_MAX), signals(WEBHOOK_BYTES_MAX + 1)) == (1, 0)
+
+
 @pytest.mark.parametrize("odd_value", [None, 7, "", [], {}, {"id": 7}, {"custom": 7}])
 def test_an_event_of_an_odd_form_has_no_signal(odd_value):
-    for kind in MATCHERS:
+    for kind in {kind for matcher in MATCHERS.values() for kind in matcher.event_types}:
         event = {"type": kind} | dict.fromkeys(("message", "reaction", "channel", "created_at"), odd_value)
         assert not list(signals_in(event_in(json.dumps(event).encode()), 1.0))
