@@ -11,8 +11,9 @@ from enum import Enum
 import trio
 
 from canary.conformance import faults, healthy, probes
-from canary.conformance.rig import NotTestable, Rig, failure_text, first_error
+from canary.conformance.rig import NotTestable, Rig, failure_text
 from canary.drivers import OwnFault
+from canary.errors import innermost_errors
 
 Check = Callable[[Rig], Awaitable[str]]
 """An async function that tests one duty and returns what it observed. `canary.conformance.healthy` states the rules."""
@@ -115,7 +116,7 @@ async def run_check(check: Check, rig: Rig) -> Result:
         try:
             standing, seen = Standing.PASSED, await check(rig)
         except Exception as error:  # noqa: BLE001 - any exception of the driver is the result of this check
-            cause = first_error(error)
+            cause = innermost_errors(error)[0]
             if isinstance(cause, OwnFault):
                 raise cause from None
             standing = Standing.UNSHOWN if isinstance(cause, NotTestable) else Standing.FAILED

@@ -39,6 +39,7 @@ from canary.drivers import (
 )
 from canary.drivers.network import Network
 from canary.drivers.receiving import as_direct
+from canary.errors import innermost_errors
 from canary.events import Canary, CanaryName, Heartbeat, HeartbeatId, Oracle, Shape
 
 FLEET = "driver-check"
@@ -484,7 +485,7 @@ async def run_cases(cases: Mapping[str, Callable[[], Awaitable[str]]]) -> dict[s
 
 def failure_text(error: BaseException) -> str:
     """Return one line that says why a check failed, given the exception that ended it."""
-    error = first_error(error)
+    error = innermost_errors(error)[0]
     if isinstance(error, CheckFailed):
         return str(error)
     if isinstance(error, DriverError):
@@ -517,11 +518,9 @@ def outcome_text(ending: object) -> str:
     return "the call succeeded"
 
 
-def first_error(error: BaseException) -> BaseException:
+def first_error(error: BaseException) -> BaseException:  # old name
     """Return the first exception in an exception group, or `error` itself if it is no group."""
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    return error
+    return innermost_errors(error)[0]
 
 
 def counts_text(texts: Sequence[str]) -> str:

@@ -2,7 +2,7 @@
 
 from msgspec import Struct
 
-from canary.events.facts import Step
+from canary.events.facts import Excuse, ProbeStep
 from canary.events.heartbeats import End, HeartbeatId
 from canary.events.verdicts import Kind
 
@@ -18,8 +18,8 @@ class Observation(Struct, frozen=True, gc=False):
     """The error text of a failure, or why it was not judged."""
     is_judged: bool = True
     """False if nothing can be concluded: the user had no session, or the agent had a fault."""
-    is_rationed: bool = False
-    """True if it was not judged because a rate limit of the chat allows such a probe only rarely."""
+    cause: Excuse | None = None
+    """Why it was not judged, for code. None for any other cause."""
 
 
 class Probed(Struct, frozen=True, gc=False):
@@ -34,7 +34,7 @@ class Probed(Struct, frozen=True, gc=False):
     at: float
     observations: tuple[Observation, ...]
     """One for each route from the sender. If the chat refused the probe, all have failed. If it was skipped, none is judged."""
-    steps: tuple[Step, ...] = ()
+    steps: tuple[ProbeStep, ...] = ()
     remedy: str = ""
     """What the operator must change, if the function is switched off and has not worked before. No observation is judged then."""
 
@@ -42,3 +42,8 @@ class Probed(Struct, frozen=True, gc=False):
     def has_failed(self) -> bool:
         """True if the probe failed for at least one user."""
         return any(observation.failed is not None for observation in self.observations)
+
+    @property
+    def is_judged(self) -> bool:
+        """True if there is an observation, and all are judged."""
+        return bool(self.observations) and all(observation.is_judged for observation in self.observations)

@@ -7,12 +7,11 @@ from random import Random
 
 import pytest
 
+from canary.api.spot_check import CHECK_BEATS, beats_for, without_used_listener
 from canary.cli.actions import init_functions
-from canary.cli.actions.check_run import CHECK_BEATS, beats_for
 from canary.cli.actions.function_trial import obstacle
 from canary.cli.actions.init_functions import Choice, try_functions
 from canary.cli.chat import Chat, configuration_text, function_lines, parse_chat
-from canary.cli.preflight import without_used_listener
 from canary.config import Config, ConfigError, Secret
 from canary.drivers.plugins import Drivers
 from canary.events import Kind

@@ -4,11 +4,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from random import Random
 
-from canary.cli.actions.check_run import SpotCheck
-from canary.cli.preflight import without_used_listener
+from canary.api.spot_check import SpotCheck, without_used_listener
 from canary.config import Config, Shard
 from canary.config.probes import function_of
-from canary.errors import UserError
+from canary.errors import UserError, innermost_errors
 from canary.events import Event, Probed
 from canary.judge.spotcheck.functions import CheckedFunction, FunctionState, check_functions
 from canary.plan import make_plan, spot_check
@@ -18,16 +17,18 @@ def obstacle(config: Config, shard: Shard, name: str) -> str:
     """Return why a function cannot be probed on this shard, or an empty text."""
     support = shard.driver.functions.get(name)
     if support is None:
-        return shard.driver.gaps.get(name, f"the driver `{shard.driver.name}` cannot probe this")
-    key, missing = support.needs_key, []
+        return shard.driver.gap(name)
+    missing = []
+    key = support.needs_key
     if key and not (shard.options.get(key) or key in shard.secrets):
-        missing.append(
-            f"the key `{key}_env` or `{key}_file`" if key in shard.driver.secrets else f"the key `{key}`"
-        )
+        spellings = f"`{key}_env` or `{key}_file`" if key in shard.driver.secrets else f"`{key}`"
+        missing.append(f"the key {spellings}")
     if support.needs_listener and not config.probes.listen:
         missing.append("`listen` and `url` in [probes], at which the chat reaches the agent")
+    if not missing:
+        return ""
     condition = f". Condition: {support.needs}" if support.needs else ""
-    return f"needs {', and '.join(missing)}{condition}" if missing else ""
+    return f"needs {', and '.join(missing)}{condition}"
 
 
 async def probe_once(
@@ -39,23 +40,21 @@ async def probe_once(
 ) -> list[CheckedFunction]:
     """Probe these functions through each entry of `shard` as a spot check does, with users and channels that end with `suffix`.
 
-    An idle session is idle only for a moment. If the chat rejects these users, or the plan exceeds a limit, no function is judged. `say` gets the agent's own problems, such as a bug in the driver.
+    An idle session is idle only for a moment. If the chat rejects these users, or the plan exceeds a limit, no function is judged.
+    `say` gets the agent's own problems, such as a bug in the driver.
     """
     functions = (replace(function_of(name, shard.driver, config.probes), quick=True) for name in names)
     shard = replace(shard, functions=tuple(functions))
     checked = spot_check(replace(config, shards=(shard,)))
-    named = shard.with_suffix(suffix)
-    own = replace(checked.shards[0], channel=named.channel, entries=named.entries)
+    renamed = shard.with_suffix(suffix)
+    trial_shard = replace(checked.shards[0], channel=renamed.channel, entries=renamed.entries)
+    trial_config = replace(checked, shards=(trial_shard,))
     events: list[Event] = []
     try:
-        plan = without_used_listener(make_plan(replace(checked, shards=(own,)), Random(), outsiders=False))
+        plan = without_used_listener(make_plan(trial_config, Random(), outsiders=False))
         await SpotCheck(plan, "", beats=1).send(events, None, say)
     except* UserError as errors:
-        reason = _first_text(errors)
+        reason = str(innermost_errors(errors)[0])
     else:
         return check_functions(plan.probes, (event for event in events if isinstance(event, Probed)))
     return [CheckedFunction(shard.name, name, FunctionState.UNJUDGED, reason=reason) for name in names]
-
-
-def _first_text(error: BaseException) -> str:
-    return _first_text(error.exceptions[0]) if isinstance(error, BaseExceptionGroup) else str(error)

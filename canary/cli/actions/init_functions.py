@@ -56,9 +56,8 @@ def untried(config: Config, listed: Sequence[str] = ()) -> Choice:
     """Return the choice of `listed` for the only shard, without a trial."""
     (shard,) = config.shards
     names = tuple(name for name in FUNCTIONS if name in listed)
-    return Choice(
-        names, {name: obstacle(config, shard, name) or NOT_TRIED for name in FUNCTIONS if name not in names}
-    )
+    left_out = {name: obstacle(config, shard, name) or NOT_TRIED for name in FUNCTIONS if name not in names}
+    return Choice(names, left_out)
 
 
 def trial_suffix(path: Path) -> str:
@@ -77,20 +76,22 @@ async def try_functions(config: Config, suffix: str) -> Choice:
     left_out = dict(untried(config).left_out)
     attempts_left = {name: ATTEMPTS for name in left_out if not obstacle(config, shard, name)}
     for entry in cycle(shard.entries):  # one node at a time is enough, and needs few users
-        if not (names := [name for name, left in attempts_left.items() if left > 0]):
+        names = [name for name, left in attempts_left.items() if left > 0]
+        if not names:
             break
-        for one in await probe_once(config, replace(shard, entries=(entry,)), names, suffix):
-            attempts_left[one.function] -= ATTEMPTS_USED.get(one.state, ATTEMPTS)
-            left_out[one.function] = _reason(one, shard.driver.functions[one.function].needs)
-            if one.state is FunctionState.OK or one.kind is Kind.LATE:
-                del left_out[one.function], attempts_left[one.function]
+        for result in await probe_once(config, replace(shard, entries=(entry,)), names, suffix):
+            attempts_left[result.function] -= ATTEMPTS_USED.get(result.state, ATTEMPTS)
+            left_out[result.function] = _reason(result, shard.driver.functions[result.function].needs)
+            if result.state is FunctionState.OK or result.kind is Kind.LATE:
+                del left_out[result.function], attempts_left[result.function]
     return Choice(tuple(name for name in FUNCTIONS if name not in left_out), left_out)
 
 
-def _reason(one: CheckedFunction, needs: str) -> str:
-    if one.state is FunctionState.OFF:
-        return f"switched off in the chat: {one.remedy}"
-    if one.state is FunctionState.FAILED:
-        step = f", in the step `{one.step}`" if one.step else ""
-        return f"failed in the trial{step}: {one.reason}" + (f". Condition: {needs}" if needs else "")
-    return f"could not be tried: {one.reason}"
+def _reason(result: CheckedFunction, needs: str) -> str:
+    if result.state is FunctionState.OFF:
+        return f"switched off in the chat: {result.remedy}"
+    if result.state is FunctionState.FAILED:
+        step = f", in the step `{result.step}`" if result.step else ""
+        condition = f". Condition: {needs}" if needs else ""
+        return f"failed in the trial{step}: {result.reason}{condition}"
+    return f"could not be tried: {result.reason}"

@@ -3,13 +3,12 @@
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import cached_property
-from math import inf
 
 import trio
 
 from canary.drivers import DriverError, OwnFault, Part, SenderRefused
-from canary.drivers.probes import Action, Performed, ProbeDriver, RatedProbes
-from canary.events import Canary
+from canary.drivers.probes import Action, Performed, ProbeDriver, RatedProbes, Rationed
+from canary.events import Canary, Excuse
 from canary.fleet.bugs import BugReporter, DriverBug
 from canary.fleet.sender import ReportOwnFault
 
@@ -23,6 +22,10 @@ HOLD_MAX_S = 600.0
 class NotJudged(Exception):
     """Raised when a probe cannot go on, and that proves nothing about its function. The text is the reason, for people."""
 
+    def __init__(self, reason: str, cause: Excuse | None = None) -> None:
+        super().__init__(reason)
+        self.cause = cause
+
 
 class Chat:
     """The driver of one shard, as the probes use it.
@@ -34,7 +37,7 @@ class Chat:
         self.driver = driver
         self._admit = admit
         self._bugs = bugs
-        self._holds: dict[tuple[str, type[Action]], tuple[float, str]] = {}
+        self._holds: dict[tuple[str, type[Action]], tuple[float, SenderRefused]] = {}
         """Until when the chat refuses a user this type of action, and why."""
 
     @cached_property
@@ -43,11 +46,12 @@ class Chat:
 
     async def wait_turn(self, user: Canary, action: Action) -> None:
         """Wait until the rate limits allow the action. Call this before `perform`, and before its time is taken."""
-        until, reason = self._holds.get((user.name, type(action)), (-inf, ""))
-        if until > trio.current_time() + HOLD_WAIT_MAX_S:
-            raise NotJudged(reason)
-        if until > trio.current_time():
-            await trio.sleep_until(until)
+        if hold := self._holds.get((user.name, type(action))):
+            until, refusal = hold
+            if until > trio.current_time() + HOLD_WAIT_MAX_S:
+                raise _not_judged(refusal)
+            if until > trio.current_time():
+                await trio.sleep_until(until)
         if self._rated is not None:
             async with self.calling(f"a probe of {user.name}"):
                 await self._rated.wait_turn(user, action)
@@ -58,7 +62,7 @@ class Chat:
                 return await self.driver.perform(user, action)
             except SenderRefused as error:
                 until = trio.current_time() + min(error.again_s, HOLD_MAX_S)
-                self._holds[user.name, type(action)] = (until, str(error))
+                self._holds[user.name, type(action)] = (until, error)
                 raise
 
     @asynccontextmanager
@@ -73,10 +77,14 @@ class Chat:
             if isinstance(cause, NotJudged):
                 raise cause from None
             failure = self._bugs.driver_error(error, task)
-            raise (NotJudged(str(failure)) if await self._is_excused(failure) else failure) from None
+            raise (_not_judged(failure) if await self._is_excused(failure) else failure) from None
 
     async def _is_excused(self, failure: DriverError) -> bool:
         if isinstance(failure, OwnFault):
             # A proxy's fault is not admitted while sessions work, and is no fault of the chat either.
             return await self._admit(failure) or failure.part is Part.PROXY
         return isinstance(failure, SenderRefused | DriverBug)
+
+
+def _not_judged(failure: DriverError) -> NotJudged:
+    return NotJudged(str(failure), Excuse.RATIONED if isinstance(failure, Rationed) else None)

@@ -7,7 +7,7 @@ import trio
 
 from canary.drivers import DriverError, Unauthorized
 from canary.drivers.probes import FunctionOff
-from canary.events import Step
+from canary.events import Excuse, ProbeStep
 from canary.fleet.probes.chat import NotJudged
 from canary.fleet.probes.probe import Probe
 from canary.fleet.probes.scene import Lane, Scene
@@ -45,27 +45,28 @@ async def play(scene: Scene) -> None:
                 await scene.clean_up()
 
 
-def give_up(probes: Iterable[Probe], reason: str) -> None:
+def give_up(probes: Iterable[Probe], reason: str, cause: Excuse | None = None) -> None:
     for probe in probes:
-        probe.give_up(reason)
+        probe.give_up(reason, cause)
 
 
 def obstruct(lane: Lane, what: str, probes: Sequence[Probe], error: DriverError | NotJudged) -> None:
     """Report that these probes cannot begin, because the step `what` has failed before their round."""
     now, remedy = trio.current_time(), error.remedy if isinstance(error, FunctionOff | Unauthorized) else ""
     for probe in probes:
-        probe.tell(Step(what, probe.actor.name, now, now, str(error), remedy))
+        probe.tell(ProbeStep(what, probe.actor.name, now, now, str(error), remedy))
     _fail_shared(lane, what, probes, error)
 
 
 def _fail_shared(lane: Lane, what: str, probes: Sequence[Probe], error: DriverError | NotJudged) -> None:
     # The step belongs to no function. If it keeps failing, the first function reports that, so that there is one incident.
-    if isinstance(error, DriverError) and (
-        Trait.TESTS_SHARED_STEP in probes[0].function.traits or lane.has_lasted(what)
-    ):
+    if isinstance(error, NotJudged):
+        give_up(probes, str(error), error.cause)
+        return
+    if Trait.TESTS_SHARED_STEP in probes[0].function.traits or lane.has_lasted(what):
         probes[0].fail(error, f"cannot {what}: ")
         probes = probes[1:]
-    give_up(probes, f"cannot {what}: {error}" if isinstance(error, DriverError) else str(error))
+    give_up(probes, f"cannot {what}: {error}")
 
 
 async def _share(scene: Scene) -> bool:
@@ -98,7 +99,7 @@ async def _run(probe: Probe, scene: Scene) -> None:
         async with scene.lane.chat.calling(f"the probe of {probe.function.name}"):
             await STEPS[probe.function.name](probe, scene)
     except NotJudged as excuse:
-        probe.give_up(str(excuse))
+        probe.give_up(str(excuse), excuse.cause)
     except DriverError as error:
         probe.fail(error)
     probe.released.set()

@@ -19,16 +19,17 @@ from canary.events import (
     Alive,
     Attached,
     CanaryName,
+    Excuse,
     Excused,
     Heartbeat,
     HeartbeatId,
     ProbeFact,
+    ProbeStep,
     Received,
     Refused,
     Sent,
     Skipped,
     Stamp,
-    Step,
     Unanswered,
 )
 from canary.fleet.probes.chat import Chat, NotJudged
@@ -36,7 +37,7 @@ from canary.fleet.probes.users import HOOKS, User, Witness
 from canary.functions import Function
 
 EARLY_S = 0.25
-"""A wait ends this long before the deadline, so that the judge has its `Step` when it decides."""
+"""A wait ends this long before the deadline, so that the judge has its `ProbeStep` when it decides."""
 
 ALIVE_EVERY_S = 1.0
 
@@ -66,11 +67,11 @@ class Reporter:
 
 @contextmanager
 def step(name: str, user: User, probes: Sequence["Probe"], span_id: str = "") -> Iterator[None]:
-    """Report the block as a `Step` of each of these probes, unless it is cancelled."""
+    """Report the block as a `ProbeStep` of each of these probes, unless it is cancelled."""
     began_at = trio.current_time()
 
     def report(error: str = "", remedy: str = "") -> None:
-        done = Step(name, user.name, began_at, trio.current_time(), error, remedy, span_id)
+        done = ProbeStep(name, user.name, began_at, trio.current_time(), error, remedy, span_id)
         for probe in probes:
             probe.tell(done)
 
@@ -128,7 +129,16 @@ class Probe:
 
     def tell(
         self,
-        fact: Sent | Skipped | Acked | Refused | Unanswered | Attached | Alive | Received | Excused | Step,
+        fact: Sent
+        | Skipped
+        | Acked
+        | Refused
+        | Unanswered
+        | Attached
+        | Alive
+        | Received
+        | Excused
+        | ProbeStep,
     ) -> None:
         names = tuple(user.name for user in self.receivers) if isinstance(fact, Sent | Skipped) else ()
         self._reporter.tell(ProbeFact(self.function.name, fact, trio.current_time(), self.id, names))
@@ -178,18 +188,18 @@ class Probe:
         self._is_answered = True
         self.tell((Refused if is_certain else Unanswered)(self.id, trio.current_time(), f"{preface}{error}"))
 
-    def give_up(self, reason: str) -> None:
+    def give_up(self, reason: str, cause: Excuse | None = None) -> None:
         """Report that whatever is still open of this probe is not judged."""
         now = trio.current_time()
         if self._awaited is None:
             self._awaited = set()
-            self.tell(Skipped(self.actor.name, self._seq, self._due_at, now, reason))
+            self.tell(Skipped(self.actor.name, self._seq, self._due_at, now, reason, cause=cause))
         elif self._awaited and not self._is_answered:
             self._awaited, self._is_answered = set(), True
-            self.tell(Refused(self.id, now, reason, excused=True))
+            self.tell(Refused(self.id, now, reason, excused=True, cause=cause))
         elif now < self.sent_at + self.function.deadline_s:
             for user in self.receivers:
-                self.excuse(user, reason)
+                self.excuse(user, reason, cause)
 
     # --- the receivers ---------------------------------------------------------------------------------------------
 
@@ -200,7 +210,7 @@ class Probe:
             try:
                 self.receive(user, await see(user))
             except NotJudged as excuse:
-                self.excuse(user, str(excuse))
+                self.excuse(user, str(excuse), excuse.cause)
             except Missed:
                 return
             except DriverError:  # the receiver's own call failed, so its silence counts
@@ -215,9 +225,9 @@ class Probe:
         if self.conclude(user):
             self.tell(Received(self.id, user.name, max(seen.at, self.sent_at), Stamp.USER, seen.intact))
 
-    def excuse(self, user: User, reason: str) -> None:
+    def excuse(self, user: User, reason: str, cause: Excuse | None) -> None:
         if self.conclude(user):
-            self.tell(Excused(self.id, user.name, trio.current_time(), reason))
+            self.tell(Excused(self.id, user.name, trio.current_time(), reason, cause=cause))
 
     def conclude(self, user: User) -> bool:
         """Expect no more of a receiver. Return False if it has a result already."""

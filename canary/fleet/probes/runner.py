@@ -17,7 +17,7 @@ from canary.backoff import backoff_s
 from canary.config import Shard
 from canary.drivers import DriverError
 from canary.drivers.probes import RemoveMember
-from canary.events import AGENT_LATE
+from canary.events import AGENT_LATE, Excuse
 from canary.fleet.probes.chat import NotJudged
 from canary.fleet.probes.listener import Listener
 from canary.fleet.probes.play import give_up, obstruct, play, scenes_of
@@ -230,7 +230,7 @@ class ShardProbes:
                 functions, lane, {Reach.ALL: lanes, Reach.NEXT: [following], Reach.OWN: [lane]}
             )
             if trio.current_time() > due_at + period_s / 2:
-                give_up(probes, AGENT_LATE)
+                give_up(probes, AGENT_LATE, Excuse.AGENT_LATE)
             elif self._obstacle is not None:
                 obstruct(lane, "prepare the users and channels", probes, self._obstacle)
             else:
