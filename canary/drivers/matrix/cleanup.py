@@ -1,6 +1,7 @@
 """Removes the rooms and files of probes, as far as Matrix allows.
 
 A user can only leave and forget a room, and cannot delete a file. With the shard's `admin_token`, Synapse's admin API deletes both.
+Any user can copy the mark by which a sweep finds a room. So a room is deleted only if the user created it and no other user wrote in it.
 """
 
 from urllib.parse import quote
@@ -15,13 +16,18 @@ from canary.drivers.probes import FIELD
 
 ADMIN = "/_synapse/admin"
 
+EVENTS_MAX = 100
+"""The number of events that are read of a room before it is deleted. The room of a probe has about a dozen."""
 
-class _Member(msgspec.Struct):
-    state_key: str
+
+class _RoomEvent(msgspec.Struct):
+    type: str
+    sender: str
+    state_key: str = ""
 
 
-class _Members(msgspec.Struct):
-    chunk: list[_Member]
+class _RoomEvents(msgspec.Struct):
+    chunk: list[_RoomEvent]
 
 
 class _File(msgspec.Struct):
@@ -55,22 +61,43 @@ async def remove_file(account: Account, file: str) -> None:
 
 
 async def old_rooms(account: Account, before_wall: float) -> list[str]:
-    """Return the user's rooms that `CreateChannel` has created before a Unix time."""
-    old = []
+    """Return the user's rooms that `CreateChannel` has created before a Unix time, and that `remove_room` may be called for."""
+    rooms = []
     for room in await account.joined_rooms():
-        if room not in account.rooms.values():
-            creation = await send(account, Call("GET", in_room(room, "state", "m.room.create")))
-            if isinstance(created := creation.decoded(dict).get(FIELD), int) and created < before_wall:
-                old.append(room)
-    return old
+        if room in account.rooms.values() or not await _has_old_mark(account, room, before_wall):
+            continue
+        # Without an administrator the user only leaves, which deletes nothing.
+        if not has_admin(account) or await _is_only_author(account, room):
+            rooms.append(room)
+    return rooms
+
+
+async def _has_old_mark(account: Account, room: str, before_wall: float) -> bool:
+    creation = await send(account, Call("GET", in_room(room, "state", "m.room.create")))
+    created_wall = creation.decoded(dict).get(FIELD)
+    return isinstance(created_wall, int) and created_wall < before_wall
+
+
+async def _is_only_author(account: Account, room: str) -> bool:
+    """Return True if the user has created the room, and other users have at most joined and left it."""
+    call = Call("GET", in_room(room, "messages"), query={"dir": "b", "limit": str(EVENTS_MAX)})
+    events = (await send(account, call)).decoded(_RoomEvents).chunk
+    # The creation is the first event, so a page that has it has all. Its `sender` is the creator in every room version.
+    creators = {event.sender for event in events if event.type == "m.room.create"}
+    authors = {event.sender for event in events if event.type != "m.room.member"}
+    return creators == authors == {account.name}
 
 
 async def invited_to(account: Account, room: str) -> list[str]:
-    """Return the users who have an open invitation to a room. None matters to an administrator, who deletes the room."""
+    """Return the users whom this user has invited to a room, and who have not answered.
+
+    With an administrator the result is empty, because the deletion of the room ends its invitations.
+    """
     if has_admin(account):
         return []
     call = Call("GET", in_room(room, "members"), query={"membership": "invite"})
-    return [member.state_key for member in (await send(account, call)).decoded(_Members).chunk]
+    invitations = (await send(account, call)).decoded(_RoomEvents).chunk
+    return [invitation.state_key for invitation in invitations if invitation.sender == account.name]
 
 
 async def old_files(account: Account, before_wall: float) -> list[str]:

@@ -1,16 +1,23 @@
-"""Deletes what canary has left in Stream Chat, and nothing else."""
+"""Deletes what canary has left in Stream Chat, and nothing else.
+
+Any user can copy the text and the custom fields of a message. So the author decides, and the creator of the channel: the chat sets both.
+"""
 
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from email.utils import parsedate_to_datetime
 from math import inf
 from typing import Any, TypeVar
 
+import httpx
 import msgspec
 import trio
 
 from canary.drivers import DriverError
+from canary.drivers.calls import JUNK
 from canary.drivers.probes import FIELD
 from canary.drivers.stream.actions import decode
-from canary.drivers.stream.answers import ChannelState, ChannelStates, Message, messages_in, wall_of
+from canary.drivers.stream.answers import ChannelState, ChannelStates, Message, User, wall_of
 from canary.drivers.stream.api import (
     DOES_NOT_EXIST,
     Api,
@@ -38,79 +45,114 @@ PAGES_MAX = 300
 """The most pages of one channel that one run reads. It leaves the rest to the next run."""
 GAP_S = 0.001
 """The distance between the time of a truncation and any message that must stay. Stream does not say whether the time itself counts."""
+CLOCK_AHEAD_MAX_S = 2.0
+"""A time up to which canary deletes may be this much later than the `Date` of the chat's answer, which has whole seconds."""
+
+REGION_END = "-at-"
+"""Separates the region from the node in the name of each canary that sends heartbeats."""
 
 T = TypeVar("T")
+
+
+class _Replies(msgspec.Struct):
+    messages: list[msgspec.Raw]
 
 
 async def sweep(api: Api, users: Sequence[Canary], channels: Collection[str], before_wall: float) -> None:
     """Implement `ProbeDriver.sweep`. It deletes only what one of `users` has created and has the custom field of probes.
 
-    Stream cannot list files, so one that was uploaded and never attached stays. Of more than 300 messages in a channel, the older
-    ones are left to the next sweep.
+    A channel stays if another user has written in it, and a message stays if another user has replied to it. Stream cannot list files,
+    so one that was uploaded and never attached stays. Of more than 300 messages in a channel, the older ones are left to the next sweep.
     """
-    names, failure = {user.name for user in users}, None
+    names = {user.name for user in users}
+    first_failure = None
     for user in users:
         try:
-            for state in await _channels_of(api, user):
-                cid = state.channel.cid
-                is_direct = ":!members-" in cid and state.member_ids <= names
-                if cid in channels or is_direct:
-                    await _sweep_messages(api, user, state, before_wall)
-                elif _is_left_over(state, user, before_wall):
-                    await _delete(api, user, channel_path(cid), {"hard_delete": "true"})
+            await _Sweep(api, user, names, before_wall).run(channels)
         except DriverError as error:  # the next user may have another node, and has its own rate limit
-            failure = failure or error
-    if failure is not None:
-        raise failure
+            first_failure = first_failure or error
+    if first_failure is not None:
+        raise first_failure
 
 
-async def _channels_of(api: Api, user: Canary) -> list[ChannelState]:
-    found: list[ChannelState] = []
-    for offset in range(0, OFFSET_MAX, CHANNELS_MAX):
-        query = {
-            "filter_conditions": {"members": {"$in": [user.name]}},
-            "limit": CHANNELS_MAX,
-            "offset": offset,
-        }
-        options = {"state": True, "watch": False, "message_limit": MESSAGES_MAX}
-        page = (await _post(api, user, "/channels", query | options, ChannelStates)).channels
-        found += page
-        if len(page) < CHANNELS_MAX:
-            break
-    return found
+class _Sweep:
+    """Deletes what the probes of one user have left. `team` has the names of all users that probe with it."""
 
+    def __init__(self, api: Api, user: Canary, team: set[str], before_wall: float) -> None:
+        self._api = api
+        self._user = user
+        self._team = team
+        self._before_wall = before_wall
 
-def _is_left_over(state: ChannelState, user: Canary, before_wall: float) -> bool:
-    channel = state.channel
-    is_own = channel.field(FIELD) and channel.created_by and channel.created_by.id == user.name
-    return bool(is_own) and (wall_of(channel.created_at) or inf) < before_wall
+    async def run(self, lasting_channels: Collection[str]) -> None:
+        for state in await self._channels():
+            channel = state.channel
+            creator = _name_of(channel.created_by)
+            is_direct = ":!members-" in channel.cid and state.member_ids <= self._team
+            if channel.cid in lasting_channels or is_direct:
+                # The creator's node may have left the configuration since. The name of each user begins with its region.
+                if creator in self._team or creator.startswith(f"{self._user.region}-"):
+                    await self._delete_messages(state)
+                continue
+            is_left_over = self._is_left_over(creator, channel.field(FIELD), channel.created_at)
+            if is_left_over and self._are_all_by_team(state.messages):
+                await self._delete(channel_path(channel.cid), {"hard_delete": "true"})
 
+    async def _channels(self) -> list[ChannelState]:
+        states: list[ChannelState] = []
+        for offset in range(0, OFFSET_MAX, CHANNELS_MAX):
+            query = {
+                "filter_conditions": {"members": {"$in": [self._user.name]}},
+                "limit": CHANNELS_MAX,
+                "offset": offset,
+                "state": True,
+                "watch": False,
+                "message_limit": MESSAGES_MAX,
+            }
+            response, _ = await self._api.send(self._user, post("/channels", query))
+            page = decode(response, ChannelStates).channels
+            states += page
+            if len(page) < CHANNELS_MAX:
+                break
+        return states
 
-async def _sweep_messages(api: Api, user: Canary, state: ChannelState, before_wall: float) -> None:
-    for message in messages_in(state.messages):
-        is_own = message.field(FIELD) and message.user and message.user.id == user.name
-        if is_own and (wall_of(message.created_at) or inf) < before_wall:
+    async def _delete_messages(self, state: ChannelState) -> None:
+        for message in map(_decoded, state.messages):
+            if not self._is_left_over(_name_of(message.user), message.field(FIELD), message.created_at):
+                continue
+            if message.reply_count and not self._are_all_by_team(await self._replies(message)):
+                continue  # the replies would be deleted with it
             for file in message.files:  # first, because only the message names the file
-                await _delete(api, user, f"{channel_path(state.channel.cid)}/file", {"url": file})
-            await _delete(api, user, message_path(message.id), {"hard": "true"})
+                await self._delete(f"{channel_path(state.channel.cid)}/file", {"url": file})
+            await self._delete(message_path(message.id), {"hard": "true"})
 
+    def _is_left_over(self, author: str, probe_id: str, created_at: object) -> bool:
+        created_wall = wall_of(created_at)
+        is_old = created_wall is not None and created_wall < self._before_wall
+        return author == self._user.name and bool(probe_id) and is_old
 
-async def _post(api: Api, user: Canary, path: str, body: Mapping[str, Any], kind: type[T]) -> T:
-    response, _ = await api.send(user, post(path, body))
-    return decode(response, kind)
+    def _are_all_by_team(self, page: Sequence[msgspec.Raw]) -> bool:
+        """Return True if the team has written all messages. A full page proves nothing, because there may be more."""
+        authors = {_name_of(_decoded(raw).user) for raw in page}
+        return len(page) < MESSAGES_MAX and authors <= self._team
 
+    async def _replies(self, message: Message) -> list[msgspec.Raw]:
+        call = Call("GET", f"{message_path(message.id)}/replies", {"limit": str(MESSAGES_MAX)}, None)
+        response, _ = await self._api.send(self._user, call)
+        return decode(response, _Replies).messages
 
-async def _delete(api: Api, user: Canary, path: str, query: Mapping[str, str]) -> None:
-    response, _ = await api.send(user, Call("DELETE", path, query, None))
-    if response.is_success or problem_of(response).code != DOES_NOT_EXIST:
-        decode(response, dict)
+    async def _delete(self, path: str, query: Mapping[str, str]) -> None:
+        response, _ = await self._api.send(self._user, Call("DELETE", path, query, None))
+        is_gone_already = not response.is_success and problem_of(response).code == DOES_NOT_EXIST
+        if not is_gone_already:
+            decode(response, dict)  # raises if it is an error
 
 
 class Truncation:
     """One run that deletes the heartbeats of `fleet` from before a Unix time.
 
     To truncate a channel takes one call, but deletes the messages of everyone. So each message is read first, the oldest first, and
-    the channel is truncated only up to the first that is no heartbeat of the fleet.
+    the channel is truncated only up to the first that no canary of the fleet has sent.
     """
 
     def __init__(self, api: Api, asker: Canary, fleet: str, before_wall: float) -> None:
@@ -121,19 +163,25 @@ class Truncation:
 
     async def run(self, channels: Sequence[str]) -> None:
         """Truncate those of `channels` that exist. Raises the first DriverError after all have been tried."""
-        failure = None
-        for some in batches(channels, CHANNELS_MAX):
-            query = channels_query(some) | {"state": True, "watch": False, "message_limit": 1}
+        first_failure = None
+        for batch in batches(channels, CHANNELS_MAX):
+            query = channels_query(batch) | {"state": True, "watch": False, "message_limit": 1}
             for state in (await self._ask("/channels", query, ChannelStates)).channels:
+                if not state.messages or state.channel.cid not in batch:
+                    continue
                 try:
-                    if state.messages and state.channel.cid in some:
-                        await self._truncate(state.channel.cid)
+                    await self._truncate(state.channel.cid, _name_of(state.channel.created_by))
                 except DriverError as error:
-                    failure = failure or error
-        if failure is not None:
-            raise failure
+                    first_failure = first_failure or error
+        if first_failure is not None:
+            raise first_failure
 
-    async def _truncate(self, channel: str) -> None:
+    async def _truncate(self, channel: str, creator: str) -> None:
+        if creator != self._asker.name and REGION_END not in creator:
+            raise DriverError(
+                f"the channel {channel} was created by `{creator[:80]}`, who is no canary, so canary deletes nothing in it; "
+                "give the fleet a `channel` that does not exist yet"
+            )
         until_wall, obstacle = await self._own_until(channel)
         if until_wall is not None:
             body = {"truncated_at": Version.V1.time(until_wall), "hard_delete": True, "skip_push": True}
@@ -146,29 +194,39 @@ class Truncation:
 
     async def _own_until(self, channel: str) -> tuple[float | None, str]:
         """Return the time up to which the channel has only old heartbeats, if any, and the id of a message that is in the way."""
-        last_wall, bound = None, {"created_at_after": Version.V1.time(1)}
+        last_wall: float | None = None  # of the newest message that may be deleted
+        bound = {"created_at_after": Version.V1.time(1)}
         for _ in range(PAGES_MAX):
             page = await self._page(channel, bound, MESSAGES_MAX)
+            if not page:  # all messages are old, and the next one is not sent yet
+                return _time_between(last_wall, inf), ""
             for raw in page:
-                message = next(iter(messages_in([raw])), Message(id="(unreadable)"))
-                wall = wall_of(message.created_at)
-                is_old = wall is None or wall < self._before_wall
-                if (
-                    wall is None
-                    or not is_old
-                    or message.reply_count
-                    or not heartbeat_in(bytes(raw), self._fleet)
-                ):
-                    until_wall = last_wall and min(last_wall + GAP_S, (wall or last_wall) - GAP_S)
-                    return until_wall, message.id if is_old else ""
-                if last_wall is None and await self._page(channel, {"id_lt": message.id}, 1):
-                    raise DriverError(
-                        f"the chat does not return the oldest messages of the channel {channel}"
-                    )
-                last_wall, bound = wall, {"id_gt": message.id}
-            if not page:  # the next message is not sent yet
-                return last_wall and last_wall + GAP_S, ""
-        return last_wall and last_wall - GAP_S, ""
+                message = _decoded(raw)
+                created_wall = wall_of(message.created_at)
+                if created_wall is not None and created_wall >= self._before_wall:
+                    return _time_between(last_wall, created_wall), ""
+                if created_wall is None or message.reply_count or not self._is_own_heartbeat(message, raw):
+                    return _time_between(last_wall, created_wall), message.id
+                if last_wall is None:
+                    await self._require_oldest(channel, message)
+                last_wall = created_wall
+                bound = {"id_gt": message.id}
+        return _time_between(last_wall, None), ""
+
+    def _is_own_heartbeat(self, message: Message, raw: msgspec.Raw) -> bool:
+        """Return True if the message is a heartbeat of the fleet, and its author is the canary that its id names."""
+        heartbeat = heartbeat_in(bytes(raw), self._fleet)
+        author = _name_of(message.user)
+        if heartbeat is None or message.id.split(".")[1:-1] != [author]:
+            return False
+        if author == self._asker.name or author.startswith(self._asker.region + REGION_END):
+            return True
+        # A canary of another region has made a spot check, or the region was renamed. A copy under another id is not intact.
+        return REGION_END in author and heartbeat.intact
+
+    async def _require_oldest(self, channel: str, message: Message) -> None:
+        if await self._page(channel, {"id_lt": message.id}, 1):
+            raise DriverError(f"the chat does not return the oldest messages of the channel {channel}")
 
     async def _page(self, channel: str, bound: Mapping[str, str], limit: int) -> list[msgspec.Raw]:
         query = {"state": True, "watch": False, "messages": {**bound, "limit": limit}}
@@ -177,4 +235,40 @@ class Truncation:
     async def _ask(self, path: str, body: Mapping[str, Any], kind: type[T]) -> T:
         is_scarce = path.endswith("/truncate") or not self._api.is_server
         await trio.sleep(CALL_EVERY_S if is_scarce else CALL_EVERY_S / SERVER_READS)
-        return await _post(self._api, self._asker, path, body, kind)
+        response, _ = await self._api.send(self._asker, post(path, body))
+        if self._before_wall > _date_of(response) + CLOCK_AHEAD_MAX_S:
+            raise DriverError(
+                "this machine's clock is far ahead of the chat's, so new heartbeats would count as old; correct the clock"
+            )
+        return decode(response, kind)
+
+
+def _time_between(last_wall: float | None, kept_wall: float | None) -> float | None:
+    """Return the time of a truncation that deletes the message at `last_wall`, as far as it can keep the next one, at `kept_wall`.
+
+    Without `last_wall` there is nothing to delete, and the result is None. If `kept_wall` is unknown, both may have the same time.
+    """
+    if last_wall is None:
+        return None
+    if kept_wall is None:
+        return last_wall - GAP_S
+    return min(last_wall + GAP_S, kept_wall - GAP_S)
+
+
+def _date_of(response: httpx.Response) -> float:
+    """Return the chat's Unix time by the header `Date`, or infinity if there is no valid one."""
+    with suppress(ValueError, OverflowError):
+        return parsedate_to_datetime(response.headers.get("date", "")).timestamp()
+    return inf
+
+
+def _decoded(raw: msgspec.Raw) -> Message:
+    """Decode a message. One of an unknown form has no author and no time, so it is never deleted."""
+    try:
+        return msgspec.json.decode(raw, type=Message)
+    except JUNK:
+        return Message(id="(unreadable)")
+
+
+def _name_of(user: User | None) -> str:
+    return "" if user is None else user.id
