@@ -20,9 +20,9 @@ from urllib.parse import urlsplit
 import click
 
 from canary.capabilities import DEFAULT_DRIVER, Capabilities, Draft, DraftKey, Option
-from canary.cli.encoding import decode, file_reader, read_text
 from canary.config import Config, ConfigError, Problem, Secret, parse
 from canary.drivers.plugins import Drivers
+from canary.loading.encoding import decode, file_reader, read_text
 from canary.usage import Periods
 
 SHARD, REGION = "chat", "here"

@@ -5,11 +5,12 @@ from collections.abc import Callable
 import trio
 
 from canary.config import Shard
-from canary.drivers import Driver
+from canary.drivers import Driver, DriverError
 from canary.drivers.probes import HeartbeatRemoval
+from canary.errors import innermost_errors
 from canary.events import Canary
-from canary.fleet.bugs import BugReporter
 from canary.plan import spot_channels
+from canary.supervision import isolated, keep_running
 
 RUNS_PER_KEEP = 4
 """A heartbeat stays at most a quarter longer than configured. More runs would cost more calls for the same heartbeats."""
@@ -24,23 +25,59 @@ async def keep_removing(
 
     A failure is no evidence against the chat. `say` gets one line about it, and no more until a run has succeeded.
     """
-    keep_s = shard.keep_heartbeats_s
-    if not (keep_s and isinstance(driver, HeartbeatRemoval)):
-        return
-    every_s, is_failing, bugs = keep_s / RUNS_PER_KEEP, False, BugReporter(say)
-    await trio.sleep(min(every_s, FIRST_RUN_S))
-    # If the wall clock jumps forward, heartbeats that still wait for a lookup must not count as old.
-    offset_s = wall() - trio.current_time()
-    while True:
+    if shard.keep_heartbeats_s and isinstance(driver, HeartbeatRemoval):
+        removal = _Removal(driver, shard, asker, shard.keep_heartbeats_s, wall, say)
+        await keep_running(removal.part, removal.run)
+
+
+class _Removal:
+    def __init__(
+        self,
+        driver: HeartbeatRemoval,
+        shard: Shard,
+        asker: Canary,
+        keep_s: float,
+        wall: Callable[[], float],
+        say: Callable[[str], None],
+    ) -> None:
+        self.part = f"removal of old heartbeats in shard {shard.name}"
+        self._driver = driver
+        self._shard = shard
+        self._asker = asker
+        self._keep_s = keep_s
+        self._wall = wall
+        self._say = say
+        self._offset_s: float | None = None
+        """The wall clock minus the monotonic one, at the first run."""
+        self._is_failing = False
+
+    async def run(self) -> None:
+        every_s = self._keep_s / RUNS_PER_KEEP
+        await trio.sleep(min(every_s, FIRST_RUN_S))
+        while True:
+            with isolated(self.part):  # a run makes many calls, so one that has a bug is not repeated sooner
+                await self._remove()
+            await trio.sleep(every_s)
+
+    async def _remove(self) -> None:
+        before_wall = self._now_wall() - self._keep_s
         try:
-            now_wall = min(wall(), trio.current_time() + offset_s)
-            await driver.remove_heartbeats(asker, now_wall - keep_s, spot_channels(shard))
-            is_failing = False
-        except Exception as error:  # noqa: BLE001 - a bug here must not end the monitoring
-            failure = bugs.driver_error(error, f"the removal of old heartbeats in shard {asker.shard}")
-            if not is_failing:
-                say(
-                    f"shard {asker.shard}: old heartbeats were not removed, and canary will try again: {failure}"
+            await self._driver.remove_heartbeats(self._asker, before_wall, spot_channels(self._shard))
+            self._is_failing = False
+        except* DriverError as errors:
+            if not self._is_failing:
+                reason = innermost_errors(errors)[0]
+                self._say(
+                    f"shard {self._asker.shard}: old heartbeats were not removed, and canary will try again: {reason}"
                 )
-            is_failing = True
-        await trio.sleep(every_s)
+            self._is_failing = True
+
+    def _now_wall(self) -> float:
+        """Return the Unix time without the jumps forward since the first run.
+
+        After such a jump, heartbeats that still wait for a lookup would count as old.
+        """
+        now, now_wall = trio.current_time(), self._wall()
+        if self._offset_s is None:
+            self._offset_s = now_wall - now
+        return min(now_wall, now + self._offset_s)

@@ -1,6 +1,8 @@
-"""Reads the bodies of HTTP answers with a limit, because a small packed body can fill the memory."""
+"""Reads HTTP bodies with a limit, because a small packed body can fill the memory."""
 
+import re
 import zlib
+from itertools import islice
 
 import httpx
 
@@ -17,11 +19,21 @@ async def read_body(response: httpx.Response, bytes_max: int) -> bytes:
         return body
     if packing not in ("gzip", "deflate"):  # some proxies use these two without being asked
         raise httpx.RemoteProtocolError(f"its answer is packed as {packing}, which was not asked for")
-    either = zlib.MAX_WBITS | 32
+    gzip_or_zlib = zlib.MAX_WBITS | 32
     try:
-        return zlib.decompressobj(either).decompress(body, bytes_max + 1)
+        return zlib.decompressobj(gzip_or_zlib).decompress(body, bytes_max + 1)
     except zlib.error as error:
         raise httpx.RemoteProtocolError(f"its answer is invalid: {error}") from error
+
+
+def text_fields(body: bytes, name: str, count_max: int) -> list[str]:
+    """Return the values of the first `count_max` JSON fields called `name`, at any depth, without parsing the body.
+
+    This is for a body whose sender is not verified: parsing can take thirty times its size in memory. Only texts of up to 255 bytes
+    without escapes are found.
+    """
+    field = re.compile(rb'"%b"\s*:\s*"([^"\\]{1,255})"' % re.escape(name.encode()))
+    return [match[1].decode(errors="replace") for match in islice(field.finditer(body), count_max)]
 
 
 async def _raw_body(response: httpx.Response, bytes_max: int) -> bytes:

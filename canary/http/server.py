@@ -7,12 +7,14 @@ import ssl
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from email.utils import formatdate
-from pathlib import Path
-from traceback import extract_tb
+from math import inf
+from random import Random
 from typing import NamedTuple
 
 import h11
 import trio
+
+from canary.supervision import isolated, keep_running, supervising
 
 CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX = 32, 8
 """The most open connections, in total and from one address.
@@ -57,7 +59,7 @@ class HttpStream(NamedTuple):
     headers: tuple[tuple[str, str], ...] = ()
 
 
-class Request(NamedTuple):
+class ReceivedRequest(NamedTuple):
     """A request that the server has read."""
 
     method: str
@@ -68,6 +70,9 @@ class Request(NamedTuple):
     """The names are in lower case. The values of a repeated header are joined with commas."""
     body: bytes
     """Empty if it is longer than `ServerLimits.kept_bytes`."""
+
+
+Request = ReceivedRequest  # old name
 
 
 class ServerLimits(NamedTuple):
@@ -88,8 +93,8 @@ def listening_socket(host: str, port: int) -> socket.socket:
     """Return a socket that listens at an address. An empty host stands for all, IPv4 and IPv6. Raises OSError."""
     if host:
         # A name may have several addresses. An IPv4 address is preferred.
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-        family, _, _, _, address = min(found, key=lambda entry: entry[0] is not socket.AF_INET)
+        entries = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        family, _, _, _, address = min(entries, key=lambda entry: entry[0] is not socket.AF_INET)
         return socket.create_server(address, family=family, backlog=BACKLOG)
     if socket.has_dualstack_ipv6():
         return socket.create_server(
@@ -113,27 +118,48 @@ class HttpServer:
     agent's file descriptors nor keep other clients out.
     """
 
-    answer: Callable[[Request], Awaitable[HttpResponse | HttpStream]]
-    report_bug: Callable[[str], None]
-    """Gets the type and place of an exception that left a request without an answer, once for each."""
+    answer: Callable[[ReceivedRequest], Awaitable[HttpResponse | HttpStream]]
+    say: Callable[[str], None]
+    """Gets the line about a bug, unless the caller of `run` has a supervisor."""
     limits: ServerLimits = field(default_factory=ServerLimits)
     tls: Callable[[], ssl.SSLContext | None] = lambda: None
     """Returns the TLS settings for a new connection, or None for plain HTTP."""
     headers: Callable[[], Mapping[str, str]] = dict
     """Returns the headers that every response gets."""
+    part: str = "HTTP server"
+    """The name under which its bugs are reported and counted."""
+    interrupted_at: float = field(default=-inf, init=False)
+    """When a bug last left a request without an answer, or the server last began or ceased to accept connections. Monotonic seconds."""
     streams: int = field(default=0, init=False)
     """The number of open streams. They do not count as connections."""
-    _reported: set[str] = field(default_factory=set)
     _open: dict[trio.CancelScope, str] = field(default_factory=dict)
     """The client's address, by the scope that ends the connection."""
     _waiting: dict[trio.CancelScope, None] = field(default_factory=dict)
     """The connections that wait for a request, the longest wait first."""
 
     async def run(self, listener: socket.socket) -> None:
-        """Serve the connections of a listening socket until cancelled, and close it."""
+        """Serve the connections of a listening socket until cancelled, and close it.
+
+        A bug ends only the connection in which it happens. After one outside a connection, the server starts again at the same address.
+        """
         listener.setblocking(False)
-        sockets = trio.SocketListener(trio.socket.from_stdlib_socket(listener))
-        await trio.serve_listeners(self._serve, [sockets])
+        with listener, supervising(self.say, Random()):
+            await keep_running(self.part, self._accept, listener)
+
+    async def _accept(self, listener: socket.socket) -> None:
+        self.interrupted_at = trio.current_time()
+        try:
+            # A copy, because `serve_listeners` closes its socket.
+            with trio.socket.from_stdlib_socket(listener.dup()) as copy:
+                await trio.serve_listeners(self._serve_isolated, [trio.SocketListener(copy)])
+        finally:
+            self.interrupted_at = trio.current_time()
+
+    async def _serve_isolated(self, stream: trio.SocketStream) -> None:
+        with isolated(self.part) as connection:
+            await self._serve(stream)
+        if connection.failed:
+            self.interrupted_at = trio.current_time()
 
     async def _serve(self, stream: trio.SocketStream) -> None:
         """Answer the requests on one connection. The caller closes it."""
@@ -146,40 +172,44 @@ class HttpServer:
         with trio.CancelScope() as scope:
             self._open[scope] = address
             try:
-                tls = self.tls()
-                encrypted = (
-                    trio.SSLStream(stream, tls, server_side=True, https_compatible=True) if tls else None
-                )
-                await self._answer_requests(encrypted or stream, scope)
+                await self._answer_requests(self._secured(stream), scope)
             except trio.BrokenResourceError:
                 return  # the client has closed the connection
-            except Exception as error:  # noqa: BLE001 - a bug that one request triggers must not end the agent
-                self._report(error)
             finally:
                 self._open.pop(scope, None)
                 self._waiting.pop(scope, None)
 
+    def _secured(self, stream: trio.SocketStream) -> PageStream:
+        tls = self.tls()
+        if tls is None:
+            return stream
+        return trio.SSLStream(stream, tls, server_side=True, https_compatible=True)
+
     def _make_room(self, address: str) -> bool:
-        # There is one limit for all connections, and one for those from the same address. If one is reached, the connection
-        # that has waited longest for a request is closed. The result is False if none can be closed, because all are being
-        # answered.
-        if list(self._open.values()).count(address) >= self.limits.connections_per_address:
-            idle = iter([scope for scope in self._waiting if self._open[scope] == address])
+        """Return whether a new connection from `address` may be served.
+
+        There is one limit for all connections, and one for those from the same address. If one is reached, the connection that has
+        waited longest for a request is closed. The result is False if none can be closed, because all are being answered.
+        """
+        from_address = list(self._open.values()).count(address)
+        if from_address >= self.limits.connections_per_address:
+            idle = [scope for scope in self._waiting if self._open[scope] == address]
         elif len(self._open) >= self.limits.connections:
-            idle = iter(self._waiting)
+            idle = list(self._waiting)
         else:
             return True
-        if (longest := next(idle, None)) is None:
+        if not idle:
             return False
-        del self._open[longest], self._waiting[longest]
-        longest.cancel()
+        longest_idle = idle[0]
+        del self._open[longest_idle], self._waiting[longest_idle]
+        longest_idle.cancel()
         return True
 
     async def _answer_requests(self, stream: PageStream, scope: trio.CancelScope) -> None:
         http = h11.Connection(h11.SERVER, max_incomplete_event_size=REQUEST_HEAD_BYTES_MAX)
         wait_s = REQUEST_S
         while True:
-            request: Request | None = None
+            request: ReceivedRequest | None = None
             response: HttpResponse | HttpStream | None = None
             self._waiting[scope] = None
             with trio.move_on_after(wait_s):
@@ -226,13 +256,6 @@ class HttpServer:
         finally:
             self.streams -= 1
 
-    def _report(self, error: Exception) -> None:
-        last = extract_tb(error.__traceback__)[-1]
-        bug = f"{type(error).__name__} in {last.name}, {Path(last.filename).name}:{last.lineno}"
-        if bug not in self._reported:
-            self._reported.add(bug)
-            self.report_bug(bug)
-
 
 def _origin_form(target: str) -> str:
     """Return the path and query of a request target. A server must accept an absolute URL too (RFC 9112, section 3.2.2)."""
@@ -240,21 +263,24 @@ def _origin_form(target: str) -> str:
     return "/" + target[absolute.end() :] if absolute else target
 
 
-async def _read_request(http: h11.Connection, stream: PageStream, limits: ServerLimits) -> Request | None:
+async def _read_request(
+    http: h11.Connection, stream: PageStream, limits: ServerLimits
+) -> ReceivedRequest | None:
     """Return the next request on a connection, or None if the client has closed it.
 
     Raises h11.RemoteProtocolError if the client sends anything but a valid request.
     """
-    head, body, body_bytes = None, bytearray(), 0
+    head: h11.Request | None = None
+    body = bytearray()
+    body_bytes = 0  # also those that are not kept
     while body_bytes <= limits.read_bytes:
         event = http.next_event()
         if event is h11.NEED_DATA:
             if http.they_are_waiting_for_100_continue:
                 if not limits.kept_bytes:
                     break
-                await stream.send_all(
-                    http.send(h11.InformationalResponse(status_code=100, headers=[])) or b""
-                )
+                go_on = h11.InformationalResponse(status_code=100, headers=[])
+                await stream.send_all(http.send(go_on) or b"")
             http.receive_data(bytes(await stream.receive_some(REQUEST_HEAD_BYTES_MAX)))
         elif isinstance(event, h11.Request):
             head = event
@@ -264,16 +290,19 @@ async def _read_request(http: h11.Connection, stream: PageStream, limits: Server
                 body += event.data
         else:
             break  # the end of the request, or of the connection
-    return None if head is None else _request(head, bytes(body) if body_bytes == len(body) else b"")
+    if head is None:
+        return None
+    is_kept_whole = body_bytes == len(body)
+    return _request(head, bytes(body) if is_kept_whole else b"")
 
 
-def _request(head: h11.Request, body: bytes) -> Request:
+def _request(head: h11.Request, body: bytes) -> ReceivedRequest:
     path, _, query = _origin_form(head.target.decode("latin-1")).partition("?")
     values: dict[str, list[str]] = {}
     for name, value in head.headers:
         values.setdefault(name.decode(), []).append(value.decode("latin-1"))
     headers = {name: ",".join(parts) for name, parts in values.items()}
-    return Request(head.method.decode(), path, query, headers, body)
+    return ReceivedRequest(head.method.decode(), path, query, headers, body)
 
 
 def _encode(http: h11.Connection, response: HttpResponse, is_head: bool) -> bytes:

@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from canary.agent import Agent, run_agent
-from canary.cli.actions.check_run import SpotCheck
+from canary.api.spot_check import SpotCheck
 from canary.cli.chat import Chat, configuration_text, parse_chat
 from canary.config import Secret
 from canary.drivers.custom.framings import PRESETS

@@ -1,11 +1,13 @@
 """When old heartbeats are removed, and what a failure causes."""
 
 from dataclasses import replace
+from random import Random
 
 import trio
 
 from canary.drivers import DriverError
 from canary.fleet.removal import keep_removing
+from canary.supervision import supervising
 from tests.plan_configs import config, plan, shard
 
 DAY_S, HOUR_S = 86400.0, 3600.0
@@ -41,3 +43,15 @@ async def test_the_store_does_not_grow_and_a_failure_is_reported_once(autojump_c
         await trio.sleep(DAY_S)
         nursery.cancel_scope.cancel()
     assert said == ["shard east: old heartbeats were not removed, and canary will try again: HTTP 503"]
+
+
+async def test_a_bug_is_counted_and_the_next_run_comes_at_its_usual_time(autojump_clock):
+    class Buggy(Store):
+        async def remove_heartbeats(self, asker, before_wall, others=()):
+            raise KeyError
+
+    east, store = replace(shard("east"), keep_heartbeats_s=DAY_S), Buggy()
+    asker = plan(config(east, east=("east",))).canaries[0]
+    with supervising(lambda _: None, Random(1)) as supervisor, trio.move_on_after(DAY_S):
+        await keep_removing(store, east, asker, store.wall, print)
+    assert supervisor.bugs == {"removal of old heartbeats in shard east": 4}

@@ -13,8 +13,8 @@ from random import Random
 import click
 import trio
 
+from canary.api.spot_check import SpotCheck
 from canary.capabilities import Capabilities
-from canary.cli.actions.check_run import SpotCheck
 from canary.cli.actions.costs import budget_lines, millions, periods_text
 from canary.cli.actions.init_functions import Choice, trial_suffix, try_functions, untried
 from canary.cli.chat import (

@@ -7,7 +7,8 @@ import msgspec
 
 from canary.drivers.calls import JUNK
 from canary.drivers.matrix.signals import Events, at_path, probe_id
-from canary.drivers.probes import HookAnswer, HookRequest, Notice, Signal
+from canary.drivers.probes import FIELD, HookAnswer, HookRequest, Notice, Signal
+from canary.http.body import text_fields
 
 PUSH_PATH = "/_matrix/push/v1/notify"
 """Synapse accepts no other path for a pusher."""
@@ -15,6 +16,11 @@ TRANSACTIONS_PATH = "/_matrix/app/v1/transactions/"
 PING_PATH = "/_matrix/client/v1/appservice/canary/ping"
 SECRET = "canary_secret"
 """The key in a pusher's `data` that stands in for a signature. The homeserver returns `data` in each notification."""
+
+PUSH_BYTES_MAX = 128 * 1024
+"""A larger push notification is ignored. Its secret can be checked only after it is parsed. An event of Matrix has at most 64 KiB."""
+UNVERIFIED_MAX = 100
+"""The most ids that are taken from a transaction with a wrong token. Synapse puts up to 100 events into one."""
 
 
 class _Notification(msgspec.Struct):
@@ -28,30 +34,42 @@ class _Push(msgspec.Struct):
 
 def read_push(request: HookRequest, secret: str) -> HookAnswer:
     """Return the signals of a push notification. `secret` is what the driver has put into its pushers."""
-    try:
-        pushed = msgspec.json.decode(request.body, type=_Push).notification
-    except JUNK:
-        pushed = _Notification()
-    post = probe_id(pushed.content)
-    # A pusher of an earlier probe may still exist. It names another post.
-    pushers = [
-        data for device in pushed.devices if post and probe_id(data := at_path(device, "data")) == post
-    ]
-    signals = (
-        Signal(Notice.PUSH, post, request.at, intact=_equal(data.get(SECRET), secret)) for data in pushers
-    )
+    notification = _notification_in(request.body)
+    post = probe_id(notification.content)
+    signals = []
+    for device in notification.devices:
+        pusher_data = at_path(device, "data")
+        # A pusher of an earlier probe may still exist. It names another post.
+        if post and probe_id(pusher_data) == post:
+            is_intact = _equal(pusher_data.get(SECRET), secret)
+            signals.append(Signal(Notice.PUSH, post, request.at, intact=is_intact))
     return HookAnswer(tuple(signals), b'{"rejected":[]}')
 
 
-def read_transaction(request: HookRequest, hs_token: str) -> HookAnswer:
-    """Return the signals of a transaction of the application service with this `hs_token`."""
+def _notification_in(body: bytes) -> _Notification:
+    """Parse a push notification. The result is empty if the body is too large, is invalid, or names no probe."""
+    if len(body) > PUSH_BYTES_MAX or not text_fields(body, FIELD, 1):
+        return _Notification()
     try:
-        events = msgspec.json.decode(request.body, type=Events).events
+        return msgspec.json.decode(body, type=_Push).notification
     except JUNK:
-        return HookAnswer(())
+        return _Notification()
+
+
+def read_transaction(request: HookRequest, hs_token: str) -> HookAnswer:
+    """Return the signals of a transaction of the application service with this `hs_token`. One with another token is not parsed."""
     is_intact = _equal(request.headers.get("authorization"), f"Bearer {hs_token}")
-    posts = filter(None, (probe_id(event.content) for event in events))
+    posts = _posts_in(request.body) if is_intact else text_fields(request.body, FIELD, UNVERIFIED_MAX)
     return HookAnswer(tuple(Signal(Notice.WEBHOOK, post, request.at, intact=is_intact) for post in posts))
+
+
+def _posts_in(transaction: bytes) -> list[str]:
+    try:
+        events = msgspec.json.decode(transaction, type=Events).events
+    except JUNK:
+        return []
+    ids = [probe_id(event.content) for event in events]
+    return [post for post in ids if post]
 
 
 def _equal(given: object, secret: str) -> bool:

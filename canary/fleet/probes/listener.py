@@ -8,6 +8,7 @@ import secrets
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from math import inf
+from random import Random
 
 import trio
 
@@ -19,14 +20,28 @@ from canary.drivers.probes import HookAnswer, HookRequest, ProbeDriver, Signal
 from canary.errors import UserError
 from canary.events import Canary, CanaryName
 from canary.fleet.bugs import BugReporter
-from canary.http.server import HttpResponse, HttpServer, Request, ServerLimits, bind_failure, listening_socket
+from canary.http.server import (
+    HttpResponse,
+    HttpServer,
+    ReceivedRequest,
+    ServerLimits,
+    bind_failure,
+    listening_socket,
+)
+from canary.supervision import isolated, keep_running, supervising
+
+PART = "listener for webhooks"
 
 LIMITS = ServerLimits(connections=64, connections_per_address=64, kept_bytes=2**20, read_bytes=16 * 2**20)
-"""All requests may come from one reverse proxy. Synapse puts up to 100 events into one."""
+"""All requests may come from one reverse proxy. Synapse puts up to 100 events into one.
+
+A body is passed on as it arrives, also a packed one. Each driver limits what it unpacks, and verifies what it can before it parses."""
 
 TEST_PATH = "/canary/listener"
 TEST_EVERY_S = 1.0
 """The pause between two test requests. Each is a sign of life, without which a missing push or webhook does not count."""
+
+NOT_TESTED = "the agent has not tested its listener yet"
 
 
 class CannotListen(UserError):
@@ -43,8 +58,9 @@ class Listener:
     """
 
     def __init__(self, listen: str, url: str, network: Network, bugs: BugReporter) -> None:
+        self._address = listen_address(listen)
         try:
-            self._socket = listening_socket(*listen_address(listen))
+            self._socket = listening_socket(*self._address)
         except OSError as error:
             raise CannotListen(
                 f"cannot listen for push notifications and webhooks on {listen}: {bind_failure(error)}; "
@@ -53,20 +69,38 @@ class Listener:
         self.url = url
         self.alive_at = -inf
         """When the last test request that got through was sent, in monotonic seconds."""
-        self.problem = "the agent has not tested its listener yet"
+        self.problem = NOT_TESTED
         """Why the last test request did not get through, for people. Empty if it did."""
         self.tested = trio.Event()
         """Set when the first test request has ended."""
         self._network = network
-        self._bugs = bugs
+        self._say = bugs.report
+        self._server = HttpServer(self._answer, self._say, LIMITS, part=PART)
+        self._unread_at = -inf
+        """When a bug in a driver last left a request unread."""
         self._readers: dict[object, tuple[ProbeDriver, Callable[[Signal], None]]] = {}
         self._mark = f'{{"listener":"{secrets.token_hex(8)}"}}'.encode()
         """The answer to a test request. It distinguishes this listener from that of another agent."""
 
+    @property
+    def interrupted_at(self) -> float:
+        """When a request may last have been lost through the agent's own fault, in monotonic seconds.
+
+        A push notification or webhook that was awaited at that time must not count as missing.
+        """
+        return max(self._unread_at, self._server.interrupted_at)
+
     async def run(self) -> None:
-        """Answer requests and send test requests to `url`, until cancelled."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(HttpServer(self._answer, self._report, LIMITS).run, self._socket)
+        """Answer requests and send test requests to `url`, until cancelled. It may be called again after it has ended."""
+        if self._socket.fileno() < 0:
+            self._socket = listening_socket(*self._address)
+        with supervising(self._say, Random()):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._server.run, self._socket)
+                nursery.start_soon(keep_running, PART, self._keep_testing)
+
+    async def _keep_testing(self) -> None:
+        try:
             while True:
                 sent_at = trio.current_time()
                 self.problem = await self._test()
@@ -74,6 +108,8 @@ class Listener:
                     self.alive_at = sent_at
                 self.tested.set()
                 await trio.sleep(TEST_EVERY_S)
+        finally:
+            self.problem = "the agent's test of its listener was interrupted"
 
     def close(self) -> None:
         self._socket.close()
@@ -92,29 +128,21 @@ class Listener:
         finally:
             del self._readers[key]
 
-    async def _answer(self, request: Request) -> HttpResponse:
+    async def _answer(self, request: ReceivedRequest) -> HttpResponse:
         if request.path.endswith(TEST_PATH):  # a reverse proxy may pass on the path of `url`
             return HttpResponse(200, "application/json", self._mark)
         hook = HookRequest(request.method, request.path, request.headers, request.body, trio.current_time())
-        answers = [
-            answer for reader in list(self._readers.values()) if (answer := self._offer(hook, *reader))
-        ]
-        return HttpResponse(200, "application/json", (answers[0] if answers else HookAnswer(())).body)
-
-    def _offer(
-        self, hook: HookRequest, driver: ProbeDriver, take: Callable[[Signal], None]
-    ) -> HookAnswer | None:
-        try:
-            answer = driver.read_hook(hook)
-        except Exception as error:  # noqa: BLE001 - the other drivers must get the request, and the chat its answer
-            self._bugs.driver_error(error, "reading a push notification or webhook")
-            return None
-        for signal in answer.signals if answer else ():
-            take(signal)
-        return answer
-
-    def _report(self, bug: str) -> None:
-        self._bugs.report(f"a push notification or webhook got no answer because of a bug: {bug}")
+        answers = []
+        for driver, take in list(self._readers.values()):
+            with isolated(PART) as reading:  # the other drivers must get the request, and the chat its answer
+                if (answer := driver.read_hook(hook)) is not None:
+                    answers.append(answer)
+                    for signal in answer.signals:
+                        take(signal)
+            if reading.failed:
+                self._unread_at = hook.at
+        first_answer = answers[0] if answers else HookAnswer(())
+        return HttpResponse(200, "application/json", first_answer.body)
 
     async def _test(self) -> str:
         """Send one request to `url` over a new connection. Return why it did not reach this listener, or an empty text."""
@@ -122,13 +150,11 @@ class Listener:
         calls = Calls(self._network, "HTTP")
         try:
             response = await calls.attach(asker, calls.request(asker, "POST", TEST_PATH))
-            problem = (
-                ""
-                if response.content == self._mark
-                else f"another server answers, with HTTP {response.status_code}"
-            )
+            if response.content == self._mark:
+                return ""
+            problem = f"another server answers, with HTTP {response.status_code}"
         except DriverError as error:
             problem = str(error)
         finally:
             await calls.aclose()
-        return problem and f"`url` in [probes], {self.url}, does not lead to this agent's listener: {problem}"
+        return f"`url` in [probes], {self.url}, does not lead to this agent's listener: {problem}"

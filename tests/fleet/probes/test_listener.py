@@ -93,7 +93,10 @@ async def test_a_bug_in_one_driver_is_reported_without_the_request_and_spares_th
     said, got = [], []
     async with listening(say=said.append) as (listener, client):
         with listener.reading(Broken(), got.append), listener.reading(Reader("/hook"), got.append):
+            sent_at = trio.current_time()
+            assert listener.interrupted_at < sent_at
             assert (await client.post("/hook", content="private")).status_code == 200
+            assert listener.interrupted_at >= sent_at
     assert len(got) == len(said) == 1
     assert "KeyError" in said[0]
     assert "private" not in said[0]
@@ -109,6 +112,18 @@ async def test_it_is_alive_only_if_its_url_leads_to_itself():
         assert "another server answers" in second.problem
         assert "does not lead to this agent's listener: no answer from" in third.problem
         assert second.alive_at == third.alive_at == -inf
+
+
+async def test_it_has_a_problem_while_it_does_not_run_and_can_run_again():
+    async with listening() as (listener, _):
+        pass
+    assert listener.problem
+    listener.tested = trio.Event()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(listener.run)
+        await listener.tested.wait()
+        assert listener.problem == ""
+        nursery.cancel_scope.cancel()
 
 
 def test_an_address_in_use_is_one_clear_error():
