@@ -35,6 +35,7 @@ from canary.drivers import (
     calls,
 )
 from canary.drivers.network import Sockets
+from canary.drivers.probes import Notice, React
 from canary.drivers.stream import CAPABILITIES, StreamDriver, open_driver
 from canary.drivers.stream import client as stream_client
 from canary.drivers.stream import session as stream_session
@@ -692,6 +693,18 @@ async def test_a_driver_with_a_bug_in_its_probes_fails_the_check_for_it(
 
     result = await run_check(check_named(name), Rig(SHARD, open_buggy, network))
     assert (result.standing, seen in result.seen) == (Standing.FAILED, True), result.seen
+
+
+async def test_a_driver_that_declares_a_function_without_its_action_and_matcher_fails_the_check(network):
+    driver = replace(
+        CAPABILITIES, actions=CAPABILITIES.actions - {React}, notices=CAPABILITIES.notices - {Notice.TYPING}
+    )
+    rig = Rig(replace(SHARD, driver=driver), open_driver, network)
+    result = await run_check(check_named("probe-interface"), rig)
+    assert result.standing is Standing.FAILED
+    assert result.seen.startswith(
+        "`reaction` needs the action `React`; `typing` needs a matcher for `Notice.TYPING`"
+    )
 
 
 @pytest.mark.parametrize("name", [name_of(check) for check in CHECKS if "strange" in name_of(check)])

@@ -7,19 +7,39 @@ from functools import partial
 
 import trio
 
+from canary.capabilities import Capabilities
 from canary.conformance.rig import CALL_S, QUIET_S, CheckFailed, NotTestable, Rig, result_or_error
 from canary.drivers import DriverError, SenderRefused
 from canary.drivers.probes import FunctionOff, HeartbeatRemoval, Post, ProbeDriver, RatedProbes
+from canary.fleet.probes.steps import Needs, needs_of
 from canary.functions import FUNCTIONS
 
-WITHOUT_POST = {"login", "connect", "channel_list", "typing", "presence", "direct_message"}
-"""A driver that has only these functions need not implement `Post`."""
+
+def driver_needs(driver: Capabilities) -> dict[str, Needs]:
+    """Return what each function that a driver declares needs of it."""
+    return {name: needs_of(FUNCTIONS[name], driver.deletes_probes) for name in driver.functions}
+
+
+def unmet_needs(driver: Capabilities) -> list[str]:
+    """Return a clause for each action and notice that a declared function needs, and that the driver does not list."""
+    problems = []
+    for name, needs in driver_needs(driver).items():
+        for action in needs.actions - driver.actions:
+            problems.append(f"`{name}` needs the action `{action.__name__}`")
+        for notice in needs.notices - driver.notices:
+            problems.append(f"`{name}` needs a matcher for `Notice.{notice.name}`")
+    return sorted(problems)
 
 
 async def probe_interface(rig: Rig) -> str:
-    """Check that a driver which declares functions implements `ProbeDriver`, and that it names only functions that exist."""
+    """Check that a driver which declares functions implements `ProbeDriver`, and names only functions that exist.
+
+    If it lists its `actions` and `notices`, they must include all that these functions need.
+    """
     if unknown := sorted((rig.driver.functions.keys() | rig.driver.gaps.keys()) - FUNCTIONS.keys()):
         raise CheckFailed(f"there is no function `{unknown[0]}`")
+    if rig.driver.actions and (problems := unmet_needs(rig.driver)):
+        raise CheckFailed(f"{'; '.join(problems)}. Implement and list that, or do not declare the function")
     async with rig.opened() as driver:
         if not isinstance(driver, ProbeDriver):
             missing = [name for name in vars(ProbeDriver) if name[0] != "_" and not hasattr(driver, name)]
@@ -34,7 +54,8 @@ async def probes_are_no_heartbeats(rig: Rig) -> str:
 
     The check posts such a message in a channel of heartbeats. Only the heartbeat that follows it may be received.
     """
-    if rig.driver.functions.keys() <= WITHOUT_POST:
+    known = FUNCTIONS.keys() & rig.driver.functions  # `probe_interface` reports the others
+    if not any(Post in needs_of(FUNCTIONS[name], deletes=False).actions for name in known):
         raise NotTestable("no function of this driver posts in a channel")
     rig = rig.with_channel(f"{rig.shard.channel}-mixed")  # `prepare_probes` may change the channel's settings
     sender, receiver = users = rig.members[:2]
@@ -52,7 +73,8 @@ async def probes_are_no_heartbeats(rig: Rig) -> str:
             if isinstance(refusal, DriverError):
                 raise NotTestable(f"the chat refuses the message: {refusal}")
             async with rig.hearing(driver, sender):
-                await reader.hear(sent := await rig.send(driver, sender))
+                sent = await rig.send(driver, sender)
+                await reader.hear(sent)
             await trio.sleep(QUIET_S)
     if others := [receipt.heartbeat for receipt, _ in reader.heard if receipt.heartbeat != sent.id]:
         raise CheckFailed(f"the session took a probe's message for the heartbeat {others[0]}")

@@ -1,91 +1,16 @@
 """Runs the probes of the functions of a chat, and reports what happens as `ProbeFact`s.
 
+probing.py    starts and ends the probes of all shards
 runner.py     prepares a shard, and starts each prober's rounds on time
-play.py       runs the probes of one round
-steps.py      the steps of each function
-scene.py      the probes of a round that share steps, and the clean-up after them
+rounds.py     runs the probes of one round
+steps.py      the steps of each function, and what they need of a driver
+batch.py      the probes of a round that share a step, and the clean-up after them
 probe.py      one probe: turns its calls and waits into facts
 chat.py       calls the driver, and decides which errors count against the chat
 users.py      the sessions of the users, and the signals that arrive on them
 listener.py   the HTTP server for push notifications and webhooks
 """
 
-from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from canary.fleet.probes.probing import Probing
 
-import trio
-
-from canary.drivers.network import Network
-from canary.fleet.bugs import BugReporter
-from canary.fleet.probes.listener import CannotListen, Listener
-from canary.fleet.probes.probe import Reporter
-from canary.fleet.probes.runner import START_S, ProbeRun, ShardProbes
-from canary.plan import Plan
-
-
-class Probing:
-    """The probes of a plan, which may have none. `reporters` has one for each shard with probes.
-
-    Raises CannotListen, unless the plan has `probe_rounds`: an agent may be using the address, and a spot check then skips the
-    functions that need it.
-    """
-
-    def __init__(
-        self,
-        plan: Plan,
-        reporters: Mapping[str, Reporter],
-        run: ProbeRun,
-        network: Network,
-        bugs: BugReporter,
-    ) -> None:
-        config = plan.config
-        self._has_end = plan.probe_rounds is not None
-        self._listener: Listener | str = "there is no `listen` in [probes]"
-        supports = (config.shard(group.shard).driver.functions[group.function.name] for group in plan.probes)
-        if config.probes.listen and any(support.needs_listener for support in supports):
-            try:
-                self._listener = Listener(config.probes.listen, config.probes.url, network, bugs)
-            except CannotListen as error:
-                if not self._has_end:
-                    raise
-                self._listener = str(error)
-        self._shards = [
-            ShardProbes(shard, groups, reporters[shard.name], run, self._listener)
-            for shard in config.shards
-            if (groups := [group for group in plan.probes if group.shard == shard.name])
-        ]
-
-    async def listen(self) -> None:
-        """Run the listener if there is one. Start this at once, because only its end frees the address."""
-        if isinstance(self._listener, Listener):
-            await self._listener.run()
-
-    @asynccontextmanager
-    async def running(self, background: trio.Nursery, stop: trio.Event) -> AsyncIterator[None]:
-        """Probe during the block, until `stop` is set. With `probe_rounds`, its end waits for the last round.
-
-        The sessions go on in `background`.
-        """
-        for shard in self._shards:
-            background.start_soon(shard.keep_users)
-        async with trio.open_nursery() as nursery:
-            if self._shards:
-                nursery.start_soon(self._probe_until, stop)
-            yield
-            if not self._has_end:
-                nursery.cancel_scope.cancel()
-
-    async def _probe_until(self, stop: trio.Event) -> None:
-        async def probe() -> None:
-            if isinstance(self._listener, Listener):
-                with trio.move_on_after(START_S):
-                    await self._listener.tested.wait()
-            async with trio.open_nursery() as shards:
-                for shard in self._shards:
-                    shards.start_soon(shard.probe)
-            nursery.cancel_scope.cancel()
-
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(probe)
-            await stop.wait()
-            nursery.cancel_scope.cancel()
+__all__ = ["Probing"]

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from math import inf
-from re import sub
+from re import findall
 
 import trio
 
@@ -33,7 +33,7 @@ from canary.events import (
     Unanswered,
 )
 from canary.fleet.probes.chat import Chat, NotJudged
-from canary.fleet.probes.users import HOOKS, User, Witness
+from canary.fleet.probes.users import HOOKS, SignalSource, User
 from canary.functions import Function
 
 EARLY_S = 0.25
@@ -73,7 +73,7 @@ def step(name: str, user: User, probes: Sequence["Probe"], span_id: str = "") ->
     def report(error: str = "", remedy: str = "") -> None:
         done = ProbeStep(name, user.name, began_at, trio.current_time(), error, remedy, span_id)
         for probe in probes:
-            probe.tell(done)
+            probe.report(done)
 
     try:
         yield
@@ -87,8 +87,10 @@ async def perform(
     chat: Chat, user: User, action: Action, probes: Sequence["Probe"], until: float
 ) -> Performed:
     """Make one call as a step of these probes. Raises as `Chat.perform` does, and SendUnanswered at the monotonic time `until`."""
-    name, limit_s = sub("(?<=.)(?=[A-Z])", " ", type(action).__name__).lower(), until - trio.current_time()
-    with step(name, user, probes, action.traceparent.split("-")[2]):
+    name = " ".join(findall("[A-Z][^A-Z]*", type(action).__name__)).lower()  # MarkRead: "mark read"
+    _, _, span_id, _ = action.traceparent.split("-")
+    limit_s = until - trio.current_time()
+    with step(name, user, probes, span_id):
         with trio.move_on_at(until):
             return await chat.perform(user.canary, action)
         raise SendUnanswered(f"no answer within {limit_s:.0f} s")
@@ -111,6 +113,7 @@ class Probe:
         self.actor = actor
         self.receivers = receivers
         self.sent_at = inf
+        """Infinite until `begin`."""
         self.released = trio.Event()
         """Set when the probe no longer needs what it shares with others, such as the target."""
         self._reporter = reporter
@@ -118,6 +121,7 @@ class Probe:
         self._seq = seq
         self._due_at = trio.current_time()
         self._is_answered = False
+        """Whether the judge has the chat's answer to the probe: `Acked`, `Refused` or `Unanswered`."""
         self._awaited: set[User] | None = None
         """The receivers without a result. None until the probe is sent or skipped."""
 
@@ -127,7 +131,7 @@ class Probe:
         limit_s = self.function.deadline_s
         return min(self.sent_at, trio.current_time()) + limit_s - min(EARLY_S, limit_s / 4)
 
-    def tell(
+    def report(
         self,
         fact: Sent
         | Skipped
@@ -162,21 +166,24 @@ class Probe:
         """Report that the probe is sent. Its deadline begins."""
         for user in (self.actor, *self.receivers):
             self.introduce(user)
-        now, self._awaited = trio.current_time(), set(self.receivers)
-        self.sent_at, canary = now, self.actor.canary
+        now = trio.current_time()
+        self.sent_at = now
+        self._awaited = set(self.receivers)
+        sender = self.actor.canary
         wall = now + self._reporter.wall_offset_s
-        self.tell(Sent(Heartbeat(self.id, canary.name, canary.shard, self._seq, now, wall), now))
+        self.report(Sent(Heartbeat(self.id, sender.name, sender.shard, self._seq, now, wall), now))
 
     def introduce(self, user: User) -> None:
         """Report the node of a user's last session, unless the judge of this function knows it."""
         key = (self.function.name, user.name)
         if self._reporter.sessions.get(key) is not user.attached:
             self._reporter.sessions[key] = user.attached
-            self.tell(user.attached)
+            self.report(user.attached)
 
     def accept(self, performed: Performed) -> None:
+        """Report that the chat has accepted the probe."""
         self._is_answered = True
-        self.tell(Acked(self.id, max(performed.at, self.sent_at), performed.node, performed.build))
+        self.report(Acked(self.id, max(performed.at, self.sent_at), performed.node, performed.build))
 
     def fail(self, error: DriverError, preface: str = "") -> None:
         """Report that a step has failed. After the chat has accepted the probe, the missing results show that."""
@@ -184,20 +191,24 @@ class Probe:
             return
         if self._awaited is None:
             self.begin()
-        is_certain = isinstance(error, SendRefused | AttachError | OwnFault)
         self._is_answered = True
-        self.tell((Refused if is_certain else Unanswered)(self.id, trio.current_time(), f"{preface}{error}"))
+        now, reason = trio.current_time(), f"{preface}{error}"
+        if isinstance(error, SendRefused | AttachError | OwnFault):
+            self.report(Refused(self.id, now, reason))
+        else:  # the chat may have performed the action
+            self.report(Unanswered(self.id, now, reason))
 
     def give_up(self, reason: str, cause: Excuse | None = None) -> None:
         """Report that whatever is still open of this probe is not judged."""
         now = trio.current_time()
-        if self._awaited is None:
+        if self._awaited is None:  # it is not sent yet
             self._awaited = set()
-            self.tell(Skipped(self.actor.name, self._seq, self._due_at, now, reason, cause=cause))
-        elif self._awaited and not self._is_answered:
-            self._awaited, self._is_answered = set(), True
-            self.tell(Refused(self.id, now, reason, excused=True, cause=cause))
-        elif now < self.sent_at + self.function.deadline_s:
+            self.report(Skipped(self.actor.name, self._seq, self._due_at, now, reason, cause=cause))
+        elif self._awaited and not self._is_answered:  # its call is under way
+            self._awaited = set()
+            self._is_answered = True
+            self.report(Refused(self.id, now, reason, excused=True, cause=cause))
+        elif now < self.sent_at + self.function.deadline_s:  # later, the judge has decided
             for user in self.receivers:
                 self.excuse(user, reason, cause)
 
@@ -214,7 +225,7 @@ class Probe:
             except Missed:
                 return
             except DriverError:  # the receiver's own call failed, so its silence counts
-                self.tell(Alive(user.name, trio.current_time()))
+                self.report(Alive(user.name, trio.current_time()))
 
         async with trio.open_nursery() as nursery:
             for user in self.receivers[1:]:
@@ -223,11 +234,11 @@ class Probe:
 
     def receive(self, user: User, seen: Seen) -> None:
         if self.conclude(user):
-            self.tell(Received(self.id, user.name, max(seen.at, self.sent_at), Stamp.USER, seen.intact))
+            self.report(Received(self.id, user.name, max(seen.at, self.sent_at), Stamp.USER, seen.intact))
 
     def excuse(self, user: User, reason: str, cause: Excuse | None) -> None:
         if self.conclude(user):
-            self.tell(Excused(self.id, user.name, trio.current_time(), reason, cause=cause))
+            self.report(Excused(self.id, user.name, trio.current_time(), reason, cause=cause))
 
     def conclude(self, user: User) -> bool:
         """Expect no more of a receiver. Return False if it has a result already."""
@@ -243,32 +254,38 @@ class Probe:
         key: str,
         since: float = inf,
         fits: Callable[[Signal], bool] | None = None,
-        witness: Witness | None = None,
+        source: SignalSource | None = None,
     ) -> Signal:
         """Wait for a signal to `user` that arrives after the probe was sent, or after the monotonic time `since`.
 
-        `witness` is the connection that must carry it, if that is not the user's session. Raises Missed at the deadline, and
+        `source` is the connection that must carry it, if that is not the user's session. Raises Missed at the deadline, and
         NotJudged if the connection has not worked all the time.
         """
-        since, until = min(since, self.sent_at), self.until
-        inbox = user.hooks if notice in HOOKS else user.inbox
+        since = min(since, self.sent_at)
+        until = self.until
+        source = source or user
+        is_hook = notice in HOOKS
+        inbox = user.hooks if is_hook else user.inbox
+        # A missing push or webhook does not show that the user's session gets no events.
+        silent_since = -inf if is_hook else since
+        pinged = source if isinstance(source, User) else user
 
         def matches(signal: Signal) -> bool:
             return signal.notice is notice and signal.key == key and (fits is None or fits(signal))
 
-        with (
-            step(f"receive {notice.noun}", user, [self]),
-            user.awaiting(-inf if notice in HOOKS else since),
-        ):
-            # Nearly all signals come sooner, and need no other sign of life.
-            tell_at = min((trio.current_time() + until) / 2, trio.current_time() + ALIVE_EVERY_S)
+        with step(f"receive {notice.noun}", user, [self]), user.awaiting(silent_since):
+            # The judge counts a missing signal only with a sign of life of its connection. Nearly all signals arrive
+            # before the first is due.
+            now = trio.current_time()
+            report_at = min((now + until) / 2, now + ALIVE_EVERY_S)
             while (signal := inbox.find(since, matches)) is None:
-                alive_at, now = (witness or user).sign_of_life(since), trio.current_time()
-                if now >= tell_at:
-                    tell_at = min(until, now + ALIVE_EVERY_S)
-                    self.tell(Alive(user.name, alive_at))
-                    (witness if isinstance(witness, User) else user).ping()
+                alive_at = source.sign_of_life(since)
+                now = trio.current_time()
+                if now >= report_at:
+                    report_at = min(until, now + ALIVE_EVERY_S)
+                    self.report(Alive(user.name, alive_at))
+                    pinged.ping()
                 if now >= until:
                     raise Missed(f"no {notice.noun} within {self.function.deadline_s:g} s")
-                await inbox.wait(tell_at, matches)
+                await inbox.wait(report_at, matches)
             return signal

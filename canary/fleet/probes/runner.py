@@ -4,7 +4,7 @@ The functions of a round run side by side, so none delays another. The schedule 
 more often, and a probe is skipped if the last one of its prober is still under way.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -18,12 +18,12 @@ from canary.config import Shard
 from canary.drivers import DriverError
 from canary.drivers.probes import RemoveMember
 from canary.events import AGENT_LATE, Excuse
+from canary.fleet.probes.batch import ProbeBatch, TeamEntry, action_fields
 from canary.fleet.probes.chat import NotJudged
 from canary.fleet.probes.listener import Listener
-from canary.fleet.probes.play import give_up, obstruct, play, scenes_of
 from canary.fleet.probes.probe import Probe, Reporter
-from canary.fleet.probes.scene import Lane, Scene, head_of
-from canary.fleet.probes.users import BACKOFF_FIRST_S, Inbox, ListenerWitness, User
+from canary.fleet.probes.rounds import batches_of, give_up, report_obstacle, run_batch
+from canary.fleet.probes.users import BACKOFF_FIRST_S, Inbox, ListenerSource, User
 from canary.functions import Function, Reach, Role, Trait
 from canary.probe_plan import ProbeGroup, Team, addressed_place, changes_membership, roles_of
 from canary.wire import heartbeat_id
@@ -56,6 +56,23 @@ class ProbeRun:
     """Returns whether a canary has a session on the shard of this name, which proves that `Driver.prepare` has succeeded."""
 
 
+@dataclass(slots=True)
+class _Schedule:
+    """The rounds of one prober for the functions that it probes together."""
+
+    entries: Sequence[TeamEntry]
+    """All entries of its team."""
+    place: int
+    """The prober's index in `entries`."""
+    functions: Sequence[Function]
+    first_at: float
+    next_round: int = 0
+
+    @property
+    def period_s(self) -> float:
+        return self.functions[0].period_s
+
+
 class ShardProbes:
     """The probes of one shard. Run `keep_users` as long as the fleet runs, and `probe` beside it.
 
@@ -79,37 +96,36 @@ class ShardProbes:
         self._is_up = partial(run.is_up, shard.name)
         self._listener = listener
         self._hooks = Inbox()
-        self._lanes = [self._lanes_of(team) for team in self._teams]
+        self._team_entries = [
+            [self._entry(team, place) for place in range(team.size)] for team in self._teams
+        ]
+        """The entries of each team."""
+        self._entries = [entry for entries in self._team_entries for entry in entries]
         self._obstacle: DriverError | NotJudged | None = NotJudged("no test user has a session on the shard")
         """Why the users are not prepared. None if they are."""
         self._ready = trio.Event()
         """Set when the probes can begin, or when the first attempt to prepare them has failed."""
-        self._busy: set[tuple[Lane, str]] = set()
-        self._latest: dict[tuple[Lane, str], Probe] = {}
+        self._busy: set[tuple[TeamEntry, str]] = set()
+        """The batches that are under way, each as its entry and its first function."""
+        self._latest: dict[tuple[TeamEntry, str], Probe] = {}
+        """The last probe of each entry and function."""
 
-    def _lanes_of(self, team: Team) -> list[Lane]:
-        return [
-            Lane(
-                team,
-                {
-                    role: User(canary, team.channels_of(canary), self._chat, self._hooks)
-                    for role in roles_of(self._functions)
-                    for canary in [team.users[role][place]]
-                },
-                self._chat,
-                self._shard.driver.deletes_probes,
-                is_brief=self._run.rounds is not None,
-            )
-            for place in range(team.size)
-        ]
+    def _entry(self, team: Team, place: int) -> TeamEntry:
+        users = {}
+        for role in roles_of(self._functions):
+            canary = team.users[role][place]
+            users[role] = User(canary, team.channels_of(canary), self._chat, self._hooks)
+        is_brief = self._run.rounds is not None
+        return TeamEntry(team, users, self._chat, self._shard.driver.deletes_probes, is_brief)
 
     # --- users and leftovers ---------------------------------------------------------------------------------------
 
     async def keep_users(self) -> None:
         """Prepare the users, keep their sessions, and remove what earlier probes have left. Never return."""
         await self._prepare()
-        lanes = [lane for lanes in self._lanes for lane in lanes]
-        connected = [user for lane in lanes for role, user in lane.users.items() if role in CONNECTED]
+        connected = [
+            user for entry in self._entries for role, user in entry.users.items() if role in CONNECTED
+        ]
         async with AsyncExitStack() as stack, trio.open_nursery() as nursery:
             if isinstance(self._listener, Listener):
                 stack.enter_context(self._listener.reading(self._chat.driver, self._hooks.take))
@@ -119,22 +135,22 @@ class ShardProbes:
                 for user in connected:
                     await user.tried.wait()
             with trio.move_on_after(START_S):
-                await self._remove_leftovers(lanes)
+                await self._remove_leftovers()
             self._obstacle = None
             self._ready.set()
             while True:
                 await trio.sleep(SWEEP_EVERY_S)
                 await self._sweep(SWEEP_AGE_S)
-                for user in connected:
-                    if (
-                        user.trouble
-                        and trio.current_time() > user.lost_at + SWEEP_EVERY_S / 2
-                        and self._is_up()
-                    ):
-                        self._run.say(f"{user.name}, a user of the probes, cannot connect: {user.trouble}")
+                self._report_unconnected(connected)
+
+    def _report_unconnected(self, users: Sequence[User]) -> None:
+        lost_before_at = trio.current_time() - SWEEP_EVERY_S / 2
+        for user in users:
+            if user.trouble and user.lost_at < lost_before_at and self._is_up():
+                self._run.say(f"{user.name}, a user of the probes, cannot connect: {user.trouble}")
 
     async def _prepare(self) -> None:
-        users = [user for team in self._teams for users in team.users.values() for user in users]
+        users = [user for team in self._teams for user in team.all_users]
         channels = {channel: members for team in self._teams for channel, members in team.channels.items()}
         while not self._is_up():
             self._ready.set()
@@ -151,31 +167,31 @@ class ShardProbes:
             self._ready.set()
             await trio.sleep(backoff_s(failures, BACKOFF_FIRST_S, PREPARE_MAX_S, self._run.random))
 
-    async def _remove_leftovers(self, lanes: Sequence[Lane]) -> None:
-        # A run that was killed may have left a guest in a channel, and adding it again would cause no event.
-        async def remove(lane: Lane, guest_place: int) -> None:
-            prober, guest = lane.users[Role.PROBER].canary, lane.team.users[Role.PEER][guest_place]
-            action = f"{self._run.epoch}.{prober.name}.start.{guest_place}"
-            with suppress(DriverError, NotJudged):
-                await self._chat.perform(
-                    prober, RemoveMember(*head_of(action, lane.team.own_channel(prober)), guest)
-                )
-
+    async def _remove_leftovers(self) -> None:
+        # A spot check leaves what is new, because another one may be using the same users.
+        age_s = 0.0 if self._run.rounds is None else SWEEP_AGE_S
         async with trio.open_nursery() as nursery:
-            # Another spot check may be using the same users.
-            nursery.start_soon(self._sweep, 0.0 if self._run.rounds is None else SWEEP_AGE_S)
+            nursery.start_soon(self._sweep, age_s)
             if changes_membership(self._functions):
-                for lane in lanes:
-                    for place in range(lane.team.size):
-                        nursery.start_soon(remove, lane, place)
+                for entry in self._entries:
+                    for guest_place in range(entry.team.size):
+                        nursery.start_soon(self._remove_guest, entry, guest_place)
+
+    async def _remove_guest(self, entry: TeamEntry, guest_place: int) -> None:
+        # A run that was killed may have left a guest in a channel, and adding it again would cause no event.
+        prober = entry.users[Role.PROBER].canary
+        guest = entry.team.users[Role.PEER][guest_place]
+        action_id = f"{self._run.epoch}.{prober.name}.start.{guest_place}"
+        removal = RemoveMember(*action_fields(action_id, entry.team.own_channel(prober)), guest)
+        with suppress(DriverError, NotJudged):
+            await self._chat.perform(prober, removal)
 
     async def _sweep(self, age_s: float) -> None:
         before_wall = trio.current_time() + self._reporter.wall_offset_s - age_s
         try:
             async with self._chat.calling(f"the clean-up of shard {self._shard.name}"):
                 for team in self._teams:
-                    users = [user for users in team.users.values() for user in users]
-                    await self._chat.driver.sweep(users, list(team.channels), before_wall)
+                    await self._chat.driver.sweep(team.all_users, list(team.channels), before_wall)
         except (DriverError, NotJudged) as error:
             if self._is_up():
                 self._run.say(
@@ -190,80 +206,87 @@ class ShardProbes:
             await self._ready.wait()
             async with trio.open_nursery() as nursery:
                 for schedule in self._schedules():
-                    nursery.start_soon(self._keep_schedule, *schedule, nursery)
+                    nursery.start_soon(self._keep_schedule, schedule, nursery)
         except BaseException:  # `trio.Cancelled`, or a group of them
             for probe in self._latest.values():
                 probe.give_up("the agent has stopped")
             raise
 
-    def _schedules(self) -> Iterator[tuple[Sequence[Lane], int, Sequence[Function], float]]:
-        # Yields a team's lanes, the place of one of them, the functions that share its rounds, and when the first is due.
+    def _schedules(self) -> Iterator[_Schedule]:
+        """Yield a schedule for each prober and each set of functions that share rounds.
+
+        The probers are spread evenly over the period. In a spot check, all begin at once.
+        """
         together: dict[tuple[float, bool], list[Function]] = {}
         for function in self._functions:
-            together.setdefault((function.period_s, Trait.OCCUPIES_RECEIVER in function.traits), []).append(
-                function
-            )
-        now, probers = trio.current_time(), sum(map(len, self._lanes))
-        for (period_s, is_long), functions in together.items():
+            occupies_receiver = Trait.OCCUPIES_RECEIVER in function.traits
+            together.setdefault((function.period_s, occupies_receiver), []).append(function)
+        now = trio.current_time()
+        for (period_s, occupies_receiver), functions in together.items():
+            slot_s = period_s / len(self._entries) if self._run.rounds is None else 0.0
             # The start is random, so that shards and agents do not probe at the same moments.
-            before, gap_s = self._run.random.random(), period_s / probers if self._run.rounds is None else 0.0
-            for lanes in self._lanes:
-                for place in range(len(lanes)):
-                    yield lanes, place, functions, now + (before + (0 if is_long else place)) * gap_s
-                before += len(lanes)
+            team_slot = self._run.random.random()
+            for entries in self._team_entries:
+                for place in range(len(entries)):
+                    slot = team_slot if occupies_receiver else team_slot + place
+                    yield _Schedule(entries, place, functions, now + slot * slot_s)
+                team_slot += len(entries)
 
-    async def _keep_schedule(
-        self,
-        lanes: Sequence[Lane],
-        place: int,
-        functions: Sequence[Function],
-        first_at: float,
-        nursery: trio.Nursery,
-    ) -> None:
-        lane, period_s = lanes[place], functions[0].period_s
-        for number in count() if self._run.rounds is None else range(self._run.rounds):
-            await trio.sleep_until(due_at := first_at + number * period_s)
-            for each in lanes:
-                each.name_nodes()
-            following = lanes[addressed_place(place, number, len(lanes))]
-            probes = self._probes(
-                functions, lane, {Reach.ALL: lanes, Reach.NEXT: [following], Reach.OWN: [lane]}
-            )
-            if trio.current_time() > due_at + period_s / 2:
+    async def _keep_schedule(self, schedule: _Schedule, nursery: trio.Nursery) -> None:
+        """Start each further round of a schedule in `nursery`, at its time."""
+        entry = schedule.entries[schedule.place]
+        while self._run.rounds is None or schedule.next_round < self._run.rounds:
+            number = schedule.next_round
+            due_at = schedule.first_at + number * schedule.period_s
+            await trio.sleep_until(due_at)
+            schedule.next_round += 1
+            for team_entry in schedule.entries:
+                team_entry.name_nodes()
+            probes = self._new_probes(schedule, number)
+            if trio.current_time() > due_at + schedule.period_s / 2:
                 give_up(probes, AGENT_LATE, Excuse.AGENT_LATE)
             elif self._obstacle is not None:
-                obstruct(lane, "prepare the users and channels", probes, self._obstacle)
+                report_obstacle(entry, "prepare the users and channels", probes, self._obstacle)
             else:
-                for scene in scenes_of(lane, probes):
-                    self._start(scene, nursery)
+                for batch in batches_of(entry, probes):
+                    self._start(batch, nursery)
 
-    def _probes(
-        self, functions: Sequence[Function], lane: Lane, seeing: Mapping[Reach, Sequence[Lane]]
-    ) -> list[Probe]:
-        seq, probes = next(lane.rounds), []
-        round_id = heartbeat_id(self._run.epoch, next(iter(lane.users.values())).name, seq)
-        for function in functions:
-            cast = function.users
-            receivers = [other.users[role] for other in seeing[cast.reach] for role in cast.receivers]
+    def _new_probes(self, schedule: _Schedule, number: int) -> list[Probe]:
+        """Return a probe of each function for the round of this number."""
+        entries = schedule.entries
+        entry = entries[schedule.place]
+        addressed = entries[addressed_place(schedule.place, number, len(entries))]
+        reached = {Reach.ALL: entries, Reach.NEXT: [addressed], Reach.OWN: [entry]}
+        seq = next(entry.round_numbers)  # it counts the rounds of all schedules of the entry
+        first_user, *_ = entry.users.values()
+        round_id = heartbeat_id(self._run.epoch, first_user.name, seq)
+        probes = []
+        for function in schedule.functions:
+            roles = function.users
+            actor = entry.users[roles.actor]
+            receivers = [other.users[role] for other in reached[roles.reach] for role in roles.receivers]
             if Trait.EXPECTS_NO_DELIVERY in function.traits:
-                receivers.append(lane.users[cast.actor])
-            probes.append(Probe(self._reporter, function, round_id, seq, lane.users[cast.actor], receivers))
+                receivers.append(actor)
+            probes.append(Probe(self._reporter, function, round_id, seq, actor, receivers))
         return probes
 
-    def _start(self, scene: Scene, nursery: trio.Nursery) -> None:
-        async def run() -> None:
-            await play(scene)
-            self._busy.remove(key)
-
-        key = (scene.lane, name := scene.probes[0].function.name)
+    def _start(self, batch: ProbeBatch, nursery: trio.Nursery) -> None:
+        name = batch.probes[0].function.name
         if self._shard.driver.functions[name].needs_listener:
             if isinstance(self._listener, str):
-                give_up(scene.probes, self._listener)
+                give_up(batch.probes, self._listener)
                 return
-            scene.listener = ListenerWitness(self._listener)
+            batch.listener = ListenerSource(self._listener)
+        key = (batch.entry, name)
         if key in self._busy:
-            give_up(scene.probes, "the last probe is still under way")
+            give_up(batch.probes, "the last probe is still under way")
             return
+
+        async def run() -> None:
+            await run_batch(batch)
+            self._busy.remove(key)
+
         self._busy.add(key)
-        self._latest |= {(scene.lane, probe.function.name): probe for probe in scene.probes}
+        for probe in batch.probes:
+            self._latest[batch.entry, probe.function.name] = probe
         nursery.start_soon(run)

@@ -1,11 +1,12 @@
-"""The steps of each function, for all drivers. `STEPS` is the table; `canary.functions` has who takes part.
+"""The steps of each function, for all drivers. Its record in `canary.functions` has who takes part.
 
-A function raises DriverError if a step of its actor has failed, and NotJudged if it cannot go on for another reason.
+`steps_of` registers the steps with the actions that they perform and the notices that they wait for. A driver's lists are compared with
+these. Steps raise DriverError if a call of the actor has failed, and NotJudged if they cannot go on for another reason.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from hashlib import blake2b, shake_128
 from math import inf
 
@@ -13,13 +14,13 @@ import trio
 
 from canary.drivers import DriverError, SendUnanswered
 from canary.drivers import probes as do
-from canary.drivers.probes import Notice, Performed, ProbeSession, Signal
+from canary.drivers.probes import Action, Notice, Performed, ProbeSession, Signal
 from canary.events import Alive
+from canary.fleet.probes.batch import ProbeBatch
 from canary.fleet.probes.chat import NotJudged
 from canary.fleet.probes.probe import Missed, Probe, Seen, step
-from canary.fleet.probes.scene import Scene
 from canary.fleet.probes.users import User
-from canary.functions import Role
+from canary.functions import Function, Role, SharedStep
 from canary.probe_plan import channel_for
 
 TARGET_S = 5.0
@@ -43,40 +44,99 @@ IDLE_S, LONG_IDLE_S = 90.0, (6 * 60.0, 35 * 60.0)
 
 FILE_BYTES = 20_000
 
-
-def _word(of: str) -> str:
-    # Only letters: Synapse on SQLite shortens a word with digits.
-    return "".join("bcdfghjklmnpqrtv"[byte % 16] for byte in blake2b(of.encode(), digest_size=12).digest())
+RunSteps = Callable[[Probe, ProbeBatch], Awaitable[None]]
 
 
-def _text(of: str) -> str:
-    return f"canary probe {_word(of)}"
+@dataclass(frozen=True, slots=True)
+class Needs:
+    """The actions that a driver must perform for some steps, and the notices that it must report."""
+
+    actions: frozenset[type[Action]]
+    notices: frozenset[Notice]
 
 
-def _post(scene: Scene, channel: str = "") -> do.Post:
-    head = scene.head(channel)
-    return do.Post(*head, _text(head[0]))
+@dataclass(frozen=True, slots=True)
+class FunctionSteps:
+    run: RunSteps
+    needs: Needs
 
 
-def _post_to(scene: Scene, user: User) -> do.Post:
-    return replace(_post(scene, scene.lane.team.own_channel(user.canary)), to=user.canary)
+@dataclass(frozen=True, slots=True)
+class SharedSteps:
+    name: str
+    """For people, as in `cannot NAME`."""
+    run: Callable[[ProbeBatch], Awaitable[None]]
+    needs: Needs
 
 
-def _as_sent(signal: Signal, text: str) -> Seen:
+STEPS: dict[str, FunctionSteps] = {}
+"""The steps of each function, by its name."""
+
+
+def steps_of(
+    function: str, *, actions: Collection[type[Action]], notices: Collection[Notice]
+) -> Callable[[RunSteps], RunSteps]:
+    """Return a decorator that adds steps to `STEPS`. Leave out the needs of the shared step, and the deletion of messages."""
+
+    def register(run: RunSteps) -> RunSteps:
+        STEPS[function] = FunctionSteps(run, Needs(frozenset(actions), frozenset(notices)))
+        return run
+
+    return register
+
+
+def needs_of(function: Function, deletes: bool) -> Needs:
+    """Return all that the probes of a function need of a driver. `deletes` is its `Capabilities.deletes_probes`."""
+    own = STEPS[function.name].needs
+    actions, notices = own.actions, own.notices
+    if function.shared_step is not None:
+        shared = SHARED_STEPS[function.shared_step].needs
+        actions |= shared.actions
+        notices |= shared.notices
+    if deletes and (function.cost.deletions or function.shared_step is SharedStep.TARGET):
+        actions |= {do.Delete}
+    return Needs(actions, notices)
+
+
+# --- helpers -------------------------------------------------------------------------------------------------------
+
+
+def _word(seed: str) -> str:
+    """Return a word that no other seed gives. It has only letters, because Synapse on SQLite shortens a word with digits."""
+    digest = blake2b(seed.encode(), digest_size=12).digest()
+    return "".join("bcdfghjklmnpqrtv"[byte % 16] for byte in digest)
+
+
+def _text(seed: str) -> str:
+    return f"canary probe {_word(seed)}"
+
+
+def _post(batch: ProbeBatch, channel: str = "") -> do.Post:
+    action_id, channel, traceparent = batch.action_fields(channel)
+    return do.Post(action_id, channel, traceparent, _text(action_id))
+
+
+def _post_to(batch: ProbeBatch, user: User) -> do.Post:
+    return replace(_post(batch, batch.entry.team.own_channel(user.canary)), to=user.canary)
+
+
+def _seen_with_text(signal: Signal, text: str) -> Seen:
     return Seen(signal.at, signal.intact and signal.text in (None, text))
 
 
-async def _send_message(probe: Probe, scene: Scene, post: do.Post | do.PostDirect) -> Performed:
+async def _send_message(probe: Probe, batch: ProbeBatch, post: do.Post | do.PostDirect) -> Performed:
     posted = await probe.send(post)
-    scene.delete_later(probe.actor, post, posted)
+    batch.delete_later(probe.actor, post, posted)
     return posted
 
 
-async def _all_get(probe: Probe, scene: Scene, notice: Notice, key: str, text: str | None = None) -> None:
+async def _await_at_receivers(
+    probe: Probe, batch: ProbeBatch, notice: Notice, key: str, text: str | None = None
+) -> None:
     async def see(user: User) -> Seen:
-        _check_target(scene, user)
+        _check_target(batch, user)
         signal = await probe.expect(user, notice, key)
-        return Seen(signal.at, signal.intact) if text is None else _as_sent(signal, text)
+        return Seen(signal.at, signal.intact) if text is None else _seen_with_text(signal, text)
 
     await probe.observe(see)
 
@@ -112,11 +172,14 @@ async def _needed_session(probe: Probe, user: User) -> AsyncIterator[ProbeSessio
 # --- a client starts -----------------------------------------------------------------------------------------------
 
 
-async def login(probe: Probe, scene: Scene) -> None:
-    probe.receive(probe.actor, Seen((await probe.send(do.LogIn(*scene.head()))).at))
+@steps_of("login", actions=[do.LogIn], notices=[])
+async def login(probe: Probe, batch: ProbeBatch) -> None:
+    logged_in = await probe.send(do.LogIn(*batch.action_fields()))
+    probe.receive(probe.actor, Seen(logged_in.at))
 
 
-async def connect(probe: Probe, scene: Scene) -> None:
+@steps_of("connect", actions=[], notices=[])
+async def connect(probe: Probe, batch: ProbeBatch) -> None:
     probe.begin()
     async with _session(probe, probe.actor) as session:
         now = trio.current_time()
@@ -124,31 +187,38 @@ async def connect(probe: Probe, scene: Scene) -> None:
         probe.receive(probe.actor, Seen(now))
 
 
-async def channel_list(probe: Probe, scene: Scene) -> None:
-    listed = await probe.send(do.ListChannels(*scene.head()))
-    probe.receive(probe.actor, Seen(listed.at, intact=scene.lane.team.common in listed.found))
+@steps_of("channel_list", actions=[do.ListChannels], notices=[])
+async def channel_list(probe: Probe, batch: ProbeBatch) -> None:
+    listed = await probe.send(do.ListChannels(*batch.action_fields()))
+    probe.receive(probe.actor, Seen(listed.at, intact=batch.entry.team.common in listed.found))
 
 
 # --- on the target -------------------------------------------------------------------------------------------------
 
 
-async def send_target(scene: Scene) -> None:
-    """Send the message to which the scene's probes refer, and wait until it has reached their users."""
-    prober, since = scene.lane.users[Role.PROBER], trio.current_time()
-    post = _post(scene)
-    posted = await scene.call(prober, post)
-    scene.delete_later(prober, post, posted)
-    scene.target_id, scene.target = post.id, posted
-    until = trio.current_time() + min(TARGET_S, scene.probes[0].function.deadline_s)
-    for user in {user for probe in scene.probes for user in (probe.actor, *probe.receivers)} - {prober}:
+async def send_target(batch: ProbeBatch) -> None:
+    """Send the message to which the batch's probes refer, and wait until it has reached their users."""
+    prober = batch.entry.users[Role.PROBER]
+    since = trio.current_time()
+    post = _post(batch)
+    posted = await batch.call(prober, post)
+    batch.delete_later(prober, post, posted)
+    batch.target_id = post.id
+    batch.target = posted
+    until = trio.current_time() + min(TARGET_S, batch.probes[0].function.deadline_s)
+    # A dict and not a set, so that the order is the same in each run.
+    users = dict.fromkeys(user for probe in batch.probes for user in (probe.actor, *probe.receivers))
+    users.pop(prober, None)
+    for user in users:
         obstacle = f"target at {user.name}"
-        if await _arrives(user, Notice.MESSAGE, posted.key, since, until):
-            del scene.lane.failures[obstacle]
-        elif user.trouble or not scene.lane.has_lasted(obstacle):
-            scene.without_target.add(user)
+        if await _await_signal(user, Notice.MESSAGE, posted.key, since, until):
+            del batch.entry.failures[obstacle]
+        elif user.trouble or not batch.entry.count_failure(obstacle):
+            # If a user with a session keeps missing the target, its probes go on, and fail.
+            batch.without_target.add(user)
 
 
-async def _arrives(user: User, notice: Notice, key: str, since: float, until: float) -> Signal | None:
+async def _await_signal(user: User, notice: Notice, key: str, since: float, until: float) -> Signal | None:
     # Waits for a signal that is not the result of a probe.
     def matches(signal: Signal) -> bool:
         return signal.notice is notice and signal.key == key
@@ -160,189 +230,230 @@ async def _arrives(user: User, notice: Notice, key: str, since: float, until: fl
     return signal
 
 
-def _check_target(scene: Scene, user: User) -> None:
-    if user in scene.without_target:
+def _check_target(batch: ProbeBatch, user: User) -> None:
+    if user in batch.without_target:
         why = f": it has no session: {user.trouble}" if user.trouble else ""
         raise NotJudged(f"the message that this probe refers to did not reach {user.name}{why}")
 
 
-def check_target(probe: Probe, scene: Scene) -> None:
+def check_target(probe: Probe, batch: ProbeBatch) -> None:
     """Raise NotJudged if the target has not reached the probe's actor, or none of its receivers."""
-    _check_target(scene, probe.actor)
-    if scene.without_target.issuperset(probe.receivers):
-        _check_target(scene, probe.receivers[0])
+    _check_target(batch, probe.actor)
+    if batch.without_target.issuperset(probe.receivers):
+        _check_target(batch, probe.receivers[0])
 
 
-async def _poll(probe: Probe, scene: Scene, user: User, ask: Callable[[], do.Action]) -> Performed:
+async def _poll(probe: Probe, batch: ProbeBatch, user: User, ask: Callable[[], do.Action]) -> Performed:
     # Asks until the answer has the target. An error is not repeated.
-    _check_target(scene, user)
+    _check_target(batch, user)
     pause_s = POLL_FIRST_S
-    while scene.target_id not in (answer := await probe.call(user, ask())).found:
-        probe.tell(Alive(user.name, answer.at))
+    while True:
+        answer = await probe.call(user, ask())
+        if batch.target_id in answer.found:
+            return answer
+        probe.report(Alive(user.name, answer.at))
         left_s = probe.until - trio.current_time() - PATIENCE_S  # the last call needs time too
         if left_s < POLL_FIRST_S:
             with step("find the message", user, [probe]):
                 raise Missed(f"the answers lacked the message for {answer.at - probe.sent_at:.0f} s")
         await trio.sleep(min(pause_s, left_s))
         pause_s *= 2
-    return answer
 
 
-async def history(probe: Probe, scene: Scene) -> None:
+@steps_of("history", actions=[do.ReadHistory], notices=[])
+async def history(probe: Probe, batch: ProbeBatch) -> None:
     async def see(user: User) -> Seen:
-        return Seen((await _poll(probe, scene, user, lambda: do.ReadHistory(*scene.head()))).at)
+        page = await _poll(probe, batch, user, lambda: do.ReadHistory(*batch.action_fields()))
+        return Seen(page.at)
 
     probe.begin()
-    probe.accept(scene.target)
+    probe.accept(batch.target)
     await probe.observe(see)
 
 
-async def search(probe: Probe, scene: Scene) -> None:
+@steps_of("search", actions=[do.Search], notices=[])
+async def search(probe: Probe, batch: ProbeBatch) -> None:
     async def see(user: User) -> Seen:
-        found = await _poll(probe, scene, user, lambda: do.Search(*scene.head(), _word(scene.target_id)))
-        if user is not scene.lane.users[Role.PEER]:
-            return Seen(found.at)
+        hits = await _poll(
+            probe, batch, user, lambda: do.Search(*batch.action_fields(), _word(batch.target_id))
+        )
+        if user is not batch.entry.users[Role.PEER]:
+            return Seen(hits.at)
         # Some servers return everything for a search that they do not support. Each prober tests that on its own node.
-        decoy = await probe.call(user, do.Search(*scene.head(), _word(f"decoy {scene.target_id}")))
-        return Seen(found.at, intact=not decoy.found)
+        decoy = await probe.call(user, do.Search(*batch.action_fields(), _word(f"decoy {batch.target_id}")))
+        return Seen(hits.at, intact=not decoy.found)
 
     probe.begin()
-    probe.accept(scene.target)
+    probe.accept(batch.target)
     await probe.observe(see)
 
 
-async def edit(probe: Probe, scene: Scene) -> None:
-    text = f"{_text(scene.target_id)} edited"  # the search must still find it
-    edited = await probe.send(do.Edit(*scene.head(), scene.target.ref, text))
-    await _all_get(probe, scene, Notice.EDITED, edited.key, text)
+@steps_of("edit", actions=[do.Edit], notices=[Notice.EDITED])
+async def edit(probe: Probe, batch: ProbeBatch) -> None:
+    text = f"{_text(batch.target_id)} edited"  # the search must still find it
+    edited = await probe.send(do.Edit(*batch.action_fields(), batch.target.ref, text))
+    await _await_at_receivers(probe, batch, Notice.EDITED, edited.key, text)
 
 
-async def delete(probe: Probe, scene: Scene) -> None:
-    ref = scene.target.ref
+@steps_of("delete", actions=[do.Delete], notices=[Notice.DELETED])
+async def delete(probe: Probe, batch: ProbeBatch) -> None:
+    ref = batch.target.ref
     with trio.move_on_after(PATIENCE_S) as patience:
-        await scene.wait_for_others(probe)
-    if patience.cancelled_caught:  # another probe still needs the target
-        post, since = _post(scene), trio.current_time()
+        await batch.wait_for_others(probe)
+    if (
+        patience.cancelled_caught
+    ):  # another probe still needs the target, so this one deletes a message of its own
+        post = _post(batch)
+        since = trio.current_time()
         try:
             posted = await probe.call(probe.actor, post)
         except DriverError as error:
             raise NotJudged(f"the message to delete was not sent: {error}") from None
-        scene.delete_later(probe.actor, post, posted)
-        ref, until = posted.ref, trio.current_time() + PATIENCE_S
+        batch.delete_later(probe.actor, post, posted)
+        ref = posted.ref
+        until = trio.current_time() + PATIENCE_S
         for user in probe.receivers:
-            await _arrives(user, Notice.MESSAGE, posted.key, since, until)
-    deleted = await probe.send(do.Delete(*scene.head(), ref))
-    scene.forget(lambda action: isinstance(action, do.Delete) and action.target == ref)
-    await _all_get(probe, scene, Notice.DELETED, deleted.key)
+            await _await_signal(user, Notice.MESSAGE, posted.key, since, until)
+    deleted = await probe.send(do.Delete(*batch.action_fields(), ref))
+    batch.forget(lambda action: isinstance(action, do.Delete) and action.target == ref)
+    await _await_at_receivers(probe, batch, Notice.DELETED, deleted.key)
 
 
-async def reaction(probe: Probe, scene: Scene) -> None:
-    reacted = await probe.send(do.React(*scene.head(), scene.target.ref))
-    await _all_get(probe, scene, Notice.REACTED, reacted.key)
+@steps_of("reaction", actions=[do.React], notices=[Notice.REACTED])
+async def reaction(probe: Probe, batch: ProbeBatch) -> None:
+    reacted = await probe.send(do.React(*batch.action_fields(), batch.target.ref))
+    await _await_at_receivers(probe, batch, Notice.REACTED, reacted.key)
 
 
-async def thread(probe: Probe, scene: Scene) -> None:
+@steps_of("thread", actions=[do.Reply], notices=[Notice.MESSAGE])
+async def thread(probe: Probe, batch: ProbeBatch) -> None:
     text = _text(probe.id)
-    replied = await probe.send(do.Reply(*scene.head(), scene.target.ref, text))
-    await _all_get(probe, scene, Notice.MESSAGE, replied.key, text)
+    replied = await probe.send(do.Reply(*batch.action_fields(), batch.target.ref, text))
+    await _await_at_receivers(probe, batch, Notice.MESSAGE, replied.key, text)
 
 
-async def read_marker(probe: Probe, scene: Scene) -> None:
-    marked = await probe.send(do.MarkRead(*scene.head(), scene.target.ref))
-    await _all_get(probe, scene, Notice.READ, marked.key)
+@steps_of("read_marker", actions=[do.MarkRead], notices=[Notice.READ])
+async def read_marker(probe: Probe, batch: ProbeBatch) -> None:
+    marked = await probe.send(do.MarkRead(*batch.action_fields(), batch.target.ref))
+    await _await_at_receivers(probe, batch, Notice.READ, marked.key)
 
 
 # --- states of a user ----------------------------------------------------------------------------------------------
 
 
-async def unread_count(probe: Probe, scene: Scene) -> None:
+@steps_of("unread_count", actions=[do.Post, do.MarkRead], notices=[Notice.UNREAD])
+async def unread_count(probe: Probe, batch: ProbeBatch) -> None:
     async def see(user: User) -> Seen:
         await probe.expect(user, Notice.UNREAD, post.channel, fits=lambda signal: signal.count > 0)
         marked_at = trio.current_time()
-        await probe.call(user, do.MarkRead(*scene.head(post.channel), posted.ref))
-        cleared = await probe.expect(
-            user, Notice.UNREAD, post.channel, fits=lambda signal: not signal.count and signal.at >= marked_at
-        )
+        await probe.call(user, do.MarkRead(*batch.action_fields(post.channel), posted.ref))
+
+        def is_cleared(signal: Signal) -> bool:
+            return signal.count == 0 and signal.at >= marked_at
+
+        cleared = await probe.expect(user, Notice.UNREAD, post.channel, fits=is_cleared)
         return Seen(cleared.at)
 
     async with _needed_session(probe, probe.receivers[0]):
-        post = _post_to(scene, probe.receivers[0])
-        posted = await _send_message(probe, scene, post)
+        post = _post_to(batch, probe.receivers[0])
+        posted = await _send_message(probe, batch, post)
         await probe.observe(see)
 
 
-async def typing(probe: Probe, scene: Scene) -> None:
-    scene.undo(probe.actor, do.StopTyping(*scene.head()))
-    await _all_get(probe, scene, Notice.TYPING, (await probe.send(do.StartTyping(*scene.head()))).key)
+@steps_of("typing", actions=[do.StartTyping, do.StopTyping], notices=[Notice.TYPING])
+async def typing(probe: Probe, batch: ProbeBatch) -> None:
+    batch.undo(probe.actor, do.StopTyping(*batch.action_fields()))
+    started = await probe.send(do.StartTyping(*batch.action_fields()))
+    await _await_at_receivers(probe, batch, Notice.TYPING, started.key)
 
 
-async def presence(probe: Probe, scene: Scene) -> None:
-    scene.undo(probe.actor, do.Disappear(*scene.head()))
-    await _all_get(probe, scene, Notice.PRESENT, (await probe.send(do.Appear(*scene.head()))).key)
+@steps_of("presence", actions=[do.Appear, do.Disappear], notices=[Notice.PRESENT])
+async def presence(probe: Probe, batch: ProbeBatch) -> None:
+    batch.undo(probe.actor, do.Disappear(*batch.action_fields()))
+    appeared = await probe.send(do.Appear(*batch.action_fields()))
+    await _await_at_receivers(probe, batch, Notice.PRESENT, appeared.key)
 
 
 # --- conversations -------------------------------------------------------------------------------------------------
 
 
-async def _admit_guest(scene: Scene, action: do.CreateChannel | do.AddMember) -> None:
-    # The guest joins also if it has not learnt of the channel. `_greet_guest` then waits for that until the deadline.
-    prober, guest = scene.probes[0].actor, scene.probes[0].receivers[0]
-    scene.added_key = (await scene.call(prober, action)).key
-    await _arrives(guest, Notice.ADDED, scene.added_key, scene.began_at, trio.current_time() + PATIENCE_S)
-    await scene.call(guest, do.Join(*scene.head(action.channel)))
+async def _admit_guest(batch: ProbeBatch, action: do.CreateChannel | do.AddMember) -> None:
+    # The guest joins also if it has not learnt of the channel. `_await_at_guest` then waits for that until the deadline.
+    prober, guest = batch.probes[0].actor, batch.probes[0].receivers[0]
+    added = await batch.call(prober, action)
+    batch.added_key = added.key
+    await _await_signal(
+        guest, Notice.ADDED, batch.added_key, batch.began_at, trio.current_time() + PATIENCE_S
+    )
+    await batch.call(guest, do.Join(*batch.action_fields(action.channel)))
 
 
-async def _greet_guest(probe: Probe, scene: Scene, post: do.Post, posted: Performed) -> None:
+async def _await_at_guest(probe: Probe, batch: ProbeBatch, post: do.Post, posted: Performed) -> None:
     async def see(user: User) -> Seen:
-        message = await probe.expect(user, Notice.MESSAGE, posted.key, scene.began_at)
+        message = await probe.expect(user, Notice.MESSAGE, posted.key, batch.began_at)
         probe.released.set()
-        added = await probe.expect(user, Notice.ADDED, scene.added_key, scene.began_at)
-        return Seen(max(message.at, added.at), _as_sent(message, post.text).intact)
+        added = await probe.expect(user, Notice.ADDED, batch.added_key, batch.began_at)
+        return Seen(max(message.at, added.at), _seen_with_text(message, post.text).intact)
 
     await probe.observe(see)
 
 
-async def new_channel(probe: Probe, scene: Scene) -> None:
-    channel = channel_for(scene.lane.team.stem, "new", probe.id)
-    probe.receivers[0].sign_of_life(scene.began_at)
-    scene.undo(probe.actor, do.DeleteChannel(*scene.head(channel)))
-    await _admit_guest(scene, do.CreateChannel(*scene.head(channel), (probe.receivers[0].canary,)))
-    post = _post(scene, channel)
-    await _greet_guest(probe, scene, post, await probe.send(post))
+@steps_of(
+    "new_channel",
+    actions=[do.CreateChannel, do.Join, do.Post, do.DeleteChannel],
+    notices=[Notice.ADDED, Notice.MESSAGE],
+)
+async def new_channel(probe: Probe, batch: ProbeBatch) -> None:
+    channel = channel_for(batch.entry.team.stem, "new", probe.id)
+    probe.receivers[0].sign_of_life(batch.began_at)
+    batch.undo(probe.actor, do.DeleteChannel(*batch.action_fields(channel)))
+    await _admit_guest(batch, do.CreateChannel(*batch.action_fields(channel), (probe.receivers[0].canary,)))
+    post = _post(batch, channel)
+    posted = await probe.send(post)
+    await _await_at_guest(probe, batch, post, posted)
 
 
-async def direct_message(probe: Probe, scene: Scene) -> None:
-    post = do.PostDirect(*scene.head(), probe.receivers[0].canary, _text(probe.id))
-    await _all_get(probe, scene, Notice.MESSAGE, (await _send_message(probe, scene, post)).key, post.text)
+@steps_of("direct_message", actions=[do.PostDirect], notices=[Notice.MESSAGE])
+async def direct_message(probe: Probe, batch: ProbeBatch) -> None:
+    post = do.PostDirect(*batch.action_fields(), probe.receivers[0].canary, _text(probe.id))
+    posted = await _send_message(probe, batch, post)
+    await _await_at_receivers(probe, batch, Notice.MESSAGE, posted.key, post.text)
 
 
-async def add_member(scene: Scene) -> None:
-    """Add the guest of the scene's probes to the prober's own channel."""
-    prober, guest = scene.probes[0].actor, scene.probes[0].receivers[0]
-    channel = scene.lane.team.own_channel(prober.canary)
-    guest.sign_of_life(scene.began_at)
-    scene.undo(prober, do.RemoveMember(*scene.head(channel), guest.canary))
-    await _admit_guest(scene, do.AddMember(*scene.head(channel), guest.canary))
+async def add_member(batch: ProbeBatch) -> None:
+    """Add the guest of the batch's probes to the prober's own channel."""
+    prober, guest = batch.probes[0].actor, batch.probes[0].receivers[0]
+    channel = batch.entry.team.own_channel(prober.canary)
+    guest.sign_of_life(batch.began_at)
+    batch.undo(prober, do.RemoveMember(*batch.action_fields(channel), guest.canary))
+    await _admit_guest(batch, do.AddMember(*batch.action_fields(channel), guest.canary))
 
 
-async def member_added(probe: Probe, scene: Scene) -> None:
-    post = _post(scene, scene.lane.team.own_channel(probe.actor.canary))
-    await _greet_guest(probe, scene, post, await _send_message(probe, scene, post))
+@steps_of("member_added", actions=[do.Post], notices=[Notice.MESSAGE])
+async def member_added(probe: Probe, batch: ProbeBatch) -> None:
+    post = _post(batch, batch.entry.team.own_channel(probe.actor.canary))
+    posted = await _send_message(probe, batch, post)
+    await _await_at_guest(probe, batch, post, posted)
 
 
-async def member_removed(probe: Probe, scene: Scene) -> None:
+@steps_of("member_removed", actions=[do.Post], notices=[Notice.MESSAGE])
+async def member_removed(probe: Probe, batch: ProbeBatch) -> None:
+    """Remove the guest, and send a message. The prober's session must get it, and the guest's must not."""
     guest, prober = probe.receivers
-    channel = scene.lane.team.own_channel(prober.canary)
-    await scene.wait_for_others(probe)
-    await probe.call(prober, do.RemoveMember(*scene.head(channel), guest.canary))
-    scene.forget(lambda action: isinstance(action, do.RemoveMember))
+    channel = batch.entry.team.own_channel(prober.canary)
+    await batch.wait_for_others(probe)
+    await probe.call(prober, do.RemoveMember(*batch.action_fields(channel), guest.canary))
+    batch.forget(lambda action: isinstance(action, do.RemoveMember))
     await trio.sleep(REMOVAL_S)
-    guest.sign_of_life(scene.began_at)
-    key = (await _send_message(probe, scene, _post(scene, channel))).key
+    guest.sign_of_life(batch.began_at)
+    posted = await _send_message(probe, batch, _post(batch, channel))
     until = min(probe.sent_at + TARGET_S, probe.until - REMOVAL_S)
-    delivered = await _arrives(prober, Notice.MESSAGE, key, probe.sent_at, until)
-    leak = await _arrives(guest, Notice.MESSAGE, key, probe.sent_at, trio.current_time() + REMOVAL_S)
+    delivered = await _await_signal(prober, Notice.MESSAGE, posted.key, probe.sent_at, until)
+    leak = await _await_signal(
+        guest, Notice.MESSAGE, posted.key, probe.sent_at, trio.current_time() + REMOVAL_S
+    )
     if leak is not None:
+        # `step` reports the failed step. To the judge, a receipt at a user that is no member is the leak.
         with suppress(Missed), step("receive nothing", guest, [probe]):
             raise Missed("the removed member got the next message")
         probe.receive(guest, Seen(leak.at))
@@ -351,7 +462,7 @@ async def member_removed(probe: Probe, scene: Scene) -> None:
             raise NotJudged("the message after the removal reached no member, so its absence proves nothing")
     if leak is None:
         with step("receive nothing", guest, [probe]):
-            guest.sign_of_life(scene.began_at)
+            guest.sign_of_life(batch.began_at)
         probe.conclude(guest)
     probe.receive(prober, Seen(delivered.at))
 
@@ -359,100 +470,114 @@ async def member_removed(probe: Probe, scene: Scene) -> None:
 # --- content -------------------------------------------------------------------------------------------------------
 
 
-async def attachment(probe: Probe, scene: Scene) -> None:
+@steps_of("attachment", actions=[do.Upload, do.Post, do.Download, do.DeleteFile], notices=[Notice.MESSAGE])
+async def attachment(probe: Probe, batch: ProbeBatch) -> None:
     async def see(user: User) -> Seen:
         message = await probe.expect(user, Notice.MESSAGE, posted.key)
         if not message.file:
             return Seen(message.at, intact=False)
-        downloaded = await probe.call(user, do.Download(*scene.head(), message.file))
+        downloaded = await probe.call(user, do.Download(*batch.action_fields(), message.file))
         return Seen(downloaded.at, intact=downloaded.data == data)
 
     data = shake_128(probe.id.encode()).digest(FILE_BYTES)
-    file = (await probe.call(probe.actor, do.Upload(*scene.head(), data))).ref
-    scene.undo(probe.actor, do.DeleteFile(*scene.head(), file))
-    posted = await _send_message(probe, scene, replace(_post(scene), file=file))
+    uploaded = await probe.call(probe.actor, do.Upload(*batch.action_fields(), data))
+    batch.undo(probe.actor, do.DeleteFile(*batch.action_fields(), uploaded.ref))
+    posted = await _send_message(probe, batch, replace(_post(batch), file=uploaded.ref))
     await probe.observe(see)
 
 
 # --- away ----------------------------------------------------------------------------------------------------------
 
 
-async def catch_up(probe: Probe, scene: Scene) -> None:
+@steps_of("catch_up", actions=[do.Post], notices=[Notice.MESSAGE])
+async def catch_up(probe: Probe, batch: ProbeBatch) -> None:
     async def see(user: User) -> Seen:
         async with _session(probe, user, position):
-            return _as_sent(await probe.expect(user, Notice.MESSAGE, posted.key), post.text)
+            message = await probe.expect(user, Notice.MESSAGE, posted.key)
+            return _seen_with_text(message, post.text)
 
     away = probe.receivers[0]
     async with _needed_session(probe, away) as session:
         position = session.position
-    back_at = trio.current_time() + (BRIEF_S if scene.lane.is_brief else OFFLINE_S)
+    back_at = trio.current_time() + (BRIEF_S if batch.entry.is_brief else OFFLINE_S)
     await trio.sleep(BRIEF_S / 2)  # until all nodes know that it is offline
-    post = _post_to(scene, away)
+    post = _post_to(batch, away)
     posted = await probe.call(probe.actor, post)
-    scene.delete_later(probe.actor, post, posted)
+    batch.delete_later(probe.actor, post, posted)
     await trio.sleep_until(back_at)
+    # The deadline counts from the user's return, and not from the message.
     probe.begin()
     probe.accept(posted)
     await probe.observe(see)
 
 
-async def idle_session(probe: Probe, scene: Scene) -> None:
+@steps_of("idle_session", actions=[do.Post], notices=[Notice.MESSAGE])
+async def idle_session(probe: Probe, batch: ProbeBatch) -> None:
+    """Send to a session that was idle for `IDLE_S`, and also to a second one if that has been idle for its much longer time."""
+
     async def see(user: User) -> Seen:
         try:
-            return _as_sent(await probe.expect(user, Notice.MESSAGE, keys[user], since), posts[user].text)
+            message = await probe.expect(user, Notice.MESSAGE, keys[user], since)
+            return _seen_with_text(message, posts[user].text)
         finally:
-            user.idle_since, user.idle_probes = trio.current_time(), user.idle_probes + 1
+            user.idle_since = trio.current_time()
+            user.idle_probes += 1
 
-    short, long = probe.receivers
-    probe.receivers = [short]
-    short.sign_of_life(scene.began_at)
-    await trio.sleep_until(short.idle_since + (BRIEF_S if scene.lane.is_brief else IDLE_S))
-    short.sign_of_life(scene.began_at)
-    since, posts, keys = trio.current_time(), {user: _post_to(scene, user) for user in (short, long)}, {}
-    if not long.trouble and since >= long.idle_since + LONG_IDLE_S[long.idle_probes % len(LONG_IDLE_S)]:
-        probe.receivers = [short, long]
-        posted = await probe.call(probe.actor, posts[long])
-        scene.delete_later(probe.actor, posts[long], posted)
-        keys[long] = posted.key
-    keys[short] = (await _send_message(probe, scene, posts[short])).key
+    idle, long_idle = probe.receivers
+    probe.receivers = [idle]
+    idle.sign_of_life(batch.began_at)
+    await trio.sleep_until(idle.idle_since + (BRIEF_S if batch.entry.is_brief else IDLE_S))
+    idle.sign_of_life(batch.began_at)
+    since = trio.current_time()
+    posts = {user: _post_to(batch, user) for user in (idle, long_idle)}
+    keys: dict[User, str] = {}
+    long_idle_s = LONG_IDLE_S[long_idle.idle_probes % len(LONG_IDLE_S)]  # the times alternate
+    if not long_idle.trouble and since >= long_idle.idle_since + long_idle_s:
+        probe.receivers = [idle, long_idle]
+        posted = await probe.call(probe.actor, posts[long_idle])
+        batch.delete_later(probe.actor, posts[long_idle], posted)
+        keys[long_idle] = posted.key
+    posted = await _send_message(probe, batch, posts[idle])
+    keys[idle] = posted.key
     await probe.observe(see)
 
 
 # --- leaving the chat ----------------------------------------------------------------------------------------------
 
 
-async def _await_hook(probe: Probe, scene: Scene, notice: Notice, post: do.Post) -> None:
+async def _await_hook(probe: Probe, batch: ProbeBatch, notice: Notice, post: do.Post) -> None:
     async def see(user: User) -> Seen:
-        signal = await probe.expect(user, notice, post.id, witness=scene.listener or probe.actor)
+        signal = await probe.expect(user, notice, post.id, source=batch.listener or probe.actor)
         return Seen(signal.at, signal.intact)
 
-    await _send_message(probe, scene, post)
+    await _send_message(probe, batch, post)
     await probe.observe(see)
 
 
-async def push(probe: Probe, scene: Scene) -> None:
+@steps_of("push", actions=[do.EnablePush, do.Post, do.DisablePush], notices=[Notice.PUSH])
+async def push(probe: Probe, batch: ProbeBatch) -> None:
     offline = probe.receivers[0]
-    post = replace(_post_to(scene, offline), notifies=True)
-    scene.undo(offline, do.DisablePush(*scene.head(post.channel)))
-    url = scene.listener.listener.url if scene.listener else ""
-    await probe.call(offline, do.EnablePush(*scene.head(post.channel), post.id, url, probe.actor.canary))
-    await _await_hook(probe, scene, Notice.PUSH, post)
-
-
-async def webhook(probe: Probe, scene: Scene) -> None:
-    await _await_hook(probe, scene, Notice.WEBHOOK, replace(_post(scene), hooked=True))
-
-
-STEPS: dict[str, Callable[[Probe, Scene], Awaitable[None]]] = {
-    steps.__name__: steps
-    for steps in (
-        *(login, connect, channel_list, history),
-        *(edit, delete, reaction, thread, read_marker, unread_count),
-        *(typing, presence),
-        *(new_channel, direct_message, member_added, member_removed),
-        *(attachment, search),
-        *(catch_up, idle_session),
-        *(push, webhook),
+    post = replace(_post_to(batch, offline), notifies=True)
+    batch.undo(offline, do.DisablePush(*batch.action_fields(post.channel)))
+    url = batch.listener.listener.url if batch.listener else ""
+    await probe.call(
+        offline, do.EnablePush(*batch.action_fields(post.channel), post.id, url, probe.actor.canary)
     )
+    await _await_hook(probe, batch, Notice.PUSH, post)
+
+
+@steps_of("webhook", actions=[do.Post], notices=[Notice.WEBHOOK])
+async def webhook(probe: Probe, batch: ProbeBatch) -> None:
+    await _await_hook(probe, batch, Notice.WEBHOOK, replace(_post(batch), hooked=True))
+
+
+SHARED_STEPS = {
+    SharedStep.TARGET: SharedSteps(
+        "send the message to refer to", send_target, Needs(frozenset({do.Post}), frozenset({Notice.MESSAGE}))
+    ),
+    SharedStep.MEMBERSHIP: SharedSteps(
+        "add a member",
+        add_member,
+        Needs(frozenset({do.AddMember, do.Join, do.RemoveMember}), frozenset({Notice.ADDED})),
+    ),
 }
-"""The steps of each function, by its name."""

@@ -51,7 +51,8 @@ class Inbox:
 
     async def wait(self, until: float, matches: Callable[[Signal], bool]) -> None:
         """Return at the next matching signal or call of `wake`, or at the monotonic time `until`."""
-        self._waiting[arrived := trio.Event()] = matches
+        arrived = trio.Event()
+        self._waiting[arrived] = matches
         try:
             with trio.move_on_at(until):
                 await arrived.wait()
@@ -59,7 +60,7 @@ class Inbox:
             del self._waiting[arrived]
 
 
-class Witness(Protocol):
+class SignalSource(Protocol):
     """The connection over which a signal must arrive."""
 
     def sign_of_life(self, since: float) -> float:
@@ -68,7 +69,7 @@ class Witness(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class ListenerWitness:
+class ListenerSource:
     """The agent's listener, which is alive while its own test requests get through."""
 
     listener: Listener
@@ -104,19 +105,23 @@ class User:
         self.idle_since = inf
         """When its session opened, or when a probe of idle sessions last sent to it."""
         self.idle_probes = 0
+        """How many probes of idle sessions have sent to it."""
         self._channels = channels
         self._chat = chat
         self._session: ProbeSession | None = None
-        self._kept = trio.CancelScope()
+        self._session_scope = trio.CancelScope()
+        """Cancel this to make `keep_session` replace the session."""
         self._waits = 0
-        self._is_deaf = False
+        self._is_silent = False
+        """Whether the last wait that failed saw no signal at all."""
 
     async def keep_session(self, random: Random) -> NoReturn:
         """Open a session, and a new one whenever it ends."""
-        self.keeps_session, failures = True, 0
+        self.keeps_session = True
+        failures = 0
         while True:
             began_at = trio.current_time()
-            with trio.CancelScope() as self._kept:
+            with trio.CancelScope() as self._session_scope:
                 try:
                     async with self.session():
                         self.tried.set()
@@ -124,7 +129,9 @@ class User:
                 except (DriverError, NotJudged) as error:
                     self.trouble = str(error)
             self.tried.set()
-            failures = 1 if trio.current_time() > began_at + BACKOFF_MAX_S else failures + 1
+            if trio.current_time() > began_at + BACKOFF_MAX_S:  # the session has lasted
+                failures = 0
+            failures += 1
             await trio.sleep(backoff_s(failures, BACKOFF_FIRST_S, BACKOFF_MAX_S, random))
 
     @asynccontextmanager
@@ -141,7 +148,10 @@ class User:
         ):
             now = trio.current_time()
             self.attached = Attached(self.name, now, session.node, session.build, session.connection)
-            self._session, self.trouble, self.idle_since, self._is_deaf = session, "", now, False
+            self._session = session
+            self.trouble = ""
+            self.idle_since = now
+            self._is_silent = False
             reading.start_soon(self._read, session)
             try:
                 yield session
@@ -157,11 +167,14 @@ class User:
             raise NotJudged(f"the session of {self.name} ended: {error}") from None
 
     def _take(self, signal: Signal) -> None:
-        (self.hooks if signal.notice in HOOKS else self.inbox).take(signal)
+        inbox = self.hooks if signal.notice in HOOKS else self.inbox
+        inbox.take(signal)
 
     def _lose(self, reason: str) -> None:
         if self._session is not None:
-            self._session, self.trouble, self.lost_at = None, reason, trio.current_time()
+            self._session = None
+            self.trouble = reason
+            self.lost_at = trio.current_time()
             self.inbox.wake()
 
     def sign_of_life(self, since: float) -> float:
@@ -192,9 +205,9 @@ class User:
         try:
             yield
         except DriverError:
-            self._is_deaf = self.inbox.find(since, lambda _: True) is None
+            self._is_silent = self.inbox.find(since, lambda _: True) is None
             raise
         finally:
             self._waits -= 1
-            if self._is_deaf and not self._waits:
-                self._kept.cancel()
+            if self._is_silent and not self._waits:
+                self._session_scope.cancel()

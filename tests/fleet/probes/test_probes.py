@@ -10,7 +10,7 @@ from canary.drivers import OwnFault, Part, SenderRefused, SendRefused, Unreachab
 from canary.drivers import probes as do
 from canary.events import Kind, Sent, Skipped
 from canary.fleet.probes.runner import PREPARING
-from canary.fleet.probes.steps import PATIENCE_S, STEPS
+from canary.fleet.probes.steps import PATIENCE_S, needs_of
 from canary.functions import FUNCTIONS, SharedStep
 from tests.fleet.probes.fake_chat import BUILD, FakeChat, plan_of, run
 
@@ -27,8 +27,19 @@ def sent_at(result, function: str) -> list[float]:
     return [one.at for one in result.facts if one.function == function and isinstance(one.fact, Sent)]
 
 
-def test_every_function_has_steps():
-    assert list(STEPS) == list(FUNCTIONS)
+@pytest.mark.parametrize("deletes", [True, False])
+@pytest.mark.parametrize("function", FUNCTIONS)
+def test_a_function_works_with_the_actions_and_notices_that_its_steps_name(function, deletes):
+    needs = needs_of(FUNCTIONS[function], deletes)
+
+    class OnlyNeededNotices(FakeChat):
+        def _emit(self, function, users, notice, key, **more) -> None:
+            if notice in needs.notices:
+                super()._emit(function, users, notice, key, **more)
+
+    result = run(plan_of(function, nodes=1, rounds=1, deletes=deletes), OnlyNeededNotices())
+    assert {type(action) for _, _, action in result.chat.calls if action} == needs.actions
+    assert (len(result.probed), result.functions(failed=True, unjudged=True)) == (1, set())
 
 
 @pytest.mark.parametrize("nodes", [1, 3, 5])

@@ -1,0 +1,117 @@
+"""The probes of one round that share a step, such as all that refer to the target, and the clean-up after them."""
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from hashlib import blake2b
+from itertools import count
+
+import trio
+
+from canary.drivers import DriverError
+from canary.drivers.probes import Action, Delete, Performed
+from canary.events import UNKNOWN, HeartbeatId, trace_id
+from canary.fleet.probes.chat import Chat, NotJudged
+from canary.fleet.probes.probe import Probe, perform
+from canary.fleet.probes.users import ListenerSource, User
+from canary.functions import Role
+from canary.probe_plan import Team
+
+EXCUSED_ROUNDS = 2
+"""For so many rounds in a row, a failed step that belongs to no function only keeps probes from being judged. Then it counts."""
+
+
+def action_fields(action_id: str, channel: str) -> tuple[str, str, str]:
+    """Return the fields with which every `Action` begins: id, channel and trace context."""
+    span_id = blake2b(action_id.encode(), digest_size=8).hexdigest()
+    return action_id, channel, f"00-{trace_id(HeartbeatId(action_id))}-{span_id}-01"
+
+
+@dataclass(slots=True, eq=False)
+class TeamEntry:
+    """One entry of a team: the user of each role there, and the state that lasts from round to round."""
+
+    team: Team
+    users: Mapping[Role, User]
+    chat: Chat
+    deletes: bool
+    """As `Capabilities.deletes_probes`."""
+    is_brief: bool
+    """True in a spot check, which has no time for long waits."""
+    round_numbers: Iterator[int] = field(default_factory=count)
+    failures: Counter[str] = field(default_factory=Counter)
+    """How many times in a row each shared step has failed."""
+
+    def name_nodes(self) -> None:
+        """Give the users without a session the node of those with one. The chat may name it otherwise than the configuration."""
+        connected = [user for user in self.users.values() if not user.trouble]
+        if connected:
+            for user in self.users.values():
+                user.adopt_node(connected[0])
+
+    def count_failure(self, obstacle: str) -> bool:
+        """Count a failure of a shared step. Return True if it is no longer excused."""
+        self.failures[obstacle] += 1
+        return self.failures[obstacle] > EXCUSED_ROUNDS
+
+
+class ProbeBatch:
+    """The probes of one prober and round that share a step, or a single probe. Call `clean_up` after them."""
+
+    def __init__(self, entry: TeamEntry, probes: Sequence[Probe]) -> None:
+        self.entry = entry
+        self.probes = probes
+        self.began_at = trio.current_time()
+        self.listener: ListenerSource | None = None
+        """None unless the chat reports the result to the agent's listener."""
+        self.target_id = ""
+        """The id of the `Post` of the target."""
+        self.target = Performed(self.began_at, UNKNOWN)
+        """The chat's answer to it."""
+        self.without_target: set[User] = set()
+        """The users that have not received it."""
+        self.added_key = ""
+        """The key of the signal by which the guest learns that it was added."""
+        self._numbers = count()
+        self._undo: list[tuple[User, Action]] = []
+
+    def action_fields(self, channel: str = "") -> tuple[str, str, str]:
+        """Return the first fields of a new `Action`, with a new id. The default is the team's common channel."""
+        action_id = f"{self.probes[0].id}.{next(self._numbers)}"
+        return action_fields(action_id, channel or self.entry.team.common)
+
+    async def call(self, user: User, action: Action) -> Performed:
+        """Make a call that is a step of all the probes, before any of them is sent."""
+        await self.entry.chat.wait_turn(user.canary, action)
+        return await perform(self.entry.chat, user, action, self.probes, self.probes[0].until)
+
+    async def wait_for_others(self, probe: Probe) -> None:
+        """Wait until no other probe of the batch needs the result of the shared step."""
+        for other in self.probes:
+            if other is not probe:
+                await other.released.wait()
+
+    def undo(self, user: User, action: Action) -> None:
+        """Add an action to the clean-up, which runs the last one first."""
+        self._undo.append((user, action))
+
+    def delete_later(self, user: User, post: Action, posted: Performed) -> None:
+        if self.entry.deletes:
+            self.undo(user, Delete(*self.action_fields(post.channel), posted.ref))
+
+    def forget(self, is_done: Callable[[Action], bool]) -> None:
+        """Remove actions from the clean-up, because a probe has made them."""
+        self._undo = [(user, action) for user, action in self._undo if not is_done(action)]
+
+    async def clean_up(self) -> None:
+        """Make each action of the clean-up once. What a failed one leaves behind is for `ProbeDriver.sweep`.
+
+        If this is cancelled, another call goes on with the action that was under way.
+        """
+        while self._undo:
+            user, action = self._undo[-1]
+            with suppress(DriverError, NotJudged):
+                await self.entry.chat.wait_turn(user.canary, action)
+                await self.entry.chat.perform(user.canary, action)
+            self._undo.pop()

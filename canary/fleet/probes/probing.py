@@ -1,0 +1,82 @@
+"""Starts and ends the probes of all shards, and the listener that they share."""
+
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+
+import trio
+
+from canary.drivers.network import Network
+from canary.fleet.bugs import BugReporter
+from canary.fleet.probes.listener import CannotListen, Listener
+from canary.fleet.probes.probe import Reporter
+from canary.fleet.probes.runner import START_S, ProbeRun, ShardProbes
+from canary.plan import Plan
+
+
+class Probing:
+    """The probes of a plan, which may have none. `reporters` has one for each shard with probes.
+
+    Raises CannotListen, unless the plan has `probe_rounds`: an agent may be using the address, and a spot check then skips the
+    functions that need it.
+    """
+
+    def __init__(
+        self,
+        plan: Plan,
+        reporters: Mapping[str, Reporter],
+        run: ProbeRun,
+        network: Network,
+        bugs: BugReporter,
+    ) -> None:
+        config = plan.config
+        self._has_end = plan.probe_rounds is not None
+        self._listener: Listener | str = "there is no `listen` in [probes]"
+        """The listener, or the reason why there is none."""
+        supports = (config.shard(group.shard).driver.functions[group.function.name] for group in plan.probes)
+        if config.probes.listen and any(support.needs_listener for support in supports):
+            try:
+                self._listener = Listener(config.probes.listen, config.probes.url, network, bugs)
+            except CannotListen as error:
+                if not self._has_end:
+                    raise
+                self._listener = str(error)
+        self._shards: list[ShardProbes] = []
+        for shard in config.shards:
+            groups = [group for group in plan.probes if group.shard == shard.name]
+            if groups:
+                self._shards.append(ShardProbes(shard, groups, reporters[shard.name], run, self._listener))
+
+    async def listen(self) -> None:
+        """Run the listener if there is one. Start this at once, because only its end frees the address."""
+        if isinstance(self._listener, Listener):
+            await self._listener.run()
+
+    @asynccontextmanager
+    async def running(self, background: trio.Nursery, stop: trio.Event) -> AsyncIterator[None]:
+        """Probe during the block, until `stop` is set. With `probe_rounds`, its end waits for the last round.
+
+        The sessions go on in `background`.
+        """
+        for shard in self._shards:
+            background.start_soon(shard.keep_users)
+        async with trio.open_nursery() as nursery:
+            if self._shards:
+                nursery.start_soon(self._probe_until, stop)
+            yield
+            if not self._has_end:
+                nursery.cancel_scope.cancel()
+
+    async def _probe_until(self, stop: trio.Event) -> None:
+        async def probe() -> None:
+            if isinstance(self._listener, Listener):
+                with trio.move_on_after(START_S):
+                    await self._listener.tested.wait()
+            async with trio.open_nursery() as shards:
+                for shard in self._shards:
+                    shards.start_soon(shard.probe)
+            nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(probe)
+            await stop.wait()
+            nursery.cancel_scope.cancel()

@@ -1,0 +1,117 @@
+"""Runs the probes of one round: the step that they share, then the steps of each side by side, then the clean-up."""
+
+from collections.abc import Iterable, Sequence
+from contextlib import nullcontext
+
+import trio
+
+from canary.drivers import DriverError, Unauthorized
+from canary.drivers.probes import FunctionOff
+from canary.events import Excuse, ProbeStep
+from canary.fleet.probes.batch import ProbeBatch, TeamEntry
+from canary.fleet.probes.chat import NotJudged
+from canary.fleet.probes.probe import Probe
+from canary.fleet.probes.steps import SHARED_STEPS, STEPS, check_target
+from canary.functions import SharedStep, Trait
+from canary.probe_plan import ADDRESSED
+
+LAST_CLEAN_UP_S = 2.0
+"""The time for the clean-up at the end of a run. The next run sweeps the rest."""
+
+
+def batches_of(entry: TeamEntry, probes: Iterable[Probe]) -> list[ProbeBatch]:
+    """Group the probes of a round by their shared step. A probe without one is a batch by itself."""
+    batches: dict[SharedStep | str, list[Probe]] = {}
+    for probe in probes:
+        batches.setdefault(probe.function.shared_step or probe.function.name, []).append(probe)
+    return [ProbeBatch(entry, sharing) for sharing in batches.values()]
+
+
+async def run_batch(batch: ProbeBatch) -> None:
+    """Run the probes of a batch, and clean up. If this is cancelled, the caller must give them up."""
+    first = batch.probes[0]
+    # A user with a channel of its own can serve only one probe at a time.
+    is_exclusive = first.function.users.receivers[0] in ADDRESSED
+    async with first.receivers[0].lock if is_exclusive else nullcontext():
+        try:
+            batch.began_at = trio.current_time()
+            if await _run_shared_step(batch):
+                async with trio.open_nursery() as nursery:
+                    for probe in batch.probes:
+                        nursery.start_soon(_run_probe, probe, batch)
+            await batch.clean_up()
+        finally:
+            with trio.move_on_after(LAST_CLEAN_UP_S, shield=True):
+                await batch.clean_up()
+
+
+def give_up(probes: Iterable[Probe], reason: str, cause: Excuse | None = None) -> None:
+    for probe in probes:
+        probe.give_up(reason, cause)
+
+
+def report_obstacle(
+    entry: TeamEntry, step_name: str, probes: Sequence[Probe], error: DriverError | NotJudged
+) -> None:
+    """Report that these probes cannot begin, because the step `step_name` has failed before their round."""
+    now = trio.current_time()
+    remedy = error.remedy if isinstance(error, FunctionOff | Unauthorized) else ""
+    for probe in probes:
+        probe.report(ProbeStep(step_name, probe.actor.name, now, now, str(error), remedy))
+    _report_shared_failure(entry, step_name, probes, error)
+
+
+def _report_shared_failure(
+    entry: TeamEntry, step_name: str, probes: Sequence[Probe], error: DriverError | NotJudged
+) -> None:
+    # The step belongs to no function. If it keeps failing, the first function reports that, so that there is one incident.
+    if isinstance(error, NotJudged):
+        give_up(probes, str(error), error.cause)
+        return
+    if Trait.TESTS_SHARED_STEP in probes[0].function.traits or entry.count_failure(step_name):
+        probes[0].fail(error, f"cannot {step_name}: ")
+        probes = probes[1:]
+    give_up(probes, f"cannot {step_name}: {error}")
+
+
+async def _run_shared_step(batch: ProbeBatch) -> bool:
+    """Return False if the batch's shared step has failed. Its probes have then ended."""
+    first = batch.probes[0]
+    if first.function.shared_step is None:
+        return True
+    steps = SHARED_STEPS[first.function.shared_step]
+    try:
+        _check_session(first)
+        async with batch.entry.chat.calling(f"the probe of {first.function.name}"):
+            await steps.run(batch)
+    except (DriverError, NotJudged) as error:
+        _report_shared_failure(batch.entry, steps.name, batch.probes, error)
+        return False
+    del batch.entry.failures[steps.name]
+    return True
+
+
+async def _run_probe(probe: Probe, batch: ProbeBatch) -> None:
+    try:
+        _check_session(probe)
+        check_target(probe, batch)
+        if batch.listener is not None:
+            batch.listener.sign_of_life(batch.began_at)
+        async with batch.entry.chat.calling(f"the probe of {probe.function.name}"):
+            await STEPS[probe.function.name].run(probe, batch)
+    except NotJudged as excuse:
+        probe.give_up(str(excuse), excuse.cause)
+    except DriverError as error:
+        probe.fail(error)
+    probe.released.set()
+
+
+def _check_session(probe: Probe) -> None:
+    """Raise NotJudged if the actor has lost its session less than a period ago.
+
+    A node that restarts ends the session, and would refuse the calls too. A longer loss is no restart.
+    """
+    actor = probe.actor
+    is_recent = trio.current_time() < actor.lost_at + probe.function.period_s
+    if actor.keeps_session and actor.trouble and is_recent:
+        raise NotJudged(f"{actor.name} has no session: {actor.trouble}")
