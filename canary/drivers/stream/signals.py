@@ -18,6 +18,7 @@ from canary.drivers.stream.client import Hello
 from canary.drivers.stream.session import CheckedSession
 from canary.drivers.websocket import DatedConnection
 from canary.events import Canary
+from canary.http.body import text_fields
 
 EDIT_FIELD = "canary_probe_edit"
 """The custom field with the id of an `Edit`. Stream also sends `message.updated` for other reasons, such as a reply."""
@@ -173,21 +174,22 @@ class SignalSession(CheckedSession):
 def read_webhook(request: HookRequest, shard: Shard) -> HookAnswer | None:
     """Implement `ProbeDriver.read_hook`. A webhook of another application is not one of this shard.
 
-    One with a wrong signature is read too, because its probe must report that. So any client of the listener can have
-    `WEBHOOK_BYTES_MAX` parsed, and no more.
+    Only a body with the right signature is parsed. A probe must report a wrong one, so its id is then only searched for.
     """
     headers, api_key = request.headers, shard.options["api_key"]
     is_webhook = request.method == "POST" and ("x-signature" in headers or "x-webhook-id" in headers)
     if not is_webhook or headers.get("x-api-key", api_key) != api_key:
         return None
     body = _unpacked(request.body)
-    if len(body) > WEBHOOK_BYTES_MAX or FIELD.encode() not in body:
+    if len(body) > WEBHOOK_BYTES_MAX:
         return HookAnswer(())
     expected = hmac.new(shard.secret.reveal().encode(), body, "sha256").hexdigest()
-    intact = hmac.compare_digest(expected.encode(), headers.get("x-signature", "").encode(errors="replace"))
+    if not hmac.compare_digest(expected.encode(), headers.get("x-signature", "").encode(errors="replace")):
+        keys = text_fields(body, FIELD, count_max=1)
+        return HookAnswer(tuple(Signal(Notice.WEBHOOK, key, request.at, intact=False) for key in keys))
     event = event_in(body)
     if event.type == "message.new" and (key := _message_key(event)):
-        return HookAnswer((Signal(Notice.WEBHOOK, key, request.at, intact=intact),))
+        return HookAnswer((Signal(Notice.WEBHOOK, key, request.at),))
     return HookAnswer(())
 
 

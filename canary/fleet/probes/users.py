@@ -77,6 +77,8 @@ class ListenerSource:
     def sign_of_life(self, since: float) -> float:
         if self.listener.problem:
             raise NotJudged(self.listener.problem)
+        if self.listener.interrupted_at >= since:
+            raise NotJudged("a bug in canary interrupted the agent's listener")
         return self.listener.alive_at
 
 
