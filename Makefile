@@ -8,12 +8,14 @@ BIN := .venv/bin
 AUTHORITIES := $(CURDIR)/tests/authorities
 # Each worker of pytest imports all test files that it finds, so a suite leaves out the folders that have none of its tests.
 without = $(addprefix --ignore=tests/,$(1))
+# MARKS narrows the suites that take minutes: `.ci/run` sets it to `not long`, and `make long` to `long`.
+marked = -m "($(1))$(if $(MARKS), and ($(MARKS)))"
 COMPILE := $(BIN)/uv pip compile -q --generate-hashes --no-header --no-emit-index-url
 
-.PHONY: help demo demo-socketio test lowest slow properties sim mutants check style types e2e e2e-shared e2e-quiet servers catalogue sdk slow-and-sdk bench bench-short certify tools docs pictures reference jaeger wheel release lock clean
+.PHONY: help demo demo-socketio test golden long endurance lowest slow properties sim mutants check style types e2e e2e-shared e2e-quiet servers catalogue catalogue-short sdk slow-and-sdk bench bench-short certify tools tools-e2e tools-servers tools-long docs pictures reference jaeger wheel release lock clean
 
 help:            ## print this list
-	@grep -E '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
+	@grep -E '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 17
 
 demo: .venv/ready ## rehearse the incident of 9 December 2020 on a cluster of six nodes
 	@$(BIN)/canary rehearse 2020-12-09
@@ -24,9 +26,24 @@ demo-socketio: .venv/ready ## take the Redis adapter from one of three Socket.IO
 # Twice as many workers as the cores of a small machine, because many tests wait for processes and timers. In a time zone that is not UTC,
 # because times that are marked as UTC would be right by accident there. With a single certificate authority, because reading those of the
 # system takes 40 ms for each client and process, which was a tenth of the time.
+QUICK_TESTS := TZ=XST-5:45 SSL_CERT_FILE="$(AUTHORITIES)/only.pem" SSL_CERT_DIR="$(AUTHORITIES)" \
+	$(BIN)/pytest -q -n 4 --dist loadscope -m "not e2e and not slow"
+
 test: .venv/ready ## run the tests that need no root and only loopback
-	@TZ=XST-5:45 SSL_CERT_FILE="$(AUTHORITIES)/only.pem" SSL_CERT_DIR="$(AUTHORITIES)" \
-	$(BIN)/pytest -q -n 4 --dist loadscope $(call without,bench e2e sdk servers) -m "not e2e and not slow"
+	@$(QUICK_TESTS) $(call without,bench e2e sdk servers)
+
+# The files are deleted first, so that no text stays whose test is gone.
+golden: .venv/ready ## renew the texts in tests/golden/ after a change of wording
+	@rm -f tests/golden/*.txt
+	@CANARY_RENEW_GOLDEN=1 $(QUICK_TESTS) $$(grep -rl --include='test_*.py' 'tests.golden' tests)
+
+long: tools .venv/ready ## run what .ci/run leaves out, before a release
+	@$(MAKE) -s lowest endurance catalogue
+	@$(MAKE) -s slow-and-sdk e2e-shared servers e2e-quiet bench-short MARKS=long
+
+COUNTS ?= 100,50,20
+endurance: .venv/ready ## reload and stop real agents while nodes restart; COUNTS=restarts,reloads,stops
+	@CANARY_ENDURANCE=$(COUNTS) $(BIN)/pytest -q -s tests/e2e/test_endurance.py
 
 # The tests of the parts that use libraries, without those that take long.
 LOWEST_TESTS := $(addprefix tests/,test_api.py test_events.py test_wire.py journal/test_rows.py journal/sums cli/test_examples.py cli/test_options.py \
@@ -67,40 +84,50 @@ types: .venv/ready ## check types
 e2e: e2e-shared e2e-quiet ## run all end-to-end tests
 
 e2e-shared: .venv/ready ## test with the real Jaeger, Prometheus, Alertmanager and Chromium, and run the commands of the documentation
-	@$(BIN)/pytest -q -n 4 --dist loadfile $(call without,bench sdk servers) -m "e2e and not quiet"
+	@$(BIN)/pytest -q -n 4 --dist loadfile $(call without,bench sdk servers) $(call marked,e2e and not quiet)
 
 # A rehearsal needs a quarter of a core.
 e2e-quiet: .venv/ready ## run the rehearsals that measure, three at a time on a machine that is idle otherwise
-	@$(BIN)/pytest -q -n 3 --dist loadfile tests/e2e -m quiet
+	@$(BIN)/pytest -q -n 3 --dist loadfile tests/e2e $(call marked,quiet)
 
-servers: .venv/ready ## test fleets on real chat servers, with every driver and four presets; CANARY_SERVERS=full runs for an hour
-	@$(PYTHON) tools/servers.py install all
-	@$(BIN)/pytest -q -n 3 --dist loadfile tests/servers
+servers: tools-servers .venv/ready ## test fleets on real chat servers, with every driver and four presets; CANARY_SERVERS=full runs for an hour
+	@$(BIN)/pytest -q -n 3 --dist loadfile tests/servers $(call marked,servers)
 
-tools:           ## install the programs that the longer suites use; Jaeger and Prometheus take minutes to build
+tools: tools-e2e tools-servers tools-long ## install the programs that the longer suites use; Jaeger and Prometheus take minutes to build
+
+tools-e2e:
 	@$(PYTHON) tools/jaeger.py install
-	@$(PYTHON) tools/prometheus.py install
+	@$(PYTHON) tools/prometheus.py path prometheus
 	@$(PYTHON) tools/chromium.py
+
+tools-servers:
+	@$(PYTHON) tools/servers.py install all
+
+# Only the tests with the mark `long` use these.
+tools-long:
+	@$(PYTHON) tools/prometheus.py install
 	@$(PYTHON) tools/linters.py path actionlint
 	@$(PYTHON) tools/linters.py path kustomize
 	@$(PYTHON) tools/locust.py
-	@$(PYTHON) tools/servers.py install all
 
 catalogue: .venv/ready ## inject every fault on real clusters and compare canary's diagnosis with it
 	@$(BIN)/pytest -q -s tests/e2e/test_catalogue.py
+
+catalogue-short: .venv/ready ## the same with one fault of each kind
+	@CANARY_CATALOGUE=short $(BIN)/pytest -q -s tests/e2e/test_catalogue.py
 
 sdk: .venv/ready ## test the cluster with the official, unmodified Stream Chat SDKs
 	@$(BIN)/pytest -q tests/sdk
 
 slow-and-sdk: .venv/ready ## run slow and sdk side by side, because their tests mostly wait
-	@$(BIN)/pytest -q -n 3 --dist loadfile $(call without,e2e servers) -m "slow or sdk"
+	@$(BIN)/pytest -q -n 3 --dist loadfile $(call without,e2e servers) $(call marked,slow or sdk)
 
 bench: .venv/ready ## measure performance and compare it with its limits; also writes build/bench.jsonl
 	@mkdir -p build && rm -f build/bench.jsonl
 	@CANARY_BENCH=full CANARY_BENCH_JSON=build/bench.jsonl $(BIN)/pytest -q -s -m bench tests/bench
 
 bench-short: .venv/ready ## run the short form of each benchmark
-	@$(BIN)/pytest -q -s -m bench tests/bench
+	@$(BIN)/pytest -q -s $(call marked,bench) tests/bench
 
 certify: .venv/ready ## measure all acceptance criteria of the detector; a single one: make certify CASE=15 SEED=3
 	@$(BIN)/python -m tests.bench.certify $(if $(CASE),--case $(CASE)) $(if $(SEED),--seed $(SEED))

@@ -92,8 +92,9 @@ def run_cluster(*words: object) -> subprocess.CompletedProcess[str]:
 
 
 def check_said(said: str, secret: str = "") -> None:
-    """Fail if the output of a command contains a traceback, a token or `secret`."""
+    """Fail if the output of a command contains a traceback, the report of a bug in a part, a token or `secret`."""
     assert "Traceback" not in said, said
+    assert "a bug interrupted" not in said, said
     assert TOKEN_START not in said, "the output contains a token"
     assert not secret or secret not in said, "the output contains a secret"
 

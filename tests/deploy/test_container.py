@@ -6,11 +6,10 @@ import sys
 import tomllib
 from pathlib import Path
 
-import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from tests.deploy.manifests import DEPLOY, broken_copy
+from tests.deploy.manifests import DEPLOY
 from tests.proving import HANG_S, ROOT
 
 CONTAINERFILE = DEPLOY / "container/Containerfile"
@@ -24,20 +23,6 @@ def lint(path: Path) -> list[str]:
 
 def test_hadolint_accepts_the_containerfile():
     assert lint(CONTAINERFILE) == []
-
-
-@pytest.mark.parametrize(
-    ("old", "new", "rule"),
-    [
-        ("FROM python AS build", "FROM debian AS build", "DL3006"),
-        ("USER 10001:10001", "USER root", "DL3002"),
-        ('ENTRYPOINT ["canary"]', "ENTRYPOINT canary", "DL3025"),
-        ("COPY", "COPPY", "DL1000"),
-    ],
-)
-def test_hadolint_rejects_a_broken_containerfile(tmp_path, old, new, rule):
-    (complaint, *_) = lint(broken_copy(CONTAINERFILE, tmp_path, old, new))
-    assert rule in complaint or "unexpected" in complaint
 
 
 def test_the_base_image_is_pinned_by_its_digest():

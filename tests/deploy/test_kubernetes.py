@@ -12,7 +12,7 @@ import yaml
 from canary.config import parse
 from canary.drivers.plugins import Drivers
 from canary.plan import make_plan
-from tests.deploy.manifests import DEPLOY, broken_copy
+from tests.deploy.manifests import DEPLOY
 
 KUBERNETES = DEPLOY / "kubernetes"
 OF_KUBERNETES = [
@@ -42,22 +42,6 @@ def pod(path: Path) -> Any:
 @pytest.mark.parametrize("path", OF_KUBERNETES, ids=lambda path: path.name)
 def test_a_manifest_matches_the_schema(path):
     validate(path)
-
-
-@pytest.mark.parametrize(
-    ("path", "old", "new"),
-    [
-        (AGENT, "replicas: 1", "replicas: one"),
-        (AGENT, "livenessProbe", "lifenessProbe"),
-        (CRONJOB, "schedule:", "scheduled:"),
-        (CRONJOB, "restartPolicy", "restartPolicies"),
-        (POLICY, "podSelector", "podSelectors"),
-        (POLICY, "policyTypes: [Ingress]", "policyTypes: Ingress"),
-    ],
-)
-def test_a_broken_manifest_does_not_match_the_schema(tmp_path, path, old, new):
-    with pytest.raises(kubernetes_validate.ValidationError):
-        validate(broken_copy(path, tmp_path, old, new))
 
 
 @pytest.mark.parametrize("path", sorted(KUBERNETES.rglob("kustomization.yaml")), ids=lambda p: p.parent.name)

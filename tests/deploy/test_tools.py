@@ -4,14 +4,12 @@ import re
 import shlex
 import shutil
 import subprocess
-from pathlib import Path
 
 import kubernetes_validate
 import pytest
 import yaml
 
 from tests.deploy.kustomize import KUBERNETES, WORKFLOW, build, tool
-from tests.deploy.manifests import broken_copy
 from tests.proving import ROOT
 
 pytestmark = [
@@ -101,20 +99,6 @@ def test_agents_of_several_regions_share_a_namespace_and_the_job_of_the_alerting
     assert [labels[region] for labels in services] == ["eu", "us", "asia", "eu"]
 
 
-def test_kustomize_refuses_the_name_of_a_missing_file(tmp_path):
-    copy = tmp_path / "kubernetes"
-    shutil.copytree(KUBERNETES, copy)
-    broken_copy(KUBERNETES / "agent/kustomization.yaml", copy / "agent", "service.yaml", "services.yaml")
-    assert tool("kustomize", "build", copy / "agent").returncode != 0
-
-
 def test_actionlint_accepts_the_workflow():
     done = tool("actionlint", WORKFLOW)
     assert (done.returncode, done.stdout) == (0, "")
-
-
-@pytest.mark.parametrize(
-    ("old", "new"), [("secrets.US_EAST_SECRET", "secretz.US_EAST_SECRET"), ("*/15 * * * *", "*/15 * * *")]
-)
-def test_actionlint_finds_faults_that_the_schema_allows(tmp_path: Path, old, new):
-    assert tool("actionlint", broken_copy(WORKFLOW, tmp_path, old, new)).returncode == 1

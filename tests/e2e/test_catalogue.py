@@ -1,6 +1,7 @@
 """Plays the whole fault catalogue on real clusters. Every fault must be reported in time, with the expected kind and scope.
 
 The environment variable CANARY_CATALOGUE sets how often each fault is played: 1 by default, 3 before a release.
+With `short`, only one fault of each kind is played.
 """
 
 import json
@@ -23,9 +24,21 @@ from tests.terminal import processes_with, terminal
 pytestmark = pytest.mark.catalogue
 
 NET, TERMINAL_NET = 110, 130
-TIMES = int(os.environ.get("CANARY_CATALOGUE", "1"))
+IS_SHORT = os.environ.get("CANARY_CATALOGUE") == "short"
+TIMES = 1 if IS_SHORT else int(os.environ.get("CANARY_CATALOGUE", "1"))
 PLAYED_WITHIN_S = 600.0
 """Limit for playing the catalogue once, on two cores."""
+
+
+def kinds_by_fault() -> dict[str, str]:
+    """Return the faults to play, each with the kind that must be reported."""
+    written = tomllib.loads((ROOT / "scenarios" / "catalogue" / "faults.toml").read_text())["fault"]
+    kinds: dict[str, str] = {}
+    for name, fault in written.items():
+        kind = fault.get("kind", "nothing")
+        if not IS_SHORT or kind not in kinds.values():
+            kinds[name] = kind
+    return kinds
 
 
 @pytest.fixture(scope="module")
@@ -36,7 +49,8 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module")
 def played(place: Path) -> tuple[Done, Json]:
     words = ["--repeat", TIMES, "--net", NET, "--json", place / "score.json", "--keep", place / "kept"]
-    done = canary("rehearse", "--all", *words, within_s=2 * TIMES * PLAYED_WITHIN_S)
+    faults = [f"--only={name}" for name in kinds_by_fault()] if IS_SHORT else ["--all"]
+    done = canary("rehearse", *faults, *words, within_s=2 * TIMES * PLAYED_WITHIN_S)
     print(done.stdout)
     assert (place / "score.json").exists(), done.stdout + done.stderr
     return done, json.loads((place / "score.json").read_text())
@@ -51,8 +65,7 @@ def test_every_fault_of_the_catalogue_is_reported_as_expected(played):
 
 def test_each_fault_of_the_file_is_played_and_reported_with_its_expected_kind(played):
     _, score = played
-    written = tomllib.loads((ROOT / "scenarios" / "catalogue" / "faults.toml").read_text())["fault"]
-    due = {(name, fault.get("kind", "nothing")): TIMES for name, fault in written.items()}
+    due = dict.fromkeys(kinds_by_fault().items(), TIMES)
     assert Counter((play["fault"], play["said"]) for play in score["plays"]) == due
 
 

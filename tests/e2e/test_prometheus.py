@@ -1,7 +1,9 @@
 """Tests metrics, rules and alerts with the real Prometheus, while a faulty build breaks the delivery in two regions.
 
-All tests read the results of one run. Two Prometheus servers scrape the agents: a new one that stores native histograms, and the
-oldest one that the rules support, which stores classic ones. The agents push their metrics to a third one. Only the first sends alerts.
+All tests read the results of one run. The oldest Prometheus that the rules support scrapes the agents, and stores classic histograms.
+
+A new Prometheus takes minutes to build, so it takes part only if a test with the mark `long` is selected. One such server then scrapes
+the agents, stores native histograms and sends the alerts, and the agents push their metrics to another one.
 """
 
 import re
@@ -46,6 +48,9 @@ OVER_WITHIN_S = 150.0
 GROUP_WAIT_S, GROUP_INTERVAL_S = 10, 45
 """The regions page within seconds of each other, and they resolve within seconds of each other. On an idle machine that is 20 s after
 the first notification; the interval is longer, for a busy one."""
+
+SERVERS = ["classic", *(pytest.param(name, marks=pytest.mark.long) for name in ("native", "pushed"))]
+"""The fields of `Seen` that have a Prometheus."""
 
 ONLY_AFTER_ERRORS = {metrics.UPGRADES, metrics.DROPPED}
 """Metrics without a value until a later event changes a verdict, or until the journal drops a row."""
@@ -96,9 +101,9 @@ def write_alertmanager(place: Path, url: str) -> Path:
 class Seen:
     """The results after the incident. The agents and all Prometheus servers still run."""
 
-    native: Prometheus
+    native: Prometheus | None
     classic: Prometheus
-    pushed: Prometheus
+    pushed: Prometheus | None
     pages: list[str]
     """The text of /metrics of each agent."""
     notifications: list[dict[str, Any]]
@@ -110,7 +115,9 @@ class Seen:
 
 
 @pytest.fixture(scope="module")
-def seen(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Seen]:
+def seen(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> Iterator[Seen]:
+    selected = [test for test in request.session.items if test.path == request.path]
+    has_new = any(test.get_closest_marker("long") for test in selected)
     place = tmp_path_factory.mktemp("prometheus")
     alertmanager, cluster_port, *listens = free_ports(2 + len(REGIONS))
     with ExitStack() as stack:
@@ -129,14 +136,15 @@ def seen(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Seen]:
         cluster = stack.enter_context(
             cluster_running(place / "cluster", NET, "--regions", ",".join(REGIONS), "--nodes", 2)
         )
-        pushed = stack.enter_context(prometheus(place / "pushed"))
+        pushed = stack.enter_context(prometheus(place / "pushed")) if has_new else None
         agents = [
             stack.enter_context(agent(cluster, place, region, port, pushed))
             for region, port in zip(REGIONS, listens, strict=True)
         ]
-        native = stack.enter_context(prometheus(place / "native", listens, alertmanager))
-        classic = stack.enter_context(prometheus(place / "classic", listens, None, native=False))
-        play(cluster, agents, native, notifications)
+        native = stack.enter_context(prometheus(place / "native", listens, alertmanager)) if has_new else None
+        classic_alerts_to = None if has_new else alertmanager
+        classic = stack.enter_context(prometheus(place / "classic", listens, classic_alerts_to, native=False))
+        play(cluster, agents, native or classic, notifications)
         pages = [httpx.get(f"http://127.0.0.1:{port}/metrics").text for port in listens]
         journals = [place / f"{region}.sqlite" for region in REGIONS]
         yield Seen(native, classic, pushed, pages, notifications, sum(map(opened, agents)), journals)
@@ -145,10 +153,12 @@ def seen(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Seen]:
 
 
 @contextmanager
-def agent(cluster: Cluster, place: Path, region: str, port: int, pushed: Prometheus) -> Iterator[Running]:
+def agent(
+    cluster: Cluster, place: Path, region: str, port: int, pushed: Prometheus | None
+) -> Iterator[Running]:
     # No collector listens there, so traces wait in the journal, and the metric of that backlog has a value.
     traces = ["[traces]", 'endpoint = "http://127.0.0.1:1"']
-    metrics = ["[metrics]", f'endpoint = "{pushed.url}/api/v1/otlp"', 'interval = "1s"']
+    metrics = ["[metrics]", f'endpoint = "{pushed.url}/api/v1/otlp"', 'interval = "1s"'] if pushed else []
     config = cluster.config(*traces, *metrics, "[detection]", 'resolve_hold = "5s"')
     words = ["run", "--json", "--config", config, "--journal", place / f"{region}.sqlite"]
     words += ["--region", region, "--listen", f"127.0.0.1:{port}"]
@@ -201,13 +211,14 @@ def test_missed_deliveries_lower_the_service_level(seen):
     """The recorded loss must match the deliveries that the agents count."""
     for shard in REGIONS:
         selected = f'canary_availability_deliveries_total{{shard="{shard}", result'
-        failed = seen.native.value(f'sum({selected}="failed"}})')
-        counted = seen.native.value(f'sum({selected}=~"arrived|failed"}})')
+        failed = seen.classic.value(f'sum({selected}="failed"}})')
+        counted = seen.classic.value(f'sum({selected}=~"arrived|failed"}})')
         assert failed > 10
-        loss = seen.native.value(f'fleet_shard:canary_loss:ratio_rate1h{{shard="{shard}"}}')
+        loss = seen.classic.value(f'fleet_shard:canary_loss:ratio_rate1h{{shard="{shard}"}}')
         assert loss == pytest.approx(failed / counted, rel=0.15)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("quantile", ["0.5", "0.99"])
 def test_native_and_classic_histograms_give_the_same_latency(seen, quantile):
     """A classic bucket is as wide as its lower bound, a native one 9 % of it."""
@@ -222,16 +233,16 @@ def test_native_and_classic_histograms_give_the_same_latency(seen, quantile):
     assert len(seen.native.ask(recorded)) == len(seen.classic.ask(recorded)) > 0
 
 
-def test_the_exemplars_of_latencies_lead_to_exported_traces(seen):
-    latency = "canary_delivery_latency_seconds"
-    native = [one.exemplars(latency) for one in (seen.native, seen.pushed)]
-    for found in (*native, seen.classic.exemplars(f"{latency}_bucket")):
-        assert found
-        for exemplar in found:
-            records = found_in(seen.journals, exemplar["labels"]["trace_id"])
-            assert any(is_exported(record, Traces().successes) for record in records)
-            settled = [one for record in records for one in record.settled]
-            assert float(exemplar["value"]) in [one.latency_s for one in settled]
+@pytest.mark.parametrize("server", SERVERS)
+def test_the_exemplars_of_latencies_lead_to_exported_traces(seen, server):
+    suffix = "_bucket" if server == "classic" else ""
+    exemplars = getattr(seen, server).exemplars(f"canary_delivery_latency_seconds{suffix}")
+    assert exemplars
+    for exemplar in exemplars:
+        records = found_in(seen.journals, exemplar["labels"]["trace_id"])
+        assert any(is_exported(record, Traces().successes) for record in records)
+        latencies_s = [delivery.latency_s for record in records for delivery in record.settled]
+        assert float(exemplar["value"]) in latencies_s
 
 
 def found_in(journals: Sequence[Path], trace_id: str) -> list[Closed]:
@@ -251,12 +262,14 @@ def series(one: Prometheus) -> set[tuple[frozenset[tuple[str, str]], bool]]:
     return {(frozenset((sample["metric"] | by_agent).items()), "histogram" in sample) for sample in samples}
 
 
+@pytest.mark.long
 def test_pushed_metrics_have_the_names_labels_and_types_of_scraped_ones(seen):
     wait_until(lambda: series(seen.pushed) == series(seen.native))
     jobs = {sample["metric"]["job"] for sample in seen.pushed.ask("canary_build_info")}
     assert jobs == {"test/canary"}
 
 
+@pytest.mark.long
 def test_pushed_metrics_cause_the_same_page(seen):
     fired = 'max_over_time(ALERTS{alertstate="firing", severity="page"}[10m])'
     for one in (seen.native, seen.pushed):
@@ -267,11 +280,13 @@ def test_pushed_metrics_cause_the_same_page(seen):
 
 
 @pytest.mark.parametrize("panel", panels(), ids=lambda panel: panel["title"])
-def test_every_panel_of_the_dashboard_has_data(seen, panel):
-    for one in (seen.native, seen.classic, seen.pushed):
-        for query in queries(panel):
-            is_empty = "canary_journal_dropped" in query or re.search("canary_(function|probe)_", query)
-            assert one.ask(query) or is_empty, query  # these agents lose no row and probe no function
+@pytest.mark.parametrize("server", SERVERS)
+def test_every_panel_of_the_dashboard_has_data(seen, panel, server):
+    for query in queries(panel):
+        is_empty = "canary_journal_dropped" in query or re.search("canary_(function|probe)_", query)
+        assert getattr(seen, server).ask(query) or is_empty, (
+            query
+        )  # these agents lose no row and probe no function
 
 
 @pytest.mark.parametrize("instrument", INSTRUMENTS, ids=lambda instrument: instrument.name)
