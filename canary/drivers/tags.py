@@ -23,13 +23,22 @@ from canary.events import Heartbeat, HeartbeatId
 WORD = "cnry1"
 """Begins a tag, and names the version of its format."""
 
-TAG = re.compile(rf" ?{WORD} ([a-z0-9]+\.[a-z0-9-]+\.([0-9]{{1,12}})) ([a-z0-9-]+) ([a-z2-7]*)0?", re.ASCII)
+DATA_CHARS_MAX = 16384
+"""A tag with a longer DATA is not intact. The longest that canary sends has a tenth of this."""
+
+TAG = re.compile(
+    rf" ?{WORD} ([a-z0-9]+\.[a-z0-9-]+\.([0-9]{{1,12}})) ([a-z0-9-]+) ([a-z2-7]{{0,{DATA_CHARS_MAX}}})0?",
+    re.ASCII,
+)
+"""Its groups are the id of the heartbeat, its sequence number, the fleet and DATA. The `0` shows that DATA was not cut."""
 
 FIELDS = ("period_ms", "due_ns", "report", "early", "failed")
 """The fields of `canary.wire.encode` in DATA, one on each line. Later versions may append others."""
 
 TEXT_CHARS_MIN = 280
 """The lowest limit on text with which a heartbeat of usual names still has its whole text and a short report."""
+
+CHECKSUM_CHARS = 8
 
 NESTING_MAX = 3
 """How many levels of JSON inside a JSON string are decoded."""
@@ -43,13 +52,16 @@ def encode_text(heartbeat: Heartbeat, fleet: str, period_s: float, chars_max: in
     the limit holds however the chat counts: JavaScript, for example, counts an emoji as two characters.
     """
     message = wire.encode(heartbeat, fleet, period_s)
-    text, fields = str(message["text"]), [str(message[wire.FIELD].get(name, "")) for name in FIELDS]
+    text = str(message["text"])
+    fields = [str(message[wire.FIELD].get(name, "")) for name in FIELDS]
     if chars_max is not None:
-        for shorter in _shortened(fields):
-            room = chars_max - len(_tag(heartbeat.id, fleet, "", shorter))
-            if room >= len(text.rstrip(".").encode()):
+        needed_bytes = len(text.rstrip(".").encode())  # the dots only fill a large heartbeat
+        for shorter_fields in _shortened(fields):
+            free_bytes = chars_max - len(_tag(heartbeat.id, fleet, "", shorter_fields))
+            if free_bytes >= needed_bytes:
                 break
-        text, fields = text.encode()[: max(room, 0)].decode(errors="ignore").rstrip(), shorter
+        fields = shorter_fields
+        text = text.encode()[: max(free_bytes, 0)].decode(errors="ignore").rstrip()
     return (text + _tag(heartbeat.id, fleet, text, fields)).lstrip()
 
 
@@ -59,21 +71,24 @@ def recognise_text(message: Any, fleet: str, verbatim: bool = True) -> list[wire
     A heartbeat is intact if one string is exactly the text that was sent. Without `verbatim` only the tag must be unchanged,
     for chats that render the text, for example as Markdown.
     """
-    found: dict[HeartbeatId, wire.Recognised] = {}
+    heartbeats: dict[HeartbeatId, wire.Recognised] = {}
     for text in _tagged_strings(message):
         for tag in TAG.finditer(text):
-            name = HeartbeatId(tag[1])
-            if tag[3] == fleet and not (name in found and found[name].intact):
-                found[name] = _read(tag, verbatim)
-    return list(found.values())
+            name, tag_fleet = HeartbeatId(tag[1]), tag[3]
+            has_intact_copy = name in heartbeats and heartbeats[name].intact
+            if tag_fleet == fleet and not has_intact_copy:
+                heartbeats[name] = _read(tag, verbatim)
+    return list(heartbeats.values())
 
 
 def _shortened(fields: list[str]) -> Iterator[list[str]]:
-    period, due, report, early, _ = fields
+    """Yield the fields, and then ever shorter versions: without `failed`, with fewer entries of the report, and at last without `early`."""
+    period, due, report, early, _failed = fields
     yield fields
     entries = report.split(";")
-    for count in range(len(entries), -1, -1):
-        yield [period, due, ";".join(entries[:count]), early if count else "", ""]
+    for count in range(len(entries), 0, -1):
+        yield [period, due, ";".join(entries[:count]), early, ""]
+    yield [period, due, "", "", ""]
 
 
 def _tag(name: str, fleet: str, text: str, fields: list[str]) -> str:
@@ -88,28 +103,30 @@ def _read(tag: re.Match[str], verbatim: bool) -> wire.Recognised:
         decoded = b32decode(data + "=" * (-len(data) % 8), casefold=True).decode()
     except ValueError:
         return wire.Recognised(name, intact=False)
-    checksum, lines = decoded[:8], decoded[8:]
+    checksum, lines = decoded[:CHECKSUM_CHARS], decoded[CHECKSUM_CHARS:]
     if checksum != _checksum(name, fleet, lines) or not tag[0].endswith("0"):
         return wire.Recognised(name, intact=False)
-    of_text, *fields = lines.split("\n")
-    body = {"fleet": fleet, "seq": seq} | {key: one for key, one in zip(FIELDS, fields, strict=False) if one}
-    is_unchanged = tag.end() == len(tag.string) and of_text == _checksum(tag.string[: tag.start()])
+    text_checksum, *fields = lines.split("\n")
+    body = {"fleet": fleet, "seq": seq}
+    body |= {key: value for key, value in zip(FIELDS, fields, strict=False) if value}
+    ends_text = tag.end() == len(tag.string)
+    is_unchanged = ends_text and text_checksum == _checksum(tag.string[: tag.start()])
     return wire.Recognised(name, is_unchanged or not verbatim, body)
 
 
 def _checksum(*parts: str) -> str:
-    return blake2b("\0".join(parts).encode(errors="replace"), digest_size=4).hexdigest()
+    return blake2b("\0".join(parts).encode(errors="replace"), digest_size=CHECKSUM_CHARS // 2).hexdigest()
 
 
 def _tagged_strings(document: Any) -> Iterator[str]:
+    """Yield the strings of a document that may have a tag, in order. A string that is JSON is searched as a document."""
     # No recursion, because the chat decides how deep a document is.
     unread = [(document, 0)]
     while unread:
         value, level = unread.pop()
         if isinstance(value, dict | list):
-            unread += [
-                (part, level) for part in reversed(value.values() if isinstance(value, dict) else value)
-            ]
+            parts = value.values() if isinstance(value, dict) else value
+            unread += [(part, level) for part in reversed(parts)]
         elif isinstance(value, str) and WORD in value:
             if level < NESTING_MAX and value.startswith(("{", "[", '"')):
                 try:

@@ -9,6 +9,9 @@ import ssl
 NAME_CHARS_MAX = 253
 """The maximum length of the name of a node, build or connection. A name in DNS has at most 253 characters."""
 
+READ_CHARS_MAX = 2**16
+"""How much of a text from outside is read to show its beginning. An answer may have megabytes, and cleaning them would stall the agent."""
+
 ESCAPES = re.compile(
     r"(?:\x1b\[|\x9b)[0-?]*[ -/]*[@-~]"  # a colour, or a movement of the cursor
     r"|(?:\x1b\]|\x9d)[^\x07\x1b\x9c]*(?:\x07|\x1b\\|\x9c)?"  # a window title, or a link
@@ -27,6 +30,7 @@ def clean_text(text: str, chars_max: int) -> str:
     Escape sequences of terminals are removed. Other characters that a terminal, a page or a parser could act upon become
     spaces: control characters, line ends, marks that change the direction of text, and lone surrogates.
     """
+    text = text[: max(READ_CHARS_MAX, chars_max + 1)]
     if not text.isprintable():
         text = ESCAPES.sub("", text)
         text = "".join(letter if letter.isprintable() else " " for letter in text)

@@ -1,6 +1,7 @@
 """Websockets whose messages have arrival times, and whose silent failure is detected.
 
-What the messages mean, and how a rejected handshake is reported, is left to the driver.
+What the messages mean, and how a rejected handshake is reported, is left to the driver. A message has at most `ANSWER_BYTES_MAX` bytes. None
+is ever unpacked: compression is not offered, and a compressed frame ends the connection.
 """
 
 import logging
@@ -29,7 +30,7 @@ from canary.drivers import AttachError, SessionEnded, Unreachable, WrongProtocol
 from canary.drivers.calls import ANSWER_BYTES_MAX, InvalidRequest
 from canary.drivers.net.arrival import Arrival
 from canary.drivers.net.frames import Binary, FrameReader
-from canary.drivers.net.reactor import Link, StreamLink, TlsLink, reactor_running
+from canary.drivers.net.reactor import BROKEN, Link, StreamLink, TlsLink, reactor_running
 from canary.drivers.net.waiting import WaitingTasks
 from canary.drivers.network import (
     AGENT,
@@ -122,6 +123,8 @@ async def open_websocket(
             except BaseException as error:
                 if link is not None:
                     link.close()
+                    if isinstance(error, Exception):
+                        raise_if_bug(link)
                 if not isinstance(error, Exception):
                     raise
                 # The library documents only a part of what it raises for an odd answer.
@@ -166,6 +169,16 @@ async def _handshake(
     return websocket
 
 
+def raise_if_bug(link: Link) -> None:
+    """Raise the bug that has ended a link, if one has, so that the end does not count against the chat.
+
+    The websocket library's own errors are no bugs of canary: only data that breaks the protocol causes them.
+    """
+    failure = link.failure
+    if failure is not None and not isinstance(failure, (*BROKEN, WebSocketException, AssertionError)):
+        raise failure
+
+
 def _discard(message: object, arrival: Arrival) -> None:
     """Ignore a message. This replaces the function given to `listen` after the connection was closed."""
 
@@ -203,7 +216,7 @@ class DatedConnection:
         self._link = stream
         self._frames = FrameReader(protocol, max_size)
         self._arrival = Arrival(0, self.alive_at, Stamp.USER)
-        self._parts: list[bytes] = []
+        self._parts = bytearray()
         """The data of the frames of an unfinished message."""
         self._is_in_binary = False
         """Whether the first of these frames was binary."""
@@ -272,9 +285,9 @@ class DatedConnection:
         elif isinstance(event, Frame) and event.opcode in (Opcode.TEXT, Opcode.BINARY, Opcode.CONT):
             if event.opcode is not Opcode.CONT:
                 self._is_in_binary = event.opcode is Opcode.BINARY
-            self._parts.append(bytes(event.data))
+            self._parts += event.data
             if event.fin:
-                message = b"".join(self._parts)
+                message = bytes(self._parts)
                 self._parts.clear()
                 self._pass_on(Binary(message) if self._is_in_binary else message)
 
@@ -331,8 +344,9 @@ class DatedConnection:
         """
         self.response = None  # its headers take more than a kilobyte
         self._on_message, self._on_end = on_message, on_end
-        while self._messages:
-            on_message(*self._messages.pop(0))
+        unread, self._messages = self._messages, []
+        for message, arrival in unread:
+            on_message(message, arrival)
         self._link.resume()
         if not self.is_open:
             on_end()
@@ -387,12 +401,17 @@ class DatedConnection:
     async def ended(self) -> ConnectionClosed:
         """Wait until the other side has closed the connection, but at most 1 s, then close it on this side.
 
-        Returns the reason for the end, as a ConnectionClosed error.
+        Returns the reason for the end, as a ConnectionClosed error. If a bug has ended the connection, it is raised.
         """
+        await self._wait_closed()
+        reason = self._abort()
+        raise_if_bug(self._link)
+        return reason
+
+    async def _wait_closed(self) -> None:
         with trio.move_on_after(CLOSE_WITHIN_S):
             while self.protocol.state is not State.CLOSED:
                 await self._changed.wait()
-        return self._abort()
 
     def _abort(self) -> ConnectionClosed:
         self._link.close()
@@ -412,7 +431,7 @@ class DatedConnection:
                 self.protocol.send_close(code, reason)
                 self._flush()
                 self._link.resume()
-            await self.ended()
+            await self._wait_closed()
         finally:
             self._abort()
 

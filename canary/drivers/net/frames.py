@@ -57,7 +57,7 @@ class FrameReader:
         self._bytes_max = bytes_max
         self._rest = b""
         """The beginning of a frame. During the handshake, the last bytes that the library already has."""
-        self._more: list[bytes] = []
+        self._more = bytearray()
         """What arrived of this frame later."""
         self._missing = 0
         """The number of bytes that this frame still needs. 0 if that is not known."""
@@ -84,12 +84,12 @@ class FrameReader:
         """
         if self._missing > len(data):
             self._missing -= len(data)
-            self._more.append(data)
+            self._more += data
             return []
         if self._protocol.state is State.CONNECTING:
             return self._feed_handshake(data)
         if self._rest:
-            data = b"".join((self._rest, *self._more, data))
+            data = b"".join((self._rest, self._more, data))
             self._rest, self._missing = b"", 0
             self._more.clear()
         return self._split(data)
@@ -100,7 +100,7 @@ class FrameReader:
         The package `websockets` then determines how the websocket was closed.
         """
         if self._rest and self._protocol.state is not State.CONNECTING:
-            self._protocol.receive_data(b"".join((self._rest, *self._more)))
+            self._protocol.receive_data(b"".join((self._rest, self._more)))
         self._rest = b""
         self._protocol.receive_eof()
         return [*self._protocol.events_received()]

@@ -14,6 +14,7 @@ HEAD_BYTES_MAX = 100 * 1024
 QUOTED_BYTES = 40
 """How much of an answer that is not HTTP an error shows."""
 
+_LAST_CHUNK = b"0\r\n\r\n"
 _TOKEN = rb"[-!#$%&'*+.^_`|~0-9A-Za-z]+"
 _VALUE = rb"(?:(?![ \t])[^\0\n-\r]+(?<![ \t]))?"
 _REQUEST_HEAD = re.compile(rb"%b [!-~]+ HTTP/1\.1\r\n(?:%b: %b\r\n)*\r\n" % (_TOKEN, _TOKEN, _VALUE))
@@ -22,16 +23,17 @@ _REQUEST_HEAD = re.compile(rb"%b [!-~]+ HTTP/1\.1\r\n(?:%b: %b\r\n)*\r\n" % (_TO
 def request_bytes(request: httpx.Request, body: bytes) -> bytes:
     """Return a request as it is sent. Raises httpx.LocalProtocolError if HTTP forbids a character of it."""
     headers = request.headers.raw
-    first = b"%b %b HTTP/1.1" % (request.method.encode(), request.url.raw_path)
-    head = b"\r\n".join([first, *map(b": ".join, headers), b"\r\n"])
+    request_line = b"%b %b HTTP/1.1" % (request.method.encode(), request.url.raw_path)
+    head = b"\r\n".join([request_line, *map(b": ".join, headers), b"\r\n"])
     # A line break in a value, or a colon in a name, can give a valid head with other headers.
-    is_as_given = head.count(b"\n") == len(headers) + 2 and b":" not in b"".join(dict(headers))
-    if not (
-        is_as_given and _REQUEST_HEAD.fullmatch(head)
-    ):  # the error omits the value, which may be a secret
+    has_extra_line = head.count(b"\n") != len(headers) + 2
+    has_colon_in_name = b":" in b"".join([name for name, _ in headers])
+    if has_extra_line or has_colon_in_name or not _REQUEST_HEAD.fullmatch(head):
+        # The error omits the value, which may be a secret.
         raise httpx.LocalProtocolError("a header of the request has a character that HTTP forbids")
     if b"\ntransfer-encoding:" in head.lower():
-        return head + (b"%x\r\n%b\r\n" % (len(body), body) if body else b"") + b"0\r\n\r\n"
+        chunk = b"%x\r\n%b\r\n" % (len(body), body) if body else b""
+        return head + chunk + _LAST_CHUNK
     return head + body
 
 
@@ -51,7 +53,9 @@ class Head:
     def announces_end(self) -> bool:
         """False if only the end of the connection ends the body: RFC 9112, section 6.3."""
         coding = self.by_name.get("transfer-encoding")
-        return "content-length" in self.by_name if coding is None else coding.lower().endswith("chunked")
+        if coding is None:
+            return "content-length" in self.by_name
+        return coding.lower().endswith("chunked")
 
 
 class AnswerReader:
@@ -60,7 +64,16 @@ class AnswerReader:
     Informational answers and trailers are skipped. The methods `on_…` are for the parser.
     """
 
-    __slots__ = ("_has_body", "_next", "_parser", "_skipped", "body", "head", "is_complete", "keeps_alive")
+    __slots__ = (
+        "_has_body",
+        "_overhead_bytes",
+        "_parser",
+        "_unfinished_head",
+        "body",
+        "head",
+        "is_complete",
+        "keeps_alive",
+    )
 
     def __init__(self) -> None:
         self._parser = httptools.HttpResponseParser(self)
@@ -83,8 +96,8 @@ class AnswerReader:
         self.keeps_alive = False
         """True if the answer is complete, and the connection can carry another request."""
         self._has_body = method != "HEAD"
-        self._next = Head()
-        self._skipped = 0
+        self._unfinished_head = Head()
+        self._overhead_bytes = 0
         """The bytes since the request, or since the last part of the head or body that the caller can read."""
 
     def feed(self, data: bytes) -> None:
@@ -95,8 +108,8 @@ class AnswerReader:
         if not data:
             self._end()
             return
-        is_first = self.head is None and not self._skipped
-        self._skipped += len(data)
+        is_first = self.head is None and not self._overhead_bytes
+        self._overhead_bytes += len(data)
         try:
             self._parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
@@ -107,7 +120,7 @@ class AnswerReader:
                 raise httpx.RemoteProtocolError(f"its answer begins with {data[:QUOTED_BYTES]!r}") from error
             problem = error if isinstance(error, httptools.HttpParserError) else "it changes the protocol"
             raise httpx.RemoteProtocolError(f"its answer is not valid HTTP: {problem}") from error
-        if self._skipped > HEAD_BYTES_MAX and not self.is_complete:
+        if self._overhead_bytes > HEAD_BYTES_MAX and not self.is_complete:
             raise httpx.RemoteProtocolError(f"its headers are larger than {HEAD_BYTES_MAX >> 10} KiB")
 
     def _end(self) -> None:
@@ -126,29 +139,29 @@ class AnswerReader:
 
     def on_status(self, part: bytes) -> None:
         if self.head is None:
-            self._next.reason += part
+            self._unfinished_head.reason += part
 
     def on_header(self, name: bytes, value: bytes) -> None:
         if self.head is None:
             value = value.rstrip(b" \t")
-            self._next.headers.append((name, value))
-            self._next.by_name[name.decode("latin-1").lower()] = value.decode("latin-1")
+            self._unfinished_head.headers.append((name, value))
+            self._unfinished_head.by_name[name.decode("latin-1").lower()] = value.decode("latin-1")
 
     def on_headers_complete(self) -> None:
         if self.head is not None:
             return
-        head, self._next = self._next, Head()
+        head, self._unfinished_head = self._unfinished_head, Head()
         head.status = self._parser.get_status_code()
         if head.status >= 200:
             head.version = b"HTTP/" + self._parser.get_http_version().encode()
-            self.head, self._skipped = head, 0
+            self.head, self._overhead_bytes = head, 0
             # The parser would wait for the body that the answer to HEAD announces, so this connection is not used again.
             self.is_complete = not self._has_body
 
     def on_body(self, part: bytes) -> None:
         if not self.is_complete:
             self.body += part
-            self._skipped = 0
+            self._overhead_bytes = 0
 
     def on_message_complete(self) -> None:
         if self.head is not None and not self.is_complete:

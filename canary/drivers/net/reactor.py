@@ -17,10 +17,11 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextvars import copy_context
 from heapq import heappop, heappush
 from itertools import count
 from math import inf
-from typing import Protocol
+from typing import Protocol, cast
 
 import trio
 
@@ -35,7 +36,11 @@ from canary.drivers.net.arrival import (
     stamp_arrivals,
 )
 from canary.drivers.net.waiting import WaitingTasks
+from canary.errors import innermost_errors
 from canary.memory import RELEASE_EVERY as RELEASE_EVERY  # old name
+from canary.supervision import isolated, keep_running
+
+PART = "reading of connections"
 
 BATCH_S = 0.01
 """How long data is processed before other tasks run. A heartbeat is sent late by this much at most."""
@@ -46,6 +51,12 @@ SOCKETS_MAX = 64
 """The most sockets that are read before their data is processed. Each read returns up to 64 KiB."""
 RECORD_BYTES = 16384
 """The most data in one TLS record: RFC 8446, section 5.1."""
+UNWRITTEN_MAX = 16 * 2**20
+"""A connection ends if more bytes than this wait to be sent. A server that asks for answers, such as pongs, and reads none would
+otherwise fill the memory."""
+
+BROKEN = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
+"""What a connection raises when it fails. Any other `Link.failure` is a bug."""
 
 CONNECTING_MAX, TURN_S = 8, 0.005
 """The number of connections that may be opened at a time before the next one has to wait, and how long it waits at most. A TLS handshake
@@ -85,6 +96,8 @@ class Reactor:
                 self._epoll = select.epoll()
         self._links: dict[int, SocketLink] = {}
         """File descriptor -> the link of its socket."""
+        self._reads: deque[tuple[SocketLink, Read]] = deque()
+        """What was read and is not processed yet. It outlasts a restart of the reading task."""
         self._timers: list[tuple[float, int, Timer]] = []
         """A heap of the calls to make: time, number and function of each."""
         self._numbers = count()
@@ -109,18 +122,23 @@ class Reactor:
     async def run(self) -> None:
         with self.scope:
             async with trio.open_nursery() as self.nursery:
-                self.nursery.start_soon(self._call_timers)
+                self.nursery.start_soon(keep_running, PART, self._call_timers)
                 self.started.set()
-                if self._epoll is None:
-                    await trio.sleep_forever()
-                else:
+                if self._epoll is not None:
                     with self._epoll:
-                        await self._serve(self._epoll)
+                        await keep_running(PART, self._read_sockets, self._epoll)
+
+    async def _read_sockets(self, epoll: "select.epoll") -> None:
+        try:
+            await self._serve(epoll)
+        finally:
+            # After a bug nothing is read until the restart. `unread_since` reports that time as the agent's own fault.
+            if self.behind_since is None:
+                self.behind_since = trio.current_time()
 
     async def _serve(self, epoll: "select.epoll") -> None:
         # All sockets are read before the first data is processed: a CPU does the same thing many times in a row much faster.
-        reads: deque[tuple[SocketLink, Read]] = deque()
-        links, clock, now = self._links, time.perf_counter, read_clocks()
+        reads, links, clock, now = self._reads, self._links, time.perf_counter, read_clocks()
         while True:
             if self.behind_since is None:
                 await trio.lowlevel.wait_readable(epoll.fileno())
@@ -168,8 +186,9 @@ class Reactor:
                 and trio.current_time() < now + BATCH_S  # those that remain are called when they are due
             ):
                 call = heappop(self._timers)[2]
-                if (again_at := call()) is not None:
-                    self.call_at(again_at, call)
+                with isolated(PART):
+                    if (again_at := call()) is not None:
+                        self.call_at(again_at, call)
 
     def link(self, stream: trio.abc.Stream) -> "Link":
         """Wrap a stream in a `Link`, which passes all received data to a callback: its attribute `receive`.
@@ -210,7 +229,7 @@ class _ReactorUse:
         if reactor is None:
             reactor = Reactor()
             _running.set(reactor)
-            trio.lowlevel.spawn_system_task(reactor.run)
+            trio.lowlevel.spawn_system_task(reactor.run, context=copy_context())  # with the supervisor
         self._reactor = reactor
         reactor.users += 1
         try:
@@ -297,11 +316,20 @@ def _pass_on(link: Link, data: bytes, arrival: Arrival) -> None:
         link.close()
     try:
         receive(data, arrival)
-    except Exception as error:  # noqa: BLE001 - a bug, which must not end the task of all connections
-        link.failure = link.failure or error
-        link.close()
-        with suppress(Exception):
-            receive(b"", arrival)
+    except Exception as error:  # noqa: BLE001 - a bug, which the owner of this connection raises and reports
+        _break(link, receive, error, arrival)
+
+
+def _break(link: Link, receive: Receive, error: Exception, arrival: Arrival) -> None:
+    """Close a link because of an error on this side, and pass the end to `receive`."""
+    link.failure = link.failure or error
+    link.close()
+    with suppress(Exception):  # the same bug again
+        receive(b"", arrival)
+
+
+def _not_read() -> ConnectionError:
+    return ConnectionError(f"the other side has not read {UNWRITTEN_MAX >> 20} MiB")
 
 
 class SocketLink(Dating):
@@ -363,6 +391,11 @@ class SocketLink(Dating):
         self._unwritten += data
         if not self._events & select.EPOLLOUT:
             self._write_rest()
+        elif len(self._unwritten) > UNWRITTEN_MAX:
+            self.failure = _not_read()
+            self._unwritten.clear()
+            with suppress(OSError):
+                self._socket.shutdown(socket.SHUT_RDWR)  # the reactor then reads the end
 
     def _write_rest(self) -> None:
         try:
@@ -424,16 +457,23 @@ class StreamLink:
         nursery.start_soon(self._run)
 
     async def _run(self) -> None:
-        try:
-            with self._scope:
-                async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._write_all)
-                    await self._read_all()
-                    nursery.cancel_scope.cancel()
-        finally:
-            self._unwritten.clear()
-            self._changed.wake()
-            await trio.aclose_forcefully(self._stream)
+        # It is not started again after a bug, because bytes may be lost. The owner of the link opens a new connection.
+        with isolated(PART):
+            try:
+                with self._scope:
+                    async with trio.open_nursery() as nursery:
+                        nursery.start_soon(self._write_all)
+                        await self._read_all()
+                        nursery.cancel_scope.cancel()
+            except Exception as bugs:
+                self.failure = cast(Exception, innermost_errors(bugs)[0])
+                raise
+            finally:
+                if self.failure is not None:
+                    _break(self, self.receive, self.failure, self._below.arrival)
+                self._unwritten.clear()
+                self._changed.wake()
+                await trio.aclose_forcefully(self._stream)
 
     async def _read_all(self) -> None:
         data = b"start"
@@ -460,6 +500,10 @@ class StreamLink:
                 self._changed.wake()
 
     def write(self, data: bytes) -> None:
+        if len(self._unwritten) > UNWRITTEN_MAX:
+            self.failure = self.failure or _not_read()
+            self._scope.cancel()
+            return
         self._unwritten += data
         self._changed.wake()
 

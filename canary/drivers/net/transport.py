@@ -17,7 +17,7 @@ import trio
 from canary.drivers.net.arrival import Arrival
 from canary.drivers.net.dates import ServerDates
 from canary.drivers.net.http1 import AnswerReader, Head, request_bytes
-from canary.drivers.net.reactor import Link, TlsLink, reactor_running
+from canary.drivers.net.reactor import BROKEN, Link, TlsLink, reactor_running
 from canary.drivers.net.waiting import WaitingTasks
 from canary.drivers.text import error_text
 
@@ -35,8 +35,6 @@ FOREIGN = "canary.foreign"
 REPEATABLE_IDLE_S = 50.0
 """How long an idle connection is kept for such requests. Routers forget idle connections after a few minutes without notice."""
 PORTS = {"http": 80, "https": 443}
-BROKEN = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
-"""What a connection raises when it fails."""
 
 Origin = tuple[str, str, int]
 """Scheme, host and port."""
@@ -72,14 +70,17 @@ class DialledTransport(httpx.AsyncBaseTransport):
             request.headers.update(headers)
         origin, timeouts = _origin_of(request.url), request.extensions.get("timeout", {})
         is_repeatable = request.extensions.get(REPEATABLE, False)
-        if idle := await self._take_idle(origin, REPEATABLE_IDLE_S if is_repeatable else self._idle_s):
+        idle_max_s = REPEATABLE_IDLE_S if is_repeatable else self._idle_s
+        if idle := await self._take_idle(origin, idle_max_s):
+            # Only after `idle_s` is it normal for a server to close a connection. An earlier failure counts.
             may_repeat = is_repeatable and idle.idle_since + self._idle_s <= trio.current_time()
             try:
                 return await self._ask(idle, origin, request)
             except (httpx.ReadError, httpx.RemoteProtocolError):
                 if not may_repeat:
                     raise
-        return await self._ask(await self._connect(origin, timeouts.get("connect")), origin, request)
+        connection = await self._connect(origin, timeouts.get("connect"))
+        return await self._ask(connection, origin, request)
 
     async def _ask(self, connection: "_Connection", origin: Origin, request: httpx.Request) -> httpx.Response:
         timeout = request.extensions.get("timeout", {}).get("read")
@@ -96,7 +97,8 @@ class DialledTransport(httpx.AsyncBaseTransport):
             stream=_Body(self, origin, connection, timeout),
             extensions={"http_version": head.version, "reason_phrase": head.reason},
         )
-        if b"".join(map(b"".join, head.headers)).isascii():
+        header_bytes = b"".join(map(b"".join, head.headers))
+        if header_bytes.isascii():
             response.headers.encoding = "ascii"  # httpx would decode each header to find that out
         return response
 
@@ -107,7 +109,8 @@ class DialledTransport(httpx.AsyncBaseTransport):
         """
         origin = _origin_of(url)
         with trio.move_on_at(needed_at):
-            idle = await self._take_idle(origin, self._idle_s - (needed_at + LATE_S - trio.current_time()))
+            wait_s = needed_at + LATE_S - trio.current_time()
+            idle = await self._take_idle(origin, self._idle_s - wait_s)
             connection = idle or await self._connect(origin, None)
             self._idle.setdefault(origin, []).append(connection)
 
@@ -123,7 +126,8 @@ class DialledTransport(httpx.AsyncBaseTransport):
         async with AsyncExitStack() as closing:
             reactor = await closing.enter_async_context(reactor_running())
             stream = await self._dial(host, port)
-            descriptor, link = _descriptor_of(stream), reactor.link(stream)
+            descriptor = _descriptor_of(stream)  # first, because the link takes the socket from the stream
+            link = reactor.link(stream)
             closing.callback(link.close)
             if scheme == "https":
                 link = TlsLink(link, self._tls, host)
@@ -131,7 +135,8 @@ class DialledTransport(httpx.AsyncBaseTransport):
             connection = _Connection(link, descriptor)
             if isinstance(link, TlsLink):
                 await link.handshake()
-            connection.idle_since, connection.closing = trio.current_time(), closing.pop_all()
+            connection.idle_since = trio.current_time()
+            connection.closing = closing.pop_all()
             return connection
 
     async def _take_idle(self, origin: Origin, idle_s: float) -> "_Connection | None":
@@ -202,7 +207,7 @@ class _Connection:
 
     async def _read_more(self, timeout: float | None) -> None:
         while not (self._unread or self._has_ended or self._is_closed):
-            await (self._changed.wait() if timeout is None else self._wait_at_most(timeout))
+            await self._wait_for_change(timeout)
         if self._is_closed:
             raise httpx.ReadError("the connection was closed")
         if not self._unread and (failure := self._link.failure) is not None:
@@ -215,7 +220,9 @@ class _Connection:
             self._link.resume()
         self._answer.feed(data)
 
-    async def _wait_at_most(self, timeout: float) -> None:
+    async def _wait_for_change(self, timeout: float | None) -> None:
+        if timeout is None:  # a cancel scope costs CPU time, and most callers have their own
+            return await self._changed.wait()
         with trio.move_on_after(timeout):
             return await self._changed.wait()
         raise httpx.ReadTimeout(f"no data within {timeout:g} s")

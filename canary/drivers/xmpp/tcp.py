@@ -22,20 +22,31 @@ from canary.drivers.net.arrival import Arrival, ArrivalStream
 from canary.drivers.net.reactor import StreamLink, reactor_running
 from canary.drivers.network import Network, dial, no_answer
 from canary.drivers.own_fault import own_fault
-from canary.drivers.websocket import CLOSE_WITHIN_S, HELLO_S
-from canary.drivers.xmpp.xmlstream import ASK, CLIENT, FRAMING, JUNK, STREAMS, element
+from canary.drivers.websocket import CLOSE_WITHIN_S, HELLO_S, raise_if_bug
+from canary.drivers.xmpp.xmlstream import (
+    ASK,
+    CLIENT,
+    FRAMING,
+    JUNK,
+    STANZA_BYTES_MAX,
+    STREAMS,
+    element,
+    require_short_namespaces,
+)
 
 TLS = "urn:ietf:params:xml:ns:xmpp-tls"
 PORTS = {"xmpp": 5222, "xmpps": 5223}
 """The URL schemes for XMPP over TCP with their default ports: with STARTTLS, and with TLS from the start."""
 SCHEMES = tuple(PORTS)
 
-STANZA_BYTES_MAX = 2**20
-"""The maximum size of a received stanza. Prosody and ejabberd accept at most 256 KiB from a client, and an archive wraps such
-a message in another one."""
 NAMES_MAX = 5000
 """The maximum number of different element, attribute and namespace names in one stream. The XML parser keeps each of them until the
 stream ends. A session with prosody or ejabberd has fewer than 200."""
+NAME_CHARS_MAX = 2**20
+"""The maximum length of all these names together."""
+REPARSED_BYTES_MAX = 64 * STANZA_BYTES_MAX
+"""The most bytes of one stanza that are parsed again. The parser reads an unfinished tag from its start whenever a part of it arrives,
+so a huge tag in tiny parts would cost quadratic time."""
 WRITE_S = 1.0
 """A stanza is written when the socket has room, so writing it takes no time. Longer than this means that the connection is
 broken."""
@@ -255,7 +266,9 @@ class TcpConnection:
         self.post(ASK)
 
     async def ended(self) -> ConnectionClosedError:
-        """Return the error that stands for the end of the connection."""
+        """Return the error that stands for the end of the connection. If a bug has ended it, that is raised."""
+        if self._link is not None:
+            raise_if_bug(self._link)
         return ConnectionClosedError(None, None)
 
     async def send(self, message: str) -> None:
@@ -341,6 +354,12 @@ class _Document:
         self._size = 0
         """Bytes received since the last complete element."""
         self._names: set[str] = set()
+        self._name_chars = 0
+        self._fed_bytes = 0
+        self._unfinished = b""
+        """The last bytes that were fed and not consumed, such as the beginning of a tag."""
+        self._reparsed_bytes = 0
+        """The sum of the lengths of `_unfinished` since the last complete element."""
 
     def feed(self, data: bytes) -> list[Element]:
         """Parse the next part of the received XML, and return the elements that are complete now.
@@ -349,15 +368,33 @@ class _Document:
         """
         self._complete = []
         self._size += len(data)
-        self._parser.feed(data)
+        self._reparsed_bytes += len(self._unfinished)
+        self._parse(data)
         if self._complete:
-            self._size = 0
-        if self._size > STANZA_BYTES_MAX or len(self._names) > NAMES_MAX:
+            self._size = self._reparsed_bytes = 0
+        if self._size > STANZA_BYTES_MAX or self._reparsed_bytes > REPARSED_BYTES_MAX:
             raise ValueError("too large")
         return self._complete
 
+    def _parse(self, data: bytes) -> None:
+        unparsed = self._unfinished + data
+        require_short_namespaces(unparsed)
+        self._parser.feed(data)
+        self._fed_bytes += len(data)
+        # Outside its callbacks, expat's position is the end of what it has consumed.
+        unfinished_bytes = self._fed_bytes - max(self._parser.parser.CurrentByteIndex, 0)
+        self._unfinished = unparsed[len(unparsed) - unfinished_bytes :]
+
+    def _count_names(self, *names: str) -> None:
+        for name in names:
+            if name not in self._names:
+                self._names.add(name)
+                self._name_chars += len(name)
+        if len(self._names) > NAMES_MAX or self._name_chars > NAME_CHARS_MAX:
+            raise ValueError("too many names")
+
     def start(self, tag: str, attributes: Mapping[str, str]) -> None:
-        self._names.update((tag, *attributes))
+        self._count_names(tag, *attributes)
         self._depth += 1
         if self._depth > 1:
             self._builder.start(tag, dict(attributes))
@@ -366,7 +403,7 @@ class _Document:
             self._complete.append(Element(f"{{{FRAMING}}}open" if is_stream else tag, dict(attributes)))
 
     def start_ns(self, prefix: str, uri: str) -> None:
-        self._names.add(f"{prefix} {uri}")
+        self._count_names(f"{prefix} {uri}")
 
     def data(self, text: str) -> None:
         self._builder.data(text)  # the builder ignores text between two stanzas

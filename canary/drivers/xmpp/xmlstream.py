@@ -2,7 +2,7 @@
 
 Implements the core of XMPP (RFC 6120), registration (XEP-0077) and stream management (XEP-0198). It does not know
 the format of heartbeats. The stream goes over a websocket (RFC 7395), whose messages are one XML element each, or over a
-`canary.drivers.xmpp.tcp.TcpConnection`, which looks the same. A message that is not XML, or that declares entities, ends the
+`canary.drivers.xmpp.tcp.TcpConnection`, which looks the same. A message that is not XML, declares entities or exceeds a limit ends the
 stream. An element of an unexpected kind is ignored.
 """
 
@@ -52,8 +52,18 @@ RESUME_S = 15
 The canary is back within 2 s or not at all. Messages to a session that is not resumed are held back for this time.
 """
 
+STANZA_BYTES_MAX = 2**20
+"""The maximum size of a received stanza. Prosody and ejabberd accept at most 256 KiB from a client, and an archive wraps such
+a message in another one."""
+NAMESPACE_BYTES_MAX = 500
+"""The maximum length of a namespace. The XML parser copies it for each element and attribute, so a long one costs quadratic time."""
+_LONG_NAMESPACE = re.compile(
+    rb"""xmlns(?<=\sxmlns)(?::[^\s=]*+)?\s*+=\s*+(?:"[^"<]{%d}|'[^'<]{%d})"""
+    % (NAMESPACE_BYTES_MAX + 1, NAMESPACE_BYTES_MAX + 1)
+)
+
 JUNK = (SyntaxError, LookupError, ValueError)
-"""The exceptions that parsing raises: for text that is not XML, for an unknown encoding, and for forbidden declarations."""
+"""The exceptions that parsing raises: for text that is not XML, for an unknown encoding, for forbidden declarations, and beyond a limit."""
 
 UNAVAILABLE = (
     '<error type="cancel"><service-unavailable xmlns="urn:ietf:params:xml:ns:xmpp-stanzas"/></error>'
@@ -68,8 +78,20 @@ SessionEnded."""
 T = TypeVar("T")
 
 
+class XmlTooLarge(ValueError):
+    """Raised for XML beyond a limit. Its text names what was received, such as `a stanza of more than 1 MiB`."""
+
+
 class NoAccount(Exception):
     """Raised when the server rejects a login: the account does not exist or has another password. It does not say which."""
+
+
+class LoginFailure(AttachError):
+    """Raised when the server ends a login with a SASL failure or a stream error. `condition` is its name, such as `policy-violation`."""
+
+    def __init__(self, reason: str, condition: str) -> None:
+        super().__init__(reason)
+        self.condition = condition
 
 
 class StanzaError(Exception):
@@ -220,7 +242,7 @@ class XmppLogin:
             return answer
         if condition(answer) == "not-authorized":
             raise NoAccount
-        raise AttachError(f"{self._url} refused the canary: {explained(answer)}")
+        raise LoginFailure(f"{self._url} refused the canary: {explained(answer)}", condition(answer))
 
     async def bind(self, resumable: bool = True) -> "XmlStream":
         """Start a new XMPP session of this account, and return it as an `XmlStream`.
@@ -277,7 +299,7 @@ class XmppLogin:
         if answer.tag == f"{{{STREAMS}}}error":
             if condition(answer) == "host-unknown":
                 raise Unauthorized(f"{self._url} does not serve {self._domain}", "check `domain`")
-            raise AttachError(f"{self._url} refused the canary: {explained(answer)}")
+            raise LoginFailure(f"{self._url} refused the canary: {explained(answer)}", condition(answer))
         return answer
 
     def _not_xmpp(self) -> WrongProtocol:
@@ -435,6 +457,8 @@ class XmlStream(LiveSession):
     def _handle(self, message: bytes | Element, arrival: Arrival) -> None:
         try:
             frame = _parsed(message)
+        except XmlTooLarge as excess:
+            raise SessionEnded(f"the chat sent {excess}", violation=True) from None
         except JUNK:
             raise SessionEnded("the chat sent data that is not XML", violation=True) from None
         self._taken += frame.tag in STANZAS
@@ -487,7 +511,20 @@ class XmlStream(LiveSession):
 
 
 def _parsed(data: bytes | Element) -> Element:
-    return data if isinstance(data, Element) else fromstring(data, forbid_dtd=True)
+    if isinstance(data, Element):
+        return data
+    if len(data) > STANZA_BYTES_MAX:
+        raise XmlTooLarge(f"a stanza of more than {STANZA_BYTES_MAX >> 20} MiB")
+    require_short_namespaces(data)
+    return fromstring(data, forbid_dtd=True)
+
+
+def require_short_namespaces(data: bytes) -> None:
+    """Raise ValueError if XML declares a namespace beyond the limit. Call it before the parser, which expands a whole tag at once."""
+    if b"\0" in data:  # the parser would read UTF-16, which XMPP forbids and the pattern does not match
+        raise ValueError("not UTF-8")
+    if len(data) > NAMESPACE_BYTES_MAX and _LONG_NAMESPACE.search(data):
+        raise XmlTooLarge(f"a namespace of more than {NAMESPACE_BYTES_MAX} bytes")
 
 
 def acknowledgement(taken: int) -> str:
