@@ -12,7 +12,7 @@ from canary.drivers.custom.templates import placeholders
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class DescribedStep:
     """A frame or an HTTP request, and what its answer must contain. Strings may have placeholders."""
 
     name: str
@@ -43,7 +43,7 @@ class Connect:
     """Empty: the node's own address."""
     subprotocol: str
     auth: Any
-    hello: tuple[Step, ...]
+    hello: tuple[DescribedStep, ...]
     """The application's own exchanges after the greeting of the framing."""
     take: Mapping[str, str]
 
@@ -54,8 +54,8 @@ class Connect:
 
 
 @dataclass(frozen=True, slots=True)
-class History:
-    step: Step
+class DescribedHistory:
+    step: DescribedStep
     list: str
     """The dotted path of the messages in the answer."""
     limit: int | None
@@ -63,14 +63,14 @@ class History:
 
 
 @dataclass(frozen=True, slots=True)
-class Event:
+class DescribedEvent:
     """A further function of the chat: what a client sends, and what the other clients must get."""
 
-    step: Step
+    step: DescribedStep
     """It has neither a frame nor a method if connecting causes the event."""
     arrives: Any
     """The pattern of the message that the other clients get, with the placeholders of the step."""
-    stop: Step | None = None
+    stop: DescribedStep | None = None
     """Undoes the step, so that the next one is a change."""
 
 
@@ -95,14 +95,14 @@ class Description:
     """Existing rooms. Empty: the names follow from the shard's channels."""
     text_max: int | None
     verbatim: bool
-    register: tuple[Step, ...]
-    login: tuple[Step, ...]
+    register: tuple[DescribedStep, ...]
+    login: tuple[DescribedStep, ...]
     jwt: Mapping[str, Any] | None
     connect: Connect
-    subscribe: tuple[Step, ...]
+    subscribe: tuple[DescribedStep, ...]
     confirm: str
     """`reply`, `open` or `probe`."""
-    send: Step
+    send: DescribedStep
     ack: str
     """`reply`, `status` or `echo`."""
     stores: bool
@@ -112,8 +112,8 @@ class Description:
     receive: Any
     """The pattern of the messages that deliver a heartbeat. None: all."""
     ping: Ping
-    history: History | None
-    events: Mapping[str, Event]
+    history: DescribedHistory | None
+    events: Mapping[str, DescribedEvent]
     """By the name of the function."""
     private: frozenset[str]
     """What no message may show: see `messages.masked`."""
@@ -121,3 +121,8 @@ class Description:
     def room_of(self, channel: str, number: int = 0) -> str | int:
         """Return the room for a channel. `number` is its position among the shard's channels, which take the existing rooms in turn."""
         return self.rooms[number % len(self.rooms)] if self.rooms else channel.replace(":", "-")
+
+
+Step = DescribedStep  # old name
+History = DescribedHistory  # old name
+Event = DescribedEvent  # old name

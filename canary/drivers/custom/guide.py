@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import Any, NamedTuple
+from functools import cache
 from urllib.parse import urlencode, urlsplit
 
 import trio
@@ -14,6 +14,7 @@ from canary.drivers.calls import JUNK
 from canary.drivers.custom.accounts import CHAT
 from canary.drivers.custom.framings import PRESETS
 from canary.drivers.custom.framings.framing import Framing, Meaning
+from canary.drivers.custom.framings.names import Name, with_names
 from canary.drivers.network import Network
 from canary.drivers.websocket import open_websocket
 
@@ -34,16 +35,18 @@ async def recognise(url: str, network: Network) -> dict[str, str]:
 
 async def _greets(framing: Framing, url: str, network: Network) -> bool:
     # An accepted subprotocol proves nothing, because some servers accept any.
-    path, address = f"{framing.path}?{urlencode(framing.query)}".removesuffix("?"), urlsplit(url)
+    path = f"{framing.path}?{urlencode(framing.query)}".removesuffix("?")
+    address = urlsplit(url)
     offered = [framing.subprotocol] if framing.subprotocol else []
     origin = {"Origin": f"{address.scheme}://{address.netloc}"}
-    first = next((request.frame for request in framing.greeting(None)), framing.ping())
+    greeting = framing.greeting(None)
+    first_frame = greeting[0].frame if greeting else framing.ping()
     try:
         async with open_websocket(
             network, url, path, CHAT, lambda status, _: AttachError(f"HTTP {status}"), offered, origin
         ) as websocket:
-            if first is not None:
-                websocket.post(first)
+            if first_frame is not None:
+                websocket.post(first_frame)
             with trio.move_on_after(GREETING_S), suppress(ConnectionClosed, *JUNK):
                 message, _ = await websocket.receive()
                 return any(
@@ -54,55 +57,6 @@ async def _greets(framing: Framing, url: str, network: Network) -> bool:
     except AttachError:
         pass
     return False
-
-
-class Name(NamedTuple):
-    """A key or value in a frame that the application has chosen."""
-
-    usual: str
-    question: str
-
-
-JOIN, SEND = "Name of what a client sends to join a room", "Name of what a client sends to post a message"
-ROOM, TEXT = Name("room", "Field that has the room"), Name("text", "Field that has the text")
-PLACE = "of a room, with {room} for its name"
-DESTINATION = Name("/topic/{room}", f"Destination {PLACE}")
-SUBSCRIPTION = Name("subscription($r: ID!) { messages(room: $r) { text } }", "Subscription to the room $r")
-MUTATION = Name(
-    "mutation($r: ID!, $t: String!) { post(room: $r, text: $t) { id } }",
-    "Mutation that posts $t to the room $r",
-)
-KIND = Name("type", "Field that has the kind of a frame")
-
-FRAMES: Mapping[str, tuple[Any, Any]] = {
-    "json": (
-        {KIND: Name("join", JOIN), ROOM: "{room}"},
-        {KIND: Name("message", SEND), ROOM: "{room}", TEXT: "{text}"},
-    ),
-    "socket.io": ([Name("join", JOIN), "{room}"], [Name("message", SEND), {ROOM: "{room}", TEXT: "{text}"}]),
-    "actioncable": (
-        {"channel": Name("ChatChannel", "Class of the channel"), ROOM: "{room}"},
-        {"action": Name("speak", SEND), TEXT: "{text}"},
-    ),
-    "graphql-ws": (
-        {"query": SUBSCRIPTION, "variables": {"r": "{room}"}},
-        {"query": MUTATION, "variables": {"r": "{room}", "t": "{text}"}},
-    ),
-    "stomp": (
-        {"destination": DESTINATION},
-        {"destination": Name(DESTINATION.usual, "Destination of a new message"), "body": {TEXT: "{text}"}},
-    ),
-    "signalr": ([Name("Join", JOIN), "{room}"], [Name("Send", SEND), "{room}", "{text}"]),
-    "phoenix": (
-        {"topic": Name("room:{room}", f"Topic {PLACE}"), "payload": {}},
-        {"event": Name("new_msg", SEND), "payload": {Name("body", TEXT.question): "{text}"}},
-    ),
-    "pusher": (
-        {"channel": Name("private-{room}", f"Channel {PLACE}")},
-        {"event": Name("client-message", SEND), "data": {TEXT: "{text}"}},
-    ),
-}
-"""Preset -> the frames of `subscribe` and `send`."""
 
 
 def describe(settings: Mapping[str, str], ask: Ask) -> Draft:
@@ -119,11 +73,8 @@ def describe(settings: Mapping[str, str], ask: Ask) -> Draft:
         ),
     ]
     for name, meaning in framing.needs.items():
-        keys.append(
-            DraftKey(
-                f"values.{name}", ask(meaning.capitalize(), name.upper(), ()), f"{meaning.capitalize()}."
-            )
-        )
+        question = meaning.capitalize()
+        keys.append(DraftKey(f"values.{name}", ask(question, name.upper(), ()), f"{question}."))
     path = ask("Path of the websocket", framing.path or "/ws", ())
     keys.append(DraftKey("connect.path", path, "The path of the websocket at each address."))
     login = list(_login(framing, ask))
@@ -138,9 +89,9 @@ def describe(settings: Mapping[str, str], ask: Ask) -> Draft:
 
 
 def _login(framing: type[Framing], ask: Ask) -> Iterator[DraftKey]:
-    if framing.name == "stomp":
+    if framing.usual_auth:
         is_used = _agrees(ask, "Does the broker need a user and a password?", False)
-        yield DraftKey("connect.auth", {"login": "{user}", "passcode": "{secret}"}, "The login.", is_used)
+        yield DraftKey("connect.auth", dict(framing.usual_auth), "The login.", is_used)
         return
     path = ask(f"Path to which a client posts its password, or {NONE}", NONE, ())
     is_used = path != NONE
@@ -160,30 +111,23 @@ def _login(framing: type[Framing], ask: Ask) -> Iterator[DraftKey]:
     if token != NONE:
         yield DraftKey("login.take", {"token": token}, "The dotted path of {token} in the answer.", is_used)
         passed = {name("Name under which the websocket gets the token", "token"): "{token}"}
-        yield DraftKey(
-            f"connect.{'auth' if framing.has_auth else 'query'}", passed, "Passes the token.", is_used
-        )
+        key = "connect.auth" if framing.has_auth else "connect.query"
+        yield DraftKey(key, passed, "Passes the token.", is_used)
 
 
 def _steps(framing: type[Framing], ask: Ask, is_room_in_path: bool) -> Iterator[DraftKey]:
-    subscribe, send = FRAMES[framing.name]
-    answers: dict[Name, str] = {}
-
-    def named(part: Any) -> Any:
-        if isinstance(part, Name):
-            if part not in answers:
-                answers[part] = ask(part.question, part.usual, ())
-            return answers[part]
-        if isinstance(part, dict):
-            return {named(key): named(value) for key, value in part.items()}
-        return [named(one) for one in part] if isinstance(part, list) else part
+    @cache  # a name in both frames is asked for once
+    def choose(name: Name) -> str:
+        return ask(name.question, name.usual, ())
 
     if framing.needs_subscription or not is_room_in_path:
-        yield DraftKey("subscribe.frame", named(subscribe), "What a client sends to join a room.")
+        subscribe = with_names(framing.usual_frames["subscribe"], choose)
+        yield DraftKey("subscribe.frame", subscribe, "What a client sends to join a room.")
         if framing.confirms and not framing.needs_subscription:
             is_used = not _agrees(ask, "Does the chat answer that?", True)
             yield DraftKey("subscribe.confirm", "probe", "If the chat does not answer it.", is_used)
-    yield DraftKey("send.frame", named(send), "What a client sends to post a message.")
+    send = with_names(framing.usual_frames["send"], choose)
+    yield DraftKey("send.frame", send, "What a client sends to post a message.")
     if framing.acknowledges:
         is_used = not _agrees(ask, "Does the chat acknowledge a message?", True)
         yield DraftKey("send.ack", "echo", "If the chat does not acknowledge a message.", is_used)
@@ -195,17 +139,14 @@ def _steps(framing: type[Framing], ask: Ask, is_room_in_path: bool) -> Iterator[
 def _history(ask: Ask, has_token: bool, has_login: bool) -> Iterator[DraftKey]:
     path = ask(f"Path that lists the newest messages of {{room}}, or {NONE}", NONE, ())
     is_used = path != NONE
-    means = (
+    if is_used:
+        field = ask("Field of the answer that has the messages, or . for all of it", "messages", ())
+    else:
+        path, field = "/api/rooms/{room}/messages?limit={limit}", "messages"
+    meaning = (
         "Lists the newest messages of a room. Without it, canary cannot judge whether a message is stored."
     )
-    yield DraftKey(
-        "history.get", path if is_used else "/api/rooms/{room}/messages?limit={limit}", means, is_used
-    )
-    field = (
-        ask("Field of the answer that has the messages, or . for all of it", "messages", ())
-        if is_used
-        else "messages"
-    )
+    yield DraftKey("history.get", path, meaning, is_used)
     yield DraftKey("history.list", field, "The dotted path of the messages in the answer.", is_used)
     if has_token:
         yield DraftKey(

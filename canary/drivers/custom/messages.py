@@ -2,55 +2,86 @@
 
 import logging
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from functools import lru_cache
 from html import escape
 from typing import Any
 
-from canary.drivers.custom.description import Step
+from canary.drivers.custom.description import DescribedStep
 from canary.drivers.custom.framings.framing import to_json
 from canary.drivers.custom.templates import PLACEHOLDER, Values
-from canary.drivers.text import clean_text
+from canary.drivers.text import READ_CHARS_MAX, clean_text
 
-FRAMES = logging.getLogger("canary.frames")
+FRAME_LOG = logging.getLogger("canary.frames")
 """Gets each frame, request and answer at the level DEBUG, as one line."""
+FRAMES = FRAME_LOG  # old name
 
 MASK = "***"
 MASKED_CHARS_MIN = 4
 """A shorter taken value, such as the number of a user, is no secret, and masking it would hide parts of other words."""
+MASKED_CHARS_MAX = 4096
+"""A longer secret is found by its beginning, and the rest of the text is masked with it. The chat decides how long a token is."""
 
 LIKE_A_TOKEN = re.compile(r"[A-Za-z0-9_+=-]{20,}")
 """An answer may have a token that no step has taken, for example because `take` is wrong."""
 
-FIELD = "."
+FIELD_PREFIX = "."
 """Begins an entry of `private` that names a field of answers. An answer is quoted before a step has taken its value."""
 
 PART_CHARS_MAX, LINE_CHARS_MAX = 150, 2000
 """The longest quotation of a frame in an error, and in the log of frames."""
 
+_SHORT_ESCAPES = {":": r"\\c", " ": r"\+", "\n": r"\\{1,2}n", "\r": r"\\{1,2}r", "\t": r"\\{1,2}t"}
+"""Patterns for the characters that STOMP, a form or JSON write with a short escape."""
+
 
 def masked(text: str, values: Values, private: Collection[str]) -> str:
-    """Replace the values of the placeholders and fields in `private`, also where they are escaped, and words that look like tokens."""
-    secrets = [str(values[name]) for name in private if name in values]
-    secrets = [one for one in secrets if len(one) >= MASKED_CHARS_MIN or one == values.get("secret")]
-    for secret in sorted(filter(None, secrets), key=len, reverse=True):
-        text = re.sub("".join(map(_spellings, secret)), MASK, text)
+    """Replace the values of the placeholders and fields in `private`, also where they are escaped, and words that look like tokens.
+
+    Only the first `READ_CHARS_MAX` characters are returned.
+    """
+    text = text[:READ_CHARS_MAX]
+    # The longest first, because one secret may contain another.
+    for secret in sorted(_secrets(values, private), key=len, reverse=True):
+        searched = secret[:MASKED_CHARS_MAX]
+        if len(searched) > len(text):  # to compile the pattern of a long token takes a tenth of a second
+            continue
+        pattern = "".join(map(_spellings, searched))
+        if len(secret) > MASKED_CHARS_MAX:
+            pattern += "(?s:.*)"
+        text = re.sub(pattern, MASK, text)
     for name in private:
-        if name.startswith(FIELD):
-            value = rf'(?:[^"\\]|\\[^"]){{{MASKED_CHARS_MIN},}}'
-            text = re.sub(rf'("{re.escape(name[1:])}\\*" ?: ?\\*"){value}', rf"\1{MASK}", text)
+        if name.startswith(FIELD_PREFIX):
+            text = _with_masked_field(text, name.removeprefix(FIELD_PREFIX))
     return LIKE_A_TOKEN.sub(lambda word: MASK if _is_random(word[0]) else word[0], text)
+
+
+def _secrets(values: Values, private: Collection[str]) -> Iterator[str]:
+    for name in private:
+        value = str(values.get(name, ""))
+        is_configured_secret = value == values.get("secret")
+        if value and (len(value) >= MASKED_CHARS_MIN or is_configured_secret):
+            yield value
+
+
+def _with_masked_field(text: str, field: str) -> str:
+    """Mask the text of a JSON field. Its quotes have backslashes if the JSON is inside a string."""
+    key = rf'"{re.escape(field)}\\*" ?: ?\\*"'
+    value = rf'(?:[^"\\]|\\[^"]){{{MASKED_CHARS_MIN},}}'
+    return re.sub(f"({key}){value}", rf"\1{MASK}", text)
 
 
 @lru_cache(maxsize=512)
 def _spellings(letter: str) -> str:
     """Return a pattern for a character as it is, and as JSON (also inside JSON), a URL, HTML and STOMP escape it."""
-    units, data = letter.encode("utf-16-be", "replace").hex(), letter.encode(errors="replace")
-    coded = "".join(rf"\\{{1,2}}u{units[at : at + 4]}" for at in range(0, len(units), 4))
-    percent = "".join(f"%{byte:02x}" for byte in data)
-    short = {":": r"\\c", " ": r"\+", "\n": r"\\{1,2}n", "\r": r"\\{1,2}r", "\t": r"\\{1,2}t"}
-    plain = rf"\\{{0,3}}{re.escape(letter)}" if letter in '"/\\' else re.escape(letter)
-    forms = [f"(?i:{coded}|{percent})", re.escape(escape(letter)), plain, short.get(letter, plain)]
+    utf16_hex = letter.encode("utf-16-be", "replace").hex()
+    in_json = "".join(rf"\\{{1,2}}u{utf16_hex[at : at + 4]}" for at in range(0, len(utf16_hex), 4))
+    in_url = "".join(f"%{byte:02x}" for byte in letter.encode(errors="replace"))
+    in_html = re.escape(escape(letter))
+    plain = re.escape(letter)
+    if letter in '"/\\':  # JSON puts one backslash before these, and JSON inside JSON three
+        plain = rf"\\{{0,3}}{plain}"
+    forms = [f"(?i:{in_json}|{in_url})", in_html, plain, _SHORT_ESCAPES.get(letter, plain)]
     return f"(?:{'|'.join(dict.fromkeys(forms))})"
 
 
@@ -61,12 +92,16 @@ def _is_random(word: str) -> bool:
 
 def log(who: str, direction: str, text: str | bytes, values: Values, private: Collection[str]) -> None:
     """Log what a canary sends (`>`) or receives (`<`)."""
-    if FRAMES.isEnabledFor(logging.DEBUG):
-        FRAMES.debug("%s %s %s", who, direction, _quoted(text, values, private, LINE_CHARS_MAX))
+    if FRAME_LOG.isEnabledFor(logging.DEBUG):
+        FRAME_LOG.debug("%s %s %s", who, direction, _quoted(text, values, private, LINE_CHARS_MAX))
 
 
 def failure_text(
-    step: Step, problem: str, received: Sequence[str | bytes], values: Values, private: Collection[str]
+    step: DescribedStep,
+    problem: str,
+    received: Sequence[str | bytes],
+    values: Values,
+    private: Collection[str],
 ) -> str:
     """Return one line with the name of a failed step, what it sent, what it expected, and the last things received."""
     parts = [f"step `{step.name}` {masked(problem, values, private)}"]
@@ -77,21 +112,19 @@ def failure_text(
         parts.append(f"sent {_template_text(step.frame, values, private)}")
     if step.expect is not None:
         parts.append(f"expected {_template_text(step.expect, values, private)}")
-    quotes = [_quoted(one, values, private, PART_CHARS_MAX) for one in received]
+    quotes = [_quoted(frame, values, private, PART_CHARS_MAX) for frame in received]
     return "; ".join([*parts, f"received {' then '.join(quotes) or 'nothing'}"])
 
 
 def _template_text(template: Any, values: Values, private: Collection[str]) -> str:
-    # What differs between two heartbeats stays a placeholder, so that equal failures have equal texts.
-    def shown(found: re.Match[str]) -> str:
-        name = found[1]
-        return (
-            MASK
-            if name in private
-            else found[0]
-            if name in ("text", "uuid", "ref")
-            else str(values.get(name, found[0]))
-        )
+    def shown(placeholder: re.Match[str]) -> str:
+        name = placeholder[1]
+        if name in private:
+            return MASK
+        # What differs between two heartbeats stays a placeholder, so that equal failures have equal texts.
+        if name in ("text", "uuid", "ref") or name not in values:
+            return placeholder[0]
+        return str(values[name])
 
     text = template if isinstance(template, str) else to_json(template)
     return _quoted(PLACEHOLDER.sub(shown, text), values, private, 2 * PART_CHARS_MAX)

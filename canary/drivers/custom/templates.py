@@ -24,8 +24,10 @@ def strings(template: Any) -> Iterator[str]:
     """Yield all strings of a value, without the keys of tables."""
     if isinstance(template, str):
         yield template
-    elif isinstance(template, dict | list):
-        for part in template.values() if isinstance(template, dict) else template:
+    elif isinstance(template, dict):
+        yield from strings(list(template.values()))
+    elif isinstance(template, list):
+        for part in template:
             yield from strings(part)
 
 
@@ -42,12 +44,12 @@ def fill(template: Any, values: Values) -> Any:
 
 
 def fill_text(template: str, values: Values) -> str:
-    return PLACEHOLDER.sub(lambda found: str(values[found[1]]), template)
+    return PLACEHOLDER.sub(lambda placeholder: str(values[placeholder[1]]), template)
 
 
 def fill_url(template: str, values: Values) -> str:
     """Replace the placeholders in a path or URL by their percent-encoded values."""
-    return PLACEHOLDER.sub(lambda found: quote(str(values[found[1]]), safe=""), template)
+    return PLACEHOLDER.sub(lambda placeholder: quote(str(values[placeholder[1]]), safe=""), template)
 
 
 def matches(pattern: Any, document: Any, values: Values | None = None) -> bool:
@@ -64,9 +66,10 @@ def matches(pattern: Any, document: Any, values: Values | None = None) -> bool:
         is_long_enough = isinstance(document, list) and len(document) >= len(pattern)
         return is_long_enough and all(matches(part, document[at], values) for at, part in enumerate(pattern))
     if isinstance(pattern, str) and PLACEHOLDER.search(pattern):
-        return values is None or (
-            isinstance(document, str | int) and fill_text(pattern, values) == str(document)
-        )
+        if values is None:
+            return True
+        return isinstance(document, str | int) and fill_text(pattern, values) == str(document)
+    # In Python, True equals 1.
     return bool(pattern == document) and isinstance(pattern, bool) == isinstance(document, bool)
 
 

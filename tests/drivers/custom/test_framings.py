@@ -1,6 +1,7 @@
 """Seeded property tests of the readers of all framings."""
 
 import json
+import tomllib
 from contextlib import suppress
 from itertools import pairwise
 from random import Random
@@ -8,8 +9,11 @@ from random import Random
 import pytest
 
 from canary.drivers.custom.framings import PRESETS
-from canary.drivers.custom.framings.framing import Meaning, Part
+from canary.drivers.custom.framings.framing import IncomingPart, Meaning
+from canary.drivers.custom.framings.names import usual_toml
+from canary.drivers.custom.framings.socketio import SocketIo
 from canary.drivers.custom.framings.stomp import Stomp
+from canary.drivers.net.frames import Binary
 
 RECORDED = {
     "json": [b'{"message": "HB"}', b"HB"],
@@ -99,7 +103,7 @@ def test_any_bytes_give_parts_or_a_known_error(preset):
         try:
             for frame in chance.choices(RECORDED[preset], k=2):
                 for part in framing.read(damaged(frame, chance)):
-                    assert isinstance(part, Part)
+                    assert isinstance(part, IncomingPart)
                     assert isinstance(part.key, str)
                     assert isinstance(part.content, str) or part.meaning not in (Meaning.END, Meaning.PING)
         except (ValueError, RecursionError):
@@ -115,3 +119,50 @@ def test_stomp_frames_may_be_split_anywhere():
     for cuts in [*([at] for at in inside), inside, *(sorted(chance.sample(inside, 9)) for _ in range(100))]:
         framing, pieces = Stomp({}), [data[start:end] for start, end in pairwise([0, *cuts, len(data)])]
         assert [part for piece in pieces for part in framing.read(piece)] == whole, cuts
+
+
+@pytest.mark.parametrize("preset", PRESETS)
+@pytest.mark.parametrize("step", ["subscribe", "send"])
+def test_the_example_in_an_error_is_a_valid_frame(preset, step):
+    example = usual_toml(PRESETS[preset].usual_frames[step])
+    assert PRESETS[preset].accepts(step, tomllib.loads(f"frame = {example}")["frame"])
+
+
+@pytest.mark.parametrize(
+    ("offered", "sent"), [("3000,0", "5000,0"), ("0,100", "0,100"), ("9000,1", "9000,1")]
+)
+def test_stomp_promises_only_the_signs_of_life_that_it_sends(offered, sent):
+    framing = Stomp({})
+    (connect,) = framing.greeting({"heart-beat": offered})
+    assert f"\nheart-beat:{sent}\n" in connect.frame
+    assert framing.ping() is None
+    list(framing.read(RECORDED["stomp"][0]))
+    assert framing.ping() == "\n"
+
+
+@pytest.mark.parametrize(
+    ("namespace", "packet", "answers"),
+    [
+        ("/", b'427["message"]', ["437[]"]),
+        ("/chat", b'451-/chat,0["message"]', ["43/chat,0[]"]),
+        ("/", b'42["message"]', []),
+        ("/", b"437[]", []),
+    ],
+)
+def test_socketio_acknowledges_an_event_with_a_number(namespace, packet, answers):
+    parts = SocketIo({"namespace": namespace}).read(packet)
+    assert [part.content for part in parts if part.meaning is Meaning.PING] == answers
+
+
+def test_a_socketio_packet_with_attachments_must_be_read_by_each_session():
+    framing = SocketIo({})
+    assert list(framing.read(b'451-["message"]')) == [IncomingPart(Meaning.EVENT, ["message"])]
+    assert framing.spans_messages
+    assert list(framing.read(Binary(b"\x89PNG"))) == []
+    list(framing.read(b'42["message"]'))
+    assert not framing.spans_messages
+
+
+@pytest.mark.parametrize(("written", "requested"), [("/rt", "/rt/"), ("/rt/", "/rt/"), ("/rt?", "/rt?")])
+def test_socketio_ends_its_path_with_a_slash(written, requested):
+    assert SocketIo.whole_path(written) == requested

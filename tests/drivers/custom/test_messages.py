@@ -10,7 +10,7 @@ import pytest
 
 from canary.drivers import AttachError
 from canary.drivers.custom import open_driver
-from canary.drivers.custom.description import Step
+from canary.drivers.custom.description import DescribedStep
 from canary.drivers.custom.messages import failure_text, masked
 from tests.drivers.custom.chats import ONE, described
 
@@ -38,7 +38,7 @@ def test_a_word_like_a_token_is_masked_and_a_name_is_not():
 
 
 def test_a_failure_has_the_step_what_was_sent_and_expected_and_the_last_frames():
-    step = Step("subscribe", frame=["join", "{room}", "{token}"], expect={"ok": True})
+    step = DescribedStep("subscribe", frame=["join", "{room}", "{token}"], expect={"ok": True})
     text = failure_text(step, "failed", [b"one\x1b", "two"], {"room": "r", "token": "t"}, ["token"])
     assert text.startswith(
         'step `subscribe` failed; sent ["join","r","***"]; expected {"ok":true}; received one'
@@ -49,7 +49,9 @@ def test_a_failure_has_the_step_what_was_sent_and_expected_and_the_last_frames()
 
 def test_a_secret_is_masked_before_a_long_frame_is_cut():
     for length in range(130, 160):
-        text = failure_text(Step("send"), "", ["." * length + "QQQQQQQQ"], {"secret": "Q" * 8}, ["secret"])
+        text = failure_text(
+            DescribedStep("send"), "", ["." * length + "QQQQQQQQ"], {"secret": "Q" * 8}, ["secret"]
+        )
         assert "Q" not in text
 
 

@@ -13,4 +13,4 @@ PRESETS: dict[str, type[Framing]] = {
     framing.name: framing
     for framing in (Framing, SocketIo, ActionCable, GraphqlWs, Stomp, SignalR, Phoenix, Pusher)
 }
-"""By the value of `preset`."""
+"""By the value of `preset`. `canary init` tries to recognise them in this order."""

@@ -8,10 +8,15 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from canary.drivers.custom.framings.framing import HELLO, Framing, Meaning, Part, Request, to_json
-
-SILENCE_MAX_S = 12.0
-"""The server sends a ping every 3 s."""
+from canary.drivers.custom.framings.framing import (
+    HELLO,
+    Framing,
+    IncomingPart,
+    Meaning,
+    OutgoingFrame,
+    to_json,
+)
+from canary.drivers.custom.framings.names import ASK_SEND, ROOM, TEXT, Name
 
 
 class _Message(msgspec.Struct):
@@ -26,14 +31,14 @@ class ActionCable(Framing):
     path = "/cable"
     subprotocol = "actioncable-v1-json"
     needs_subscription = confirms = True
-    examples: ClassVar[Mapping[str, str]] = {
-        "subscribe": '{ channel = "ChatChannel", room = "{room}" }',
-        "send": '{ action = "speak", text = "{text}" }',
+    silence_max_s = 12.0  # the server sends a ping every 3 s
+    usual_frames: ClassVar[Mapping[str, Any]] = {
+        "subscribe": {"channel": Name("ChatChannel", "Class of the channel"), ROOM: "{room}"},
+        "send": {"action": Name("speak", ASK_SEND), TEXT: "{text}"},
     }
 
     def __init__(self, values: dict[str, Any]) -> None:
         super().__init__(values)
-        self.silence_max_s = SILENCE_MAX_S
         self._identifiers: dict[str, str] = {}
         """By room. An identifier is JSON inside a string, and the key of the confirmation."""
         self._is_welcome = False
@@ -42,31 +47,30 @@ class ActionCable(Framing):
     def accepts(cls, step: str, frame: Any) -> bool:
         return isinstance(frame, dict) and (step == "send" or "channel" in frame)
 
-    def greeting(self, auth: Any) -> list[Request]:
-        return [Request(None, HELLO)]
+    def greeting(self, auth: Any) -> list[OutgoingFrame]:
+        return [OutgoingFrame(None, HELLO)]
 
-    def subscribe(self, frame: Any, room: str, number: int, wants_answer: bool) -> Request:
+    def subscribe(self, frame: Any, room: str, number: int, wants_answer: bool) -> OutgoingFrame:
         identifier = self._identifiers[room] = to_json(frame)
-        return Request(to_json({"command": "subscribe", "identifier": identifier}), identifier)
+        return OutgoingFrame(to_json({"command": "subscribe", "identifier": identifier}), identifier)
 
-    def send(self, frame: Any, room: str, number: int, wants_answer: bool) -> Request:
-        return Request(
-            to_json({"command": "message", "identifier": self._identifiers[room], "data": to_json(frame)})
-        )
+    def send(self, frame: Any, room: str, number: int, wants_answer: bool) -> OutgoingFrame:
+        command = {"command": "message", "identifier": self._identifiers[room], "data": to_json(frame)}
+        return OutgoingFrame(to_json(command))
 
-    def read(self, message: bytes) -> Iterator[Part]:
-        said = msgspec.json.decode(message, type=_Message)
-        match said.type:
+    def read(self, message: bytes) -> Iterator[IncomingPart]:
+        received = msgspec.json.decode(message, type=_Message)
+        match received.type:
             case "welcome":
                 self._is_welcome = True
-                yield Part(Meaning.ANSWER, None, HELLO)
+                yield IncomingPart(Meaning.ANSWER, None, HELLO)
             case "confirm_subscription":
-                yield Part(Meaning.ANSWER, None, said.identifier or "")
+                yield IncomingPart(Meaning.ANSWER, None, received.identifier or "")
             case "reject_subscription":
-                yield Part(Meaning.REFUSAL, said.type, said.identifier or "")
-            case "disconnect" if said.reason == "unauthorized" and not self._is_welcome:
-                yield Part(Meaning.REFUSAL, said.reason, HELLO)
+                yield IncomingPart(Meaning.REFUSAL, received.type, received.identifier or "")
+            case "disconnect" if received.reason == "unauthorized" and not self._is_welcome:
+                yield IncomingPart(Meaning.REFUSAL, received.reason, HELLO)
             case "disconnect":
-                yield Part(Meaning.END, f"the server disconnected the client: {said.reason}")
+                yield IncomingPart(Meaning.END, f"the server disconnected the client: {received.reason}")
             case None:
-                yield Part(Meaning.EVENT, said.message)
+                yield IncomingPart(Meaning.EVENT, received.message)

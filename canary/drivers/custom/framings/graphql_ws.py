@@ -8,9 +8,21 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from canary.drivers.custom.framings.framing import LOGIN, Framing, Meaning, Part, Request, to_json
+from canary.drivers.custom.framings.framing import (
+    LOGIN,
+    Framing,
+    IncomingPart,
+    Meaning,
+    OutgoingFrame,
+    to_json,
+)
+from canary.drivers.custom.framings.names import Name
 
-SILENCE_MAX_S = 12.0
+SUBSCRIPTION = Name("subscription($r: ID!) { messages(room: $r) { text } }", "Subscription to the room $r")
+MUTATION = Name(
+    "mutation($r: ID!, $t: String!) { post(room: $r, text: $t) { id } }",
+    "Mutation that posts $t to the room $r",
+)
 
 
 class _Message(msgspec.Struct):
@@ -24,49 +36,57 @@ class GraphqlWs(Framing):
     path = "/graphql"
     subprotocol = "graphql-transport-ws"
     has_auth = needs_subscription = acknowledges = True
-    examples: ClassVar[Mapping[str, str]] = {
-        "subscribe": '{ query = "subscription($r: ID!) { messages(room: $r) { text } }", variables = { r = "{room}" } }',
-        "send": '{ query = "mutation($r: ID!, $t: String!) { post(room: $r, text: $t) { id } }", variables = { r = "{room}", t = "{text}" } }',
+    silence_max_s = 12.0
+    protocol_refusals: ClassVar[Mapping[int, str]] = {
+        1002: "the server may speak the older protocol of subscriptions-transport-ws, which this preset does not",
+        4406: "the server does not accept the subprotocol",
+    }
+    usual_frames: ClassVar[Mapping[str, Any]] = {
+        "subscribe": {"query": SUBSCRIPTION, "variables": {"r": "{room}"}},
+        "send": {"query": MUTATION, "variables": {"r": "{room}", "t": "{text}"}},
     }
 
     def __init__(self, values: dict[str, Any]) -> None:
         super().__init__(values)
-        self.silence_max_s = SILENCE_MAX_S
         self._subscriptions: set[str] = set()
 
     @classmethod
     def accepts(cls, step: str, frame: Any) -> bool:
         return isinstance(frame, dict) and isinstance(frame.get("query"), str)
 
-    def greeting(self, auth: Any) -> list[Request]:
-        return [Request(to_json({"type": "connection_init", "payload": auth or {}}), LOGIN)]
+    def greeting(self, auth: Any) -> list[OutgoingFrame]:
+        return [OutgoingFrame(to_json({"type": "connection_init", "payload": auth or {}}), LOGIN)]
 
-    def subscribe(self, frame: Any, room: str, number: int, wants_answer: bool) -> Request:
+    def subscribe(self, frame: Any, room: str, number: int, wants_answer: bool) -> OutgoingFrame:
         self._subscriptions.add(str(number))
-        return Request(self.send(frame, room, number, wants_answer).frame)
+        # The protocol starts every operation in the same way, and does not confirm a subscription.
+        return self.send(frame, room, number, wants_answer)._replace(key="")
 
-    def send(self, frame: Any, room: str, number: int, wants_answer: bool) -> Request:
-        return Request(to_json({"id": str(number), "type": "subscribe", "payload": frame}), str(number))
+    def send(self, frame: Any, room: str, number: int, wants_answer: bool) -> OutgoingFrame:
+        return OutgoingFrame(to_json({"id": str(number), "type": "subscribe", "payload": frame}), str(number))
 
     def ping(self) -> str:
         return '{"type":"ping"}'
 
-    def read(self, message: bytes) -> Iterator[Part]:
-        said = msgspec.json.decode(message, type=_Message)
-        is_subscription = said.id in self._subscriptions
-        match said.type:
+    def read(self, message: bytes) -> Iterator[IncomingPart]:
+        received = msgspec.json.decode(message, type=_Message)
+        is_subscription = received.id in self._subscriptions
+        match received.type:
             case "connection_ack":
-                yield Part(Meaning.ANSWER, said.payload, LOGIN)
+                yield IncomingPart(Meaning.ANSWER, received.payload, LOGIN)
             case "ping":
-                yield Part(Meaning.PING, '{"type":"pong"}')
+                yield IncomingPart(Meaning.PING, '{"type":"pong"}')
             case "next" if is_subscription:
-                yield Part(Meaning.EVENT, said.payload)
+                yield IncomingPart(Meaning.EVENT, received.payload)
             case "error" | "complete" if is_subscription:
-                yield Part(
-                    Meaning.END, f"the server ended the subscription: {to_json(said.payload or said.type)}"
+                yield IncomingPart(
+                    Meaning.END,
+                    f"the server ended the subscription: {to_json(received.payload or received.type)}",
                 )
             case "next":  # a resolver that fails may have stored the message
-                has_failed = not isinstance(said.payload, dict) or bool(said.payload.get("errors"))
-                yield Part(Meaning.FAILURE if has_failed else Meaning.ANSWER, said.payload, said.id)
+                has_failed = not isinstance(received.payload, dict) or bool(received.payload.get("errors"))
+                yield IncomingPart(
+                    Meaning.FAILURE if has_failed else Meaning.ANSWER, received.payload, received.id
+                )
             case "error":  # before the execution
-                yield Part(Meaning.REFUSAL, said.payload, said.id)
+                yield IncomingPart(Meaning.REFUSAL, received.payload, received.id)

@@ -8,15 +8,16 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from canary.drivers.custom.framings.framing import Framing, Meaning, Part, Request, to_json
-
-SILENCE_MAX_S = 12.0
+from canary.drivers.custom.framings.framing import Framing, IncomingPart, Meaning, OutgoingFrame, to_json
+from canary.drivers.custom.framings.names import ASK_SEND, TEXT, Name
 
 BINARY_KINDS = (b"\0", b"\1", b"\2")
 """The first byte of a push, reply or broadcast with a binary payload. Other users of a room may send those."""
 
 
 class _Message(msgspec.Struct):
+    """A message of the serializer 1.0.0."""
+
     topic: str
     event: str
     payload: Any = None
@@ -24,6 +25,7 @@ class _Message(msgspec.Struct):
 
 
 _Listed = tuple[str | int | None, str | int | None, str, str, Any]
+"""A message of the serializer 2.0.0: the ref of the join, its own ref, topic, event and payload."""
 
 
 class Phoenix(Framing):
@@ -31,14 +33,17 @@ class Phoenix(Framing):
     path = "/socket/websocket"
     query: ClassVar[Mapping[str, str]] = {"vsn": "2.0.0"}
     needs_subscription = confirms = acknowledges = True
-    examples: ClassVar[Mapping[str, str]] = {
-        "subscribe": '{ topic = "room:{room}", payload = {} }',
-        "send": '{ event = "new_msg", payload = { body = "{text}" } }',
+    silence_max_s = 12.0
+    usual_frames: ClassVar[Mapping[str, Any]] = {
+        "subscribe": {
+            "topic": Name("room:{room}", "Topic of a room, with {room} for its name"),
+            "payload": {},
+        },
+        "send": {"event": Name("new_msg", ASK_SEND), "payload": {Name("body", TEXT.question): "{text}"}},
     }
 
     def __init__(self, values: dict[str, Any]) -> None:
         super().__init__(values)
-        self.silence_max_s = SILENCE_MAX_S
         self._joins: dict[str, tuple[str, str]] = {}
         """Room -> its topic, and the number of the request that joined it."""
         self._pings = 0
@@ -48,15 +53,14 @@ class Phoenix(Framing):
         required = "topic" if step == "subscribe" else "event"
         return isinstance(frame, dict) and {required} <= frame.keys() <= {required, "payload"}
 
-    def subscribe(self, frame: Any, room: str, number: int, wants_answer: bool) -> Request:
+    def subscribe(self, frame: Any, room: str, number: int, wants_answer: bool) -> OutgoingFrame:
         self._joins[room] = str(frame["topic"]), str(number)
         return self.send({**frame, "event": "phx_join"}, room, number, wants_answer)
 
-    def send(self, frame: Any, room: str, number: int, wants_answer: bool) -> Request:
+    def send(self, frame: Any, room: str, number: int, wants_answer: bool) -> OutgoingFrame:
         topic, join = self._joins[room]
-        return Request(
-            self._wrap(join, str(number), topic, frame["event"], frame.get("payload", {})), str(number)
-        )
+        ref = str(number)
+        return OutgoingFrame(self._wrap(join, ref, topic, frame["event"], frame.get("payload", {})), ref)
 
     def ping(self) -> str:
         self._pings += 1
@@ -67,7 +71,7 @@ class Phoenix(Framing):
             return to_json({"topic": topic, "event": event, "payload": payload, "ref": ref, "join_ref": join})
         return to_json([join, ref, topic, event, payload])
 
-    def read(self, message: bytes) -> Iterator[Part]:
+    def read(self, message: bytes) -> Iterator[IncomingPart]:
         if message[:1] in BINARY_KINDS:
             return
         if message.startswith(b"["):
@@ -78,8 +82,8 @@ class Phoenix(Framing):
             if not isinstance(payload, dict):
                 raise ValueError("a reply has no status")
             meaning = Meaning.REFUSAL if payload.get("status") == "error" else Meaning.ANSWER
-            yield Part(meaning, payload.get("response"), str(ref))
+            yield IncomingPart(meaning, payload.get("response"), str(ref))
         elif event in ("phx_error", "phx_close"):  # the websocket stays open
-            yield Part(Meaning.END, f"the server ended the subscription to {topic} with {event}")
+            yield IncomingPart(Meaning.END, f"the server ended the subscription to {topic} with {event}")
         else:
-            yield Part(Meaning.EVENT, {"topic": topic, "event": event, "payload": payload})
+            yield IncomingPart(Meaning.EVENT, {"topic": topic, "event": event, "payload": payload})

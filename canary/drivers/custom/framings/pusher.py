@@ -14,15 +14,14 @@ import msgspec
 from canary.drivers.custom.framings.framing import (
     HELLO,
     Framing,
+    IncomingPart,
     Meaning,
-    Part,
-    Request,
+    OutgoingFrame,
     from_json_or_text,
     to_json,
 )
+from canary.drivers.custom.framings.names import ASK_SEND, TEXT, Name
 from canary.drivers.custom.templates import Values
-
-SILENCE_MAX_S = 12.0
 
 EVENTS_PATH = re.compile(r"/apps/[^/]+/events$")
 """The call of Pusher's HTTP API that publishes. Other paths are the application's own, and get no signature."""
@@ -42,15 +41,15 @@ class Pusher(Framing):
     provides = ("socket_id",)
     uses_secret = needs_subscription = confirms = True
     echoes = False
-    examples: ClassVar[Mapping[str, str]] = {
-        "subscribe": '{ channel = "private-{room}" }',
-        "send": '{ event = "client-message", data = { text = "{text}" } }',
+    silence_max_s = 12.0
+    usual_frames: ClassVar[Mapping[str, Any]] = {
+        "subscribe": {"channel": Name("private-{room}", "Channel of a room, with {room} for its name")},
+        "send": {"event": Name("client-message", ASK_SEND), "data": {TEXT: "{text}"}},
     }
     login_refusals = (4001, 4003, 4009)
 
     def __init__(self, values: dict[str, Any]) -> None:
         super().__init__(values)
-        self.silence_max_s = SILENCE_MAX_S
         self._channels: dict[str, str] = {}
         """By room."""
         self._awaited = HELLO
@@ -60,47 +59,52 @@ class Pusher(Framing):
     def accepts(cls, step: str, frame: Any) -> bool:
         return isinstance(frame, dict) and ("channel" if step == "subscribe" else "event") in frame
 
-    def greeting(self, auth: Any) -> list[Request]:
-        return [Request(None, HELLO)]
+    def greeting(self, auth: Any) -> list[OutgoingFrame]:
+        return [OutgoingFrame(None, HELLO)]
 
-    def subscribe(self, frame: Any, room: str, number: int, wants_answer: bool) -> Request:
+    def subscribe(self, frame: Any, room: str, number: int, wants_answer: bool) -> OutgoingFrame:
         channel = self._channels[room] = self._awaited = str(frame["channel"])
         if isinstance(frame.get("channel_data"), dict):  # the protocol has it as JSON inside a string
             frame = {**frame, "channel_data": to_json(frame["channel_data"])}
         if channel.startswith(("private-", "presence-")) and "auth" not in frame:
-            signed = [self.values["socket_id"], channel, *filter(None, [frame.get("channel_data")])]
-            frame = {
-                **frame,
-                "auth": f"{self.values['key']}:{_signature(self.values, ':'.join(map(str, signed)))}",
-            }
-        return Request(to_json({"event": "pusher:subscribe", "data": frame}), channel)
+            frame = {**frame, "auth": self._auth(channel, frame.get("channel_data"))}
+        return OutgoingFrame(to_json({"event": "pusher:subscribe", "data": frame}), channel)
 
-    def send(self, frame: Any, room: str, number: int, wants_answer: bool) -> Request:
-        return Request(to_json({"channel": self._channels[room], **frame}))
+    def _auth(self, channel: str, channel_data: Any) -> str:
+        """Return the permission to subscribe that the application's server would issue."""
+        signed = f"{self.values['socket_id']}:{channel}"
+        if channel_data:
+            signed += f":{channel_data}"
+        return f"{self.values['key']}:{_signature(self.values, signed)}"
+
+    def send(self, frame: Any, room: str, number: int, wants_answer: bool) -> OutgoingFrame:
+        return OutgoingFrame(to_json({"channel": self._channels[room], **frame}))
 
     def ping(self) -> str:
         return '{"event":"pusher:ping","data":{}}'
 
-    def read(self, message: bytes) -> Iterator[Part]:
-        said = msgspec.json.decode(message, type=_Message)
-        data = from_json_or_text(said.data.encode()) if isinstance(said.data, str) else said.data
-        match said.event:
+    def read(self, message: bytes) -> Iterator[IncomingPart]:
+        received = msgspec.json.decode(message, type=_Message)
+        data = from_json_or_text(received.data.encode()) if isinstance(received.data, str) else received.data
+        match received.event:
             case "pusher:connection_established":
                 if not isinstance(data, dict) or not isinstance(data.get("socket_id"), str):
                     raise ValueError("the greeting has no socket_id")
                 self.values["socket_id"], self._awaited = data["socket_id"], ""
-                yield Part(Meaning.ANSWER, data, HELLO)
+                yield IncomingPart(Meaning.ANSWER, data, HELLO)
             case "pusher_internal:subscription_succeeded":
                 self._awaited = ""
-                yield Part(Meaning.ANSWER, data, said.channel or "")
+                yield IncomingPart(Meaning.ANSWER, data, received.channel or "")
             case "pusher:error" | "pusher:subscription_error" if self._awaited:
                 code = data.get("code") if isinstance(data, dict) else None
                 is_busy = isinstance(code, int) and 4100 <= code < 4300  # the client is to connect again
-                yield Part(Meaning.FAILURE if is_busy else Meaning.REFUSAL, data, self._awaited)
+                yield IncomingPart(Meaning.FAILURE if is_busy else Meaning.REFUSAL, data, self._awaited)
             case "pusher:ping":
-                yield Part(Meaning.PING, '{"event":"pusher:pong","data":{}}')
-            case _ if said.event != "pusher:pong":
-                yield Part(Meaning.EVENT, {"event": said.event, "channel": said.channel, "data": data})
+                yield IncomingPart(Meaning.PING, '{"event":"pusher:pong","data":{}}')
+            case _ if received.event != "pusher:pong":
+                yield IncomingPart(
+                    Meaning.EVENT, {"event": received.event, "channel": received.channel, "data": data}
+                )
 
     @classmethod
     def sign(cls, method: str, path: str, body: bytes, values: Values, now_wall: float) -> Mapping[str, str]:

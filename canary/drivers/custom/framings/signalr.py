@@ -8,7 +8,15 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from canary.drivers.custom.framings.framing import HELLO, Framing, Meaning, Part, Request, to_json
+from canary.drivers.custom.framings.framing import (
+    HELLO,
+    Framing,
+    IncomingPart,
+    Meaning,
+    OutgoingFrame,
+    to_json,
+)
+from canary.drivers.custom.framings.names import ASK_JOIN, ASK_SEND, Name
 
 SEPARATOR = "\x1e"
 """Ends each record. A websocket message may have several."""
@@ -30,42 +38,40 @@ class _Record(msgspec.Struct, rename="camel"):
 class SignalR(Framing):
     name = "signalr"
     confirms = acknowledges = True
-    examples: ClassVar[Mapping[str, str]] = {
-        "subscribe": '["Join", "{room}"]',
-        "send": '["Send", "{room}", "{text}"]',
+    silence_max_s = SILENCE_MAX_S
+    usual_frames: ClassVar[Mapping[str, Any]] = {
+        "subscribe": [Name("Join", ASK_JOIN), "{room}"],
+        "send": [Name("Send", ASK_SEND), "{room}", "{text}"],
     }
-
-    def __init__(self, values: dict[str, Any]) -> None:
-        super().__init__(values)
-        self.silence_max_s = SILENCE_MAX_S
 
     @classmethod
     def accepts(cls, step: str, frame: Any) -> bool:
         return isinstance(frame, list) and bool(frame) and isinstance(frame[0], str)
 
-    def greeting(self, auth: Any) -> list[Request]:
-        return [Request(_record({"protocol": "json", "version": 1}), HELLO)]
+    def greeting(self, auth: Any) -> list[OutgoingFrame]:
+        return [OutgoingFrame(_record({"protocol": "json", "version": 1}), HELLO)]
 
-    def send(self, frame: Any, room: str, number: int, wants_answer: bool) -> Request:
+    def send(self, frame: Any, room: str, number: int, wants_answer: bool) -> OutgoingFrame:
         call = {"type": INVOCATION, "invocationId": str(number), "target": frame[0], "arguments": frame[1:]}
-        return Request(_record(call), str(number))
+        return OutgoingFrame(_record(call), str(number))
 
     def ping(self) -> str:
         return _record({"type": PING})
 
-    def read(self, message: bytes) -> Iterator[Part]:
+    def read(self, message: bytes) -> Iterator[IncomingPart]:
         *records, rest = message.split(SEPARATOR.encode())
         if rest:
             raise ValueError("a record has no end")
         for text in records:
             record = msgspec.json.decode(text, type=_Record)
             if record.type == INVOCATION:
-                yield Part(Meaning.EVENT, [record.target, *record.arguments])
-            elif record.type in (None, COMPLETION):  # a method that fails may have sent the message
+                yield IncomingPart(Meaning.EVENT, [record.target, *record.arguments])
+            elif record.type in (None, COMPLETION):  # the answer to the greeting has no type and no id
+                # A method that fails may have sent the message, so its error is no refusal.
                 meaning = Meaning.ANSWER if record.error is None else Meaning.FAILURE
-                yield Part(meaning, record.error or record.result, record.invocation_id or HELLO)
+                yield IncomingPart(meaning, record.error or record.result, record.invocation_id or HELLO)
             elif record.type == CLOSE:
-                yield Part(
+                yield IncomingPart(
                     Meaning.END, f"the server closed the hub connection: {record.error or 'no reason'}"
                 )
 

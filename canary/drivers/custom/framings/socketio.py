@@ -9,11 +9,24 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from canary.drivers.custom.framings.framing import HELLO, LOGIN, Framing, Meaning, Part, Request, to_json
+from canary.drivers.custom.framings.framing import (
+    HELLO,
+    LOGIN,
+    Framing,
+    IncomingPart,
+    Meaning,
+    OutgoingFrame,
+    to_json,
+)
+from canary.drivers.custom.framings.names import ASK_JOIN, ASK_SEND, ROOM, TEXT, Name
 from canary.drivers.net.frames import Binary
 
 PACKET = re.compile(rb"4([0-6])(?:([0-9]{1,9})-)?(?:(/[^,]*),?)?([0-9]{0,18})(.*)", re.DOTALL)
 """Type, number of attachments, namespace, number of the answer, and JSON."""
+CONNECT, DISCONNECT, EVENT, CONNECT_ERROR, BINARY_EVENT = b"0", b"1", b"2", b"4", b"5"
+"""Types of packets of Socket.IO. The other two are answers."""
+ENGINE_OPEN, ENGINE_CLOSE, ENGINE_PING, ENGINE_NOOP = b"0", b"1", b"2", b"6"
+"""Types of packets of Engine.IO. The type 4 contains a packet of Socket.IO."""
 
 
 class _Opened(msgspec.Struct, rename="camel"):
@@ -27,9 +40,9 @@ class SocketIo(Framing):
     query: ClassVar[Mapping[str, str]] = {"EIO": "4", "transport": "websocket"}
     options = ("namespace",)
     has_auth = confirms = acknowledges = True
-    examples: ClassVar[Mapping[str, str]] = {
-        "subscribe": '["join", "{room}"]',
-        "send": '["message", { room = "{room}", text = "{text}" }]',
+    usual_frames: ClassVar[Mapping[str, Any]] = {
+        "subscribe": [Name("join", ASK_JOIN), "{room}"],
+        "send": [Name("message", ASK_SEND), {ROOM: "{room}", TEXT: "{text}"}],
     }
 
     def __init__(self, values: dict[str, Any]) -> None:
@@ -43,46 +56,59 @@ class SocketIo(Framing):
     def accepts(cls, step: str, frame: Any) -> bool:
         return isinstance(frame, list) and bool(frame) and isinstance(frame[0], str)
 
-    def greeting(self, auth: Any) -> list[Request]:
-        return [
-            Request(None, HELLO),
-            Request(f"40{self._prefix}{'' if auth is None else to_json(auth)}", LOGIN),
-        ]
+    @classmethod
+    def whole_path(cls, path: str) -> str:
+        # A server drops a request without the slash, unless it has `addTrailingSlash: false`.
+        return path if "?" in path or path.endswith("/") else f"{path}/"
 
-    def send(self, frame: Any, room: str, number: int, wants_answer: bool) -> Request:
+    def greeting(self, auth: Any) -> list[OutgoingFrame]:
+        payload = "" if auth is None else to_json(auth)
+        return [OutgoingFrame(None, HELLO), OutgoingFrame(f"40{self._prefix}{payload}", LOGIN)]
+
+    def send(self, frame: Any, room: str, number: int, wants_answer: bool) -> OutgoingFrame:
         key = str(number) if wants_answer else ""
-        return Request(f"42{self._prefix}{key}{to_json(frame)}", key)
+        return OutgoingFrame(f"42{self._prefix}{key}{to_json(frame)}", key)
 
-    def read(self, message: bytes) -> Iterator[Part]:
+    def read(self, message: bytes) -> Iterator[IncomingPart]:
         if self._attachments and isinstance(message, Binary):
             self._attachments -= 1
         elif packet := PACKET.fullmatch(message):
-            self._attachments = int(packet[2] or 0)
-            if (packet[3] or b"/").decode() == self._namespace:
-                yield _part(packet[1], packet[4].decode(), msgspec.json.decode(packet[5] or b"null"))
-        elif message.startswith(b"0"):
+            yield from self._read_packet(packet)
+        elif message.startswith(ENGINE_OPEN):
             opened = msgspec.json.decode(message[1:], type=_Opened)
             self.silence_max_s = (opened.ping_interval + opened.ping_timeout) / 1000
-            yield Part(Meaning.ANSWER, None, HELLO)
-        elif message == b"2":
-            yield Part(Meaning.PING, "3")
-        elif message == b"1":
-            yield Part(Meaning.END, "the server closed the Engine.IO session")
-        elif message != b"6":  # 6 means nothing by definition
+            yield IncomingPart(Meaning.ANSWER, None, HELLO)
+        elif message == ENGINE_PING:
+            yield IncomingPart(Meaning.PING, "3")
+        elif message == ENGINE_CLOSE:
+            yield IncomingPart(Meaning.END, "the server closed the Engine.IO session")
+        elif message != ENGINE_NOOP:
             raise ValueError("no Socket.IO packet")
 
+    def _read_packet(self, packet: re.Match[bytes]) -> Iterator[IncomingPart]:
+        kind, attachments, namespace, number, payload = packet.groups()
+        self._attachments = int(attachments or 0)
+        self.spans_messages = self._attachments > 0
+        if (namespace or b"/").decode() != self._namespace:
+            return
+        key = number.decode()
+        part = _part(kind, key, msgspec.json.decode(payload or b"null"))
+        yield part
+        if part.meaning is Meaning.EVENT and key:
+            # The server waits for the client's callback, and may deliver the event again without it.
+            yield IncomingPart(Meaning.PING, f"43{self._prefix}{key}[]")
 
-def _part(kind: bytes, key: str, content: Any) -> Part:
-    match kind:
-        case b"0":
-            return Part(Meaning.ANSWER, content, LOGIN)
-        case b"4":
-            return Part(Meaning.REFUSAL, content, LOGIN)
-        case b"1":
-            return Part(Meaning.END, "the server disconnected the client")
+
+def _part(kind: bytes, key: str, content: Any) -> IncomingPart:
+    if kind == CONNECT:
+        return IncomingPart(Meaning.ANSWER, content, LOGIN)
+    if kind == CONNECT_ERROR:
+        return IncomingPart(Meaning.REFUSAL, content, LOGIN)
+    if kind == DISCONNECT:
+        return IncomingPart(Meaning.END, "the server disconnected the client")
     if not isinstance(content, list):
         raise ValueError("the arguments of a packet are no list")
-    if kind in (b"2", b"5"):
-        return Part(Meaning.EVENT, content)
+    if kind in (EVENT, BINARY_EVENT):
+        return IncomingPart(Meaning.EVENT, content)
     # The answer is the callback's argument. Several arguments stay a list.
-    return Part(Meaning.ANSWER, content[0] if len(content) == 1 else content, key)
+    return IncomingPart(Meaning.ANSWER, content[0] if len(content) == 1 else content, key)

@@ -1,0 +1,124 @@
+"""The readers of data from outside: each has a limit, and ten times the data costs about ten times as much."""
+
+import time
+
+import pytest
+from websockets.client import ClientProtocol
+from websockets.uri import parse_uri
+
+from canary.drivers.calls import ANSWER_BYTES_MAX
+from canary.drivers.custom.framings import PRESETS
+from canary.drivers.custom.messages import MASK, masked
+from canary.drivers.net.http1 import AnswerReader
+from canary.drivers.tags import recognise_text
+from canary.drivers.text import READ_CHARS_MAX, clean_text
+from canary.drivers.websocket import DatedConnection
+from canary.drivers.xmpp.tcp import _Document
+from canary.drivers.xmpp.xmlstream import STANZA_BYTES_MAX, XmlTooLarge, _parsed
+from tests.drivers.net.scripted import ScriptedLink
+
+STOMP_HEAD = b"MESSAGE\ndestination:/topic/a\n"
+
+
+def read_frames(preset, *messages):
+    framing = PRESETS[preset]({})
+    for message in messages:
+        list(framing.read(message))
+
+
+def read_xml(*parts):
+    document = _Document()
+    for part in (b"<stream>", *parts):
+        document.feed(part)
+
+
+def read_chunks(count):
+    reader = AnswerReader()
+    reader.feed(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + b"1\r\nx\r\n" * count)
+
+
+READERS = {
+    "STOMP, many frames": lambda n: read_frames("stomp", (STOMP_HEAD + b"\n" + b"x" * 400 + b"\0") * n),
+    "STOMP, a body in parts": lambda n: read_frames("stomp", STOMP_HEAD + b"\n", *[b"x" * 800] * n),
+    "STOMP, a head in parts": lambda n: read_frames("stomp", STOMP_HEAD, *[b"a:b\n"] * n),
+    "SignalR": lambda n: read_frames("signalr", b'{"type":1,"target":"a"}\x1e' * n),
+    "JSON lines": lambda n: read_frames("json", b'{"a":1}\n' * n),
+    "Socket.IO": lambda n: read_frames("socket.io", b"42[" + b"{}," * n + b"1]"),
+    "XML, many stanzas": lambda n: read_xml(b"<a>b</a>" * n),
+    "XML, nested": lambda n: read_xml(b"<a>" * n, b"</a>" * n),
+    "XML, a text in parts": lambda n: read_xml(b"<a>", *[b"x" * 100] * n),
+    "HTTP chunks": read_chunks,
+    "tags": lambda n: recognise_text({"a": ["cnry1 e.a.1 fleet aaaa0 " * n]}, "fleet"),
+}
+
+
+def least_cpu_s(read, count):
+    times = []
+    for _ in range(3):
+        began = time.process_time()
+        read(count)
+        times.append(time.process_time() - began)
+    return min(times)
+
+
+@pytest.mark.parametrize("name", READERS)
+def test_the_cost_is_linear(name):
+    # A quadratic cost grows a hundredfold. The constant covers a coarse clock.
+    assert least_cpu_s(READERS[name], 5000) < 35 * least_cpu_s(READERS[name], 500) + 0.05
+
+
+@pytest.mark.parametrize(
+    "messages",
+    [
+        [STOMP_HEAD + b"content-length:%d\n\n" % (ANSWER_BYTES_MAX + 1)],
+        [STOMP_HEAD + b"\n", *[b"x" * 2**20] * 9],
+        [STOMP_HEAD, b"a:b\n" * 20_000],
+    ],
+    ids=["announced", "body", "head"],
+)
+def test_a_stomp_frame_beyond_a_limit_is_refused(messages):
+    with pytest.raises(ValueError, match="too large"):
+        read_frames("stomp", *messages)
+
+
+@pytest.mark.parametrize(
+    "parts",
+    [
+        [b"<a xmlns:p='" + b"u" * 400, b"u" * 400, b"' p:a='1'/>"],
+        [b"<a b='", *[b">" * 100] * 2000],
+        [b"<a%d%b/>" % (number, b"a" * 100_000) for number in range(11)],
+    ],
+    ids=["long namespace", "huge tag in tiny parts", "long names"],
+)
+def test_costly_xml_ends_a_stream(parts):
+    with pytest.raises(ValueError, match=r"namespace|too"):
+        read_xml(*parts)
+
+
+def test_the_largest_tag_that_a_server_passes_on_may_arrive_in_packets():
+    read_xml(*[b"<a b='", *[b">" * 1400] * 187, b"'/>"] * 4)
+
+
+@pytest.mark.parametrize(
+    "stanza",
+    [b"<a>%b</a>" % (b"x" * STANZA_BYTES_MAX), b'<a xmlns="%b"/>' % (b"u" * 501)],
+    ids=["size", "namespace"],
+)
+def test_a_websocket_has_the_same_limits_for_xml(stanza):
+    with pytest.raises(XmlTooLarge):
+        _parsed(stanza)
+
+
+async def test_a_compressed_websocket_frame_is_not_unpacked():
+    link = ScriptedLink(lambda head: [head])
+    websocket = DatedConnection(None, link, ClientProtocol(parse_uri("ws://a/")))
+    await websocket.handshake()
+    assert b"permessage-deflate" not in link.written
+    link.give(b"\xc1\x03\x4a\x04\x00")
+    assert not websocket.is_open
+
+
+def test_only_the_beginning_of_a_huge_text_is_read_and_no_secret_shows():
+    token = "secret-" * READ_CHARS_MAX
+    assert masked(f"got {token}", {"token": token}, {"token"}) == f"got {MASK}"
+    assert clean_text("a" + "\0" * READ_CHARS_MAX + "b", 10) == "a"
