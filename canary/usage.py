@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from math import ceil, inf
 from random import Random
+from typing import NamedTuple
 
 from canary.config import Config, Shard
 from canary.config.document import RENEW_PERIODS_MIN
@@ -52,18 +53,19 @@ def usage_of(plans: Sequence[Plan]) -> list[Usage]:
     for plan in plans:
         for load in plan.loads:
             parts.setdefault(load.shard, []).append(_usage(plan, load))
-    return [
-        Usage(
-            shard,
-            users=sum(one.users for one in found),
-            connections_max=sum(one.connections_max for one in found),
-            messages=sum(one.messages for one in found),
-            stored_messages=sum(one.stored_messages for one in found),
-            calls=sum(one.calls for one in found),
-            probe_calls=sum(one.probe_calls for one in found),
-        )
-        for shard, found in parts.items()
-    ]
+    return [_total(shard, of_shard) for shard, of_shard in parts.items()]
+
+
+def _total(shard: str, parts: Sequence[Usage]) -> Usage:
+    return Usage(
+        shard,
+        users=sum(part.users for part in parts),
+        connections_max=sum(part.connections_max for part in parts),
+        messages=sum(part.messages for part in parts),
+        stored_messages=sum(part.stored_messages for part in parts),
+        calls=sum(part.calls for part in parts),
+        probe_calls=sum(part.probe_calls for part in parts),
+    )
 
 
 def _usage(plan: Plan, load: Load) -> Usage:
@@ -76,14 +78,13 @@ def _usage(plan: Plan, load: Load) -> Usage:
     lookups = load.live_per_client_per_s * MONTH_S / timing.audit_each * len(shard.driver.oracles)
     renewals = (load.users + load.receivers * _subscriptions(shard)) * MONTH_S / timing.renew_s
     kept_share = min(1.0, (shard.keep_heartbeats_s or inf) / MONTH_S)
+    kept_probe_messages = 0 if shard.driver.deletes_probes else probe_messages
     return Usage(
         shard.name,
         users=load.users + probers,
         connections_max=load.connections_max + probers,
         messages=round(heartbeats + probe_messages),
-        stored_messages=round(
-            heartbeats * kept_share + (0 if shard.driver.deletes_probes else probe_messages)
-        ),
+        stored_messages=round(heartbeats * kept_share + kept_probe_messages),
         calls=round(heartbeats + lookups + renewals + probe_calls),
         probe_calls=round(probe_calls),
     )
@@ -100,30 +101,38 @@ def periods_within(config: Config, calls_max: int) -> Periods:
 
     Probes get at most half of the calls, unless heartbeats need less. If no periods fit, return the longest ones, with their calls.
     """
-    own_s = config.heartbeat.period_s
-    heartbeat_calls = _calls(config, own_s, 0)[0]
+    configured_s = config.heartbeat.period_s
+    heartbeat_calls = _calls(config, configured_s, 0).heartbeats
+    probe_calls_max = max(calls_max / 2, calls_max - heartbeat_calls)
+    # Each loop leaves the first period that fits, or else the longest.
     for probes_s in PROBE_PERIODS_S:
-        if _calls(config, own_s, probes_s)[1] <= max(calls_max / 2, calls_max - heartbeat_calls):
+        if _calls(config, configured_s, probes_s).probes <= probe_calls_max:
             break
-    for heartbeat_s in (own_s, *(one for one in HEARTBEAT_PERIODS_S if one > own_s)):
-        if (calls := sum(_calls(config, heartbeat_s, probes_s))) <= calls_max:
+    longer_s = [period_s for period_s in HEARTBEAT_PERIODS_S if period_s > configured_s]
+    for heartbeat_s in (configured_s, *longer_s):
+        calls = sum(_calls(config, heartbeat_s, probes_s))
+        if calls <= calls_max:
             break
     return Periods(heartbeat_s, max(probes_s, config.probes.period_s), calls)
 
 
-def _calls(config: Config, heartbeat_s: float, probes_s: float) -> tuple[int, int]:
-    # Returns the calls for heartbeats and those for probes.
+class _Calls(NamedTuple):
+    heartbeats: int
+    probes: int
+
+
+def _calls(config: Config, heartbeat_s: float, probes_s: float) -> _Calls:
+    """Return the calls in 30 days with this period of heartbeats, and with no probe more often than every `probes_s`."""
     renew_s = max(config.heartbeat.renew_s, RENEW_PERIODS_MIN * heartbeat_s)
-    shards = tuple(
-        replace(
-            shard,
-            functions=tuple(replace(one, period_s=max(one.period_s, probes_s)) for one in shard.functions),
-        )
-        for shard in config.shards
+    timing = replace(config.heartbeat, period_s=heartbeat_s, renew_s=renew_s)
+    shards = tuple(_with_slower_probes(shard, probes_s) for shard in config.shards)
+    plan = make_plan(replace(config, shards=shards, heartbeat=timing), Random(0))
+    total = _total("", usage_of([plan]))
+    return _Calls(heartbeats=total.calls - total.probe_calls, probes=total.probe_calls)
+
+
+def _with_slower_probes(shard: Shard, period_min_s: float) -> Shard:
+    functions = tuple(
+        replace(function, period_s=max(function.period_s, period_min_s)) for function in shard.functions
     )
-    slower = replace(
-        config, shards=shards, heartbeat=replace(config.heartbeat, period_s=heartbeat_s, renew_s=renew_s)
-    )
-    found = usage_of([make_plan(slower, Random(0))])
-    probe_calls = sum(one.probe_calls for one in found)
-    return sum(one.calls for one in found) - probe_calls, probe_calls
+    return replace(shard, functions=functions)

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
 
-from canary.events import Canary, CanaryName, End, HeartbeatId, Kind, Observation, Probed, Route, Step
+from canary.events import Canary, CanaryName, End, HeartbeatId, Kind, Observation, Probed, ProbeStep, Route
 from canary.functions import FUNCTIONS
 from canary.probe_plan import ProbeGroup
 
@@ -50,7 +50,7 @@ def round_of(
     def probe(sender: Canary) -> Probed:
         observations = tuple(seen(sender, receiver) for receiver in of.canaries)
         steps = tuple(
-            Step("wait", CanaryName(one.receiver.canary), at, at, one.reason)
+            ProbeStep("wait", CanaryName(one.receiver.canary), at, at, one.reason)
             for one in observations
             if one.failed
         )
@@ -63,7 +63,7 @@ def round_of(
 def switched_off(probed: Probed) -> Probed:
     """Return the probe as if the chat had answered that its function is switched off."""
     observations = tuple(Observation(one.receiver, is_judged=False) for one in probed.observations)
-    step = Step(
+    step = ProbeStep(
         "call", CanaryName(probed.sender.canary), probed.at, probed.at, "403 disabled", "switch it on"
     )
     return replace(probed, observations=observations, steps=(step,), remedy=step.remedy)

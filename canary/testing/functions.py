@@ -63,16 +63,16 @@ class FunctionCall:
                 self._remove_members(channel, set(channel.members))
                 del self.store[channel.cid]
             case ("POST", "event"):
-                self._tell(channel, self.body["event"]["type"])
+                self._emit_to_watchers(channel, self.body["event"]["type"])
             case ("POST", "read"):
                 channel.unread.pop(self.user or "", None)
                 total = sum(self.store.unread(self.user or "").values())
-                self._tell(channel, "message.read")
+                self._emit_to_watchers(channel, "message.read")
                 self._notify({self.user}, channel, "mark_read", total_unread_count=total)
             case ("POST", "stop-watching"):
-                for held in self.network.sockets(self.node.shard):
-                    if held.connection == self.request.url.params["connection_id"]:
-                        held.watching.discard(channel.cid)
+                for socket in self.network.sockets(self.node.shard):
+                    if socket.connection == self.request.url.params["connection_id"]:
+                        socket.watching.discard(channel.cid)
             case ("POST", "truncate"):
                 channel.truncate(self.body.get("truncated_at") or time_text(self.network.wall()))
             case ("POST", "file"):
@@ -86,28 +86,31 @@ class FunctionCall:
     def _on_message(self, channel: MemoryChannel, message: Json, *call: str) -> Json:
         match call:
             case ("PUT",):
+                _, readable_at = channel.messages[message["id"]]
                 message = message | self.body["set"]
-                channel.messages[message["id"]] = message, channel.messages[message["id"]][1]
-                self._tell(channel, "message.updated", message=message)
+                channel.messages[message["id"]] = (message, readable_at)
+                self._emit_to_watchers(channel, "message.updated", message=message)
             case ("DELETE",):
-                thread = (
-                    name
-                    for name, (one, _) in channel.messages.items()
-                    if one.get("parent_id") == message["id"]
+                thread = [message, *channel.replies(message["id"])]
+                channel.remove({deleted["id"] for deleted in thread})
+                self._emit_to_watchers(
+                    channel, "message.deleted", message={"id": message["id"], "type": "deleted"}
                 )
-                channel.remove({message["id"], *thread})
-                self._tell(channel, "message.deleted", message={"id": message["id"], "type": "deleted"})
+            case ("GET", "replies"):
+                return {"messages": channel.replies(message["id"])}
             case ("POST", "reaction"):
-                self._tell(channel, "reaction.new", message=message, reaction=self.body["reaction"])
+                self._emit_to_watchers(
+                    channel, "reaction.new", message=message, reaction=self.body["reaction"]
+                )
             case _:
                 raise self._no_such_call()
         return {"message": message}
 
     def _remove_members(self, channel: MemoryChannel, names: Collection[str]) -> None:
         channel.members.difference_update(names)
-        for held in self.network.sockets(self.node.shard):
-            if held.user in names:
-                held.watching.discard(channel.cid)
+        for socket in self.network.sockets(self.node.shard):
+            if socket.user in names:
+                socket.watching.discard(channel.cid)
 
     def _upload(self, channel: MemoryChannel) -> Json:
         head = f"content-type: {self.request.headers['content-type']}\r\n\r\n".encode()
@@ -122,16 +125,19 @@ class FunctionCall:
     def _search(self, payload: Json) -> Json:
         channels = (self.store[cid] for cid in payload["filter_conditions"]["cid"]["$in"])
         messages = (message for channel in channels for message in channel.readable(self.network.wall()))
-        return {"results": [{"message": one} for one in messages if payload["query"] in one["text"].split()]}
+        hits = [message for message in messages if payload["query"] in message["text"].split()]
+        return {"results": [{"message": message} for message in hits]}
 
-    def _tell(self, channel: MemoryChannel, kind: str, **fields: Any) -> None:
-        watchers = [held for held in self.network.sockets(self.node.shard) if channel.cid in held.watching]
+    def _emit_to_watchers(self, channel: MemoryChannel, kind: str, **fields: Any) -> None:
+        watchers = [
+            socket for socket in self.network.sockets(self.node.shard) if channel.cid in socket.watching
+        ]
         self.network.emit(self.node, self._event(channel, kind) | fields, watchers)
 
     def _notify(
         self, users: Collection[str | None], channel: MemoryChannel, kind: str, **fields: Any
     ) -> None:
-        theirs = [held for held in self.network.sockets(self.node.shard) if held.user in users]
+        theirs = [socket for socket in self.network.sockets(self.node.shard) if socket.user in users]
         self.network.emit(self.node, self._event(channel, f"notification.{kind}") | fields, theirs)
 
     def _event(self, channel: MemoryChannel, kind: str) -> Json:

@@ -1,5 +1,6 @@
 """What a shard in memory stores: channels with their members, messages and files."""
 
+from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -36,29 +37,63 @@ class MemoryChannel:
         """Return the messages and replies that can be read, oldest first."""
         return [message for message, at in self.messages.values() if at <= now_wall]
 
+    def replies(self, message_id: str) -> list[Json]:
+        """Return the replies to a message, oldest first."""
+        return [message for message, _ in self.messages.values() if message.get("parent_id") == message_id]
+
     def state(self, now_wall: float, page: Mapping[str, Any]) -> Json:
-        """Return the answer to a query. `page` has the `limit` of messages, and may have `created_at_before`."""
-        limit, before = page["limit"], page.get("created_at_before")
-        history = [one for one in self.readable(now_wall) if "parent_id" not in one] if limit else []
-        if before:
-            history = [one for one in history if _moment(one["created_at"]) < _moment(before)]
+        """Return the answer to a query.
+
+        `page` has the `limit` of messages. It may have one bound: `created_at_before`, `created_at_after`, `id_lt` or `id_gt`.
+        """
+        messages = self._history(now_wall, page) if page["limit"] else []
         members = [{"user_id": name} for name in sorted(self.members)]
-        return {"channel": {**self.data, "cid": self.cid}, "members": members, "messages": history[-limit:]}
+        return {"channel": {**self.data, "cid": self.cid}, "members": members, "messages": messages}
+
+    def _history(self, now_wall: float, page: Mapping[str, Any]) -> list[Json]:
+        readable = self.readable(now_wall)
+        history = [message for message in readable if "parent_id" not in message]
+        selected = _page_of(history, page)
+        replies = Counter(message["parent_id"] for message in readable if "parent_id" in message)
+        return [{**message, "reply_count": replies[message["id"]]} for message in selected]
 
     def remove(self, ids: Collection[str]) -> None:
         """Delete messages for good."""
         self.messages = {name: entry for name, entry in self.messages.items() if name not in ids}
-        self.log = [entry for entry in self.log if entry[0]["message"]["id"] not in ids]
+        self.log = [(event, at) for event, at in self.log if event["message"]["id"] not in ids]
         self.unread = {user: unread.difference(ids) for user, unread in self.unread.items()}
 
     def truncate(self, until: str) -> None:
         """Delete the messages up to a time for good."""
-        self.remove(
-            {name for name, (one, _) in self.messages.items() if _moment(one["created_at"]) <= _moment(until)}
-        )
+        last = datetime.fromisoformat(until)
+        self.remove({name for name, (message, _) in self.messages.items() if _created(message) <= last})
 
 
-_moment = datetime.fromisoformat
+def _created(message: Json) -> datetime:
+    return datetime.fromisoformat(message["created_at"])
+
+
+def _page_of(history: list[Json], page: Mapping[str, Any]) -> list[Json]:
+    """Return the messages that are nearest to the page's bound, or else the newest ones."""
+    limit = page["limit"]
+    if before := page.get("created_at_before"):
+        end = datetime.fromisoformat(before)
+        return [message for message in history if _created(message) < end][-limit:]
+    if after := page.get("created_at_after"):
+        start = datetime.fromisoformat(after)
+        return [message for message in history if _created(message) > start][:limit]
+    if "id_lt" in page:
+        return history[: _index_of(page["id_lt"], history)][-limit:]
+    if "id_gt" in page:
+        return history[_index_of(page["id_gt"], history) + 1 :][:limit]
+    return history[-limit:]
+
+
+def _index_of(message_id: str, history: list[Json]) -> int:
+    for index, message in enumerate(history):
+        if message["id"] == message_id:
+            return index
+    raise Refusal(400, 4, f"message {message_id} does not exist")
 
 
 class MemoryStore(dict[str, MemoryChannel]):

@@ -12,6 +12,7 @@ import httpx
 import jwt
 import pytest
 
+from canary.drivers.stream.probes import SUPPORT
 from canary.functions import FUNCTIONS, Reach
 from cluster.builds import chance
 from cluster.defects import DEFECTS
@@ -21,7 +22,7 @@ pytestmark = pytest.mark.e2e
 
 NET = 158
 LISTENER = f"127.{NET + 1}.0.200:9465"
-QUICK = [name for name, function in FUNCTIONS.items() if function.quick and name not in ("login", "push")]
+QUICK = [name for name in SUPPORT if FUNCTIONS[name].quick]
 RELEASES = [
     {
         "us-east-1": "edit-typing-history-attachment",

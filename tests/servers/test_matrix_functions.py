@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from canary.drivers.matrix.functions import SUPPORT
 from canary.functions import FUNCTIONS
 from tests.proving import Done, Json, canary
 from tests.servers.fleet import FULL, fleet_on, is_page
@@ -32,7 +33,7 @@ pytestmark = pytest.mark.servers
 only_in_full = pytest.mark.skipif(not FULL, reason="needs CANARY_SERVERS=full")
 
 LISTEN = "127.0.27.20:9465"
-QUICK = {name for name, function in FUNCTIONS.items() if function.quick}
+QUICK = {name for name in SUPPORT if FUNCTIONS[name].quick}
 INCONCLUSIVE, TRIES = 3, 3
 """On a machine that is too busy to judge, the check reports that, or the homeserver does not answer in time."""
 CHECK_S = 600.0
@@ -58,7 +59,7 @@ secret_env = "CHAT_SECRET"
 sessions = "{place / "sessions"}"
 hs_token_file = "{place / "hs_token"}"
 as_token_file = "{place / "as_token"}"
-functions = {json.dumps(list(FUNCTIONS))}
+functions = {json.dumps(list(SUPPORT))}
 {more}
 """
 

@@ -18,7 +18,7 @@ from canary.capabilities import Support
 from canary.drivers import Accepted, AttachError, LookFailed, SendRefused, SendUnanswered
 from canary.drivers.custom.clients import Clients, Submission
 from canary.drivers.custom.connections import Room
-from canary.drivers.custom.description import Description, Step
+from canary.drivers.custom.description import DescribedStep, Description
 from canary.drivers.custom.framings.framing import to_json
 from canary.drivers.custom.history import read_messages
 from canary.drivers.custom.reading import EVENTS
@@ -187,7 +187,11 @@ class CustomProbes:
         return await self._run(user, action, event.step, expect)
 
     async def _run(
-        self, user: Canary, action: Action, step: Step, announce: Callable[[Values], None] | None = None
+        self,
+        user: Canary,
+        action: Action,
+        step: DescribedStep,
+        announce: Callable[[Values], None] | None = None,
     ) -> Performed:
         # Most chats do not answer events such as typing, so an answer is awaited only if the step describes it.
         ack = "reply" if step.frame is not None and step.expect is not None else ""

@@ -8,10 +8,11 @@ import trio
 from canary.agent import Agent, run_agent
 from canary.config import parse
 from canary.drivers.plugins import Drivers
-from canary.drivers.stream import CAPABILITIES
-from canary.events import Probed
+from canary.drivers.stream import CAPABILITIES, open_driver
+from canary.events import Heartbeat, Probed, Shape
 from canary.plan import make_plan
 from canary.testing.memory import Build, MemoryNetwork
+from canary.wire import heartbeat_id
 
 FUNCTIONS = CAPABILITIES.functions.keys() - {"webhook"}
 CONFIG = f"""
@@ -54,3 +55,20 @@ async def test_every_function_works_except_the_one_whose_events_stay_on_their_no
     channels = network.chat(network.nodes["n1"]).store.values()
     left = [one for channel in channels for one, _ in channel.messages.values() if not one.get("silent")]
     assert len(left) <= 8, "only the messages of probes that are under way"
+
+
+async def test_the_chat_in_memory_has_the_pages_that_the_removal_of_heartbeats_reads(nursery, autojump_clock):
+    config = parse(CONFIG, {"SECRET": "s" * 32}, lambda _: "", Drivers())
+    (shard,) = config.shards
+    network = MemoryNetwork(config.shards, 1, nursery)
+    sender = make_plan(config, Random(1)).canaries[0]
+    names = [heartbeat_id("e1", sender.name, seq) for seq in range(4)]
+    async with open_driver(shard, config.fleet, 10.0, network) as driver:
+        await driver.prepare([sender])
+        for seq, name in enumerate(names):
+            await driver.send(
+                sender, Heartbeat(name, sender.name, shard.name, seq, 0.0, 0.0, Shape(shard.channel))
+            )
+            await trio.sleep(10)
+        await driver.remove_heartbeats(sender, before_wall=network.wall() - 15)
+    assert list(network.chat(network.nodes["n1"]).store[shard.channel].messages) == names[-1:]
