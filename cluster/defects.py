@@ -26,8 +26,11 @@ class Defect:
     answers: Mapping[str, Callable[[Document, Document], Document]] = field(default_factory=dict)
     """By the name of a call: takes its arguments and its answer, and returns the fields that the answer has instead."""
     is_found: Callable[[bool], bool] = lambda is_match: is_match
+    """Whether a search returns a message, given whether it matches."""
     download: Callable[[bytes], bytes] = lambda data: data
+    """What a download returns for the content of a file."""
     webhook_secret: Callable[[str], str | None] = lambda secret: secret
+    """The key that signs webhooks, given the right one. None: no webhook is sent."""
     counts_unread: bool = True
     forgets_members: bool = True
     idle_max_s: float = inf
@@ -50,17 +53,20 @@ def _is_invitation(*, to_new_channel: bool) -> Callable[[Document], bool]:
     def matches(event: Document) -> bool:
         if event["type"] != "notification.added_to_channel":
             return False
-        joined, created = (parse_rfc3339(event[key]["created_at"]) for key in ("member", "channel"))
-        return (joined == created) == to_new_channel
+        # The first members of a channel have joined at the time of its creation.
+        joined_ns = parse_rfc3339(event["member"]["created_at"])
+        is_new_channel = joined_ns == parse_rfc3339(event["channel"]["created_at"])
+        return is_new_channel == to_new_channel
 
     return matches
 
 
-def _no_channels_of_member(asked: Document, answer: Document) -> Document:
-    return {"channels": []} if "members" in (asked.get("filter_conditions") or {}) else {}
+def _no_channels_of_member(arguments: Document, answer: Document) -> Document:
+    conditions = arguments.get("filter_conditions") or {}
+    return {"channels": []} if "members" in conditions else {}
 
 
-def _only_silent_messages(asked: Document, answer: Document) -> Document:
+def _only_silent_messages(arguments: Document, answer: Document) -> Document:
     return {"events": [event for event in answer["events"] if event.get("message", {}).get("silent")]}
 
 

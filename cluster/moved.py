@@ -148,6 +148,7 @@ class _Loader(SourceFileLoader):
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
         for old, new in RENAMED[self.name].items():
+            # `Class.method(argument)`; the class and the argument are optional.
             path, _, argument = old.removesuffix(")").partition("(")
             class_name, _, name = path.rpartition(".")
             owner = getattr(module, class_name) if class_name else module
@@ -174,16 +175,17 @@ def _with_old_argument(function: Callable[..., Any], old: str, new: str) -> Call
         return function(*arguments, **named)
 
     update_wrapper(call, function)
-    del vars(call)[
-        "__wrapped__"
-    ]  # `inspect.signature` would follow it, and report that `old` is not accepted
+    # `inspect.signature` would follow this attribute, and report that `old` is not accepted.
+    del vars(call)["__wrapped__"]
     return call
 
 
 def _add_old_member(base: type, old: str, new: str) -> None:
+    """Make the member `new` of a class available as `old` too, also in subclasses that are defined later."""
     if not hasattr(base, new):  # an attribute that only instances have
         setattr(base, old, property(lambda self: getattr(self, new), lambda self, to: setattr(self, new, to)))
         return
+    # Each renamed member adds a hook that calls the one before it.
     earlier_hook = vars(base).get("__init_subclass__")
 
     def on_subclass(subclass: type, /, **options: Any) -> None:
@@ -199,7 +201,7 @@ def _add_old_member(base: type, old: str, new: str) -> None:
 
 def _set_both_names(cls: type, old: str, new: str) -> None:
     """Give a class and its subclasses the nearest definition of a member under its old and its new name."""
-    nearest: Mapping[str, Any] = next(vars(one) for one in cls.__mro__ if {old, new} & vars(one).keys())
+    nearest: Mapping[str, Any] = next(vars(base) for base in cls.__mro__ if {old, new} & vars(base).keys())
     if not {old, new} <= nearest.keys():
         member = nearest[new] if new in nearest else nearest[old]
         setattr(cls, old, member)

@@ -32,7 +32,7 @@ class Webhooks:
         self._secret = secret
         self._build = build
         self._client = httpx.AsyncClient(timeout=ATTEMPT_TIMEOUT_S, trust_env=False)
-        self._errors = httpx.HTTPError
+        self._http_error = httpx.HTTPError
         self._under_way: set[asyncio.Task[None]] = set()
 
     def send(self, event: dict[str, Any]) -> None:
@@ -60,7 +60,7 @@ class Webhooks:
         }
         for attempt in range(1, ATTEMPTS + 1):
             headers["x-webhook-attempt"] = str(attempt)
-            with suppress(self._errors):
+            with suppress(self._http_error):
                 if (await self._client.post(self._url, content=body, headers=headers)).is_success:
                     return
             await asyncio.sleep(RETRY_PAUSE_S)

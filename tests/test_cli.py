@@ -708,6 +708,7 @@ def test_a_quiet_check_of_a_healthy_shard_prints_nothing_and_writes_its_report(c
     assert list(tmp_path.iterdir()) == [report]
 
 
+@pytest.mark.slow
 def test_a_check_on_a_terminal_shows_progress_and_then_only_the_result(cluster):
     with terminal("check", "--config", cluster.config()) as shown:
         assert shown.wait_ended() == 0
@@ -731,6 +732,7 @@ def test_sigterm_ends_a_check_and_deletes_its_temporary_files(cluster, tmp_path)
     assert list(place.iterdir()) == []
 
 
+@pytest.mark.slow
 def test_a_check_above_its_latency_limit_exits_with_4_and_keeps_the_trace(cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     done = at(cluster, cluster.config(), "check", "--max-p95", "0.1ms", "--json")
@@ -767,6 +769,7 @@ def test_an_interrupted_check_prints_json_too(cluster, tmp_path):
     assert (result["interrupted"], result["health"]) == (True, "inconclusive")
 
 
+@pytest.mark.slow
 def test_a_repeated_check_shows_one_table_and_ends_with_a_summary(cluster):
     with terminal("check", "--watch", "--config", cluster.config()) as shown:
         wait_until(lambda: "2 checks since" in shown.text)
@@ -813,6 +816,7 @@ def test_an_expired_token_is_reported_as_a_wrong_clock_of_this_machine(
     assert complaint in line
 
 
+@pytest.mark.slow
 def test_a_check_of_a_shard_with_a_dead_node_fails_and_names_the_clients_without_a_session(cluster):
     path = cluster.config()
     os.kill(cluster.nodes("us-east")["us-east-3"]["pid"], signal.SIGKILL)
@@ -829,6 +833,7 @@ def test_a_check_of_a_shard_with_a_dead_node_fails_and_names_the_clients_without
     assert done.json["delivered"] >= 2 * 4  # between the two nodes that are alive
 
 
+@pytest.mark.slow
 def test_a_repeated_check_exits_with_the_worst_result(cluster, tmp_path):
     with canary_running(
         "check", "--watch", "--json", "--config", cluster.config(), out=tmp_path / "out"
@@ -868,6 +873,7 @@ def port() -> int:
         return int(taken.getsockname()[1])
 
 
+@pytest.mark.slow
 def test_an_agent_whose_shard_is_down_is_healthy_and_ready_and_serves_metrics_of_the_failure(
     regions, tmp_path, port
 ):
@@ -969,6 +975,7 @@ def test_invalid_options_of_a_gate_are_refused(regions, words, complaint):
     assert complaint in flat(done.stderr)
 
 
+@pytest.mark.slow
 def test_a_gate_that_rolls_back_keeps_its_journal_and_names_the_command_for_a_trace(cluster, tmp_path):
     path = cluster.config()
     cluster.order("deploy", "--build", "local-fanout", "--node", "us-east-2", "--pause", "0s")
@@ -1007,6 +1014,7 @@ def test_a_gate_without_a_reachable_shard_is_inconclusive_after_its_timeout(regi
     assert 'error type="no-candidate"' in report.read_text()
 
 
+@pytest.mark.slow
 def test_a_gate_promotes_a_good_build_on_the_real_cluster(cluster, tmp_path):
     """A loss of 20 % is ruled out quickly."""
     report = tmp_path / "gate.xml"

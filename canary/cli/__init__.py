@@ -5,8 +5,6 @@
 70 a bug in canary                                4  slower than a limit that an option sets
 """
 
-import atexit
-import gc
 import io
 import os
 import sys
@@ -16,6 +14,7 @@ import click
 import canary
 from canary.cli.environment import ignore_invalid_numbers
 from canary.cli.group import LazyGroup, exit_if_output_is_lost
+from canary.memory import tune_for_command
 
 COMMANDS = {
     "alerts": ("canary.cli.alerts:alerts", "List the alert destinations, or send each a test alert."),
@@ -88,8 +87,7 @@ def main() -> None:
         from canary.cli.held_signals import hold_signals  # here because Windows lacks these signals
 
         hold_signals()
-    gc.set_threshold(20_000)  # with the default of 700, collections take a tenth of the time of the imports
-    atexit.register(gc.freeze)  # the last garbage collection would take a tenth of a second
+    tune_for_command()
     _open_closed_streams()
     for stream in (sys.stdout, sys.stderr):
         # With LANG=C a node's name may have letters that cannot be encoded.

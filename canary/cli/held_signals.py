@@ -1,4 +1,4 @@
-"""Keeps the signals that `canary run` gets before its event loop runs, because by default each would end the process without a word.
+"""Keeps the signals that `canary run` gets before its event loop runs, because by default each would end the process without a message.
 
 Loading the program and the configuration takes a second or more, and a supervisor or a deploy script may send a signal at any time.
 """
@@ -31,11 +31,14 @@ def hold_signals() -> None:
 
 def take_held() -> list[signal.Signals]:
     """Return the signals that have arrived since `hold_signals` or the last call."""
-    return [_held.pop(0) for _ in range(len(_held))]
+    taken = _held.copy()
+    del _held[: len(taken)]  # a handler may have added another one meanwhile
+    return taken
 
 
 def _hold(number: int, _: object) -> None:
-    if number != signal.SIGHUP and set(_held) - {signal.SIGHUP}:
+    is_stopping = signal.SIGINT in _held or signal.SIGTERM in _held
+    if is_stopping and number != signal.SIGHUP:
         _say(f"stopped by {signal.Signals(number).name}")
         sys.exit(128 + number)
     _held.append(signal.Signals(number))

@@ -5,7 +5,6 @@ places are protected from every command, and so is any file that is recognised a
 """
 
 import os
-import re
 import tomllib
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
@@ -32,32 +31,35 @@ def refuse_overwriting(option: str, output: Path, options: Mapping[str, Any]) ->
     `options` are all options of the command, by the names of their parameters.
     """
     journals = [*options.get("journals", ()), options.get("journal"), DEFAULT_JOURNAL]
-    inputs = _settings(options)
+    inputs = _configuration_files(options)
     for journal in filter(None, [*journals, os.environ.get("CANARY_JOURNAL")]):
         inputs |= _journal_files(Path(journal))
-    if what := _found(output, inputs) or _recognised(output):
-        exit_with(f"{option} {output} would overwrite {what}; name another file")
+    if description := _description_among(output, inputs) or _description_by_content(output):
+        exit_with(f"{option} {output} would overwrite {description}; name another file")
 
 
 def refuse_journal_over_input(journal: Path, options: Mapping[str, Any]) -> None:
     """Print an error and exit with code 2 if `journal` or a file beside it is an input, or belongs to another journal."""
-    inputs = _settings(options)
+    inputs = _configuration_files(options)
     for file in _journal_files(journal):
-        if what := _found(file, inputs) or _beside_database(file, besides=journal):
-            exit_with(f"--journal {journal} would overwrite {what}; name another file")
+        if description := _description_among(file, inputs) or _description_as_side_file(
+            file, besides=journal
+        ):
+            exit_with(f"--journal {journal} would overwrite {description}; name another file")
 
 
-def _found(path: Path, files: Files) -> str | None:
+def _description_among(path: Path, files: Files) -> str | None:
+    """Return what `path` is if it is one of `files`, else None."""
     if os.path.exists(path) and not os.path.isfile(path):
         return None  # a terminal, a pipe or /dev/null loses nothing
-    return next((what for file, what in files.items() if _is_same(path, file)), None)
+    return next((description for file, description in files.items() if _is_same(path, file)), None)
 
 
-def _is_same(one: Path, other: Path) -> bool:
+def _is_same(first: Path, second: Path) -> bool:
     try:
-        return one.samefile(other)
+        return first.samefile(second)
     except OSError:  # one of them does not exist yet
-        return _real(one) == _real(other)
+        return _real(first) == _real(second)
 
 
 def _real(path: Path) -> Path:
@@ -69,16 +71,23 @@ def _journal_files(journal: Path) -> Files:
     return {journal: f"the journal {journal}"} | beside
 
 
-def _recognised(path: Path) -> str | None:
+def _description_by_content(path: Path) -> str | None:
     if _is_database(path):
         return "a journal or another SQLite database"
-    return "a configuration" if "shards" in _document(path, tomllib.loads) else _beside_database(path)
+    if "shards" in _document(path, tomllib.loads):
+        return "a configuration"
+    return _description_as_side_file(path)
 
 
-def _beside_database(path: Path, besides: Path | None = None) -> str | None:
+def _description_as_side_file(path: Path, besides: Path | None = None) -> str | None:
+    """Return what `path` is if it belongs to an existing database other than `besides`, else None."""
     real = str(_real(path))
-    for database in (Path(real.removesuffix(ending)) for ending in SIDE_FILES if real.endswith(ending)):
-        if _is_database(database) and not (besides and _is_same(database, besides)):
+    for ending in SIDE_FILES:
+        if not real.endswith(ending):
+            continue
+        database = Path(real.removesuffix(ending))
+        is_own = besides is not None and _is_same(database, besides)
+        if _is_database(database) and not is_own:
             return f"a part of the journal {database}"
     return None
 
@@ -90,10 +99,12 @@ def _is_database(path: Path) -> bool:
     return False
 
 
-def _settings(options: Mapping[str, Any]) -> Files:
+def _configuration_files(options: Mapping[str, Any]) -> Files:
+    """Return the configurations that a command with these options may read, the files that they name, its secret and its scenario."""
     files: Files = {}
     for name in filter(None, [options.get("config_path"), os.environ.get("CANARY_CONFIG"), DEFAULT_CONFIG]):
-        files |= {Path(name): f"the configuration {name}"} | _named_in(Path(name), tomllib.loads)
+        files[Path(name)] = f"the configuration {name}"
+        files |= _named_in(Path(name), tomllib.loads)
     for key, what in (("secret_file", "the secret"), ("scenario", "the scenario")):
         if name := options.get(key):
             files[Path(name)] = f"{what} {name}"
@@ -104,16 +115,19 @@ def _named_in(path: Path, parse: Callable[[str], Any]) -> Files:
     """Return the files that the keys `*_file` and `token_command` of a document name, and those in its web configuration."""
     files: Files = {}
     for key, text in _texts(_document(path, parse)):
-        if re.search("_file$|^token_command$", key) and "\0" not in text:
-            with suppress(ValueError):  # a variable that is not set
-                file = path.parent / expand(text, os.environ)
-                files[file] = f"the file that `{key}` of {path} names"
-                if key == "web_config_file" and parse is tomllib.loads:
-                    files |= _named_in(file, _yaml)
+        names_file = key.endswith("_file") or key == "token_command"
+        if not names_file or "\0" in text:
+            continue
+        with suppress(ValueError):  # a variable that is not set
+            file = path.parent / expand(text, os.environ)
+            files[file] = f"the file that `{key}` of {path} names"
+            if key == "web_config_file" and parse is tomllib.loads:  # a web configuration could name itself
+                files |= _named_in(file, _yaml)
     return files
 
 
 def _texts(value: Any, key: str = "") -> Iterator[tuple[str, str]]:
+    """Yield each text in a document, at any depth, after its innermost key."""
     if isinstance(value, str):
         yield key, value
     elif isinstance(value, list):

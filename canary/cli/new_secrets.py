@@ -18,12 +18,17 @@ CheckPlan = Callable[[Plan, Plan], Awaitable[None]]
 
 
 class _TriedSecret(Secret):
-    """The secret of a shard, with the value that was last tried. Two are equal if these values are."""
+    """The secret of a shard, with the value that was last tried. Two are equal if these values are.
+
+    With `is_held`, it reveals that value, and otherwise the present one of `source`.
+    """
 
     __slots__ = ("is_held", "source", "tried")
 
     def __init__(self, source: Secret, is_held: bool) -> None:
-        self.source, self.tried, self.is_held = source, source.reveal(), is_held
+        self.source = source
+        self.tried = source.reveal()
+        self.is_held = is_held
         super().__init__(self.tried, lambda: self.tried if is_held else source.reveal())
 
     def __eq__(self, other: object) -> bool:
@@ -43,18 +48,24 @@ async def try_new_secrets(plan: Plan, check: CheckPlan) -> list[Exception]:
     """Put each changed secret of a plan from `with_tried_secrets` into effect if `check` accepts it. Return the errors of the others."""
     errors = []
     for shard in plan.config.shards:
-        held = shard.secret
-        if isinstance(held, _TriedSecret) and held.is_held and (value := held.source.reveal()) != held.tried:
-            try:
-                await check(_with_secret(plan, shard, _TriedSecret(Secret(value), is_held=True)), plan)
-                held.tried = value
-            except Exception as error:  # noqa: BLE001 - a bug that the new secret triggers must not end the running agent
-                errors.append(error)
+        secret = shard.secret
+        if not (isinstance(secret, _TriedSecret) and secret.is_held):
+            continue
+        value = secret.source.reveal()
+        if value == secret.tried:
+            continue
+        candidate = _with_secret(plan, shard, _TriedSecret(Secret(value), is_held=True))
+        try:
+            await check(candidate, plan)
+        except Exception as error:  # noqa: BLE001 - a bug that the new secret triggers must not keep the other shards from theirs
+            errors.append(error)
+        else:
+            secret.tried = value
     return errors
 
 
 def _with_secret(plan: Plan, shard: Shard, secret: Secret) -> Plan:
     shards = tuple(
-        replace(one, secret=secret) if one.name == shard.name else one for one in plan.config.shards
+        replace(other, secret=secret) if other.name == shard.name else other for other in plan.config.shards
     )
     return replace(plan, config=replace(plan.config, shards=shards))

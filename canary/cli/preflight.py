@@ -7,7 +7,6 @@ from typing import cast
 
 import trio
 
-from canary.api.spot_check import without_used_listener as without_used_listener  # old name
 from canary.config import Config, listen_address
 from canary.drivers import AttachError, Driver, DriverError, Unauthorized, WrongProtocol
 from canary.drivers.network import Network

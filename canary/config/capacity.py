@@ -31,12 +31,13 @@ def heartbeats_kept_s(
     `receivers` has their number for each sender. `probes` has, for each function of each shard, its period in seconds and the numbers of
     its probers and routes.
     """
-    counts, functions = [*receivers], [*probes]
-    per_s = sum(ROW_BYTES + DELIVERY_BYTES * number for number in counts) / period_s
-    per_s += sum(
-        (PROBE_BYTES * probers + OBSERVATION_BYTES * routes) / every_s
-        for every_s, probers, routes in functions
-    )
-    sums_bytes = SUMS_BYTES_PER_ROUTE * sum(counts) + SUMS_BYTES_PER_FUNCTION * len(functions)
+    receiver_counts = list(receivers)
+    functions = list(probes)
+    bytes_per_s = sum(ROW_BYTES + DELIVERY_BYTES * count for count in receiver_counts) / period_s
+    for probe_period_s, probers, routes in functions:
+        bytes_per_s += (PROBE_BYTES * probers + OBSERVATION_BYTES * routes) / probe_period_s
+    if not bytes_per_s:
+        return retention.keep_s
+    sums_bytes = SUMS_BYTES_PER_ROUTE * sum(receiver_counts) + SUMS_BYTES_PER_FUNCTION * len(functions)
     free_bytes = retention.bytes_max - min(sums_bytes, retention.bytes_max * SUMS_SHARE_MAX)
-    return min(retention.keep_s, free_bytes / per_s) if per_s else retention.keep_s
+    return min(retention.keep_s, free_bytes / bytes_per_s)

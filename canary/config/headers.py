@@ -34,7 +34,7 @@ def read_headers(table: Table, own: Collection[str]) -> dict[str, Secret]:
             table.problem(key, "is not the name of an HTTP header")
         elif name.lower() in (*OWN_HEADERS, *own) or name.lower().startswith("sec-websocket-"):
             table.problem(key, "canary sets this header itself")
-        elif name != key:
+        elif name != key:  # the value is in a variable or a file
             headers[name] = table.secret(name, header_value)
         else:
             headers[name] = _plain_header(table, name)

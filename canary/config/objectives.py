@@ -15,21 +15,24 @@ SHARE_WORDS = 'a share, such as "99.9%"'
 
 def objective_for(objectives: Objectives, shard: str, function: str) -> Objectives:
     """Return the values that apply to a function of a shard: those of `[objectives]`, replaced by each table that matches, in order."""
-    found = replace(objectives, tables=())
+    values = replace(objectives, tables=())
     for table in objectives.tables:
-        if shard in (table.shards or [shard]) and function in (table.functions or [function]):
-            found = Objectives(
-                table.availability or found.availability,
-                table.latency_s or found.latency_s,
-                table.latency_share or found.latency_share,
-                table.watched or found.watched,
+        matches_shard = not table.shards or shard in table.shards
+        matches_function = not table.functions or function in table.functions
+        if matches_shard and matches_function:
+            values = Objectives(
+                table.availability or values.availability,
+                table.latency_s or values.latency_s,
+                table.latency_share or values.latency_share,
+                table.watched or values.watched,
             )
-    return found
+    return values
 
 
 def read_objectives(section: Table, shards: Collection[str]) -> Objectives:
     """Return the settings in `[objectives]`. `shards` are the names of all shards in the configuration."""
-    default, before = Objectives(), len(section.reader.problems)
+    default = Objectives()
+    problems_before = len(section.reader.problems)
     availability, latency_s, latency_share, watched = _values(section)
     names = [name for name in section if name not in section.known and section.is_table(name)]
     for name in names:
@@ -42,31 +45,40 @@ def read_objectives(section: Table, shards: Collection[str]) -> Objectives:
         tuple(_objective(section.section(name), shards) for name in names),
     )
     section.close()
-    if len(section.reader.problems) == before:
-        if section.values and not objectives.is_set:
-            section.problem("availability", "missing: give `availability`, `latency` or both")
-        elif not latency_s and not any(one.latency_s for one in objectives.tables):
-            for table in (section, *map(section.section, names)):
-                if table.has("latency_share"):
-                    table.problem("latency_share", 'needs a limit: give `latency`, such as "500ms"')
+    if len(section.reader.problems) > problems_before:
+        return objectives  # an invalid value would also be reported as missing below
+    has_latency = bool(latency_s) or any(table.latency_s for table in objectives.tables)
+    if section.values and not objectives.is_set:
+        section.problem("availability", "missing: give `availability`, `latency` or both")
+    elif not has_latency:
+        for table in (section, *map(section.section, names)):
+            if table.has("latency_share"):
+                table.problem("latency_share", 'needs a limit: give `latency`, such as "500ms"')
     return objectives
 
 
-def _objective(table: Table, shards: Collection[str]) -> Objective:
-    chosen = {}
-    for noun, known in (("shard", shards), ("function", (TEXT, *FUNCTIONS))):
-        key = f"{noun}s"
-        chosen[key] = table.texts(key, (table.key,) if table.key in known else (), f"a list of {key}")
-        for name in chosen[key]:
-            if name not in known:
-                remedy = suggestion(name, known) or f"; there are: {', '.join(known)}"
-                table.problem(key, f"there is no {noun} `{name}`{remedy}")
-    if not any(chosen.values()):
-        remedy = suggestion(table.key, [*shards, TEXT, *FUNCTIONS]) or "; give `shards` or `functions`"
+def _objective(table: Table, all_shards: Collection[str]) -> Objective:
+    all_functions = (TEXT, *FUNCTIONS)
+    shards = _selected(table, "shard", all_shards)
+    functions = _selected(table, "function", all_functions)
+    if not shards and not functions:
+        remedy = suggestion(table.key, [*all_shards, *all_functions]) or "; give `shards` or `functions`"
         table.reader.report(table.path, f"`{table.key}` is neither a shard nor a function{remedy}")
-    objective = Objective(table.key, chosen["shards"], chosen["functions"], *_values(table))
+    objective = Objective(table.key, shards, functions, *_values(table))
     table.close()
     return objective
+
+
+def _selected(table: Table, noun: str, known: Collection[str]) -> tuple[str, ...]:
+    """Return the names under the key `shards` or `functions`. Without the key, the table's own name counts if it is in `known`."""
+    key = f"{noun}s"
+    default = (table.key,) if table.key in known else ()
+    names = table.texts(key, default, f"a list of {key}")
+    for name in names:
+        if name not in known:
+            remedy = suggestion(name, known) or f"; there are: {', '.join(known)}"
+            table.problem(key, f"there is no {noun} `{name}`{remedy}")
+    return names
 
 
 def _values(table: Table) -> tuple[float | None, float | None, float | None, float | None]:
@@ -79,15 +91,23 @@ def _values(table: Table) -> tuple[float | None, float | None, float | None, flo
 
 
 def _share(table: Table, key: str, may_be_all: bool = False) -> float | None:
-    # "99.9%", 99.9 and 0.999 all mean the same.
     table.known.add(key)
     table.note(key, SHARE_WORDS, "")
     if not table.has(key):
         return None
-    found = SHARE.fullmatch(str(table.values[key]))
-    share = round(float(found[1]) / (100 if found[2] or float(found[1]) > 1 else 1), 12) if found else 0.0
+    share = _parse_share(str(table.values[key]))
     if not 0 < share <= 1:
         table.problem(key, f"must be {SHARE_WORDS}")
     elif share == 1 and not may_be_all:
         table.problem(key, 'must be below 100%, which leaves no error budget; write it like "99.9%"')
     return share
+
+
+def _parse_share(text: str) -> float:
+    """Return 0.999 for each of "99.9%", "99.9" and "0.999", and 0 for a text that is not a share."""
+    match = SHARE.fullmatch(text)
+    if match is None:
+        return 0.0
+    number = float(match[1])
+    is_percent = bool(match[2]) or number > 1
+    return round(number / 100 if is_percent else number, 12)  # 99.9 / 100 is not exactly 0.999

@@ -16,12 +16,17 @@ from canary.config.records import WEEKDAYS, RecurringMaintenance
 AHEAD_DAYS = 8
 """How far the begins of recurring maintenance are searched, ahead and back: a week, and a day for time zones."""
 
-TIME_OF_DAY = re.compile(r"(\d\d?)(?::(\d\d)(?::00)?)?\s*(?:([ap])\.?m\.?)?", re.ASCII | re.IGNORECASE)
+TIME_OF_DAY = re.compile(
+    r"(?P<hour>\d\d?)(?::(?P<minute>\d\d)(?::00)?)?\s*(?:(?P<half>[ap])\.?m\.?)?", re.ASCII | re.IGNORECASE
+)
 
 MOMENT = re.compile(
     r"(?:(?P<date>\d{4}-\d\d-\d\d)[T ]\s*)?(?P<time>\d\d?(?::\d\d)*(?:\s*[ap]m\b)?)\s*(?P<zone>[a-z+].*)?",
     re.ASCII | re.IGNORECASE,
 )
+
+RANGE_SIGN = re.compile(r"\s*(?:[-:\u2013]|\.\.|\bto\b)\s*")
+"""What may stand between the first and the last weekday of a range."""
 
 GROUPS = {"weekday": "mon-fri", "weekend": "sat-sun", "daily": "mon-sun", "*": "mon-sun"}
 
@@ -52,11 +57,16 @@ OFFSET = re.compile(r"(?:UTC|GMT)?\s*([+-])(\d\d?)(?::?00)?", re.ASCII | re.IGNO
 
 def time_of_day(text: str) -> time:
     """Convert a text such as "02:30", "2:30", "14:00:00" or "2 pm" to a time. Raises ValueError for any other text."""
-    found = TIME_OF_DAY.fullmatch(text.strip())
-    if found and (found[2] or found[3]):
-        hour, minute, half = int(found[1]), int(found[2] or 0), (found[3] or "").lower()
-        if minute < 60 and (1 <= hour <= 12 if half else hour < 24):
-            return time(hour % 12 + 12 * (half == "p") if half else hour, minute)
+    match = TIME_OF_DAY.fullmatch(text.strip())
+    if match and (match["minute"] or match["half"]):  # a number alone is not accepted
+        hour = int(match["hour"])
+        minute = int(match["minute"] or 0)
+        half = (match["half"] or "").lower()
+        if minute < 60 and not half and hour < 24:
+            return time(hour, minute)
+        if minute < 60 and half and 1 <= hour <= 12:
+            half_begins = 12 if half == "p" else 0
+            return time(half_begins + hour % 12, minute)
         if (hour, minute) == (24, 0):
             raise ValueError(f'"{text}" is the end of a day; write "00:00" of the next day')
     raise ValueError(f'"{text}" is not a time of day; write it like "02:30" or "14:00"')
@@ -88,7 +98,9 @@ def time_zone(name: str) -> tzinfo:
 
 
 def _fixed_zone(offset: re.Match[str]) -> str:
-    return f"etc/gmt{'-' if offset[1] == '+' else '+'}{int(offset[2])}"
+    sign, hours = offset.groups()
+    reversed_sign = "-" if sign == "+" else "+"
+    return f"etc/gmt{reversed_sign}{int(hours)}"
 
 
 def _meant_zones(name: str, known: dict[str, str]) -> list[str]:
@@ -98,8 +110,8 @@ def _meant_zones(name: str, known: dict[str, str]) -> list[str]:
             return zones.split()
     area, _, city = name.rpartition("/")
     places = {key: zone for key, zone in sorted(known.items()) if "/" in key and not key.startswith("etc/")}
-    if same := [zone for key, zone in places.items() if key.endswith(f"/{city}")]:
-        return same
+    if with_same_city := [zone for key, zone in places.items() if key.endswith(f"/{city}")]:
+        return with_same_city
     cities = {key.rpartition("/")[2]: zone for key, zone in places.items() if key.startswith(f"{area}/")}
     return [cities[close] for close in get_close_matches(city, cities, 1, 0.8)]
 
@@ -113,12 +125,15 @@ def moment(text: str, now_wall: float) -> float:
     with suppress(ValueError):
         if (exact := datetime.fromisoformat(text.strip().upper())).tzinfo is not None:
             return exact.timestamp()
-    found = MOMENT.fullmatch(text.strip())
-    if found is None or not found["zone"]:
-        raise ValueError(f'"{text}" {"has no time zone" if found else "is not a date and time"}; {remedy}')
-    zone, start = time_zone(found["zone"]), time_of_day(found["time"])
-    if found["date"]:
-        return datetime.combine(date.fromisoformat(found["date"]), start, zone).timestamp()
+    match = MOMENT.fullmatch(text.strip())
+    if match is None:
+        raise ValueError(f'"{text}" is not a date and time; {remedy}')
+    if not match["zone"]:
+        raise ValueError(f'"{text}" has no time zone; {remedy}')
+    zone = time_zone(match["zone"])
+    start = time_of_day(match["time"])
+    if match["date"]:
+        return datetime.combine(date.fromisoformat(match["date"]), start, zone).timestamp()
     today = datetime.fromtimestamp(now_wall, zone).date()
     coming = (datetime.combine(today + timedelta(days), start, zone).timestamp() for days in (0, 1, 2))
     return next(wall for wall in coming if wall > now_wall)
@@ -130,11 +145,12 @@ def weekdays(text: str) -> list[str]:
     Raises ValueError for any other text.
     """
     plain = text.strip().lower()
-    ends = re.split(r"\s*(?:[-:\u2013]|\.\.|\bto\b)\s*", GROUPS.get(plain.removesuffix("s"), plain))
+    ends = RANGE_SIGN.split(GROUPS.get(plain.removesuffix("s"), plain))
     if len(ends) > 2:
         raise ValueError(f'`{text}` is not a range of weekdays; write it like "monday:friday"')
     first, last = _weekday(ends[0], text), _weekday(ends[-1], text)
-    return [WEEKDAYS[(first + days) % 7] for days in range((last - first) % 7 + 1)]
+    count = (last - first) % 7 + 1  # a range may continue into the next week
+    return [WEEKDAYS[(first + days) % 7] for days in range(count)]
 
 
 def _weekday(word: str, text: str) -> int:
@@ -153,8 +169,10 @@ def begins(recurring: RecurringMaintenance, around_wall: float) -> Iterator[date
 
     A time of day that a change to summer time skips is replaced by the one an hour later. Of a time that occurs twice the first counts.
     """
-    zone, start = time_zone(recurring.time_zone), time_of_day(recurring.start)
+    zone = time_zone(recurring.time_zone)
+    start = time_of_day(recurring.start)
     today = datetime.fromtimestamp(around_wall, zone).date()
-    for day in (today + timedelta(days) for days in range(-AHEAD_DAYS, AHEAD_DAYS + 1)):
+    for days in range(-AHEAD_DAYS, AHEAD_DAYS + 1):
+        day = today + timedelta(days)
         if WEEKDAYS[day.weekday()] in recurring.weekdays:
             yield datetime.combine(day, start, zone)

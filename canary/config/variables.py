@@ -56,10 +56,11 @@ def _replacement(reference: re.Match[str], environ: Mapping[str, str]) -> str:
 
 def without_braces(text: str, environ: Mapping[str, str]) -> str | None:
     """Return the name of a variable that is set and that `text` refers to in a spelling that `expand` ignores, such as `$NAME`."""
-    names = (found[1] or found[2] for found in OTHER_SPELLING.finditer(text))
+    names = (match[1] or match[2] for match in OTHER_SPELLING.finditer(text))
     return next((name for name in names if name in environ), None)
 
 
 def is_unicode(text: str) -> bool:
     """Return False if Python could not decode a part of `text`, which came from an environment variable."""
+    # Python replaces each such byte by a surrogate.
     return re.search("[\ud800-\udfff]", text) is None

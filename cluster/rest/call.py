@@ -44,7 +44,8 @@ class Call:
         other parts of the request, which are preferred to those in the usual places. Raises ApiError if a
         server token names no user, or if a user's token names another user.
         """
-        user = next((name for name in (*named, user_in(self.body), self.query.get("user_id")) if name), None)
+        candidates = (*named, user_in(self.body), self.query.get("user_id"))
+        user = next((name for name in candidates if name), None)
         if self.caller.is_server:
             if user is None:
                 raise bad_input("a server token must name the acting user: user_id or user.id")
@@ -66,12 +67,12 @@ class Call:
 
         Raises ApiError if it does not exist or the caller may not see it.
         """
-        wanted = cid or self.cid
-        channel = self.node.view.channel(wanted)
+        cid = cid or self.cid
+        channel = self.node.view.channel(cid)
         if channel is None:
-            raise not_found(f"channel {wanted} does not exist")
+            raise not_found(f"channel {cid} does not exist")
         if not self.may_see(channel):
-            raise not_allowed(f"{self.caller.user!r} is not a member of {wanted}")
+            raise not_allowed(f"{self.caller.user!r} is not a member of {cid}")
         return channel
 
     def may_see(self, channel: Channel) -> bool:
@@ -114,8 +115,8 @@ class Call:
 
     async def notify(self, user: str, channel: Channel, kind: str, /, **fields: Any) -> None:
         """Send the event `notification.<kind>` to every websocket of a user, whether it watches the channel or not."""
-        shown = self.node.view.channel_document(channel, user)
-        event = self.event(channel, f"notification.{kind}", channel=shown, **fields)
+        document = self.node.view.channel_document(channel, user)
+        event = self.event(channel, f"notification.{kind}", channel=document, **fields)
         await self.node.fan_out(LiveEvent(event, addressee=user))
 
 

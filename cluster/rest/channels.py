@@ -26,7 +26,8 @@ NAME = re.compile(rf"[\w!-]{{1,{CHANNEL_ID_CHARS_MAX}}}", re.ASCII)
 
 async def query_channel(call: Call) -> Document:
     """Return the state of a channel, after creating it if it does not exist and watching it if asked to."""
-    cid = f"{call.path['type']}:{call.path.get('id') or _distinct_id(call)}"
+    channel_id = call.path.get("id") or _distinct_id(call)
+    cid = f"{call.path['type']}:{channel_id}"
     await call.node.catch_up()
     if call.node.view.channel(cid) is None:
         await _create_channel(call, cid)
@@ -42,7 +43,8 @@ def _distinct_id(call: Call) -> str:
     members = members_in(section(call.body, "data"))
     if not members:
         raise bad_input("a channel needs an id or data.members")
-    return "!members-" + hashlib.sha256(",".join(sorted(members)).encode()).hexdigest()[:43]
+    digest = hashlib.sha256(",".join(sorted(members)).encode()).hexdigest()
+    return f"!members-{digest[:43]}"
 
 
 async def _create_channel(call: Call, cid: str) -> None:
@@ -60,13 +62,13 @@ async def _create_channel(call: Call, cid: str) -> None:
         key: value for key, value in data.items() if key not in ("members", "created_by", "created_by_id")
     }
     members = members_in(data)
-    at, event_at = call.node.timestamps()
+    created_at, event_at = call.node.timestamps()
     event = {
         "type": "channel.created",
         "cid": cid,
         "channel_id": channel_id,
         "channel_type": channel_type,
-        "channel": {**custom, "created_at": at, "updated_at": at},
+        "channel": {**custom, "created_at": created_at, "updated_at": created_at},
         "members": list(members),
         "user": call.node.view.user_document(creator),
         "created_at": event_at,
@@ -97,13 +99,13 @@ def _connection_id(call: Call) -> str:
     return connection
 
 
-def _channel_state(call: Call, channel: Channel, wanted: Document) -> Document:
-    """Return the state of a channel with the messages that `wanted` describes."""
-    limit = whole_number(wanted, "limit", 25, MESSAGES_PER_QUERY_MAX)
-    messages = page(channel, wanted, limit) if call.flag("state") or wanted else []
+def _channel_state(call: Call, channel: Channel, paging: Document) -> Document:
+    """Return the state of a channel with the page of messages that `paging` selects."""
+    limit = whole_number(paging, "limit", 25, MESSAGES_PER_QUERY_MAX)
+    messages = page(channel, paging, limit) if call.flag("state") or paging else []
     watchers = call.node.hub.watcher_count(channel.cid)
-    shown = [message for message in messages if call.node.is_readable(message)]
-    return call.node.view.state_document(channel, call.reader(), shown, watchers)
+    readable = [message for message in messages if call.node.is_readable(message)]
+    return call.node.view.state_document(channel, call.reader(), readable, watchers)
 
 
 async def query_channels(call: Call) -> Document:
@@ -114,15 +116,18 @@ async def query_channels(call: Call) -> Document:
     limit = whole_number(call.body, "limit", 10, CHANNELS_PER_QUERY_MAX)
     offset = whole_number(call.body, "offset", 0, 1000)
     await call.node.catch_up()
-    found = visible_channels(call)
-    found.sort(
-        key=lambda channel: next(reversed(channel.messages.values()), {}).get("created_at", ""), reverse=True
-    )
-    chosen = found[offset : offset + limit]
+    newest_first = sorted(visible_channels(call), key=_last_message_at, reverse=True)
+    chosen = newest_first[offset : offset + limit]
     await watch_if_asked(call, [channel.cid for channel in chosen])
     await call.node.catch_up()
-    page_of = {"limit": whole_number(call.body, "message_limit", 25, MESSAGES_PER_QUERY_MAX)}
-    return {"channels": [_channel_state(call, channel, page_of) for channel in chosen]}
+    paging = {"limit": whole_number(call.body, "message_limit", 25, MESSAGES_PER_QUERY_MAX)}
+    return {"channels": [_channel_state(call, channel, paging) for channel in chosen]}
+
+
+def _last_message_at(channel: Channel) -> str:
+    """Return when the newest message of a channel was created, or an empty text if it has none."""
+    newest = next(reversed(channel.messages.values()), {})
+    return str(newest.get("created_at", ""))
 
 
 async def stop_watching(call: Call) -> Document:
@@ -145,7 +150,7 @@ async def truncate_channel(call: Call) -> Document:
     """Remove the messages of a channel: all, or those up to the time `truncated_at`."""
     until = call.body.get("truncated_at")
     if until is not None:
-        parse_rfc3339(until)
+        parse_rfc3339(until)  # raises ApiError if it is not a time
     await call.node.catch_up()
     channel = call.channel()
     await call.change(channel, "channel.truncated", truncated_at=until, hard_delete=call.flag("hard_delete"))

@@ -19,10 +19,13 @@ FILE_PATH = "/files/{id}/{name:path}"
 
 def parse_form(content_type: str, raw: bytes) -> tuple[Document, Upload | None]:
     """Return the field `user` of a multipart form as the arguments of a call, and the form's file."""
+    # The standard library parses this format only as a mail.
     form = message_from_bytes(f"content-type: {content_type}\r\n\r\n".encode() + raw, policy=HTTP)
-    body, upload = {}, None
+    body = {}
+    upload = None
     for part in form.walk():
-        name, data = part.get_param("name", header="content-disposition"), part.get_payload(decode=True)
+        name = part.get_param("name", header="content-disposition")
+        data = part.get_payload(decode=True)
         if name == "file" and isinstance(data, bytes):
             upload = Upload(part.get_filename() or "file", data)
         elif name == "user" and isinstance(data, bytes):
@@ -34,9 +37,10 @@ async def upload_file(call: Call) -> Document:
     """Store a file, and return its URL."""
     if call.upload is None:
         raise bad_input("the request must be multipart/form-data with the field file")
-    call.user()
+    call.user()  # raises ApiError if the request has no valid user
     await call.node.catch_up()
-    file_id, data = uuid.uuid4().hex, base64.b64encode(call.upload.data).decode()
+    file_id = uuid.uuid4().hex
+    data = base64.b64encode(call.upload.data).decode()
     await call.node.store_change(call.event(call.channel(), "file.uploaded", file_id=file_id, data=data))
     return {"file": f"http://{call.headers['host']}/files/{file_id}/{quote(call.upload.name, safe='')}"}
 
@@ -54,7 +58,8 @@ async def delete_file(call: Call) -> Document:
     """Delete the file with the URL in the parameter `url`. Deleting a message keeps its files."""
     url = call.query.get("url", "")
     await call.node.catch_up()
-    channel, file_id = call.channel(), url.partition("/files/")[2].partition("/")[0]
+    channel = call.channel()
+    file_id = url.partition("/files/")[2].partition("/")[0]
     if file_id not in channel.files:
         raise not_found(f"{channel.cid} has no file {url!r}")
     await call.node.store_change(call.event(channel, "file.deleted", file_id=file_id))

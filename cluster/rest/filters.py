@@ -11,11 +11,11 @@ COMPARISONS = {"$lt": operator.lt, "$lte": operator.le, "$gt": operator.gt, "$gt
 
 def visible_channels(call: Call) -> list[Channel]:
     """Return the channels that the caller may see and that pass the `filter_conditions` of the request."""
-    wanted = section(call.body, "filter_conditions")
+    conditions = section(call.body, "filter_conditions")
     return [
         channel
         for channel in call.node.view.channels.values()
-        if not channel.is_deleted and call.may_see(channel) and matches(channel, wanted)
+        if not channel.is_deleted and call.may_see(channel) and matches(channel, conditions)
     ]
 
 

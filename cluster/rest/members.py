@@ -2,16 +2,9 @@
 
 import asyncio
 
-from cluster.protocol import (
-    MEMBERS_PER_CALL_MAX,
-    bad_input,
-    not_allowed,
-    user_in,
-)
+from cluster.protocol import MEMBERS_PER_CALL_MAX, bad_input, not_allowed, user_in
 from cluster.rest.call import Call, Document
-from cluster.view import (
-    Channel,
-)
+from cluster.view import Channel
 
 
 def members_in(document: Document, key: str = "members") -> dict[str, Document]:
@@ -21,7 +14,10 @@ def members_in(document: Document, key: str = "members") -> dict[str, Document]:
         raise bad_input(f"{key} must be a list of at most {MEMBERS_PER_CALL_MAX}")
     members = {}
     for member in given:
-        user, custom = (user_in(member), member) if isinstance(member, dict) else (member, {})
+        if isinstance(member, dict):
+            user, custom = user_in(member), member
+        else:
+            user, custom = member, {}
         if not isinstance(user, str) or not user:
             raise bad_input(f"{key} must hold user ids, or objects with user_id")
         members[user] = custom
@@ -32,20 +28,13 @@ async def update_channel(call: Call) -> Document:
     """Add members to a channel, and remove others. A query adds members only when it creates the channel."""
     await call.node.catch_up()
     channel = call.channel()
-    joining, leaving = members_in(call.body, "add_members"), members_in(call.body, "remove_members")
-    if (
-        not call.caller.is_server
-        and call.caller.user != channel.created_by
-        and leaving.keys() - {call.caller.user}
-    ):
+    joining = members_in(call.body, "add_members")
+    leaving = members_in(call.body, "remove_members")
+    may_remove_others = call.caller.is_server or call.caller.user == channel.created_by
+    if leaving.keys() - {call.caller.user} and not may_remove_others:
         raise not_allowed("only the owner of a channel may remove other members")
-    await asyncio.gather(
-        *(
-            _add(call, channel, user, custom)
-            for user, custom in joining.items()
-            if user not in channel.members
-        )
-    )
+    newcomers = [user for user in joining if user not in channel.members]
+    await asyncio.gather(*(_add(call, channel, user, joining[user]) for user in newcomers))
     await asyncio.gather(*(_remove(call, channel, user) for user in leaving if user in channel.members))
     view = call.node.view
     return {

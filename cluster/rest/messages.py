@@ -27,20 +27,25 @@ from cluster.view import Channel, is_unread_for_others, page
 
 FIXED_FIELDS = frozenset(
     {
-        *(
-            "id",
-            "cid",
-            "type",
-            "html",
-            "user",
-            "user_id",
-            "parent_id",
-            "created_at",
-            "updated_at",
-            "deleted_at",
-        ),
-        *("latest_reactions", "own_reactions", "reaction_counts", "reaction_scores", "reply_count"),
-        *("shadowed", "pinned", "silent", "channel"),
+        "id",
+        "cid",
+        "type",
+        "html",
+        "user",
+        "user_id",
+        "parent_id",
+        "created_at",
+        "updated_at",
+        "deleted_at",
+        "latest_reactions",
+        "own_reactions",
+        "reaction_counts",
+        "reaction_scores",
+        "reply_count",
+        "shadowed",
+        "pinned",
+        "silent",
+        "channel",
     }
 )
 """The fields of a message that an edit cannot change."""
@@ -51,8 +56,8 @@ async def send_message(call: Call) -> Document:
     given = section(call.body, "message")
     message_id = _message_id(given)
     user = call.user(user_in(given))
-    known = call.node.view.channel(call.cid)
-    if known is None or not call.may_see(known) or given.get("parent_id"):
+    local_copy = call.node.view.channel(call.cid)
+    if local_copy is None or not call.may_see(local_copy) or given.get("parent_id"):
         # Another node may have stored the channel, the membership or the parent a moment ago.
         await call.node.catch_up()
     channel = call.channel()
@@ -147,15 +152,15 @@ async def _store_message(node: Node, event: Document) -> bool:
     Raises ApiError if a message with this id already exists.
     """
     message_id = event["message_id"]
-    already = bad_input(f"a message with ID {message_id} already exists")
+    duplicate = bad_input(f"a message with ID {message_id} already exists")
     # JetStream detects recent duplicates, on all nodes at once. The view detects old ones.
     if message_id in node.view.messages:
-        raise already
+        raise duplicate
     try:
         with node.spans.store(message_id):
             return await node.build.store(node, event)
     except DuplicateEvent:
-        raise already from None
+        raise duplicate from None
 
 
 async def get_message(call: Call) -> Document:
@@ -168,13 +173,13 @@ async def get_message(call: Call) -> Document:
 
 
 async def get_messages(call: Call) -> Document:
-    ids = [wanted for wanted in call.query.get("ids", "").split(",") if wanted]
+    ids = [message_id for message_id in call.query.get("ids", "").split(",") if message_id]
     if not 1 <= len(ids) <= MESSAGES_PER_READ_MAX:
         raise bad_input(f"ids must name 1 to {MESSAGES_PER_READ_MAX} messages")
     await call.node.catch_up()
     channel = call.channel()
-    found = [channel.messages[wanted] for wanted in ids if wanted in channel.messages]
-    return {"messages": [message for message in found if call.node.is_readable(message)]}
+    stored = [channel.messages[message_id] for message_id in ids if message_id in channel.messages]
+    return {"messages": [message for message in stored if call.node.is_readable(message)]}
 
 
 async def get_replies(call: Call) -> Document:
@@ -189,24 +194,26 @@ async def get_replies(call: Call) -> Document:
 
 async def search(call: Call) -> Document:
     """Return the messages, newest first, that contain every word of `query` in the channels that pass a filter."""
-    query = call.body.get("query") or section(section(call.body, "message_filter_conditions"), "text").get(
-        "$q"
-    )
+    query = call.body.get("query")
+    if not query:
+        conditions = section(call.body, "message_filter_conditions")
+        query = section(conditions, "text").get("$q")
     if not isinstance(query, str) or not _words(query):
         raise bad_input("a search needs words in query, or in message_filter_conditions.text.$q")
     if not section(call.body, "filter_conditions"):
         raise bad_input("a search needs filter_conditions for the channels")
-    limit, offset = whole_number(call.body, "limit", 20, 100), whole_number(call.body, "offset", 0, 1000)
+    limit = whole_number(call.body, "limit", 20, 100)
+    offset = whole_number(call.body, "offset", 0, 1000)
     await call.node.catch_up()
-    wanted = _words(query)
-    found = [
+    query_words = _words(query)
+    hits = [
         {**message, "channel": call.node.view.channel_document(channel, call.reader())}
         for channel in visible_channels(call)
         for message in channel.messages.values()
-        if call.node.build.is_found(wanted <= _words(message["text"]))
+        if call.node.build.is_found(query_words <= _words(message["text"]))
     ]
-    found.sort(key=lambda message: parse_rfc3339(message["created_at"]), reverse=True)
-    return {"results": [{"message": message} for message in found[offset : offset + limit]]}
+    hits.sort(key=lambda message: parse_rfc3339(message["created_at"]), reverse=True)
+    return {"results": [{"message": message} for message in hits[offset : offset + limit]]}
 
 
 def _words(text: str) -> set[str]:
@@ -223,13 +230,15 @@ async def update_message(call: Call) -> Document:
 
 async def update_message_partly(call: Call) -> Document:
     """Set the fields of a message that are in `set`, and remove those in `unset`."""
-    changed, removed = section(call.body, "set"), text_list(call.body, "unset")
+    changed = section(call.body, "set")
+    removed = text_list(call.body, "unset")
     if fixed := FIXED_FIELDS & {*changed, *removed}:
         raise bad_input(f"these fields of a message cannot be changed: {', '.join(sorted(fixed))}")
     message = await _own_message(call)
-    return await _edit(
-        call, {key: value for key, value in {**message, **changed}.items() if key not in removed}
-    )
+    edited = {**message, **changed}
+    for key in removed:
+        edited.pop(key, None)
+    return await _edit(call, edited)
 
 
 async def _edit(call: Call, message: Document) -> Document:
@@ -248,15 +257,15 @@ async def delete_message(call: Call) -> Document:
     """Mark a message as deleted. With `hard`, remove it together with its replies and reactions."""
     message = await _own_message(call)
     at = call.node.timestamps()[0]
-    gone = {**message, "type": "deleted", "text": "", "deleted_at": at, "updated_at": at}
+    deleted = {**message, "type": "deleted", "text": "", "deleted_at": at, "updated_at": at}
     fields = {
-        "message": gone,
-        "message_id": gone["id"],
+        "message": deleted,
+        "message_id": deleted["id"],
         "hard_delete": call.flag("hard"),
-        "user": gone["user"],
+        "user": deleted["user"],
     }
     await call.change(call.channel(message["cid"]), "message.deleted", **fields)
-    return {"message": gone}
+    return {"message": deleted}
 
 
 async def _own_message(call: Call) -> Document:

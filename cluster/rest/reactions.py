@@ -10,9 +10,11 @@ async def send_reaction(call: Call) -> Document:
     given = section(call.body, "reaction")
     if not isinstance(given.get("type"), str) or not given["type"]:
         raise bad_input("reaction.type must be a string")
-    user, score = call.user(user_in(given)), whole_number(given, "score", 1, 1_000_000)
+    user = call.user(user_in(given))
+    score = whole_number(given, "score", 1, 1_000_000)
     await call.node.catch_up()
-    message, at = call.message(), call.node.timestamps()[0]
+    message = call.message()
+    at = call.node.timestamps()[0]
     reaction = {
         **given,
         "message_id": message["id"],
@@ -22,7 +24,7 @@ async def send_reaction(call: Call) -> Document:
         "created_at": at,
         "updated_at": at,
     }
-    is_new = _find(message, user, given["type"]) is None
+    is_new = _reaction_of(message, user, given["type"]) is None
     return await _change(call, "reaction.new" if is_new else "reaction.updated", message, reaction)
 
 
@@ -30,7 +32,7 @@ async def delete_reaction(call: Call) -> Document:
     user = call.user()
     await call.node.catch_up()
     message = call.message()
-    reaction = _find(message, user, call.path["reaction"])
+    reaction = _reaction_of(message, user, call.path["reaction"])
     if reaction is None:
         raise not_found(f"{user!r} has no reaction {call.path['reaction']!r} on message {message['id']}")
     return await _change(call, "reaction.deleted", message, reaction)
@@ -39,14 +41,16 @@ async def delete_reaction(call: Call) -> Document:
 async def get_reactions(call: Call) -> Document:
     await call.node.catch_up()
     message = call.message()
-    call.channel(message["cid"])
+    call.channel(message["cid"])  # raises ApiError if the caller may not see it
     return {"reactions": message["latest_reactions"]}
 
 
-def _find(message: Document, user: str, kind: str) -> Document | None:
-    return next(
-        (one for one in message["latest_reactions"] if (one["user_id"], one["type"]) == (user, kind)), None
-    )
+def _reaction_of(message: Document, user: str, kind: str) -> Document | None:
+    reactions: list[Document] = message["latest_reactions"]
+    for reaction in reactions:
+        if reaction["user_id"] == user and reaction["type"] == kind:
+            return reaction
+    return None
 
 
 async def _change(call: Call, kind: str, message: Document, reaction: Document) -> Document:

@@ -7,11 +7,13 @@ from cluster.rest.call import Call, Document
 async def mark_read(call: Call) -> Document:
     """Mark a channel as read up to `message_id`, or up to its newest message."""
     await call.node.catch_up()
-    view, channel, user = call.node.view, call.channel(), call.user()
-    last = call.body.get("message_id") or next(reversed(channel.messages), None)
-    if not isinstance(last, str | None):
+    view = call.node.view
+    channel = call.channel()
+    user = call.user()
+    last_id = call.body.get("message_id") or next(reversed(channel.messages), None)
+    if not isinstance(last_id, str | None):
         raise bad_input("message_id must be a string")
-    fields = {"user": view.user_document(user), "last_read_message_id": last}
+    fields = {"user": view.user_document(user), "last_read_message_id": last_id}
     event = await call.change(channel, "message.read", **fields)
     await call.notify(user, channel, "mark_read", **fields, **view.unread_fields(user))
     return {"event": event}
@@ -19,7 +21,7 @@ async def mark_read(call: Call) -> Document:
 
 async def mark_delivered(call: Call) -> Document:
     """Accept a delivery receipt and ignore it. Official clients send these by themselves."""
-    call.user()
+    call.user()  # raises ApiError if the request has no valid user
     return {}
 
 

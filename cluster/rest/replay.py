@@ -18,10 +18,17 @@ async def sync(call: Call) -> Document:
     if since_ns < time.time_ns() - SYNC_AGE_MAX_S * 1_000_000_000:
         raise bad_input(SYNC_TOO_OLD)
     await call.node.catch_up()
-    unique = list(dict.fromkeys(cids))
-    readable = [cid for cid in unique if (found := call.node.view.channels.get(cid)) and call.may_see(found)]
+    readable = []
+    inaccessible = []
+    for cid in dict.fromkeys(cids):
+        channel = call.node.view.channels.get(cid)
+        if channel is not None and call.may_see(channel):
+            readable.append(cid)
+        else:
+            inaccessible.append(cid)
     await watch_if_asked(call, readable)
     stored = call.node.view.replay(readable, since_ns, call.reader())
-    events = [event for event in stored if call.node.is_replayed(event)]
-    inaccessible = [cid for cid in unique if cid not in readable]
-    return {"events": events, **({"inaccessible_cids": inaccessible} if inaccessible else {})}
+    answer: Document = {"events": [event for event in stored if call.node.is_replayed(event)]}
+    if inaccessible:
+        answer["inaccessible_cids"] = inaccessible
+    return answer

@@ -43,7 +43,8 @@ class RouteBuilder:
             try:
                 async with self._node.call_under_way():
                     call = await self._open_call(name, request, headers)
-                    answer = self._node.build.final_answer(name, call.body, await endpoint(call))
+                    answer = await endpoint(call)
+                    answer = self._node.build.final_answer(name, call.body, answer)
                     self._node.build.after_call(name)
             except ApiError as error:
                 body = error.body(name, duration_text(time.perf_counter() - started))
@@ -134,9 +135,13 @@ def routes(node: Node, endpoints: Iterable[EndpointSpec]) -> list[Route]:
         return JSONResponse(node.view.counts())
 
     async def file(request: Request) -> Response:
-        return Response(
-            await download(node, request.path_params["id"]), media_type="application/octet-stream"
-        )
+        content = await download(node, request.path_params["id"])
+        return Response(content, media_type="application/octet-stream")
 
-    own = [Route("/health", health), Route("/hi", hi), Route("/stored", stored), Route(FILE_PATH, file)]
-    return own + [builder.route(*endpoint) for endpoint in endpoints]
+    without_token = [
+        Route("/health", health),
+        Route("/hi", hi),
+        Route("/stored", stored),
+        Route(FILE_PATH, file),
+    ]
+    return without_token + [builder.route(*endpoint) for endpoint in endpoints]

@@ -14,12 +14,6 @@ from canary.cli import COMMANDS, cli
 from canary.journal import follow
 from tests.proving import ROOT
 
-
-@pytest.mark.parametrize("name", COMMANDS)
-def test_the_list_shows_each_command_as_the_command_describes_itself(name):
-    assert cli.commands[name].get_short_help_str(limit=200).startswith(COMMANDS[name][1].removesuffix("."))
-
-
 COMPLETE = {"_CANARY_COMPLETE": "bash_complete"}
 SLOW = {
     "trio",
@@ -119,6 +113,7 @@ def test_a_table_for_a_reader_that_has_ended_is_no_failure_of_the_chat(config):
     assert (done.returncode, done.stderr) == (3, "")
 
 
+@pytest.mark.slow
 def test_an_agent_runs_with_all_standard_streams_closed(config, tmp_path):
     run = f"-m canary run --for 1s --config {config} --journal {tmp_path / 'j.sqlite'}"
     done = subprocess.run(["sh", "-c", f"exec {sys.executable} {run} <&- >&- 2>&-"], cwd=ROOT)

@@ -119,6 +119,7 @@ def test_maintenance_cannot_be_started_in_a_journal_without_an_agent_of_this_ver
     assert "no agent of this version has used this journal" in done.stderr
 
 
+@pytest.mark.slow
 def test_a_running_agent_confirms_maintenance_and_reports_its_end(tmp_path):
     config = tmp_path / "regions.toml"
     config.write_text(

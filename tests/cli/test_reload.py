@@ -66,6 +66,7 @@ def test_sighup_reads_the_configuration_again(cluster, tmp_path, systemd):
         assert agent.process.wait(HANG_S) == 0
 
 
+@pytest.mark.slow
 def test_settings_with_which_the_canaries_cannot_connect_are_not_taken_over(cluster, tmp_path):
     config = cluster.config()
     text, url = config.read_text(), cluster.nodes("east")["east-1"]["url"]
@@ -121,6 +122,7 @@ def test_an_agent_for_some_shards_keeps_to_them_when_it_reads_the_configuration_
         assert "west-1" not in agent.out.read_text()
 
 
+@pytest.mark.slow
 def test_a_new_address_for_metrics_that_is_taken_leaves_the_previous_configuration_in_effect(
     cluster, tmp_path
 ):
@@ -139,6 +141,7 @@ def test_a_new_address_for_metrics_that_is_taken_leaves_the_previous_configurati
         assert agent.process.poll() is None
 
 
+@pytest.mark.slow
 def test_an_agent_continues_when_the_reader_of_its_lines_is_gone(cluster, tmp_path):
     journal = tmp_path / "j.sqlite"
     command = [CANARY, "run", "--json", "--for", "6s", "--config", cluster.config(), "--journal", journal]

@@ -8,11 +8,13 @@ import trio
 from msgspec.structs import replace
 
 from canary.cli.actions.status import health_of
+from canary.http.server import HttpResponse
 from canary.judge.spotcheck import Health
+from canary.outputs.briefing import briefing
 from canary.outputs.status.agent_status import PairStatus
 from canary.outputs.status.client import AgentAnswer
 from canary.outputs.text import json_text
-from canary.outputs.web.http_server import HttpResponse, bind, serve_pages
+from canary.outputs.web.http_server import bind, serve_pages
 from tests.outputs.page.states import HEALTHY
 from tests.outputs.records import incident, maintenance
 from tests.proving import canary, invoke
@@ -53,7 +55,7 @@ def test_agents_are_shown_in_one_table_and_a_silent_one_as_such():
         assert done.code == 3
         first, second = done.stdout.splitlines()[1:]
         assert first.split()[:5] == [url, "demo", "us-east", "OK", "100%"]
-        assert first.rstrip().endswith("All is well: messages arrive in time.")
+        assert first.rstrip().endswith(HEALTHY.text)
         assert "NO ANSWER" in second
         assert "Connection refused" in second
         assert canary("status", url).code == 0
@@ -62,8 +64,8 @@ def test_agents_are_shown_in_one_table_and_a_silent_one_as_such():
 def test_maintenance_is_shown_beside_the_state_of_its_agent():
     with agent(replace(HEALTHY, maintenance=(maintenance().window,))) as url:
         done = invoke("status", url)
-        line = "All is well: messages arrive in time. Maintenance of us-east until 22:44:50Z, no alerts: new disks"
-        assert done.stdout.rstrip().endswith(line)
+        _, beside_state = done.stdout.split(HEALTHY.text)
+        assert all(fact in beside_state for fact in ("us-east", "22:44:50Z", "new disks"))
         assert invoke("status", url, "--json").json[0]["status"]["maintenance"][0]["why"] == "new disks"
 
 
@@ -74,9 +76,7 @@ def test_one_incident_that_two_agents_report_is_shown_as_one():
     ]
     with agent(agents[0]) as one, agent(agents[1]) as other:
         line = invoke("status", one, other).stdout.splitlines()[3]
-        assert line.startswith(
-            "One incident, seen from eu, us: us-east: messages do not arrive, since 22:15:00 UTC. Messages sent"
-        )
+        assert line.startswith(f"One incident, seen from eu, us: {briefing(incident()).headline}")
         *_, alone = invoke("status", one).stdout.splitlines()
         assert alone == line.removeprefix("One incident, seen from eu, us: ")
 

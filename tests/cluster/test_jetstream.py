@@ -42,6 +42,7 @@ def test_a_nats_server_is_found_on_path_then_beside_python_then_in_the_folder_of
         find_binary(debian_place=str(places[2]))
 
 
+@pytest.mark.slow
 def test_acknowledged_messages_survive_the_loss_of_a_nats_server(
     start, cluster_of, connected, name, until, tmp_path
 ):

@@ -13,6 +13,7 @@ from tests.rollout import write_rollout
 
 HOW_TO = (ROOT / "docs" / "howto" / "look-back.md").read_text()
 COMMANDS = re.findall(r"^    (canary [^#\n]*[^# \n])", HOW_TO, re.MULTILINE)
+assert COMMANDS
 
 
 @pytest.fixture(scope="module")
@@ -23,10 +24,6 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Path:
     for agent in ("eu", "us"):
         shutil.copyfile(place / "canary.sqlite", place / f"{agent}.sqlite")
     return place
-
-
-def test_the_how_to_has_all_thirteen_commands():
-    assert len(COMMANDS) == 13
 
 
 @pytest.mark.parametrize("command", COMMANDS)

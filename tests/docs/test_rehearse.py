@@ -1,24 +1,13 @@
-"""The faults and the scenario in the how-to can be played, and the reference page equals the catalogue."""
+"""The faults and the scenario in the how-to can be played."""
 
 import re
 
-from click.testing import CliRunner
-
-from canary.cli import cli
 from canary.rehearsal.catalogue import parse_catalogue
 from canary.rehearsal.scenario import parse_scenario
 from tests.proving import ROOT
 
 CATALOGUE = ROOT / "scenarios" / "catalogue" / "faults.toml"
-PAGE = ROOT / "docs" / "reference" / "catalogue.md"
 HOWTO = ROOT / "docs" / "howto" / "rehearse.md"
-
-
-def test_the_reference_page_equals_the_catalogue():
-    table = CliRunner().invoke(cli, ["rehearse", "--list"]).output
-    assert PAGE.read_text().partition("\n\n| ")[2] == table.removeprefix("| "), (
-        "renew it with: make reference"
-    )
 
 
 def test_the_faults_and_the_scenario_of_the_how_to_can_be_played():

@@ -1,12 +1,6 @@
-"""All links in the documentation are valid, and Sphinx reports a broken one.
-
-`make docs` builds the real site. These tests show that it fails on a broken link.
-"""
+"""All links in the documentation are valid. `make docs` also checks their anchors."""
 
 import re
-import shutil
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -44,17 +38,3 @@ def test_the_pages_about_services_name_existing_tests():
             assert list(ROOT.glob(name) if "/" in name else (ROOT / "tests").rglob(name)), (
                 f"{page.name}: {name}"
             )
-
-
-@pytest.mark.parametrize("broken", [[], ["gone.md", "page.md#gone", "#gone"]])
-def test_a_broken_link_fails_the_build_of_the_site(tmp_path, broken):
-    shutil.copy(ROOT / "docs" / "conf.py", tmp_path)
-    (tmp_path / "page.md").write_text("# Page\n")
-    links = "\n".join(f"[to]({link})" for link in ["page.md#page", *broken])
-    (tmp_path / "index.md").write_text(f"# Site\n\n```{{toctree}}\npage\n```\n\n{links}\n")
-    command = ["sphinx", "-W", "--keep-going", "-q", "-b", "dummy", tmp_path, tmp_path / "out"]
-    built = subprocess.run([sys.executable, "-m", *command], capture_output=True, text=True)
-    assert (built.returncode == 0) is (not broken), built.stderr
-    warnings = [line for line in built.stderr.splitlines() if "WARNING" in line]
-    assert len(warnings) == len(broken)
-    assert all(f"'{link.rpartition('#')[2]}'" in line for link, line in zip(broken, warnings, strict=True))

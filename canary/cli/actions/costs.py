@@ -14,31 +14,41 @@ def application_lines(plan: Plan, only_excess: bool = False) -> Iterator[str]:
     """Yield a line for each application whose sends the chat limits: what the whole fleet takes of that limit."""
     loads = {plan.config.shard(load.shard).application: load for load in plan.loads}
     for (_, name), load in loads.items():
-        sends, most = load.application_sends_per_min, load.limits.sends_per_application_per_min
-        if most == inf or (only_excess and sends <= most):
+        sends = load.application_sends_per_min
+        limit = load.limits.sends_per_application_per_min
+        if limit == inf or (only_excess and sends <= limit):
             continue
-        text = f"All regions together send {sends:.0f} messages a minute to the application `{name}`. The usual limit is {most:g}, which real users share."
-        if sends > most:
-            times = ceil(2 * sends / most)
-            text += f" Unless your limit is higher, the chat will refuse messages: make the periods {times} times as long, which leaves half of it."
-        yield text
+        line = (
+            f"All regions together send {sends:.0f} messages a minute to the application `{name}`. "
+            f"The usual limit is {limit:g}, which real users share."
+        )
+        if sends > limit:
+            factor = ceil(2 * sends / limit)
+            line += (
+                " Unless your limit is higher, the chat will refuse messages: "
+                f"make the periods {factor} times as long, which leaves half of it."
+            )
+        yield line
 
 
 def budget_lines(config: Config) -> Iterator[str]:
     """Yield a line for each application in which the fleet makes more calls than the smallest plan includes, with periods that fit."""
     for application in dict.fromkeys(shard.application for shard in config.shards):
         shards = tuple(shard for shard in config.shards if shard.application == application)
-        if (most := shards[0].driver.limits.calls_per_month) == inf:
+        included = shards[0].driver.limits.calls_per_month
+        if included == inf:
             continue
-        own = replace(config, shards=shards)
-        if (calls := sum(one.calls for one in usage_of([make_plan(own, Random(0))]))) > most:
-            fitting = periods_within(own, int(most))
-            remedy = (
-                f"With {periods_text(fitting)} they fit."
-                if fitting.calls <= most
-                else "No period is long enough."
-            )
-            yield f"The fleet makes about {millions(calls)} calls a month; the smallest plan includes {millions(most)}. {remedy}"
+        application_config = replace(config, shards=shards)
+        plan = make_plan(application_config, Random(0))
+        calls = sum(usage.calls for usage in usage_of([plan]))
+        if calls <= included:
+            continue
+        periods = periods_within(application_config, int(included))
+        if periods.calls <= included:
+            remedy = f"With {periods_text(periods)} they fit."
+        else:
+            remedy = "No period is long enough."
+        yield f"The fleet makes about {millions(calls)} calls a month; the smallest plan includes {millions(included)}. {remedy}"
 
 
 def periods_text(periods: Periods) -> str:

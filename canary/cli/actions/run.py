@@ -161,13 +161,13 @@ class _RunResult:
     def _doubtful_functions(self, only_due: bool = False) -> dict[str, float | None]:
         # The same for the probed functions. Their results are few, so any failure counts. With `only_due`, a function needs a result only
         # if the run had two of its periods: one until its probe begins, and one until that ends.
-        found = {}
+        shares = {}
         for group in self.plan.probes:
             share = self.probes.get((group.shard, group.function.name), Availability()).share
             is_early = only_due and share is None and self.for_s < 2 * group.function.period_s
             if share != 1 and not is_early:
-                found[f"{group.function.name} on {group.shard}"] = share
-        return found
+                shares[f"{group.function.name} on {group.shard}"] = share
+        return shares
 
     def text(self, journal: Path) -> str:
         """Return the result of the monitoring in one line: the availability, and any incident.
@@ -178,8 +178,10 @@ class _RunResult:
         if len(self.plan.loads) > 1:
             for shard, share in self._doubtful_shards().items():
                 deliveries += f"; {shard} {'not watched' if share is None else share_text(share)}"
-        doubtful = sorted(self._doubtful_functions().items(), key=lambda one: one[1] is None)
-        for name, share in doubtful[:NAMED_MAX]:
+        shares = self._doubtful_functions()
+        doubtful = sorted(shares, key=lambda name: shares[name] is None)  # those that failed come first
+        for name in doubtful[:NAMED_MAX]:
+            share = shares[name]
             deliveries += f"; {name} {'not measured' if share is None else share_text(share)}"
         if more := len(doubtful[NAMED_MAX:]):
             deliveries += f"; {more} more functions failed or were not measured"
@@ -209,14 +211,15 @@ class _RunResult:
         self.incident = True
 
     def _observe_probe(self, event: Probed) -> None:
-        judged = [one.failed is None for one in event.observations if one.is_judged]
+        successes = [seen.failed is None for seen in event.observations if seen.is_judged]
         before = self.probes.get((event.shard, event.function), Availability())
         self.probes[event.shard, event.function] = before + Availability(
-            judged.count(True), judged.count(False)
+            successes.count(True), successes.count(False)
         )
 
     def _observe_session(self, event: Attached) -> None:
-        is_first, self.last_nodes[event.canary] = event.canary not in self.last_nodes, event.node
+        is_first = event.canary not in self.last_nodes
+        self.last_nodes[event.canary] = event.node
         if is_first and len(self.last_nodes) == len(self.plan.canaries):
             for line in untested_texts((*self.plan.canaries, *self.plan.remote_senders), self.last_nodes):
                 self.warn(f"canary: {line}")

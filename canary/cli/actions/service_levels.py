@@ -25,13 +25,13 @@ def read_levels(
 
     For an invalid configuration or an unknown shard, print an error and exit with code 2.
     """
-    objectives, configured = _configured_objectives(config_path) or stored_objectives(journal)
-    found = level_report(journal, period, objectives, configured, shards)
-    for level in found.levels:
-        if level.is_empty and level.shard not in configured:
-            remedy = suggestion(level.shard, configured) or "; without --shard, the report lists all shards"
-            exit_with(f"--shard {level.shard}: it has no heartbeat in {found.title}{remedy}")
-    return found
+    objectives, known_shards = _configured_objectives(config_path) or stored_objectives(journal)
+    report = level_report(journal, period, objectives, known_shards, shards)
+    for level in report.levels:
+        if level.is_empty and level.shard not in known_shards:
+            remedy = suggestion(level.shard, known_shards) or "; without --shard, the report lists all shards"
+            exit_with(f"--shard {level.shard}: it has no heartbeat in {report.title}{remedy}")
+    return report
 
 
 def _configured_objectives(config_path: str | None) -> tuple[Objectives, tuple[str, ...]] | None:
@@ -43,7 +43,9 @@ def _configured_objectives(config_path: str | None) -> tuple[Objectives, tuple[s
         if config_path:
             exit_with(f"--config {path} cannot be read: {getattr(error, 'strerror', None) or error}")
         return None
-    if not config_path and not any("objectives" in line.partition("#")[0] for line in text.splitlines()):
+    # Searched as text, so that a file without objectives may have errors.
+    mentions_objectives = any("objectives" in line.partition("#")[0] for line in text.splitlines())
+    if not config_path and not mentions_objectives:
         return None
     with exit_on_error(path):
         objectives, shards = parse_objectives(text, os.environ)

@@ -15,7 +15,7 @@ from canary.outputs.availability import share_text
 from canary.outputs.briefing import briefing
 from canary.outputs.console.function_states import STYLES, function_lines
 from canary.outputs.console.terminal import FittedTable, WrappedText
-from canary.outputs.status.agent_status import OK, PAGE, SUSPECT
+from canary.outputs.functions import OK, PAGE, SUSPECT
 from canary.outputs.status.client import AgentAnswer, ask_agents
 from canary.outputs.status.fleet_status import FleetAgent, fleet_incidents
 from canary.outputs.text import moment_text, one_line
