@@ -35,6 +35,8 @@ class TeamEntry:
     team: Team
     users: Mapping[Role, User]
     chat: Chat
+    part: str
+    """The name under which a bug in its probes is counted."""
     deletes: bool
     """As `Capabilities.deletes_probes`."""
     is_brief: bool

@@ -8,6 +8,7 @@ import trio
 
 from canary.drivers import DriverError, OwnFault, Part, SenderRefused
 from canary.drivers.probes import Action, Performed, ProbeDriver, RatedProbes, Rationed
+from canary.errors import innermost_errors
 from canary.events import Canary, Excuse
 from canary.fleet.bugs import BugReporter, DriverBug
 from canary.fleet.sender import ReportOwnFault
@@ -67,17 +68,34 @@ class Chat:
 
     @asynccontextmanager
     async def calling(self, task: str) -> AsyncIterator[None]:
-        """Convert every exception of the block, also a group, into a DriverError or NotJudged. `task` names the block in a bug report."""
+        """Convert every exception of the block, also a group, into a DriverError or NotJudged. `task` names the block in a bug report.
+
+        If the block fails while it is cancelled, only the cancellation passes.
+        """
         try:
             yield
         except Exception as error:  # noqa: BLE001 - a bug in one probe must not end the agent
-            cause = error
-            while isinstance(cause, ExceptionGroup):
-                cause = cause.exceptions[0]
-            if isinstance(cause, NotJudged):
-                raise cause from None
-            failure = self._bugs.driver_error(error, task)
-            raise (_not_judged(failure) if await self._is_excused(failure) else failure) from None
+            failure = self._failure_in(error, task)
+            if isinstance(failure, DriverError) and await self._is_excused(failure):
+                failure = _not_judged(failure)
+            raise failure from None
+        except BaseExceptionGroup as group:
+            # A chat may close a session at the moment of the cancellation. No caller handles an error inside such a group.
+            errors, cancellation = group.split(Exception)
+            if errors is None or cancellation is None:
+                raise
+            self._failure_in(errors, task)
+            raise cancellation from None
+
+    def _failure_in(self, error: Exception, task: str) -> DriverError | NotJudged:
+        """Return the one error that stands for an exception or a group, and report a bug among them."""
+        errors = [inner for inner in innermost_errors(error) if isinstance(inner, Exception)]
+        excuses = [inner for inner in errors if isinstance(inner, NotJudged)]
+        others = [inner for inner in errors if not isinstance(inner, NotJudged)]
+        if not others:
+            return excuses[0]
+        failure = self._bugs.driver_error(ExceptionGroup(task, others), task)
+        return excuses[0] if excuses else failure
 
     async def _is_excused(self, failure: DriverError) -> bool:
         if isinstance(failure, OwnFault):

@@ -116,6 +116,8 @@ class Probe:
         """Infinite until `begin`."""
         self.released = trio.Event()
         """Set when the probe no longer needs what it shares with others, such as the target."""
+        self.has_ended = False
+        """True when its steps have ended, so that a later bug does not excuse its result."""
         self._reporter = reporter
         self._chat = reporter.chat
         self._seq = seq

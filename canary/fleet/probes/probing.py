@@ -7,10 +7,11 @@ import trio
 
 from canary.drivers.network import Network
 from canary.fleet.bugs import BugReporter
-from canary.fleet.probes.listener import CannotListen, Listener
+from canary.fleet.probes.listener import PART, CannotListen, Listener
 from canary.fleet.probes.probe import Reporter
 from canary.fleet.probes.runner import START_S, ProbeRun, ShardProbes
 from canary.plan import Plan
+from canary.supervision import keep_running
 
 
 class Probing:
@@ -49,7 +50,7 @@ class Probing:
     async def listen(self) -> None:
         """Run the listener if there is one. Start this at once, because only its end frees the address."""
         if isinstance(self._listener, Listener):
-            await self._listener.run()
+            await keep_running(PART, self._listener.run)
 
     @asynccontextmanager
     async def running(self, background: trio.Nursery, stop: trio.Event) -> AsyncIterator[None]:
@@ -61,22 +62,22 @@ class Probing:
             background.start_soon(shard.keep_users)
         async with trio.open_nursery() as nursery:
             if self._shards:
-                nursery.start_soon(self._probe_until, stop)
+                nursery.start_soon(keep_running, "probes", self._probe_until, stop)
             yield
             if not self._has_end:
                 nursery.cancel_scope.cancel()
 
     async def _probe_until(self, stop: trio.Event) -> None:
-        async def probe() -> None:
-            if isinstance(self._listener, Listener):
-                with trio.move_on_after(START_S):
-                    await self._listener.tested.wait()
-            async with trio.open_nursery() as shards:
-                for shard in self._shards:
-                    shards.start_soon(shard.probe)
-            nursery.cancel_scope.cancel()
-
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(probe)
+            nursery.start_soon(self._probe_and_cancel, nursery.cancel_scope)
             await stop.wait()
             nursery.cancel_scope.cancel()
+
+    async def _probe_and_cancel(self, waiting_for_stop: trio.CancelScope) -> None:
+        if isinstance(self._listener, Listener):
+            with trio.move_on_after(START_S):
+                await self._listener.tested.wait()
+        async with trio.open_nursery() as nursery:
+            for shard in self._shards:
+                nursery.start_soon(shard.probe)
+        waiting_for_stop.cancel()  # only a run with `probe_rounds` gets here

@@ -14,9 +14,12 @@ from canary.fleet.probes.probe import Probe
 from canary.fleet.probes.steps import SHARED_STEPS, STEPS, check_target
 from canary.functions import SharedStep, Trait
 from canary.probe_plan import ADDRESSED
+from canary.supervision import isolated
 
 LAST_CLEAN_UP_S = 2.0
 """The time for the clean-up at the end of a run. The next run sweeps the rest."""
+
+INTERRUPTED = "a bug in canary interrupted the probe"
 
 
 def batches_of(entry: TeamEntry, probes: Iterable[Probe]) -> list[ProbeBatch]:
@@ -28,7 +31,17 @@ def batches_of(entry: TeamEntry, probes: Iterable[Probe]) -> list[ProbeBatch]:
 
 
 async def run_batch(batch: ProbeBatch) -> None:
-    """Run the probes of a batch, and clean up. If this is cancelled, the caller must give them up."""
+    """Run the probes of a batch, and clean up. If this is cancelled, the caller must give them up.
+
+    After a bug, the probes that have not ended are not judged.
+    """
+    with isolated(batch.entry.part) as running:
+        await _run_and_clean_up(batch)
+    if running.failed:
+        give_up(batch.probes, INTERRUPTED)
+
+
+async def _run_and_clean_up(batch: ProbeBatch) -> None:
     first = batch.probes[0]
     # A user with a channel of its own can serve only one probe at a time.
     is_exclusive = first.function.users.receivers[0] in ADDRESSED
@@ -46,8 +59,11 @@ async def run_batch(batch: ProbeBatch) -> None:
 
 
 def give_up(probes: Iterable[Probe], reason: str, cause: Excuse | None = None) -> None:
+    """End these probes as not judged, unless they have ended."""
     for probe in probes:
-        probe.give_up(reason, cause)
+        if not probe.has_ended:
+            probe.give_up(reason, cause)
+            probe.has_ended = True
 
 
 def report_obstacle(
@@ -70,7 +86,7 @@ def _report_shared_failure(
         return
     if Trait.TESTS_SHARED_STEP in probes[0].function.traits or entry.count_failure(step_name):
         probes[0].fail(error, f"cannot {step_name}: ")
-        probes = probes[1:]
+        probes[0].has_ended = True
     give_up(probes, f"cannot {step_name}: {error}")
 
 
@@ -92,6 +108,15 @@ async def _run_shared_step(batch: ProbeBatch) -> bool:
 
 
 async def _run_probe(probe: Probe, batch: ProbeBatch) -> None:
+    with isolated(batch.entry.part) as running:  # the other probes of the batch go on
+        await _run_steps(probe, batch)
+    if running.failed:
+        probe.give_up(INTERRUPTED)
+    probe.has_ended = True
+    probe.released.set()
+
+
+async def _run_steps(probe: Probe, batch: ProbeBatch) -> None:
     try:
         _check_session(probe)
         check_target(probe, batch)
@@ -103,7 +128,6 @@ async def _run_probe(probe: Probe, batch: ProbeBatch) -> None:
         probe.give_up(str(excuse), excuse.cause)
     except DriverError as error:
         probe.fail(error)
-    probe.released.set()
 
 
 def _check_session(probe: Probe) -> None:

@@ -5,7 +5,7 @@ more often, and a probe is skipped if the last one of its prober is still under 
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
@@ -22,10 +22,11 @@ from canary.fleet.probes.batch import ProbeBatch, TeamEntry, action_fields
 from canary.fleet.probes.chat import NotJudged
 from canary.fleet.probes.listener import Listener
 from canary.fleet.probes.probe import Probe, Reporter
-from canary.fleet.probes.rounds import batches_of, give_up, report_obstacle, run_batch
+from canary.fleet.probes.rounds import INTERRUPTED, batches_of, give_up, report_obstacle, run_batch
 from canary.fleet.probes.users import BACKOFF_FIRST_S, Inbox, ListenerSource, User
 from canary.functions import Function, Reach, Role, Trait
 from canary.probe_plan import ProbeGroup, Team, addressed_place, changes_membership, roles_of
+from canary.supervision import keep_running
 from canary.wire import heartbeat_id
 
 CONNECTED = (Role.PROBER, Role.PEER, Role.IDLE, Role.LONG_IDLE)
@@ -76,7 +77,8 @@ class _Schedule:
 class ShardProbes:
     """The probes of one shard. Run `keep_users` as long as the fleet runs, and `probe` beside it.
 
-    `listener` is the agent's listener, or the reason why it has none.
+    `listener` is the agent's listener, or the reason why it has none. Each task starts again after a bug, and continues from the state
+    in this object.
     """
 
     def __init__(
@@ -88,6 +90,7 @@ class ShardProbes:
         listener: Listener | str,
     ) -> None:
         self._shard = shard
+        self._part = f"probes of {shard.name}"
         self._functions = [group.function for group in groups]
         self._teams = groups[0].teams
         self._reporter = reporter
@@ -105,6 +108,8 @@ class ShardProbes:
         """Why the users are not prepared. None if they are."""
         self._ready = trio.Event()
         """Set when the probes can begin, or when the first attempt to prepare them has failed."""
+        self._schedules: list[_Schedule] = []
+        """Empty until the probes can begin."""
         self._busy: set[tuple[TeamEntry, str]] = set()
         """The batches that are under way, each as its entry and its first function."""
         self._latest: dict[tuple[TeamEntry, str], Probe] = {}
@@ -116,32 +121,48 @@ class ShardProbes:
             canary = team.users[role][place]
             users[role] = User(canary, team.channels_of(canary), self._chat, self._hooks)
         is_brief = self._run.rounds is not None
-        return TeamEntry(team, users, self._chat, self._shard.driver.deletes_probes, is_brief)
+        return TeamEntry(team, users, self._chat, self._part, self._shard.driver.deletes_probes, is_brief)
 
     # --- users and leftovers ---------------------------------------------------------------------------------------
 
     async def keep_users(self) -> None:
         """Prepare the users, keep their sessions, and remove what earlier probes have left. Never return."""
-        await self._prepare()
+        await keep_running(self._part, self._keep_users)
+
+    async def _keep_users(self) -> None:
         connected = [
             user for entry in self._entries for role, user in entry.users.items() if role in CONNECTED
         ]
-        async with AsyncExitStack() as stack, trio.open_nursery() as nursery:
-            if isinstance(self._listener, Listener):
-                stack.enter_context(self._listener.reading(self._chat.driver, self._hooks.take))
-            for user in connected:
-                nursery.start_soon(user.keep_session, self._run.random)
-            with trio.move_on_after(START_S):
+        # After a bug, probes may be under way. What they have created must not be taken for leftovers.
+        is_prepared = self._obstacle is None
+        try:
+            if not is_prepared:
+                await self._prepare()
+            async with trio.open_nursery() as nursery:
                 for user in connected:
-                    await user.tried.wait()
-            with trio.move_on_after(START_S):
-                await self._remove_leftovers()
-            self._obstacle = None
-            self._ready.set()
-            while True:
-                await trio.sleep(SWEEP_EVERY_S)
-                await self._sweep(SWEEP_AGE_S)
-                self._report_unconnected(connected)
+                    nursery.start_soon(keep_running, self._part, user.keep_session, self._run.random)
+                if not is_prepared:
+                    await self._open_probing(connected)
+                nursery.start_soon(
+                    keep_running, f"clean-up of the {self._part}", self._keep_sweeping, connected
+                )
+        finally:
+            self._ready.set()  # so that the probes are reported as not judged if each start meets a bug
+
+    async def _open_probing(self, connected: Sequence[User]) -> None:
+        with trio.move_on_after(START_S):
+            for user in connected:
+                await user.tried.wait()
+        with trio.move_on_after(START_S):
+            await self._remove_leftovers()
+        self._obstacle = None
+        self._ready.set()
+
+    async def _keep_sweeping(self, connected: Sequence[User]) -> None:
+        while True:
+            await trio.sleep(SWEEP_EVERY_S)
+            await self._sweep(SWEEP_AGE_S)
+            self._report_unconnected(connected)
 
     def _report_unconnected(self, users: Sequence[User]) -> None:
         lost_before_at = trio.current_time() - SWEEP_EVERY_S / 2
@@ -202,17 +223,32 @@ class ShardProbes:
 
     async def probe(self) -> None:
         """Run all rounds. If this is cancelled, the probes that are under way end as not judged."""
+        await keep_running(self._part, self._probe)
+
+    async def _probe(self) -> None:
         try:
             await self._ready.wait()
-            async with trio.open_nursery() as nursery:
-                for schedule in self._schedules():
-                    nursery.start_soon(self._keep_schedule, schedule, nursery)
+            self._schedules = self._schedules or list(self._new_schedules())
+            with self._reading_hooks():
+                async with trio.open_nursery() as nursery:
+                    for schedule in self._schedules:
+                        nursery.start_soon(keep_running, self._part, self._keep_schedule, schedule, nursery)
+        except Exception:
+            give_up(self._latest.values(), INTERRUPTED)
+            raise
         except BaseException:  # `trio.Cancelled`, or a group of them
-            for probe in self._latest.values():
+            for (
+                probe
+            ) in self._latest.values():  # also one that has ended, so that the stop waits for no deadline
                 probe.give_up("the agent has stopped")
             raise
 
-    def _schedules(self) -> Iterator[_Schedule]:
+    def _reading_hooks(self) -> AbstractContextManager[None]:
+        if isinstance(self._listener, Listener):
+            return self._listener.reading(self._chat.driver, self._hooks.take)
+        return nullcontext()
+
+    def _new_schedules(self) -> Iterator[_Schedule]:
         """Yield a schedule for each prober and each set of functions that share rounds.
 
         The probers are spread evenly over the period. In a spot check, all begin at once.
@@ -239,7 +275,7 @@ class ShardProbes:
             number = schedule.next_round
             due_at = schedule.first_at + number * schedule.period_s
             await trio.sleep_until(due_at)
-            schedule.next_round += 1
+            schedule.next_round += 1  # first, so that a bug does not repeat the round
             for team_entry in schedule.entries:
                 team_entry.name_nodes()
             probes = self._new_probes(schedule, number)
@@ -283,8 +319,10 @@ class ShardProbes:
             return
 
         async def run() -> None:
-            await run_batch(batch)
-            self._busy.remove(key)
+            try:
+                await run_batch(batch)
+            finally:
+                self._busy.remove(key)
 
         self._busy.add(key)
         for probe in batch.probes:

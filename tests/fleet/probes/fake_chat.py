@@ -23,6 +23,7 @@ from canary.fleet.probes.runner import ProbeRun
 from canary.functions import FUNCTIONS
 from canary.judge.probes import watch_of
 from canary.plan import Plan
+from canary.supervision import supervising
 from tests.plan_configs import config, plan, shard
 
 HOP_S = 0.01
@@ -62,6 +63,7 @@ class FakeChat:
     broken_at: str = ""
     errors: Callable[[Canary, do.Action], Exception | None] = lambda user, action: None
     """Returns the exception with which a call fails."""
+    session_class: type[FakeSession] = FakeSession
     prepare_error: DriverError | None = None
     members: dict[str, set[str]] = field(default_factory=dict)
     messages: dict[str, tuple[str, str]] = field(default_factory=dict)
@@ -99,7 +101,7 @@ class FakeChat:
         await trio.sleep(HOP_S)
         if self._fails("connect", user) and "-start-" in user.name:
             raise Unreachable("connection refused")
-        session = FakeSession(user, user.node, len(self._log), trio.current_time())
+        session = self.session_class(user, user.node, len(self._log), trio.current_time())
         for missed in () if position is None or self._fails("catch_up", user) else self._log[position:]:
             if missed in self.messages and self.messages[missed][0] in channels:
                 session.queue.send_nowait(Signal(Notice.MESSAGE, missed, trio.current_time()))
@@ -285,8 +287,12 @@ def run(
     chat: FakeChat,
     timeline: Callable[[], Awaitable[None]] | float = 0.0,
     is_up: Callable[[str], bool] = lambda shard: True,
+    expects_bugs: bool = False,
 ) -> Run:
-    """Run the probes until `timeline` returns, or for so many seconds; with `probe_rounds` until these are done."""
+    """Run the probes until `timeline` returns, or for so many seconds; with `probe_rounds` until these are done.
+
+    A bug that ends a task fails the test, unless `expects_bugs` is set.
+    """
     result = Run(of, chat)
 
     async def admit(fault) -> bool:
@@ -302,6 +308,8 @@ def run(
             result.ended_at = trio.current_time()
             nursery.cancel_scope.cancel()
 
-    trio.run(main, clock=MockClock(autojump_threshold=0))
+    with supervising(result.said.append, Random(1)):
+        trio.run(main, clock=MockClock(autojump_threshold=0))
+    assert expects_bugs or not any("interrupted one part" in line for line in result.said), result.said
     result.judge()
     return result
