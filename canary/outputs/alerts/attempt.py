@@ -7,7 +7,7 @@ received. Only an error code of a few words is quoted.
 import logging
 import re
 import ssl
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Literal
@@ -22,6 +22,7 @@ from canary.backoff import retry_after_s
 from canary.config.proxies import Proxy, UnusableProxy
 from canary.http.body import read_body
 from canary.outputs.proxies import httpx_proxy, proxy_to, with_proxy
+from canary.outputs.web.causes import cause_text, causes
 
 ATTEMPT_S = 15.0
 """Time limit of one request. The Standard Webhooks specification recommends 15 to 30 s ("Request timeouts")."""
@@ -111,7 +112,7 @@ class HttpSender:
         except (trio.TooSlowError, httpx.TimeoutException):
             return AttemptResult("retry", f"no answer within {ATTEMPT_S:.0f} s")
         except httpx.ConnectError as error:
-            if any(isinstance(cause, ssl.SSLError) for cause in _causes(error)):
+            if any(isinstance(cause, ssl.SSLError) for cause in causes(error)):
                 self._tls = None
             return AttemptResult("retry", f"cannot connect: {cause_text(error)}")
         except httpx.ProxyError as error:
@@ -188,28 +189,6 @@ def extended_url(url: str, path: str, query: str = "") -> str:
     parts = urlsplit(url)
     queries = "&".join(filter(None, (parts.query, query)))
     return parts._replace(path=parts.path.rstrip("/") + path, query=queries).geturl()
-
-
-def cause_text(error: BaseException) -> str:
-    """Return the text of the original error behind a failed HTTP request, such as that of the name lookup or of TLS.
-
-    The text may contain a host name, but no URL, because the URL may be a secret.
-    """
-    messages = [str(cause) for cause in _causes(error) if isinstance(cause, OSError)]
-    if messages or not isinstance(error, httpx.RemoteProtocolError):
-        return messages[-1] if messages else type(error).__name__
-    # The error's own text may contain a part of the answer.
-    is_cut = any(text in str(error) for text in ("disconnected", "closed connection"))
-    return "closed before the end of the answer" if is_cut else "the answer is not valid HTTP"
-
-
-def _causes(error: BaseException) -> Iterator[BaseException]:
-    cause: BaseException | None = error
-    while cause is not None:
-        if isinstance(cause, BaseExceptionGroup):  # from trio: the errors of all addresses of a host
-            cause = cause.exceptions[0]
-        yield cause
-        cause = cause.__cause__ or cause.__context__
 
 
 def _result(response: httpx.Response, request: HttpRequest) -> AttemptResult:

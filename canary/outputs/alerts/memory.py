@@ -7,12 +7,16 @@ addresses in the configuration. This module is pure.
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from itertools import count
+from typing import Annotated
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
 from canary.outputs.alerts.notifications import NotificationOrigin
 
 NOTE = "alerts.memory"
+
+UnixTime = Annotated[float, Meta(ge=0, le=1e11)]
+"""A time that can be written as a date."""
 
 
 class Subject(Struct):
@@ -21,7 +25,7 @@ class Subject(Struct):
     fleet: str
     agent: str
     """With `fleet`: the name of the agent at the first notification. Receivers know the subject by it."""
-    sent_wall: dict[str, float] = {}
+    sent_wall: dict[str, UnixTime] = {}
     """Cursor -> when its address last got a notification, if that is repeated."""
     keys: dict[str, str] = {}
     """Destination -> the key of the alert there, if other agents use it too."""
@@ -34,10 +38,15 @@ class AlertMemory(Struct):
     numbers: dict[str, dict[str, int]] = {}
     """Destination -> key of an address -> the number of its cursor."""
 
-    def origin_of(self, subject: str, now: NotificationOrigin) -> NotificationOrigin:
-        """Return `now` with the names of fleet and agent that the first notification about this subject had."""
-        first = self.subjects.setdefault(subject, Subject(now.fleet, now.agent))
-        return replace(now, fleet=first.fleet, agent=first.agent)
+    def __post_init__(self) -> None:
+        for destination, numbers in self.numbers.items():
+            if len(set(numbers.values())) < len(numbers):
+                raise ValueError(f"two addresses of {destination} have the same cursor")
+
+    def origin_of(self, subject: str, present: NotificationOrigin) -> NotificationOrigin:
+        """Return `present` with the names of fleet and agent that the first notification about this subject had."""
+        first = self.subjects.setdefault(subject, Subject(present.fleet, present.agent))
+        return replace(present, fleet=first.fleet, agent=first.agent)
 
     def keep_only(self, subjects: Collection[str]) -> None:
         """Forget all other subjects."""
@@ -49,10 +58,13 @@ class AlertMemory(Struct):
         An address keeps its number. A new one gets the lowest that is free, which may be that of a removed one.
         """
         before = self.numbers.get(destination, {})
-        kept = {address: before[address] for address in addresses if address in before}
-        free = (number for number in count(1) if number not in kept.values())
-        self.numbers[destination] = {address: kept.get(address) or next(free) for address in addresses}
-        return [number for address, number in before.items() if address not in kept]
+        numbers = {address: before[address] for address in addresses if address in before}
+        removed = [number for address, number in before.items() if address not in numbers]
+        for address in addresses:
+            if address not in numbers:
+                numbers[address] = next(number for number in count(1) if number not in numbers.values())
+        self.numbers[destination] = numbers
+        return removed
 
 
 def numbered(destination: str, number: int) -> str:

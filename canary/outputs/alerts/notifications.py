@@ -18,6 +18,9 @@ from canary.outputs.text import EXAMPLES_MAX, clock_text, conjunction_text, one_
 TEXT_MAX = 1000
 """Longest text, in characters. Some texts come from the shard, and a destination may reject a long one."""
 
+AlertEvent = IncidentChanged | Blind | ClockWrong
+"""The events that cause notifications."""
+
 Stage = Literal["opened", "updated", "reminder", "resolved"]
 """Whether a notification is the first about its subject, a later one, a repetition for people, or the last."""
 
@@ -60,6 +63,8 @@ class Notification:
     """True if no client can connect to these shards."""
     summary: str
     description: str
+    next_step: str = ""
+    """The part of `description` that advises the reader. A format with several lines begins a new one there."""
     since_wall: float
     """When the failure began, as estimated. All times are Unix times."""
     opened_wall: float
@@ -126,7 +131,14 @@ class Notification:
         return mine == (other.kind, other.also, other.shards, other.scope, other.is_down, other.over)
 
 
-def notification_of(event: IncidentChanged | Blind | ClockWrong, origin: NotificationOrigin) -> Notification:
+def resolved_wall_of(event: AlertEvent) -> float | None:
+    """Return when the subject of an event with Unix times has ended, or None if it has not."""
+    if isinstance(event, IncidentChanged):
+        return event.incident.resolved_wall
+    return event.at if event.over else None
+
+
+def notification_of(event: AlertEvent, origin: NotificationOrigin) -> Notification:
     """Return the notification about an event that reports the beginning, change or end of a failure.
 
     The event must have Unix times, as in the journal, not the monotonic times of a running agent.
@@ -164,6 +176,7 @@ def notification_of(event: IncidentChanged | Blind | ClockWrong, origin: Notific
         is_down=is_down(incident),
         summary=_clipped(brief.headline),
         description=_clipped(f"{brief.body} {_ending(event)}"),
+        next_step=brief.next_step,
         since_wall=incident.onset_wall,
         opened_wall=incident.opened_wall,
         at_wall=event.at,
@@ -176,6 +189,43 @@ def notification_of(event: IncidentChanged | Blind | ClockWrong, origin: Notific
         origin=origin,
     )
     return notice if traces else notice.without_links()
+
+
+def minimal_notification_of(event: AlertEvent, origin: NotificationOrigin) -> Notification:
+    """Return a notification with only the kind and the shards of a failure, for an event on which `notification_of` fails.
+
+    Receivers get the same subject and labels as from the full one, so either one ends an alert that the other has opened.
+    """
+    resolved_wall = None if resolved_wall_of(event) is None else event.at
+    about: Literal["blind", "clock"] = "blind" if isinstance(event, Blind) else "clock"
+    notice = Notification(
+        about=about,
+        subject=about,
+        kind=about,
+        summary=f"the agent in {origin.agent} has a fault of its own: {about}",
+        description="A bug in canary prevents the full description. See `canary status` and the log of the agent.",
+        since_wall=event.at,
+        opened_wall=event.at,
+        at_wall=event.at,
+        resolved_wall=resolved_wall,
+        origin=origin,
+    )
+    if not isinstance(event, IncidentChanged):
+        return notice
+    incident = event.incident
+    shards = ", ".join(incident.shards)
+    return replace(
+        notice,
+        about="incident",
+        subject=incident.id,
+        kind=incident.kind.value,
+        function=incident.function,
+        is_ticket=incident.is_ticket,
+        shards=incident.shards,
+        summary=_clipped(f"{shards}: a failure of the kind {incident.kind.value} ({incident.function})"),
+        is_held=bool(incident.maintenance),
+        incident=incident,
+    )
 
 
 def notification_of_a_test(origin: NotificationOrigin, at_wall: float) -> Notification:
@@ -203,7 +253,9 @@ def headline_of(notice: Notification, stage: Stage) -> str:
     # A wrong clock need not wake anybody: the chat is still watched.
     opened = "WARNING" if notice.about == "clock" else "PAGE"
     word = {"opened": opened, "updated": "UPDATE", "reminder": "STILL OPEN", "resolved": "RESOLVED"}[stage]
-    return f"TICKET {word}".removesuffix(" PAGE") if notice.is_ticket else word
+    if not notice.is_ticket:
+        return word
+    return "TICKET" if stage == "opened" else f"TICKET {word}"
 
 
 def _own_fault(

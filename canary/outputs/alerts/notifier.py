@@ -9,6 +9,10 @@ saving of the cursor; it then has the same id.
 The journal's disk can fail during an incident. An event that does not appear in the journal in time is therefore sent
 from memory, and ignored if it appears there later.
 
+A bug loses no alert. Each task keeps its state in `_Notifier` and records a step as done only after it, so the task can
+start again at any point. A notification that cannot be worded is sent in a minimal form. One whose attempt ends in a bug is
+tried again later, and the others are sent meanwhile.
+
 This runs in the agent's event loop, with a thread that uses the journal; it makes a few requests per minute.
 Messages never contain URLs or keys.
 """
@@ -25,6 +29,7 @@ from typing import TypeVar
 
 import trio
 
+from canary.backoff import backoff_s
 from canary.config import Alerts, Secret
 from canary.events import (
     Blind,
@@ -36,24 +41,32 @@ from canary.events import (
     MaintenanceChanged,
 )
 from canary.journal import Follower, JournalError, JournalUnwritable, follow
-from canary.journal.rows import transition_on_wall
+from canary.journal.rows import TransitionRow, transition_on_wall
 from canary.judge.incident.maintenance import CurrentMaintenance
 from canary.outputs.alerts.attempt import AttemptResult, HttpSender
 from canary.outputs.alerts.memory import NOTE, numbered
 from canary.outputs.alerts.notifications import (
+    AlertEvent,
     Notification,
     NotificationOrigin,
+    iso_time,
+    minimal_notification_of,
     notification_of,
     notification_of_a_test,
+    resolved_wall_of,
 )
 from canary.outputs.alerts.peers import Peers
 from canary.outputs.alerts.queue import DueNotification, NotificationQueue, Refresh
 from canary.outputs.alerts.receiver import Receiver, Surroundings
 from canary.outputs.alerts.receivers import RECEIVERS
-from canary.outputs.alerts.resume import OWN_FAULTS, last_states, read_memory, start_cursors
+from canary.outputs.alerts.resume import OWN_FAULTS, StoredAlerts
 from canary.outputs.alerts.retries import RETRY_MAX_S, Retries
 from canary.outputs.alerts.times import AlertTimes
 from canary.outputs.alerts.unwritten import UnwrittenNotifications
+from canary.supervision import RESTART_MAX_S, isolated, keep_running
+
+PART = "alerts"
+"""The name of the tasks that all destinations share, for the supervisor. Each destination is a part of its own."""
 
 ROWS_MAX = 100
 """Events read from the journal at once."""
@@ -104,32 +117,32 @@ async def alert_notifier(
         times: by default `AlertTimes()`.
 
     Raises:
-        JournalError: if the journal cannot be read.
+        JournalError: if the journal cannot be opened.
     """
     with follow(journal, must_exist=False) as follower:
-        memory = await trio.to_thread.run_sync(read_memory, follower, limiter=trio.CapacityLimiter(1))
+        stored = await trio.to_thread.run_sync(StoredAlerts, follower, limiter=trio.CapacityLimiter(1))
         around = Surroundings(
-            HttpSender(), random, say, memory, peers or Peers(), journal, times or AlertTimes()
+            HttpSender(), random, say, stored.memory, peers or Peers(), journal, times or AlertTimes()
         )
         receivers = _receivers(alerts, around)
         notifier = _Notifier(follower, receivers, around, origin, wall_offset_s, has_collector)
-        recipients = await notifier.recipients()
+        await notifier.resume(stored)
         await around.sender.prepare()
-        needed = {*_NOTIFIED, MaintenanceChanged, *(kind for one in receivers for kind in one.events)}
         async with trio.open_nursery() as background:
-            background.start_soon(notifier.keep_saving, recipients)
-            background.start_soon(notifier.take_unwritten, recipients)
+            background.start_soon(keep_running, PART, notifier.keep_saving)
+            background.start_soon(keep_running, PART, notifier.take_unwritten)
             for receiver in receivers:
-                background.start_soon(receiver.run)
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(notifier.read, recipients)
-                for recipient in recipients:
-                    nursery.start_soon(notifier.notify, recipient)
-                yield EventHandlers(dict.fromkeys(needed, FailureHandler(notifier.put, notifier.put_success)))
+                background.start_soon(keep_running, receiver.part, receiver.run)
+            async with trio.open_nursery() as sending:
+                sending.start_soon(keep_running, PART, notifier.read)
+                for recipient in notifier.recipients:
+                    sending.start_soon(keep_running, recipient.receiver.part, notifier.notify, recipient)
+                yield notifier.handlers()
                 notifier.stopping.set()
-                nursery.cancel_scope.deadline = trio.current_time() + around.times.drain_s
+                sending.cancel_scope.deadline = trio.current_time() + around.times.drain_s
             background.cancel_scope.cancel()
-        await notifier.save(recipients)
+        with isolated(PART):
+            await notifier.save()
 
 
 async def send_tests(alerts: Alerts, origin: NotificationOrigin) -> dict[str, str]:
@@ -170,6 +183,8 @@ class _Recipient:
     """Position of the cursor as it was last saved."""
     given_up: int = 0
     """Notifications rejected for good that the journal has not yet counted."""
+    bugs: int = 0
+    """The attempts in a row that a bug has ended."""
     news: trio.Event = field(default_factory=trio.Event)
     """Set when the queue has changed, then replaced by a new event."""
 
@@ -191,9 +206,11 @@ class _Notifier:
         has_collector: Callable[[], bool],
     ) -> None:
         self.stopping = trio.Event()
+        self.recipients: list[_Recipient] = []
         self._follower = follower
         self._origin = origin
         self._receivers = receivers
+        self._observers = [receiver for receiver in receivers if receiver.events]
         self._around = around
         self._memory, self._saved_memory = around.memory, deepcopy(around.memory)
         self._maintenance = CurrentMaintenance()
@@ -207,93 +224,154 @@ class _Notifier:
         self._unsaved = trio.Event()
         """Set when a cursor should be saved at once, then replaced by a new event."""
 
-    async def recipients(self) -> list[_Recipient]:
-        recipients = await self._blocking(self._recipients, trio.current_time() - time.time())
-        newest = await self._blocking(self._follower.newest_transition)
-        self._position = min((recipient.saved for recipient in recipients), default=newest)
-        return recipients
-
-    def put_success(self, at: float) -> None:
+    async def resume(self, stored: StoredAlerts) -> None:
+        """Create the recipients, each with the state in which the last run has left it."""
+        around = self._around
         for receiver in self._receivers:
-            receiver.observe_success(at)
+            if not receiver.is_notified:
+                continue
+            destination, addresses = receiver.destination, receiver.addresses()
+            cursors = await self._blocking(stored.start_cursors, destination, list(addresses))
+            for index, address in enumerate(addresses.values()):
+                cursor, position = cursors[index]
+                events = await self._blocking(stored.last_events, position)
+                queue = self._resumed_queue(receiver.refresh(), cursor, position, events)
+                name = numbered(destination.name, index + 1)
+                retries = Retries(name, around.random, around.say, around.times.retry_first_s)
+                self.recipients.append(_Recipient(receiver, address, cursor, queue, retries, position))
+        self._position = min((recipient.saved for recipient in self.recipients), default=stored.newest)
+        if problem := stored.problem():
+            around.say(problem)
 
-    def put(self, event: Event) -> None:
-        """Observe an event. Call this with each event when the journal gets it."""
-        for receiver in self._receivers:
-            receiver.observe(event)
+    def _resumed_queue(
+        self, refresh: Refresh, cursor: str, position: int, events: list[AlertEvent]
+    ) -> NotificationQueue:
+        now_wall = time.time()
+        notices, refresh_at = [], {}
+        for event in events:
+            if not _is_current(event, refresh.resolved_for_s) or (notice := self._notice(event)) is None:
+                continue
+            notices.append(self._named(notice))
+            if refresh.is_reminder:
+                sent_wall = self._memory.subjects[notice.subject].sent_wall.get(cursor, notice.at_wall)
+                sent_ago_s = max(0.0, now_wall - sent_wall)
+                refresh_at[notice.subject] = trio.current_time() - sent_ago_s + refresh.every_s
+        return NotificationQueue(position, notices, refresh.every_s, refresh.resolved_for_s, refresh_at)
+
+    # --- from the events to the queues ---
+
+    def handlers(self) -> EventHandlers:
+        """Return the functions that must get each event when the journal gets it."""
+        needed = {*_NOTIFIED, MaintenanceChanged}
+        for receiver in self._observers:
+            needed.update(receiver.events)
+        return EventHandlers(dict.fromkeys(needed, FailureHandler(self._put, self._put_success)))
+
+    def _put_success(self, at: float) -> None:
+        for receiver in self._observers:
+            with isolated(receiver.part):
+                receiver.observe_success(at)
+
+    def _put(self, event: Event) -> None:
+        for receiver in self._observers:
+            with isolated(receiver.part):
+                receiver.observe(event)
         if isinstance(event, MaintenanceChanged):
             self._maintenance.observe(event)
         elif isinstance(event, _NOTIFIED):
             notice = self._notice(transition_on_wall(event, self._wall_offset_s))
-            if not notice.is_held:
+            if notice is not None and not notice.is_held:
                 self._unwritten.add(notice, trio.current_time())
 
-    async def read(self, recipients: list[_Recipient]) -> None:
+    async def read(self) -> None:
         """Read the journal until `stopping` is set and everything is read.
 
         A journal that cannot be read is reported once, and read again until it works.
         """
-        readable = True
-        while not self._all_read:
-            last_time = self.stopping.is_set()
+        was_readable = True
+        while True:
+            is_last_time = self.stopping.is_set()
             try:
-                notices, position = await self._blocking(self._notices_after, self._position)
+                rows, position = await self._blocking(self._rows_after, self._position)
             except JournalError as error:
-                if readable:
+                if was_readable:
                     self._around.say(f"alerts: {error}; retrying")
-                readable, notices, position = False, [], self._position
+                was_readable = False
             else:
-                readable = True
-            self._position = position
-            self._queue(recipients, notices, position)
-            if readable and len(notices) < ROWS_MAX:
-                self._memory.keep_only({name for one in recipients for name in one.queue.subjects})
-            if last_time and len(notices) < ROWS_MAX:
-                self._queue_unwritten(recipients, float("inf"))
-                self._all_read = True
-                for recipient in recipients:
-                    recipient.wake()
-            elif len(notices) < ROWS_MAX:
-                with trio.move_on_after(self._around.times.poll_s):
-                    await self.stopping.wait()
+                was_readable = True
+                self._queue_rows(rows, position)
+                if len(rows) == ROWS_MAX:
+                    continue
+                self._forget_ended()
+            if is_last_time:
+                break
+            with trio.move_on_after(self._around.times.poll_s):
+                await self.stopping.wait()
+        self._queue_unwritten(inf)
+        self._all_read = True
+        for recipient in self.recipients:
+            recipient.wake()
 
-    def _queue(
-        self, recipients: list[_Recipient], notices: list[tuple[int, Notification]], position: int
-    ) -> None:
-        # Leaves out the notifications that maintenance holds back, and those that were already taken from memory.
-        new = [
-            (found, self._named(notice))
-            for found, notice in notices
-            if not notice.is_held and not self._unwritten.was_taken(notice)
-        ]
-        for recipient in recipients:
-            for found, notice in new:
-                recipient.queue.add(found, notice)
-            recipient.queue.read_to(position)
-            if new:
+    def _rows_after(self, position: int) -> tuple[list[TransitionRow], int]:
+        # Blocks. Returns the next rows that cause notifications, and the position up to which there are no others.
+        newest = self._follower.newest_transition()  # first, so that later rows have a higher position
+        rows = self._follower.transitions_after(position, ROWS_MAX, _NOTIFIED)
+        last = rows[-1].position if rows else position
+        if len(rows) == ROWS_MAX:
+            return rows, last
+        return rows, max(last, newest)
+
+    def _queue_rows(self, rows: list[TransitionRow], position: int) -> None:
+        for row in rows:
+            notice = self._notice(row.event)
+            if notice is None or notice.is_held or self._unwritten.was_taken(notice):
+                continue
+            for recipient in self.recipients:
+                recipient.queue.add(row.position, self._named(notice))
                 recipient.wake()
-        if notices:
+        for recipient in self.recipients:
+            recipient.queue.read_to(position)
+        self._position = position
+        if rows:
             self._save_soon()
+
+    def _forget_ended(self) -> None:
+        subjects = {subject for recipient in self.recipients for subject in recipient.queue.subjects}
+        self._memory.keep_only(subjects)
+        self._around.peers.keep_only(subjects)
+
+    def _notice(self, event: object) -> Notification | None:
+        # Returns None if not even the minimal notification can be made.
+        assert isinstance(event, _NOTIFIED)
+        for make in (notification_of, minimal_notification_of):
+            with isolated(PART):
+                notice = make(event, self._origin)
+                _check_times(notice)
+                return notice
+        return None
 
     def _named(self, notice: Notification) -> Notification:
         return replace(notice, origin=self._memory.origin_of(notice.subject, self._origin))
 
-    async def take_unwritten(self, recipients: list[_Recipient]) -> None:
+    async def take_unwritten(self) -> None:
         """Queue the notifications about events that do not appear in the journal in time."""
         while True:
-            self._queue_unwritten(recipients, trio.current_time())
+            self._queue_unwritten(trio.current_time())
             await trio.sleep(self._around.times.poll_s)
 
-    def _queue_unwritten(self, recipients: list[_Recipient], now: float) -> None:
-        for notice in self._unwritten.take_overdue(now):
-            for recipient in recipients:
+    def _queue_unwritten(self, now: float) -> None:
+        for notice in self._unwritten.overdue(now):
+            for recipient in self.recipients:
                 recipient.queue.add_unwritten(self._named(notice))
                 recipient.wake()
+        self._unwritten.take_overdue(now)
+
+    # --- from a queue to its destination ---
 
     async def notify(self, recipient: _Recipient) -> None:
         """Send the notifications of one recipient. After `stopping` is set, return when all are sent or an attempt fails."""
         while True:
-            last_time = self.stopping.is_set()
+            is_last_time = self.stopping.is_set()
             news = recipient.news
             due = recipient.queue.next_due(trio.current_time())
             if due is None:
@@ -303,25 +381,41 @@ class _Notifier:
                     await news.wait()
                 continue
             url = recipient.address.reveal()
-            result = await self._send(recipient, due)
+            result = await self._attempt(recipient, due)
             if result.status == "later":
                 recipient.queue.delay(due, trio.current_time() + result.retry_after_s)
                 continue
-            recipient.retries.note(result)
-            recipient.given_up += result.status == "refused"
+            self._record(recipient, due, result)
             if result.status in ("accepted", "refused"):
-                recipient.queue.settle(due, trio.current_time())
-                self._save_soon()
                 continue
-            recipient.queue.postpone(due)
-            self._save_soon()  # the receiver may have chosen a key
-            if last_time:
+            if is_last_time:
                 return
             if result.status == "retry":
                 with trio.move_on_after(recipient.retries.pause_s(result)):
                     await self.stopping.wait()
             elif not await self._is_renewed(recipient.address, url):
                 return
+
+    def _record(self, recipient: _Recipient, due: DueNotification, result: AttemptResult) -> None:
+        if result.status in ("accepted", "refused"):
+            recipient.queue.settle(due, trio.current_time())
+        else:
+            recipient.queue.postpone(due)
+        if result.status == "refused":
+            recipient.given_up += 1
+        self._save_soon()  # also after a failure, because the receiver may have chosen a key
+        recipient.retries.note(result)
+
+    async def _attempt(self, recipient: _Recipient, due: DueNotification) -> AttemptResult:
+        # A bug delays only this notification, because the destination may accept the others.
+        with isolated(recipient.receiver.part):
+            result = await self._send(recipient, due)
+            recipient.bugs = 0
+            return result
+        recipient.bugs += 1
+        first_s = self._around.times.retry_first_s
+        pause_s = backoff_s(recipient.bugs, first_s, RESTART_MAX_S, self._around.random)
+        return AttemptResult("later", retry_after_s=pause_s)
 
     async def _send(self, recipient: _Recipient, due: DueNotification) -> AttemptResult:
         notice, refresh = due.notice, recipient.receiver.refresh()
@@ -347,19 +441,21 @@ class _Notifier:
                 return False
         return True
 
+    # --- from the queues to the journal ---
+
     def _save_soon(self) -> None:
         self._unsaved.set()
         self._unsaved = trio.Event()
 
-    async def keep_saving(self, recipients: list[_Recipient]) -> None:
+    async def keep_saving(self) -> None:
         # A disk that hangs stops this task, and no notification.
         while True:
             unsaved = self._unsaved  # taken before the cursors are saved, because they may move meanwhile
-            all_saved = await self.save(recipients)
+            all_saved = await self.save()
             with trio.move_on_after(CURSOR_EVERY_S if all_saved else CURSOR_RETRY_S):
                 await unsaved.wait()
 
-    async def save(self, recipients: list[_Recipient]) -> bool:
+    async def save(self) -> bool:
         """Store the progress of the recipients. Return False if the disk refused; the journal's writer reports that."""
         all_saved = True
         if self._memory != self._saved_memory:
@@ -369,7 +465,7 @@ class _Notifier:
                 self._saved_memory = memory
             except JournalUnwritable:
                 all_saved = False
-        for recipient in recipients:
+        for recipient in self.recipients:
             cursor, given_up = recipient.queue.cursor, recipient.given_up
             if cursor > recipient.saved or given_up:
                 try:
@@ -386,46 +482,13 @@ class _Notifier:
     async def _blocking(self, call: Callable[..., T], *arguments: object) -> T:
         return await trio.to_thread.run_sync(call, *arguments, limiter=self._thread)
 
-    # --- in the thread ---
 
-    def _recipients(self, wall_to_monotonic_s: float) -> list[_Recipient]:
-        recipients, around = [], self._around
-        for receiver in (one for one in self._receivers if one.is_notified):
-            destination, addresses = receiver.destination, receiver.addresses()
-            cursors = start_cursors(self._follower, self._memory, destination, list(addresses))
-            for number, (address, (name, position)) in enumerate(
-                zip(addresses.values(), cursors, strict=True), 1
-            ):
-                queue = self._resumed_queue(receiver.refresh(), name, position, wall_to_monotonic_s)
-                retries = Retries(
-                    numbered(destination.name, number), around.random, around.say, around.times.retry_first_s
-                )
-                recipients.append(_Recipient(receiver, address, name, queue, retries, position))
-        return recipients
-
-    def _resumed_queue(
-        self, refresh: Refresh, cursor: str, position: int, wall_to_monotonic_s: float
-    ) -> NotificationQueue:
-        notices = (self._notice(row.event) for row in last_states(self._follower, position))
-        current = [self._named(notice) for notice in notices if _is_current(notice, refresh.resolved_for_s)]
-        refresh_at = {}
-        for notice in current if refresh.is_reminder else ():
-            sent_wall = self._memory.subjects[notice.subject].sent_wall.get(cursor, notice.at_wall)
-            refresh_at[notice.subject] = min(sent_wall, time.time()) + refresh.every_s + wall_to_monotonic_s
-        return NotificationQueue(position, current, refresh.every_s, refresh.resolved_for_s, refresh_at)
-
-    def _notices_after(self, position: int) -> tuple[list[tuple[int, Notification]], int]:
-        # Returns the next notifications with their positions, and the position up to which there are no others.
-        newest = self._follower.newest_transition()  # first, so that later rows have a higher position
-        rows = self._follower.transitions_after(position, ROWS_MAX, _NOTIFIED)
-        notices = [(row.position, self._notice(row.event)) for row in rows]
-        last = rows[-1].position if rows else position
-        return notices, last if len(rows) == ROWS_MAX else max(last, newest, position)
-
-    def _notice(self, event: object) -> Notification:
-        assert isinstance(event, _NOTIFIED)
-        return notification_of(event, self._origin)
+def _is_current(event: AlertEvent, resolved_for_s: float) -> bool:
+    resolved_wall = resolved_wall_of(event)
+    return resolved_wall is None or max(0.0, time.time() - resolved_wall) < resolved_for_s
 
 
-def _is_current(notice: Notification, resolved_for_s: float) -> bool:
-    return notice.resolved_wall is None or max(0.0, time.time() - notice.resolved_wall) < resolved_for_s
+def _check_times(notice: Notification) -> None:
+    # Raises for a time that no receiver could write as a date. Otherwise every attempt to send it would fail.
+    for wall in (notice.since_wall, notice.opened_wall, notice.at_wall, notice.resolved_wall or 0.0):
+        iso_time(wall)

@@ -11,12 +11,12 @@ turn, and a peer that does not answer is not waited for long. So no agent that d
 
 import ssl
 import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from itertools import count
 from secrets import token_hex
-from typing import Literal
+from typing import Literal, NamedTuple
 
 import trio
 from msgspec.structs import replace
@@ -24,8 +24,12 @@ from msgspec.structs import replace
 from canary.events import Incident
 from canary.functions import TEXT
 from canary.judge.incident.merging import are_one_incident
-from canary.outputs.status.agent_status import AlertStatus
+from canary.outputs.status.agent_status import AgentStatus, AlertStatus
 from canary.outputs.status.client import AgentAnswer, ask_agents
+from canary.supervision import isolated
+
+PART = "peers"
+"""For the supervisor. After a bug, a peer counts as one that does not answer."""
 
 OPENING_S, ENDING_S = 1.0, 3.0
 """How long the answers of peers are waited for before an alert is opened, and before it is ended."""
@@ -53,10 +57,17 @@ class Ending:
     silent: tuple[AgentAnswer, ...] = ()
 
 
+class _PeerAlert(NamedTuple):
+    alert: AlertStatus
+    incident: Incident | None
+    """The peer's incident, or None if it has ended there."""
+
+
 @dataclass(slots=True)
 class _Survey:
-    alerts: list[tuple[AlertStatus, Incident | None]] = field(default_factory=list)
-    """The alerts of the peers, each with its incident if that is open."""
+    """The alerts of the peers at one destination, and the peers that have not answered."""
+
+    alerts: list[_PeerAlert] = field(default_factory=list)
     silent: list[AgentAnswer] = field(default_factory=list)
 
 
@@ -92,23 +103,29 @@ class Peers:
         alert = AlertStatus(f"{self._id}/{incident}", destination, incident, key, time.time(), is_final)
         self._own[destination, incident] = alert
 
+    def keep_only(self, incidents: Collection[str]) -> None:
+        """Forget the alerts of all other incidents. An alert that is listed as open keeps this agent from ending its key."""
+        for destination, incident in list(self._own):
+            if incident not in incidents:
+                self.release(destination, incident, ())
+
     async def choose_key(self, destination: str, incident: Incident) -> str:
         """Return the key of the alert for an incident of this agent, and hold it."""
         taken = {alert.key for alert in self._others(destination, incident.id)}
         # Listed before the peers are asked, so that of two agents that open together at least one finds the other.
-        first = next(key for key in self._keys(incident) if key not in taken)
-        self.hold(destination, incident.id, first, is_final=False)
-        alike = []
-        for alert, theirs in (await self._survey(destination, OPENING_S)).alerts:
-            if theirs is None or alert.key in taken:
-                continue
-            if are_one_incident(incident, theirs):
-                alike.append(alert)
-            elif (theirs.kind, theirs.function) != (incident.kind, incident.function):
-                taken.add(alert.key)
-        own = self._own[destination, incident.id]
-        own = replace(own, key=next(key for key in self._keys(incident) if key not in taken))
-        key = min([own, *alike], key=lambda alert: (not alert.is_final, alert.since_wall, alert.id)).key
+        self.hold(destination, incident.id, self._free_key(incident, taken), is_final=False)
+        with_same_cause = []
+        with isolated(PART):  # after a bug, the alert is sent with a key of this agent
+            survey = await self._survey(destination, OPENING_S)
+            for alert, peer_incident in survey.alerts:
+                if peer_incident is None or alert.key in taken:
+                    continue
+                if are_one_incident(incident, peer_incident):
+                    with_same_cause.append(alert)
+                elif (peer_incident.kind, peer_incident.function) != (incident.kind, incident.function):
+                    taken.add(alert.key)
+        own = replace(self._own[destination, incident.id], key=self._free_key(incident, taken))
+        key = min([own, *with_same_cause], key=_precedence).key
         self._own[destination, incident.id] = replace(own, key=key, is_final=True)
         return key
 
@@ -118,24 +135,30 @@ class Peers:
         Call it again every few seconds after `held` and `wait`, and call `release` at the end.
         """
         name = destination, incident
-        own = self._own[name] = replace(self._own[name], is_open=False)
+        own = replace(self._own[name], is_open=False)
+        self._own[name] = own
         survey = await self._survey(destination, ENDING_S)
-        same = [(alert, theirs) for alert, theirs in survey.alerts if alert.key == own.key]
-        if any(own.id in (alert.ended_for or ()) for alert, _ in same):
+        sharing = [peer for peer in survey.alerts if peer.alert.key == own.key]
+        if any(own.id in (peer.alert.ended_for or ()) for peer in sharing):
             return Ending("done")
-        is_held_here = any(alert.key == own.key for alert in self._others(*name))
-        if is_held_here or any(theirs for _, theirs in same):
+        is_held_here = any(alert.key == own.key for alert in self._others(destination, incident))
+        is_held_by_peer = any(peer.incident is not None for peer in sharing)
+        if is_held_here or is_held_by_peer:
             self._quiet_since.pop(name, None)
             return Ending("held")
-        waiting = tuple(alert.id for alert, _ in same if alert.ended_for is None)
-        wait_s = (SILENT_S if survey.silent else 0.0) + TURN_S * sum(other < own.id for other in waiting)
+        waiting = tuple(peer.alert.id for peer in sharing if peer.alert.ended_for is None)
+        earlier_in_order = [alert_id for alert_id in waiting if alert_id < own.id]
+        wait_s = TURN_S * len(earlier_in_order)
+        if survey.silent:
+            wait_s += SILENT_S
         now = trio.current_time()
-        is_due = now >= self._quiet_since.setdefault(name, now) + wait_s
-        return Ending("send" if is_due else "wait", waiting, tuple(survey.silent))
+        quiet_since = self._quiet_since.setdefault(name, now)
+        return Ending("send" if now >= quiet_since + wait_s else "wait", waiting, tuple(survey.silent))
 
     def release(self, destination: str, incident: str, ended_for: tuple[str, ...]) -> None:
         """Record that the alert has ended. `ended_for` is `Ending.waiting`."""
-        own, now = self._own.pop((destination, incident)), trio.current_time()
+        own = self._own.pop((destination, incident))
+        now = trio.current_time()
         self._quiet_since.pop((destination, incident), None)
         self._ended = [(at, alert) for at, alert in self._ended if now < at + ENDED_S]
         if ended_for:
@@ -146,36 +169,56 @@ class Peers:
         alerts = (alert for alert in self._own.values() if alert.destination == destination)
         return [alert for alert in alerts if alert.is_open and alert.incident != incident]
 
+    def _free_key(self, incident: Incident, taken: Collection[str]) -> str:
+        return next(key for key in self._keys(incident) if key not in taken)
+
     def _keys(self, incident: Incident) -> Iterator[str]:
-        # With the day, an alert that no agent was left to end does not swallow the pages of later days.
-        place = f"{self._fleet}/{min(incident.shards, default='')}/{incident.opened_wall // 86400:.0f}"
-        place += "" if incident.function == TEXT else f"/{incident.function}"
+        # Yields keys without end, in an order that is the same in every agent. With the day in them, an alert that no
+        # agent was left to end does not swallow the pages of later days.
+        shard, day = min(incident.shards, default=""), incident.opened_wall // 86400
+        place = f"{self._fleet}/{shard}/{day:.0f}"
+        if incident.function != TEXT:
+            place += f"/{incident.function}"
         yield alert_key(place)
-        yield from (alert_key(f"{place}/{incident.kind.value}/{number}") for number in count())
+        for number in count():
+            yield alert_key(f"{place}/{incident.kind.value}/{number}")
 
     async def _survey(self, destination: str, within_s: float) -> _Survey:
-        late = f"no answer within {within_s:.0f} s"
-        answers = {url: AgentAnswer(url, problem=late) for url in self.urls}
+        survey = _Survey()
+        for answer in await self._answers(within_s):
+            if answer.status is None:
+                survey.silent.append(answer)
+            elif answer.status.fleet == self._fleet:
+                survey.alerts += self._alerts_of(answer.status, destination)
+        return survey
+
+    async def _answers(self, within_s: float) -> list[AgentAnswer]:
+        answers = {url: AgentAnswer(url, problem=f"no answer within {within_s:.0f} s") for url in self.urls}
 
         async def ask(url: str) -> None:
-            (answers[url],) = await self._ask([url], self._tls)
+            with isolated(PART):
+                (answers[url],) = await self._ask([url], self._tls)
 
         with trio.move_on_after(within_s):
             async with trio.open_nursery() as nursery:
                 for url in answers:
                     nursery.start_soon(ask, url)
-        survey = _Survey()
-        for answer in answers.values():
-            if answer.status is None:
-                survey.silent.append(answer)
-            elif answer.status.fleet == self._fleet:
-                incidents: dict[str, Incident] = {one.id: one for one in answer.status.incidents}
-                survey.alerts += [
-                    (alert, incidents.get(alert.incident) if alert.is_open else None)
-                    for alert in answer.status.alerts
-                    if alert.destination == destination and not alert.id.startswith(self._id)
-                ]
-        return survey
+        return list(answers.values())
+
+    def _alerts_of(self, peer: AgentStatus, destination: str) -> Iterator[_PeerAlert]:
+        incidents: dict[str, Incident] = {incident.id: incident for incident in peer.incidents}
+        for alert in peer.alerts:
+            is_own = alert.id.startswith(self._id)
+            if alert.destination != destination or is_own:
+                continue
+            # An agent has one alert for each incident. Without `pop`, one incident could be compared any number of times.
+            incident = incidents.pop(alert.incident, None) if alert.is_open else None
+            yield _PeerAlert(alert, incident)
+
+
+def _precedence(alert: AlertStatus) -> tuple[bool, float, str]:
+    # All agents choose the same key: one that was already sent, else the one that was listed first.
+    return not alert.is_final, alert.since_wall, alert.id
 
 
 def alert_key(name: str) -> str:

@@ -128,8 +128,8 @@ class NotificationQueue:
         `position` is that of its event in the journal.
         """
         if position > self._read:
-            self._read = position
             self._put(position, notice)
+            self._read = position
 
     def add_unwritten(self, notice: Notification) -> None:
         """Queue a notification about an event that is not in the journal yet, because the disk is slow or full.

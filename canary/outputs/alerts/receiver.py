@@ -56,6 +56,8 @@ class Receiver(ABC):
     def __init__(self, destination: Destination, around: Surroundings) -> None:
         self.destination = destination
         self.around = around
+        self.part = f"alerts to {destination.name}"
+        """The name under which the supervisor reports a bug in this receiver."""
 
     @staticmethod
     @abstractmethod
@@ -81,13 +83,13 @@ class Receiver(ABC):
         return Refresh(self.destination.repeat_s, is_reminder=True)
 
     def observe(self, event: Any) -> None:  # noqa: B027 - optional
-        """Take an event of the agent. It may be of another type than those in `events`."""
+        """Take an event of the agent, unless `events` is empty. It may be of another type than those listed there."""
 
     def observe_success(self, at: float) -> None:  # noqa: B027 - optional
         """Take the monotonic time of deliveries that went well, in place of their events: see `FailureHandler`."""
 
     async def run(self) -> None:  # noqa: B027 - optional
-        """Do other work while the agent runs. It is cancelled at the end."""
+        """Do other work while the agent runs. It is called again after a bug, and cancelled at the end."""
 
 
 def secret_keys(key: str, what: str) -> dict[str, str]:

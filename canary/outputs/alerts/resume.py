@@ -1,74 +1,130 @@
-"""Finds in the journal where each address of a destination continues after a start. Everything here blocks."""
+"""Finds in the journal where each address of a destination continues after a start. Everything here blocks.
 
-from collections.abc import Sequence
+Nothing that the journal contains keeps the notifier from starting. What cannot be read is set aside, and the notifier
+continues as if it had not been stored.
+"""
+
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from hashlib import blake2b
+from typing import TypeVar
+
+import msgspec
 
 from canary.config import Destination
-from canary.events import Blind, Change, ClockWrong, IncidentChanged
-from canary.journal import Follower, JournalUnwritable
+from canary.events import Blind, ClockWrong, IncidentChanged
+from canary.journal import Follower, JournalError, JournalUnwritable
 from canary.journal.rows import TransitionRow
 from canary.outputs.alerts.memory import NOTE, AlertMemory, numbered
+from canary.outputs.alerts.notifications import AlertEvent, resolved_wall_of
+from canary.supervision import bug_text
+
+T = TypeVar("T")
 
 OWN_FAULTS: tuple[type[Blind] | type[ClockWrong], ...] = (Blind, ClockWrong)
 
 
-def read_memory(follower: Follower) -> AlertMemory:
-    return follower.notes(NOTE, AlertMemory).get("", AlertMemory())
+class StoredAlerts:
+    """The state of the alerts that an earlier run has left in a journal."""
 
+    def __init__(self, follower: Follower) -> None:
+        self._follower = follower
+        self._set_aside: dict[str, str] = {}
+        """What could not be read -> why."""
+        self.newest: int = self._read("the newest event", follower.newest_transition, 0)
+        """The position of the newest event."""
+        self.memory: AlertMemory = self._read("the keys of open alerts", self._read_memory, AlertMemory())
 
-def start_cursors(
-    follower: Follower, memory: AlertMemory, destination: Destination, addresses: Sequence[str]
-) -> list[tuple[str, int]]:
-    """Return the name and the position of the cursor of each address. `addresses` are the keys of the addresses.
+    def problem(self) -> str:
+        """Return a line for the operator about all that was set aside so far, or an empty string."""
+        if not self._set_aside:
+            return ""
+        what = "; ".join(f"{what} ({why})" for what, why in self._set_aside.items())
+        return (
+            f"alerts: set aside what cannot be read from the journal: {what}. New alerts are sent; "
+            "an earlier one may be repeated, or may have to be resolved by hand"
+        )
 
-    A new address begins before the incidents that are open now, and gets nothing about earlier ones. If the disk
-    refuses a write, the notifier creates the cursor later.
-    """
-    name = destination.name
-    # Digests, because an address may be a secret. A destination whose kind was changed has received nothing.
-    keys = [blake2b(f"{destination.kind} {one}".encode(), digest_size=8).hexdigest() for one in addresses]
-    first = _before_what_is_open(follower)
-    removed = [_cursor_name(name, number) for number in memory.assign(name, keys)]
-    with suppress(JournalUnwritable):
-        for cursor in removed:
-            follower.remove_cursor(cursor)
-    cursors = []
-    for cursor in (_cursor_name(name, memory.numbers[name][key]) for key in keys):
+    def start_cursors(self, destination: Destination, addresses: Sequence[str]) -> list[tuple[str, int]]:
+        """Return the name and the position of the cursor of each address. `addresses` are the keys of the addresses.
+
+        A new address begins before the incidents that are open now, and gets nothing about earlier ones. If the disk
+        refuses a write, the notifier creates the cursor later.
+        """
+        name = destination.name
+        keys = [_digest(destination.kind, address) for address in addresses]
+        first = self._read("the open incidents", self._before_what_is_open, self.newest)
+        removed = [_cursor_name(name, number) for number in self.memory.assign(name, keys)]
+        with suppress(JournalError):
+            for cursor in removed:
+                self._follower.remove_cursor(cursor)
+        cursors = []
+        for key in keys:
+            cursor = _cursor_name(name, self.memory.numbers[name][key])
+            start = partial(self._start_cursor, cursor, first, was_removed=cursor in removed)
+            position = self._read(f"the cursor {cursor}", start, first)
+            # From a position beyond the newest event, the next events would be skipped.
+            cursors.append((cursor, min(position, self.newest)))
+        return cursors
+
+    def last_events(self, up_to: int) -> list[AlertEvent]:
+        """Return the last event about each incident and about each fault of the agent itself, up to this position."""
+        rows: list[TransitionRow] = self._read("the open incidents", partial(self._last_rows, up_to), [])
+        return [row.event for row in rows if isinstance(row.event, AlertEvent)]
+
+    def _read(self, what: str, read: Callable[[], T], otherwise: T) -> T:
         try:
-            position = follower.start_cursor(cursor, "transitions", first)
+            return read()
+        except (JournalError, msgspec.ValidationError) as error:
+            self._set_aside[what] = str(error)
+        except Exception as error:  # noqa: BLE001 - a stored value of any kind must not prevent the start
+            self._set_aside[what] = bug_text(error)
+        return otherwise
+
+    def _read_memory(self) -> AlertMemory:
+        # `notes` leaves out a note of the wrong form without an error, so the form is checked here.
+        note = self._follower.notes(NOTE, object).get("", {})
+        return msgspec.convert(note, AlertMemory)
+
+    def _start_cursor(self, cursor: str, first: int, was_removed: bool) -> int:
+        try:
+            return self._follower.start_cursor(cursor, "transitions", first)
         except JournalUnwritable:
-            position = first if cursor in removed else follower.cursor(cursor) or first
-        cursors.append((cursor, position))
-    return cursors
+            if was_removed:
+                return first  # the stored position is that of another address
+            return self._follower.cursor(cursor) or first
+
+    def _last_rows(self, up_to: int) -> list[TransitionRow]:
+        rows = self._follower.incident_changes(up_to)
+        for kind in OWN_FAULTS:
+            if (row := self._follower.last_transition(kind, up_to)) is not None:
+                rows.append(row)
+        return rows
+
+    def _before_what_is_open(self) -> int:
+        # Returns the position before the first event of all incidents and own faults that are not over.
+        first_positions = {
+            row.event.incident.id: row.position
+            for row in self._follower.incident_changes(self.newest, first=True)
+            if isinstance(row.event, IncidentChanged)
+        }
+        beginnings = []
+        for row in self._last_rows(self.newest):
+            event = row.event
+            if not isinstance(event, AlertEvent) or resolved_wall_of(event) is not None:
+                continue
+            if isinstance(event, IncidentChanged):
+                beginnings.append(first_positions[event.incident.id])
+            else:
+                beginnings.append(row.position)
+        return min(beginnings, default=self.newest + 1) - 1
 
 
-def last_states(follower: Follower, up_to: int) -> list[TransitionRow]:
-    """Return the last event about each incident and about each fault of the agent itself, up to this position."""
-    own = [follower.last_transition(kind, up_to) for kind in OWN_FAULTS]
-    return [*follower.incident_changes(up_to), *(row for row in own if row is not None)]
+def _digest(kind: str, address: str) -> str:
+    # An address may be a secret. The kind is included because a destination whose kind was changed has received nothing.
+    return blake2b(f"{kind} {address}".encode(), digest_size=8).hexdigest()
 
 
 def _cursor_name(destination: str, number: int) -> str:
     return f"alerts.{numbered(destination, number)}"
-
-
-def _before_what_is_open(follower: Follower) -> int:
-    newest = follower.newest_transition()
-    last = last_states(follower, newest)
-    subjects = {_subject(row) for row in last if not _is_over(row.event)}
-    began = [
-        row.position for row in follower.incident_changes(newest, first=True) if _subject(row) in subjects
-    ]
-    own = [row.position for row in last if isinstance(row.event, OWN_FAULTS) and not _is_over(row.event)]
-    return min([*began, *own], default=newest + 1) - 1
-
-
-def _subject(row: TransitionRow) -> str | None:
-    return row.event.incident.id if isinstance(row.event, IncidentChanged) else None
-
-
-def _is_over(event: object) -> bool:
-    if isinstance(event, Blind | ClockWrong):
-        return event.over
-    return getattr(event, "change", None) is Change.RESOLVED

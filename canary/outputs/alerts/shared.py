@@ -34,7 +34,7 @@ def read_open_alerts(answer: bytes) -> list[Labels] | None:
     """Return the labels of each alert in an answer to `GET /api/v2/alerts`, or None if it is no such answer."""
     try:
         return [alert.labels for alert in msgspec.json.decode(answer, type=list[_OpenAlert])]
-    except msgspec.DecodeError:
+    except (msgspec.DecodeError, UnicodeError, RecursionError):
         return None
 
 

@@ -10,21 +10,27 @@ UNWRITTEN_S = 2.0
 """How long the notifier waits for an event to appear in the journal. A healthy disk needs milliseconds."""
 
 REMEMBERED_MAX = 10_000
-"""Notifications that are remembered until they appear in the journal, about 20 MB: days of incidents on a broken disk."""
+"""Notifications that are remembered until they appear in the journal, about 2 MB: days of incidents on a broken disk."""
+
+_Identity = tuple[str, float, str, tuple[str, ...], bool]
 
 
 class UnwrittenNotifications:
     """Keeps notifications in memory, so that they can be sent even if the journal cannot store their events."""
 
     def __init__(self) -> None:
-        self._since: dict[Notification, float] = {}
-        """Notification -> when it was added, for those that may still appear in the journal in time."""
-        self._taken: dict[Notification, None] = {}
-        """Notifications that were sent without the journal, oldest first."""
+        self._waiting: dict[_Identity, tuple[Notification, float]] = {}
+        """The notifications that may still appear in the journal in time, each with the time at which it was added."""
+        self._taken: dict[_Identity, None] = {}
+        """The notifications that were sent without the journal, oldest first."""
 
     def add(self, notice: Notification, now: float) -> None:
         """Keep a notification in memory, in case the journal cannot store its event. `now` is on trio's clock."""
-        self._since[notice] = now
+        self._waiting[_identity(notice)] = notice, now
+
+    def overdue(self, now: float) -> list[Notification]:
+        """Return what `take_overdue` would return, and keep it."""
+        return [notice for notice, added_at in self._waiting.values() if now >= added_at + UNWRITTEN_S]
 
     def take_overdue(self, now: float) -> list[Notification]:
         """Return the notifications whose events the journal has not stored within two seconds, each only once.
@@ -32,10 +38,10 @@ class UnwrittenNotifications:
         The caller sends them from memory. Normally a notification is sent when its event is read from the journal, which never
         happens if the disk is full. `now` is on trio's clock.
         """
-        overdue = [notice for notice, since in self._since.items() if now >= since + UNWRITTEN_S]
-        for notice in overdue:
-            del self._since[notice]
-            self._taken[notice] = None
+        overdue = self.overdue(now)
+        for identity in map(_identity, overdue):
+            del self._waiting[identity]
+            self._taken[identity] = None
         while len(self._taken) > REMEMBERED_MAX:
             del self._taken[next(iter(self._taken))]
         return overdue
@@ -45,8 +51,14 @@ class UnwrittenNotifications:
 
         Call this when its event appears in the journal.
         """
-        self._since.pop(notice, None)
-        if notice not in self._taken:
+        identity = _identity(notice)
+        self._waiting.pop(identity, None)
+        if identity not in self._taken:
             return False
-        del self._taken[notice]
+        del self._taken[identity]
         return True
+
+
+def _identity(notice: Notification) -> _Identity:
+    # Without the texts: after a bug, one of the two notifications about an event may be the minimal one.
+    return notice.subject, notice.at_wall, notice.kind, notice.shards, notice.over

@@ -14,12 +14,12 @@ import canary as package
 from canary.config.proxies import UnusableProxy
 from canary.config.table import is_url
 from canary.http.body import read_body
-from canary.outputs.alerts.attempt import cause_text
 from canary.outputs.availability import share_text
 from canary.outputs.briefing import briefing
 from canary.outputs.proxies import httpx_proxy, proxy_to, with_proxy
 from canary.outputs.status.agent_status import AgentStatus
 from canary.outputs.text import duration_text, moment_text, one_line, statistics_lines
+from canary.outputs.web.causes import cause_text
 
 ANSWER_S = 5.0
 """An agent that does not answer within this time is reported as silent."""

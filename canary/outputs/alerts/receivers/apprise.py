@@ -70,14 +70,11 @@ class Apprise(Receiver):
     def _send(self, url: str, due: DueNotification) -> AttemptResult:
         import apprise
 
-        notice, journal = due.notice, self.around.journal
+        notice = due.notice
         name = url, notice.subject
         if name not in self._services:
-            store = None
-            if url.lower().startswith(WITH_ALERTS):
-                url += f"{'&' if '?' in url else '?'}alias={alert_key(notice.thread)}"
-                store = journal and journal.with_name(f"{journal.name}-apprise")
-            if (service := _service(url, store)) is None:
+            service = self._service_for(url, notice)
+            if service is None:
                 return AttemptResult("retry", UNUSABLE)  # its file may be corrected
             self._services[name] = service
         title = _inert(f"{headline_of(notice, due.stage)} {notice.summary}")
@@ -89,6 +86,14 @@ class Apprise(Receiver):
         if notice.over:
             del self._services[name]
         return AttemptResult()
+
+    def _service_for(self, url: str, notice: Notification) -> "NotifyBase | None":
+        if not url.lower().startswith(WITH_ALERTS):
+            return _service(url)
+        separator = "&" if "?" in url else "?"
+        journal = self.around.journal
+        store = journal.with_name(f"{journal.name}-apprise") if journal else None
+        return _service(f"{url}{separator}alias={alert_key(notice.thread)}", store)
 
 
 def _service(url: str, store: Path | None = None) -> "NotifyBase | None":
@@ -106,8 +111,10 @@ def _service(url: str, store: Path | None = None) -> "NotifyBase | None":
         storage_path=str(store) if store else None,
         storage_mode=apprise.PersistentStoreMode.FLUSH,
     )
+    if len(url.split()) != 1:
+        return None
     try:
-        return apprise.Apprise.instantiate(url, asset) if len(url.split()) == 1 else None
+        return apprise.Apprise.instantiate(url, asset)
     except Exception:  # noqa: BLE001 - each service parses its own URLs, and the error may contain the URL
         return None
 

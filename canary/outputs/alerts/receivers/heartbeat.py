@@ -120,7 +120,9 @@ def heartbeat_request(destination: Destination, suffix: str = "") -> HttpRequest
 def _refusal(body: bytes) -> str:
     # The hosted healthchecks.io answers a request that it ignores with 200 and `OK (not found)` or `OK (rate limited)`.
     ignored = re.fullmatch(rb"\s*(OK \([A-Za-z ]{1,40}\))\s*", body)
-    return f'the service ignores the request: "{ignored[1].decode()}"' if ignored else json_refusal_in(body)
+    if ignored:
+        return f'the service ignores the request: "{ignored[1].decode()}"'
+    return json_refusal_in(body)
 
 
 async def keep_requesting(

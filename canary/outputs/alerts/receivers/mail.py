@@ -4,13 +4,13 @@ import re
 import smtplib
 import ssl
 from base64 import b64encode
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
 from email.headerregistry import Address
 from email.message import EmailMessage
 from email.utils import formatdate
 from hashlib import blake2b
-from typing import ClassVar
+from typing import Any, BinaryIO, ClassVar, NamedTuple
 
 import trio
 
@@ -18,7 +18,7 @@ from canary.backoff import backoff_s
 from canary.config import Destination, Secret
 from canary.config.alerts import read_credentials
 from canary.config.table import Table, is_target
-from canary.outputs.alerts.attempt import AttemptResult, cause_text
+from canary.outputs.alerts.attempt import AttemptResult
 from canary.outputs.alerts.notifications import Notification, Stage, headline_of
 from canary.outputs.alerts.queue import DueNotification
 from canary.outputs.alerts.receiver import (
@@ -29,6 +29,7 @@ from canary.outputs.alerts.receiver import (
     secret_keys,
 )
 from canary.outputs.text import one_line
+from canary.outputs.web.causes import cause_text
 
 COMMAND_S = 15.0
 """Timeout for the connection, and for each answer until the server has the whole message."""
@@ -58,6 +59,9 @@ NAMED = re.compile(r'\s*(?:"(.*)"|([^<>@]*?))\s*<([^<>]*)>\s*')
 
 REASON_MAX = 300
 """How many characters of the server's reason are quoted."""
+
+ANSWERS_BYTES_MAX = 64 * 1024
+"""The most that is read from a server for one message. All its answers together usually have less than 1 kB."""
 
 
 class _WrongPassword(AttemptResult):
@@ -97,15 +101,14 @@ class Mail(Receiver):
         server = table.text("server")
         if server and not is_target(f"tcp://{server}"):
             table.problem("server", f'"{server}" is not an address; write it like "smtp.example.com:587"')
-        tls = table.choice(
-            "tls", ("starttls", "tls", "none"), "tls" if server.endswith(":465") else "starttls"
-        )
+        default_tls = "tls" if server.endswith(":465") else "starttls"
+        tls = table.choice("tls", ("starttls", "tls", "none"), default_tls)
         sender, to = table.text("sender"), table.texts("to", None, "a list of email addresses")
         if table.values.get("to") == []:
             table.problem("to", "is empty")
-        for key, address in (("sender", sender), *(("to", each) for each in to)):
-            if address and not (address.isprintable() and MAIL_ADDRESS.fullmatch(_mailbox(address)[1])):
-                table.problem(key, f'"{address}" is not an address; write it like "oncall@example.com"')
+        _check_address(table, "sender", sender)
+        for address in to:
+            _check_address(table, "to", address)
         password, user = read_credentials(table, "password")
         if password and not user:
             table.problem("user", "missing: the password needs a user name")
@@ -130,25 +133,39 @@ class Mail(Receiver):
         )
 
     def addresses(self) -> dict[str, Secret]:
-        return {_mailbox(to)[1].lower(): Secret(to) for to in self.destination.to}
+        return {_mailbox(to).address.lower(): Secret(to) for to in self.destination.to}
 
     async def send(self, address: Secret, due: DueNotification) -> AttemptResult:
         # Servers lock an account after a few wrong passwords. So a password in doubt is tried for one recipient at a
         # time, and a refused one only after a long pause. Another password is tried at once.
         password = self.destination.secret.reveal() if self.destination.secret else ""
-        async with nullcontext() if password == self._accepted else self._logging_in:
-            before = self._refusal if self._refusal and self._refusal.password == password else None
-            if before and trio.current_time() < before.until:
-                return before.result
-            result = await send_mail(self.destination, address, due)
-            if isinstance(result, _WrongPassword):
-                failures = before.failures + 1 if before else 1
-                pause_s = backoff_s(failures, LOGIN_FIRST_S, LOGIN_MAX_S, self.around.random)
-                self._refusal = _LoginRefusal(password, result, failures, trio.current_time() + pause_s)
-                self._accepted = ""
-            elif result.status == "accepted":
-                self._accepted, self._refusal = password, None
-            return result
+        if password == self._accepted:
+            return await self._send_unless_refused(address, due, password)
+        async with self._logging_in:
+            return await self._send_unless_refused(address, due, password)
+
+    async def _send_unless_refused(
+        self, address: Secret, due: DueNotification, password: str
+    ) -> AttemptResult:
+        refusal, failures = self._refusal, 0
+        if refusal is not None and refusal.password == password:
+            if trio.current_time() < refusal.until:
+                return refusal.result
+            failures = refusal.failures
+        result = await send_mail(self.destination, address, due)
+        if isinstance(result, _WrongPassword):
+            pause_s = backoff_s(failures + 1, LOGIN_FIRST_S, LOGIN_MAX_S, self.around.random)
+            self._refusal = _LoginRefusal(password, result, failures + 1, trio.current_time() + pause_s)
+            self._accepted = ""
+        elif result.status == "accepted":
+            self._accepted, self._refusal = password, None
+        return result
+
+
+def _check_address(table: Table, key: str, text: str) -> None:
+    is_valid = text.isprintable() and MAIL_ADDRESS.fullmatch(_mailbox(text).address)
+    if text and not is_valid:
+        table.problem(key, f'"{text}" is not an address; write it like "oncall@example.com"')
 
 
 async def send_mail(
@@ -175,7 +192,8 @@ def mail_of(notice: Notification, stage: Stage, sender: str, recipient: str) -> 
     thread.
     """
     headline = headline_of(notice, stage)
-    domain, address = _mailbox(sender)[1].rpartition("@")[2], _mailbox(recipient)[1]
+    _, _, domain = _mailbox(sender).address.rpartition("@")
+    address = _mailbox(recipient).address
     message = EmailMessage()
     message["From"] = _header(sender)
     message["To"] = _header(recipient)
@@ -192,19 +210,25 @@ def mail_of(notice: Notification, stage: Stage, sender: str, recipient: str) -> 
 
 
 def _text(notice: Notification) -> str:
-    parts = (
-        notice.summary,
-        notice.description.replace(" Next: ", "\nNext: "),
-        "\n".join(notice.link_lines),
-        notice.signature,
-    )
-    return "\n\n".join(part for part in parts if part) + "\n"
+    description = notice.description
+    if notice.next_step:
+        description = description.replace(f" {notice.next_step}", f"\n{notice.next_step}")
+    paragraphs = (notice.summary, description, "\n".join(notice.link_lines), notice.signature)
+    return "\n\n".join(paragraph for paragraph in paragraphs if paragraph) + "\n"
 
 
-def _mailbox(text: str) -> tuple[str, str]:
-    # The name, which may be empty, and the address.
+class _Mailbox(NamedTuple):
+    name: str
+    """May be empty."""
+    address: str
+
+
+def _mailbox(text: str) -> _Mailbox:
     named = NAMED.fullmatch(text)
-    return (named[1] or named[2] or "", named[3]) if named else ("", text)
+    if named is None:
+        return _Mailbox("", text)
+    quoted_name, plain_name, address = named.groups()
+    return _Mailbox(quoted_name or plain_name or "", address)
 
 
 def _header(text: str) -> Address:
@@ -220,13 +244,46 @@ def _digest(name: str) -> str:
 # --- in the thread -------------------------------------------------------------------------------------------------
 
 
+class _LimitedAnswers:
+    """The file from which `smtplib` reads. Raises OSError after ANSWERS_BYTES_MAX bytes."""
+
+    def __init__(self, file: BinaryIO) -> None:
+        self._file = file
+        self._bytes_read = 0
+
+    def readline(self, size: int) -> bytes:
+        line = self._file.readline(size)
+        self._bytes_read += len(line)
+        if self._bytes_read > ANSWERS_BYTES_MAX:
+            raise OSError(f"the server's answers are longer than {ANSWERS_BYTES_MAX} bytes")
+        return line
+
+    def close(self) -> None:
+        self._file.close()
+
+
+class _Smtp(smtplib.SMTP):
+    """An SMTP client that limits the answers. `smtplib` limits each line, but collects any number of them."""
+
+    file: Any
+
+    def getreply(self) -> tuple[int, bytes]:
+        if self.file is None and self.sock is not None:  # a new connection, or one that has begun TLS
+            self.file = _LimitedAnswers(self.sock.makefile("rb"))
+        return super().getreply()
+
+
+class _SmtpOverTls(_Smtp, smtplib.SMTP_SSL):
+    """The same, with TLS from the beginning."""
+
+
 def _send(destination: Destination, recipient: str, due: DueNotification, command_s: float) -> AttemptResult:
-    address = _mailbox(recipient)[1]
+    address = _mailbox(recipient).address
     try:
         client = _connected(destination, command_s)
         try:
             message = mail_of(due.notice, due.stage, destination.sender, recipient)
-            client.send_message(message, _mailbox(destination.sender)[1], [address])
+            client.send_message(message, _mailbox(destination.sender).address, [address])
         finally:
             _quit(client)
     except smtplib.SMTPAuthenticationError as error:
@@ -256,9 +313,9 @@ def _connected(destination: Destination, command_s: float) -> smtplib.SMTP:
     host = host.strip("[]")
     if destination.tls == "tls":
         tls = ssl.create_default_context()
-        client: smtplib.SMTP = smtplib.SMTP_SSL(host, int(port), timeout=command_s, context=tls)
+        client: smtplib.SMTP = _SmtpOverTls(host, int(port), timeout=command_s, context=tls)
     else:
-        client = smtplib.SMTP(host, int(port), timeout=command_s)
+        client = _Smtp(host, int(port), timeout=command_s)
     try:
         if destination.tls == "starttls":
             client.starttls(context=ssl.create_default_context())
@@ -297,7 +354,8 @@ def _why(destination: Destination, what: str, code: int, reason: bytes | str) ->
             text = text.replace(b64encode(coded.encode()).decode(), "********")
         text = text.replace(password, "********")
     quoted = one_line(" ".join(text.split()))[:REASON_MAX]
-    return f"SMTP {code}, the server refuses {what}" + (f': "{quoted}"' if quoted else "")
+    why = f"SMTP {code}, the server refuses {what}"
+    return f'{why}: "{quoted}"' if quoted else why
 
 
 def _wanted(destination: Destination) -> str:

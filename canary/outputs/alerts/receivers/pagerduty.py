@@ -5,7 +5,6 @@ https://developer.pagerduty.com/docs/send-alert-event.
 """
 
 import re
-from collections import Counter
 from typing import Any, ClassVar
 
 import msgspec
@@ -61,8 +60,8 @@ class PagerDuty(Receiver):
     def __init__(self, destination: Destination, around: Surroundings) -> None:
         super().__init__(destination, around)
         self._started_at = trio.current_time()
-        self._asked: Counter[str] = Counter()
-        """Incident -> how often in a row its alert was found to be held by an agent."""
+        self._questions: dict[str, int] = {}
+        """Incident -> how often in a row the peers were asked whether its alert can end."""
         for incident, subject in around.memory.subjects.items():
             if key := subject.keys.get(destination.name):
                 around.peers.hold(destination.name, incident, key)
@@ -79,38 +78,39 @@ class PagerDuty(Receiver):
 
     async def send(self, address: Secret, due: DueNotification) -> AttemptResult:
         notice, name, around = due.notice, self.destination.name, self.around
-        keys = around.memory.subjects[notice.subject].keys if notice.incident else {}
+        shared_keys = around.memory.subjects[notice.subject].keys if notice.incident else {}
         # An incident that was triggered without peers, or by an earlier version, keeps the key of this agent.
-        if notice.incident and around.peers.urls and due.stage == "opened" and name not in keys:
-            keys[name] = await around.peers.choose_key(name, notice.incident)
-        if due.is_refresh and (name not in keys or trio.current_time() < self._started_at + REFRESH_S):
-            # After a start, an incident may be open only because its end has not been measured yet.
+        if notice.incident and around.peers.urls and due.stage == "opened" and name not in shared_keys:
+            shared_keys[name] = await around.peers.choose_key(name, notice.incident)
+        shared_key = shared_keys.get(name, "")
+        # After a start, an incident may be open only because its end has not been measured yet.
+        has_just_started = trio.current_time() < self._started_at + REFRESH_S
+        if due.is_refresh and (not shared_key or has_just_started):
             return AttemptResult("later", retry_after_s=REFRESH_S)
-        request = pagerduty_request(self.destination, address, due, keys.get(name, ""))
-        if not notice.over or name not in keys:
-            return await around.sender.send(request)
-        result = await self._end_shared(notice.subject, request)
-        if result.status == "accepted":
-            del keys[name]
-        return result
+        request = pagerduty_request(self.destination, address, due, shared_key)
+        if notice.over and shared_key:
+            return await self._end_shared(notice.subject, request)
+        return await around.sender.send(request)
 
     async def _end_shared(self, incident: str, request: HttpRequest) -> AttemptResult:
         name, around = self.destination.name, self.around
         ending = await around.peers.ending(name, incident)
-        asked = self._asked.pop(incident, 0)
+        questions = self._questions.pop(incident, 0)
         if ending.step in ("held", "wait"):
-            self._asked[incident] = asked = asked + 1 if ending.step == "held" else 1
-            return AttemptResult(
-                "later", retry_after_s=backoff_s(asked, ASK_FIRST_S, ASK_MAX_S, around.random)
-            )
-        result = await around.sender.send(request) if ending.step == "send" else AttemptResult()
-        if result.status == "accepted":
-            around.peers.release(name, incident, ending.waiting)
-            for peer in ending.silent:
-                around.say(
-                    f"alerts: {name}: the alert was ended without the peer {peer.url} ({peer.problem})"
-                )
-        return result
+            # An alert may be held for hours, so the pause grows. The wait for this agent's turn is short.
+            questions = questions + 1 if ending.step == "held" else 1
+            self._questions[incident] = questions
+            pause_s = backoff_s(questions, ASK_FIRST_S, ASK_MAX_S, around.random)
+            return AttemptResult("later", retry_after_s=pause_s)
+        if ending.step == "send":
+            result = await around.sender.send(request)
+            if result.status != "accepted":
+                return result
+        del around.memory.subjects[incident].keys[name]
+        around.peers.release(name, incident, ending.waiting)
+        for peer in ending.silent:
+            around.say(f"alerts: {name}: the alert was ended without the peer {peer.url} ({peer.problem})")
+        return AttemptResult()
 
 
 def _routing_key(text: str) -> str:
@@ -143,22 +143,23 @@ def pagerduty_event(notice: Notification, severity: str, key: str = "") -> dict[
     key = key or alert_key(notice.thread)
     if notice.over:
         return {"event_action": "resolve", "dedup_key": key}
+    if notice.about == "clock" or (notice.is_ticket and severity != "info"):
+        severity = "warning"
     payload = {
         "summary": notice.summary,
         "source": ", ".join(notice.shards)[:TEXT_MAX] or notice.origin.agent,
-        "severity": "warning"
-        if notice.about == "clock" or (notice.is_ticket and severity != "info")
-        else severity,
+        "severity": severity,
         "timestamp": iso_time(notice.since_wall),
         "group": notice.origin.fleet,
         "class": notice.kind,
-        **({} if notice.function == TEXT else {"component": notice.function}),
         "custom_details": {
             "description": notice.description,
             "incident": notice.subject,
             "seen from": notice.origin.agent,
         },
     }
+    if notice.function != TEXT:
+        payload["component"] = notice.function
     return {
         "event_action": "trigger",
         "dedup_key": key,
