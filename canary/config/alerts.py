@@ -1,7 +1,7 @@
 """Reads the section `[alerts]`. The keys of each destination are read by the receiver of its `kind`."""
 
 from collections.abc import Mapping
-from importlib import import_module
+from functools import cache
 from typing import Protocol
 
 from canary.config.headers import header_value
@@ -19,9 +19,12 @@ class ReadsKeys(Protocol):
 Receivers = Mapping[str, ReadsKeys]
 """`kind` -> its receiver."""
 
+ENTRY_POINTS = "canary.receivers"
+"""The group of entry points that name the installed `Receivers`. The receivers import this package, so it cannot import them."""
+
 
 def read_alerts(table: Table, receivers: Receivers | None) -> Alerts:
-    """Return the section `[alerts]`. Without `receivers`, the kinds of destination are those of canary."""
+    """Return the section `[alerts]`. Without `receivers`, the kinds of destination are the installed ones."""
     runbook = table.exact_url("runbook") if table.has("runbook") else ""
     destinations = []
     for name in table:
@@ -29,13 +32,24 @@ def read_alerts(table: Table, receivers: Receivers | None) -> Alerts:
             table.check_name(name)
             destination = table.section(name)
             if table.is_table(name):
-                destinations.append(_destination(destination, _own() if receivers is None else receivers))
+                kinds = _installed_receivers() if receivers is None else receivers
+                destinations.append(_destination(destination, kinds))
     return Alerts(tuple(destinations), runbook)
 
 
-def _own() -> Receivers:
-    # Found by name and on use, as drivers are by their entry points: the receivers import this package.
-    receivers: Receivers = import_module("canary.outputs.alerts.receivers").RECEIVERS
+@cache
+def _installed_receivers() -> Receivers:
+    from importlib.metadata import (
+        entry_points,  # imported here because it would slow the start of every command
+    )
+
+    receivers: dict[str, ReadsKeys] = {}
+    for entry_point in entry_points(group=ENTRY_POINTS):
+        receivers.update(entry_point.load())
+    if not receivers:
+        raise ImportError(
+            f"no entry point of the group {ENTRY_POINTS} is installed; install canary again with pip"
+        )
     return receivers
 
 

@@ -69,6 +69,8 @@ TREND_STEP_S = 10.0
 """One bar of a trend stands for this many seconds."""
 FORGOTTEN_S = 120.0
 """A route without a heartbeat for this many seconds is removed from the matrix."""
+NODE_KEPT_S = 3600.0
+"""The build of a node that serves no canary is forgotten after this time. A deploy may give every node a new name."""
 LATENCIES_MAX = 400
 """Latencies kept for each shard: about a minute of the demonstration fleet."""
 
@@ -186,6 +188,8 @@ class LiveState:
     _leaks: dict[str, RatioWindow] = field(default_factory=lambda: defaultdict(_recent))
     _clock_doubts: dict[str, float] = field(default_factory=dict)
     """By shard, the time that outcomes leave out of the latencies because of this error."""
+    _node_seen_at: dict[str, float] = field(default_factory=dict)
+    """When each node of `builds` was last named."""
     _tracks_max: int = 100
     """When there are more tracks than this, the forgotten ones are removed, so that new nodes do not fill the memory."""
 
@@ -413,6 +417,17 @@ class LiveState:
             self.incidents.pop(incident.id, None)
 
     def _note_build(self, node: str, build: str, at: float) -> None:
-        if self.builds.get(node, build) != build:
+        known_build = self.builds.get(node)
+        if known_build is None:
+            self._forget_nodes(at - NODE_KEPT_S)
+        elif known_build != build:
             self.build_changed_at[node] = at
         self.builds[node] = build
+        self._node_seen_at[node] = at
+
+    def _forget_nodes(self, before_at: float) -> None:
+        serving = set(self.last_nodes.values())
+        for node, seen_at in list(self._node_seen_at.items()):
+            if seen_at < before_at and node not in serving:
+                del self._node_seen_at[node], self.builds[node]
+                self.build_changed_at.pop(node, None)

@@ -6,9 +6,10 @@ CPU time and memory of the process.
 
 import gc
 import resource
+import socket
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -25,22 +26,29 @@ from canary.events import (
     Kind,
     Route,
 )
+from canary.http.server import HttpResponse
 from canary.journal import Follower
 from canary.journal.polling import polling
 from canary.judge.batches import Deliveries, Successes
 from canary.outputs.functions import LatestProbes
 from canary.outputs.live import IGNORED, LiveState
+from canary.outputs.metrics.definitions import Family
 from canary.outputs.metrics.endpoint import AgentHealth, health_page
 from canary.outputs.metrics.exposition import exposition
 from canary.outputs.metrics.functions import FunctionMetrics
-from canary.outputs.metrics.instruments import Family, Measurements, Metrics
+from canary.outputs.metrics.metrics import Measurements, Metrics
 from canary.outputs.page.process import PeerSettings
 from canary.outputs.page.site import PageSite
 from canary.outputs.status.agent_status import AgentFacts, AgentStatus, AlertStatus, agent_status
 from canary.outputs.traces.sampling import is_sampled
-from canary.outputs.web.http_server import EndpointError, HttpResponse, Page, bind, serve_pages
+from canary.outputs.web import http_server
+from canary.outputs.web.http_server import EndpointError, Page, bind, serve_pages
 from canary.outputs.web.web_config import WebAccess, WebConfigError
 from canary.probe_plan import ProbeGroup
+from canary.supervision import current_supervisor, keep_running
+
+PART, PUSH_PART = "metrics", "push of metrics"
+"""For the supervisor."""
 
 LOOP_CHECK_S = 1.0
 """Pause between two measurements of how late the event loop wakes."""
@@ -122,22 +130,23 @@ async def monitoring(monitor: MonitorConfig) -> AsyncIterator[Callable[[Event], 
         raise EndpointError(str(error)) from None
     listener = bind(monitor.listen) if monitor.listen else None
     measuring = _Measuring(monitor)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(measuring.measure_loop)
-        nursery.start_soon(measuring.measure_journal)
-        if listener is not None:
-            peers = PeerSettings(monitor.fleet, monitor.peers, str(monitor.web_config or ""))
-            site = PageSite(measuring.status, monitor.journal, monitor.say, peers if peers.urls else None)
-            nursery.start_soon(site.run)
-            nursery.start_soon(serve_pages, listener, measuring.pages(), monitor.say, access, site.answer)
-        if monitor.push is not None:
-            nursery.start_soon(_push, monitor, monitor.push, measuring)
-        gc.callbacks.append(measuring.time_collection)
-        try:
-            yield measuring.handlers()
-        finally:
-            gc.callbacks.remove(measuring.time_collection)
-        nursery.cancel_scope.cancel()
+    with listener or nullcontext():
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(keep_running, PART, measuring.measure_loop)
+            nursery.start_soon(keep_running, PART, measuring.measure_journal)
+            if listener is not None:
+                peers = PeerSettings(monitor.fleet, monitor.peers, str(monitor.web_config or ""))
+                site = PageSite(measuring.status, monitor.journal, monitor.say, peers if peers.urls else None)
+                site.start(nursery)
+                nursery.start_soon(keep_running, http_server.PART, _serve, listener, measuring, access, site)
+            if monitor.push is not None:
+                nursery.start_soon(keep_running, PUSH_PART, _push, monitor, monitor.push, measuring)
+            gc.callbacks.append(measuring.time_collection)
+            try:
+                yield measuring.handlers()
+            finally:
+                gc.callbacks.remove(measuring.time_collection)
+            nursery.cancel_scope.cancel()
 
 
 @dataclass(slots=True)
@@ -145,6 +154,7 @@ class _Measuring:
     """Collects the metrics and the health of an agent while it runs, and serves them as web pages."""
 
     monitor: MonitorConfig
+    started_at: float = field(init=False)
     _metrics: Metrics = field(init=False)
     _functions: FunctionMetrics = field(init=False)
     _health: AgentHealth = field(init=False)
@@ -156,6 +166,7 @@ class _Measuring:
 
     def __post_init__(self) -> None:
         monitor, now = self.monitor, trio.current_time()
+        self.started_at = now
         self._metrics = Metrics(
             monitor.canaries,
             monitor.routes,
@@ -195,11 +206,13 @@ class _Measuring:
     def status(self) -> AgentStatus:
         now = trio.current_time()
         is_healthy, why = self._health.healthy(now)
+        supervisor = current_supervisor()
         about = replace(
             self._about,
             trace_view=self.monitor.trace_view(),
             reload_problem=self.monitor.reload_problem(),
             alerts=self.monitor.alerts(),
+            failing_parts=() if supervisor is None else tuple(supervisor.failing_parts()),
         )
         return agent_status(about, self._live, now + self.monitor.wall_offset_s, "" if is_healthy else why)
 
@@ -209,12 +222,14 @@ class _Measuring:
 
     def families(self) -> list[Family]:
         waiting, dropped, journal_bytes = self._journal
+        supervisor = current_supervisor()
         outside = Measurements(
             evidence=self.monitor.evidence(),
             waiting=waiting,
             dropped=dropped,
             journal_bytes=journal_bytes,
             has_reload_failed=bool(self.monitor.reload_problem()),
+            bugs={} if supervisor is None else supervisor.bugs,
             cpu_s=time.process_time(),
             memory_bytes=_resident_bytes(),
         )
@@ -265,12 +280,20 @@ def _add(handlers: EventHandlers, events: Iterable[type[Any]], observe: Callable
     """
 
     def both(event: Any, first: Callable[[Any], None]) -> None:
-        first(event)
-        observe(event)
+        try:
+            first(event)
+        finally:
+            observe(event)  # a bug in the metrics must not hide an incident from the status
 
     for event in events:
         first = handlers.get(event)
         handlers[event] = observe if first is None else partial(both, first=first)
+
+
+async def _serve(listener: socket.socket, measuring: _Measuring, access: WebAccess, site: PageSite) -> None:
+    # A server closes its socket when it ends. It gets a copy, so that the address stays open for its next start.
+    with listener.dup() as copy:
+        await serve_pages(copy, measuring.pages(), measuring.monitor.say, access, site.answer)
 
 
 async def _push(monitor: MonitorConfig, to: PushConfig, measuring: _Measuring) -> None:
@@ -284,16 +307,21 @@ async def _push(monitor: MonitorConfig, to: PushConfig, measuring: _Measuring) -
         "service.instance.id": monitor.instance_id or monitor.agent,
         "service.version": monitor.version,
     }
+    started_wall = time.time() - (trio.current_time() - measuring.started_at)
     exporter = open_exporter(to.endpoint, to.protocol)
-    await keep_pushing(
-        measuring.families,
-        exporter,
-        Resource.create(attributes),
-        to.interval_s,
-        time.time,
-        monitor.say,
-        monitor.constant_labels,
-    )
+    try:
+        await keep_pushing(
+            measuring.families,
+            exporter,
+            Resource.create(attributes),
+            to.interval_s,
+            time.time,
+            monitor.say,
+            monitor.constant_labels,
+            started_wall,
+        )
+    finally:
+        exporter.shutdown()  # otherwise each reload would leave a connection of gRPC open
 
 
 def _resident_bytes() -> int | None:

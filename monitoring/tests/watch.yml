@@ -262,3 +262,19 @@ tests:
           - labels: ALERTS{alertname="CanaryRowsDropped", alertstate="firing", fleet="f", instance="i", severity="ticket", what="unwritten"}
             value: 1
       - {expr: 'ALERTS{alertname="CanaryRowsDropped"}', eval_time: 1h}
+
+  - name: the first bug of a part causes a ticket, and so does a later one
+    interval: 1m
+    input_series:
+      - series: canary_bugs_total{fleet="f",instance="i",part="peers"}
+        values: _x20 1x19 2x30
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="CanaryBug"}', eval_time: 19m}
+      - expr: ALERTS{alertname="CanaryBug"}
+        eval_time: 22m
+        exp_samples: &bug
+          - labels: ALERTS{alertname="CanaryBug", alertstate="firing", fleet="f", instance="i", part="peers", severity="ticket"}
+            value: 1
+      - {expr: 'ALERTS{alertname="CanaryBug"}', eval_time: 38m}
+      - {expr: 'ALERTS{alertname="CanaryBug"}', eval_time: 45m, exp_samples: *bug}
+      - {expr: 'ALERTS{alertname="CanaryBug"}', eval_time: 1h}

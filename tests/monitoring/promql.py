@@ -12,8 +12,8 @@ from typing import Any, NamedTuple
 import pytest
 import yaml
 
+from canary.outputs.metrics.definitions import INSTRUMENTS, MetricType
 from canary.outputs.metrics.exposition import prometheus_name
-from canary.outputs.metrics.instruments import INSTRUMENTS, MetricType
 from tests.proving import ROOT
 
 MONITORING = ROOT / "monitoring"

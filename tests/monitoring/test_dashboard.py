@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 import yaml
 
+from canary.outputs.metrics.definitions import INSTRUMENTS
 from canary.outputs.metrics.exposition import prometheus_name
-from canary.outputs.metrics.instruments import INSTRUMENTS
 from tests.monitoring.promql import (
     DASHBOARD,
     RUNBOOK_BASE,

@@ -9,7 +9,7 @@ import time
 from dataclasses import dataclass, field, replace
 from typing import Literal
 
-from canary.events import Blind, ClockWrong, Incident, IncidentChanged, Kind, trace_url
+from canary.events import Blind, ClockWrong, Incident, IncidentChanged, Kind, Occasion, trace_url
 from canary.functions import TEXT
 from canary.judge.incident.restart import NOT_PLANNED
 from canary.outputs.briefing import briefing, is_down, runbook_name
@@ -285,7 +285,7 @@ def _own_fault(
 def _ending(event: IncidentChanged) -> str:
     if (resolved_wall := event.incident.resolved_wall) is None:
         return ""
-    why = f", because {NOT_PLANNED}" if event.reason == NOT_PLANNED else ""
+    why = f", because {NOT_PLANNED}" if event.occasion is Occasion.UNPLANNED else ""
     return f"Resolved at {clock_text(resolved_wall)}{why}."
 
 

@@ -14,8 +14,9 @@ from dataclasses import dataclass
 import msgspec
 
 from canary.events import Blind, Event, Sent, Skipped, Trial
+from canary.http.server import HttpResponse
 from canary.judge.batches import Successes
-from canary.outputs.web.http_server import HttpResponse, Page
+from canary.outputs.web.http_server import Page
 
 STUCK_AFTER_PERIODS = 10
 """The agent is stuck when it has neither sent nor skipped a heartbeat for this many periods and for STUCK_AFTER_S."""

@@ -14,16 +14,8 @@ from io import BytesIO
 from math import inf
 from typing import Any, NamedTuple
 
-from canary.outputs.metrics.instruments import (
-    BUCKETS_PER_DOUBLING,
-    SCALE,
-    SMALLEST,
-    Exemplar,
-    Family,
-    Histogram,
-    Instrument,
-    MetricType,
-)
+from canary.outputs.metrics.definitions import Family, Instrument, MetricType
+from canary.outputs.metrics.histogram import BUCKETS_PER_DOUBLING, SCALE, SMALLEST, Exemplar, Histogram
 
 TEXT = "text/plain; version=0.0.4; charset=utf-8"
 OPENMETRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"

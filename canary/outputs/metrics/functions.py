@@ -3,20 +3,31 @@
 from collections import Counter
 from collections.abc import Sequence
 
-from canary.events import UNKNOWN, Change, EventHandlers, Incident, IncidentChanged, IncidentId, Probed
+from canary.events import (
+    UNKNOWN,
+    Change,
+    EventHandlers,
+    Incident,
+    IncidentChanged,
+    IncidentId,
+    Observation,
+    Probed,
+)
 from canary.outputs.functions import FUNCTION_STATES, PAGE, TICKET, LatestProbes, incident_state
-from canary.outputs.metrics.instruments import (
+from canary.outputs.metrics.definitions import (
     FUNCTION_INCIDENTS,
     FUNCTION_STATE,
     PROBE_LATENCY,
     PROBES,
     Family,
-    Histogram,
     LabelValues,
 )
+from canary.outputs.metrics.histogram import Histogram
 from canary.probe_plan import ProbeGroup
 
-WORKED, FAILED, UNJUDGED = RESULTS = "ok", "failed", "unjudged"
+WORKED, FAILED, UNJUDGED = "ok", "failed", "unjudged"
+RESULTS = (WORKED, FAILED, UNJUDGED)
+"""The values of the label `result`."""
 
 
 class FunctionMetrics:
@@ -24,33 +35,37 @@ class FunctionMetrics:
 
     def __init__(self, groups: Sequence[ProbeGroup]) -> None:
         self._latest = LatestProbes(groups)
-        self._nodes = {str(one.name): one.node or one.name for group in groups for one in group.canaries}
-        self._latencies = {(group.shard, group.function.name): Histogram() for group in groups}
-        # Prometheus sees no increase in a counter whose first value is 1.
-        self._results: dict[LabelValues, int] = {
-            (
-                group.shard,
-                group.function.name,
-                self._nodes[route.sender],
-                self._nodes[route.receiver],
-                result,
-            ): 0
-            for group in groups
-            for route in group.routes
-            for result in RESULTS
-        }
+        self._nodes: dict[str, str] = {}
+        """Prober -> the label of its node."""
+        self._latencies: dict[tuple[str, str], Histogram] = {}
+        """By shard and function."""
+        self._results = Counter[LabelValues]()
+        for group in groups:
+            self._add_series(group)
         self._open: dict[IncidentId, Incident] = {}
         self.handlers = EventHandlers({Probed: self._probed, IncidentChanged: self._incident})
 
+    def _add_series(self, group: ProbeGroup) -> None:
+        # Each series begins at 0, because Prometheus sees no increase in a counter whose first value is 1.
+        shard, function = group.shard, group.function.name
+        for prober in group.canaries:
+            self._nodes[prober.name] = prober.node or prober.name
+        self._latencies[shard, function] = Histogram()
+        for route in group.routes:
+            sender_node, receiver_node = self._nodes[route.sender], self._nodes[route.receiver]
+            for result in RESULTS:
+                self._results[shard, function, sender_node, receiver_node, result] = 0
+
     def _probed(self, probed: Probed) -> None:
         self._latest.observe(probed)
-        for one in probed.observations:
-            result = FAILED if one.failed else WORKED if one.is_judged else UNJUDGED
-            nodes = [self._nodes.get(end.canary, UNKNOWN) for end in (probed.sender, one.receiver)]
-            labels = probed.shard, probed.function, *nodes, result
-            self._results[labels] = self._results.get(labels, 0) + 1  # a leak is on no route
-            if result == WORKED and one.latency_s is not None:
-                self._latencies[probed.shard, probed.function].observe(one.latency_s)
+        sender_node = self._nodes.get(probed.sender.canary, UNKNOWN)
+        for observation in probed.observations:
+            receiver_node = self._nodes.get(observation.receiver.canary, UNKNOWN)
+            result = _result_of(observation)
+            # A leak is on no route, so its series begins here.
+            self._results[probed.shard, probed.function, sender_node, receiver_node, result] += 1
+            if result == WORKED and observation.latency_s is not None:
+                self._latencies[probed.shard, probed.function].observe(observation.latency_s)
 
     def _incident(self, event: IncidentChanged) -> None:
         if event.change is Change.RESOLVED:
@@ -62,19 +77,29 @@ class FunctionMetrics:
         """Return the metrics with their current values. `now` is on the agent's monotonic clock."""
         if not self._latencies:
             return []
-        states = self._latest.statuses(now, self._open.values())
-        incidents = Counter(
-            (shard, one.function, incident_state([one]))
-            for one in self._open.values()
-            for shard in one.shards
-        )
-        severities = [(*function, severity) for function in self._latencies for severity in (PAGE, TICKET)]
-        return [
-            Family(PROBES, [*self._results.items()]),
-            Family(PROBE_LATENCY, [*self._latencies.items()]),
-            Family(
-                FUNCTION_STATE,
-                [((one.shard, one.function), FUNCTION_STATES.index(one.state)) for one in states],
-            ),
-            Family(FUNCTION_INCIDENTS, [(labels, incidents[labels]) for labels in severities]),
+        states = [
+            ((status.shard, status.function), FUNCTION_STATES.index(status.state))
+            for status in self._latest.statuses(now, self._open.values())
         ]
+        return [
+            Family(PROBES, list(self._results.items())),
+            Family(PROBE_LATENCY, list(self._latencies.items())),
+            Family(FUNCTION_STATE, states),
+            Family(FUNCTION_INCIDENTS, self._open_incidents()),
+        ]
+
+    def _open_incidents(self) -> list[tuple[LabelValues, int]]:
+        counts = Counter[LabelValues]()
+        for incident in self._open.values():
+            for shard in incident.shards:
+                counts[shard, incident.function, incident_state([incident])] += 1
+        series = [
+            (shard, function, severity) for shard, function in self._latencies for severity in (PAGE, TICKET)
+        ]
+        return [(labels, counts[labels]) for labels in series]
+
+
+def _result_of(observation: Observation) -> str:
+    if observation.failed:
+        return FAILED
+    return WORKED if observation.is_judged else UNJUDGED

@@ -31,7 +31,8 @@ from opentelemetry.sdk.metrics.export import (
 from opentelemetry.sdk.resources import Resource
 from opentelemetry.sdk.util.instrumentation import InstrumentationScope
 
-from canary.outputs.metrics.instruments import SCALE, Family, Histogram, Instrument, LabelValues, MetricType
+from canary.outputs.metrics.definitions import Family, Instrument, LabelValues, MetricType
+from canary.outputs.metrics.histogram import SCALE, Histogram
 from canary.outputs.otlp.collector import (
     ExportAnswer,
     ExportOutcome,
@@ -115,6 +116,7 @@ async def keep_pushing(
     clock: Callable[[], float],
     say: Callable[[str], None],
     constant: Mapping[str, str] = MappingProxyType({}),
+    started_wall: float | None = None,
 ) -> None:
     """Send the result of `collect` to a collector every `interval_s` seconds until cancelled, and once more at the end.
 
@@ -122,12 +124,14 @@ async def keep_pushing(
         clock: returns the present Unix time.
         say: is called with a message when the collector stops accepting metrics, and when it accepts them again.
         constant: attributes that are added to every data point.
+        started_wall: when the counters were zero, if that is not now.
     """
-    started_wall, thread, is_taken = clock(), trio.CapacityLimiter(1), True
+    zero_wall = clock() if started_wall is None else started_wall
+    thread, is_taken = trio.CapacityLimiter(1), True
 
     async def push() -> None:
         nonlocal is_taken
-        data = metrics_data(collect(), resource, started_wall, clock(), constant)
+        data = metrics_data(collect(), resource, zero_wall, clock(), constant)
         result = await trio.to_thread.run_sync(exporter.export, data, limiter=thread, abandon_on_cancel=True)
         taken, is_taken = is_taken, result is MetricExportResult.SUCCESS
         if taken and not is_taken:

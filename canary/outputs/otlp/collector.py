@@ -422,6 +422,7 @@ def _open_channel(settings: OtlpSettings) -> "grpc.Channel":
     options = [
         ("grpc.primary_user_agent", f"canary-fleet/{package.__version__}"),
         ("grpc.use_local_subchannel_pool", 1),  # otherwise a new channel inherits the pause of the old one
+        ("grpc.max_receive_message_length", ANSWER_BYTES_MAX),
         *grpc_proxy_options(settings.url),
     ]
     compression = grpc.Compression.Gzip if settings.compression == "gzip" else None
@@ -442,7 +443,7 @@ def _retry_delay_s(metadata: Sequence[tuple[str, str | bytes]]) -> float | None:
     for detail in status.details if status is not None else ():
         info = RetryInfo()
         if detail.Is(RetryInfo.DESCRIPTOR) and detail.Unpack(info):
-            delay_s: float = info.retry_delay.ToTimedelta().total_seconds()
+            delay_s: float = info.retry_delay.ToNanoseconds() / 1e9
             return max(0.0, delay_s)
     return None
 

@@ -121,7 +121,7 @@ class History:
         self._transition = max(transition, *(row.position for row in own), 0)
         try:
             self._count(follower, begin_wall)
-        except JournalError:  # it is not known how much was counted
+        except Exception:  # it is not known how much was counted
             with self._lock:
                 self._steps = {span: defaultdict(_Step) for span in SPANS}
                 self._summed_wall, self._summer, self._provisional = None, None, []

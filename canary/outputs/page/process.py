@@ -18,9 +18,10 @@ from pathlib import Path
 import msgspec
 import trio
 
+from canary.errors import innermost_errors
+from canary.http.server import HttpResponse
 from canary.outputs.status.agent_status import AgentStatus
 from canary.outputs.text import json_text
-from canary.outputs.web.http_server import HttpResponse
 
 IDLE_S = 300.0
 """The process ends when there was no request for this time."""
@@ -117,13 +118,17 @@ class PageProcess:
             try:
                 await self._run_once()
             except* OSError as errors:
-                self.say(f"page: the process that renders pages cannot start: {errors.exceptions[0]}")
-            self._unsent.clear()
-            self._asked = trio.Event()
-            for waiting in self._waiting.values():
-                waiting.answered.set()
+                self.say(f"page: the process that renders pages cannot start: {innermost_errors(errors)[0]}")
+            finally:
+                self._give_up_requests()
             if trio.current_time() < self._asked_at + IDLE_S:
                 await trio.sleep(RESTART_S)
+
+    def _give_up_requests(self) -> None:
+        self._unsent.clear()
+        self._asked = trio.Event()
+        for waiting in self._waiting.values():
+            waiting.answered.set()
 
     async def _run_once(self) -> None:
         command = [sys.executable, "-m", "canary.outputs.page.worker", str(self.journal)]
@@ -145,11 +150,12 @@ class PageProcess:
                 await self._read_answers(process)
             finally:
                 self._process = None
+                await _close_pipes(process)
             nursery.cancel_scope.cancel()
 
     async def _write_questions(self, process: trio.Process) -> None:
         assert process.stdin is not None
-        with suppress(trio.BrokenResourceError):  # the process has ended, which `_read_answers` notices
+        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):  # the process has ended
             while True:
                 await self._asked.wait()
                 self._asked = trio.Event()
@@ -174,6 +180,13 @@ class PageProcess:
             if not self._waiting and trio.current_time() >= self._asked_at + IDLE_S:
                 process.terminate()
                 return
+
+
+async def _close_pipes(process: trio.Process) -> None:
+    # trio leaves them to the garbage collector.
+    for pipe in (process.stdin, process.stdout):
+        if pipe is not None:
+            await trio.aclose_forcefully(pipe)
 
 
 def _take_answer(received: bytearray) -> tuple[int, HttpResponse] | None:

@@ -15,10 +15,15 @@ from urllib.parse import parse_qs
 import msgspec
 import trio
 
-from canary.outputs.page.process import RESTART_S, PageProcess, PeerSettings
+from canary.http.server import HttpResponse, HttpStream
+from canary.outputs.page.process import PageProcess, PeerSettings
 from canary.outputs.status.agent_status import AgentStatus
 from canary.outputs.text import json_text
-from canary.outputs.web.http_server import HttpRequest, HttpResponse, HttpStream
+from canary.outputs.web.http_server import HttpRequest
+from canary.supervision import isolated, keep_running
+
+PART = "live page"
+"""For the supervisor."""
 
 UPDATE_S = 1.0
 """Pause between two updates of the live page."""
@@ -42,9 +47,13 @@ STREAM_HEADERS = (("cache-control", "no-store"), ("x-accel-buffering", "no"))
 """A reverse proxy must pass each event on at once. nginx reads the second header."""
 
 
+class PageBug(Exception):
+    """A bug in the process that renders pages. That process reports its place; the supervisor counts it as this exception."""
+
+
 @dataclass(slots=True)
 class PageSite:
-    """The live page of an agent and the pages it links to. Call `run` in the background, and `answer` for each request.
+    """The live page of an agent and the pages it links to. Call `start` once, and `answer` for each request.
 
     `status` returns the agent's present state, `say` gets messages for the operator, and `peers` are the other agents to show.
     `open_process` is called with `journal`, `say` and `peers`.
@@ -63,12 +72,11 @@ class PageSite:
         self._process = self.open_process(self.journal, self.say, self.peers)
         self._updates = {span: _Updates(self._parts_of(span), self.update_s) for span in SPANS}
 
-    async def run(self) -> None:
-        """Render web pages when browsers request them, and update those that browsers show, until cancelled."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._keep_running, self._process.run)
-            for updates in self._updates.values():
-                nursery.start_soon(self._keep_running, updates.run)
+    def start(self, nursery: trio.Nursery) -> None:
+        """Start the tasks that render pages when browsers request them, and update those that browsers show."""
+        nursery.start_soon(keep_running, PART, self._process.run)
+        for updates in self._updates.values():
+            nursery.start_soon(keep_running, PART, updates.run)
 
     async def answer(self, request: HttpRequest) -> HttpResponse | HttpStream | None:
         """Return the HTTP response to a request, or None if there is no page at its path."""
@@ -83,20 +91,19 @@ class PageSite:
             case "/" if "text/html" not in request.accept:
                 return None
             case path if path == "/" or path in PAGES:
-                return await self._process.ask(path, request.query, self.status())
+                return await self._render(path, request.query)
         return None
 
-    async def _keep_running(self, task: Callable[[], Awaitable[None]]) -> None:
-        while True:
-            try:
-                await task()
-            except Exception as error:  # noqa: BLE001 - a bug in the live page must not end the agent
-                self.say(f"page: the live page was interrupted by a bug: {error!r}")
-                await trio.sleep(RESTART_S)
+    async def _render(self, path: str, query: str) -> HttpResponse:
+        response = await self._process.ask(path, query, self.status())
+        if response.status == 500:
+            with isolated(PART):
+                raise PageBug
+        return response
 
     def _parts_of(self, span: str) -> "Callable[[], Awaitable[dict[str, str]]]":
         async def parts() -> dict[str, str]:
-            response = await self._process.ask("/parts", f"span={span}", self.status())
+            response = await self._render("/parts", f"span={span}")
             return msgspec.json.decode(response.body, type=dict[str, str]) if response.status == 200 else {}
 
         return parts

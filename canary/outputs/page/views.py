@@ -68,6 +68,8 @@ TIMELINE_S = 10.0
 """Pause between two updates of the timeline."""
 SEARCH_S = 10.0
 """A report or a search for a heartbeat that takes longer is given up."""
+LINK_MAX = 2000
+"""The longest URL beside an incident, in characters. Its parts may come from a peer."""
 HERE = Path(__file__).parent
 
 
@@ -331,17 +333,19 @@ def _links(merged: FleetIncident) -> list[tuple[str, str]]:
     status, page = agent.status, agent.page
     assert status is not None
     example = incident.examples[0] if incident.examples else None
-    own_runbook = web_address(status.runbook.replace("{kind}", runbook_name(incident)))
+    # Cut first: a long template with many placeholders would multiply the text that replaces them.
+    runbook_url, trace_view = status.runbook[: 2 * LINK_MAX], status.trace_view[: 2 * LINK_MAX]
+    own_runbook = web_address(runbook_url.replace("{kind}", runbook_name(incident)))
     links = [
         (
             f"{page}heartbeat?{urlencode({'id': example})}" if example else "",
             f"A failed {'heartbeat' if incident.function == TEXT else 'probe'}, step by step",
         ),
-        (web_address(trace_url(status.trace_view, example)) if example else "", "Its trace"),
+        (web_address(trace_url(trace_view, example)) if example else "", "Its trace"),
         (f"{page}incident?{urlencode({'id': incident.id})}", "Report of this incident"),
         (own_runbook or f"runbook?kind={runbook_name(incident)}", "Runbook"),
     ]
-    return [(href, text) for href, text in links if href]
+    return [(href, text) for href, text in links if 0 < len(href) <= LINK_MAX]
 
 
 def _incident_lanes(incidents: tuple[Incident, ...], axis: Axis) -> list[DrawnLane]:

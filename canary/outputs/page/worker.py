@@ -10,11 +10,12 @@ PEERS is a `PeerSettings` as JSON.
 
 import os
 import sys
+import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from random import Random
 from threading import Lock, Thread
-from traceback import extract_tb
 
 import msgspec
 import trio
@@ -23,6 +24,7 @@ from canary.outputs.page.history import History
 from canary.outputs.page.process import SEARCHES, AnswerHead, PeerSettings, Question
 from canary.outputs.page.views import RenderedPage, Views
 from canary.outputs.status.fleet_status import FleetAgent
+from canary.supervision import RESTART_MAX_S, bug_text, supervising
 
 NICE = 10
 """The priority of the process is lower by this, because an agent that gets too little CPU time cannot judge the chat."""
@@ -35,7 +37,7 @@ def main() -> None:
     history = History(journal)
     peers = _ask_peers(msgspec.json.decode(sys.argv[2], type=PeerSettings)) if sys.argv[2:] else tuple
     views = Views(journal, history, peers)
-    Thread(target=history.keep_reading, daemon=True).start()
+    Thread(target=_keep_counting, args=(history,), daemon=True).start()
     searching = ThreadPoolExecutor(1)
     writing = Lock()
 
@@ -57,15 +59,31 @@ def main() -> None:
     searching.shutdown(wait=False, cancel_futures=True)
 
 
+def _keep_counting(history: History) -> None:
+    # The supervisor needs trio's event loop, which this thread does not have.
+    while True:
+        try:
+            history.keep_reading()
+        except Exception as error:  # noqa: BLE001 - the charts would stay as they are, without a message
+            _report(
+                f"canary: {bug_text(error)}: a bug interrupted the charts of the live page; they are counted again"
+            )
+            time.sleep(RESTART_MAX_S)
+
+
 def _ask_peers(peers: PeerSettings) -> Callable[[], Sequence[FleetAgent]]:
     """Start a thread that keeps asking the peers, and return a function that returns their latest answers."""
+    # Imported here because only an agent with peers needs them.
     from canary.outputs.status.survey import PeerSurvey
-    from canary.outputs.web.web_config import (
-        tls_for_peers,  # here because only an agent with peers needs them
-    )
+    from canary.outputs.web.web_config import tls_for_peers
 
     survey = PeerSurvey(peers.fleet, peers.urls, tls_for_peers(peers.urls, peers.web_config))
-    Thread(target=trio.run, args=(survey.run,), daemon=True).start()
+
+    async def keep_asking() -> None:
+        with supervising(_report, Random()):
+            await survey.run()
+
+    Thread(target=trio.run, args=(keep_asking,), daemon=True).start()
     return survey.latest
 
 
@@ -73,12 +91,15 @@ def _answer(views: Views, question: Question) -> RenderedPage:
     try:
         return views.answer(question)
     except Exception as error:  # noqa: BLE001 - a bug that one page triggers must not end the others
-        last = extract_tb(error.__traceback__)[-1]
-        bug = f"{type(error).__name__} in {last.name}, {Path(last.filename).name}:{last.lineno}"
-        sys.stderr.write(f"canary: the page {question.path} failed because of a bug: {bug}\n")
+        bug = bug_text(error)
+        _report(f"canary: the page {question.path} failed because of a bug: {bug}")
         return RenderedPage(
             f"This page failed because of a bug: {bug}\n".encode(), "text/plain; charset=utf-8", 500
         )
+
+
+def _report(line: str) -> None:
+    sys.stderr.write(f"{line}\n")
 
 
 if __name__ == "__main__":

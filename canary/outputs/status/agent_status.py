@@ -25,11 +25,16 @@ from canary.judge.coverage import one_node_text, single_nodes
 from canary.judge.spotcheck import MatrixPlace
 from canary.outputs.availability import FAILED_MAX, RECENT_S, UNWATCHED_MAX, share_text
 from canary.outputs.briefing import briefing
-from canary.outputs.functions import OK as OK
-from canary.outputs.functions import PAGE as PAGE
-from canary.outputs.functions import SUSPECT as SUSPECT
-from canary.outputs.functions import TICKET, FunctionStatus, functions_text, incident_state
-from canary.outputs.functions import UNKNOWN_STATE as UNKNOWN_STATE
+from canary.outputs.functions import (
+    OK,
+    PAGE,
+    SUSPECT,
+    TICKET,
+    UNKNOWN_STATE,
+    FunctionStatus,
+    functions_text,
+    incident_state,
+)
 from canary.outputs.live import LiveState
 from canary.outputs.text import maintenance_text, one_line, percent
 
@@ -165,6 +170,8 @@ class AgentStatus(Struct, frozen=True):
     """The URL of its live page, as in `[metrics] external_url`. Empty if none is configured."""
     functions: tuple[FunctionStatus, ...] = ()
     """The probed functions of each shard, gravest first."""
+    failing_parts: tuple[str, ...] = ()
+    """The parts of the agent that a bug has interrupted in the last minute. With any, `state` is not `ok`."""
 
     @property
     def place(self) -> str:
@@ -180,7 +187,7 @@ class AgentStatus(Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class AgentFacts:
-    """What does not change while an agent runs, such as its name and its canaries."""
+    """What an agent's events do not show, such as its name and its canaries."""
 
     fleet: str
     agent: str
@@ -196,6 +203,7 @@ class AgentFacts:
     reload_problem: str = ""
     alerts: tuple[AlertStatus, ...] = ()
     external_url: str = ""
+    failing_parts: tuple[str, ...] = ()
 
 
 def agent_status(about: AgentFacts, state: LiveState, wall: float, problem: str) -> AgentStatus:
@@ -212,7 +220,7 @@ def agent_status(about: AgentFacts, state: LiveState, wall: float, problem: str)
         for name in sorted({canary.shard for canary in about.canaries})
     )
     agent_state, text = overall_state(
-        state, {shard.name: shard.state for shard in shards}, problem, functions
+        state, {shard.name: shard.state for shard in shards}, problem, functions, about.failing_parts
     )
     if state.clock is not None:
         clause = one_line(state.clock.reason)
@@ -254,6 +262,7 @@ def agent_status(about: AgentFacts, state: LiveState, wall: float, problem: str)
         alerts=about.alerts,
         external_url=about.external_url,
         functions=tuple(functions),
+        failing_parts=about.failing_parts,
         clock="" if state.clock is None else one_line(state.clock.reason),
         clock_since_wall=None if state.clock is None else state.clock.since_at + state.wall_offset_s,
         deliveries=total(recent),
@@ -319,11 +328,11 @@ def _shard(
     silent: Sequence[str],
 ) -> ShardStatus:
     recent = deliveries.get(name, Availability())
-    found, text = shard_state(name, state, rates, recent, silent)
+    word, text = shard_state(name, state, rates, recent, silent)
     return ShardStatus(
         name,
         region,
-        found,
+        word,
         text,
         _latencies(state, name, is_near=True),
         _latencies(state, name, is_near=False),
@@ -354,9 +363,8 @@ def shard_state(
     if tier is Tier.SUSPECT:
         return SUSPECT, "a failure is likely, but not certain yet"
     reach = _reach(rate for cell, rate in rates.items() if cell.shard == name)
-    share = (
-        reach if recent.share is None else recent.share
-    )  # the first counts come some seconds after the start
+    # The first counts of `recent` come some seconds after the start.
+    share = reach if recent.share is None else recent.share
     doubts = [f"no session on {', '.join(silent)}"] if silent else []
     if share is not None and 1 - share > max(FAILED_MAX, state.tolerated.get(name, 0.0)):
         doubts.append(f"only {share_text(share)} of the last messages arrived in time")
@@ -386,19 +394,35 @@ def _latencies(state: LiveState, shard: str, is_near: bool) -> LatencyStatus | N
 
 
 def overall_state(
-    state: LiveState, shards: Mapping[str, str], problem: str = "", functions: Sequence[FunctionStatus] = ()
+    state: LiveState,
+    shards: Mapping[str, str],
+    problem: str = "",
+    functions: Sequence[FunctionStatus] = (),
+    failing_parts: Sequence[str] = (),
 ) -> tuple[str, str]:
     """Return the state of an agent as one word, such as `page`, and a sentence about it.
 
     `shards` has the state of each shard. `problem` is why the agent sends no heartbeats, or empty if it does. `functions` is the
-    result of `state.functions()`.
+    result of `state.functions()`, and `failing_parts` that of `Supervisor.failing_parts()`.
     """
+    word, text = _measured_state(state, shards, problem, functions)
+    if not failing_parts:
+        return word, text
+    bugs = f"A bug in canary has interrupted these parts of the agent: {', '.join(failing_parts)}."
+    if word == OK:
+        return UNKNOWN_STATE, f"{bugs} The other parts suspect no failure."
+    return word, f"{text} {bugs}"
+
+
+def _measured_state(
+    state: LiveState, shards: Mapping[str, str], problem: str, functions: Sequence[FunctionStatus]
+) -> tuple[str, str]:
     incidents = " ".join(f"{briefing(one).headline}." for one in state.gravest_incidents())
     if incidents and incident_state(state.incidents.values()) == PAGE:
         return PAGE, incidents
 
     def shards_in(wanted: str) -> str:
-        return ", ".join(shard for shard, found in shards.items() if found == wanted)
+        return ", ".join(shard for shard, word in shards.items() if word == wanted)
 
     if failing := shards_in(PAGE):
         return PAGE, f"{failing}: messages are not delivered as they should be."
@@ -418,7 +442,6 @@ def overall_state(
         return UNKNOWN_STATE, f"Text messages arrive. Not measured now: {functions_text(unmeasured)}."
     if (share := state.reach()) is not None and share < 1:
         return OK, f"No failure is suspected: {share_text(share)} of the last messages arrived in time."
-    return (
-        OK,
-        f"All is well: messages arrive in time{', and all probed functions work' if functions else ''}.",
-    )
+    if functions:
+        return OK, "All is well: messages arrive in time, and all probed functions work."
+    return OK, "All is well: messages arrive in time."

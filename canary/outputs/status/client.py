@@ -18,6 +18,7 @@ from canary.outputs.availability import share_text
 from canary.outputs.briefing import briefing
 from canary.outputs.proxies import httpx_proxy, proxy_to, with_proxy
 from canary.outputs.status.agent_status import AgentStatus
+from canary.outputs.status.limits import exceeded_limit
 from canary.outputs.text import duration_text, moment_text, one_line, statistics_lines
 from canary.outputs.web.causes import cause_text
 
@@ -112,6 +113,8 @@ async def _read(client: httpx.AsyncClient, address: httpx.URL, shown: str) -> Ag
         return AgentAnswer(shown, problem="the answer is too long for that of an agent")
     try:
         status = msgspec.json.decode(body, type=AgentStatus)
+        if limit := exceeded_limit(status):
+            return AgentAnswer(shown, problem=f"the answer is too large to be shown: it has {limit}")
         _texts_of(status)
     except (msgspec.MsgspecError, ValueError, ArithmeticError, LookupError, OSError, RecursionError):
         return AgentAnswer(shown, problem="the answer is not that of an agent")
@@ -123,6 +126,7 @@ def _texts_of(status: AgentStatus) -> list[str]:
     # not hide those of the other agents.
     texts = [moment_text(status.wall), moment_text(status.started_wall), *status.notes]
     texts += [share_text(reach) for reach in (status.reach, *(pair.reach for pair in status.pairs))]
+    texts += [share_text(function.availability) for function in status.functions]
     for incident in status.incidents:
         texts += [briefing(incident).text, *statistics_lines(incident), moment_text(incident.onset_wall)]
         texts.append(duration_text(incident.opened_wall - incident.onset_wall))

@@ -3,29 +3,39 @@
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 
 from canary.events import Incident
 from canary.functions import TEXT
 from canary.judge.incident.merging import AgentIncident, merge_incidents
 from canary.outputs.briefing import briefing
-from canary.outputs.functions import FAILING_STATES, FunctionStatus, names_text, rank_of
-from canary.outputs.status.agent_status import (
-    BLIND,
+from canary.outputs.functions import (
+    FAILING_STATES,
     OK,
-    ORDER,
     PAGE,
-    STOPPED,
     UNKNOWN_STATE,
-    AgentStatus,
-    ShardStatus,
+    FunctionStatus,
+    names_text,
+    rank_of,
 )
+from canary.outputs.status.agent_status import BLIND, ORDER, STOPPED, AgentStatus, ShardStatus
+from canary.outputs.status.limits import NAME_MAX, details_of
 
 SILENT = "silent"
 """The state of an agent that does not answer, and of what only it watches."""
 GRAVEST_FIRST = (PAGE, SILENT, *ORDER[1:])
 
+REGIONS_SHOWN, CELLS_SHOWN = 30, 600
+"""The most columns and cells in the table of shards and regions. What needs attention comes first, so it is shown."""
 
-@dataclass(frozen=True, slots=True)
+MERGED_MAX, MERGED_DETAILS_MAX = 50, 2_000
+"""The most incidents of one agent that are compared with those of the others, and the most details in them together.
+
+The comparison takes quadratic time. Further incidents are listed for each agent that reports them.
+"""
+
+
+@dataclass(frozen=True)
 class FleetAgent:
     """An agent as the page of one agent knows it."""
 
@@ -40,7 +50,7 @@ class FleetAgent:
     def current(self) -> AgentStatus | None:
         return None if self.problem else self.status
 
-    @property
+    @cached_property
     def name(self) -> str:
         return self.status.place if self.status else self.url
 
@@ -53,8 +63,12 @@ class FleetAgent:
     @property
     def page(self) -> str:
         """What precedes a relative link to one of its pages. Empty for the agent that serves the page."""
-        external = web_address(self.status.external_url) if self.status else ""
-        return self.url and f"{external or self.url}/"
+        if not self.url:
+            return ""
+        external_url = web_address(self.status.external_url) if self.status else ""
+        if external_url and len(external_url) <= NAME_MAX:  # the page repeats it in each link
+            return f"{external_url}/"
+        return f"{self.url}/"
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,47 +117,69 @@ class FleetStatus:
     incidents: Sequence[FleetIncident]
 
     @property
+    def shown_regions(self) -> Sequence[str]:
+        return self.regions[:REGIONS_SHOWN]
+
+    @property
     def shown_rows(self) -> list[FleetRow]:
-        """The rows of text, and of the functions that fail."""
-        return [row for row in self.rows if row.function == TEXT or row.state in FAILING_STATES]
+        """The rows of text, and of the functions that fail, as far as the table has room."""
+        rows_max = CELLS_SHOWN // max(len(self.shown_regions), 1)
+        return [row for row in self.rows if _is_in_table(row)][:rows_max]
+
+    @property
+    def hidden_rows(self) -> int:
+        """The number of rows for which the table has no room."""
+        return sum(map(_is_in_table, self.rows)) - len(self.shown_rows)
 
     @property
     def other_functions(self) -> dict[tuple[str, str], list[str]]:
         """The names of all other functions, by shard and state: `ok` or `unknown`."""
-        found = defaultdict[tuple[str, str], list[str]](list)
+        names = defaultdict[tuple[str, str], list[str]](list)
         for row in self.rows:
-            if row.function != TEXT and row.state not in FAILING_STATES:
-                found[row.shard, OK if row.state == OK else UNKNOWN_STATE].append(row.function)
-        return found
+            if not _is_in_table(row):
+                state = OK if row.state == OK else UNKNOWN_STATE
+                names[row.shard, state].append(row.function)
+        return names
+
+
+def _is_in_table(row: FleetRow) -> bool:
+    return row.function == TEXT or row.state in FAILING_STATES
 
 
 def fleet_status(own: AgentStatus, peers: Iterable[FleetAgent]) -> FleetStatus:
     """Return the state of the fleet. `peers` may include this agent, and one agent under several addresses."""
-    agents = sorted(_distinct(own, peers), key=lambda one: (GRAVEST_FIRST.index(one.state), one.name))
-    incidents, rows = fleet_incidents(agents), _rows(agents)
-    state = _gravest(UNKNOWN_STATE if one.state == SILENT else one.state for one in agents)
+    agents = sorted(_distinct(own, peers), key=lambda agent: (_rank(agent.state), agent.name))
+    incidents = fleet_incidents(agents)
+    rows = _rows(agents)
+    state = _gravest(UNKNOWN_STATE if agent.state == SILENT else agent.state for agent in agents)
     text = _headline(agents, incidents) if len(agents) > 1 else own.text
-    places = sorted(
-        (GRAVEST_FIRST.index(cell.state), region) for row in rows for region, cell in row.cells.items()
-    )
-    return FleetStatus(state, text, agents, [*dict.fromkeys(region for _, region in places)], rows, incidents)
+    return FleetStatus(state, text, agents, _regions(rows), rows, incidents)
 
 
 def fleet_incidents(agents: Iterable[FleetAgent]) -> list[FleetIncident]:
     """Return the open incidents of the agents that answer. One that several of them report is returned once."""
     by_url = {agent.url: agent for agent in agents}
-    records = [
-        AgentIncident(url, incident)
-        for url, agent in by_url.items()
-        if agent.current
-        for incident in agent.current.incidents
-    ]
-    return [
-        FleetIncident(merged.incident, tuple((by_url[one.agent], one.incident) for one in merged.seen_by))
-        for merged in sorted(
-            merge_incidents(records), key=lambda one: (one.incident.is_ticket, one.incident.function != TEXT)
-        )
-    ]
+    records: list[AgentIncident] = []
+    unmerged: list[FleetIncident] = []
+    for url, agent in by_url.items():
+        if agent.current is None:
+            continue
+        details = 0
+        for number, incident in enumerate(agent.current.incidents):
+            details += details_of(incident)
+            if number == 0 or (number < MERGED_MAX and details <= MERGED_DETAILS_MAX):
+                records.append(AgentIncident(url, incident))
+            else:
+                unmerged.append(FleetIncident(incident, ((agent, incident),)))
+    merged = []
+    for group in merge_incidents(records):
+        seen_by = tuple((by_url[record.agent], record.incident) for record in group.seen_by)
+        merged.append(FleetIncident(group.incident, seen_by))
+    return sorted([*merged, *unmerged], key=_text_first_tickets_last)
+
+
+def _text_first_tickets_last(reported: FleetIncident) -> tuple[bool, bool]:
+    return reported.incident.is_ticket, reported.incident.function != TEXT
 
 
 def web_address(url: str) -> str:
@@ -152,11 +188,14 @@ def web_address(url: str) -> str:
 
 
 def _distinct(own: AgentStatus, peers: Iterable[FleetAgent]) -> Iterable[FleetAgent]:
-    # The time of the start is no part of the name, because a reload changes it between two answers.
-    found: dict[object, FleetAgent] = {}
-    for one in (FleetAgent("", own), *sorted(peers, key=lambda peer: bool(peer.problem))):
-        found.setdefault((one.status.agent, one.status.place) if one.status else one.url, one)
-    return found.values()
+    # Of several addresses of one agent, one that answers is kept.
+    answering_first = sorted(peers, key=lambda peer: bool(peer.problem))
+    by_identity: dict[object, FleetAgent] = {}
+    for agent in (FleetAgent("", own), *answering_first):
+        # The time of the start is no part of the identity, because a reload changes it between two answers.
+        identity = (agent.status.agent, agent.name) if agent.status else agent.url
+        by_identity.setdefault(identity, agent)
+    return by_identity.values()
 
 
 def _known(state: str) -> str:
@@ -164,39 +203,52 @@ def _known(state: str) -> str:
     return state if state in ORDER else UNKNOWN_STATE
 
 
+def _rank(state: str) -> int:
+    return GRAVEST_FIRST.index(state)
+
+
 def _gravest(states: Iterable[str]) -> str:
-    return min(states, key=GRAVEST_FIRST.index)
+    return min(states, key=_rank)
+
+
+def _regions(rows: Iterable[FleetRow]) -> list[str]:
+    # Returns each region once, in the order of its gravest cell.
+    ranked = sorted((_rank(cell.state), region) for row in rows for region, cell in row.cells.items())
+    return list(dict.fromkeys(region for _, region in ranked))
 
 
 def _rows(agents: Iterable[FleetAgent]) -> list[FleetRow]:
-    found: dict[tuple[str, str], dict[str, list[FleetCell]]] = defaultdict(lambda: defaultdict(list))
+    by_function = defaultdict[tuple[str, str], dict[str, FleetCell]](dict)
     for agent in agents:
-        for shard, region, cell in _cells(agent):
-            found[shard, TEXT][region].append(cell)
-        for one in agent.status.functions if agent.status else ():
-            found[one.shard, one.function][one.region].append(_cell(agent, one, one.availability))
-    rows = [
-        FleetRow(shard, function, {region: min(cells, key=_precedence) for region, cells in regions.items()})
-        for (shard, function), regions in found.items()
-    ]
-    return sorted(rows, key=lambda row: (GRAVEST_FIRST.index(row.state), row.shard, rank_of(row.function)))
+        for shard, function, region, cell in _cells(agent):
+            by_region = by_function[shard, function]
+            by_region[region] = min(by_region.get(region, cell), cell, key=_precedence)
+    rows = [FleetRow(shard, function, cells) for (shard, function), cells in by_function.items()]
+    return sorted(rows, key=lambda row: (_rank(row.state), row.shard, rank_of(row.function)))
 
 
 def _precedence(cell: FleetCell) -> tuple[bool, int, float]:
     # A region is still watched while one of its agents answers.
-    return cell.state == SILENT, GRAVEST_FIRST.index(cell.state), cell.reach or 0.0
+    return cell.state == SILENT, _rank(cell.state), cell.reach or 0.0
 
 
-def _cells(agent: FleetAgent) -> Iterator[tuple[str, str, FleetCell]]:
-    if (status := agent.status) is None:
+def _cells(agent: FleetAgent) -> Iterator[tuple[str, str, str, FleetCell]]:
+    # Yields shard, function, region and the agent's cell for them.
+    status = agent.status
+    if status is None:
         return
-    reaches: dict[str, dict[str, float | None]] = defaultdict(dict)
+    reaches = defaultdict[str, dict[str, float | None]](dict)
     for pair in status.pairs:
         reaches[pair.shard][pair.receiver_region] = pair.reach
-    for shard in status.shards:
+    # Each name once: a peer that repeats a shard would multiply its pairs.
+    shards = {shard.name: shard for shard in status.shards}
+    for name, shard in shards.items():
         # A shard has no pairs until a canary has reached it.
-        for region, reach in (reaches[shard.name] or dict.fromkeys(status.regions)).items():
-            yield shard.name, region, _cell(agent, shard, reach)
+        by_region = reaches[name] or dict.fromkeys(status.regions)
+        for region, reach in by_region.items():
+            yield name, TEXT, region, _cell(agent, shard, reach)
+    for probed in status.functions:
+        yield probed.shard, probed.function, probed.region, _cell(agent, probed, probed.availability)
 
 
 def _cell(agent: FleetAgent, judged: ShardStatus | FunctionStatus, reach: float | None) -> FleetCell:
@@ -209,18 +261,28 @@ def _cell(agent: FleetAgent, judged: ShardStatus | FunctionStatus, reach: float 
 
 def _headline(agents: Sequence[FleetAgent], incidents: Sequence[FleetIncident]) -> str:
     sentences = []
-    if len(incidents) == 1:
-        sentences.append(f"{briefing(incidents[0].incident).headline}.")
-    elif incidents:
-        shards = sorted({shard for one in incidents for shard in one.incident.shards})
-        functions = [one.incident.function for one in incidents]
-        what = "" if set(functions) == {TEXT} else f": {names_text(functions)}"
-        sentences.append(f"{len(incidents)} incidents are open on {names_text(shards)}{what}.")
-    elif gravest := next((one.current for one in agents if one.current and one.state != OK), None):
-        sentences.append(f"Agent {gravest.place}: {gravest.text}")
-    if silent := [one.name for one in agents if one.problem]:
+    not_ok = [agent.current for agent in agents if agent.current and agent.state != OK]
+    if incidents:
+        sentences.append(_incidents_text([reported.incident for reported in incidents]))
+    elif not_ok:
+        sentences.append(f"Agent {not_ok[0].place}: {not_ok[0].text}")
+    silent = [agent.name for agent in agents if agent.problem]
+    if silent:
         verb = "does" if len(silent) == 1 else "do"
         sentences.append(f"{len(silent)} of {len(agents)} agents {verb} not answer: {names_text(silent)}.")
-    elif not sentences and any(one.status is None for one in agents):
-        sentences.append("Not all agents have answered yet.")
-    return " ".join(sentences) or f"All {len(agents)} agents answer, and none suspects a failure."
+    if sentences:
+        return " ".join(sentences)
+    if any(agent.status is None for agent in agents):
+        return "Not all agents have answered yet."
+    return f"All {len(agents)} agents answer, and none suspects a failure."
+
+
+def _incidents_text(incidents: Sequence[Incident]) -> str:
+    if len(incidents) == 1:
+        return f"{briefing(incidents[0]).headline}."
+    shards = sorted({shard for incident in incidents for shard in incident.shards})
+    text = f"{len(incidents)} incidents are open on {names_text(shards)}"
+    functions = [incident.function for incident in incidents]
+    if set(functions) == {TEXT}:
+        return f"{text}."
+    return f"{text}: {names_text(functions)}."

@@ -12,6 +12,7 @@ import trio
 
 from canary.outputs.status.client import ANSWER_S, AgentAnswer, ask_agents
 from canary.outputs.status.fleet_status import FleetAgent
+from canary.supervision import keep_running
 
 PAUSE_S = 2.0
 """Pause between an answer of a peer and the next request."""
@@ -25,24 +26,30 @@ class PeerSurvey:
     def __init__(self, fleet: str, urls: Sequence[str], tls: ssl.SSLContext | None = None) -> None:
         self._fleet, self._tls = fleet, tls
         self._known = {url: (monotonic(), FleetAgent(url)) for url in urls}
+        """URL -> when its last request ended, and what is known of the agent since then."""
 
     def latest(self) -> list[FleetAgent]:
-        oldest_at, late = monotonic() - STALE_S, f"no answer within {STALE_S:.0f} s"
-        return [
-            agent if at >= oldest_at else replace(agent, problem=agent.problem or late)
-            for at, agent in self._known.values()
-        ]
+        """Return each peer with its latest answer. A peer whose answer is older than STALE_S has a problem."""
+        oldest_at = monotonic() - STALE_S
+        agents = []
+        for answered_at, agent in self._known.values():
+            if answered_at < oldest_at and not agent.problem:
+                agents.append(replace(agent, problem=f"no answer within {STALE_S:.0f} s"))
+            else:
+                agents.append(agent)
+        return agents
 
     async def run(self) -> None:
         """Ask each peer in a loop of its own, so that a slow one delays no other, until cancelled."""
         async with trio.open_nursery() as nursery:
             for url in self._known:
-                nursery.start_soon(self._keep_asking, url)
+                nursery.start_soon(keep_running, "peers of the live page", self._keep_asking, url)
 
     async def _keep_asking(self, url: str) -> None:
         while True:
             (answer,) = await ask_agents([url], self._tls)
-            self._known[url] = monotonic(), _after_answer(self._known[url][1], answer, self._fleet)
+            _, before = self._known[url]
+            self._known[url] = monotonic(), _after_answer(before, answer, self._fleet)
             await trio.sleep(PAUSE_S)
 
 

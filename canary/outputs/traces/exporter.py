@@ -13,9 +13,7 @@ of the machine can read the arguments of a process, so give an endpoint that con
 """
 
 import argparse
-import atexit
 import fcntl
-import gc
 import os
 import signal
 import sys
@@ -35,6 +33,7 @@ from opentelemetry.sdk.trace import ReadableSpan
 from canary.backoff import backoff_s
 from canary.journal import Author, ClosedRow, Follower, JournalError, JournalUnwritable, follow
 from canary.journal.rows import ProbeRow
+from canary.memory import skip_collection_at_exit
 from canary.outputs.otlp.collector import (
     ExportAnswer,
     ExportOutcome,
@@ -45,7 +44,7 @@ from canary.outputs.otlp.collector import (
 )
 from canary.outputs.traces.builder import spans_of, spans_since
 from canary.outputs.traces.collected import note_collector
-from canary.outputs.traces.process import DRAIN_S
+from canary.outputs.traces.process import BUG_STATUS, DRAIN_S
 from canary.outputs.traces.rounds import round_spans
 from canary.outputs.traces.sampling import (
     CURSOR,
@@ -54,6 +53,7 @@ from canary.outputs.traces.sampling import (
     is_exported,
     is_round_exported,
 )
+from canary.supervision import bug_text
 
 BATCH_MAX = 100
 """Heartbeats in one request: about 1,000 spans, half a megabyte."""
@@ -164,6 +164,7 @@ class Exporter:
     _asked_at: float = -PROBE_EVERY_S
     """When the last request was sent, on the monotonic clock."""
     _refusals: _Refusals = field(default_factory=_Refusals)
+    _reported_bugs: set[str] = field(default_factory=set)
 
     def run(self, until_drained: bool) -> bool:
         """Send traces until `stop` is set or, with `until_drained`, until all are sent. Return whether all were sent."""
@@ -219,18 +220,30 @@ class Exporter:
     def _batch(self, rows: Sequence[ClosedRow | ProbeRow]) -> _Batch:
         # Each failed attempt before this one halves the first request.
         spans: list[ReadableSpan] = []
-        places, author = [], self.journal.author
+        places, given_up, author = [], set(), self.journal.author
         for row in rows:
             begin = len(spans)
-            spans += (
-                self._spans(row, author) if isinstance(row, ClosedRow) else self._round_spans(row, author)
-            )
+            try:
+                spans += (
+                    self._spans(row, author) if isinstance(row, ClosedRow) else self._round_spans(row, author)
+                )
+            except JournalError:
+                raise
+            except Exception as error:  # noqa: BLE001 - one row must not hold up all later traces
+                given_up.add(row.position)
+                self._report_bug(error)
             places.append(_Row(row.position, begin, len(spans)))
-        batch = _Batch(places, [spans])
+        batch = _Batch(places, [spans], refused=given_up)
         for _ in range(self._failures):
             if not halve_last(batch.waiting, _size):
                 break
         return batch
+
+    def _report_bug(self, error: Exception) -> None:
+        bug = bug_text(error)
+        if bug not in self._reported_bugs:
+            self._reported_bugs.add(bug)
+            self.say(f"{bug}: because of this bug, some traces are not exported; the journal counts them")
 
     def _wait(self, busy: bool) -> None:
         # After a failure the pause grows exponentially up to BACKOFF_MAX_S, or is as long as the collector asks for, up
@@ -418,6 +431,9 @@ def main(arguments: Sequence[str] | None = None, stop: threading.Event | None = 
             if not waits or stop.wait(JOURNAL_RETRY_S) or os.getppid() != given.parent:
                 _complain(str(error))
                 return 2
+        except Exception as error:  # noqa: BLE001 - one line for the log of the agent, in place of a traceback
+            _complain(f"{bug_text(error)}: a bug ended the exporter")
+            return BUG_STATUS
 
 
 def _export_journal(given: argparse.Namespace, collector: Collector, stop: threading.Event) -> int:
@@ -480,5 +496,5 @@ def _complain(text: str) -> None:
 
 
 if __name__ == "__main__":
-    atexit.register(gc.freeze)  # the last garbage collection would take a tenth of a second
+    skip_collection_at_exit()
     sys.exit(main())

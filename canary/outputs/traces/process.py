@@ -16,6 +16,13 @@ from typing import NamedTuple
 import trio
 
 from canary.backoff import backoff_s
+from canary.supervision import keep_running
+
+PART = "export of traces"
+"""For the supervisor."""
+
+BUG_STATUS = 70
+"""The exit code of an exporter that a bug has ended: EX_SOFTWARE of `sysexits.h`."""
 
 DRAIN_S = 5.0
 """How long the exporter may go on after the agent has ended: enough for 20,000 spans to a healthy collector."""
@@ -26,6 +33,10 @@ START_MAX_S = 60.0
 RESTART_FIRST_S, RESTART_MAX_S = 1.0, 30.0
 LIVED_WELL_S = 60.0
 """An exporter that ran this long counts as healthy: the pauses before its restarts begin at RESTART_FIRST_S again."""
+
+
+class ExporterBug(Exception):
+    """A bug in the exporter's process. That process reports its place; the supervisor counts it as this exception."""
 
 
 class TraceExport(NamedTuple):
@@ -48,11 +59,12 @@ async def exporter_process(export: TraceExport, say: Callable[[str], None]) -> A
     """
     stopping = trio.Event()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_keep_running, export, stopping, say)
+        nursery.start_soon(keep_running, PART, _export_until_stopped, export, stopping, say)
         try:
             yield
         finally:
             stopping.set()
+            nursery.cancel_scope.cancel()  # ends only the pause after a bug: the export is shielded
 
 
 async def export_rest(export: TraceExport, say: Callable[[str], None], *, within_s: float = DRAIN_S) -> bool:
@@ -90,7 +102,9 @@ def _environ(export: TraceExport) -> dict[str, str]:
     return environ
 
 
-async def _keep_running(export: TraceExport, stopping: trio.Event, say: Callable[[str], None]) -> None:
+async def _export_until_stopped(
+    export: TraceExport, stopping: trio.Event, say: Callable[[str], None]
+) -> None:
     # The cancel scope is shielded so that a cancelled agent still exports its traces. All waits after `stopping` are
     # bounded.
     failures, random = 0, Random()
@@ -100,6 +114,8 @@ async def _keep_running(export: TraceExport, stopping: trio.Event, say: Callable
             status = await _run_once(export, stopping, say)
             if stopping.is_set():
                 return
+            if status == BUG_STATUS:
+                raise ExporterBug
             failures = 1 if trio.current_time() - began_at > LIVED_WELL_S else failures + 1
             pause_s = backoff_s(failures, RESTART_FIRST_S, RESTART_MAX_S, random)
             say(f"the trace exporter ended with status {status}; it starts again in {pause_s:.0f} s")
@@ -119,11 +135,18 @@ async def _run_once(
         start_new_session=True,  # Ctrl-C must reach only the agent, which then gives the exporter time to finish
     )
     assert process.stderr is not None
-    async with trio.open_nursery() as enders:
-        enders.start_soon(_end_when, stopping, process)
-        await _repeat_lines(process.stderr, say)  # until the process ends or closes its standard error
-        await process.wait()
-        enders.cancel_scope.cancel()
+    try:
+        async with trio.open_nursery() as enders:
+            enders.start_soon(_end_when, stopping, process)
+            await _repeat_lines(process.stderr, say)  # until the process ends or closes its standard error
+            await process.wait()
+            enders.cancel_scope.cancel()
+    finally:
+        # After a bug the process still runs, and its lock on the journal would keep the next one from exporting.
+        process.kill()
+        with trio.move_on_after(DRAIN_S, shield=True):
+            await process.wait()
+        await trio.aclose_forcefully(process.stderr)
     return process.returncode
 
 

@@ -19,6 +19,9 @@ from canary.outputs.traces import spans
 from canary.outputs.traces.builder import SCOPE, resource_of
 from canary.outputs.traces.spans import PROBE, RESULT, ROUND, STEP, Attributes, SpanType
 
+TICK_S = 1e-6
+"""The resolution of the times of spans."""
+
 
 class _Part(NamedTuple):
     # A span without what all spans of a probe have in common. Times are Unix times.
@@ -39,46 +42,56 @@ def round_spans(probes: Sequence[Probed], author: Author, wanted: range | None =
     A step that several probes share has one span, below the first of them.
     """
     wanted = range(len(probes)) if wanted is None else wanted
-    began_at = min(at for one in probes for at in (one.due_at, *[step.began_at for step in one.steps]))
-    root = _Part(ROUND, ROUND.name, _id(round_of(probes[0].id)), began_at - 1e-6, began_at, {})
-    found = [_readable(root, "", probes[0], author)] if 0 in wanted else []
+    began_at = min(_began_at(probed) for probed in probes)
+    root = _Part(ROUND, ROUND.name, _root_id(probes[0]), began_at - TICK_S, began_at, {})
+    result = [_readable(root, "", probes[0], author)] if 0 in wanted else []
     for number in wanted:
-        shared = {step.span_id for earlier in probes[:number] for step in earlier.steps}
-        found += [
-            span
-            for span in probe_spans(probes[number], author)
-            if f"{span.context.span_id:016x}" not in shared
-        ]
-    return found
+        earlier_steps = {step.span_id for earlier in probes[:number] for step in earlier.steps}
+        for span in probe_spans(probes[number], author):
+            if f"{span.context.span_id:016x}" not in earlier_steps:
+                result.append(span)
+    return result
 
 
 def probe_spans(probed: Probed, author: Author) -> list[ReadableSpan]:
     """Return the span of one probe, and then those of its steps and results, in order of time."""
-    below = sorted([*_steps(probed), *_results(probed)], key=lambda part: part.begins_at)
-    kind = _kind(probed)
-    is_judged = any(one.is_judged for one in probed.observations)
-    top = _Part(
+    children = sorted([*_steps(probed), *_results(probed)], key=lambda part: part.begins_at)
+    ended_at = max([probed.due_at, *(child.ends_at for child in children)])
+    probe = _Part(
         PROBE,
         f"{PROBE.name} {probed.function}",
         _id(probed.id),
-        min([probed.due_at, *[part.begins_at for part in below]]),
-        max([probed.due_at, *[part.ends_at for part in below]]) + 1e-6,
+        _began_at(probed),
+        ended_at + TICK_S,
         _node(probed.sender.node),
-        failure_text(probed) if kind else "" if is_judged else f"not judged: {failure_text(probed)}",
-        kind,
+        _error(probed),
+        _kind(probed),
     )
-    parents = [_id(round_of(probed.id)), *[top.span_id] * len(below)]
-    return [
-        _readable(part, parent, probed, author) for part, parent in zip([top, *below], parents, strict=True)
-    ]
+    child_spans = [_readable(child, probe.span_id, probed, author) for child in children]
+    return [_readable(probe, _root_id(probed), probed, author), *child_spans]
+
+
+def _began_at(probed: Probed) -> float:
+    # A step may begin before the probe is due.
+    return min([probed.due_at, *(step.began_at for step in probed.steps)])
 
 
 def _kind(probed: Probed) -> Kind | None:
-    return next((one.failed for one in probed.observations if one.failed), None)
+    # Returns the kind of the first failure.
+    return next((observation.failed for observation in probed.observations if observation.failed), None)
+
+
+def _error(probed: Probed) -> str:
+    if _kind(probed):
+        return failure_text(probed)
+    if any(observation.is_judged for observation in probed.observations):
+        return ""
+    return f"not judged: {failure_text(probed)}"
 
 
 def _steps(probed: Probed) -> Iterator[_Part]:
-    nodes = {end.canary: end.node for end in (probed.sender, *[one.receiver for one in probed.observations])}
+    users = [probed.sender, *(observation.receiver for observation in probed.observations)]
+    nodes = {user.canary: user.node for user in users}
     for number, step in enumerate(probed.steps):
         yield _Part(
             STEP,
@@ -93,23 +106,31 @@ def _steps(probed: Probed) -> Iterator[_Part]:
 
 
 def _results(probed: Probed) -> Iterator[_Part]:
-    failed_users = {step.canary for step in probed.steps if step.error}
-    for one in probed.observations:
-        if one.failed and not failed_users & {probed.sender.canary, one.receiver.canary}:
-            yield _Part(
-                RESULT,
-                RESULT.name,
-                _id(f"result:{one.receiver.canary}:{probed.id}"),
-                probed.due_at,
-                probed.at if one.latency_s is None else probed.due_at + one.latency_s,
-                {spans.USER: one.receiver.canary} | _node(one.receiver.node),
-                one.reason or one.failed.value,
-                one.failed,
-            )
+    # Yields a span for each failure that no failed step of its two users shows already.
+    with_failed_step = {step.canary for step in probed.steps if step.error}
+    for observation in probed.observations:
+        receiver = observation.receiver
+        if not observation.failed or with_failed_step & {probed.sender.canary, receiver.canary}:
+            continue
+        latency_s = observation.latency_s
+        yield _Part(
+            RESULT,
+            RESULT.name,
+            _id(f"result:{receiver.canary}:{probed.id}"),
+            probed.due_at,
+            probed.at if latency_s is None else probed.due_at + latency_s,
+            {spans.USER: receiver.canary} | _node(receiver.node),
+            observation.reason or observation.failed.value,
+            observation.failed,
+        )
 
 
 def _node(node: str) -> Attributes:
     return {spans.NODE: node, spans.PEER: node} if node != UNKNOWN else {}
+
+
+def _root_id(probed: Probed) -> str:
+    return _id(round_of(probed.id))
 
 
 def _id(role: str) -> str:

@@ -12,7 +12,9 @@ def page_url(metrics: Metrics, listen: str) -> str:
     """Return the URL that alerts link to for an agent that listens on `listen`, or an empty text if there is none."""
     if metrics.external_url:
         return f"{metrics.external_url}/"
-    return listen and default_page_url(listen, has_tls=bool(own_certificate(metrics.web_config_file)))
+    if not listen:
+        return ""
+    return default_page_url(listen, has_tls=bool(own_certificate(metrics.web_config_file)))
 
 
 def default_page_url(listen: str, has_tls: bool) -> str:
@@ -21,10 +23,14 @@ def default_page_url(listen: str, has_tls: bool) -> str:
     An agent that listens on all addresses is named by its host name.
     """
     host, port = listen_address(listen)
-    host = gethostname() if host in ("", "0.0.0.0") else host
+    if host in ("", "0.0.0.0"):
+        host = gethostname()
     if port == 0 or _is_loopback(host):
         return ""
-    return f"{'https' if has_tls else 'http'}://{f'[{host}]' if ':' in host else host}:{port}/"
+    if ":" in host:  # IPv6
+        host = f"[{host}]"
+    scheme = "https" if has_tls else "http"
+    return f"{scheme}://{host}:{port}/"
 
 
 def _is_loopback(host: str) -> bool:

@@ -22,5 +22,6 @@ TLS12_SUITES = {
     f"TLS_{exchange}_WITH_{cipher}": prefix + name
     for exchange, prefix in _KEY_EXCHANGES.items()
     for cipher, name in _CIPHERS.items()
-    if prefix or cipher.startswith("AES")
+    if exchange != "RSA" or cipher.startswith("AES")
 }
+"""Go's name -> that of OpenSSL. There is no suite with both the key exchange RSA and ChaCha20."""

@@ -9,10 +9,12 @@ from typing import NamedTuple
 
 from canary.config import listen_address
 from canary.errors import UserError
-from canary.http.server import HttpResponse as HttpResponse
-from canary.http.server import HttpServer, Request, bind_failure, listening_socket
-from canary.http.server import HttpStream as HttpStream
+from canary.http.server import HttpResponse, HttpServer, HttpStream, Request, bind_failure, listening_socket
 from canary.outputs.web.web_config import WebAccess
+from canary.supervision import isolated
+
+PART = "HTTP server"
+"""For the supervisor."""
 
 STREAMS_MAX = 64
 """The most open streams. They are counted apart from the other connections and have no limit for one address, because all viewers
@@ -73,7 +75,7 @@ async def serve_pages(
     Args:
         listener: the socket, as `bind` returns it.
         pages: maps each path to a function that gets the `Accept` header of a request and returns the response.
-        say: is called with a line of text when a request fails because of a bug.
+        say: is called with a line of text when a connection fails because of a bug that no supervisor records.
         access: the settings for TLS and passwords. By default, neither is required.
         site: an async function that gets the requests for all other paths, and returns the response, or None for status
             404. By default, these paths get status 404.
@@ -89,11 +91,16 @@ class _PageServer:
         self._access = access
         self._site = site
         self.http = HttpServer(
-            self._answer,
+            self._answer_or_fail,
             lambda bug: say(f"metrics: a request got no answer because of a bug: {bug}"),
             tls=lambda: access.config().tls,
             headers=lambda: access.config().headers,
         )
+
+    async def _answer_or_fail(self, request: Request) -> HttpResponse | HttpStream:
+        with isolated(PART):
+            return await self._answer(request)
+        return HttpResponse(500, "text/plain", b"no answer because of a bug; see the log of the agent\n")
 
     async def _answer(self, request: Request) -> HttpResponse | HttpStream:
         path, authorization = request.path, request.headers.get("authorization", "")
@@ -105,12 +112,12 @@ class _PageServer:
         accept = request.headers.get("accept", "")
         if (page := self._pages.get(path)) is not None:
             return page(accept)
-        found = await self._site(HttpRequest(path, request.query, accept)) if self._site else None
-        if isinstance(found, HttpStream) and self.http.streams >= STREAMS_MAX:
+        response = await self._site(HttpRequest(path, request.query, accept)) if self._site else None
+        if isinstance(response, HttpStream) and self.http.streams >= STREAMS_MAX:
             text = f"{STREAMS_MAX} viewers are connected, which is the limit; try again later\n"
             return HttpResponse(503, "text/plain", text.encode())
-        if found is not None:
-            return found
+        if response is not None:
+            return response
         return HttpResponse(
             404, "text/plain", f"not found; the pages are {', '.join(self._pages)}\n".encode()
         )

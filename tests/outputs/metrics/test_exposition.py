@@ -8,7 +8,8 @@ from google.protobuf import proto
 from prometheus_client.openmetrics import parser as openmetrics
 from prometheus_client.parser import text_string_to_metric_families
 
-from canary.outputs.metrics import instruments as metrics
+from canary.outputs.metrics import definitions as metrics
+from canary.outputs.metrics.definitions import Family
 from canary.outputs.metrics.exposition import (
     OPENMETRICS,
     PROTOBUF,
@@ -18,7 +19,7 @@ from canary.outputs.metrics.exposition import (
     negotiated,
     prometheus_name,
 )
-from canary.outputs.metrics.instruments import Exemplar, Family, Histogram
+from canary.outputs.metrics.histogram import Exemplar, Histogram
 
 FLEET = {"fleet": "demo"}
 NATIVE = (

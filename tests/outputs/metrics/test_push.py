@@ -9,8 +9,9 @@ from opentelemetry.proto.metrics.v1.metrics_pb2 import AggregationTemporality
 from opentelemetry.sdk.metrics.export import MetricExporter, MetricExportResult
 from opentelemetry.sdk.resources import Resource
 
-from canary.outputs.metrics import instruments as metrics
-from canary.outputs.metrics.instruments import Exemplar, Family, Histogram
+from canary.outputs.metrics import definitions as metrics
+from canary.outputs.metrics.definitions import Family
+from canary.outputs.metrics.histogram import Exemplar, Histogram
 from canary.outputs.metrics.push import keep_pushing, metrics_data, open_exporter
 from tests.outputs.metrics.collectors import grpc_collector, http_collector
 from tests.proving import HANG_S

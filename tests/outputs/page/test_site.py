@@ -9,12 +9,13 @@ import httpx
 import trio
 from msgspec.structs import replace
 
+from canary.http.server import HttpResponse
 from canary.outputs.page import site as site_module
 from canary.outputs.page.history import History
 from canary.outputs.page.process import RESTART_S, PageProcess, Question
 from canary.outputs.page.site import PageSite
 from canary.outputs.page.views import Views
-from canary.outputs.web.http_server import HttpResponse, bind, serve_pages
+from canary.outputs.web.http_server import bind, serve_pages
 from tests.outputs.page.states import HEALTHY
 from tests.outputs.report.outages import journal_of, outage
 from tests.proving import HANG_S

@@ -10,9 +10,10 @@ import trustme
 from msgspec.structs import replace
 
 from canary.cli.configuration import configured_agents
+from canary.http.server import HttpResponse
 from canary.outputs.status.client import BYTES_MAX, ask_agents
 from canary.outputs.text import json_text
-from canary.outputs.web.http_server import HttpResponse, bind, serve_pages
+from canary.outputs.web.http_server import bind, serve_pages
 from canary.outputs.web.web_config import WebAccess
 from tests.outputs.metrics.web_configs import PASSWORD, TLS, USERS, write_certificate, written
 from tests.outputs.page.states import HEALTHY

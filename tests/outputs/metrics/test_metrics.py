@@ -34,8 +34,10 @@ from canary.events import (
     Verdict,
 )
 from canary.judge.batches import Successes
-from canary.outputs.metrics import instruments as metrics
-from canary.outputs.metrics.instruments import Exemplar, Histogram, Measurements, Metrics, MetricType
+from canary.outputs.metrics import definitions as metrics
+from canary.outputs.metrics.definitions import MetricType
+from canary.outputs.metrics.histogram import Exemplar, Histogram
+from canary.outputs.metrics.metrics import Measurements, Metrics
 from tests.outputs.records import (
     FAR,
     SENDER,

@@ -1,0 +1,67 @@
+"""The limits of another agent's status. Below them, reading it and showing it on the live page take little time.
+
+A limit of the bytes is not enough: a short status can name many shards and many regions, and the page has a cell for each pair.
+"""
+
+from canary.events import Incident
+from canary.outputs.status.agent_status import AgentStatus
+
+NAME_MAX = 200
+"""The longest name of a fleet, an agent, a region, a shard or a function, in characters."""
+REGIONS_MAX = 100
+INCIDENTS_MAX = 500
+ITEMS_MAX = 5_000
+"""The most items in any other list but `cells`, and the most pairs of a shard and a region."""
+CONDITIONS_MAX = 1_000
+"""The most conditions, such as `sender.node=us-1`, in the scope of one incident."""
+DETAILS_MAX = 200_000
+"""The most conditions, names of nodes, deploys and other details in all incidents together."""
+
+
+def exceeded_limit(status: AgentStatus) -> str:
+    """Return the first limit that a status exceeds, such as `more than 100 regions`, or an empty string."""
+    sizes = (
+        ("regions", len(status.regions), REGIONS_MAX),
+        ("incidents", len(status.incidents), INCIDENTS_MAX),
+        ("pairs of shard and region", len(status.shards) * max(len(status.regions), 1), ITEMS_MAX),
+        ("pairs of shard and region", len(status.pairs), ITEMS_MAX),
+        ("functions", len(status.functions), ITEMS_MAX),
+        ("alerts", len(status.alerts), ITEMS_MAX),
+        ("notes", len(status.maintenance) + len(status.untested) + len(status.failing_parts), ITEMS_MAX),
+    )
+    for what, size, limit in sizes:
+        if size > limit:
+            return f"more than {limit} {what}"
+    if any(conditions_of(incident) > CONDITIONS_MAX for incident in status.incidents):
+        return f"more than {CONDITIONS_MAX} conditions in an incident"
+    if sum(map(details_of, status.incidents)) > DETAILS_MAX:
+        return f"more than {DETAILS_MAX} details in its incidents"
+    if any(len(name) > NAME_MAX for name in _names(status)):
+        return f"a name of more than {NAME_MAX} characters"
+    return ""
+
+
+def conditions_of(incident: Incident) -> int:
+    """Return the number of conditions in an incident's scope. An empty rule or conjunction counts as one."""
+    conditions = 0
+    for rule in incident.scope.rules:
+        conditions += sum(len(conjunction) or 1 for conjunction in rule.conjunctions) or 1
+    return conditions
+
+
+def details_of(incident: Incident) -> int:
+    """Return the number of items in the lists of an incident from which its briefing is made."""
+    details = conditions_of(incident) + len(incident.shards) + len(incident.also) + len(incident.deploys)
+    details += sum(len(rule.sender_nodes) + len(rule.receiver_nodes) for rule in incident.scope.rules)
+    details += sum(1 + len(outage.down) for outage in incident.outages)
+    return details
+
+
+def _names(status: AgentStatus) -> list[str]:
+    # These come from the peer's configuration. Names from the chat may have any length, and are cut where they are shown.
+    names = [status.fleet, status.instance, *status.regions]
+    names += [shard.name for shard in status.shards]
+    names += [pair.receiver_region for pair in status.pairs]
+    for function in status.functions:
+        names += [function.shard, function.function, function.region]
+    return names
