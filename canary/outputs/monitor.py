@@ -6,7 +6,6 @@ CPU time and memory of the process.
 
 import gc
 import resource
-import socket
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, nullcontext
@@ -41,7 +40,6 @@ from canary.outputs.page.process import PeerSettings
 from canary.outputs.page.site import PageSite
 from canary.outputs.status.agent_status import AgentFacts, AgentStatus, AlertStatus, agent_status
 from canary.outputs.traces.sampling import is_sampled
-from canary.outputs.web import http_server
 from canary.outputs.web.http_server import EndpointError, Page, bind, serve_pages
 from canary.outputs.web.web_config import WebAccess, WebConfigError
 from canary.probe_plan import ProbeGroup
@@ -138,7 +136,7 @@ async def monitoring(monitor: MonitorConfig) -> AsyncIterator[Callable[[Event], 
                 peers = PeerSettings(monitor.fleet, monitor.peers, str(monitor.web_config or ""))
                 site = PageSite(measuring.status, monitor.journal, monitor.say, peers if peers.urls else None)
                 site.start(nursery)
-                nursery.start_soon(keep_running, http_server.PART, _serve, listener, measuring, access, site)
+                nursery.start_soon(serve_pages, listener, measuring.pages(), monitor.say, access, site.answer)
             if monitor.push is not None:
                 nursery.start_soon(keep_running, PUSH_PART, _push, monitor, monitor.push, measuring)
             gc.callbacks.append(measuring.time_collection)
@@ -288,12 +286,6 @@ def _add(handlers: EventHandlers, events: Iterable[type[Any]], observe: Callable
     for event in events:
         first = handlers.get(event)
         handlers[event] = observe if first is None else partial(both, first=first)
-
-
-async def _serve(listener: socket.socket, measuring: _Measuring, access: WebAccess, site: PageSite) -> None:
-    # A server closes its socket when it ends. It gets a copy, so that the address stays open for its next start.
-    with listener.dup() as copy:
-        await serve_pages(copy, measuring.pages(), measuring.monitor.say, access, site.answer)
 
 
 async def _push(monitor: MonitorConfig, to: PushConfig, measuring: _Measuring) -> None:

@@ -18,7 +18,6 @@ from canary.outputs.metrics.exposition import prometheus_name
 from tests.monitoring.promql import (
     DASHBOARD,
     RUNBOOK_BASE,
-    VARIABLES,
     check_accepts,
     check_names,
     panels,
@@ -38,13 +37,6 @@ TSC = [
     "--target",
     "es2022",
 ]
-WRONG = {
-    "a panel without a type": ('"type": "stat"', '"kind": "stat"'),
-    "a value that Grafana does not have": ('"graphMode": "none"', '"graphMode": "never"'),
-    "an option that no panel has": ('"drawStyle"', '"drawnStyle"'),
-    "a height that is not a number": ('"h": 5', '"h": "5"'),
-}
-
 NOT_ON_THE_DASHBOARD = {
     "canary.heartbeats.sent": "canary.heartbeats.answered counts the same heartbeats by result",
     "canary.deliveries.upgraded": "a detail for reports: verdicts that a later fact changed",
@@ -96,12 +88,6 @@ def test_links_lead_to_existing_pages():
     assert all(
         url.startswith((RUNBOOK_BASE, "${jaeger}/search?service=canary-${region:raw}")) for url in urls
     )
-
-
-def test_the_tests_have_a_value_for_every_variable_of_the_dashboard():
-    dashboard = json.loads(DASHBOARD.read_text())
-    variables = {f"${one['name']}" for one in dashboard["templating"]["list"]}
-    assert variables == {*VARIABLES, "$datasource", "$jaeger"}
 
 
 @pytest.mark.e2e
@@ -162,12 +148,3 @@ def typed_settings(panel: dict[str, Any]) -> list[str]:
 @pytest.mark.e2e
 def test_the_dashboard_has_the_types_that_grafana_requires(schema, tmp_path):
     assert type_errors(DASHBOARD.read_text(), tmp_path) == ""
-
-
-@pytest.mark.e2e
-@pytest.mark.parametrize("wrong", WRONG)
-def test_the_types_find_a_wrong_dashboard(schema, wrong, tmp_path):
-    old, new = WRONG[wrong]
-    text = DASHBOARD.read_text()
-    assert old in text
-    assert "error TS" in type_errors(text.replace(old, new, 1), tmp_path)

@@ -7,6 +7,7 @@ import time
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
+from random import Random
 
 import httpx
 import msgspec
@@ -27,6 +28,7 @@ from canary.outputs.monitor import (
     monitoring,
 )
 from canary.outputs.web.http_server import EndpointError
+from canary.supervision import RECOVERED_AFTER_S, isolated, supervising
 from tests.outputs.metrics.collectors import grpc_collector, http_collector
 from tests.outputs.metrics.ports import free_port
 from tests.outputs.records import (
@@ -307,3 +309,32 @@ async def test_a_failed_reload_shows_in_the_metrics_and_the_status_until_one_suc
         problems.clear()
         assert await sample(client, "canary_reload_failed") == 0
         assert "reload" not in (await client.get("/api/status")).json()["text"]
+
+
+async def test_a_bug_is_counted_by_part_and_shows_in_the_status_for_a_while(watched, mock_clock):
+    with supervising(print, Random(1)):
+        async with running(watched) as (_, client):
+            for _ in range(2):
+                with isolated("peers"):
+                    raise KeyError
+            assert await sample(client, "canary_bugs_total", part="peers") == 2
+            assert (await client.get("/api/status")).json()["failing_parts"] == ["peers"]
+            mock_clock.jump(RECOVERED_AFTER_S + 1)
+            assert (await client.get("/api/status")).json()["failing_parts"] == []
+
+
+async def test_metrics_are_pushed_again_after_a_bug(watched, clock):
+    clock.rate = 20
+    has_recovered = trio.Event()
+
+    def evidence():
+        if supervisor.bugs.total() < 2:
+            raise KeyError
+        has_recovered.set()
+        return {}
+
+    push = PushConfig(f"http://127.0.0.1:{free_port()}", "http/protobuf", 0.1)
+    with supervising(print, Random(1)) as supervisor, trio.fail_after(HANG_S * clock.rate):
+        async with monitoring(replace(watched, listen="", push=push, evidence=evidence)):
+            await has_recovered.wait()
+    assert supervisor.bugs.keys() == {"push of metrics"}

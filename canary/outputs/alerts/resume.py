@@ -63,9 +63,12 @@ class StoredAlerts:
         for key in keys:
             cursor = _cursor_name(name, self.memory.numbers[name][key])
             start = partial(self._start_cursor, cursor, first, was_removed=cursor in removed)
-            position = self._read(f"the cursor {cursor}", start, first)
-            # From a position beyond the newest event, the next events would be skipped.
-            cursors.append((cursor, min(position, self.newest)))
+            position: int | None = self._read(f"the cursor {cursor}", start, None)
+            if position is None:
+                position = self._replace_cursor(cursor, first)
+            elif position > self.newest:  # the next events would be skipped
+                position = self._replace_cursor(cursor, self.newest)
+            cursors.append((cursor, position))
         return cursors
 
     def last_events(self, up_to: int) -> list[AlertEvent]:
@@ -94,6 +97,14 @@ class StoredAlerts:
             if was_removed:
                 return first  # the stored position is that of another address
             return self._follower.cursor(cursor) or first
+
+    def _replace_cursor(self, cursor: str, position: int) -> int:
+        # A stored cursor never moves back. One is kept if the journal shows no event, as after the last one was pruned.
+        if self.newest:
+            with suppress(JournalError):
+                self._follower.remove_cursor(cursor)
+                self._follower.start_cursor(cursor, "transitions", position)
+        return position
 
     def _last_rows(self, up_to: int) -> list[TransitionRow]:
         rows = self._follower.incident_changes(up_to)

@@ -9,12 +9,15 @@ from typing import NamedTuple
 
 from canary.config import listen_address
 from canary.errors import UserError
-from canary.http.server import HttpResponse, HttpServer, HttpStream, Request, bind_failure, listening_socket
+from canary.http.server import (
+    HttpResponse,
+    HttpServer,
+    HttpStream,
+    ReceivedRequest,
+    bind_failure,
+    listening_socket,
+)
 from canary.outputs.web.web_config import WebAccess
-from canary.supervision import isolated
-
-PART = "HTTP server"
-"""For the supervisor."""
 
 STREAMS_MAX = 64
 """The most open streams. They are counted apart from the other connections and have no limit for one address, because all viewers
@@ -75,7 +78,7 @@ async def serve_pages(
     Args:
         listener: the socket, as `bind` returns it.
         pages: maps each path to a function that gets the `Accept` header of a request and returns the response.
-        say: is called with a line of text when a connection fails because of a bug that no supervisor records.
+        say: is called with a line of text about a bug, unless the caller has a supervisor.
         access: the settings for TLS and passwords. By default, neither is required.
         site: an async function that gets the requests for all other paths, and returns the response, or None for status
             404. By default, these paths get status 404.
@@ -91,18 +94,13 @@ class _PageServer:
         self._access = access
         self._site = site
         self.http = HttpServer(
-            self._answer_or_fail,
-            lambda bug: say(f"metrics: a request got no answer because of a bug: {bug}"),
+            self._answer,
+            say,
             tls=lambda: access.config().tls,
             headers=lambda: access.config().headers,
         )
 
-    async def _answer_or_fail(self, request: Request) -> HttpResponse | HttpStream:
-        with isolated(PART):
-            return await self._answer(request)
-        return HttpResponse(500, "text/plain", b"no answer because of a bug; see the log of the agent\n")
-
-    async def _answer(self, request: Request) -> HttpResponse | HttpStream:
+    async def _answer(self, request: ReceivedRequest) -> HttpResponse | HttpStream:
         path, authorization = request.path, request.headers.get("authorization", "")
         if path not in HEALTH_PAGES and not await self._access.admits(authorization):
             challenge = (("www-authenticate", 'Basic realm="canary", charset="UTF-8"'),)

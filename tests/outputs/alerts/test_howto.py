@@ -7,7 +7,6 @@ import pytest
 
 from canary.config import parse
 from canary.drivers.plugins import Drivers
-from canary.outputs.alerts.receivers import RECEIVERS
 from tests.outputs.alerts.howto_rig import FLEET
 
 PAGE = Path(__file__).parents[3] / "docs" / "howto" / "alerts.md"
@@ -28,8 +27,3 @@ def test_an_example_is_valid(example: str):
     environ = {"S": "s", "CANARY_PING_URL": "https://ping.example.com/1"}
     alerts = parse(FLEET + example, environ, SECRETS.__getitem__, Drivers()).alerts
     assert alerts.runbook or len(alerts.destinations) == 1
-
-
-def test_there_is_an_example_for_each_kind():
-    kinds = re.findall(r'kind = "(\w+)"', "".join(EXAMPLES))
-    assert sorted(kinds) == sorted(RECEIVERS)

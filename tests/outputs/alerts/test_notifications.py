@@ -11,9 +11,12 @@ from canary.outputs.alerts.notifications import (
     NotificationOrigin,
     headline_of,
     iso_time,
+    minimal_notification_of,
     notification_of_a_test,
 )
+from canary.outputs.briefing import briefing
 from canary.outputs.text import EXAMPLES_MAX
+from tests.golden import assert_golden
 from tests.outputs.alerts.notices import (
     AT,
     HERE,
@@ -25,21 +28,47 @@ from tests.outputs.alerts.notices import (
     told_widely,
     wrong_clock,
 )
-from tests.outputs.records import LOCAL_FANOUT, WALL_OFFSET_S, heartbeat
+from tests.outputs.records import LOCAL_FANOUT, WALL_OFFSET_S, heartbeat, incident_changed
 
 
 def on_node(name: str) -> Scope:
     return Scope((Rule(((("receiver.node", name),),), Rate(4, 4)),), Rate(0, 20))
 
 
-def test_an_incident_has_a_summary_and_a_line_with_scope_and_onset():
+TEXTS = {
+    "incident, opened": told(),
+    "incident, resolved": told_widely(Change.RESOLVED),
+    "incident, without a collector": told().without_links(),
+    "incident, with other kinds and an error": told(
+        kind=Kind.REJECTED, also=(Kind.DETACHED,), reason="HTTP 503"
+    ),
+    "incident, minimal": minimal_notification_of(incident_changed(), HERE),
+    "blind, opened": blind(over=False),
+    "blind, resolved": blind(over=True),
+    "clock, opened": wrong_clock(),
+    "clock, resolved": wrong_clock(over=True),
+    "test": notification_of_a_test(HERE, AT),
+}
+
+
+def without_texts(notice: Notification) -> Notification:
+    return replace(notice, summary="", description="", scope=())
+
+
+@pytest.mark.parametrize("name", TEXTS)
+def test_the_texts_of_a_notification(name):
+    notice = TEXTS[name]
+    assert_golden("alerts", name, "\n".join([notice.summary, notice.description, *notice.scope]))
+
+
+def test_an_incident_has_its_briefing_its_links_and_its_times():
     notice = told()
-    assert notice.summary == "us-east: messages do not arrive, since 22:15:00 UTC"
-    assert notice.description == (
-        "Messages sent through nodes with build local-fanout reach only clients of the node that accepted them."
-        " They are stored: a reload shows them. Next: roll back local-fanout if it is new."
+    brief = briefing(notice.incident)
+    assert (notice.summary, notice.description, notice.next_step) == (
+        brief.headline,
+        brief.body,
+        brief.next_step,
     )
-    assert told(shards=("eu", "us")).summary.startswith("eu and us: messages ")
     assert notice.traces == (TRACE,)
     assert notice.runbook == "https://wiki.example.com/canary/undelivered"
     assert (notice.since_wall, notice.opened_wall, notice.at_wall) == (
@@ -51,22 +80,15 @@ def test_an_incident_has_a_summary_and_a_line_with_scope_and_onset():
 
 
 def test_a_notification_has_all_facts_of_its_event():
-    scopes = (
-        "messages accepted on build local-fanout and received on another node",
-        "messages received on node n2",
-    )
-    assert told_widely(Change.RESOLVED) == Notification(
+    assert without_texts(told_widely(Change.RESOLVED)) == Notification(
         about="incident",
         subject="i7",
         kind="undelivered",
         also=("lost", "stale"),
         shards=("eu", "us"),
-        scope=scopes,
         reach=0.475,
-        summary="eu and us: messages did not arrive, from 22:15:00 UTC for 1 min",
-        description="Messages sent through nodes with build local-fanout reached only clients of the node that accepted them."
-        " 75% of messages to clients of n2 did not arrive. They are stored: a reload shows them. Also, messages were accepted"
-        ' and then lost and messages appeared late in the history. The error: "no disk". Resolved at 22:16:00Z.',
+        summary="",
+        description="",
         since_wall=WALL_OFFSET_S + 100.0,
         opened_wall=WALL_OFFSET_S + 104.0,
         at_wall=AT + 7.0,
@@ -76,12 +98,12 @@ def test_a_notification_has_all_facts_of_its_event():
         runbook="https://wiki.example.com/canary/undelivered",
         origin=HERE,
     )
-    assert blind(over=True) == Notification(
+    assert without_texts(blind(over=True)) == Notification(
         about="blind",
         subject="blind",
         kind="blind",
-        summary="the agent in singapore, us-east cannot judge all its shards: own network is down",
-        description="a fault of the agent itself since 22:14:00Z; it can judge them again, after 64 s",
+        summary="",
+        description="",
         since_wall=WALL_OFFSET_S + 40.0,
         opened_wall=WALL_OFFSET_S + 40.0,
         at_wall=AT,
@@ -89,12 +111,12 @@ def test_a_notification_has_all_facts_of_its_event():
         runbook="https://wiki.example.com/canary/blind",
         origin=HERE,
     )
-    assert notification_of_a_test(HERE, AT) == Notification(
+    assert without_texts(notification_of_a_test(HERE, AT)) == Notification(
         about="test",
         subject="test-1700000104",
         kind="test",
-        summary="A test alert of the fleet demo",
-        description="This is a test, sent by `canary alerts --test`; nothing is wrong",
+        summary="",
+        description="",
         since_wall=AT,
         opened_wall=AT,
         at_wall=AT,
@@ -102,17 +124,13 @@ def test_a_notification_has_all_facts_of_its_event():
     )
 
 
-def test_other_kinds_of_failure_have_their_own_words_and_the_shards_response():
-    notice = told(kind=Kind.REJECTED, also=(Kind.DETACHED,), reason="HTTP 503")
-    assert notice.summary == "us-east: messages are refused, since 22:15:00 UTC"
-    assert ' Also, clients cannot stay connected. The error: "HTTP 503". ' in notice.description
-    assert notice.reach is None
+def test_a_failure_that_is_not_about_arrival_has_no_reach():
+    assert told(kind=Kind.REJECTED).reach is None
 
 
 def test_an_incident_without_measurements_has_no_reach():
     notice = told(scope=Scope((), Rate(0, 0)))
     assert notice.reach is None
-    assert notice.description.startswith("The place is not known yet. ")
 
 
 def test_a_failure_of_a_whole_shard_has_one_rate():
@@ -126,9 +144,7 @@ def test_each_fault_of_an_incident_is_described():
     notice = told(scope=Scope(rules, Rate(0, 20)))
     assert notice.reach == 0.5
     assert [len(text) for text in notice.scope] == [len(told().scope[0]), TEXT_MAX]
-    assert notice.description.startswith(
-        f"{told().description.partition('.')[0]}. Messages to clients of nnn"
-    )
+    assert "nnn" in notice.description
 
 
 def test_an_incident_has_links_to_some_traces_if_their_address_is_known():
@@ -139,7 +155,7 @@ def test_an_incident_has_links_to_some_traces_if_their_address_is_known():
 
 def test_an_incident_without_links_has_the_command_for_a_trace_if_it_has_an_example():
     nowhere = NotificationOrigin("demo", "us-east")
-    assert told(origin=nowhere).description.endswith(f". Example: canary trace {heartbeat().id}")
+    assert told(origin=nowhere).description.endswith(f" canary trace {heartbeat().id}")
     assert "trace" not in told(origin=nowhere, examples=()).description
     command = told().without_links()
     assert (command.without_links(), command.traces) == (command, ())
@@ -203,29 +219,15 @@ def test_a_time_has_milliseconds(wall: float, text: str):
     assert iso_time(wall) == text
 
 
-def test_a_resolved_incident_has_the_time_of_its_end():
-    assert told(Change.RESOLVED).description.endswith(" Resolved at 22:16:00Z.")
+def test_a_minimal_notification_is_the_same_alert_as_the_full_one():
+    for change in (Change.OPENED, Change.RESOLVED):
+        full, minimal = told(change), minimal_notification_of(incident_changed(change), HERE)
+        for field in ("thread", "about", "kind", "function", "is_ticket", "shards", "over", "is_held"):
+            assert getattr(minimal, field) == getattr(full, field)
 
 
-def test_the_alert_of_a_blind_agent_has_the_reason_and_finally_the_duration():
-    assert (
-        blind(over=False).summary
-        == "the agent in singapore, us-east cannot judge all its shards: own network is down"
-    )
-    assert (
-        blind(over=False).description
-        == "a fault of the agent itself since 22:14:00Z; until it ends, the agent may miss failures of the chat"
-    )
-    assert blind(over=False).resolved_wall is None
-
-
-def test_a_wrong_clock_is_a_warning_with_the_difference():
+def test_a_wrong_clock_is_a_warning():
     notice = wrong_clock()
-    assert notice.summary == (
-        "the agent in singapore, us-east: the clock of this machine is 3 s ahead of the clocks of 6 chat servers"
-    )
-    assert notice.description.startswith("a fault of the agent itself since 22:14:00Z; until it ends, ")
-    assert wrong_clock(over=True).description.endswith("it is right again, after 64 s")
     assert notice.runbook == "https://wiki.example.com/canary/clock"
     assert [headline_of(notice, "opened"), headline_of(notice, "resolved")] == ["WARNING", "RESOLVED"]
 

@@ -42,6 +42,7 @@ from canary.outputs.alerts.notifier import (
 from canary.outputs.alerts.receivers.heartbeat import CHECK_S
 from canary.outputs.alerts.retries import RETRY_MAX_S
 from canary.outputs.alerts.unwritten import UNWRITTEN_S
+from canary.outputs.briefing import briefing
 from tests.journal.journals import child, full_disk, opened
 from tests.outputs.alerts.notices import QUICK, TRACE, VIEW, OperatorMessages
 from tests.outputs.receiver import BREAK_OFF, HANG, Receiver
@@ -133,7 +134,7 @@ async def test_a_chat_gets_readable_text(path):
             await until(receiver, 1)
         (request,) = receiver.requests
         assert request.path == "/services/T0/B0/hush"
-        assert request.json["text"].startswith("*PAGE* us-east: messages do not arrive")
+        assert request.json["text"].startswith(f"*PAGE* {briefing(OPENED.incident).headline}")
 
 
 async def test_each_destination_gets_links_to_traces_or_while_no_collector_runs_a_command(path):

@@ -19,6 +19,7 @@ from canary.outputs.alerts.receiver import Surroundings
 from canary.outputs.alerts.receivers.pagerduty import REFRESH_S, PagerDuty, pagerduty_event
 from canary.outputs.status.agent_status import AgentStatus
 from canary.outputs.status.client import AgentAnswer
+from canary.supervision import supervising
 from tests.outputs.records import incident, incident_changed
 
 PAGER = Destination("pager", "pagerduty", (Secret("http://127.0.0.1"),), Secret("0" * 32))
@@ -177,3 +178,26 @@ async def test_a_shared_alert_is_triggered_again_but_not_soon_after_a_start(auto
         await agent.pager.send(PAGER.urls[0], agent.due(incident(), "updated", is_refresh=True))
         assert len(world.events) == count
         await trio.sleep(REFRESH_S)
+
+
+async def test_after_a_bug_in_asking_the_peers_the_alert_is_sent_and_ended(autojump_clock):
+    class Broken(World):
+        async def ask(self, urls, _):
+            raise KeyError(urls[0])
+
+    world = Broken()
+    with supervising(print, Random(1)) as supervisor:
+        agent = Agent(world, "a")
+        await agent.sees(incident())
+        await agent.sees_the_end()
+    assert world.keys("trigger") == world.keys("resolve") != []
+    assert supervisor.bugs.keys() == {"peers"}
+
+
+async def test_an_alert_whose_incident_is_no_longer_known_does_not_hold_its_key():
+    peers = Peers("demo")
+    peers.hold("pager", "forgotten", "key")
+    peers.hold("pager", "i1", "key")
+    assert (await peers.ending("pager", "i1")).step == "held"
+    peers.keep_only({"i1"})
+    assert (await peers.ending("pager", "i1")).step == "send"

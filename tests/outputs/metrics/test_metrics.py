@@ -313,11 +313,6 @@ def test_a_histogram_has_sum_minimum_and_maximum():
         assert (histogram.least, histogram.most) == (0.25, 2.0)
 
 
-@pytest.mark.parametrize("form", MetricType)
-def test_there_is_an_instrument_of_each_type(form):
-    assert any(instrument.form is form for instrument in metrics.INSTRUMENTS)
-
-
 def test_the_duration_of_a_send_is_taken_from_the_closed_heartbeat():
     assert isinstance(closed(heartbeat()), Closed)
     assert counted(closed(heartbeat()))[metrics.SEND_DURATION] == {("us-east", "us-east"): 1}

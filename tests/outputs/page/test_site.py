@@ -3,6 +3,7 @@
 import json
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
+from random import Random
 
 import h11
 import httpx
@@ -12,10 +13,11 @@ from msgspec.structs import replace
 from canary.http.server import HttpResponse
 from canary.outputs.page import site as site_module
 from canary.outputs.page.history import History
-from canary.outputs.page.process import RESTART_S, PageProcess, Question
+from canary.outputs.page.process import PageProcess, Question
 from canary.outputs.page.site import PageSite
 from canary.outputs.page.views import Views
 from canary.outputs.web.http_server import bind, serve_pages
+from canary.supervision import RESTART_FIRST_S, supervising
 from tests.outputs.page.states import HEALTHY
 from tests.outputs.report.outages import journal_of, outage
 from tests.proving import HANG_S
@@ -46,7 +48,7 @@ async def served(place, status=lambda: HEALTHY, process=InProcess):
         site = PageSite(status, place / "canary.sqlite", print, update_s=0.05, open_process=process)
         listener = bind("127.0.0.1:0")
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(site.run)
+            site.start(nursery)
             pages = {"/metrics": lambda _: HttpResponse(200, "text/plain", b"")}
             nursery.start_soon(serve_pages, listener, pages, print, None, site.answer)
             url = "http://{}:{}".format(*listener.getsockname())
@@ -193,7 +195,7 @@ async def test_a_viewer_waits_while_the_page_cannot_be_rendered(tmp_path, capsys
     assert capsys.readouterr().out == ""
 
 
-async def test_a_bug_in_the_state_is_reported_and_does_not_end_the_agent(tmp_path, clock, capsys):
+async def test_a_bug_in_the_state_is_reported_and_does_not_end_the_agent(tmp_path, clock):
     has_failed = trio.Event()
 
     def status():
@@ -202,8 +204,20 @@ async def test_a_bug_in_the_state_is_reported_and_does_not_end_the_agent(tmp_pat
             raise KeyError("x")
         return HEALTHY
 
-    async with served(tmp_path, status) as client, viewer(client) as next_parts:
-        await has_failed.wait()
-        clock.jump(RESTART_S)
-        assert "state" in await next_parts()
-    assert "page: the live page was interrupted by a bug: KeyError('x')\n" in capsys.readouterr().out
+    with supervising(print, Random(1)) as supervisor:
+        async with served(tmp_path, status) as client, viewer(client) as next_parts:
+            await has_failed.wait()
+            clock.jump(RESTART_FIRST_S)
+            assert "state" in await next_parts()
+    assert supervisor.bugs == {"live page": 1}
+
+
+async def test_a_bug_in_the_process_that_renders_is_counted_by_the_agent(tmp_path):
+    class Broken(InProcess):
+        async def ask(self, path, query, status):
+            return HttpResponse(500, "text/plain", b"a bug")
+
+    with supervising(print, Random(1)) as supervisor:
+        async with served(tmp_path, process=Broken) as client:
+            assert (await client.get("/", headers=HTML)).status_code == 500
+    assert supervisor.bugs == {"live page": 1}

@@ -53,6 +53,6 @@ def test_a_bug_in_one_page_is_reported_and_does_not_affect_other_pages(tmp_path)
     answers, complaints = asked(tmp_path / "none", *questions)
     head, body = answers[1]
     assert (head.status, head.content_type) == (500, "text/plain; charset=utf-8")
-    assert body.startswith(b"This page failed because of a bug: KeyError in answer, views.py:")
+    assert body.startswith(b"This page failed because of a bug: KeyError in canary.outputs.page.views:")
     assert complaints.startswith("canary: the page /not-a-page failed because of a bug: KeyError")
     assert answers[2][0].status == 200

@@ -20,6 +20,7 @@ from canary.events import (
     Tier,
     Tolerated,
 )
+from canary.outputs.briefing import briefing
 from canary.outputs.live import LiveState
 from canary.outputs.status.agent_status import (
     AgentFacts,
@@ -32,6 +33,7 @@ from canary.outputs.status.agent_status import (
     median_and_p99,
     overall_state,
 )
+from tests.golden import assert_golden
 from tests.outputs.console.live_events import SHARDS, canary, demonstration
 from tests.outputs.page.states import CANARIES, HEALTHY, ROUTES, VIEW, attached, heard, status_of
 from tests.outputs.records import (
@@ -67,34 +69,30 @@ def test_a_healthy_fleet_is_ok_and_each_pair_has_its_reach():
     ]
 
 
-@pytest.mark.parametrize(
-    ("events", "problem", "state", "text"),
-    [
-        ([], "", "unknown", "Not everything can be judged now on us-east."),
-        ([alarm(Tier.SUSPECT, Tier.OK)], "", "suspect", "A failure of us-east is likely, but not certain yet."),
-        ([alarm()], "", "page", "us-east: messages are not delivered as they should be."),
-        (
-            [alarm(), incident_changed(), BLIND],
-            "no heartbeat",
-            "page",
-            "us-east: messages do not arrive, since 22:15:00 UTC.",
-        ),
-        ([*MISSED, BLIND], "", "blind", "This agent cannot judge the chat: no network."),
-        (MISSED, "no heartbeat was sent for 40 s", "stopped", "This agent does not work: no heartbeat was sent for 40 s."),
-    ],
-)  # fmt: skip
-def test_the_status_is_the_gravest_state(events, problem, state, text):
-    found = status_of(*events, problem=problem)
-    assert (found.state, found.text) == (state, text)
+STATES = {
+    "nothing measured": ([], "", "unknown"),
+    "suspect": ([alarm(Tier.SUSPECT, Tier.OK)], "", "suspect"),
+    "page without an incident": ([alarm()], "", "page"),
+    "incident": ([alarm(), incident_changed(), BLIND], "no heartbeat", "page"),
+    "blind": ([*MISSED, BLIND], "", "blind"),
+    "stopped": (MISSED, "no heartbeat was sent for 40 s", "stopped"),
+    "ok": ([*attached(), *heard(1), *heard(2)], "", "ok"),
+}
+
+
+@pytest.mark.parametrize("name", STATES)
+def test_the_status_is_the_gravest_state(name):
+    events, problem, state = STATES[name]
+    status = status_of(*events, problem=problem)
+    assert status.state == state
+    assert_golden("status", name, "\n".join([status.text, *(shard.text for shard in status.shards)]))
 
 
 def test_a_wrong_clock_is_reported_and_does_not_change_the_state():
     wrong = ClockWrong(109.0, 100.0, "the clock of this machine is 3 s ahead of that of n1", over=False)
     found = status_of(*attached(), *heard(1), *heard(2), wrong)
     assert (found.state, found.clock, found.clock_since_wall) == ("ok", wrong.reason, WALL_OFFSET_S + 100.0)
-    assert found.text == (
-        "All is well: messages arrive in time. The clock of this machine is 3 s ahead of that of n1."
-    )
+    assert_golden("status", "wrong clock", found.text)
 
 
 @pytest.mark.parametrize("shards", [("us-east",), ("eu", "us-east")])
@@ -103,9 +101,9 @@ def test_an_open_incident_of_an_earlier_run_makes_its_shards_page(shards):
     opened = incident_changed()
     opened = structs.replace(opened, incident=structs.replace(opened.incident, shards=shards))
     found = status_of(*attached(), *heard(1), opened)
-    assert [(shard.state, shard.text) for shard in found.shards] == [
-        ("page", f"{'eu and us-east: ' if 'eu' in shards else ''}messages do not arrive, since 22:15:00 UTC")
-    ]
+    (shard,) = found.shards
+    assert shard.state == "page"
+    assert_golden("status", f"incident of an earlier run on {', '.join(shards)}", shard.text)
     assert status_of(incident_changed(), incident_changed(Change.RESOLVED)).incidents == ()
 
 
@@ -113,32 +111,28 @@ def test_a_shard_with_two_open_incidents_names_both():
     other = incident_changed()
     late = structs.replace(other, incident=structs.replace(other.incident, id="i2", kind=Kind.LATE))
     (shard,) = status_of(*attached(), *heard(1), incident_changed(), late).shards
-    assert shard.text == (
-        "messages do not arrive, since 22:15:00 UTC; messages arrive late, since 22:15:00 UTC"
-    )
+    assert_golden("status", "two incidents on one shard", shard.text)
 
 
 def test_the_sentence_about_an_agent_names_all_incidents_with_their_shards():
     first, other = incident_changed(), incident_changed()
     wide = structs.replace(other.incident, id="i2", kind=Kind.LATE, shards=("eu", "us"))
-    assert status_of(first, structs.replace(other, incident=wide)).text == (
-        "us-east: messages do not arrive, since 22:15:00 UTC."
-        " eu and us: messages arrive late, since 22:15:00 UTC."
-    )
+    text = status_of(first, structs.replace(other, incident=wide)).text
+    assert text == f"{briefing(first.incident).headline}. {briefing(wide).headline}."
 
 
 def test_a_suspected_failure_precedes_a_shard_that_cannot_be_judged():
     state = LiveState("demo", WALL_OFFSET_S)
     assert overall_state(state, {"eu": "unknown", "us": "suspect"})[0] == "suspect"
-    assert overall_state(state, {"asia": "suspect", "eu": "ok", "us": "suspect"}) == (
-        "suspect",
-        "A failure of asia, us is likely, but not certain yet.",
-    )
+    word, text = overall_state(state, {"asia": "suspect", "eu": "ok", "us": "suspect"})
+    assert word == "suspect"
+    assert_golden("status", "two suspect shards", text)
 
 
 def test_one_shard_that_cannot_be_judged_is_named_although_the_others_can():
     found = overall_state(LiveState("demo", WALL_OFFSET_S), {"eu": "ok", "us": "unknown"})
-    assert found == ("unknown", "Not everything can be judged now on us.")
+    assert found[0] == "unknown"
+    assert_golden("status", "one of two shards unknown", found[1])
 
 
 def test_a_node_without_a_session_keeps_its_place_and_is_named():
@@ -346,3 +340,10 @@ def test_each_shard_has_a_state_latencies_and_pairs_of_its_own():
         ("us-east", "singapore", 5 / 9),
         ("us-east", "us-east", 5 / 9),
     ]
+
+
+@pytest.mark.parametrize(("shard", "expected"), [("ok", "unknown"), ("suspect", "suspect"), ("page", "page")])
+def test_an_agent_with_a_failing_part_is_not_ok_and_names_the_part(shard, expected):
+    state, text = overall_state(LiveState("demo", WALL_OFFSET_S), {"eu": shard}, failing_parts=["peers"])
+    assert state == expected
+    assert "peers" in text

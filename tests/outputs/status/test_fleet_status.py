@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from canary.outputs.briefing import briefing
 from canary.outputs.page.history import History
 from canary.outputs.page.views import Views
 from canary.outputs.status.fleet_status import FleetAgent, fleet_status
@@ -75,7 +76,10 @@ def test_the_page_of_a_healthy_agent_begins_with_the_one_incident_of_its_peers(s
     text = shown(HEALTHY, public, peer("asia", FAILING), peer("africa", FAILING, GONE))
     said = words_of(text)
     assert "<title>PAGE demo</title>" in text
-    assert "since 22:15:00 UTC. 1 of 4 agents does not answer: africa. UNDELIVERED" in said
+    assert (
+        f"{briefing(FAILING.incidents[0]).headline}. 1 of 4 agents does not answer: africa. UNDELIVERED"
+        in said
+    )
     assert said.count("UNDELIVERED") == 1
     assert "Seen from asia ; eu" in said
     assert "asia eu africa us-east us-east text 50% PAGE 50% PAGE \N{EN DASH} NO ANSWER 100% OK" in said

@@ -26,6 +26,7 @@ from canary.outputs.traces import process as process_module
 from canary.outputs.traces.builder import spans_of
 from canary.outputs.traces.exporter import BATCH_MAX, RETRY_AFTER_MAX_S
 from canary.outputs.traces.process import TraceExport, export_rest, exporter_process
+from canary.supervision import supervising
 from tests.outputs.collector import HANG, Collector, Fussy, GrpcCollector
 from tests.outputs.probes import NODES, PROBERS, probed, refused
 from tests.outputs.records import (
@@ -840,7 +841,7 @@ async def test_an_exporter_that_dies_repeatedly_is_restarted_after_growing_pause
         stderr = trio.testing.MemoryReceiveStream()
         stderr.put_eof()
         wait = partial(trio.sleep_until, trio.current_time() + next(lives, 0))
-        return SimpleNamespace(stderr=stderr, wait=wait, returncode=1, terminate=lambda: None)
+        return SimpleNamespace(stderr=stderr, wait=wait, returncode=1, terminate=lambda: None, kill=lambda: None)
 
     def say(text):
         told.append(text)
@@ -956,3 +957,34 @@ def test_probes_wait_for_a_collector_that_is_down(journal):
     with GrpcCollector(lambda spans: next(answers, StatusCode.OK)) as collector:
         drain(journal, collector, protocol="grpc")
     assert sorted(span.name for span in collector.spans) == ["probe edit", "result", "round", "step edit"]
+
+
+# --- bugs ----------------------------------------------------------------------------------------------------------
+
+
+def test_a_row_whose_spans_cannot_be_made_is_counted_and_holds_up_no_other(journal, monkeypatch):
+    def broken_spans_of(result, author):
+        if result.heartbeat.id == heartbeat(1).id:
+            raise KeyError
+        return spans_of(result, author)
+
+    spans_of = traces.spans_of
+    monkeypatch.setattr(traces, "spans_of", broken_spans_of)
+    journal.append([failed(heartbeat(seq)) for seq in (1, 2)])
+    with Collector() as collector:
+        assert drain(journal, collector).startswith("KeyError in ")
+        assert len(collector.named("heartbeat")) == 1
+    assert journal.dropped() == {f"refused_{traces.FAILED_CURSOR}": 1}
+
+
+async def test_a_bug_beside_the_exporter_ends_its_process_and_is_counted(journal, monkeypatch):
+    async def broken_repeat_lines(*_):
+        raise KeyError
+
+    reported = trio.Event()
+    monkeypatch.setattr(process_module, "_repeat_lines", broken_repeat_lines)
+    with supervising(lambda _: reported.set(), Random(1)) as supervisor, trio.fail_after(HANG_S):
+        async with exporter_process(TraceExport(journal.path, "http://127.0.0.1:1"), print):
+            await reported.wait()
+    assert supervisor.bugs.keys() == {"export of traces"}
+    assert not exporters_of(journal)

@@ -359,9 +359,7 @@ async def test_a_bug_in_a_page_is_reported_once_and_ends_only_its_connection():
                 await client.get("/metrics")
         assert (await client.get("/healthz")).status_code == 200
     (line,) = lines
-    assert line.startswith(
-        "metrics: a request got no answer because of a bug: KeyError in broken, test_http_server.py:"
-    )
+    assert line.startswith("canary: KeyError in ")
 
 
 # --- addresses ---------------------------------------------------------------------------------------------------

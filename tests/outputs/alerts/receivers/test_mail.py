@@ -3,7 +3,7 @@
 import smtplib
 import ssl
 import time
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from email.utils import mktime_tz, parsedate_tz
 from functools import partial
@@ -23,12 +23,12 @@ from canary.outputs.alerts.queue import DueNotification
 from canary.outputs.alerts.receiver import Surroundings
 from canary.outputs.alerts.receivers import mail
 from canary.outputs.alerts.receivers.mail import REFUSED_PAUSE_S, mail_of, send_mail
+from tests.golden import assert_golden
 from tests.journal.journals import opened
 from tests.outputs.alerts.notices import (
     AT,
     HERE,
     QUICK,
-    TRACES,
     OperatorMessages,
     blind,
     configured,
@@ -73,32 +73,17 @@ def test_a_message_reads_well_as_plain_text():
     assert message["Message-ID"].endswith("@example.com>")
     assert abs(mktime_tz(parsedate_tz(message["Date"])) - time.time()) < 60
     assert message["Auto-Submitted"] == "auto-generated"
-    assert message["Subject"] == "PAGE eu and us: messages do not arrive, since 22:15:00 UTC"
+    assert message["Subject"] == f"PAGE {told_widely().summary}"
     assert message.get_content_type() == "text/plain"
-    assert (
-        message.get_content()
-        == f"""\
-eu and us: messages do not arrive, since 22:15:00 UTC
-
-Messages sent through nodes with build local-fanout reach only clients of the node that accepted them. \
-75% of messages to clients of n2 do not arrive. They are stored: a reload shows them. \
-Also, messages are accepted and then lost and messages appear late in the history. The error: "no disk".
-Next: take n2 out of the load balancer, and roll back local-fanout if it is new.
-
-Trace 1: {TRACES[0]}
-Trace 2: {TRACES[1]}
-Runbook: https://wiki.example.com/canary/undelivered
-
-i7, fleet demo, seen from singapore, us-east
-"""
-    )
+    assert told_widely().next_step in message.get_content().splitlines()
+    assert_golden("alerts", "email", message.get_content())
 
 
 def test_the_subject_begins_with_the_stage_and_a_text_without_links_has_no_gap():
     update = mail_of(told(), "updated", "canary@example.com", "a@example.com")
-    assert update["Subject"].startswith("UPDATE us-east: messages do not arrive")
+    assert update["Subject"] == f"UPDATE {told().summary}"
     test = mail_of(notification_of_a_test(HERE, AT), "opened", "canary@example.com", "a@example.com")
-    assert test["Subject"] == "TEST A test alert of the fleet demo"
+    assert test["Subject"].startswith("TEST ")
     assert "\n\n\n" not in test.get_content()
 
 
@@ -384,12 +369,13 @@ def clients(monkeypatch) -> list[smtplib.SMTP]:
     """All SMTP clients that the test has made."""
     made = []
 
-    class Client(smtplib.SMTP):
-        def __init__(self, *arguments, **options):
-            made.append(self)
-            super().__init__(*arguments, **options)
+    connect = smtplib.SMTP.connect
 
-    monkeypatch.setattr(smtplib, "SMTP", Client)
+    def recording_connect(client, *arguments):
+        made.append(client)
+        return connect(client, *arguments)
+
+    monkeypatch.setattr(smtplib.SMTP, "connect", recording_connect)
     return made
 
 
@@ -445,3 +431,19 @@ async def test_a_server_can_have_an_ipv6_address():
     with Mailbox(host="::1") as mailbox:
         assert mailbox.address.startswith("[::1]:")
         assert await sent(destination(mailbox)) == AttemptResult()
+
+
+async def test_a_server_whose_greeting_has_no_end_is_not_read_without_a_limit(nursery):
+    async def greet(stream):
+        with suppress(trio.BrokenResourceError):
+            await stream.send_all(b"220-more follows\r\n" * (mail.ANSWERS_BYTES_MAX // 10))
+            await trio.sleep_forever()
+
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    nursery.start_soon(trio.serve_listeners, greet, [listener])
+    server = f"127.0.0.1:{listener.socket.getsockname()[1]}"
+    result = await sent(
+        Destination("mail", "email", (), server=server, tls="none", sender="a@b", to=("c@d",))
+    )
+    assert result.status == "retry"
+    assert result.why.endswith(f"longer than {mail.ANSWERS_BYTES_MAX} bytes")

@@ -32,7 +32,7 @@ def test_an_open_incident_triggers_an_alert_with_links():
             {"href": "https://wiki.example.com/canary/undelivered", "text": "runbook"},
         ],
         "payload": {
-            "summary": "eu and us: messages do not arrive, since 22:15:00 UTC",
+            "summary": told_widely().summary,
             "source": "eu, us",
             "severity": "error",
             "timestamp": "2023-11-14T22:15:00.000Z",

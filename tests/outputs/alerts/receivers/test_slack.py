@@ -25,13 +25,13 @@ def chat(notice: Notification, stage="opened") -> str:
 
 def test_a_chat_message_has_summary_description_and_links():
     assert chat(told_widely()).splitlines() == [
-        "*PAGE* eu and us: messages do not arrive, since 22:15:00 UTC",
+        f"*PAGE* {told_widely().summary}",
         told_widely().description,
         LINKS,
-        "i7, fleet demo, seen from singapore, us-east",
+        told_widely().signature,
     ]
-    assert chat(told(Change.RESOLVED), "resolved").startswith("*RESOLVED* us-east")
-    assert chat(told(), "updated").startswith("*UPDATE* us-east")
+    assert chat(told(Change.RESOLVED), "resolved").startswith("*RESOLVED* ")
+    assert chat(told(), "updated").startswith("*UPDATE* ")
     assert chat(notification_of_a_test(HERE, AT)).startswith("*TEST* ")
 
 
@@ -39,9 +39,9 @@ def test_slack_gets_the_text_without_markup_and_the_links_beside_it():
     notice = replace(told_widely(), description="*no* `disk`")
     text = "\n".join(
         [
-            "UPDATE eu and us: messages do not arrive, since 22:15:00 UTC",
+            f"UPDATE {notice.summary}",
             "*no* `disk`",
-            "i7, fleet demo, seen from singapore, us-east",
+            told_widely().signature,
         ]
     )
     assert json.loads(slack_body(notice, "updated"))["blocks"] == [
