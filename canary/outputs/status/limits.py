@@ -12,19 +12,24 @@ REGIONS_MAX = 100
 INCIDENTS_MAX = 500
 ITEMS_MAX = 5_000
 """The most items in any other list but `cells`, and the most pairs of a shard and a region."""
+RULES_MAX, ALL_RULES_MAX = 50, 2_000
+"""The most rules in the scope of one incident, and in all together. A real scope has a few, and wording one takes 50 us."""
 CONDITIONS_MAX = 1_000
 """The most conditions, such as `sender.node=us-1`, in the scope of one incident."""
-DETAILS_MAX = 200_000
+DETAILS_MAX = 100_000
 """The most conditions, names of nodes, deploys and other details in all incidents together."""
 
 
 def exceeded_limit(status: AgentStatus) -> str:
     """Return the first limit that a status exceeds, such as `more than 100 regions`, or an empty string."""
+    rules = [len(incident.scope.rules) for incident in status.incidents]
     sizes = (
         ("regions", len(status.regions), REGIONS_MAX),
         ("incidents", len(status.incidents), INCIDENTS_MAX),
         ("pairs of shard and region", len(status.shards) * max(len(status.regions), 1), ITEMS_MAX),
         ("pairs of shard and region", len(status.pairs), ITEMS_MAX),
+        ("rules in an incident", max(rules, default=0), RULES_MAX),
+        ("rules in its incidents", sum(rules), ALL_RULES_MAX),
         ("functions", len(status.functions), ITEMS_MAX),
         ("alerts", len(status.alerts), ITEMS_MAX),
         ("notes", len(status.maintenance) + len(status.untested) + len(status.failing_parts), ITEMS_MAX),
@@ -32,7 +37,7 @@ def exceeded_limit(status: AgentStatus) -> str:
     for what, size, limit in sizes:
         if size > limit:
             return f"more than {limit} {what}"
-    if any(conditions_of(incident) > CONDITIONS_MAX for incident in status.incidents):
+    if any(_conditions_of(incident) > CONDITIONS_MAX for incident in status.incidents):
         return f"more than {CONDITIONS_MAX} conditions in an incident"
     if sum(map(details_of, status.incidents)) > DETAILS_MAX:
         return f"more than {DETAILS_MAX} details in its incidents"
@@ -41,7 +46,7 @@ def exceeded_limit(status: AgentStatus) -> str:
     return ""
 
 
-def conditions_of(incident: Incident) -> int:
+def _conditions_of(incident: Incident) -> int:
     """Return the number of conditions in an incident's scope. An empty rule or conjunction counts as one."""
     conditions = 0
     for rule in incident.scope.rules:
@@ -51,7 +56,7 @@ def conditions_of(incident: Incident) -> int:
 
 def details_of(incident: Incident) -> int:
     """Return the number of items in the lists of an incident from which its briefing is made."""
-    details = conditions_of(incident) + len(incident.shards) + len(incident.also) + len(incident.deploys)
+    details = _conditions_of(incident) + len(incident.shards) + len(incident.also) + len(incident.deploys)
     details += sum(len(rule.sender_nodes) + len(rule.receiver_nodes) for rule in incident.scope.rules)
     details += sum(1 + len(outage.down) for outage in incident.outages)
     return details

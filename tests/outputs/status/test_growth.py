@@ -5,7 +5,7 @@ import pickle
 from msgspec.structs import replace
 
 from canary.events import Acked, Attached, Change, IncidentId, Live, Outcome
-from canary.outputs.live import LiveState
+from canary.outputs.live import LATENCIES_MAX, LiveState
 from canary.outputs.metrics.metrics import Measurements, Metrics
 from tests.outputs.page.states import CANARIES, ROUTES
 from tests.outputs.records import WALL_OFFSET_S, heartbeat, incident_changed, labels, with_counts
@@ -21,7 +21,8 @@ def events_of_deploy(hour):
     )
     events = [Attached(canary.name, at, node, name, "c") for name in ("old", build) for canary in CANARIES]
     events.append(Acked(sent.id, at, node, build))
-    events += [Outcome(sent.id, route, Live.ARRIVED, at, at, 0.004, ends) for route in ROUTES]
+    arrivals = [Outcome(sent.id, route, Live.ARRIVED, at, at, 0.004, ends) for route in ROUTES]
+    events += arrivals * (LATENCIES_MAX // 24)  # the latencies are complete within the first day
     for change in (Change.OPENED, Change.RESOLVED):
         event = incident_changed(change, at=at)
         events.append(replace(event, incident=replace(event.incident, id=IncidentId(build))))

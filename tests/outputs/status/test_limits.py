@@ -34,15 +34,18 @@ def incidents(count, **changes):
     return tuple(replace(incident(), id=IncidentId(name), **changes) for name in names(count))
 
 
-def scope(rules):
-    return Scope(tuple(Rule(((("sender.node", name),),), Rate(1, 2)) for name in names(rules)), Rate(0, 9))
+def scope(rules, conditions=1):
+    conjunctions = [(("sender.node", name),) * conditions for name in names(rules)]
+    return Scope(tuple(Rule((conjunction,), Rate(1, 2)) for conjunction in conjunctions), Rate(0, 9))
 
 
 TOO_LARGE = {
     "regions": {"regions": names(limits.REGIONS_MAX + 1)},
     "pairs": {"regions": names(100), "shards": shards(100)},
     "incidents": {"incidents": incidents(limits.INCIDENTS_MAX + 1)},
-    "conditions": {"incidents": incidents(1, scope=scope(limits.CONDITIONS_MAX + 1))},
+    "rules in an incident": {"incidents": incidents(1, scope=scope(limits.RULES_MAX + 1))},
+    "rules in its incidents": {"incidents": incidents(100, scope=scope(limits.RULES_MAX))},
+    "conditions": {"incidents": incidents(1, scope=scope(1, limits.CONDITIONS_MAX + 1))},
     "details": {"incidents": incidents(1, shards=("a",) * limits.DETAILS_MAX)},
     "name": {"instance": "x" * (limits.NAME_MAX + 1)},
 }
@@ -62,7 +65,7 @@ LARGE = {
     },
     "a long address": {"external_url": "http://" + "x" * 100_000, "shards": shards(1000)},
     "many incidents": {
-        "incidents": incidents(100, scope=scope(100)),
+        "incidents": incidents(100, scope=scope(20)),
         "runbook": "http://" + "{kind}" * 20_000,
     },
     "many notes": {"untested": ("x" * 300,) * 5000},

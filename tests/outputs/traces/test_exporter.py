@@ -841,7 +841,9 @@ async def test_an_exporter_that_dies_repeatedly_is_restarted_after_growing_pause
         stderr = trio.testing.MemoryReceiveStream()
         stderr.put_eof()
         wait = partial(trio.sleep_until, trio.current_time() + next(lives, 0))
-        return SimpleNamespace(stderr=stderr, wait=wait, returncode=1, terminate=lambda: None, kill=lambda: None)
+        return SimpleNamespace(
+            stderr=stderr, wait=wait, returncode=1, terminate=lambda: None, kill=lambda: None
+        )
 
     def say(text):
         told.append(text)
