@@ -55,6 +55,8 @@ class EarlyRenewals:
     def observe(self, call: Tried) -> None:
         if call.aspect is not Aspect.CONNECT or not call.error or call.excused:
             return
+        if call.canary not in self._shard_of:
+            return
         doubt = self._doubts.setdefault(self._shard_of[call.canary], _Doubt({}))
         if call.canary not in doubt.due_at:
             doubt.search_until = call.at + SEARCH_S

@@ -32,11 +32,11 @@ from canary.events import (
     Stamp,
     Unanswered,
 )
-from canary.functions import FUNCTIONS, TEXT
+from canary.functions import FUNCTIONS, TEXT, Reach
 from canary.judge.batches import Batch
 from canary.judge.probes import watch_of
 from canary.plan import Plan, make_plan
-from canary.probe_plan import CASTS, ProbeGroup, Reach, addressed_place
+from canary.probe_plan import ProbeGroup, addressed_place
 
 Fault = Callable[[str, str, str, float], str]
 """Takes a function, the sender's node, the receiver's node and the time. Returns `refused` or `unanswered` (read for the first
@@ -163,8 +163,8 @@ class ProbedFleet:
 
     def _send(self, function: str, user: Canary, others: Sequence[Canary], seq: int, at: float) -> None:
         name = HeartbeatId(f"e.{user.name}.{seq}" + ("" if function == TEXT else f".{function}"))
-        if function != TEXT and CASTS[function].reach is not Reach.ALL:
-            is_own = CASTS[function].reach is Reach.OWN
+        if function != TEXT and FUNCTIONS[function].users.reach is not Reach.ALL:
+            is_own = FUNCTIONS[function].users.reach is Reach.OWN
             others = [user if is_own else others[addressed_place(others.index(user), seq, len(others))]]
         sent = Sent(Heartbeat(name, user.name, user.shard, seq, at, at), at)
         self.put(function, sent, tuple(other.name for other in others))

@@ -15,6 +15,7 @@ from canary.events import (
     CanaryName,
     Change,
     Detached,
+    Excuse,
     Excused,
     Heartbeat,
     HeartbeatId,
@@ -38,8 +39,8 @@ from canary.judge.detector.evidence import HEALTHY
 from canary.judge.incident.merging import AgentIncident, merge_incidents
 from canary.judge.incident.restart import can_continue
 from canary.judge.incident.scope import spell
-from canary.judge.probes.probing_watch import TEXT_SHARE, _config_of, _share_of, watch_of
-from canary.judge.probes.results import TEXT_FAILS
+from canary.judge.probes import watch_of
+from canary.judge.probes.budget import detection_of_function, detection_of_text
 from canary.judge.watch import Watch
 from tests.judge.probed_fleet import Fault, ProbedFleet, fails, plan_with
 
@@ -242,8 +243,11 @@ def test_a_function_whose_users_cannot_connect_is_unmeasured_and_neither_detache
 
 def test_the_rates_of_false_pages_add_up_to_the_budget_and_a_healthy_function_is_not_suspect():
     plan = plan_with(FUNCTIONS, shards=2, detection=Detection(suspect_budget_s=60.0))
-    budgets = [_config_of(group, plan).detection for group in plan.probes]
-    text = _share_of(plan.config.detection, TEXT_SHARE, 1.0)
+    budgets = [
+        detection_of_function(plan.config.detection, group.function, len(plan.probes))
+        for group in plan.probes
+    ]
+    text = detection_of_text(plan.config.detection, 1.0)
     rate = sum(1 / one.page_budget_s for one in (text, *budgets))
     assert rate * plan.config.detection.page_budget_s == pytest.approx(1)
     for group, budget in zip(plan.probes, budgets, strict=True):
@@ -259,7 +263,7 @@ def test_while_text_fails_its_incident_is_the_only_one(fate):
     assert [one.function for one in fleet.opened] == [TEXT]
     assert fleet.changes[-1].change is Change.RESOLVED
     during = [seen for one in fleet.results if 70 < one.due_at < 260 for seen in one.observations]
-    assert {(one.is_judged, one.reason) for one in during} == {(False, TEXT_FAILS)}
+    assert {(one.is_judged, one.cause) for one in during} == {(False, Excuse.TEXT_FAILS)}
 
 
 def test_a_function_that_stays_broken_pages_after_text_has_recovered():

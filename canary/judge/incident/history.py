@@ -102,6 +102,11 @@ class _Postponed:
             self.size -= self._sizes.popleft()
             self._events.popleft()
 
+    def forget(self, before_at: float) -> None:
+        while self._events and self._events[0].at < before_at:
+            self.size -= self._sizes.popleft()
+            self._events.popleft()
+
     def take(self) -> list[Outcome | Trial]:
         """Remove all events and return them, with a separate event for each result."""
         taken = list[Outcome | Trial]()
@@ -149,6 +154,14 @@ class TrialHistory:
             self._deliveries.add(event, len(event.places))
         elif isinstance(event, Successes):
             self._postponed[event.aspect].add(event, len(event.routes))
+
+    def forget(self, before_at: float) -> None:
+        """Drop the trials from before this time."""
+        for postponed in (*self._postponed.values(), self._deliveries):
+            postponed.forget(before_at)
+        for memory in (self._heartbeats, *self._trials.values()):
+            while memory and next(iter(memory.values())).due_at < before_at:
+                memory.popitem(last=False)
 
     def _memory(self, source: Aspect) -> _Memory:
         # Returns the records of one type of check, with those of the postponed events.

@@ -1,6 +1,6 @@
 """Keeps the list of open incidents: decides which one an alarm joins, separates causes, and reports each change."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from math import exp, inf, log
 
 from msgspec.structs import replace
@@ -15,13 +15,11 @@ from canary.events import (
     Detached,
     Incident,
     IncidentChanged,
-    IncidentId,
     Kind,
     Looked,
     Measured,
     Outcome,
     Rate,
-    Scope,
     Settled,
     Tier,
     Trial,
@@ -33,12 +31,15 @@ from canary.judge.incident.cause import (
 )
 from canary.judge.incident.deliveries import IncidentDeliveries
 from canary.judge.incident.history import TrialChange, TrialHistory, source_of
+from canary.judge.incident.ids import DistinctIds, NewId
 from canary.judge.incident.nodes import Nodes
 from canary.judge.incident.open_incident import (
     OpenIncident,
 )
+from canary.judge.incident.plain import Paged, alarm_text, blank_incident
+from canary.judge.incident.recovery import tolerated_share
 from canary.judge.incident.scope import spell
-from canary.judge.incident.symptom import LookupResults, tolerated_share
+from canary.judge.incident.symptom import LookupResults
 
 EVALUATE_S = 1.0
 """An open incident is evaluated this often at most. People read no faster, and an evaluation takes some milliseconds."""
@@ -53,6 +54,12 @@ HOLD_DOUBLINGS_MAX = 5
 """Limit of these doublings: 32 times the usual time. So a shard that keeps failing and recovering pages once, not each time."""
 
 
+KEPT_S, KEPT_PERIODS = 6 * 3600.0, 500
+"""Trials, lookups and deploys are forgotten after the longer of these two times. No alarm looks back further for its onset."""
+
+FORGET_EVERY_S = 1800.0
+
+
 class Incidents:
     """Opens, updates and resolves incidents.
 
@@ -65,7 +72,7 @@ class Incidents:
         heartbeats: Heartbeats,
         detection: Detection,
         wall_offset_s: float,
-        new_id: Callable[[float], IncidentId],
+        new_id: NewId,
         carried: Sequence[Incident] = (),
         region_of: Mapping[str, str] | None = None,
         canaries: Iterable[Canary] = (),
@@ -75,8 +82,6 @@ class Incidents:
 
         Args:
             wall_offset_s: Unix time minus monotonic time.
-            new_id: returns the id for a new incident, given the Unix time at which it opens. Times that are a second apart must
-                give different ids.
             carried: the incidents that an earlier run left open. The tracker continues them.
             region_of: maps each remote shard to the region from which this agent connects to it.
             canaries: the canaries of this agent. Their sessions show deploys and nodes that are down.
@@ -87,9 +92,7 @@ class Incidents:
         self._proof = log(detection.page_budget_s / heartbeats.period_s)
         """Evidence that a further fault needs, as a logarithm: that of a page."""
         self._wall_offset_s = wall_offset_s
-        self._new_id = new_id
-        self._id_wall = max((incident.opened_wall for incident in carried), default=-inf) + len(carried)
-        """The time in the last new id."""
+        self._new_id = DistinctIds(new_id, carried)
         self._history = TrialHistory(kept)
         self._lookups = LookupResults()
         self._deliveries = IncidentDeliveries(heartbeats, wall_offset_s, carried)
@@ -97,6 +100,8 @@ class Incidents:
         self._resolved: dict[str, tuple[float, int]] = {}
         """For each shard, when its last incident was resolved, and how often the hold time had doubled."""
         self._evaluated_at = -inf
+        self._kept_s = max(KEPT_S, KEPT_PERIODS * heartbeats.period_s)
+        self._forget_at = -inf
         self._region_of = region_of or {}
         self._open = [
             OpenIncident(incident, detection, self._region_of, carried=True) for incident in carried
@@ -143,6 +148,8 @@ class Incidents:
 
         Before `next_deadline` the result is empty.
         """
+        if now >= self._forget_at:
+            self._forget(now)
         if not self._open or now < self._evaluated_at + EVALUATE_S:
             return []
         self._evaluated_at = now
@@ -177,6 +184,19 @@ class Incidents:
                 for shard in symptom.shards:
                     paging.setdefault(shard, set()).add(kind)
         return paging
+
+    def paged(self) -> list[Paged]:
+        """Return the open incidents as they were last reported, with their alarms."""
+        return [current.paged() for current in self._open]
+
+    def _forget(self, now: float) -> None:
+        # The numbers of records are limited too. But rare trials, deploys and failures would take weeks to reach these limits.
+        self._forget_at = now + FORGET_EVERY_S
+        before_at = now - self._kept_s
+        self._history.forget(before_at)
+        self._nodes.forget(before_at)
+        if not self._open:  # an open incident counts the lookups of all its heartbeats
+            self._lookups.forget(before_at)
 
     def _note(self, step: TrialChange) -> None:
         for current in self._open:
@@ -217,10 +237,8 @@ class Incidents:
         change = Change.UPDATED if current else Change.OPENED
         current = current or self._opened(alarm)
         self._join(current, alarm)
-        lost = "lost" if alarm.kind is Kind.UNDELIVERED else alarm.kind.value
-        pages = f"{alarm.shard} pages: {alarm.loss:.0%} {lost}, once in {alarm.evidence_rounds:.3g} rounds by chance"
         reasons = self._update(current, alarm.at)
-        return self._report(current, change, "; ".join([pages, *reasons]), alarm.at)
+        return self._report(current, change, "; ".join([alarm_text(alarm), *reasons]), alarm.at)
 
     def _incident_for(self, alarm: Alarm) -> OpenIncident | None:
         # The open incident with the same cause, or else one that may turn out to have it.
@@ -271,25 +289,10 @@ class Incidents:
                 younger.exclude(older, self._history, keeps=False)
 
     def _opened(self, alarm: Alarm) -> OpenIncident:
-        wall, nothing = alarm.at + self._wall_offset_s, Rate(0, 0)
+        wall = alarm.at + self._wall_offset_s
         resolved_at, doublings = self._resolved.get(alarm.shard, (-inf, 0))
         refired = alarm.at <= resolved_at + REFIRE_S
-        # Ids have whole seconds, and two incidents may open at once.
-        self._id_wall = max(wall, self._id_wall + 1)
-        incident = Incident(
-            id=self._new_id(self._id_wall),
-            kind=alarm.kind,
-            shards=(),
-            scope=Scope((), nothing),
-            earlier=(),
-            onset_wall=inf,
-            opened_wall=wall,
-            resolved_wall=None,
-            stored=nothing,
-            replayed=nothing,
-            routes=(),
-            examples=(),
-        )
+        incident = blank_incident(self._new_id(wall), alarm.kind, wall)
         opened = OpenIncident(incident, self._detection, self._region_of)
         opened.doublings = min(doublings + 1, HOLD_DOUBLINGS_MAX) if refired else 0
         self._open.append(opened)

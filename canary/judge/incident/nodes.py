@@ -2,6 +2,8 @@
 
 from collections import deque
 from collections.abc import Collection, Iterable
+from operator import attrgetter
+from typing import NamedTuple
 
 from canary.events import UNKNOWN, Attached, Canary, CanaryName, Deploy, Detached, Incident, Outage
 
@@ -15,6 +17,12 @@ AFTER_S = 5.0
 """A deploy may be seen this much later than its first effect, because a canary must reconnect to see it."""
 
 
+class _SeenBuild(NamedTuple):
+    build: str
+    at: float
+    """When a canary last opened a session on the node."""
+
+
 class Nodes:
     """The builds and sessions of all nodes. Pass each `Attached` and `Detached` fact to `observe`."""
 
@@ -25,7 +33,8 @@ class Nodes:
         self._wall_offset_s = wall_offset_s
         self._node_of = {name: canary.node for name, canary in self._canaries.items()}
         self._detached_at: dict[CanaryName, float] = {}
-        self._builds: dict[tuple[str, str], str] = {}
+        self._builds: dict[tuple[str, str], _SeenBuild] = {}
+        """By shard and node. The node with the oldest session is first."""
         self._deploys: deque[Deploy] = deque(maxlen=DEPLOYS_MAX)
 
     def observe(self, fact: Attached | Detached) -> None:
@@ -37,16 +46,20 @@ class Nodes:
                 self._detached_at.setdefault(canary.name, fact.at)
             return
         self._detached_at.pop(canary.name, None)
-        node = self._node_of[canary.name] = "" if fact.node == UNKNOWN else fact.node
+        node = "" if fact.node == UNKNOWN else fact.node
+        self._node_of[canary.name] = node
         # Without a node's name, two builds may be two nodes behind one address.
-        if not node or fact.build in ("", UNKNOWN):
-            return
-        was = self._builds.pop((canary.shard, node), fact.build)
-        self._builds[canary.shard, node] = fact.build
-        if len(self._builds) > DEPLOYS_MAX:
-            del self._builds[next(iter(self._builds))]
-        if was != fact.build:
-            self._deploys.append(Deploy(canary.shard, node, fact.build, was, fact.at + self._wall_offset_s))
+        if node and fact.build not in ("", UNKNOWN):
+            self._note_build(canary.shard, node, fact.build, fact.at)
+
+    def forget(self, before_at: float) -> None:
+        """Drop the deploys from before this time, and the nodes on which no canary has had a session since."""
+        while self._deploys and self._deploys[0].wall < before_at + self._wall_offset_s:
+            self._deploys.popleft()
+        in_use = {(canary.shard, self._node_of[name]) for name, canary in self._canaries.items()}
+        self._builds = {
+            place: seen for place, seen in self._builds.items() if seen.at >= before_at or place in in_use
+        }
 
     def deploys(self, incident: Incident) -> tuple[Deploy, ...]:
         """Return the deploys on the incident's shards that may have caused it, oldest first, at most one for each node.
@@ -54,36 +67,63 @@ class Nodes:
         These are the last deploy of each node shortly before the onset, and later deploys of the same builds or of a build that
         the scope names. So a rollback is not among them. Deploys that the incident has from an earlier run are kept.
         """
-        seen = [deploy for deploy in (*incident.deploys, *self._deploys) if deploy.shard in incident.shards]
-        seen.sort(key=lambda deploy: deploy.wall)
-        onset = incident.onset_wall
-        found = {(one.shard, one.node): one for one in seen if -BEFORE_S <= one.wall - onset <= AFTER_S}
-        last = max(found.values(), key=lambda deploy: deploy.wall, default=None)
-        builds = {last.build} if last else set[str]()
-        for rule in incident.scope.rules:
-            builds |= {value for name, value in rule.conjunctions[0] if name.endswith(".build")} - {
-                deploy.was for deploy in found.values()
-            }
-        for later in seen:
-            known = found.get((later.shard, later.node))
-            if later.wall > onset and later.build in builds and (known is None or known.build not in builds):
-                found[later.shard, later.node] = later
-        return tuple(sorted(found.values(), key=lambda deploy: deploy.wall))
+        known = [deploy for deploy in (*incident.deploys, *self._deploys) if deploy.shard in incident.shards]
+        known.sort(key=attrgetter("wall"))
+        by_node: dict[tuple[str, str], Deploy] = {}
+        for deploy in known:
+            if -BEFORE_S <= deploy.wall - incident.onset_wall <= AFTER_S:
+                by_node[deploy.shard, deploy.node] = deploy
+
+        suspects = _suspect_builds(incident, by_node.values())
+        for deploy in known:
+            if deploy.wall <= incident.onset_wall or deploy.build not in suspects:
+                continue
+            chosen = by_node.get((deploy.shard, deploy.node))
+            if chosen is None or chosen.build not in suspects:
+                by_node[deploy.shard, deploy.node] = deploy
+        return tuple(sorted(by_node.values(), key=attrgetter("wall")))
 
     def outages(self, shards: Collection[str], now: float) -> tuple[Outage, ...]:
         """Return the nodes that are down now, for each of these shards that has any."""
-        return tuple(outage for shard in shards if (outage := self._outage(shard, now)))
+        outages = [self._outage(shard, now) for shard in shards]
+        return tuple(outage for outage in outages if outage is not None)
+
+    def _note_build(self, shard: str, node: str, build: str, at: float) -> None:
+        before = self._builds.pop((shard, node), None)
+        self._builds[shard, node] = _SeenBuild(build, at)
+        if len(self._builds) > DEPLOYS_MAX:
+            del self._builds[next(iter(self._builds))]
+        if before is not None and before.build != build:
+            self._deploys.append(Deploy(shard, node, build, before.build, at + self._wall_offset_s))
 
     def _outage(self, shard: str, now: float) -> Outage | None:
-        canaries = [name for name, canary in self._canaries.items() if canary.shard == shard]
-        up = {self._node_of[name] for name in canaries if name not in self._detached_at}
-        lasting = {
-            self._node_of[name] for name in canaries if self._detached_at.get(name, now) <= now - self._down_s
-        }
-        if not lasting - up:
+        # All nodes without a name count as one, whose name is empty.
+        up, long_detached, named = set[str](), set[str](), set[str]()
+        for name, canary in self._canaries.items():
+            if canary.shard != shard:
+                continue
+            node = self._node_of[name]
+            if node:
+                named.add(node)
+            if name not in self._detached_at:
+                up.add(node)
+            elif self._detached_at[name] <= now - self._down_s:
+                long_detached.add(node)
+        if long_detached <= up:
             return None
         # Nodes that fail together lose their sessions some seconds apart, so one lasting loss confirms the others.
-        nodes = {self._node_of[name] for name in canaries} - {""}
-        if up and not nodes - up:
+        down = named - up
+        if up and not down:
             return None
-        return Outage(shard, tuple(sorted(nodes - up)), len(nodes), is_total=not up)
+        return Outage(shard, tuple(sorted(down)), len(named), is_total=not up)
+
+
+def _suspect_builds(incident: Incident, before_onset: Collection[Deploy]) -> set[str]:
+    # The builds that the scope names, unless they were replaced before the onset, and the build that was deployed last before it.
+    builds = set[str]()
+    for rule in incident.scope.rules:
+        builds.update(value for attribute, value in rule.conjunctions[0] if attribute.endswith(".build"))
+    builds -= {deploy.was for deploy in before_onset}
+    if before_onset:
+        builds.add(max(before_onset, key=attrgetter("wall")).build)
+    return builds

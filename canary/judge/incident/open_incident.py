@@ -1,6 +1,7 @@
 """One incident while it is open: its symptoms, its cause, and the faults in it that have another cause."""
 
 import dataclasses
+from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from math import inf
 
@@ -33,6 +34,7 @@ from canary.judge.incident.cause import (
     usual_reason,
 )
 from canary.judge.incident.history import ARRIVED, TrialChange, TrialHistory, TrialRecord
+from canary.judge.incident.plain import Extent, Paged, with_alarm
 from canary.judge.incident.scope import add_region, covers, matches, remove_region, rule_set, spell
 from canary.judge.incident.symptom import Claim, LookupResults, Symptom
 
@@ -78,14 +80,14 @@ class OpenIncident:
         self._carried_places = {words for rule in incident.scope.rules for words in rule.conjunctions}
         self._like_it: dict[frozenset[str], Fault] = {}
         """Further faults with the same cause, by their servers."""
-        self._taken_over: dict[Kind, set[Conjunction]] = {}
-        """The places of faults that other incidents gave up."""
+        self._taken_over: dict[Kind, deque[Conjunction]] = {}
+        """The places of faults that other incidents gave up, the latest `LIKE_MAX`."""
         self._others: dict[tuple[Kind, frozenset[str]], tuple[int, float]] = {}
         """Faults that seem to have another cause: how often they were found in a row, and the time of their last failure."""
         # An incident of an earlier run continues with its gravest symptom only, because the scopes of the others were not stored. Their
         # kinds stay listed in the incident, and they are followed again if they page again.
         if carried:
-            source = Kind.UNDELIVERED if _is_silence(incident) else incident.kind
+            source = alarm_kind_of(incident)
             found = replace(
                 incident,
                 scope=remove_region(incident.scope, region_of),
@@ -116,11 +118,15 @@ class OpenIncident:
                     symptom.exclude(other.incident.id, Claim(places), ())
             symptom.recall(past)
         symptom.join(alarm, since, past)
-        self.incident = replace(
-            self.incident,
-            shards=tuple(dict.fromkeys([*self.incident.shards, alarm.shard])),
-            onset_wall=min(self.incident.onset_wall, alarm.onset_at + wall_offset_s),
-        )
+        self.incident = with_alarm(self.incident, alarm, wall_offset_s)
+
+    def paged(self) -> Paged:
+        """Return what a plain incident needs to continue this one."""
+        alarms = {
+            kind: Extent(frozenset(symptom.shards), frozenset(symptom.affected), symptom.loss)
+            for kind, symptom in self.symptoms.items()
+        }
+        return Paged(self.reported, alarms)
 
     def note(self, step: TrialChange) -> None:
         aspect, before, after = step
@@ -354,7 +360,9 @@ class OpenIncident:
                 self.incident = replace(self.incident, onset_wall=onset_at + wall_offset_s)
 
     def take_over(self, fault: Fault) -> None:
-        self._taken_over.setdefault(fault.kind, set()).add(fault.rule.conjunctions[0])
+        places = self._taken_over.setdefault(fault.kind, deque(maxlen=LIKE_MAX))
+        if fault.rule.conjunctions[0] not in places:
+            places.append(fault.rule.conjunctions[0])
 
     def exclude(self, other: "OpenIncident", history: TrialHistory, keeps: bool) -> None:
         """Stop counting the trials in the place of the incident `other`, so that no failure is counted twice.
@@ -409,8 +417,11 @@ def _without_findings(incident: Incident, kind: Kind) -> Incident:
     )
 
 
-def _is_silence(incident: Incident) -> bool:
-    # The incident is about heartbeats that did not arrive. Its kind may be another one by now, such as `lost`, because lookups decide it.
-    # Only such an incident has lookup rates.
-    renamed = _has_lookups(incident) and incident.kind in BY_ORACLES and Kind.UNDELIVERED not in incident.also
-    return incident.kind is Kind.UNDELIVERED or renamed
+def alarm_kind_of(incident: Incident) -> Kind:
+    """Return the kind of the alarm after which an incident is named."""
+    # An alarm about missing heartbeats is always `undelivered`. Their lookups may have renamed the incident since, such as to
+    # `lost`. Only such an incident has rates of lookups.
+    is_renamed = (
+        _has_lookups(incident) and incident.kind in BY_ORACLES and Kind.UNDELIVERED not in incident.also
+    )
+    return Kind.UNDELIVERED if is_renamed else incident.kind

@@ -401,6 +401,11 @@ def rule_set(scope: Scope) -> RuleSet:
     return tuple(frozenset(rule.conjunctions) for rule in scope.rules)
 
 
+def loss_of(scope: Scope) -> float:
+    """Return the highest failure rate inside a rule of `scope`, 0 to 1. Without a rule it is 0."""
+    return max((rule.inside.share for rule in scope.rules), default=0.0)
+
+
 def spell(conjunction: Conjunction) -> str:
     """Return the conditions as text, such as `sender.node=us-1 & size=large`, or `everywhere`."""
     return " & ".join(f"{name}={value}" for name, value in conjunction) or "everywhere"

@@ -43,7 +43,10 @@ from canary.judge.incident.history import (
     TrialRecord,
     source_of,
 )
-from canary.judge.incident.scope import RuleSet, covers, explain, matches, rated, rule_set
+from canary.judge.incident.recovery import LATE_TOLERATED as LATE_TOLERATED  # old name
+from canary.judge.incident.recovery import ODDS_TO_RESOLVE, Recovery, tolerated_share
+from canary.judge.incident.recovery import TRIALS_TOLERATED as TRIALS_TOLERATED  # old name
+from canary.judge.incident.scope import RuleSet, covers, explain, loss_of, matches, rated, rule_set
 
 CELLS_MAX = 4000
 """Upper limit of combinations of route and labels. It protects the memory from a shard that reports new node names without end.
@@ -70,15 +73,6 @@ EARLIER_MAX = 8
 
 LASTING_S = 30
 """A kind of failure that has occurred in this many different seconds is not brief, however long the incident has lasted."""
-
-ODDS_TO_RESOLVE = 1000.0
-"""A failure is over when its clean messages are this many times likelier without it than with it."""
-
-LATE_TOLERATED = 0.02
-"""Share of late arrivals in health: 1 % exceed the learned q99 by definition, and normal latency may drift to twice that."""
-
-TRIALS_TOLERATED = 0.001
-"""Share of all other trials that may fail in health. For kinds that never fail in health, the exact share makes no difference."""
 
 NOUNS = {
     Aspect.LIVE: "outcomes",
@@ -149,8 +143,7 @@ class Symptom:
         self._candidate: RuleSet | None = None
         self._kind_found: Kind | None = None
         self._messages: dict[HeartbeatId, _AffectedMessage] = {}
-        loss = max((rule.inside.share for rule in said.scope.rules), default=0.0)
-        self._recovery = Recovery(self.tolerated, loss, strict=alarm is not Kind.LATE)
+        self._recovery = Recovery(self.tolerated, loss_of(said.scope), strict=alarm is not Kind.LATE)
         self._measured_s = detection.resolve_hold_s
         self._measured_at = -inf
 
@@ -222,6 +215,11 @@ class Symptom:
         if trial.due_at < self._since.get(trial.labels.shard, self._since_first):
             return False
         return not self._claims or not any(claim.takes(trial) for claim in self._claims.values())
+
+    @property
+    def loss(self) -> float:
+        """The share of the trials that fail where the failure is, 0 to 1."""
+        return self._recovery.loss
 
     def labels(self) -> Collection[Labels]:
         """Return the labels of all trials that count for this kind of failure, successful ones included."""
@@ -448,13 +446,6 @@ def _lasted_s(carried: Incident) -> float:
     return max(carried.counted_wall - carried.onset_wall, 0.0) if carried.routes else 0.0
 
 
-def tolerated_share(alarm: Kind, detection: Detection) -> float:
-    """Return the share of trials, 0 to 1, that show this kind of failure on a healthy shard."""
-    if alarm is Kind.UNDELIVERED:
-        return detection.tolerated_loss
-    return LATE_TOLERATED if alarm is Kind.LATE else TRIALS_TOLERATED
-
-
 @dataclass(slots=True, eq=False)
 class _AffectedMessage:
     open: set[Route] = field(default_factory=set)
@@ -466,60 +457,6 @@ class _AffectedMessage:
             self.open.remove(record.route)
             self.arrived |= record.live is ARRIVED
             self.missed |= record.live is MISSED
-
-
-class Recovery:
-    """A sequential test of whether a failure is over.
-
-    It weighs "trials fail as rarely as on a healthy shard" against "they still fail at the rate `lossy`". Pass each result to
-    `bet` and the time of each failure to `fail`, and ask `quiet_s`.
-    """
-
-    def __init__(self, tolerated: float, loss: float, strict: bool) -> None:
-        # `tolerated` is the failure rate of a healthy shard, `loss` the rate during the failure. With `strict`, every
-        # failed check restarts the time without a failure. Without it, as for kinds that also occur on a healthy shard,
-        # a failed check does so only if it takes away all evidence of the recovery.
-        self.clean = 0
-        """Number of good trials since the last failed one."""
-        self._tolerated = tolerated
-        self._loss = loss
-        self._strict = strict
-        self._odds = 1.0
-        self._failed_at: float | None = None
-
-    @property
-    def lossy(self) -> float:
-        """The failure rate that must be ruled out before the failure counts as over."""
-        # A quarter of the original rate, because the failure may have become smaller without being over.
-        return max(self._loss / 4, 5 * self._tolerated)
-
-    def begin(self, alarm: Alarm) -> None:
-        """Start the test again, because the failure has raised an alarm on a further shard."""
-        self._loss = max(self._loss, alarm.loss)
-        self._odds, self.clean, self._failed_at = 1.0, 0, alarm.at
-
-    def bet(self, failed: bool) -> None:
-        if failed:
-            self._odds = max(1.0, self._odds * self._tolerated / self.lossy)
-            self.clean = 0
-        else:
-            self._odds = min(self._odds * (1 - self._tolerated) / (1 - self.lossy), ODDS_TO_RESOLVE)
-            self.clean += 1
-
-    def fail(self, at: float) -> None:
-        """Restart the time that must pass without a failure."""
-        if self._strict or self._odds == 1.0:
-            self._failed_at = max(at, self._failed_at or at)
-
-    def quiet_s(self, now: float, hold_s: float) -> float | None:
-        """Return the seconds since the last failed trial if the failure is over, or else None.
-
-        It is over after at least `hold_s` seconds, once the likelihood ratio has reached `ODDS_TO_RESOLVE`.
-        """
-        if self._failed_at is None:
-            self._failed_at = now
-        quiet_s = now - self._failed_at
-        return quiet_s if self._odds >= ODDS_TO_RESOLVE and quiet_s >= hold_s else None
 
 
 class ErrorTexts:
@@ -576,8 +513,18 @@ class LookupResults:
     verdicts: dict[tuple[HeartbeatId, Route], Verdict] = field(default_factory=dict)
     unfound: dict[HeartbeatId, None] = field(default_factory=dict)
     """The heartbeats that a lookup did not find in the store. A store may lag, so that is no answer yet."""
+    _noted_at: dict[HeartbeatId, float] = field(default_factory=dict)
+    """The time of the last event about each heartbeat."""
+
+    def forget(self, before_at: float) -> None:
+        """Drop the results of the heartbeats whose last event was before this time."""
+        kept = self._noted_at = {name: at for name, at in self._noted_at.items() if at >= before_at}
+        self.answers = {key: found for key, found in self.answers.items() if key[0] in kept}
+        self.verdicts = {key: verdict for key, verdict in self.verdicts.items() if key[0] in kept}
+        self.unfound = {name: None for name in self.unfound if name in kept}
 
     def observe(self, event: Looked) -> None:
+        _remember(self._noted_at, event.heartbeat, event.at)
         if event.found:
             self.answer(event.heartbeat, event.oracle, True)
         elif event.found is False and event.oracle is Oracle.STORED:
@@ -594,6 +541,7 @@ class LookupResults:
         """Store a verdict with the results of its lookups, for `judge`. A verdict that is no failure is ignored."""
         if event.verdict not in FAILED:
             return
+        _remember(self._noted_at, event.heartbeat, event.at)
         _remember(self.verdicts, (event.heartbeat, event.route), event.verdict)
         if event.stored is not None:
             self.answer(event.heartbeat, Oracle.STORED, event.stored)

@@ -149,6 +149,10 @@ class Ledger:
                 self._excuse(entry, state, at, Verdict.VOID, reason)
         return out
 
+    def start_periods(self, at: float) -> None:
+        """Begin to judge the sessions in each period. Otherwise that begins with the first attempt to connect."""
+        self._sessions.start_periods(at)
+
     def date_acceptance(self, heartbeat: HeartbeatId, at: float) -> None:
         """Record that the shard had accepted another agent's heartbeat by the time `at`.
 

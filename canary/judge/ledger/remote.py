@@ -74,6 +74,9 @@ GAP_MAX = 12
 CLOCKS_MAX = 16
 """Runs of other agents that have ended and whose clock is remembered."""
 
+NODES_PER_RECEIVER = 16
+"""Nodes whose build is remembered, for each receiver. Each deploy may bring new names."""
+
 
 class Acceptance(NamedTuple):
     """The shard accepted another agent's heartbeat at the time `at` or earlier."""
@@ -207,7 +210,7 @@ class RemoteSenders:
         self._held: dict[HeartbeatId, list[Received]] = {}
         self._waiting: dict[HeartbeatId, _AssumedNode] = {}
         self._builds: dict[str, str] = {}
-        """The build of each node, by the sessions of this agent."""
+        """The build of each node, by the sessions of this agent. The node with the oldest session is first."""
         self._wake_at = inf
         self._is_closed = False
         self.is_needed = bool(self._shards)
@@ -230,7 +233,7 @@ class RemoteSenders:
             case Discovered():
                 return [] if self._is_closed else list(self._discover(fact))
             case Attached() if shard := self._shard_of.get(fact.canary):
-                self._builds[fact.node] = fact.build
+                self._note_build(fact)
                 self._begin(self._shards[shard], fact.at)
             case Resumed():
                 self._remember(fact.heartbeat.id)
@@ -287,6 +290,12 @@ class RemoteSenders:
         for sender in shard.senders:
             sender.next_due_at = min(sender.next_due_at, at + sender.period_s)
         self._wake(shard.search_at())
+
+    def _note_build(self, session: Attached) -> None:
+        self._builds.pop(session.node, None)
+        self._builds[session.node] = session.build
+        if len(self._builds) > NODES_PER_RECEIVER * len(self._shard_of):
+            del self._builds[next(iter(self._builds))]
 
     def _hold(self, fact: Received) -> None:
         # It was altered on its way, or its report has not been observed yet.

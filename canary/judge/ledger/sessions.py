@@ -139,16 +139,20 @@ class Sessions:
                 self._keep_absence(each, fact.at - fact.lasted_s)
             self.stalled_at = max(fact.at, self.stalled_at)
             return
-        if self.period_ends_at == inf:
-            self.period_ends_at = fact.at + self._period_s
-            for absent in self.presences.values():
-                absent.absent_since = fact.at
+        self.start_periods(fact.at)
         if presence := self.presences.get(fact.canary):
             self.changes[presence.canary.shard] += 1
             self._attached.pop(presence.canary.shard, None)
             if isinstance(fact, Detached) and fact.bug:
                 self._keep_absence(presence, fact.at)
             presence.attach(fact) if isinstance(fact, Attached) else presence.detach(fact)
+
+    def start_periods(self, at: float) -> None:
+        """Start the first period, unless it has begun."""
+        if self.period_ends_at == inf:
+            self.period_ends_at = at + self._period_s
+            for absent in self.presences.values():
+                absent.absent_since = at
 
     def _keep_absence(self, presence: Presence, fault_at: float) -> None:
         # A fault of the agent interrupts the time without a session and does not reset it. Otherwise faults that repeat would

@@ -107,6 +107,8 @@ class ClockCheck:
         `asked_s` and `answered_s` are the time of this machine minus that `Date`, in seconds: when the request was
         sent, and when the answer arrived. Changes of the clock since the start of the program are left out.
         """
+        if server not in self._servers:
+            self._servers = self._fresh_servers(at)  # each deploy may bring new names
         self._servers[server] = _Server(at, asked_s, answered_s)
 
     def observe(self, found: Discovered) -> None:

@@ -1,13 +1,23 @@
-"""The judge of an agent that probes functions: one `Watch` for the heartbeats, and one for each function of each shard.
+"""The judge of an agent that probes functions: one judge for the heartbeats, and one for each function of each shard.
 
-Rates of false alarms add up, however the functions depend on each other. So the heartbeats keep `TEXT_SHARE` of both budgets, and the
-functions share the rest equally. Of a function's findings, only `Probed` and `IncidentChanged` leave this package.
+To the judge of a function, a probe is a heartbeat. So it uses the same ledger and the same `Pager`, with two steps between them:
+
+    ProbeFact -> Ledger -> Results -> Excuses -> Pager -> IncidentChanged
+                           '-> Probed
+
+| module          | job                                                                                |
+| --------------- | ---------------------------------------------------------------------------------- |
+| `probing_watch` | passes each fact to the judge of the heartbeats or of its function                 |
+| `guarded`       | confines a bug to the judge of one function                                        |
+| `function`      | that judge: the line above                                                         |
+| `results`       | collects one `Probed` for each probe, which shows what happened                    |
+| `excuses`       | removes the failures that a restart or a failure of text explains, before they page |
+| `budget`        | shares the budgets of false alarms                                                 |
+
+Of a function's findings, only `Probed` and `IncidentChanged` leave this package. Its alarms do not, because an `Alarm` is the state
+of a shard's heartbeats.
 """
 
-from canary.judge.probes.probing_watch import TEXT_SHARE, ProbingWatch, watch_of
+from canary.judge.probes.probing_watch import ProbingWatch, watch_of
 
-__all__ = [
-    "TEXT_SHARE",
-    "ProbingWatch",
-    "watch_of",
-]
+__all__ = ["ProbingWatch", "watch_of"]

@@ -1,11 +1,13 @@
 """The judge of one function on one shard, to which a probe is a heartbeat."""
 
-from collections.abc import Callable, Iterable, Sequence
+import dataclasses
+from collections.abc import Iterable, Sequence
 from math import inf
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from canary.config import Config
+from canary.config import Detection, Heartbeats
 from canary.events import (
     Acked,
     Alive,
@@ -13,19 +15,18 @@ from canary.events import (
     Attached,
     CanaryName,
     Detached,
+    Excuse,
     Excused,
     Fact,
     Finding,
     HeartbeatId,
     Incident,
     IncidentChanged,
-    IncidentId,
     Kind,
     Labels,
     Probed,
     ProbeFact,
     ProbeStep,
-    Rate,
     Received,
     Refused,
     Route,
@@ -33,162 +34,193 @@ from canary.events import (
     Skipped,
     Trial,
     Unanswered,
-    sender_of,
 )
 from canary.judge.batches import Batch, flat
-from canary.judge.detector.budget import WEIGHTS
+from canary.judge.bugs import OnBug
+from canary.judge.incident.ids import NewId
+from canary.judge.ledger import Ledger
+from canary.judge.pager import Pager, earliest
+from canary.judge.probes.budget import PROBE_WEIGHTS
 from canary.judge.probes.excuses import Excuses, TextHealth
 from canary.judge.probes.results import Results
-from canary.judge.watch import Watch
 from canary.probe_plan import ProbeGroup
 
-PROBE_WEIGHTS = dict.fromkeys(WEIGHTS, 0.0) | {
-    Kind.UNDELIVERED: 0.36,
-    Kind.REJECTED: 0.3,
-    Kind.UNACKED: 0.3,
-    Kind.CORRUPTED: 0.02,
-    Kind.MISDELIVERED: 0.02,
-}
-"""Share of a function's budget by kind of failure. A round takes about a minute, so a refusal must not need one more than a loss."""
-
 PAUSE_S = 1.0
-"""The shortest time between two evaluations. The detector asks for ten a second while a probe is under way."""
+"""The shortest time between two evaluations. The detector would ask for ten a second while a probe is under way."""
+
+KEPT = 300
+"""The number of finished probes and of recent trials that are kept: about half an hour of nine routes."""
 
 
-class FunctionWatch(Watch):
-    """Judges the probes of one group. Pass facts to `take`, then call `plan`, and call `report` at `due_at`.
+class FunctionSettings(NamedTuple):
+    """What the judge of one function on one shard is made from. The last three are as for `Watch`."""
 
-    `config` has the period, the deadline and the budgets of the function. `health` is kept up to date by the caller.
+    group: ProbeGroup
+    heartbeats: Heartbeats
+    """The configured times of heartbeats. The function's own period and deadline replace theirs."""
+    detection: Detection
+    """With this function's share of the budgets."""
+    wall_offset_s: float
+    new_id: NewId
+    on_bug: OnBug
+
+
+class FunctionWatch:
+    """Judges the probes of one group. Pass its facts to `observe`, and call `advance` at `next_deadline`.
+
+    The caller keeps `health` up to date. `carried` are the open incidents of this function that it continues.
     """
 
-    _weights = PROBE_WEIGHTS
-    _kept = 300
-
-    def __init__(
-        self,
-        config: Config,
-        group: ProbeGroup,
-        health: TextHealth,
-        wall_offset_s: float,
-        new_id: Callable[[float], IncidentId],
-        carried: Sequence[Incident],
-    ) -> None:
-        super().__init__(config, group.canaries, group.routes, wall_offset_s, new_id, carried)
+    def __init__(self, settings: FunctionSettings, health: TextHealth, carried: Sequence[Incident]) -> None:
+        group, detection = settings.group, settings.detection
+        function = group.function
+        # A probe is overdue only at its deadline, because a function may take seconds where a message takes milliseconds.
+        timing = dataclasses.replace(
+            settings.heartbeats,
+            period_s=function.period_s,
+            deadline_s=function.deadline_s,
+            pause_allowance_s=function.deadline_s,
+        )
         self._group = group
-        self._users = {user.name for user in group.canaries} | {
-            user.name for team in group.teams for users in team.users.values() for user in users
-        }
-        """With the users of other functions, after which a round may be named."""
         self._health = health
-        self._excuses = Excuses(group.function, health, config.detection.session_down_s)
-        self._results = Results(group, health, wall_offset_s)
-        self._advanced_at = -inf
-        self.due_at = -inf
+        self._ledger = Ledger(
+            group.canaries,
+            group.routes,
+            timing,
+            detection.session_down_s,
+            oracles={group.shard: ()},  # a probe is not looked up
+            kept=KEPT,
+        )
+        self._results = Results(group, health, settings.wall_offset_s)
+        self._excuses = Excuses(function, health, detection.session_down_s)
+        self._pager = Pager(
+            timing,
+            detection,
+            group.canaries,
+            {group.shard: group.routes},
+            wall_offset_s=settings.wall_offset_s,
+            new_id=settings.new_id,
+            carried=carried,
+            on_bug=settings.on_bug,
+            weights=PROBE_WEIGHTS,
+            kept=KEPT,
+        )
+        self._advanced_at: float | None = None
 
-    @property
-    def unsettled(self) -> int:
-        """The number of probes whose result is not reported yet."""
-        return len(self._results.open)
-
-    def owns(self, wrapped: ProbeFact) -> bool:
-        """Return True if a fact of this function is about this shard."""
-        fact = wrapped.fact
-        user = fact.canary if isinstance(fact, Attached | Detached | Alive) else sender_of(wrapped.probe)
-        return user in self._users
-
-    def take(self, fact: Fact) -> None:
-        """Process a `ProbeFact` that it `owns`, or a fact about the agent. What follows from it comes with `report`."""
+    def observe(self, fact: Fact) -> None:
+        """Process a `ProbeFact` of this group, or a fact about the agent. What follows from it comes with `advance`."""
         if isinstance(fact, ProbeFact):
-            self._unwrap(fact)
+            self._observe_probe(fact)
         else:
-            self.observe(fact)
+            self._record(fact)
 
-    def report(self, now: float) -> list[Probed | IncidentChanged]:
+    def advance(self, now: float) -> list[Probed | IncidentChanged]:
         """Return the results and the changes of incidents that are due."""
-        if self._advanced_at == -inf:
-            # Starts the count of periods, so that a function whose users never connect becomes `unmeasured`.
-            self.observe(Detached(CanaryName(""), now, ""))
-        if self._health.has_failed(now, self._group.function.name):
-            self._detector.restart_measurement(self._group.shard)
+        if self._advanced_at is None:
+            # Without this, a function whose users never try to connect would not become `unmeasured`.
+            self._ledger.start_periods(now)
         self._advanced_at = now
-        super()._spread([*self._excuses.release(now)])
-        changes = self._changes(self.advance_all(now))
-        results = [*self._results.report(now)]
-        self.plan()
-        return [*results, *changes]
+        if self._health.explains(self._group.function, since_at=now):
+            # The probes are excused, so nothing is measured. The incident of the heartbeats reports that already.
+            self._pager.detector.restart_measurement(self._group.shard)
+        self._pager.follow([*self._excuses.release(now)])
+        self._follow(self._ledger.advance_all(now))
+        findings = self._pager.advance(now)
+        changes = [self._with_function(change) for change in findings if isinstance(change, IncidentChanged)]
+        return [*self._results.report(now), *changes]
 
-    def plan(self) -> None:
-        """Update `due_at`."""
-        deadline = self.next_deadline()
-        judge_at = max(inf if deadline is None else deadline, self._advanced_at + PAUSE_S)
-        if self._advanced_at > -inf:
-            self.due_at = min(judge_at, self._excuses.due_at, self._results.due_at)
+    def next_deadline(self) -> float:
+        """Return when to call `advance` next. The first call is due at once."""
+        if self._advanced_at is None:
+            return -inf
+        deadline = earliest(self._ledger.next_deadline(), self._pager.next_deadline())
+        evaluate_at = inf if deadline is None else max(deadline, self._advanced_at + PAUSE_S)
+        return min(evaluate_at, self._excuses.due_at, self._results.due_at)
 
-    def _unwrap(self, wrapped: ProbeFact) -> None:
-        # Only the judge of the heartbeats reports a blind agent. Here a bug is a probe without a result, and a lasting one
-        # ends as `unmeasured`.
-        name, fact = wrapped.probe, wrapped.fact
+    def _observe_probe(self, wrapped: ProbeFact) -> None:
+        probe_id, fact = wrapped.probe, wrapped.fact
         match fact:
             case ProbeStep():
-                self._add_step(name, fact)
-            case Sent(heartbeat, at):
-                self._results.begin(name, heartbeat.sender, heartbeat.due_at, wrapped.receivers)
-                self.observe(fact)
-                others = self._users - self._results.open[name].members.keys()
-                self._spread(self._ledger.excuse(name, others, at, "not addressed"))
-            case Skipped(sender, _, due_at, at, reason):
-                if name not in self._results.open:
-                    self._results.begin(name, sender, due_at, wrapped.receivers)
-                self._void(name, at, reason)
-            case Excused(_, receiver, at, reason) if probe := self._results.open.get(name):
-                # Without its outsider, a probe proves nothing.
-                users = probe.users if receiver in probe.outsiders else [receiver]
-                probe.excuse(users, reason, at)
-                self._spread(self._ledger.excuse(name, users, at, reason))
-            case Refused(_, at, reason, excused) if excused or self._results.remedy(name):
-                self._void(name, at, reason)
-            case Unanswered(_, at, reason, bug=True):
-                self._void(name, at, reason)
+                self._observe_step(probe_id, fact)
+            case Sent():
+                self._observe_sent(wrapped, fact)
+            case Skipped():
+                if probe_id not in self._results.open:
+                    self._results.begin(probe_id, fact.sender, fact.due_at, wrapped.receivers)
+                self._void(probe_id, fact.at, fact.reason, fact.cause)
+            case Excused():
+                self._observe_excuse(probe_id, fact)
+            case Refused() if fact.excused or self._results.remedy(probe_id):
+                self._void(probe_id, fact.at, fact.reason, fact.cause)
+            # A bug in a probe does not make the agent `blind`. It leaves the probe without a result, and a lasting bug ends as
+            # the alarm `unmeasured`. For that, the ledger must go on counting the periods of a user without a session.
+            case Unanswered(bug=True):
+                self._void(probe_id, fact.at, fact.reason)
             case Detached():
-                self.observe(replace(fact, bug=False))
+                self._record(replace(fact, bug=False))
             case Attached():
                 self._results.note_session(fact)
-                self.observe(fact)
+                self._record(fact)
             case Acked() | Refused() | Unanswered() | Alive() | Received():
-                self.observe(fact)
+                self._record(fact)
 
-    def _add_step(self, name: HeartbeatId, step: ProbeStep) -> None:
-        self._results.add_step(name, step)
-        if step.remedy and not self._results.has_worked:
-            self._detector.restart_measurement(self._group.shard)
-        probe = self._results.open.get(name)
-        if not step.remedy or probe is None or not probe.is_accepted:
+    def _observe_sent(self, wrapped: ProbeFact, sent: Sent) -> None:
+        probe = self._results.begin(
+            wrapped.probe, sent.heartbeat.sender, sent.heartbeat.due_at, wrapped.receivers
+        )
+        self._record(sent)
+        # The ledger expects a heartbeat on all routes of its sender, but a probe may address only some of them.
+        others = {user.name for user in self._group.canaries} - probe.members.keys()
+        self._follow(self._ledger.excuse(wrapped.probe, others, sent.at, "not addressed"))
+
+    def _observe_excuse(self, probe_id: HeartbeatId, excused: Excused) -> None:
+        probe = self._results.open.get(probe_id)
+        if probe is None:
             return
-        # The chat has accepted the message, and refuses a later call, such as the search for it.
+        # A probe with an outsider tests that the outsider gets nothing. Without that user it proves nothing.
+        users = [*probe.users] if excused.receiver in probe.outsiders else [excused.receiver]
+        probe.excuse(users, excused.at, excused.reason, excused.cause)
+        self._follow(self._ledger.excuse(probe_id, users, excused.at, excused.reason))
+
+    def _observe_step(self, probe_id: HeartbeatId, step: ProbeStep) -> None:
+        self._results.add_step(probe_id, step)
+        if not step.remedy:
+            return
+        # The chat answers that the function is switched off. That is an error in the configuration if the function has never
+        # worked, and so no reason for `unmeasured`. If it has worked, it is a failure.
+        if not self._results.has_worked:
+            self._pager.detector.restart_measurement(self._group.shard)
+        probe = self._results.open.get(probe_id)
+        if probe is None or not probe.is_accepted:
+            return  # a `Refused` follows
+        # The chat has accepted the message, and refuses a later call, such as the search for it. No `Refused` follows.
         if self._results.has_worked:
-            end = probe.sender
-            route = Route(CanaryName(end.canary), CanaryName(end.canary))
-            labels = Labels(self._group.shard, end, end)
-            self._spread(
-                [Trial(Aspect.SEND, Kind.REJECTED, route, probe.due_at, step.at, labels, name, step.error)]
+            sender = probe.sender
+            route = Route(CanaryName(sender.canary), CanaryName(sender.canary))
+            labels = Labels(self._group.shard, sender, sender)
+            refusal = Trial(
+                Aspect.SEND, Kind.REJECTED, route, probe.due_at, step.at, labels, probe_id, step.error
             )
-        self._void(name, step.at, step.error)
+            self._follow([refusal])
+        self._void(probe_id, step.at, step.error)
 
-    def _void(self, name: HeartbeatId, at: float, reason: str) -> None:
-        if probe := self._results.open.get(name):
-            probe.excuse(probe.users, reason, at)
-        self.observe(Refused(name, at, reason, excused=True))
+    def _void(self, probe_id: HeartbeatId, at: float, reason: str, cause: Excuse | None = None) -> None:
+        # Whatever is still open of the probe counts neither for nor against the function.
+        if probe := self._results.open.get(probe_id):
+            probe.excuse(probe.users, at, reason, cause)
+        self._record(Refused(probe_id, at, reason, excused=True))
 
-    def _spread(self, findings: list[Finding | Batch]) -> list[Finding | Batch]:
-        return super()._spread([*self._excuses.filter(self._results.observe(flat(findings)))])
+    def _record(self, fact: Fact) -> None:
+        self._follow(self._ledger.observe_all((fact,)))
+        self._pager.observe(fact)
 
-    def _changes(self, findings: Iterable[Finding | Batch]) -> list[IncidentChanged]:
-        # The availability is that of messages, so the incident of a function has no deliveries.
-        name, is_ticket = self._group.function.name, not self._group.function.pages
-        return [
-            replace(
-                one, incident=replace(one.incident, function=name, is_ticket=is_ticket, deliveries=Rate(0, 0))
-            )
-            for one in findings
-            if isinstance(one, IncidentChanged)
-        ]
+    def _follow(self, findings: Iterable[Finding | Batch]) -> None:
+        # The results get the findings first: they show a failure also if it is excused and does not page.
+        # Only `Pager.advance` changes incidents, so nothing that `follow` returns is needed.
+        addressed = self._results.observe(flat(findings))
+        self._pager.follow([*self._excuses.filter(addressed)])
+
+    def _with_function(self, change: IncidentChanged) -> IncidentChanged:
+        function = self._group.function
+        incident = replace(change.incident, function=function.name, is_ticket=not function.pages)
+        return replace(change, incident=incident)

@@ -1,4 +1,8 @@
-"""Puts the result of each probe together from its steps and the findings of the ledger."""
+"""Collects the result of each probe, one `Probed`, from its steps and from the findings of the ledger.
+
+A probe is complete when each member that it addresses has a result. An outsider needs none, since it must get nothing: it passes
+if a member got the message and the outsider has not got it by then.
+"""
 
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field
@@ -10,6 +14,7 @@ from canary.events import (
     Attached,
     CanaryName,
     End,
+    Excuse,
     Finding,
     Flag,
     HeartbeatId,
@@ -27,17 +32,24 @@ from canary.judge.probes.excuses import TextHealth
 from canary.probe_plan import ProbeGroup
 
 STEPS_S = 0.25
-"""A result waits this long for the steps that ended at the same time."""
+"""A complete probe waits this long for the steps that ended at the same time."""
 
-EARLY_MAX = 1000
-"""Probes whose steps are kept although they have not begun. Steps that come after the result never find their probe."""
+EARLY_STEPS_KEPT_S = 3600.0
+"""Steps that prepare a probe come before it begins. They are dropped if it has not begun after this time.
+
+A step that ends after the result of its probe looks the same, and would otherwise be kept for ever."""
 
 TEXT_FAILS = "text messages fail too"
 NOT_DELIVERED = "the members did not get the message either"
 """Two reasons why an observation is not judged."""
 
 FAILURES = {Verdict.LATE: Kind.LATE, Verdict.UNDELIVERED: Kind.UNDELIVERED}
-"""A call that fails is reported by its trial, which comes before the verdicts."""
+"""The verdicts that fail a probe. A failed call is not among them: its trial reports it, before the verdicts."""
+
+
+def configured_ends(group: ProbeGroup) -> dict[CanaryName, End]:
+    """Return the place of each user as far as the configuration gives it, without a build."""
+    return {user.name: End(user.region, user.node or UNKNOWN, UNKNOWN, user.name) for user in group.canaries}
 
 
 @dataclass(slots=True)
@@ -49,33 +61,47 @@ class OpenProbe:
     members: dict[CanaryName, End]
     """The users that must see it."""
     outsiders: dict[CanaryName, End]
+    """The users that must not see it."""
     steps: list[ProbeStep]
-    seen: dict[CanaryName, Observation] = field(default_factory=dict)
+    observed: dict[CanaryName, Observation] = field(default_factory=dict)
     is_accepted: bool = False
+    """Whether the chat has accepted the call whose result the members must see."""
     report_at: float = inf
+    """Infinite until the probe is complete."""
 
     @property
     def users(self) -> dict[CanaryName, End]:
         return self.members | self.outsiders
 
     def note(self, user: CanaryName, observation: Observation, at: float) -> None:
-        """Record the result for a user that the probe concerns. Only a failure replaces an earlier result."""
-        if user in self.users and (user not in self.seen or observation.failed):
-            self.seen[user] = observation
-            if self.seen.keys() >= self.members.keys():
-                self.report_at = min(self.report_at, at + STEPS_S)
+        """Record the result for a user, if the probe addresses it. Only a failure replaces an earlier result."""
+        if user not in self.users:
+            return
+        if user in self.observed and not observation.failed:
+            return
+        self.observed[user] = observation
+        if all(member in self.observed for member in self.members):
+            self.report_at = min(self.report_at, at + STEPS_S)
 
-    def excuse(self, users: Iterable[CanaryName], reason: str, at: float) -> None:
+    def excuse(self, users: Iterable[CanaryName], at: float, reason: str, cause: Excuse | None) -> None:
+        """Record that the probe is not judged for those of `users` that have no result yet."""
         ends = self.users
-        for user in ends.keys() & users:
-            self.note(user, _unjudged(ends[user], reason), at)
+        for user in users:
+            if user in ends:
+                self.note(user, _unjudged(ends[user], reason, cause), at)
 
     def observations(self) -> list[Observation]:
-        is_delivered = any(self.seen[user].latency_s is not None for user in self.members)
-        return [
-            self.seen.get(user) or (Observation(end) if is_delivered else _unjudged(end, NOT_DELIVERED))
-            for user, end in self.users.items()
-        ]
+        """Return the result for each user of a complete probe, the members first."""
+        is_delivered = any(self.observed[member].latency_s is not None for member in self.members)
+        observations = []
+        for user, end in self.users.items():
+            if user in self.observed:
+                observations.append(self.observed[user])
+            elif is_delivered:
+                observations.append(Observation(end))  # an outsider, which got nothing
+            else:
+                observations.append(_unjudged(end, NOT_DELIVERED))
+        return observations
 
 
 class Results:
@@ -88,100 +114,134 @@ class Results:
         self._group = group
         self._health = health
         self._wall_offset_s = wall_offset_s
-        self._ends = {
-            user.name: End(user.region, user.node or UNKNOWN, UNKNOWN, user.name) for user in group.canaries
-        }
+        self._ends = configured_ends(group)
         """Where each user had its last session."""
         self._early_steps: dict[HeartbeatId, list[ProbeStep]] = {}
+        """The steps of probes that are not open, oldest probe first."""
 
     @property
     def due_at(self) -> float:
         return min([probe.report_at for probe in self.open.values()], default=inf)
 
     def note_session(self, fact: Attached) -> None:
-        self._ends[fact.canary] = End(self._ends[fact.canary].region, fact.node, fact.build, fact.canary)
+        region = self._ends[fact.canary].region
+        self._ends[fact.canary] = End(region, fact.node, fact.build, fact.canary)
 
     def begin(
-        self, name: HeartbeatId, sender: CanaryName, due_at: float, only: Collection[CanaryName]
-    ) -> None:
-        """Open a probe. `only` is its `ProbeFact.receivers`."""
-        members = [route.receiver for route in self._group.routes if route.sender == sender]
+        self, probe_id: HeartbeatId, sender: CanaryName, due_at: float, addressed: Collection[CanaryName]
+    ) -> OpenProbe:
+        """Open a probe and return it. `addressed` are the users that it concerns; if it is empty, all are."""
+        receivers = [route.receiver for route in self._group.routes if route.sender == sender]
+        members = [user for user in receivers if user in addressed]
+        if not members:
+            # Also if only an outsider is addressed, because the members must prove that the message was delivered at all.
+            members = receivers
         outsiders = [user.name for user in self._group.canaries if not user.member]
-        self.open[name] = OpenProbe(
-            self._ends[sender],
-            due_at,
-            # If only an outsider is named, the members still have to prove the delivery.
-            {user: self._ends[user] for user in [one for one in members if one in only] or members},
-            {user: self._ends[user] for user in outsiders if user in only or not only},
-            self._early_steps.pop(name, []),
+        if addressed:
+            outsiders = [user for user in outsiders if user in addressed]
+        probe = self.open[probe_id] = OpenProbe(
+            sender=self._ends[sender],
+            due_at=due_at,
+            members={user: self._ends[user] for user in members},
+            outsiders={user: self._ends[user] for user in outsiders},
+            steps=self._early_steps.pop(probe_id, []),
         )
+        return probe
 
-    def add_step(self, name: HeartbeatId, step: ProbeStep) -> None:
-        (self.open[name].steps if name in self.open else self._early_steps.setdefault(name, [])).append(step)
-        if len(self._early_steps) > EARLY_MAX:
-            del self._early_steps[next(iter(self._early_steps))]
+    def add_step(self, probe_id: HeartbeatId, step: ProbeStep) -> None:
+        if probe_id in self.open:
+            self.open[probe_id].steps.append(step)
+            return
+        self._early_steps.setdefault(probe_id, []).append(step)
+        for oldest_id, steps in list(self._early_steps.items()):
+            if steps[-1].at >= step.at - EARLY_STEPS_KEPT_S:
+                break
+            del self._early_steps[oldest_id]
 
     def observe(self, findings: Iterable[Finding]) -> Iterator[Finding]:
-        """Record the findings, and yield them without the trials of outsiders that a probe does not concern."""
+        """Record the findings of the ledger, and yield those that count for the function."""
         for finding in findings:
-            name = finding.heartbeat if isinstance(finding, Outcome | Settled | Trial) else None
-            probe = self.open.get(name) if name else None
-            if probe is None or self._note(probe, finding):
-                yield finding
+            probe = None
+            if isinstance(finding, Outcome | Settled | Trial) and finding.heartbeat:
+                probe = self.open.get(finding.heartbeat)
+            if probe is not None:
+                if _is_unaddressed_outsider(probe, finding):
+                    continue
+                self._note(probe, finding)
+            yield finding
 
-    def _note(self, probe: OpenProbe, finding: Finding) -> bool:
+    def report(self, now: float) -> list[Probed]:
+        """Close the probes that are due, and return their results."""
+        due = [probe_id for probe_id, probe in self.open.items() if probe.report_at <= now]
+        return [self._close(probe_id, now) for probe_id in due]
+
+    def remedy(self, probe_id: HeartbeatId) -> str:
+        """Return what the operator must change, if a step of this open probe has a remedy and the function has never worked."""
+        if self.has_worked or probe_id not in self.open:
+            return ""
+        remedies = (step.remedy for step in self.open[probe_id].steps if step.remedy)
+        return next(remedies, "")
+
+    def _note(self, probe: OpenProbe, finding: Finding) -> None:
         match finding:
-            case Outcome(live=live, labels=labels):
-                probe.sender = labels.sender
-                self.has_worked = self.has_worked or live is Live.ARRIVED
-            case Settled(route=route, at=at):
-                probe.note(route.receiver, _observation(finding, probe.steps), at)
-            case Trial(Aspect.SEND, None):
+            case Outcome():
+                probe.sender = finding.labels.sender  # with the node that has accepted the call
+                if finding.live is Live.ARRIVED:
+                    self.has_worked = True
+            case Settled():
+                probe.note(finding.route.receiver, _observation(finding, probe.steps), finding.at)
+            case Trial(aspect=Aspect.SEND, failed=None):
                 probe.is_accepted = True
-            case Trial(Aspect.SEND, failed, at=at, reason=reason):
+            case Trial(aspect=Aspect.SEND):
                 for user, end in probe.users.items():
-                    probe.note(user, Observation(end, failed, reason=reason), at)
-            case Trial(Aspect.LEAK, None, route):
-                return route.receiver in probe.outsiders
-            case Trial(Aspect.LEAK, failed, route, at=at, labels=labels):
-                probe.note(route.receiver, Observation(labels.receiver, failed), at)
-        return True
+                    probe.note(user, Observation(end, finding.failed, reason=finding.reason), finding.at)
+            case Trial(aspect=Aspect.LEAK, failed=Kind()):
+                leak = Observation(finding.labels.receiver, finding.failed)
+                probe.note(finding.route.receiver, leak, finding.at)
 
-    def report(self, now: float) -> Iterator[Probed]:
-        for name in [name for name, probe in self.open.items() if probe.report_at <= now]:
-            remedy, probe = self.remedy(name), self.open.pop(name)
-            observations = probe.observations()
-            if self._health.has_failed(probe.due_at):
-                observations = [
-                    _unjudged(one.receiver, TEXT_FAILS) if one.failed else one for one in observations
-                ]
-            yield Probed(
-                name,
-                self._group.function.name,
-                self._group.shard,
-                probe.sender,
-                probe.due_at,
-                probe.due_at + self._wall_offset_s,
-                now,
-                tuple(observations),
-                tuple(probe.steps),
-                remedy,
-            )
+    def _close(self, probe_id: HeartbeatId, now: float) -> Probed:
+        remedy = self.remedy(probe_id)
+        probe = self.open.pop(probe_id)
+        observations = probe.observations()
+        if self._health.have_messages_failed(since_at=probe.due_at):
+            observations = [_without_failure(observation) for observation in observations]
+        return Probed(
+            id=probe_id,
+            function=self._group.function.name,
+            shard=self._group.shard,
+            sender=probe.sender,
+            due_at=probe.due_at,
+            due_wall=probe.due_at + self._wall_offset_s,
+            at=now,
+            observations=tuple(observations),
+            steps=tuple(probe.steps),
+            remedy=remedy,
+        )
 
-    def remedy(self, name: HeartbeatId) -> str:
-        """Return what the operator must change, if a step says so and the function has not worked since the agent started."""
-        steps = self.open[name].steps if name in self.open and not self.has_worked else ()
-        return next((step.remedy for step in steps if step.remedy), "")
+
+def _is_unaddressed_outsider(probe: OpenProbe, finding: Finding) -> bool:
+    # The ledger reports a success for each outsider that got nothing. But an outsider that the probe did not address tested nothing.
+    if isinstance(finding, Trial) and finding.aspect is Aspect.LEAK and finding.failed is None:
+        return finding.route.receiver not in probe.outsiders
+    return False
 
 
 def _observation(settled: Settled, steps: Iterable[ProbeStep]) -> Observation:
-    end = settled.labels.receiver
+    receiver = settled.labels.receiver
     if settled.verdict is not Verdict.DELIVERED and settled.verdict not in FAILURES:
-        return _unjudged(end, settled.reason)
+        return _unjudged(receiver, settled.reason)
     failed = Kind.CORRUPTED if Flag.CORRUPTED in settled.flags else FAILURES.get(settled.verdict)
-    errors = (step.error for step in steps if failed and step.error and step.canary == end.canary)
-    return Observation(end, failed, settled.latency_s, next(errors, ""))
+    if failed is None:
+        return Observation(receiver, latency_s=settled.latency_s)
+    errors = (step.error for step in steps if step.error and step.canary == receiver.canary)
+    return Observation(receiver, failed, settled.latency_s, reason=next(errors, ""))
 
 
-def _unjudged(receiver: End, reason: str) -> Observation:
-    return Observation(receiver, reason=reason, is_judged=False)
+def _without_failure(observation: Observation) -> Observation:
+    if observation.failed is None:
+        return observation
+    return _unjudged(observation.receiver, TEXT_FAILS, Excuse.TEXT_FAILS)
+
+
+def _unjudged(receiver: End, reason: str, cause: Excuse | None = None) -> Observation:
+    return Observation(receiver, reason=reason, is_judged=False, cause=cause)

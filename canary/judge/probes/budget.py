@@ -1,0 +1,60 @@
+"""Shares the budgets of false alarms between the heartbeats and the functions.
+
+Rates of false alarms add up, however the functions depend on each other. So the heartbeats keep `TEXT_SHARE` of both budgets, and the
+functions of all shards share the rest equally.
+"""
+
+from dataclasses import replace
+
+from canary.config import Detection
+from canary.events import Kind
+from canary.functions import Function
+from canary.judge.detector import SUSPECT_ENDS
+from canary.judge.detector.budget import WEIGHTS
+from canary.judge.detector.evidence import HEALTHY
+
+TEXT_SHARE = 0.9
+
+PROBE_WEIGHTS = dict.fromkeys(WEIGHTS, 0.0) | {
+    Kind.UNDELIVERED: 0.36,
+    Kind.REJECTED: 0.3,
+    Kind.UNACKED: 0.3,
+    Kind.CORRUPTED: 0.02,
+    Kind.MISDELIVERED: 0.02,
+}
+"""Each kind's share of a function's budget.
+
+A round takes about a minute. So refusals have nearly the weight of losses: with less, their page would come a round later."""
+
+SUSPECT_ROUNDS_MIN = 2 * HEALTHY / SUSPECT_ENDS
+"""The lowest budget for SUSPECT, in rounds. Below half of this, a healthy shard would never leave that state.
+
+A higher budget only makes false alarms rarer."""
+
+LOSS_SHARE = 0.5
+"""The share of `tolerated_loss` with which a function is judged. Three failures in a row then page on up to ten shards."""
+
+
+def detection_of_text(configured: Detection, period_s: float) -> Detection:
+    """Return the settings for heartbeats with this period, in an agent that also probes functions."""
+    return _share_of(configured, TEXT_SHARE, period_s)
+
+
+def detection_of_function(configured: Detection, function: Function, groups: int) -> Detection:
+    """Return the settings for one function on one shard. `groups` is the number of such pairs in the agent."""
+    return replace(
+        _share_of(configured, (1 - TEXT_SHARE) / groups, function.period_s),
+        tolerated_loss=LOSS_SHARE * configured.tolerated_loss,
+        # A function may take seconds where a message takes milliseconds, so only its deadline counts.
+        tolerated_latency_s=function.deadline_s,
+        resolve_hold_s=max(configured.resolve_hold_s, 2 * function.period_s),
+    )
+
+
+def _share_of(detection: Detection, share: float, period_s: float) -> Detection:
+    # A budget is the mean time between two false alarms, so a smaller share makes it longer.
+    return replace(
+        detection,
+        page_budget_s=detection.page_budget_s / share,
+        suspect_budget_s=max(detection.suspect_budget_s / share, SUSPECT_ROUNDS_MIN * period_s),
+    )
