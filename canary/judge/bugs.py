@@ -11,5 +11,5 @@ RETRY_AFTER_S = 30.0
 
 
 def raise_bug(part: str, error: Exception) -> NoReturn:
-    """The default `OnBug`: the exception reaches the caller of the judge."""
+    """Pass the exception to the caller of the judge. This is the default `OnBug`."""
     raise error

@@ -32,9 +32,9 @@ from canary.judge.detector import Detector
 from canary.judge.detector.budget import WEIGHTS
 from canary.judge.incident import Incidents
 from canary.judge.incident.guarded import GuardedIncidents
-from canary.judge.incident.ids import DistinctIds, NewId
 from canary.judge.incident.maintenance import AlertHold
 from canary.judge.incident.plain import PlainIncidents
+from canary.judge.incident_ids import DistinctIds, NewId
 
 
 class Pager:

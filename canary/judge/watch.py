@@ -35,7 +35,7 @@ from canary.events import (
 from canary.judge.availability import AvailabilityMeter, DeliveryPlan
 from canary.judge.batches import Batch, flat
 from canary.judge.bugs import OnBug, raise_bug
-from canary.judge.incident.ids import NewId
+from canary.judge.incident_ids import NewId
 from canary.judge.ledger import Ledger
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.ledger.remote import Acceptance, RemoteFinding, RemoteSenders

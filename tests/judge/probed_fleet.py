@@ -34,6 +34,7 @@ from canary.events import (
 )
 from canary.functions import FUNCTIONS, TEXT, Reach
 from canary.judge.batches import Batch
+from canary.judge.bugs import OnBug, raise_bug
 from canary.judge.probes import watch_of
 from canary.plan import Plan, make_plan
 from canary.probe_plan import ProbeGroup, addressed_place
@@ -98,10 +99,15 @@ class ProbedFleet:
     """Sends the heartbeats and probes of a plan to its judge. `silent` names functions for which it sends nothing."""
 
     def __init__(
-        self, plan: Plan, fault: Fault = healthy, carried: Sequence[Incident] = (), silent: Sequence[str] = ()
+        self,
+        plan: Plan,
+        fault: Fault = healthy,
+        carried: Sequence[Incident] = (),
+        silent: Sequence[str] = (),
+        on_bug: OnBug = raise_bug,
     ) -> None:
         self.fault = fault
-        self.watch = watch_of(plan, 0.0, lambda wall: IncidentId(f"{wall:.0f}"), carried)
+        self.watch = watch_of(plan, 0.0, lambda wall: IncidentId(f"{wall:.0f}"), carried, on_bug)
         self.now = 0.0
         self.findings: list[Finding] = []
         self._due: list[tuple[float, int, Fact | Callable[[], None]]] = []

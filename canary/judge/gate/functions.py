@@ -7,9 +7,11 @@ node that acts and as the node that delivers, and each failure was followed by `
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
+from typing import NamedTuple
 
-from canary.events import UNKNOWN, Kind, Probed, Rate
+from canary.events import UNKNOWN, End, Kind, Probed, Rate
 from canary.judge.gate.calls import BURST_S
+from canary.judge.probe_results import UNACCEPTED, FunctionState, failed_step_text
 from canary.probe_plan import ProbeGroup
 
 FAILURES_MIN = 3
@@ -29,12 +31,12 @@ class Comparison(Enum):
     BROKEN = "broken"
     """It fails on the candidate, and works on the baseline builds, if any runs."""
     BROKEN_EVERYWHERE = "broken-everywhere"
-    OFF = "switched-off"
+    OFF = FunctionState.OFF.value
     """The chat answers on every build that it is switched off. That is an error in the configuration."""
     IN_DOUBT = "in-doubt"
     """It has failed on the candidate, and the probes are too few to decide."""
     UNMEASURED = "not-measured"
-    UNCHECKED = "not-checked"
+    UNCHECKED = FunctionState.UNCHECKED.value
     """It takes too long for a gate, or needs the listener of a running agent."""
 
 
@@ -50,8 +52,22 @@ class ComparedFunction:
     """The latest failure on the candidate, or why the function was not measured."""
 
 
+class _Path(NamedTuple):
+    """The way of a probe to one receiver. Paths are judged apart, because a build may fail on only one of them."""
+
+    candidate_acts: bool
+    candidate_delivers: bool
+    is_same_node: bool
+
+    @property
+    def touches_candidate(self) -> bool:
+        return self.candidate_acts or self.candidate_delivers
+
+
 @dataclass(slots=True)
-class _Path:
+class _Tally:
+    """The results on one path."""
+
     rate: Rate = field(default_factory=lambda: Rate(0, 0))
     failures: dict[str, float] = field(default_factory=dict)
     """The due time of each failed probe that is not cleared, by its id."""
@@ -71,13 +87,15 @@ class _Path:
 class _Probes:
     """The probes of one function."""
 
-    paths: dict[tuple[bool, bool, bool], _Path] = field(default_factory=dict)
-    """By whether the candidate acts, whether it delivers, and whether both ends are one node."""
+    paths: dict[_Path, _Tally] = field(default_factory=dict)
     has_receivers: bool = False
     """False while no node was seen to deliver a result, as with webhooks."""
     error: str = ""
+    """The latest failure on the candidate."""
     unjudged: str = ""
+    """Why the latest result that was not judged was not."""
     switched_off: str = ""
+    """The chat's latest answer that the function is switched off, with the remedy."""
 
 
 class FunctionComparison:
@@ -93,37 +111,29 @@ class FunctionComparison:
 
     def add(self, probed: Probed) -> None:
         probes, sender = self._probes[probed.function], probed.sender
-        step_error = next((f"{step.name}: {step.error}" for step in probed.steps if step.error), "")
         if probed.remedy:
-            probes.switched_off = f"{step_error}; {probed.remedy}"
-        # The node that refuses a call is at fault, and not the nodes that had nothing to deliver.
-        is_refused = bool(probed.remedy) or all(
-            seen.failed in (Kind.REJECTED, Kind.UNACKED) for seen in probed.observations
-        )
-        failed: dict[tuple[bool, bool, bool], bool] = {}
-        for seen in probed.observations:
-            probes.has_receivers |= seen.receiver.build != UNKNOWN
-            receiver = sender if is_refused else seen.receiver
-            builds = {sender.build, receiver.build} - {UNKNOWN}
-            if not (seen.is_judged or probed.remedy):
-                probes.unjudged = seen.reason
-            elif builds and all(map(self._is_judged, builds)):
-                path = (
-                    sender.build == self._candidate,
-                    receiver.build == self._candidate,
-                    sender.node == receiver.node,
-                )
-                failed[path] = failed.get(path, False) or is_refused or seen.failed is not None
-                if self._candidate in builds and (is_refused or seen.failed):
-                    where = f"on {sender.node}" if path[2] else f"from {sender.node} to {receiver.node}"
-                    probes.error = "; ".join(
-                        filter(
-                            None,
-                            [f"{(seen.failed or Kind.REJECTED).value} {where}", step_error or seen.reason],
-                        )
-                    )
-        for path, has_failed in failed.items():
-            probes.paths.setdefault(path, _Path()).add(probed, has_failed)
+            probes.switched_off = f"{failed_step_text(probed)}; {probed.remedy}"
+        kinds = {observation.failed for observation in probed.observations}
+        is_refused = bool(probed.remedy) or kinds <= UNACCEPTED
+        failed_on: dict[_Path, bool] = {}
+        for observation in probed.observations:
+            if observation.receiver.build != UNKNOWN:
+                probes.has_receivers = True
+            if not observation.is_judged and not probed.remedy:
+                probes.unjudged = observation.reason
+                continue
+            # The node that refuses a call is at fault, and not the nodes that had nothing to deliver.
+            receiver = sender if is_refused else observation.receiver
+            path = self._path(sender, receiver)
+            if path is None:
+                continue
+            has_failed = is_refused or observation.failed is not None
+            failed_on[path] = failed_on.get(path, False) or has_failed
+            if has_failed and path.touches_candidate:
+                error = failed_step_text(probed) or observation.reason
+                probes.error = _failure_text(observation.failed or Kind.REJECTED, sender, receiver, error)
+        for path, has_failed in failed_on.items():
+            probes.paths.setdefault(path, _Tally()).add(probed, has_failed)
 
     def results(self, shards: Collection[str], has_baseline: bool) -> list[ComparedFunction]:
         """Return the result of each function that one of `shards` lists: those on which the candidate runs.
@@ -131,65 +141,103 @@ class FunctionComparison:
         `has_baseline` is False if no other build runs. A function that fails is then blamed on the candidate.
         """
         functions = {group.function.name: group.function for group in self._groups if group.shard in shards}
-        return [
-            _compare(name, self._probes[name], has_baseline)
-            if function.quick
-            else ComparedFunction(name, Comparison.UNCHECKED, Rate(0, 0), Rate(0, 0))
-            for name, function in functions.items()
-        ]
+        results = []
+        for name, function in functions.items():
+            if function.quick:
+                results.append(_compare(name, self._probes[name], has_baseline))
+            else:
+                results.append(ComparedFunction(name, Comparison.UNCHECKED, Rate(0, 0), Rate(0, 0)))
+        return results
+
+    def _path(self, sender: End, receiver: End) -> _Path | None:
+        # Returns None if no build is known, or if a third build takes part.
+        builds = {sender.build, receiver.build} - {UNKNOWN}
+        if not builds or not all(map(self._is_judged, builds)):
+            return None
+        return _Path(
+            candidate_acts=sender.build == self._candidate,
+            candidate_delivers=receiver.build == self._candidate,
+            is_same_node=sender.node == receiver.node,
+        )
+
+
+def _failure_text(kind: Kind, sender: End, receiver: End, error: str) -> str:
+    if sender.node == receiver.node:
+        text = f"{kind.value} on {sender.node}"
+    else:
+        text = f"{kind.value} from {sender.node} to {receiver.node}"
+    return f"{text}; {error}" if error else text
 
 
 def _compare(name: str, probes: _Probes, has_baseline: bool) -> ComparedFunction:
-    own = [path for (acts, delivers, _), path in probes.paths.items() if acts or delivers]
-    beside = [path for (acts, delivers, _), path in probes.paths.items() if not (acts or delivers)]
-    rate, rate_beside = _total(own), _total(beside)
-    acts = any(acts for acts, _, _ in probes.paths)
-    delivers = any(delivers for _, delivers, _ in probes.paths)
-    has_worked = rate.missed < rate.total or rate_beside.missed < rate_beside.total
+    candidate = [tally for path, tally in probes.paths.items() if path.touches_candidate]
+    baseline = [tally for path, tally in probes.paths.items() if not path.touches_candidate]
     result, error = Comparison.WORKS, probes.error
-    is_compared = rate.total and rate_beside.total if has_baseline else _is_broken(own)
-    if probes.switched_off and is_compared and not has_worked:
+    if probes.switched_off and _fails_on_every_build(candidate, baseline, has_baseline):
         result, error = Comparison.OFF, probes.switched_off
-    elif _is_broken(own) and _is_broken(beside):
+    elif _is_broken(candidate) and _is_broken(baseline):
         result = Comparison.BROKEN_EVERYWHERE
-    elif _is_broken(own) and (not has_baseline or _is_sound(beside, own)):
+    elif _is_broken(candidate) and (not has_baseline or _is_sound(baseline, candidate)):
         result = Comparison.BROKEN
-    elif any(path.failures for path in own):
+    elif any(tally.failures for tally in candidate):
         result = Comparison.IN_DOUBT
-    elif not acts or (probes.has_receivers and not delivers):
+    elif not _is_measured(probes):
         result, error = Comparison.UNMEASURED, probes.unjudged
-    return ComparedFunction(name, result, rate, rate_beside, error)
+    return ComparedFunction(name, result, _total(candidate), _total(baseline), error)
 
 
-def _total(paths: Sequence[_Path]) -> Rate:
-    return Rate(sum(path.rate.missed for path in paths), sum(path.rate.total for path in paths))
+def _total(tallies: Sequence[_Tally]) -> Rate:
+    return Rate(sum(tally.rate.missed for tally in tallies), sum(tally.rate.total for tally in tallies))
 
 
-def _is_broken(paths: Sequence[_Path]) -> bool:
-    times = {probe: at for path in paths for probe, at in path.failures.items()}.values()
-    return len(times) >= FAILURES_MIN and max(times) - min(times) >= BURST_S
+def _fails_on_every_build(
+    candidate: Sequence[_Tally], baseline: Sequence[_Tally], has_baseline: bool
+) -> bool:
+    rate = _total([*candidate, *baseline])
+    if rate.missed < rate.total:
+        return False
+    if has_baseline:
+        return bool(candidate and baseline)
+    return _is_broken(candidate)
 
 
-def _is_sound(beside: Sequence[_Path], own: Sequence[_Path]) -> bool:
-    expected = _total(beside).total * max(path.rate.share for path in own)
-    return expected >= FAILURES_EXPECTED and not any(path.failures for path in beside)
+def _is_broken(tallies: Sequence[_Tally]) -> bool:
+    # A probe that has failed on several paths counts once.
+    due_at: dict[str, float] = {}
+    for tally in tallies:
+        due_at |= tally.failures
+    return len(due_at) >= FAILURES_MIN and max(due_at.values()) - min(due_at.values()) >= BURST_S
 
 
-def comparison_text(one: ComparedFunction, candidate: str) -> str:
+def _is_sound(baseline: Sequence[_Tally], candidate: Sequence[_Tally]) -> bool:
+    worst_share = max(tally.rate.share for tally in candidate)
+    expected_failures = _total(baseline).total * worst_share
+    return expected_failures >= FAILURES_EXPECTED and not any(tally.failures for tally in baseline)
+
+
+def _is_measured(probes: _Probes) -> bool:
+    has_acted = any(path.candidate_acts for path in probes.paths)
+    has_delivered = any(path.candidate_delivers for path in probes.paths)
+    return has_acted and (has_delivered or not probes.has_receivers)
+
+
+def comparison_text(compared: ComparedFunction, candidate: str) -> str:
     """Return why a function keeps the candidate from being promoted, or an empty text if it does not."""
-    failed = f"{one.failed.missed} of {one.failed.total} probes of `{one.function}` failed on {candidate} ({one.error})"
+    name, rate, error = f"`{compared.function}`", compared.failed, compared.error
+    failed = f"{rate.missed} of {rate.total} probes of {name} failed on {candidate} ({error})"
     leave_out = "--only chooses other functions"
-    match one.result:
+    match compared.result:
         case Comparison.WORKS | Comparison.UNCHECKED:
             return ""
         case Comparison.BROKEN:
             return failed
         case Comparison.BROKEN_EVERYWHERE:
-            return f"`{one.function}` fails on the baseline builds as well as on {candidate}: check what all builds have in common; {leave_out}"
+            remedy = f"check what all builds have in common; {leave_out}"
+            return f"{name} fails on the baseline builds as well as on {candidate}: {remedy}"
         case Comparison.OFF:
-            return f"`{one.function}` is switched off in the chat: {one.error}"
+            return f"{name} is switched off in the chat: {error}"
         case Comparison.IN_DOUBT:
             return f"{failed}, and the time was too short to compare it with the baseline builds"
         case Comparison.UNMEASURED:
-            why = one.error or "no user of the probes reached such a node"
-            return f"`{one.function}` was not measured through {candidate} ({why}); {leave_out}"
+            why = error or "no user of the probes reached such a node"
+            return f"{name} was not measured through {candidate} ({why}); {leave_out}"

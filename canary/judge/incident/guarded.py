@@ -75,7 +75,7 @@ class GuardedIncidents:
         if self._incidents is not None:
             try:
                 self._incidents.observe(event)
-            except Exception as error:
+            except Exception as error:  # noqa: BLE001 - passed to on_bug
                 self._fall_back(error)
         if self._plain.is_open and isinstance(event, Outcome | Trial):
             self._plain.observe(event)
@@ -84,7 +84,7 @@ class GuardedIncidents:
         if self._incidents is not None:
             try:
                 self._incidents.observe_all(batch)
-            except Exception as error:
+            except Exception as error:  # noqa: BLE001 - passed to on_bug
                 self._fall_back(error)
         if self._plain.is_open:
             for event in batch.events() if isinstance(batch, Successes) else batch.outcomes():
@@ -129,7 +129,7 @@ class GuardedIncidents:
             self._incidents = self._make_incidents(carried)
             for fact in self._sessions.values():
                 self._incidents.observe_session(fact)
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001 - passed to on_bug
             self._fall_back(error)
 
     def _call(self, method: Callable[[Incidents], list[IncidentChanged] | None]) -> list[IncidentChanged]:
@@ -140,7 +140,7 @@ class GuardedIncidents:
             changes = method(self._incidents) or []
             if changes:
                 self._paged = self._incidents.paged()
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001 - passed to on_bug
             self._fall_back(error)
             return []
         return changes

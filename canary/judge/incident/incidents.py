@@ -31,7 +31,6 @@ from canary.judge.incident.cause import (
 )
 from canary.judge.incident.deliveries import IncidentDeliveries
 from canary.judge.incident.history import TrialChange, TrialHistory, source_of
-from canary.judge.incident.ids import DistinctIds, NewId
 from canary.judge.incident.nodes import Nodes
 from canary.judge.incident.open_incident import (
     OpenIncident,
@@ -40,6 +39,7 @@ from canary.judge.incident.plain import Paged, alarm_text, blank_incident
 from canary.judge.incident.recovery import tolerated_share
 from canary.judge.incident.scope import spell
 from canary.judge.incident.symptom import LookupResults
+from canary.judge.incident_ids import DistinctIds, NewId
 
 EVALUATE_S = 1.0
 """An open incident is evaluated this often at most. People read no faster, and an evaluation takes some milliseconds."""

@@ -29,8 +29,8 @@ from canary.events import (
     Scope,
     Trial,
 )
-from canary.judge.incident.ids import NewId
 from canary.judge.incident.recovery import Recovery, tolerated_share
+from canary.judge.incident_ids import NewId
 
 
 class Extent(NamedTuple):

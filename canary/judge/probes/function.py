@@ -37,7 +37,7 @@ from canary.events import (
 )
 from canary.judge.batches import Batch, flat
 from canary.judge.bugs import OnBug
-from canary.judge.incident.ids import NewId
+from canary.judge.incident_ids import NewId
 from canary.judge.ledger import Ledger
 from canary.judge.pager import Pager, earliest
 from canary.judge.probes.budget import PROBE_WEIGHTS

@@ -91,7 +91,7 @@ class GuardedFunction:
         if self._watch is not None:
             try:
                 self._watch.observe(fact)
-            except Exception as error:
+            except Exception as error:  # noqa: BLE001 - passed to on_bug
                 self._fall_back(error)
 
     def update_due_at(self) -> None:
@@ -99,7 +99,7 @@ class GuardedFunction:
             try:
                 self.due_at = self._watch.next_deadline()
                 return
-            except Exception as error:
+            except Exception as error:  # noqa: BLE001 - passed to on_bug
                 self._fall_back(error)
         self.due_at = self._now if self._unreported else self._retry_at
 
@@ -110,7 +110,7 @@ class GuardedFunction:
         if self._watch is not None:
             try:
                 findings = self._watch.advance(now)
-            except Exception as error:
+            except Exception as error:  # noqa: BLE001 - passed to on_bug
                 self._fall_back(error)
         for finding in findings:
             self._note_reported(finding)
@@ -148,7 +148,7 @@ class GuardedFunction:
                 self._watch.observe(session)
             for window in self._maintenance.values():
                 self._watch.observe(MaintenanceChanged(window, over=False, at=self._now))
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001 - passed to on_bug
             self._fall_back(error)
 
     def _fall_back(self, error: Exception) -> None:

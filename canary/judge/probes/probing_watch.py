@@ -21,7 +21,7 @@ from canary.events import (
 from canary.functions import TEXT, Trait
 from canary.judge.batches import Batch
 from canary.judge.bugs import OnBug, raise_bug
-from canary.judge.incident.ids import DistinctIds, NewId
+from canary.judge.incident_ids import DistinctIds, NewId
 from canary.judge.probes.budget import detection_of_function, detection_of_text
 from canary.judge.probes.excuses import TextHealth
 from canary.judge.probes.function import FunctionSettings

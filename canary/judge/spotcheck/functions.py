@@ -2,40 +2,21 @@
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from enum import Enum
 from statistics import median
 from typing import NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from canary.events import UNKNOWN, End, Kind, Observation, Probed
-from canary.functions import RATIONED
+from canary.events import UNKNOWN, End, Excuse, Kind, Observation, Probed
+from canary.judge.probe_results import KIND_REASONS, first_error
+from canary.judge.probe_results import UNACCEPTED as UNACCEPTED  # old name
+from canary.judge.probe_results import FunctionState as FunctionState  # old name
+from canary.lists import first_names_text
 from canary.probe_plan import ProbeGroup
-
-UNACCEPTED = frozenset({Kind.REJECTED, Kind.UNACKED})
-"""Kinds of failure in which a call failed, so that no receiver could see a result."""
-
-KIND_REASONS: dict[Kind | None, str] = {
-    Kind.CORRUPTED: "the result was not what had been sent",
-    Kind.LATE: "the result came after the deadline",
-}
-"""Why a probe failed although none of its steps has an error."""
 
 NODES_NAMED = 4
 """The most nodes that `CheckedFunction.where` names. The others are counted."""
-
-
-class FunctionState(Enum):
-    """The result of a function in a spot check, on a shard or on one node. The value is its name in JSON."""
-
-    OK = "ok"
-    FAILED = "failed"
-    OFF = "switched-off"
-    """The chat answers that it is switched off or not permitted. That is an error in the configuration."""
-    UNJUDGED = "not-judged"
-    UNCHECKED = "not-checked"
-    """It takes too long for a spot check, needs the listener of a running agent, or must wait for a rate limit."""
 
 
 class CheckedFunction(Struct, frozen=True):
@@ -68,72 +49,92 @@ class CheckedFunction(Struct, frozen=True):
 
 
 class _Result(NamedTuple):
+    """The result of one probe for one user."""
+
     probed: Probed
-    seen: Observation
+    observation: Observation
     sender: str
     """The node of the user that acted."""
     receiver: str
+    """The node of the user that had to see the result."""
+
+    @property
+    def nodes(self) -> set[str]:
+        return {self.sender, self.receiver}
+
+    @property
+    def is_between_nodes(self) -> bool:
+        return self.sender != self.receiver
+
+
+class _Location(NamedTuple):
+    """The nodes that explain some results, and the same in words."""
+
+    nodes: set[str]
+    text: str
 
 
 def check_functions(groups: Sequence[ProbeGroup], probes: Iterable[Probed]) -> list[CheckedFunction]:
     """Return the result of each group, given the results of one round of its probes."""
     probes = list(probes)
-    nodes = _nodes_of_users(groups, probes)
-    found: dict[tuple[str, str], list[Probed]] = {}
+    user_nodes = _nodes_of_users(groups, probes)
+    by_group: dict[tuple[str, str], list[Probed]] = {}
     for probed in probes:
-        found.setdefault((probed.shard, probed.function), []).append(probed)
-    return [_check(group, found.get((group.shard, group.function.name), []), nodes) for group in groups]
+        by_group.setdefault((probed.shard, probed.function), []).append(probed)
+    return [
+        _check(group, by_group.get((group.shard, group.function.name), []), user_nodes) for group in groups
+    ]
 
 
 def _nodes_of_users(groups: Sequence[ProbeGroup], probes: Sequence[Probed]) -> dict[str, str]:
     # For users whose node the chat has not named: the name that it gave others at the same address, or else the configured one.
     users = {str(user.name): user for group in groups for user in group.canaries if user.node}
-    ends = [end for one in probes for end in (one.sender, *(seen.receiver for seen in one.observations))]
-    reported = {
-        users[end.canary].url: end.node for end in ends if end.node != UNKNOWN and end.canary in users
-    }
-    return {name: reported.get(user.url, user.node) for name, user in users.items()}
+    node_at_url: dict[str, str] = {}
+    for probed in probes:
+        receivers = [observation.receiver for observation in probed.observations]
+        for end in (probed.sender, *receivers):
+            if end.node != UNKNOWN and end.canary in users:
+                node_at_url[users[end.canary].url] = end.node
+    return {name: node_at_url.get(user.url, user.node) for name, user in users.items()}
 
 
 def _check(group: ProbeGroup, probes: Sequence[Probed], user_nodes: Mapping[str, str]) -> CheckedFunction:
-    tried = _results(probes, user_nodes)
-    results = [one for one in tried if not one.seen.reason.startswith(RATIONED)]
-    failed = [one for one in results if one.seen.failed]
-    # That members got a message is only the control of a probe that looks for a leak.
-    leaked = {one.probed.id for one in failed if one.seen.failed is Kind.MISDELIVERED}
-    worked = [
-        one for one in results if one.seen.is_judged and not (one.seen.failed or one.probed.id in leaked)
-    ]
-    unjudged = [one for one in results if not one.seen.is_judged]
-    latencies = [one.seen.latency_s for one in worked if one.seen.latency_s is not None]
-    states = (
-        {node: FunctionState.UNJUDGED for one in results for node in _ends(one)}
-        | {node: FunctionState.OK for one in worked for node in _ends(one)}
-        | dict.fromkeys(_locate(unjudged, worked + failed)[0], FunctionState.UNJUDGED)
-        | dict.fromkeys(_locate(failed, worked)[0], FunctionState.FAILED)
-    )
+    all_results = _results(probes, user_nodes)
+    # A probe that must wait for a rate limit does not make the check inconclusive.
+    results = [result for result in all_results if result.observation.cause is not Excuse.RATIONED]
+    failed = [result for result in results if result.observation.failed]
+    unjudged = [result for result in results if not result.observation.is_judged]
+    worked = _worked(results)
     checked = CheckedFunction(
-        group.shard,
-        group.function.name,
-        FunctionState.OK,
-        group.function.pages,
-        {node: states[node] for node in sorted(states) if node != UNKNOWN or len(states) == 1},
-        len(worked),
-        len(failed),
-        round(1000 * median(latencies), 1) if latencies else None,
+        shard=group.shard,
+        function=group.function.name,
+        state=FunctionState.OK,
+        pages=group.function.pages,
+        nodes=_node_states(results, worked, unjudged, failed),
+        worked=len(worked),
+        failed=len(failed),
+        latency_ms=_median_latency_ms(worked),
     )
     if failed:
         return _with_failure(checked, failed, worked)
-    if off := next((probed for probed in probes if probed.remedy), None):
-        nodes = dict.fromkeys(checked.nodes, FunctionState.OFF)
-        return replace(checked, state=FunctionState.OFF, nodes=nodes, reason=_error(off), remedy=off.remedy)
+    if switched_off := [probed for probed in probes if probed.remedy]:
+        return replace(
+            checked,
+            state=FunctionState.OFF,
+            nodes=dict.fromkeys(checked.nodes, FunctionState.OFF),
+            reason=first_error(switched_off[0]),
+            remedy=switched_off[0].remedy,
+        )
     if not group.function.quick:
         return replace(checked, state=FunctionState.UNCHECKED)
-    if tried and not results:
-        return replace(checked, state=FunctionState.UNCHECKED, reason=tried[0].seen.reason)
-    if unjudged or not worked or len(probes) < len({route.sender for route in group.routes}):
-        reason = next(filter(None, (one.seen.reason for one in unjudged)), "not every probe has a result")
-        return replace(checked, state=FunctionState.UNJUDGED, reason=reason)
+    if all_results and not results:
+        return replace(checked, state=FunctionState.UNCHECKED, reason=all_results[0].observation.reason)
+    probers = {route.sender for route in group.routes}
+    if unjudged or not worked or len(probes) < len(probers):
+        reasons = (result.observation.reason for result in unjudged if result.observation.reason)
+        return replace(
+            checked, state=FunctionState.UNJUDGED, reason=next(reasons, "not every probe has a result")
+        )
     return checked
 
 
@@ -141,82 +142,112 @@ def _results(probes: Sequence[Probed], user_nodes: Mapping[str, str]) -> list[_R
     def node_of(end: End) -> str:
         return user_nodes.get(end.canary, UNKNOWN) if end.node == UNKNOWN else end.node
 
-    # A function that works on one node is not switched off for the chat, so the refusal of another node is a failure.
-    has_worked = any(seen.is_judged and not seen.failed for probed in probes for seen in probed.observations)
+    has_worked = any(_has_worked(observation) for probed in probes for observation in probed.observations)
+    results = []
+    for probed in probes:
+        for observation in probed.observations:
+            receiver = observation.receiver
+            if probed.remedy and has_worked:
+                # A function that works on one node is not switched off for the chat, so the refusal of another node is a failure.
+                observation = Observation(receiver, Kind.REJECTED, reason=first_error(probed))
+            results.append(_Result(probed, observation, node_of(probed.sender), node_of(receiver)))
+    return results
+
+
+def _has_worked(observation: Observation) -> bool:
+    return observation.is_judged and not observation.failed
+
+
+def _worked(results: Sequence[_Result]) -> list[_Result]:
+    # In a probe that looks for a leak, the members only prove that the message was sent. With a leak, they are no success.
+    leaked = {result.probed.id for result in results if result.observation.failed is Kind.MISDELIVERED}
     return [
-        _Result(
-            probed,
-            Observation(seen.receiver, Kind.REJECTED, reason=_error(probed))
-            if probed.remedy and has_worked
-            else seen,
-            node_of(probed.sender),
-            node_of(seen.receiver),
-        )
-        for probed in probes
-        for seen in probed.observations
+        result for result in results if _has_worked(result.observation) and result.probed.id not in leaked
     ]
 
 
-def _error(probed: Probed) -> str:
-    texts = [*(step.error for step in probed.steps), *(seen.reason for seen in probed.observations)]
-    return next(filter(None, texts), "")
+def _median_latency_ms(results: Sequence[_Result]) -> float | None:
+    latencies = [
+        result.observation.latency_s for result in results if result.observation.latency_s is not None
+    ]
+    return round(1000 * median(latencies), 1) if latencies else None
+
+
+def _node_states(
+    results: Sequence[_Result], worked: list[_Result], unjudged: list[_Result], failed: list[_Result]
+) -> dict[str, FunctionState]:
+    # Each line overrides those before it.
+    states = dict.fromkeys(_nodes_of(results), FunctionState.UNJUDGED)
+    states |= dict.fromkeys(_nodes_of(worked), FunctionState.OK)
+    states |= dict.fromkeys(_locate(unjudged, worked + failed).nodes, FunctionState.UNJUDGED)
+    states |= dict.fromkeys(_locate(failed, worked).nodes, FunctionState.FAILED)
+    if len(states) > 1:
+        states.pop(UNKNOWN, None)
+    return {node: states[node] for node in sorted(states)}
 
 
 def _with_failure(
     checked: CheckedFunction, failed: Sequence[_Result], worked: Sequence[_Result]
 ) -> CheckedFunction:
-    kind = Counter(one.seen.failed for one in failed).most_common(1)[0][0]
-    probed, seen, _, _ = next(one for one in failed if one.seen.failed is kind)
-    # Each receiver may have a step of its own.
-    steps = sorted(
-        (step for step in probed.steps if step.error), key=lambda step: step.canary != seen.receiver.canary
-    )
-    return replace(
+    kinds = Counter(result.observation.failed for result in failed if result.observation.failed)
+    kind = max(kinds, key=kinds.__getitem__)
+    example = next(result for result in failed if result.observation.failed is kind)
+    checked = replace(
         checked,
         state=FunctionState.FAILED,
         kind=kind,
-        where=_locate(failed, worked)[1],
-        probe=probed.id,
-        step=steps[0].name if steps else "",
-        reason=steps[0].error if steps else seen.reason or KIND_REASONS.get(kind, ""),
-        remedy=probed.remedy,
+        where=_locate(failed, worked).text,
+        probe=example.probed.id,
+        remedy=example.probed.remedy,
     )
+    failed_steps = [step for step in example.probed.steps if step.error]
+    if not failed_steps:
+        return replace(checked, reason=example.observation.reason or KIND_REASONS.get(kind, ""))
+    # Each receiver may have a step of its own.
+    own_steps = [step for step in failed_steps if step.canary == example.observation.receiver.canary]
+    step = (own_steps or failed_steps)[0]
+    return replace(checked, step=step.name, reason=step.error)
 
 
-def _ends(result: _Result) -> set[str]:
-    return {result.sender, result.receiver}
+def _nodes_of(results: Iterable[_Result]) -> set[str]:
+    return {node for result in results for node in result.nodes}
 
 
-def _locate(bad: Sequence[_Result], good: Sequence[_Result]) -> tuple[set[str], str]:
-    """Return the nodes that explain the `bad` results, and the same in words."""
-    nodes = {node for one in bad for node in _ends(one)}
-    if nodes <= {UNKNOWN}:
-        return nodes, ""
+def _locate(bad: Sequence[_Result], good: Sequence[_Result]) -> _Location:
+    """Return the nodes that explain the `bad` results. The explanations are tried in order, the simplest first."""
+    nodes = _nodes_of(bad)
+    named_nodes = nodes - {UNKNOWN}
+    if not named_nodes:
+        return _Location(nodes, "")
     if not good:
-        return nodes, "on every node" if len(nodes - {UNKNOWN}) > 1 else f"on {nodes_text(nodes - {UNKNOWN})}"
-    if all(one.sender != one.receiver for one in bad) and all(one.sender == one.receiver for one in good):
-        return nodes, "between nodes, and not within a node"
-    senders = {one.sender for one in bad} - {one.sender for one in good}
-    receivers = {one.receiver for one in bad} - {one.receiver for one in good}
-    by_sender = all(one.sender in senders for one in bad)
-    by_receiver = all(one.receiver in receivers for one in bad)
-    if by_sender and (not by_receiver or all(one.seen.failed in UNACCEPTED for one in bad)):
-        return senders, f"when done through {nodes_text(senders)}"
-    if by_receiver and not by_sender:
-        return receivers, f"for clients of {nodes_text(receivers)}"
-    crossing = [one for one in good if one.sender != one.receiver]
-    if len(crossing) < len(good) and all(one.sender != one.receiver for one in bad):
-        nodes, where = _locate(bad, crossing)
-        return nodes, f"{where}, only between nodes"
-    shared = set.intersection(*map(_ends, bad))
-    if len(shared) == 1:
-        return shared, f"on {nodes_text(shared)}"
-    pairs = {f"from {one.sender} to {one.receiver}" for one in bad}
-    return nodes, nodes_text(pairs)
+        return _Location(nodes, "on every node" if len(named_nodes) > 1 else f"on {nodes_text(named_nodes)}")
+    is_only_between = all(result.is_between_nodes for result in bad)
+    good_between = [result for result in good if result.is_between_nodes]
+    if is_only_between and not good_between:
+        return _Location(nodes, "between nodes, and not within a node")
+
+    # One end explains the failures if nothing has worked with the same nodes at that end.
+    senders = {result.sender for result in bad}
+    receivers = {result.receiver for result in bad}
+    do_senders_explain = senders.isdisjoint(result.sender for result in good)
+    do_receivers_explain = receivers.isdisjoint(result.receiver for result in good)
+    have_calls_failed = all(result.observation.failed in UNACCEPTED for result in bad)
+    if do_senders_explain and (have_calls_failed or not do_receivers_explain):
+        return _Location(senders, f"when done through {nodes_text(senders)}")
+    if do_receivers_explain and not do_senders_explain:
+        return _Location(receivers, f"for clients of {nodes_text(receivers)}")
+
+    if is_only_between and len(good_between) < len(good):
+        # A success within a node does not clear that node of a failure between nodes.
+        location = _locate(bad, good_between)
+        return _Location(location.nodes, f"{location.text}, only between nodes")
+    in_every_failure = set.intersection(*(result.nodes for result in bad))
+    if len(in_every_failure) == 1:
+        return _Location(in_every_failure, f"on {nodes_text(in_every_failure)}")
+    pairs = {f"from {result.sender} to {result.receiver}" for result in bad}
+    return _Location(nodes, nodes_text(pairs))
 
 
 def nodes_text(names: Iterable[str]) -> str:
     """Return the first `NODES_NAMED` names in alphabetical order, and the number of the others."""
-    ordered = sorted(names)
-    more = f" and {len(ordered) - NODES_NAMED} more" if len(ordered) > NODES_NAMED else ""
-    return ", ".join(ordered[:NODES_NAMED]) + more
+    return first_names_text(sorted(names), NODES_NAMED)

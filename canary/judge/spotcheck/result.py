@@ -27,7 +27,8 @@ from canary.events import (
 )
 from canary.judge.coverage import single_nodes
 from canary.judge.failures import Failure, failures, route_failures
-from canary.judge.spotcheck.functions import CheckedFunction, FunctionState
+from canary.judge.probe_results import FunctionState
+from canary.judge.spotcheck.functions import CheckedFunction
 from canary.judge.spotcheck.latency import LatencyLimit, MeasuredLatency, measure_latencies
 from canary.judge.spotcheck.matrix import (
     AMBIGUOUS,

@@ -5,8 +5,7 @@ import dataclasses
 import pytest
 from msgspec.structs import replace
 
-from canary.events import UNKNOWN, Kind, Shape
-from canary.functions import RATIONED
+from canary.events import UNKNOWN, Excuse, Kind, Shape
 from canary.judge.spotcheck import Health, judge_spot_check
 from canary.judge.spotcheck.functions import FunctionState, check_functions
 from tests.outputs.records import closed, failed, heartbeat
@@ -91,7 +90,9 @@ def test_a_check_does_without_the_probes_that_a_rate_limit_allows_only_rarely(ma
     probes[made:] = [
         replace(
             one,
-            observations=tuple(replace(seen, is_judged=False, reason=RATIONED) for seen in one.observations),
+            observations=tuple(
+                replace(seen, is_judged=False, cause=Excuse.RATIONED) for seen in one.observations
+            ),
         )
         for one in probes[made:]
     ]
