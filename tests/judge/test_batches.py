@@ -167,6 +167,7 @@ def test_only_judge_metrics_live_state_and_journal_import_batches():
         "outputs/live.py",
         "fleet/judging.py",
         "moved.py",
+        "_released/",
     )
     package = ROOT / "canary"
     users = [
