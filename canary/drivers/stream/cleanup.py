@@ -3,7 +3,7 @@
 Any user can copy the text and the custom fields of a message. So the author decides, and the creator of the channel: the chat sets both.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence, Set
 from contextlib import suppress
 from email.utils import parsedate_to_datetime
 from math import inf
@@ -78,7 +78,7 @@ async def sweep(api: Api, users: Sequence[Canary], channels: Collection[str], be
 class _Sweep:
     """Deletes what the probes of one user have left. `team` has the names of all users that probe with it."""
 
-    def __init__(self, api: Api, user: Canary, team: set[str], before_wall: float) -> None:
+    def __init__(self, api: Api, user: Canary, team: Set[str], before_wall: float) -> None:
         self._api = api
         self._user = user
         self._team = team
