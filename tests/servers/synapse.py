@@ -318,7 +318,7 @@ class Installed:
 
 
 @contextmanager
-def installed_running(place: Path, **settings: Any) -> Iterator[Installed]:
+def installed_running(place: Path, host: str = INSTALLED, **settings: Any) -> Iterator[Installed]:
     """Start a Synapse with the configuration that it generates itself, and stop it after the block.
 
     Only its address and its log differ, it asks no other server for keys, and passwords take little processor time.
@@ -332,13 +332,13 @@ def installed_running(place: Path, **settings: Any) -> Iterator[Installed]:
         places = ["--config-path", file, "--config-directory", place, "--data-directory", place]
         subprocess.run([PYTHON, "-m", "synapse.app.homeserver", *generate, *places], check=True)
         generated = yaml.safe_load(file.read_text())
-        listener = http_listener(INSTALLED, CLIENT_PORT, "client")
+        listener = http_listener(host, CLIENT_PORT, "client")
         alone = {"listeners": [listener], "trusted_key_servers": [], "federation_domain_whitelist": []}
         small = {"log_config": str(place / "log.yaml"), "bcrypt_rounds": 4}
         write_config(place / "log.yaml", log_settings())
         write_config(file, generated | alone | small | settings)
         processes.run("installed", str(PYTHON), "-m", "synapse.app.homeserver", "-c", str(file))
-        url = client_url(INSTALLED)
+        url = client_url(host)
         processes.wait_answering("installed", f"{url}/health")
         yield Installed(url, generated["registration_shared_secret"])
 

@@ -14,7 +14,6 @@ from canary.drivers.text import READ_CHARS_MAX, clean_text
 
 FRAME_LOG = logging.getLogger("canary.frames")
 """Gets each frame, request and answer at the level DEBUG, as one line."""
-FRAMES = FRAME_LOG  # old name
 
 MASK = "***"
 MASKED_CHARS_MIN = 4
