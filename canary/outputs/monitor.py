@@ -37,6 +37,7 @@ from canary.outputs.metrics.exposition import exposition
 from canary.outputs.metrics.functions import FunctionMetrics
 from canary.outputs.metrics.metrics import Measurements, Metrics
 from canary.outputs.page.process import PeerSettings
+from canary.outputs.page.site import PART as PAGE_PART
 from canary.outputs.page.site import PageSite
 from canary.outputs.status.agent_status import AgentFacts, AgentStatus, AlertStatus, agent_status
 from canary.outputs.traces.sampling import is_sampled
@@ -135,7 +136,7 @@ async def monitoring(monitor: MonitorConfig) -> AsyncIterator[Callable[[Event], 
             if listener is not None:
                 peers = PeerSettings(monitor.fleet, monitor.peers, str(monitor.web_config or ""))
                 site = PageSite(measuring.status, monitor.journal, monitor.say, peers if peers.urls else None)
-                site.start(nursery)
+                nursery.start_soon(keep_running, PAGE_PART, site.run)
                 nursery.start_soon(serve_pages, listener, measuring.pages(), monitor.say, access, site.answer)
             if monitor.push is not None:
                 nursery.start_soon(keep_running, PUSH_PART, _push, monitor, monitor.push, measuring)

@@ -40,7 +40,7 @@ from canary.events import (
     IncidentChanged,
     MaintenanceChanged,
 )
-from canary.journal import Follower, JournalError, JournalUnwritable, follow
+from canary.journal import Follower, JournalDamaged, JournalError, JournalUnwritable, follow
 from canary.journal.rows import TransitionRow, transition_on_wall
 from canary.judge.incident.maintenance import CurrentMaintenance
 from canary.outputs.alerts.attempt import AttemptResult, HttpSender
@@ -59,7 +59,7 @@ from canary.outputs.alerts.peers import Peers
 from canary.outputs.alerts.queue import DueNotification, NotificationQueue, Refresh
 from canary.outputs.alerts.receiver import Receiver, Surroundings
 from canary.outputs.alerts.receivers import RECEIVERS
-from canary.outputs.alerts.resume import OWN_FAULTS, StoredAlerts
+from canary.outputs.alerts.resume import OWN_FAULTS, StoredAlerts, decodable_rows
 from canary.outputs.alerts.retries import RETRY_MAX_S, Retries
 from canary.outputs.alerts.times import AlertTimes
 from canary.outputs.alerts.unwritten import UnwrittenNotifications
@@ -292,7 +292,7 @@ class _Notifier:
         while True:
             is_last_time = self.stopping.is_set()
             try:
-                rows, position = await self._blocking(self._rows_after, self._position)
+                rows, position = await self._rows_after(self._position)
             except JournalError as error:
                 if was_readable:
                     self._around.say(f"alerts: {error}; retrying")
@@ -312,14 +312,22 @@ class _Notifier:
         for recipient in self.recipients:
             recipient.wake()
 
-    def _rows_after(self, position: int) -> tuple[list[TransitionRow], int]:
-        # Blocks. Returns the next rows that cause notifications, and the position up to which there are no others.
-        newest = self._follower.newest_transition()  # first, so that later rows have a higher position
-        rows = self._follower.transitions_after(position, ROWS_MAX, _NOTIFIED)
+    async def _rows_after(self, position: int) -> tuple[list[TransitionRow], int]:
+        # Returns the next rows that cause notifications, and the position up to which there are no others.
+        try:
+            newest, rows = await self._blocking(self._read_rows, position)
+        except JournalDamaged as error:
+            newest = await self._blocking(self._follower.newest_transition)
+            rows = await self._blocking(decodable_rows, self._follower, position, newest, ROWS_MAX)
+            self._around.say(f"alerts: {error}; this event is set aside, and the later ones are sent")
         last = rows[-1].position if rows else position
         if len(rows) == ROWS_MAX:
             return rows, last
         return rows, max(last, newest)
+
+    def _read_rows(self, position: int) -> tuple[int, list[TransitionRow]]:
+        newest = self._follower.newest_transition()  # first, so that later rows have a higher position
+        return newest, self._follower.transitions_after(position, ROWS_MAX, _NOTIFIED)
 
     def _queue_rows(self, rows: list[TransitionRow], position: int) -> None:
         for row in rows:

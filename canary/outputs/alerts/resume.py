@@ -4,6 +4,7 @@ Nothing that the journal contains keeps the notifier from starting. What cannot 
 continues as if it had not been stored.
 """
 
+import sqlite3
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -14,7 +15,7 @@ import msgspec
 
 from canary.config import Destination
 from canary.events import Blind, ClockWrong, IncidentChanged
-from canary.journal import Follower, JournalError, JournalUnwritable
+from canary.journal import Follower, JournalDamaged, JournalError, JournalUnwritable
 from canary.journal.rows import TransitionRow
 from canary.outputs.alerts.memory import NOTE, AlertMemory, numbered
 from canary.outputs.alerts.notifications import AlertEvent, resolved_wall_of
@@ -130,6 +131,28 @@ class StoredAlerts:
             else:
                 beginnings.append(row.position)
         return min(beginnings, default=self.newest + 1) - 1
+
+
+def decodable_rows(follower: Follower, position: int, newest: int, limit: int) -> list[TransitionRow]:
+    """Return up to `limit` rows after `position` that cause notifications, and leave out those that cannot be decoded.
+
+    Raises JournalError if the file cannot be read: its rows may be there again after a repair.
+    """
+    rows: list[TransitionRow] = []
+    while position < newest and len(rows) < limit:
+        try:
+            next_rows = follower.transitions_after(position, 1)
+        except JournalDamaged as error:
+            if isinstance(error.__cause__, sqlite3.Error):
+                raise
+            position += 1
+            continue
+        if not next_rows:
+            break
+        position = next_rows[0].position
+        if isinstance(next_rows[0].event, AlertEvent):
+            rows += next_rows
+    return rows
 
 
 def _digest(kind: str, address: str) -> str:

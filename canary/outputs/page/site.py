@@ -53,7 +53,7 @@ class PageBug(Exception):
 
 @dataclass(slots=True)
 class PageSite:
-    """The live page of an agent and the pages it links to. Call `start` once, and `answer` for each request.
+    """The live page of an agent and the pages it links to. Call `run` in the background, and `answer` for each request.
 
     `status` returns the agent's present state, `say` gets messages for the operator, and `peers` are the other agents to show.
     `open_process` is called with `journal`, `say` and `peers`.
@@ -72,11 +72,12 @@ class PageSite:
         self._process = self.open_process(self.journal, self.say, self.peers)
         self._updates = {span: _Updates(self._parts_of(span), self.update_s) for span in SPANS}
 
-    def start(self, nursery: trio.Nursery) -> None:
-        """Start the tasks that render pages when browsers request them, and update those that browsers show."""
-        nursery.start_soon(keep_running, PART, self._process.run)
-        for updates in self._updates.values():
-            nursery.start_soon(keep_running, PART, updates.run)
+    async def run(self) -> None:
+        """Render web pages when browsers request them, and update those that browsers show, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(keep_running, PART, self._process.run)
+            for updates in self._updates.values():
+                nursery.start_soon(keep_running, PART, updates.run)
 
     async def answer(self, request: HttpRequest) -> HttpResponse | HttpStream | None:
         """Return the HTTP response to a request, or None if there is no page at its path."""

@@ -165,3 +165,14 @@ async def test_a_damaged_row_prevents_neither_the_start_nor_the_next_alert(run, 
         await run.until_sent("i2", "opened")
     assert not run.supervisor.bugs
     assert run.journal.cursor("alerts.a") <= 2
+
+
+async def test_an_unsent_event_that_cannot_be_decoded_does_not_hold_up_the_next_one(run):
+    async with run.notifying():
+        pass
+    run.journal.append([OPENED, replace(OTHER, at=200.0)])
+    with closing(sqlite3.connect(run.path)) as database, database:
+        database.execute("UPDATE transitions SET body = CAST('{}' AS BLOB) WHERE position = 1")
+    async with run.notifying():
+        await run.until_sent("i2", "opened")
+    assert run.journal.cursor("alerts.a") == 2

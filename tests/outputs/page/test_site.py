@@ -48,7 +48,7 @@ async def served(place, status=lambda: HEALTHY, process=InProcess):
         site = PageSite(status, place / "canary.sqlite", print, update_s=0.05, open_process=process)
         listener = bind("127.0.0.1:0")
         async with trio.open_nursery() as nursery:
-            site.start(nursery)
+            nursery.start_soon(site.run)
             pages = {"/metrics": lambda _: HttpResponse(200, "text/plain", b"")}
             nursery.start_soon(serve_pages, listener, pages, print, None, site.answer)
             url = "http://{}:{}".format(*listener.getsockname())
