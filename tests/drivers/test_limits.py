@@ -84,7 +84,7 @@ def test_a_stomp_frame_beyond_a_limit_is_refused(messages):
 @pytest.mark.parametrize(
     "parts",
     [
-        [b"<a xmlns:p='" + b"u" * 400, b"u" * 400, b"' p:a='1'/>"],
+        [b"<a xmlns:p='" + b"u" * 1000, b"u" * 1000, b"' p:a='1'/>"],
         [b"<a b='", *[b">" * 100] * 2000],
         [b"<a%d%b/>" % (number, b"a" * 100_000) for number in range(11)],
     ],
@@ -101,7 +101,7 @@ def test_the_largest_tag_that_a_server_passes_on_may_arrive_in_packets():
 
 @pytest.mark.parametrize(
     "stanza",
-    [b"<a>%b</a>" % (b"x" * STANZA_BYTES_MAX), b'<a xmlns="%b"/>' % (b"u" * 501)],
+    [b"<a>%b</a>" % (b"x" * STANZA_BYTES_MAX), b'<a xmlns="%b"/>' % (b"u" * 1501)],
     ids=["size", "namespace"],
 )
 def test_a_websocket_has_the_same_limits_for_xml(stanza):

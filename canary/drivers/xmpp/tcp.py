@@ -394,7 +394,8 @@ class _Document:
             raise ValueError("too many names")
 
     def start(self, tag: str, attributes: Mapping[str, str]) -> None:
-        self._count_names(tag, *attributes)
+        if tag not in self._names or not self._names.issuperset(attributes):
+            self._count_names(tag, *attributes)
         self._depth += 1
         if self._depth > 1:
             self._builder.start(tag, dict(attributes))
@@ -403,7 +404,8 @@ class _Document:
             self._complete.append(Element(f"{{{FRAMING}}}open" if is_stream else tag, dict(attributes)))
 
     def start_ns(self, prefix: str, uri: str) -> None:
-        self._count_names(f"{prefix} {uri}")
+        if (name := f"{prefix} {uri}") not in self._names:
+            self._count_names(name)
 
     def data(self, text: str) -> None:
         self._builder.data(text)  # the builder ignores text between two stanzas

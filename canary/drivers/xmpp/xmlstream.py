@@ -55,8 +55,9 @@ The canary is back within 2 s or not at all. Messages to a session that is not r
 STANZA_BYTES_MAX = 2**20
 """The maximum size of a received stanza. Prosody and ejabberd accept at most 256 KiB from a client, and an archive wraps such
 a message in another one."""
-NAMESPACE_BYTES_MAX = 500
-"""The maximum length of a namespace. The XML parser copies it for each element and attribute, so a long one costs quadratic time."""
+NAMESPACE_BYTES_MAX = 1500
+"""The maximum length of a namespace. The XML parser copies it for each element and attribute, so a long one costs quadratic time.
+A usual stanza is shorter than this, and need not be searched."""
 _LONG_NAMESPACE = re.compile(
     rb"""xmlns(?<=\sxmlns)(?::[^\s=]*+)?\s*+=\s*+(?:"[^"<]{%d}|'[^'<]{%d})"""
     % (NAMESPACE_BYTES_MAX + 1, NAMESPACE_BYTES_MAX + 1)
