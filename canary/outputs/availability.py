@@ -28,14 +28,22 @@ class RunningAvailability:
         self._final = deque[Counted]()
         """The final counts that are recent."""
         self._sums: dict[str, Availability] = {}
-        self._measured_at = self._newest_at = self._since_at = -inf
+        """The final counts of the whole run, by shard."""
+        self._measured_at = -inf
+        self._newest_at = -inf
+        """The latest due time that was counted."""
+        self._since_at = -inf
+        """The earliest due time that is recent."""
 
     def observe(self, event: Measured) -> None:
-        period_s, self.provisional, self._measured_at = event.period_s, event.provisional, event.at
-        self._newest_at = max([self._newest_at, *[one.due_at for one in (*event.final, *event.provisional)]])
-        self.window_s = max(self.window_s, 2 * period_s)
-        self.stale_at = self._newest_at - period_s
-        self._since_at = self._newest_at - self.window_s + period_s / 2
+        self.provisional = event.provisional
+        self._measured_at = event.at
+        for counted in (*event.final, *event.provisional):
+            self._newest_at = max(self._newest_at, counted.due_at)
+        self.window_s = max(self.window_s, 2 * event.period_s)
+        self.stale_at = self._newest_at - event.period_s
+        # The window begins between two rounds, so that rounding cannot change the number of rounds in it.
+        self._since_at = self._newest_at - self.window_s + event.period_s / 2
         self._sums = by_shard(event.final, self._sums)
         self._final.extend(event.final)
         while self._final and self._final[0].due_at < self._since_at:
@@ -48,7 +56,7 @@ class RunningAvailability:
         """
         if now > self._measured_at + self.window_s:
             return []
-        return [one for one in (*self._final, *self.provisional) if one.due_at >= self._since_at]
+        return [counted for counted in (*self._final, *self.provisional) if counted.due_at >= self._since_at]
 
     def whole_run(self) -> dict[str, Availability]:
         """Return the availability of each shard since the first event."""
@@ -59,24 +67,26 @@ def share_text(share: float | None) -> str:
     """Return an availability in per cent, with decimals above 99 %: `83%`, `99.95%`. None becomes `unknown`."""
     if share is None:
         return "unknown"
-    return f"{floor(share * 1e5) / 1e3:g}%" if 0.99 < share < 1 else percent(share)
+    if 0.99 < share < 1:
+        return f"{floor(share * 1e5) / 1e3:g}%"  # rounded down, so that a failure never looks like 100%
+    return percent(share)
 
 
-def unwatched_text(found: Availability) -> str:
+def unwatched_text(availability: Availability) -> str:
     """Return a clause to append, such as `; 12% not watched`, or an empty text if all deliveries were watched."""
-    return f"; {percent(found.unwatched_share)} not watched" if found.unwatched else ""
+    return f"; {percent(availability.unwatched_share)} not watched" if availability.unwatched else ""
 
 
-def whole_numbers(found: Availability) -> tuple[int, int]:
+def whole_numbers(availability: Availability) -> tuple[int, int]:
     """Return how many deliveries failed and how many were due, rounded. A fraction of a failure counts as one."""
-    failed = max(round(found.failed), found.failed > 0)
-    return failed, max(round(found.due), failed)
+    failed = max(round(availability.failed), 1) if availability.failed > 0 else 0
+    return failed, max(round(availability.due), failed)
 
 
-def availability_text(found: Availability) -> str:
+def availability_text(availability: Availability) -> str:
     """Return a text such as `availability 75%: 3 of 4 deliveries in time; 12% not watched`."""
-    if not found.due:
+    if not availability.due:
         return "availability unknown: no delivery was measured"
-    failed, due = whole_numbers(found)
+    failed, due = whole_numbers(availability)
     deliveries = f"{due - failed:,} of {due:,} deliveries in time"
-    return f"availability {share_text(found.share)}: {deliveries}{unwatched_text(found)}"
+    return f"availability {share_text(availability.share)}: {deliveries}{unwatched_text(availability)}"

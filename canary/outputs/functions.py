@@ -13,14 +13,16 @@ from msgspec import Struct
 
 from canary.events import Incident, Probed, Tier
 from canary.functions import FUNCTIONS, TEXT
-from canary.judge.spotcheck.functions import FunctionState, check_functions
-from canary.outputs.briefing import briefing
+from canary.judge.probe_results import FunctionState, failed_step_text
+from canary.judge.spotcheck.functions import CheckedFunction, check_functions
+from canary.lists import first_names_text
+from canary.outputs.briefing import short_headline
 from canary.outputs.text import one_line
 from canary.probe_plan import TEAM_MAX, ProbeGroup
 
 OK, SUSPECT, PAGE = (tier.value for tier in Tier)
 TICKET = "ticket"
-"""An incident is open, of a function that wakes no one."""
+"""An incident is open, of a function that does not page."""
 UNKNOWN_STATE = "unknown"
 """Nothing can be judged now, so the state is neither good nor bad."""
 
@@ -82,55 +84,63 @@ def rank_of(function: str) -> tuple[int, str]:
 
 def incident_state(incidents: Iterable[Incident]) -> str:
     """Return the state that these open incidents cause."""
-    return TICKET if all(one.is_ticket for one in incidents) else PAGE
+    return TICKET if all(incident.is_ticket for incident in incidents) else PAGE
 
 
 def failure_text(probed: Probed) -> str:
     """Return why a probe failed or was not judged: its remedy, its first failed step, or the reason of a result. Else an empty text."""
-    observations = sorted(probed.observations, key=lambda one: (one.failed is None, one.is_judged))
-    texts = [
-        probed.remedy,
-        *[f"{step.name}: {step.error}" for step in probed.steps if step.error],
-        *[one.reason or one.failed.value for one in observations if one.failed],
-        *[one.reason for one in observations if not one.is_judged],
-    ]
-    return one_line(next(filter(None, texts), ""))[:REASON_MAX]
+    texts = [probed.remedy, failed_step_text(probed)]
+    texts += [seen.reason or seen.failed.value for seen in probed.observations if seen.failed]
+    texts += [seen.reason for seen in probed.observations if not seen.is_judged]
+    first_text = next(filter(None, texts), "")
+    return one_line(first_text)[:REASON_MAX]
+
+
+def switched_off_text(name: str, reason: str, remedy: str) -> str:
+    """Return a sentence without an end about a function that the chat does not offer or permit."""
+    return f"{name} is switched off in the chat ({reason}); {remedy.removesuffix('.')}"
 
 
 def function_tables(functions: Iterable[FunctionStatus]) -> list[FunctionTable]:
     """Return a table for each shard, the one with the gravest function first."""
     by_shard = defaultdict[str, list[FunctionStatus]](list)
-    for one in sorted(functions, key=_gravest_first):
-        by_shard[one.shard].append(one)
-    tables = []
-    for shard, found in by_shard.items():
-        nodes = sorted({node for one in found for node in one.nodes})
-        table = FunctionTable(shard, nodes, [one for one in found if one.fails], {}, [])
-        for one in found:
-            if one.state == OK:
-                table.working.append(one.function)
-            elif not one.fails:
-                table.unmeasured.setdefault(one.text, []).append(one.function)
-        tables.append(table)
-    return tables
+    for status in sorted(functions, key=_gravest_first):
+        by_shard[status.shard].append(status)
+    return [_table(shard, statuses) for shard, statuses in by_shard.items()]
 
 
-def names_text(names: Iterable[str]) -> str:
+def _table(shard: str, statuses: Sequence[FunctionStatus]) -> FunctionTable:
+    nodes = {node for status in statuses for node in status.nodes}
+    table = FunctionTable(shard, sorted(nodes), rows=[], unmeasured={}, working=[])
+    for status in statuses:
+        if status.fails:
+            table.rows.append(status)
+        elif status.state == OK:
+            table.working.append(status.function)
+        else:
+            table.unmeasured.setdefault(status.text, []).append(status.function)
+    return table
+
+
+def few_names_text(names: Iterable[str]) -> str:
     """Return the first of some names, each once, such as `edit, search, push and 2 more`."""
-    found = [*dict.fromkeys(names)]
-    return ", ".join(found[:NAMED_MAX]) + (
-        f" and {len(found) - NAMED_MAX} more" if len(found) > NAMED_MAX else ""
-    )
+    return first_names_text(list(dict.fromkeys(names)), NAMED_MAX)
+
+
+names_text = few_names_text  # old name
 
 
 def functions_text(functions: Sequence[FunctionStatus]) -> str:
     """Return the names of some functions and of their shards, such as `edit, search on us-east`."""
-    return f"{names_text(one.function for one in functions)} on {names_text(one.shard for one in functions)}"
+    names = few_names_text(status.function for status in functions)
+    shards = few_names_text(status.shard for status in functions)
+    return f"{names} on {shards}"
 
 
-def _gravest_first(one: FunctionStatus) -> tuple[int, str, tuple[int, str]]:
-    state = one.state if one.state in FUNCTION_STATES else UNKNOWN_STATE  # a later version may have more
-    return -FUNCTION_STATES.index(state), one.shard, rank_of(one.function)
+def _gravest_first(status: FunctionStatus) -> tuple[int, str, tuple[int, str]]:
+    # An agent of a later version may report a state that this one does not have.
+    state = status.state if status.state in FUNCTION_STATES else UNKNOWN_STATE
+    return -FUNCTION_STATES.index(state), status.shard, rank_of(status.function)
 
 
 @dataclass(slots=True)
@@ -144,62 +154,84 @@ class LatestProbes:
     """By shard and function, then by prober and receivers."""
 
     def observe(self, probed: Probed) -> None:
-        known = self._latest[probed.shard, probed.function]
-        users = probed.sender.canary, *[one.receiver.canary for one in probed.observations]
-        if not (_is_judged(probed) or probed.has_failed):
-            users = users[:1]  # it refutes no earlier failure, so it replaces none
-        if probed.due_at >= known.get(users, probed).due_at:  # a failure may be decided after a later success
-            known[users] = probed
+        users = [probed.sender.canary]
+        # A probe without a result disproves no earlier failure. It is stored under the prober alone, so that it replaces none.
+        if _has_result(probed):
+            users += [seen.receiver.canary for seen in probed.observations]
+        latest = self._latest[probed.shard, probed.function]
+        previous = latest.get(tuple(users))
+        # A failure is decided at its deadline, which may be after the success of a later probe.
+        if previous is None or probed.due_at >= previous.due_at:
+            latest[tuple(users)] = probed
 
     def statuses(self, now: float, incidents: Collection[Incident]) -> list[FunctionStatus]:
         """Return the state of each function at the monotonic time `now`, gravest first. `incidents` are all open ones."""
-        found = []
+        statuses = []
         for group in self.groups:
-            function = group.function
-            since_at = (
-                now - TEAM_MAX * function.period_s - function.deadline_s
-            )  # the receivers may take turns
-            current = [one for one in self._latest[group.shard, function.name].values() if one.at >= since_at]
-            own = [one for one in incidents if one.function == function.name and group.shard in one.shards]
-            found.append(_status(group, sorted(current, key=attrgetter("due_at")), own))
-        return sorted(found, key=_gravest_first)
+            own_incidents = [
+                incident
+                for incident in incidents
+                if incident.function == group.function.name and group.shard in incident.shards
+            ]
+            statuses.append(_status(group, self._current(group, now), own_incidents))
+        return sorted(statuses, key=_gravest_first)
+
+    def _current(self, group: ProbeGroup, now: float) -> list[Probed]:
+        """Return the latest probes of a group that are recent enough to count, oldest first."""
+        function = group.function
+        # The receivers may take turns, so a route has a result only once in as many periods as a team has members.
+        since_at = now - TEAM_MAX * function.period_s - function.deadline_s
+        latest = self._latest[group.shard, function.name].values()
+        return sorted((probed for probed in latest if probed.at >= since_at), key=attrgetter("due_at"))
 
 
 def _status(group: ProbeGroup, current: Sequence[Probed], incidents: Sequence[Incident]) -> FunctionStatus:
-    newest = {one.sender.canary: one for one in current}
-    failed = [one for one in current if one.has_failed]
-    unjudged = [one for one in newest.values() if not _is_judged(one)]
-    silent = [one for one in group.canaries if one.sends and one.name not in newest]
+    newest_by_prober = {probed.sender.canary: probed for probed in current}
+    failed = [probed for probed in current if probed.has_failed]
+    unjudged = [probed for probed in newest_by_prober.values() if not probed.is_judged]
+    silent_probers = [user for user in group.canaries if user.sends and user.name not in newest_by_prober]
+
     if incidents:
-        headlines = [briefing(one).headline.removeprefix(f"{group.shard}: ") for one in incidents]
-        state, text = incident_state(incidents), "; ".join(headlines)
+        state = incident_state(incidents)
+        text = "; ".join(short_headline(incident) for incident in incidents)
     elif failed:
-        state, text = (
-            SUSPECT,
-            f"{len(failed)} of the last {len(current)} probes failed: {failure_text(failed[-1])}",
-        )
+        state = SUSPECT
+        text = f"{len(failed)} of the last {len(current)} probes failed: {failure_text(failed[-1])}"
     elif unjudged:
-        state, text = UNKNOWN_STATE, failure_text(unjudged[0]) or "the probe was skipped"
-    elif silent:
-        state, text = UNKNOWN_STATE, "not every node has a current result"
+        state = UNKNOWN_STATE
+        text = failure_text(unjudged[0]) or "the probe was skipped"
+    elif silent_probers:
+        state = UNKNOWN_STATE
+        text = "not every node has a current result"
     else:
-        state, text = OK, "the last probes worked"
-    # The nodes are marked as in a spot check: not for failures that another node explains.
-    (checked,) = check_functions(
-        [group], [one for one in current if _is_judged(one) or one.has_failed or one in unjudged]
-    )
-    words = {FunctionState.OK: OK, FunctionState.FAILED: state}
-    nodes = {one.node: UNKNOWN_STATE for one in silent if one.node} | {
-        node: words.get(found, UNKNOWN_STATE)
-        for node, found in checked.nodes.items()
-        if found is FunctionState.FAILED or all(node != one.node for one in silent)
-    }
+        state = OK
+        text = "the last probes worked"
+
+    # A probe without a result counts only while it is the newest of its prober.
+    counted = [probed for probed in current if _has_result(probed) or probed in unjudged]
+    (checked,) = check_functions([group], counted)
+    nodes = _node_states(checked, [prober.node for prober in silent_probers if prober.node], state)
     judged = checked.worked + checked.failed
-    share = checked.worked / judged if judged else None
+    availability = checked.worked / judged if judged else None
     return FunctionStatus(
-        group.shard, group.function.name, group.canaries[0].region, state, text, nodes, share
+        group.shard, group.function.name, group.canaries[0].region, state, text, nodes, availability
     )
 
 
-def _is_judged(probed: Probed) -> bool:
-    return bool(probed.observations) and all(one.is_judged for one in probed.observations)
+def _node_states(
+    checked: CheckedFunction, silent_nodes: Sequence[str], function_state: str
+) -> dict[str, str]:
+    """Return `FunctionStatus.nodes`. As in a spot check, a node is not marked for failures that another node explains."""
+    states = dict.fromkeys(silent_nodes, UNKNOWN_STATE)
+    for node, result in checked.nodes.items():
+        if result is FunctionState.FAILED:
+            states[node] = function_state
+        elif result is FunctionState.OK and node not in silent_nodes:
+            states[node] = OK
+        else:
+            states[node] = UNKNOWN_STATE
+    return states
+
+
+def _has_result(probed: Probed) -> bool:
+    return probed.is_judged or probed.has_failed

@@ -1,12 +1,53 @@
-"""Arranges deliveries between nodes as a table: a row for each node that accepted, a column for each that delivered."""
+"""Arranges deliveries between nodes as a table: a row for each node that accepted, a column for each that delivered.
 
-from collections.abc import Sequence
+The live screen, a spot check, the live page and reports all show this table.
+"""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
 from canary.outputs.text import short_names
 
+CORNER = "accepted \\ received"
+"""The heading above the names of the rows."""
 
-class Cell(Protocol):
+RowKey = TypeVar("RowKey", str, tuple[str, str])
+Value = TypeVar("Value")
+
+
+class MatrixColumn(NamedTuple):
+    """A node that delivered, and the region of the clients to which it delivered."""
+
+    region: str
+    node: str
+    short_name: str
+    begins_region: bool
+    """True for the first column of a region, which has the name of the region before it."""
+
+
+def arrange(
+    values: Mapping[tuple[RowKey, str, str], Value], first_region: str = ""
+) -> tuple[list[MatrixColumn], dict[RowKey, list[Value | None]]]:
+    """Return the columns, grouped by region, and the sorted rows. A row has None in a column for which it has no value.
+
+    Each key of `values` is the key of the row, the region of the receiver, and its node.
+    """
+    receivers = sorted({(region, node) for _, region, node in values})
+    receivers.sort(key=lambda receiver: receiver[0] != first_region)
+    short = short_names([node for _, node in receivers])
+    columns: list[MatrixColumn] = []
+    for region, node in receivers:
+        begins_region = not columns or columns[-1].region != region
+        columns.append(MatrixColumn(region, node, short[node], begins_region))
+    rows = {
+        row_key: [values.get((row_key, column.region, column.node)) for column in columns]
+        for row_key in sorted({row_key for row_key, _, _ in values})
+    }
+    return columns, rows
+
+
+class MatrixCell(Protocol):
     """A cell of the matrix: the node that accepted and the one that delivered. Reports and the live page add their numbers."""
 
     @property
@@ -21,7 +62,9 @@ class Cell(Protocol):
     def receiver_node(self) -> str: ...
 
 
-C = TypeVar("C", bound=Cell)
+Cell = MatrixCell  # old name
+
+C = TypeVar("C", bound=MatrixCell)
 
 
 class MatrixRow(NamedTuple, Generic[C]):
@@ -44,20 +87,15 @@ class Matrix(NamedTuple, Generic[C]):
 
 def delivery_matrix(shard: str, cells: Sequence[C]) -> Matrix[C]:
     """Arrange the `cells` of `shard` as a matrix whose columns are grouped by region. Cells of other shards are left out."""
-    here = {
-        (cell.sender_node, cell.sender_build, cell.receiver_region, cell.receiver_node): cell
+    by_place = {
+        ((cell.sender_node, cell.sender_build), cell.receiver_region, cell.receiver_node): cell
         for cell in cells
         if cell.shard == shard
     }
-    columns = sorted({key[2:] for key in here})
-    regions = sorted({region for region, _ in columns})
-    short = short_names([node for _, node in columns])
+    columns, rows = arrange(by_place)
     return Matrix(
         shard,
-        [(region, sum(region == one for one, _ in columns)) for region in regions],
-        [short[node] for _, node in columns],
-        [
-            MatrixRow(node, build, [here.get((node, build, *column)) for column in columns])
-            for node, build in sorted({key[:2] for key in here})
-        ],
+        regions=list(Counter(column.region for column in columns).items()),
+        columns=[column.short_name for column in columns],
+        rows=[MatrixRow(node, build, row_cells) for (node, build), row_cells in rows.items()],
     )

@@ -18,7 +18,6 @@ from canary.events import (
     HeartbeatId,
     Incident,
     Kind,
-    Literal,
     MaintenanceWindow,
     Rate,
     Route,
@@ -27,6 +26,8 @@ from canary.events import (
     trace_url,
 )
 from canary.functions import TEXT
+from canary.lists import list_text, number_text
+from canary.outputs.scope_words import NOUNS, exact_words
 
 
 def kind_text(kind: Kind) -> str:
@@ -46,9 +47,8 @@ def counted(kind: Kind) -> str:
 
 
 def kinds_text(kinds: Sequence[Kind]) -> str:
-    """Return kinds of failure as a list in text, such as `duplicated, late and lost`. `kinds` must not be empty."""
-    *first, last = (kind.value for kind in kinds)
-    return f"{', '.join(first)} and {last}" if first else last
+    """Return kinds of failure as a list in text, such as `duplicated, late and lost`."""
+    return list_text([kind.value for kind in kinds])
 
 
 def extra_clauses(incident: Incident) -> list[str]:
@@ -57,15 +57,14 @@ def extra_clauses(incident: Incident) -> list[str]:
     They are the less severe kinds of failure, the error message of the chat server, and the maintenance during which
     the incident occurred. The list may be empty.
     """
-    return [
-        *([f"also {kinds_text(incident.also)}"] if incident.also else []),
-        *([f"the reason given: {quoted(incident.reason)}"] if incident.reason else []),
-        *(
-            [f"no alert, because it began during maintenance: {quoted(incident.maintenance)}"]
-            if incident.alerted_wall is None
-            else []
-        ),
-    ]
+    clauses = []
+    if incident.also:
+        clauses.append(f"also {kinds_text(incident.also)}")
+    if incident.reason:
+        clauses.append(f"the reason given: {quoted(incident.reason)}")
+    if incident.alerted_wall is None:
+        clauses.append(f"no alert, because it began during maintenance: {quoted(incident.maintenance)}")
+    return clauses
 
 
 QUOTED_MAX = 100
@@ -115,73 +114,6 @@ def json_text(value: Any) -> str:
 
 # --- where ---------------------------------------------------------------------------------------------------------
 
-CHANNELS_NAMED = 8
-
-_Phrases = dict[str, tuple[str, str]]
-"""The words for each condition of a scope, by its key, or by `key=value` where a value has words of its own.
-
-Each entry is a pair: the verb that the words follow (`accepted` in `accepted on node a`), and the words. Where the verb is
-empty, the words follow the noun (`messages larger than 4 kB`).
-"""
-
-
-def _messages(accepted: str, by: str, received: str) -> _Phrases:
-    # Returns phrases for conditions on messages: `sender.node` becomes `("accepted", "on node {}")`. `accepted` and
-    # `received` are the verbs for the sender's and the receiver's end. `by` is the preposition after `accepted`.
-    return {
-        "shard": ("", "on shard {}"),
-        "size=large": ("", "larger than 4 kB"),
-        "size=small": ("", "smaller than 4 kB"),
-        "text=unicode": ("", "with letters beyond ASCII"),
-        "text=ascii": ("", "in nothing but ASCII"),
-        "sender": ("", "from the canary {}"),
-        "session=old": ("", "to sessions older than a minute"),
-        "session=new": ("", "to sessions younger than a minute"),
-        "sender.region": ("sent", "from region {}"),
-        "sender.node": (accepted, f"{by} node {{}}"),
-        "sender.build": (accepted, f"{by} build {{}}"),
-        "receiver.node": (received, "on node {}"),
-        "receiver.build": (received, "on build {}"),
-        "receiver.region": (received, "in region {}"),
-        "receiver": ("", "to the canary {}"),
-    }
-
-
-_SENT = _messages("sent", "to", "") | {
-    "receiver": ("", "from the canary {}"),
-    "session=old": ("", "from sessions older than a minute"),
-    "session=new": ("", "from sessions younger than a minute"),
-    "receiver.node": ("", "from sessions on node {}"),
-    "receiver.build": ("", "from sessions on build {}"),
-    "receiver.region": ("", "from sessions in region {}"),
-}
-_SESSIONS = {
-    "shard": ("", "on shard {}"),
-    "session=old": ("", "older than a minute"),
-    "session=new": ("", "younger than a minute"),
-} | {
-    f"{end}{key}": ("", words)
-    for end in ("sender", "receiver")
-    for key, words in {
-        "": "of the canary {}",
-        ".node": "on node {}",
-        ".build": "on build {}",
-        ".region": "from region {}",
-    }.items()
-}
-_PHRASES: dict[Aspect, _Phrases] = {
-    Aspect.LIVE: _messages("accepted", "on", "received"),
-    Aspect.ARRIVAL: _messages("accepted", "on", "received"),
-    Aspect.LOOK: _messages("accepted", "on", "asked for") | {"receiver": ("asked for", "by the canary {}")},
-    Aspect.LEAK: _messages("accepted", "on", "received") | {"receiver": ("received", "by the canary {}")},
-    Aspect.SEND: _SENT,
-    Aspect.SESSION: _SESSIONS,
-    Aspect.CONNECT: _SESSIONS,
-    Aspect.READ: _SESSIONS,
-}
-_NOUNS = {Aspect.SESSION: "sessions", Aspect.CONNECT: "new sessions", Aspect.READ: "reads"}
-"""What fails, for the aspects whose trials are not messages."""
-
 
 def conjunction_text(conjunction: Conjunction, kind: Kind, function: str = TEXT) -> str:
     """Describe in words which messages a failure affects, or which sessions if `kind` concerns connections.
@@ -189,44 +121,8 @@ def conjunction_text(conjunction: Conjunction, kind: Kind, function: str = TEXT)
     Example: the conditions `sender.build=b7` and `same_node=no` become `messages accepted on build b7 and received on another
     node`. For another `function` than text, the noun is such as `probes of typing`.
     """
-    aspect = ASPECTS[kind]
-    noun = _NOUNS.get(aspect, "messages") if function == TEXT else f"probes of {one_line(function)}"
-    if not conjunction:
-        return f"all {noun}"
-    phrases = _messages("sent", "to", "expected") if kind is Kind.UNMEASURED else _PHRASES[aspect]
-    clauses: dict[str, list[str]] = {clause: [] for clause, _ in phrases.values()}
-    # The end that `same_node` describes: `received on another node`, or `accepted on another node` if the receiver's node is known.
-    ends = {key.partition(".")[0] for key, _ in conjunction}
-    other = "sender" if "receiver" in ends and "sender" not in ends else "receiver"
-    for literal in conjunction:
-        clause, words = _literal_in_words(literal, phrases, other)
-        if words not in clauses[clause]:
-            clauses[clause].append(words)
-    like = " ".join([noun, *clauses.pop("")])
-    verbs = " and ".join(f"{verb} {' '.join(words)}" for verb, words in clauses.items() if words)
-    return f"{like}{'' if like == noun else ','} {verbs}" if verbs else like
-
-
-def channel_words(value: str) -> str:
-    """Describe a scope's condition on the channel: `in channel a`, or `in channels a, b and c`. Beyond eight they are counted."""
-    names = [one_line(name) for name in value.split(",")]
-    if len(names) == 1:
-        return f"in channel {names[0]}"
-    if len(names) > CHANNELS_NAMED:
-        names[CHANNELS_NAMED - 1 :] = [f"{len(names) - CHANNELS_NAMED + 1} more"]
-    return f"in channels {', '.join(names[:-1])} and {names[-1]}"
-
-
-def _literal_in_words(literal: Literal, phrases: _Phrases, other: str) -> tuple[str, str]:
-    key, value = literal
-    relation, _, what = key.partition("_")
-    if relation == "same":
-        clause, words = phrases[f"{other}.{what}"]
-        return clause, words.replace(f"{what} {{}}", f"{'the same' if value == 'yes' else 'another'} {what}")
-    if key == "channel":
-        return "", channel_words(value)
-    clause, words = phrases.get(f"{key}={value}") or phrases.get(key) or ("", f"with {key} {{}}")
-    return clause, words.replace("{}", one_line(value))
+    noun = NOUNS.get(ASPECTS[kind], "messages") if function == TEXT else f"probes of {function}"
+    return one_line(exact_words(conjunction, kind, noun))
 
 
 def rule_text(rule: Rule, kind: Kind, function: str = TEXT) -> str:
@@ -236,7 +132,7 @@ def rule_text(rule: Rule, kind: Kind, function: str = TEXT) -> str:
     """
     best = conjunction_text(rule.conjunctions[0], kind, function) if rule.conjunctions else "no single scope"
     others = len(rule.conjunctions) - 1
-    return best if others < 1 else f"{best} (or {others} equally good explanation{'s'[: others > 1]})"
+    return best if others < 1 else f"{best} (or {number_text(others, 'equally good explanation')})"
 
 
 def scope_text(scope: Scope, kind: Kind, function: str = TEXT) -> str:
@@ -249,7 +145,7 @@ def scope_text(scope: Scope, kind: Kind, function: str = TEXT) -> str:
 
 def route_text(route: Route, kind: Kind) -> str:
     """Return `sender -> receiver`, or one name if this kind of failure concerns one canary, as a refused send does."""
-    alone = ASPECTS[kind] in (Aspect.SEND, *_NOUNS) and route.sender == route.receiver
+    alone = ASPECTS[kind] in (Aspect.SEND, *NOUNS) and route.sender == route.receiver
     return route.sender if alone else f"{route.sender} -> {route.receiver}"
 
 
@@ -350,19 +246,17 @@ def moment_text(wall: float) -> str:
 
 def statistics_lines(incident: Incident) -> list[str]:
     """Return the evidence behind an incident's briefing: all explanations, the failure rates and the lookups."""
-    deliveries = incident.deliveries
-    return [
+    lines = [
         *scope_lines(incident.scope, incident.kind, incident.function),
         incident_rates_text(incident),
         *audit_lines(incident),
         *extra_clauses(incident),
-        *(
-            [f"of all deliveries that were due, not in time {rate_text(deliveries)}"]
-            if deliveries.total
-            else []
-        ),
-        *(f"before: {scope_text(scope, incident.kind, incident.function)}" for scope in incident.earlier),
     ]
+    if incident.deliveries.total:
+        lines.append(f"of all deliveries that were due, not in time {rate_text(incident.deliveries)}")
+    for scope in incident.earlier:
+        lines.append(f"before: {scope_text(scope, incident.kind, incident.function)}")
+    return lines
 
 
 def seen_from_text(incident: Incident, agent: str) -> str:
@@ -396,12 +290,12 @@ def audit_lines(incident: Incident) -> list[str]:
     Example: `of those missing live, not stored 0% (0/16), not replayed 100% (16/16)`.
     """
     stored, replayed = incident.stored, incident.replayed
-    found = [
+    rates = [
         f"not {name} {rate_text(rate)}"
         for name, rate in (("stored", stored), ("replayed", replayed))
         if rate.total
     ]
-    return [f"of those missing live, {', '.join(found)}"] if found else []
+    return [f"of those missing live, {', '.join(rates)}"] if rates else []
 
 
 def scope_lines(scope: Scope, kind: Kind, function: str = TEXT) -> list[str]:

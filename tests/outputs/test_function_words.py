@@ -16,11 +16,11 @@ from canary.outputs.alerts.receivers.mail import mail_of
 from canary.outputs.alerts.receivers.pagerduty import pagerduty_event
 from canary.outputs.alerts.receivers.webhook import webhook_body
 from canary.outputs.briefing import briefing
-from canary.outputs.briefing.functions import FUNCTION_WORDINGS
 from canary.outputs.console.changes import write_changes
 from canary.outputs.console.incidents import incident_text
 from canary.outputs.feed import Feed
-from canary.outputs.log.lines import LogBuilder, json_line
+from canary.outputs.log.entries import LogBuilder
+from canary.outputs.log.lines import json_line
 from tests.outputs.alerts.notices import AT, HERE, told
 from tests.outputs.probes import NODES, PROBERS, function_incident, probed, refused, skipped
 
@@ -81,7 +81,6 @@ def test_the_place_is_a_sentence(incident, where):
 
 @pytest.mark.parametrize("change", [Change.OPENED, Change.RESOLVED])
 def test_no_text_about_a_function_speaks_of_heartbeats_or_lookups(change):
-    assert FUNCTION_WORDINGS.keys() == FUNCTIONS.keys()
     kinds = [Kind.LATE, Kind.UNMEASURED, *(kind for kind, weight in PROBE_WEIGHTS.items() if weight)]
     for function in FUNCTIONS:
         incident = function_incident(function, change=change).incident

@@ -22,7 +22,7 @@ from canary.outputs.page.history import History
 from canary.outputs.page.views import Views
 from canary.outputs.report.page import render_page
 from canary.outputs.report.postmortem import render_postmortem
-from canary.outputs.report.tally import incident_report, last_report
+from canary.outputs.report.reading import incident_report, last_report
 from canary.outputs.status.client import AgentAnswer
 from canary.outputs.status.fleet_status import FleetAgent, fleet_status
 from tests.journal.journals import opened, written

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from canary.events import Rate, Verdict
 from canary.outputs.node_matrix import delivery_matrix
 from canary.outputs.report.page import render_page
-from canary.outputs.report.tally import ReportCell
+from canary.outputs.report.report import ReportCell
 from tests.outputs.records import FAR, closed, heartbeat, settled
 from tests.outputs.report.outages import built
 

@@ -32,16 +32,18 @@ from canary.events import (
 from canary.judge.spotcheck import locate_losses
 from canary.outputs.alerts.notifications import notification_of
 from canary.outputs.alerts.receivers.slack import slack_body
+from canary.outputs.console.diagnosis import FollowUp
 from canary.outputs.console.screen import ScreenState, render
 from canary.outputs.console.spotcheck import SpotCheckView
-from canary.outputs.console.summary import FollowUp, diagnosis_text, junit, render_summary, summarise
+from canary.outputs.console.summary import diagnosis_text, junit, render_summary, summarise
 from canary.outputs.console.terminal import TextConsole
 from canary.outputs.log.lines import json_line, run_lines
 from canary.outputs.metrics.exposition import OPENMETRICS, TEXT, exposition
 from canary.outputs.metrics.instruments import INSTRUMENTS, Family, Histogram, MetricType
 from canary.outputs.report.page import render_page
 from canary.outputs.report.postmortem import render_postmortem
-from canary.outputs.report.tally import Report, incident_report
+from canary.outputs.report.reading import incident_report
+from canary.outputs.report.report import Report
 from canary.outputs.text import one_line
 from tests.outputs.alerts.notices import HERE
 from tests.outputs.hostile_text import (

@@ -1,179 +1,177 @@
 """Words the scope of a failure for a briefing: the nodes by name, and equal explanations as one sentence."""
 
-from collections.abc import Sequence
-
-from canary.events import ASPECTS, UNKNOWN, Aspect, Conjunction, Kind, Rule, Scope
+from canary.events import ASPECTS, UNKNOWN, Aspect, Conjunction, Kind, Rate, Rule, Scope
+from canary.functions import TEXT
+from canary.outputs.briefing.functions import function_symptom, is_local
+from canary.outputs.briefing.suspects import end_nodes, explanations, is_link
 from canary.outputs.briefing.wordings import WORDINGS, in_tense, names_text
-from canary.outputs.text import EXPLANATIONS_MAX, channel_words, one_line, percent
+from canary.outputs.scope_words import REGION_RELATIONS, RELATIONS, property_words, relation_words
+from canary.outputs.text import EXPLANATIONS_MAX, one_line, percent
 
 MOST = 0.9
 """From this failure rate on, a sentence about a place gives no share. Trials from just before the onset lower the rate."""
 
-_PROPERTIES = {
-    "size=large": "larger than 4 kB",
-    "size=small": "smaller than 4 kB",
-    "text=unicode": "with non-ASCII text",
-    "text=ascii": "with only ASCII text",
-    "session=old": "to connections older than a minute",
-    "session=new": "to connections younger than a minute",
-}
-"""The conditions that are not about places or channels, by `key=value`."""
+_OTHER_NODE = ("same_node", "no")
 
-_RELATIONS = {
-    "same_node=no": "other nodes",
-    "same_node=yes": "the same node",
-    "same_build=no": "nodes with another build",
-    "same_build=yes": "nodes with the same build",
-}
-
-_REGIONS = {"no": "in other regions", "yes": "in the sender's region"}
-
-_RECEIVED = {Aspect.LOOK: "read from", Aspect.LEAK: "delivered by"}
+_BEFORE_RECEIVERS = {Aspect.LOOK: "read from", Aspect.LEAK: "delivered by"}
+"""The words before the nodes of the receivers, for the aspects in which they are not `to clients of`."""
 
 
-def place_sentences(scope: Scope, kind: Kind, is_over: bool) -> str:
+def place_sentences(scope: Scope, kind: Kind, is_over: bool, function: str = TEXT) -> str:
     """Return a sentence for each fault of the scope, such as `Messages sent through us-2 do not arrive`."""
-    sentences = (_rule_sentence(rule, kind, is_over) for rule in scope.rules if rule.conjunctions)
+    sentences = []
+    for rule in scope.rules:
+        if not rule.conjunctions:
+            continue
+        if function == TEXT:
+            sentences.append(_message_sentence(rule, kind, is_over))
+        elif kind is not Kind.UNMEASURED:
+            sentences.append(_probe_sentence(rule, kind, is_over, function))
     return " ".join(dict.fromkeys(sentences))
 
 
-def best_conjunctions(scope: Scope) -> list[Conjunction]:
-    return [rule.conjunctions[0] for rule in scope.rules if rule.conjunctions]
+def is_partial(inside: Rate) -> bool:
+    """Return True if only a part of the trials in a place fail, so that a sentence about it gives the share."""
+    return 0 < inside.share < MOST
 
 
-def _is_link(conjunction: Conjunction) -> bool:
-    return any(key in ("receiver.region", "same_region") for key, _ in conjunction)
+def _sentence(clause: str) -> str:
+    # `str.capitalize` would change the names in the rest of the clause.
+    return one_line(f"{clause[0].upper()}{clause[1:]}.")
 
 
-def property_words(conjunction: Conjunction) -> tuple[str, ...]:
-    found = (
-        channel_words(value) if key == "channel" else _PROPERTIES.get(f"{key}={value}")
-        for key, value in conjunction
-    )
-    return tuple(filter(None, found))
+def _end_text(rule: Rule, conjunction: Conjunction, end: str, with_noun: bool = False) -> str:
+    """Name the end `sender` or `receiver` as well as the record permits. Empty if the conjunction does not limit it.
 
-
-def explanations(rule: Rule) -> list[Conjunction]:
-    """Return one conjunction for each explanation that a person would act on differently.
-
-    All conjunctions of a rule cover the same trials, so a build, its nodes and their canaries are one place. A region differs
-    from that only if it is the best explanation: then the link to the shard may be broken, or the shard.
+    `with_noun` puts `node` or `nodes` before their names.
     """
-    best = rule.conjunctions[0]
-    found = {(property_words(best), _is_link(best)): best}
-    for other in rule.conjunctions[1:]:
-        is_shard = [key for key, _ in other] == ["shard"]
-        found.setdefault((property_words(other), _is_link(best) and not is_shard), other)
-    return list(found.values())
+    values = dict(conjunction)
+    nodes = end_nodes(rule, conjunction, end)
+    if end in values:
+        return f"{names_text(nodes) or 'one address'} (only test user {values[end]})"
+    if nodes and with_noun:
+        noun = "node" if len(nodes) == 1 else "nodes"
+        return f"{noun} {names_text(nodes)}"
+    if nodes:
+        return names_text(nodes)
+    build = values.get(f"{end}.build", UNKNOWN)
+    if build != UNKNOWN:
+        return f"nodes with build {build}"
+    if f"{end}.node" in values or f"{end}.build" in values:
+        return "an unnamed node"
+    return ""
 
 
-def _rule_sentence(rule: Rule, kind: Kind, is_over: bool) -> str:
-    clauses = list(dict.fromkeys(_clause(rule, one, kind, is_over) for one in explanations(rule)))
+# --- text messages -------------------------------------------------------------------------------------------------
+
+
+def _message_sentence(rule: Rule, kind: Kind, is_over: bool) -> str:
+    clauses = [_clause(rule, conjunction, kind, is_over) for conjunction in explanations(rule)]
+    clauses = list(dict.fromkeys(clauses))
     if len(clauses) == 1:
-        return one_line(f"{clauses[0][0].upper()}{clauses[0][1:]}.")
-    more = ["something else"] if len(clauses) > EXPLANATIONS_MAX else []
-    return one_line(f"The place is not certain: either {', or '.join(clauses[:EXPLANATIONS_MAX] + more)}.")
+        return _sentence(clauses[0])
+    if len(clauses) > EXPLANATIONS_MAX:
+        clauses = [*clauses[:EXPLANATIONS_MAX], "something else"]
+    return _sentence(f"the place is not certain: either {', or '.join(clauses)}")
 
 
 def _clause(rule: Rule, conjunction: Conjunction, kind: Kind, is_over: bool) -> str:
-    # Example: `20% of messages to clients of us-2 do not arrive`.
-    wording, aspect, values = WORDINGS[kind], ASPECTS[kind], dict(conjunction)
+    """Return one explanation, such as `20% of messages to clients of us-2 do not arrive`."""
     if not conjunction:
         return in_tense("all tested nodes [are|were] affected", is_over)
+    wording = WORDINGS[kind]
     suffers = in_tense(wording.suffers, is_over)
-    senders, receivers = (end_text(rule, conjunction, end) for end in ("sender", "receiver"))
-    if wording.noun == "clients":
+    senders = _end_text(rule, conjunction, "sender")
+    receivers = _end_text(rule, conjunction, "receiver")
+    values = dict(conjunction)
+    if wording.is_about_clients:
         return f"clients {_client_words(values, senders or receivers)} {suffers}"
-    share = rule.inside.share
-    if aspect in (Aspect.LIVE, Aspect.SEND) and 0 < share < MOST:
-        noun = f"{percent(share)} of messages"
-    else:
-        noun = "messages"
-    words = [noun, *property_words(conjunction)]
+
+    words = ["messages", *property_words(conjunction)]
+    if ASPECTS[kind] in (Aspect.LIVE, Aspect.SEND) and is_partial(rule.inside):
+        words.insert(0, f"{percent(rule.inside.share)} of")
     if senders:
         words.append(f"sent through {senders}")
-    if "shard" in values and not senders and not receivers:
+    elif "shard" in values and not receivers:
         words.append(f"on {values['shard']}")
-    is_local = (
-        kind is Kind.UNDELIVERED and share >= MOST and values.get("same_node") == "no" and not receivers
-    )
-    if is_local and not _is_link(conjunction):
-        own = (
-            "that node"
-            if len(_end_nodes(rule, conjunction, "sender")) == 1
-            else "the node that accepted them"
-        )
-        return f"{' '.join(words)} {in_tense('[reach|reached]', is_over)} only clients of {own}"
-    words += _receiver_words(values, receivers, aspect, bool(senders))
-    return f"{' '.join(words)} {suffers}"
 
-
-def _client_words(values: dict[str, str], nodes: str) -> str:
-    region = values.get("receiver.region") or values.get("sender.region")
-    place = nodes or values.get("shard")
-    words = [*([f"of {place}"] if place else []), *([f"in region {region}"] if region else [])]
+    nothing_arrives = kind is Kind.UNDELIVERED and rule.inside.share >= MOST
+    is_at_all_other_nodes = _OTHER_NODE in conjunction and not receivers and not is_link(conjunction)
+    if nothing_arrives and is_at_all_other_nodes:
+        is_one_node = len(end_nodes(rule, conjunction, "sender")) == 1
+        own_node = "that node" if is_one_node else "the node that accepted them"
+        words.append(in_tense(f"[reach|reached] only clients of {own_node}", is_over))
+    else:
+        words += _receiver_words(conjunction, ASPECTS[kind], senders, receivers)
+        words.append(suffers)
     return " ".join(words)
 
 
-def _receiver_words(values: dict[str, str], nodes: str, aspect: Aspect, has_sender: bool) -> list[str]:
-    relation = next(filter(None, (_RELATIONS.get(f"{key}={value}") for key, value in values.items())), "")
-    region = _REGIONS.get(values.get("same_region", ""), "")
+def _client_words(values: dict[str, str], nodes: str) -> str:
+    words = []
+    if place := nodes or values.get("shard"):
+        words.append(f"of {place}")
+    if region := values.get("receiver.region") or values.get("sender.region"):
+        words.append(f"in region {region}")
+    return " ".join(words)
+
+
+def _receiver_words(conjunction: Conjunction, aspect: Aspect, senders: str, receivers: str) -> list[str]:
+    values = dict(conjunction)
     if "receiver.region" in values:
         region = f"in region {values['receiver.region']}"
-    words = [f"sent through {relation}"] if relation and nodes and not has_sender else []
-    if place := nodes or relation:
-        words.append(f"{_RECEIVED.get(aspect, 'to clients of')} {place}")
+    else:
+        region = REGION_RELATIONS.get(values.get("same_region", ""), "")
+    relations = relation_words(conjunction)
+    other_end = relations[0].other_end if relations else ""
+
+    words = []
+    if (
+        other_end and receivers and not senders
+    ):  # the receivers have names, so the relation describes the senders
+        words.append(f"sent through {other_end}")
+    if place := receivers or other_end:
+        words.append(f"{_BEFORE_RECEIVERS.get(aspect, 'to clients of')} {place}")
     elif region:
         words.append("for clients")
-    return [*words, region] if region else words
+    if region:
+        words.append(region)
+    return words
 
 
-def _end_nodes(rule: Rule, conjunction: Conjunction, end: str) -> Sequence[str]:
-    # The nodes to which the conjunction limits the `sender` or the `receiver`. Empty if it has no such limit, or they have no names.
-    if not any(key in (end, f"{end}.node", f"{end}.build") for key, _ in conjunction):
-        return ()
-    named = [
-        value
-        for other in rule.conjunctions
-        for key, value in other
-        if key == f"{end}.node" and value != UNKNOWN
-    ]
-    return named[:1] or (rule.sender_nodes if end == "sender" else rule.receiver_nodes)
+# --- probed functions ----------------------------------------------------------------------------------------------
 
 
-def end_text(rule: Rule, conjunction: Conjunction, end: str, noun: str = "") -> str:
-    """Name the end `sender` or `receiver` as well as the record permits. Empty if the conjunction does not limit it.
-
-    `noun` precedes the names of nodes.
-    """
-    values, nodes = dict(conjunction), _end_nodes(rule, conjunction, end)
-    if end in values:
-        return f"{names_text(nodes) or 'one address'} (only test user {values[end]})"
-    if nodes:
-        return f"{noun}{'s'[: len(nodes) > 1]} {names_text(nodes)}" if noun else names_text(nodes)
-    if (build := values.get(f"{end}.build", UNKNOWN)) != UNKNOWN:
-        return f"nodes with build {build}"
-    return "an unnamed node" if f"{end}.node" in values or f"{end}.build" in values else ""
+def _probe_sentence(rule: Rule, kind: Kind, is_over: bool, function: str) -> str:
+    """Return the best explanation, such as `Typing indicators do not arrive at node n2`."""
+    is_at_one_end = ASPECTS[kind] is Aspect.SEND or is_local(function)
+    clause = f"{function_symptom(function, kind, is_over)} {_probe_place(rule, is_at_one_end)}"
+    if is_partial(rule.inside):
+        clause += f", in {percent(rule.inside.share)} of the tests"
+    return _sentence(clause)
 
 
-def scope_nodes(scope: Scope) -> list[str]:
-    """Return the nodes to which the failure is limited; none if it is not, or if they have no names."""
-    return sorted(
-        {
-            node
-            for rule in scope.rules
-            for conjunction in rule.conjunctions[:1]
-            for end in ("sender", "receiver")
-            for node in _end_nodes(rule, conjunction, end)
-        }
-    )
+def _probe_place(rule: Rule, is_at_one_end: bool) -> str:
+    conjunction = rule.conjunctions[0]
+    senders = _end_text(rule, conjunction, "sender", with_noun=True)
+    receivers = _end_text(rule, conjunction, "receiver", with_noun=True)
+    relations = relation_words(conjunction)
+    if _OTHER_NODE in conjunction and (senders or receivers):
+        # `from node a to other nodes` is shorter than `from node a between different nodes`.
+        relation = RELATIONS[_OTHER_NODE]
+        relations.remove(relation)
+        senders = senders or relation.other_end
+        receivers = receivers or relation.other_end
 
-
-def scope_builds(scope: Scope) -> list[str]:
-    builds = (value for best in best_conjunctions(scope) for key, value in best if key.endswith(".build"))
-    return [build for build in dict.fromkeys(builds) if build != UNKNOWN]
-
-
-def is_on_a_link(scope: Scope) -> bool:
-    """Return True if the scope is limited to the clients of a region, so that the network may be the cause."""
-    return any(map(_is_link, best_conjunctions(scope)))
+    words = []
+    if senders and is_at_one_end:
+        words.append(f"at {senders}")
+    elif senders and receivers:
+        words.append(f"from {senders} to {receivers}")
+    elif senders:
+        words.append(f"from {senders}")
+    elif receivers:
+        words.append(f"at {receivers}")
+    words += [relation.both_ends for relation in relations]
+    words += property_words(conjunction)
+    return " ".join(words) or "on all tested nodes"

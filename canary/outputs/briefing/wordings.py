@@ -1,111 +1,119 @@
 """The words of briefings for each kind of failure, and their grammar."""
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Sized
 from dataclasses import dataclass
 
 from canary.events import Kind
+from canary.functions import ARRIVE_ALTERED, DO_NOT_ARRIVE
+from canary.lists import short_list_text
 from canary.outputs.text import one_line
 
 NAMES_MAX = 4
 """Most nodes or shards that a sentence names. Further ones are counted."""
 
 
-@dataclass(frozen=True, slots=True)
-class Wording:
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KindWording:
     """The words for one kind of failure. `[is|was]` has the words for an open incident and for a resolved one."""
 
-    noun: str
-    """What fails: `messages`, or `clients`."""
     suffers: str
-    """What happens to them."""
+    """What happens to the messages, or to the clients."""
     everywhere: str
     """The next step if the failure is not limited to a build, to some nodes or to a link."""
     effect: str = ""
     """What users notice, or what becomes of the messages, if that needs no lookup."""
     counted: str = ""
     """What happens to the share of deliveries that failed. Empty if this kind lets deliveries arrive in time."""
+    share_is_symptom: bool = False
+    """True if the share of failed deliveries describes the failure by itself, so that a headline needs no other symptom."""
     caution: str = ""
     """A sentence that follows the next step."""
+    is_about_clients: bool = False
 
+    @property
+    def noun(self) -> str:
+        return "clients" if self.is_about_clients else "messages"
 
-MISSING = "[do|did] not arrive"
 
 WORDINGS = {
-    Kind.UNDELIVERED: Wording(
-        "messages", MISSING, "check the message bus between the nodes", counted=MISSING
+    Kind.UNDELIVERED: KindWording(
+        suffers=DO_NOT_ARRIVE,
+        everywhere="check the message bus between the nodes",
+        counted=DO_NOT_ARRIVE,
+        share_is_symptom=True,
     ),
-    Kind.LATE: Wording(
-        "messages",
-        "[arrive|arrived] late",
-        "check the load on the nodes and on the store",
+    Kind.LATE: KindWording(
+        suffers="[arrive|arrived] late",
+        everywhere="check the load on the nodes and on the store",
         counted="[arrive|arrived] late",
+        share_is_symptom=True,
     ),
-    Kind.LOST: Wording(
-        "messages",
-        "[are|were] accepted and then lost",
-        "stop clean-up jobs and failovers, and check the store",
-        "They are not stored: a reload does not show them.",
+    Kind.LOST: KindWording(
+        suffers="[are|were] accepted and then lost",
+        everywhere="stop clean-up jobs and failovers, and check the store",
+        effect="They are not stored: a reload does not show them.",
     ),
-    Kind.UNREPLAYED: Wording(
-        "messages", "[are|were] missing after a reconnect", "check the event log from which clients catch up"
+    Kind.UNREPLAYED: KindWording(
+        suffers="[are|were] missing after a reconnect",
+        everywhere="check the event log from which clients catch up",
     ),
-    Kind.STALE: Wording(
-        "messages",
-        "[appear|appeared] late in the history",
-        "check the replication lag of the store",
-        "[They are stored late, or not at all|They were stored late].",
+    Kind.STALE: KindWording(
+        suffers="[appear|appeared] late in the history",
+        everywhere="check the replication lag of the store",
+        effect="[They are stored late, or not at all|They were stored late].",
     ),
-    Kind.MISDELIVERED: Wording(
-        "messages", "[reach|reached] users outside their channel", "stop live delivery, and keep the logs"
+    Kind.MISDELIVERED: KindWording(
+        suffers="[reach|reached] users outside their channel",
+        everywhere="stop live delivery, and keep the logs",
     ),
-    Kind.CORRUPTED: Wording(
-        "messages", "[arrive|arrived] altered", "check hooks and filters that rewrite messages"
+    Kind.CORRUPTED: KindWording(
+        suffers=ARRIVE_ALTERED,
+        everywhere="check hooks and filters that rewrite messages",
     ),
-    Kind.DUPLICATED: Wording(
-        "messages", "[arrive|arrived] more than once", "check the message bus for double subscriptions"
+    Kind.DUPLICATED: KindWording(
+        suffers="[arrive|arrived] more than once",
+        everywhere="check the message bus for double subscriptions",
     ),
-    Kind.REORDERED: Wording(
-        "messages", "[arrive|arrived] out of order", "check whether several workers serve one channel"
+    Kind.REORDERED: KindWording(
+        suffers="[arrive|arrived] out of order",
+        everywhere="check whether several workers serve one channel",
     ),
-    Kind.REJECTED: Wording(
-        "messages",
-        "[are|were] refused",
-        "check what the error names, such as a rate limit, credentials or a certificate",
-        "They are not stored: the sender [gets|got] an error.",
-        MISSING,
+    Kind.REJECTED: KindWording(
+        suffers="[are|were] refused",
+        everywhere="check what the error names, such as a rate limit, credentials or a certificate",
+        effect="They are not stored: the sender [gets|got] an error.",
+        counted=DO_NOT_ARRIVE,
     ),
-    Kind.UNACKED: Wording(
-        "messages",
-        "[are|were] not confirmed to the sender",
-        "check the store and its quorum",
-        "They may be stored: a user who sends again may post twice.",
-        "[fail|failed]",
+    Kind.UNACKED: KindWording(
+        suffers="[are|were] not confirmed to the sender",
+        everywhere="check the store and its quorum",
+        effect="They may be stored: a user who sends again may post twice.",
+        counted="[fail|failed]",
     ),
-    Kind.DETACHED: Wording(
-        "clients",
-        "[cannot|could not] stay connected",
-        "check the load balancer and whether the nodes run",
-        counted=MISSING,
+    Kind.DETACHED: KindWording(
+        suffers="[cannot|could not] stay connected",
+        everywhere="check the load balancer and whether the nodes run",
+        counted=DO_NOT_ARRIVE,
+        is_about_clients=True,
     ),
-    Kind.UNCONNECTABLE: Wording(
-        "clients",
-        "[cannot|could not] connect",
-        "stop any deploy, and check the login service and the limits for new connections",
-        "Open connections [work|worked]; a user who [opens|opened] the app [stays|stayed] offline.",
+    Kind.UNCONNECTABLE: KindWording(
+        suffers="[cannot|could not] connect",
+        everywhere="stop any deploy, and check the login service and the limits for new connections",
+        effect="Open connections [work|worked]; a user who [opens|opened] the app [stays|stayed] offline.",
         caution="Restart a node only when its clients can connect elsewhere.",
+        is_about_clients=True,
     ),
-    Kind.UNREADABLE: Wording(
-        "clients",
-        "[cannot|could not] load earlier messages",
-        "check the store and its read replicas",
-        "It is not known whether new messages are stored.",
+    Kind.UNREADABLE: KindWording(
+        suffers="[cannot|could not] load earlier messages",
+        everywhere="check the store and its read replicas",
+        effect="It is not known whether new messages are stored.",
+        is_about_clients=True,
     ),
-    Kind.UNMEASURED: Wording(
-        "messages",
-        "[cannot|could not] be tested",
-        "treat it as an outage, and run `canary check`",
-        "It is not known whether the chat [works|worked].",
+    Kind.UNMEASURED: KindWording(
+        suffers="[cannot|could not] be tested",
+        everywhere="treat it as an outage, and run `canary check`",
+        effect="It is not known whether the chat [works|worked].",
     ),
 }
 
@@ -117,11 +125,9 @@ def in_tense(words: str, is_over: bool) -> str:
 
 def names_text(names: Iterable[str], conjunction: str = "and") -> str:
     """Return a list such as `a, b and c`. More than `NAMES_MAX` names are counted."""
-    listed = [one_line(name) for name in names]
-    if len(listed) > NAMES_MAX:
-        listed[NAMES_MAX - 1 :] = [f"{len(listed) - NAMES_MAX + 1} more"]
-    return list_text(listed, conjunction)
+    return short_list_text([one_line(name) for name in names], NAMES_MAX, conjunction)
 
 
-def list_text(words: Sequence[str], conjunction: str = "and") -> str:
-    return f"{', '.join(words[:-1])} {conjunction} {words[-1]}" if len(words) > 1 else "".join(words)
+def agreeing(singular: str, plural: str, subjects: Sized) -> str:
+    """Return the form of a word that agrees with the number of `subjects`."""
+    return singular if len(subjects) == 1 else plural

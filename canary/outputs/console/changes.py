@@ -5,12 +5,13 @@ fleet writes nothing. A probe has one if it failed, or if it is the first to fin
 """
 
 from collections.abc import AsyncIterable, Callable
-from dataclasses import dataclass, field
 from typing import get_args
 
-from canary.events import Attached, CanaryName, Detached, Event, Probed, Skipped
+from canary.events import Attached, Detached, Event, Probed, Skipped
 from canary.journal.rows import Transition
-from canary.outputs.log.lines import json_line
+from canary.outputs.log.lines import LOG_PART, json_line
+from canary.outputs.log.sessions import KnownSessions
+from canary.supervision import isolated
 
 CHANGES: tuple[type[Event], ...] = (*(kind for kind in get_args(Transition) if kind is not Skipped), Probed)
 """The types of the events that can be a change: probes, and those that the journal keeps and that concern no single heartbeat."""
@@ -20,29 +21,30 @@ async def write_changes(
     events: AsyncIterable[Event], write: Callable[[str], object], wall_offset_s: float
 ) -> None:
     """Call `write` with a line for each change until `events` ends. `wall_offset_s` is Unix time minus the agent's monotonic time."""
-    sessions, switched_off = _Sessions(), set[tuple[str, str]]()
+    changes = _ChangeFilter()
     async for event in events:
-        if isinstance(event, Probed) and not event.has_failed:
-            if not event.remedy or (event.shard, event.function) in switched_off:
-                continue
-            switched_off.add((event.shard, event.function))
-        if isinstance(event, CHANGES) and not sessions.is_renewal(event):
-            write(json_line(event, wall_offset_s))
+        with isolated(LOG_PART, fatal=(OSError,)):
+            if changes.is_change(event):
+                write(json_line(event, wall_offset_s))
 
 
-@dataclass(slots=True)
-class _Sessions:
-    _attached: set[CanaryName] = field(default_factory=set)
-    _builds: dict[str, str] = field(default_factory=dict)
-    """The last build of each node."""
+class _ChangeFilter:
+    def __init__(self) -> None:
+        self._sessions = KnownSessions()
+        self._switched_off: set[tuple[str, str]] = set()
+        """The shards and functions that were reported as switched off."""
 
-    def is_renewal(self, event: Event) -> bool:
-        """Observe an event. Return True if it only replaces a session by one on a known node with its known build."""
-        if isinstance(event, Detached):
-            self._attached.discard(event.canary)
-        if not isinstance(event, Attached):
-            return False
-        is_known = event.canary in self._attached and self._builds.get(event.node) == event.build
-        self._attached.add(event.canary)
-        self._builds[event.node] = event.build
-        return is_known
+    def is_change(self, event: Event) -> bool:
+        """Observe the next event, and return True if it needs a line."""
+        match event:
+            case Probed() if not event.has_failed:
+                if not event.remedy or (event.shard, event.function) in self._switched_off:
+                    return False
+                self._switched_off.add((event.shard, event.function))
+            case Attached():
+                if not self._sessions.attach(event):
+                    return False
+                self._sessions.builds[event.node] = event.build
+            case Detached():
+                self._sessions.detach(event)
+        return isinstance(event, CHANGES)

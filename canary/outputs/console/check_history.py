@@ -4,6 +4,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from canary.judge.spotcheck import Health
+from canary.lists import number_text
 from canary.outputs.console.summary import Summary
 from canary.outputs.text import clock_text
 
@@ -28,9 +29,11 @@ class CheckHistory:
         An interrupted check counts only if it has found a failure, because the rest of it is unknown.
         """
         if summary.interrupted and summary.health is not Health.FAILING:
-            self.last = self.last or summary
+            if self.last is None:
+                self.last = summary
             return
-        self._began_wall = self._began_wall or wall
+        if not self.counts:
+            self._began_wall = wall
         self.last = summary
         self.counts[summary.health] += 1
         if self.health is summary.health:
@@ -54,8 +57,8 @@ class CheckHistory:
             for health in HEALTH_BEST_FIRST
             if self.counts[health]
         )
-        said = f"{total} check{'s'[: total > 1]} since {clock_text(self._began_wall)}: {counts}."
+        sentence = f"{number_text(total, 'check')} since {clock_text(self._began_wall)}: {counts}."
         wall, worst = self._worst
         if worst.health is Health.HEALTHY:
-            return said
-        return f"{said} {worst.health.name} at {clock_text(wall)}: {worst.diagnosis}"
+            return sentence
+        return f"{sentence} {worst.health.name} at {clock_text(wall)}: {worst.diagnosis}"

@@ -26,22 +26,21 @@ def decision_text(decision: Decision, command: str = "") -> str:
     `command` is the beginning of a command that shows a trace, such as `canary trace`. If it is empty, the text has trace ids
     instead.
     """
-    return "\n".join(
-        [
-            f"messages past {decision.candidate}: missing {rate_text(decision.messages)}; "
-            f"beside it: {rate_text(decision.messages_beside)}",
-            *(f"of these {what}: {count}" for what, count in decision.wrong.items()),
-            *(f"{stratum_text(one.stratum)}: {_coverage_text(one)}" for one in decision.strata),
-            *_latency_lines(decision),
-            *(f"{one.call.value}: {_calls_text(one)}" for one in decision.calls),
-            *_function_lines(decision),
-            *(
-                f"its trace: {command} {example}" if command else f"trace {trace_id(example)}  {example}"
-                for example in decision.examples
-            ),
-            f"{ANSWER_TEXTS[decision.answer]}: {same_line(decision.text)} ({decision.reason.value})",
-        ]
-    )
+    lines = [
+        f"messages past {decision.candidate}: missing {rate_text(decision.messages)}; "
+        f"beside it: {rate_text(decision.messages_beside)}"
+    ]
+    lines += [f"of these {fault}: {count}" for fault, count in decision.wrong.items()]
+    lines += [_path_line(coverage) for coverage in decision.strata]
+    lines += _latency_lines(decision)
+    lines += [f"{calls.call.value}: {_calls_text(calls)}" for calls in decision.calls]
+    lines += _function_lines(decision)
+    for example in decision.examples:
+        lines.append(
+            f"its trace: {command} {example}" if command else f"trace {trace_id(example)}  {example}"
+        )
+    lines.append(f"{ANSWER_TEXTS[decision.answer]}: {same_line(decision.text)} ({decision.reason.value})")
+    return "\n".join(lines)
 
 
 def progress_text(coverage: tuple[Coverage, ...]) -> str:
@@ -52,7 +51,7 @@ def progress_text(coverage: tuple[Coverage, ...]) -> str:
     """
     if not coverage:
         return "no heartbeat has passed the candidate yet"
-    return f"{stratum_text(coverage[0].stratum)}: {_coverage_text(coverage[0])}"
+    return _path_line(coverage[0])
 
 
 def junit(decision: Decision, took_s: float) -> str:
@@ -74,69 +73,77 @@ def junit(decision: Decision, took_s: float) -> str:
 def _decision_case(decision: Decision) -> Case:
     if decision.answer is GateAnswer.PROMOTE:
         return Case(_classname(decision), "promote")
+    outcome = CaseOutcome.FAILURE if decision.answer is GateAnswer.ROLL_BACK else CaseOutcome.ERROR
     return Case(
         _classname(decision),
         "promote",
-        CaseOutcome.FAILURE if decision.answer is GateAnswer.ROLL_BACK else CaseOutcome.ERROR,
-        decision.text,
-        decision.reason.value,
-        decision_text(decision),
+        outcome,
+        message=decision.text,
+        type=decision.reason.value,
+        text=decision_text(decision),
     )
 
 
 def _stratum_cases(decision: Decision) -> Iterator[Case]:
-    for one in decision.strata:
-        case = Case(_classname(decision), stratum_text(one.stratum))
-        if one.clean_needed:
-            failed = one.missed and decision.answer is GateAnswer.ROLL_BACK
+    for coverage in decision.strata:
+        case = Case(_classname(decision), stratum_text(coverage.stratum))
+        if coverage.clean_needed:
+            failed = coverage.missed and decision.answer is GateAnswer.ROLL_BACK
             outcome = CaseOutcome.FAILURE if failed else CaseOutcome.SKIPPED
-            case = replace(case, outcome=outcome, message=_coverage_text(one))
+            case = replace(case, outcome=outcome, message=_coverage_text(coverage))
         yield case
 
 
 def _latency_case(decision: Decision) -> Case:
     lines = list(_latency_lines(decision))
     case = Case(_classname(decision), "latency", output="\n".join(lines))
-    compared = [one.latency for one in decision.strata if one.latency]
+    compared = [coverage.latency for coverage in decision.strata if coverage.latency]
     if decision.reason is Reason.CANDIDATE_SLOWER:
         return replace(case, outcome=CaseOutcome.FAILURE, message=decision.text)
-    if compared and all(one.is_within_tolerance for one in compared):
+    if compared and all(latency.is_within_tolerance for latency in compared):
         return case
     return replace(case, outcome=CaseOutcome.SKIPPED, message="too few messages were compared")
 
 
 def _call_cases(decision: Decision) -> Iterator[Case]:
-    outcome = CaseOutcome.FAILURE if decision.answer is GateAnswer.ROLL_BACK else CaseOutcome.SKIPPED
-    for one in decision.calls:
-        yield Case(
-            _classname(decision), one.call.value, outcome if one.is_in_doubt else None, _calls_text(one)
-        )
+    if_in_doubt = CaseOutcome.FAILURE if decision.answer is GateAnswer.ROLL_BACK else CaseOutcome.SKIPPED
+    for calls in decision.calls:
+        outcome = if_in_doubt if calls.is_in_doubt else None
+        yield Case(_classname(decision), calls.call.value, outcome, _calls_text(calls))
 
 
 def _function_cases(decision: Decision) -> Iterator[Case]:
     outcomes = {Comparison.WORKS: None, Comparison.BROKEN: CaseOutcome.FAILURE}
-    for one in decision.functions:
-        outcome = outcomes.get(one.result, CaseOutcome.SKIPPED)
+    for compared in decision.functions:
+        outcome = outcomes.get(compared.result, CaseOutcome.SKIPPED)
         yield Case(
-            f"{_classname(decision)}.functions", one.function, outcome, _function_text(one), one.result.value
+            f"{_classname(decision)}.functions",
+            compared.function,
+            outcome,
+            _function_text(compared),
+            compared.result.value,
         )
 
 
 def _function_lines(decision: Decision) -> Iterator[str]:
-    if working := [one.function for one in decision.functions if one.result is Comparison.WORKS]:
+    if working := [
+        compared.function for compared in decision.functions if compared.result is Comparison.WORKS
+    ]:
         yield f"functions that work on {decision.candidate}: {', '.join(working)}"
-    for one in decision.functions:
-        if one.result is not Comparison.WORKS:
-            yield f"function {one.function}: {_function_text(one)}"
+    for compared in decision.functions:
+        if compared.result is not Comparison.WORKS:
+            yield f"function {compared.function}: {_function_text(compared)}"
 
 
-def _function_text(one: ComparedFunction) -> str:
-    result = one.result.value.replace("-", " ")
-    return f"{result}; {_calls_text(one)}" if one.failed.total else result
+def _function_text(compared: ComparedFunction) -> str:
+    result = compared.result.value.replace("-", " ")
+    return f"{result}; {_calls_text(compared)}" if compared.failed.total else result
 
 
 def _latency_lines(decision: Decision) -> Iterator[str]:
-    compared = {stratum_text(one.stratum): one.latency for one in decision.strata if one.latency}
+    compared = {
+        stratum_text(coverage.stratum): coverage.latency for coverage in decision.strata if coverage.latency
+    }
     if not compared:
         yield "latency not compared: that needs deliveries on the candidate and on another build of the same shard"
         return
@@ -148,22 +155,26 @@ def _latency_lines(decision: Decision) -> Iterator[str]:
     )
 
 
-def _latency_text(one: ComparedLatency) -> str:
+def _latency_text(latency: ComparedLatency) -> str:
     return (
-        f"median {one.median_ms:g} ms, baseline {one.baseline_median_ms:g} ms; "
-        f"{max(one.slow_share, 0.0):.0%} slower in {one.messages} messages"
+        f"median {latency.median_ms:g} ms, baseline {latency.baseline_median_ms:g} ms; "
+        f"{max(latency.slow_share, 0.0):.0%} slower in {latency.messages} messages"
     )
 
 
-def _calls_text(one: ComparedCalls | ComparedFunction) -> str:
-    error = f"; last error: {one_line(one.error)}" if one.error else ""
-    return f"failed {rate_text(one.failed)}; beside it: {rate_text(one.failed_beside)}{error}"
+def _calls_text(compared: ComparedCalls | ComparedFunction) -> str:
+    error = f"; last error: {one_line(compared.error)}" if compared.error else ""
+    return f"failed {rate_text(compared.failed)}; beside it: {rate_text(compared.failed_beside)}{error}"
 
 
 def _classname(decision: Decision) -> str:
     return f"canary.gate.{decision.candidate}"
 
 
-def _coverage_text(one: Coverage) -> str:
-    need = f", {one.clean_needed} more clean ones needed" if one.clean_needed else ""
-    return f"{one.clean} messages clean, {one.missed} missed{need}"
+def _path_line(coverage: Coverage) -> str:
+    return f"{stratum_text(coverage.stratum)}: {_coverage_text(coverage)}"
+
+
+def _coverage_text(coverage: Coverage) -> str:
+    need = f", {coverage.clean_needed} more clean ones needed" if coverage.clean_needed else ""
+    return f"{coverage.clean} messages clean, {coverage.missed} missed{need}"

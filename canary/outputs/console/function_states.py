@@ -1,6 +1,6 @@
 """Draws the present state of the probed functions by node, for the live screen and `canary status`."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from textwrap import wrap
 
 from rich.text import Text
@@ -14,8 +14,8 @@ from canary.outputs.functions import (
     UNKNOWN_STATE,
     FunctionStatus,
     FunctionTable,
+    few_names_text,
     function_tables,
-    names_text,
 )
 from canary.outputs.text import one_line, short_names
 
@@ -28,7 +28,7 @@ STYLES = {
 }
 
 _STATE_WIDTH = len(SUSPECT) + 1
-_CELL_WIDTH = len("FAILED") + 2
+_CELL_WIDTH = len(CELL_WORDS[PAGE]) + 2
 
 
 def function_lines(
@@ -45,46 +45,59 @@ def function_lines(
 
 
 def _lines(table: FunctionTable, width: int, rows_max: int | None) -> Iterator[Text]:
-    shard, rows = one_line(table.shard), table.rows[:rows_max]
-    if rows:
-        title = f"functions of {shard}"
-        label_width = max(len(title), *[len(one.function) + 3 + _STATE_WIDTH for one in rows])
-        names = {node: one_line(name) for node, name in short_names(table.nodes).items()}
-        widths = {node: max(_CELL_WIDTH, len(name) + 2) for node, name in names.items()}
-        if label_width + sum(widths.values()) > width:
-            widths = {}
-        yield Text(
-            title.ljust(label_width) + "".join(names[node].rjust(widths[node]) for node in widths), "dim"
-        )
-        yield from (_row(one, label_width, widths) for one in rows)
-    if more := table.rows[len(rows) :]:
-        yield Text(
-            one_line(f"! and {len(more)} more: {', '.join(one.function for one in more)}"), "bold yellow"
-        )
-    lists = [
-        ("? ", "not measured", "bold yellow", names, f"; {why}") for why, names in table.unmeasured.items()
-    ][:rows_max]
-    lists += [("", "ok on every node", "green", table.working, "")] if table.working else []
-    for mark, state, style, listed, why in lists:
-        text = one_line(
-            f"{mark}{shard}, {state} ({len(listed)}): {names_text(listed) if why and rows_max else ', '.join(listed)}{why}"
-        )
-        yield from (
-            Text(line, style) for line in ([text] if rows_max else wrap(text, width, subsequent_indent="  "))
-        )
+    shown = table.rows[:rows_max]
+    if shown:
+        yield from _failing_lines(table, shown, width)
+    if others := [status.function for status in table.rows[len(shown) :]]:
+        yield Text(one_line(f"! and {len(others)} more: {', '.join(others)}"), "bold yellow")
+
+    for text, style in _name_lists(table, rows_max):
+        if rows_max:
+            yield Text(one_line(text), style)
+        else:
+            for line in wrap(one_line(text), width, subsequent_indent="  "):
+                yield Text(line, style)
 
 
-def _row(one: FunctionStatus, label_width: int, widths: dict[str, int]) -> Text:
-    # Without `widths`, the nodes do not fit side by side, so only those that fail are named.
-    state = one_line(one.state).upper()
-    line = Text(f"! {one_line(one.function)}".ljust(label_width - _STATE_WIDTH + 1))
-    line.append(state, STYLES.get(one.state, "bold yellow"))
+def _name_lists(table: FunctionTable, rows_max: int | None) -> Iterator[tuple[str, str]]:
+    """Yield a text and its style for each reason why functions are not measured, and for those that work."""
+    for reason, functions in list(table.unmeasured.items())[:rows_max]:
+        # On a single line, all names would leave no room for the reason.
+        names = few_names_text(functions) if rows_max else ", ".join(functions)
+        yield f"? {table.shard}, not measured ({len(functions)}): {names}; {reason}", "bold yellow"
+    if table.working:
+        yield f"{table.shard}, ok on every node ({len(table.working)}): {', '.join(table.working)}", "green"
+
+
+def _failing_lines(table: FunctionTable, shown: Sequence[FunctionStatus], width: int) -> Iterator[Text]:
+    title = f"functions of {one_line(table.shard)}"
+    longest_name = max(len(status.function) for status in shown)
+    label_width = max(len(title), len("!  ") + longest_name + _STATE_WIDTH)
+    headings = {node: one_line(name) for node, name in short_names(table.nodes).items()}
+    cell_widths = {node: max(_CELL_WIDTH, len(heading) + 2) for node, heading in headings.items()}
+    if label_width + sum(cell_widths.values()) > width:
+        cell_widths = {}
+
+    head = "".join(headings[node].rjust(cell_width) for node, cell_width in cell_widths.items())
+    yield Text(title.ljust(label_width) + head, "dim")
+    for status in shown:
+        yield _row(status, label_width, cell_widths)
+
+
+def _row(status: FunctionStatus, label_width: int, cell_widths: dict[str, int]) -> Text:
+    """Draw a function that fails. Without `cell_widths` the nodes do not fit side by side, so only those that fail are named."""
+    line = Text(f"! {one_line(status.function)}".ljust(label_width - _STATE_WIDTH + 1))
+    line.append(one_line(status.state).upper(), STYLES.get(status.state, "bold yellow"))
     line.pad_right(label_width - len(line))
-    for node, cell_width in widths.items():
-        found = one.nodes.get(node, UNKNOWN_STATE)
-        word = CELL_WORDS.get(found, "?")
+    for node, cell_width in cell_widths.items():
+        node_state = status.nodes.get(node, UNKNOWN_STATE)
+        word = CELL_WORDS.get(node_state, "?")
         line.append(" " * (cell_width - len(word)))
-        line.append(word, STYLES.get(found, ""))
-    failing = [node for node, found in one.nodes.items() if found == one.state and one.fails and not widths]
-    line.append(f"  {one_line(', '.join(failing) + ': ' * bool(failing) + one.text)}")
+        line.append(word, STYLES.get(node_state, ""))
+
+    text = status.text
+    failing_nodes = [node for node, node_state in status.nodes.items() if node_state == status.state]
+    if failing_nodes and not cell_widths:
+        text = f"{', '.join(failing_nodes)}: {text}"
+    line.append(f"  {one_line(text)}")
     return line

@@ -5,15 +5,17 @@ from collections.abc import Iterable, Iterator, Sequence
 from rich.console import Console, ConsoleOptions, RenderableType
 from rich.text import Text
 
-from canary.judge.spotcheck.functions import CheckedFunction, FunctionState, nodes_text
+from canary.judge.probe_results import FunctionState
+from canary.judge.spotcheck.functions import CheckedFunction, nodes_text
+from canary.outputs.functions import CELL_WORDS, OK, PAGE, UNKNOWN_STATE, switched_off_text
 from canary.outputs.junit import Case, CaseOutcome
 from canary.outputs.text import one_line, same_line, short_names
 
 CELLS = {
-    FunctionState.OK: ("ok", "green"),
-    FunctionState.FAILED: ("FAILED", "bold red"),
+    FunctionState.OK: (CELL_WORDS[OK], "green"),
+    FunctionState.FAILED: (CELL_WORDS[PAGE], "bold red"),
     FunctionState.OFF: ("off", "yellow"),
-    FunctionState.UNJUDGED: ("?", "yellow"),
+    FunctionState.UNJUDGED: (CELL_WORDS[UNKNOWN_STATE], "yellow"),
 }
 """The text and style of a node's cell."""
 
@@ -28,87 +30,105 @@ OUTCOMES = {
 
 def having(functions: Iterable[CheckedFunction], state: FunctionState) -> list[CheckedFunction]:
     """Return the functions with this result."""
-    return [one for one in functions if one.state is state]
+    return [checked for checked in functions if checked.state is state]
 
 
-def names_text(functions: Iterable[CheckedFunction]) -> str:
+def function_names_text(functions: Iterable[CheckedFunction]) -> str:
     """Return the names of the functions, each once, such as `edit, typing`."""
-    return ", ".join(dict.fromkeys(one.function for one in functions))
+    return ", ".join(dict.fromkeys(checked.function for checked in functions))
 
 
-def function_text(one: CheckedFunction) -> str:
+def function_text(checked: CheckedFunction) -> str:
     """Return the result of a function in one line: for a failure the step, where and why."""
-    name = f"{one.shard}: {one.function}"
-    match one.state:
+    name = f"{checked.shard}: {checked.function}"
+    match checked.state:
         case FunctionState.OK:
             return f"{name} works."
         case FunctionState.UNCHECKED:
-            if one.reason:
-                return one_line(f"{name} is not checked: {one.reason}.")
+            if checked.reason:
+                return one_line(f"{name} is not checked: {checked.reason}.")
             return f"{name} is not checked. Only `canary run` probes it."
         case FunctionState.UNJUDGED:
-            return one_line(f"{name} could not be judged: {one.reason}.")
+            return one_line(f"{name} could not be judged: {checked.reason}.")
         case FunctionState.OFF:
-            return one_line(
-                f"{name} is switched off in the chat ({one.reason}); {one.remedy.removesuffix('.')}. "
-                f"Or remove it from `functions` in [shards.{one.shard}]"
-            )
+            switched_off = switched_off_text(name, checked.reason, checked.remedy)
+            return one_line(f"{switched_off}. Or remove it from `functions` in [shards.{checked.shard}]")
         case FunctionState.FAILED:
-            step = f"Step `{one.step}`: " if one.step else "Reason: "
-            why = f" {step}{'; '.join(filter(None, [one.reason, one.remedy]))}." if one.reason else ""
-            kind = one.kind.value if one.kind else "failed"
-            return one_line(f"{name} {kind} {one.where} ({one.failed} of {one.failed + one.worked}).{why}")
+            kind = checked.kind.value if checked.kind else "failed"
+            count = f"{checked.failed} of {checked.failed + checked.worked}"
+            return one_line(f"{name} {kind} {checked.where} ({count}). {_reason_sentence(checked)}")
+
+
+def _reason_sentence(checked: CheckedFunction) -> str:
+    if not checked.reason:
+        return ""
+    label = f"Step `{checked.step}`" if checked.step else "Reason"
+    remedy = f"; {checked.remedy}" if checked.remedy else ""
+    return f"{label}: {checked.reason}{remedy}."
 
 
 def function_cases(functions: Iterable[CheckedFunction]) -> Iterator[Case]:
-    """Yield a JUnit case for each function on each node. A function without a result on any node has one case."""
-    for one in functions:
-        # A node can be without fault while the function has no result, as after an interruption.
-        is_shown = one.state in one.nodes.values()
-        states = {f"{one.function} on {node}": state for node, state in one.nodes.items()}
-        for name, state in (states | ({} if is_shown else {one.function: one.state})).items():
-            kind = one.kind.value if one.kind and state is FunctionState.FAILED else state.value
-            yield Case(f"canary.check.{one.shard}.functions", name, OUTCOMES[state], function_text(one), kind)
+    """Yield a JUnit case for each function on each node, and checked for the function itself if no node has its result."""
+    for checked in functions:
+        for node, state in checked.nodes.items():
+            yield _case(checked, f"{checked.function} on {node}", state)
+        if not _is_shown_by_a_node(checked):
+            yield _case(checked, checked.function, checked.state)
 
 
-class FunctionTables:
+def _case(checked: CheckedFunction, name: str, state: FunctionState) -> Case:
+    kind = checked.kind.value if checked.kind and state is FunctionState.FAILED else state.value
+    classname = f"canary.check.{checked.shard}.functions"
+    return Case(classname, name, OUTCOMES[state], function_text(checked), kind)
+
+
+def _is_shown_by_a_node(checked: CheckedFunction) -> bool:
+    # Each node can be without fault while the function has no result, as after an interruption.
+    return checked.state in checked.nodes.values()
+
+
+class CheckedFunctionTables:
     """A table of functions by node for each shard. If the nodes do not fit side by side, each row names those that are not ok."""
 
     def __init__(self, functions: Sequence[CheckedFunction]) -> None:
         self._functions = functions
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> Iterable[RenderableType]:
-        for shard in dict.fromkeys(one.shard for one in self._functions):
-            yield from _table(
-                shard, [one for one in self._functions if one.shard == shard], options.max_width
-            )
+        for shard in dict.fromkeys(checked.shard for checked in self._functions):
+            of_shard = [checked for checked in self._functions if checked.shard == shard]
+            yield from _table(shard, of_shard, options.max_width)
 
 
 def _table(shard: str, functions: Sequence[CheckedFunction], width: int) -> list[Text]:
-    nodes = sorted({node for one in functions for node in one.nodes})
+    """Return the first layout that fits: columns with full names of nodes, columns with short names, or no columns."""
+    nodes = sorted({node for checked in functions for node in checked.nodes})
     title = Text(f"functions of {shard}", "bold")
-    rows = [
-        [Text(one.function), *(_cell(one.nodes.get(node)) for node in nodes), _note(one)] for one in functions
-    ]
-    for names in (nodes, list(map(short_names(nodes).__getitem__, nodes))):
-        lines = _aligned([[title, *(Text(same_line(name), "bold") for name in names), Text()], *rows])
+    rows = []
+    for checked in functions:
+        cells = [_cell(checked.nodes.get(node)) for node in nodes]
+        rows.append([Text(checked.function), *cells, _note(checked)])
+
+    for names in (nodes, short_names(nodes).values()):
+        head = [title, *(Text(same_line(name), "bold") for name in names), Text()]
+        lines = _aligned([head, *rows])
         if all(line.cell_len <= width for line in lines):
             return lines
-    rows = [[Text(one.function), _row_text(one)] for one in functions]
-    return _aligned([[title, Text(f"on {len(nodes)} nodes", "bold")], *rows])
+
+    head = [title, Text(f"on {len(nodes)} nodes", "bold")]
+    rows = [[Text(checked.function), _nodes_by_state(checked)] for checked in functions]
+    return _aligned([head, *rows])
 
 
 def _aligned(rows: Sequence[Sequence[Text]]) -> list[Text]:
-    widths = [max(cell.cell_len for cell in column) for column in zip(*rows, strict=True)]
-    lines = [
-        Text().join(
-            Text.assemble(cell, " " * (2 + width - cell.cell_len))
-            for cell, width in zip(row, widths, strict=True)
-        )
-        for row in rows
-    ]
-    for line in lines:
+    widths = [max(cell.cell_len for cell in column) + 2 for column in zip(*rows, strict=True)]
+    lines = []
+    for row in rows:
+        line = Text()
+        for cell, width in zip(row, widths, strict=True):
+            line.append_text(cell)
+            line.append(" " * (width - cell.cell_len))
         line.rstrip()
+        lines.append(line)
     return lines
 
 
@@ -116,26 +136,27 @@ def _cell(state: FunctionState | None) -> Text:
     return Text("-", "dim") if state is None else Text(*CELLS[state])
 
 
-def _note(one: CheckedFunction) -> Text:
-    if one.state in (FunctionState.OK, FunctionState.FAILED):
+def _note(checked: CheckedFunction) -> Text:
+    if checked.state in (FunctionState.OK, FunctionState.FAILED):
         return Text()
-    return Text(one.state.value.replace("-", " "), "yellow")
+    return Text(checked.state.value.replace("-", " "), "yellow")
 
 
-def _row_text(one: CheckedFunction) -> Text:
-    parts = [_note(one)] if one.state not in one.nodes.values() else []
+def _nodes_by_state(checked: CheckedFunction) -> Text:
+    """Return a text such as `FAILED on n2; ok on 19 others`."""
+    parts = [] if _is_shown_by_a_node(checked) else [_note(checked)]
     for state in (FunctionState.FAILED, FunctionState.OFF, FunctionState.UNJUDGED, FunctionState.OK):
-        if nodes := [node for node in one.nodes if one.nodes[node] is state]:
-            is_all = len(nodes) == len(one.nodes)
-            which = (
-                "all"
-                if is_all
-                else f"{len(nodes)} others"
-                if state is FunctionState.OK
-                else same_line(nodes_text(nodes))
-            )
-            word, style = CELLS[state]
-            parts.append(
-                Text(f"{'not judged' if state is FunctionState.UNJUDGED else word} on {which}", style)
-            )
+        nodes = [node for node, node_state in checked.nodes.items() if node_state is state]
+        if not nodes:
+            continue
+        if len(nodes) == len(checked.nodes):
+            which = "all"
+        elif state is FunctionState.OK:
+            which = f"{len(nodes)} others"
+        else:
+            which = same_line(nodes_text(nodes))
+        word, style = CELLS[state]
+        if state is FunctionState.UNJUDGED:
+            word = "not judged"  # a question mark is clear only in a column
+        parts.append(Text(f"{word} on {which}", style))
     return Text("; ").join(parts)

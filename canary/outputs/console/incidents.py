@@ -25,12 +25,10 @@ def incident_text(
         details: whether to add the statistics and more examples.
     """
     brief = briefing(incident, shown_s=DAY_S)
-    lines = [
-        *brief.lines,
-        *(statistics_lines(incident) if details else ()),
-        *(
-            trace_text(example, view if collected is None or example in collected else "", command)
-            for example in incident.examples[: EXAMPLES_MAX if details else 1]
-        ),
-    ]
+    lines = brief.lines
+    if details:
+        lines += statistics_lines(incident)
+    for example in incident.examples[: EXAMPLES_MAX if details else 1]:
+        has_page = collected is None or example in collected
+        lines.append(trace_text(example, view if has_page else "", command))
     return "\n  ".join([f"{incident.id}  {incident_label(incident)}  {brief.headline}", *lines])

@@ -6,20 +6,20 @@ Failures are marked with `!` and a number below 100%, so that they show without 
 
 import math
 from collections import deque
-from collections.abc import AsyncIterable, Callable, Collection, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterable, Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from textwrap import wrap
+from statistics import fmean
+from textwrap import TextWrapper, wrap
 
-import trio
-from rich.console import Console, ConsoleDimensions, Group, RenderableType
-from rich.live import Live
+from rich.console import Console, Group, RenderableType
 from rich.text import Text
 
 from canary.events import (
     Availability,
     Event,
     HeartbeatId,
+    Incident,
 )
 from canary.judge.availability import by_shard, total
 from canary.judge.coverage import one_node_text, single_nodes
@@ -27,14 +27,15 @@ from canary.judge.spotcheck import MatrixPlace
 from canary.outputs.availability import share_text, unwatched_text
 from canary.outputs.briefing import briefing
 from canary.outputs.console.function_states import STYLES, function_lines
+from canary.outputs.console.redrawing import REFRESH_S as REFRESH_S  # old name
+from canary.outputs.console.redrawing import show_live as show_live  # old name
 from canary.outputs.console.terminal import TextConsole
-from canary.outputs.functions import FunctionStatus, LatestProbes
+from canary.outputs.functions import OK, UNKNOWN_STATE, FunctionStatus, LatestProbes
 from canary.outputs.live import TREND_STEP_S, LiveState
-from canary.outputs.log.lines import LogBuilder, LogEntry
+from canary.outputs.log.entries import LogBuilder, LogEntry
+from canary.outputs.node_matrix import CORNER, MatrixColumn, arrange
 from canary.outputs.status.agent_status import (
     BLIND,
-    OK,
-    UNKNOWN_STATE,
     median_and_p99,
     overall_state,
     shard_state,
@@ -47,14 +48,12 @@ from canary.outputs.text import (
     one_line,
     percent,
     same_line,
-    short_names,
     trace_text,
 )
 from canary.outputs.trend import level_bars, share_bars
 from canary.probe_plan import ProbeGroup
+from canary.supervision import current_supervisor
 
-REFRESH_S = 0.25
-"""Seconds between two pictures."""
 NEW_BUILD_S = 30.0
 """Seconds for which a changed build is marked with `*`."""
 FEED_MAX = 40
@@ -89,8 +88,8 @@ class ScreenState(LiveState):
         self._log = LogBuilder(self.wall_offset_s)
 
     def observe(self, event: Event) -> None:
-        self.feed.extend(self._log.observe(event))
         LiveState.observe(self, event)  # `super()` does not work in a dataclass with slots
+        self.feed.extend(self._log.observe(event))
 
 
 # --- drawing -------------------------------------------------------------------------------------------------------
@@ -113,7 +112,6 @@ _ShardStates = dict[str, tuple[str, str]]
 """The state of each shard, as a word and as a sentence."""
 _CELL_WIDTH = 5
 _LABEL_WIDTH_MAX = 26
-_CORNER = "accepted \\ received"
 
 
 def render(state: ScreenState, width: int, height: int) -> RenderableType:
@@ -121,20 +119,22 @@ def render(state: ScreenState, width: int, height: int) -> RenderableType:
     if state.now == -math.inf:
         return Text(f"canary {state.fleet}  attaching", no_wrap=True, overflow="ellipsis")
     cells = state.cells()
-    shards, functions = _shard_states(state), state.functions()
+    shards = _shard_states(state)
+    functions = state.functions()
     top = [
         *_header(state, shards, functions),
         *_own_faults(state),
         *_maintenance(state),
         *_untested(state, cells, width),
         Text(""),
-        *function_lines(functions, width, FUNCTIONS_MAX),
-        *([Text("")] if functions else []),
-        *_shards(state, shards, cells, width),
-        *_incidents(state, width),
     ]
+    if functions:
+        top += [*function_lines(functions, width, FUNCTIONS_MAX), Text("")]
+    top += _shards(state, shards, cells, width)
+    top += _incidents(state, width)
     if len(top) + FEED_MIN + 1 > height:
         top = [line for line in top if line.plain]
+    # One line separates the log from the rest, and the cursor needs one below it.
     feed = _feed(state, max(FEED_MIN, height - len(top) - 2))
     lines = [*top, Text(""), *feed]
     for line in lines:
@@ -147,18 +147,20 @@ def render(state: ScreenState, width: int, height: int) -> RenderableType:
 
 
 def _header(state: ScreenState, shards: _ShardStates, functions: Sequence[FunctionStatus]) -> Iterator[Text]:
-    found, sentence = overall_state(state, {name: word for name, (word, _) in shards.items()}, "", functions)
-    if found in (OK, UNKNOWN_STATE) and not shards:
-        found, sentence = UNKNOWN_STATE, "No heartbeat was judged yet."
-    yield Text.assemble((f" {found.upper()} ", _STATE_STYLES[found]), f"  {sentence}")
+    shard_words = {shard: word for shard, (word, _) in shards.items()}
+    supervisor = current_supervisor()
+    failing_parts = supervisor.failing_parts() if supervisor else []
+    word, sentence = overall_state(state, shard_words, "", functions, failing_parts)
+    if word in (OK, UNKNOWN_STATE) and not shards:
+        word, sentence = UNKNOWN_STATE, "No heartbeat was judged yet."
+    yield Text.assemble((f" {word.upper()} ", _STATE_STYLES[word]), f"  {sentence}")
+
     recent = total(state.availability.recent(state.now))
+    is_unproven = recent.unwatched and not recent.failed
     yield Text.assemble(
         ("canary ", "bold"),
         f"{state.fleet}  {clock_text(state.wall)}  availability ",
-        (
-            share_text(recent.share),
-            "dim" if recent.unwatched and not recent.failed else _share_style(recent.share),
-        ),
+        (share_text(recent.share), "dim" if is_unproven else _share_style(recent.share)),
         f" in {state.availability.window_s:g} s",
         (unwatched_text(recent), "bold yellow"),
         f"  {state.sent} heartbeats sent",
@@ -166,11 +168,12 @@ def _header(state: ScreenState, shards: _ShardStates, functions: Sequence[Functi
 
 
 def _shard_states(state: ScreenState) -> _ShardStates:
-    rates, recent = state.rates(), by_shard(state.availability.recent(state.now))
-    silent = set(state.last_nodes.values()) - set(state.sessions.values())
+    rates = state.rates()
+    recent = by_shard(state.availability.recent(state.now))
+    nodes_without_session = set(state.last_nodes.values()) - set(state.sessions.values())
     states = {}
     for shard in sorted({*(cell.shard for cell in rates), *state.reach_trends, *state.tiers}):
-        nodes = sorted(silent & {cell.receiver_node for cell in rates if cell.shard == shard})
+        nodes = sorted(nodes_without_session & {cell.receiver_node for cell in rates if cell.shard == shard})
         states[shard] = shard_state(shard, state, rates, recent.get(shard, Availability()), nodes)
     return states
 
@@ -203,14 +206,14 @@ def _shards(state: ScreenState, shards: _ShardStates, cells: _Cells, width: int)
         yield Text("no heartbeat was due yet", style="dim")
         yield Text("")
     longest = max((len(_node_text(state, cell.sender_node)) for cell in cells), default=0)
-    label_width = min(max(longest, len(_CORNER)) + 1, _LABEL_WIDTH_MAX)
+    label_width = min(max(longest, len(CORNER)) + 1, _LABEL_WIDTH_MAX)
     for shard, (word, sentence) in shards.items():
         yield _shard_title(state, shard, word)
         if word == UNKNOWN_STATE:
             yield Text(f"! {sentence}", style="bold yellow")
         yield from _trends(state, shard, width)
-        if here := {cell: reach for cell, reach in cells.items() if cell.shard == shard}:
-            yield from _matrix(state, here, label_width, width)
+        if shard_cells := {cell: reach for cell, reach in cells.items() if cell.shard == shard}:
+            yield from _matrix(state, shard, shard_cells, label_width, width)
         if leaked := state.leaked(shard):
             yield Text(f"! {percent(leaked)} reaches canaries outside the channel", style="bold red")
         yield Text("")
@@ -219,105 +222,109 @@ def _shards(state: ScreenState, shards: _ShardStates, cells: _Cells, width: int)
 def _shard_title(state: ScreenState, shard: str, word: str) -> Text:
     error_s = state.latency_errors.get(shard, 0.0)
     parts = []
-    for words, together in (("same region", True), ("cross-region", False)):
-        if latencies := state.latencies.get((shard, together)):
+    for words, is_same_region in (("same region", True), ("cross-region", False)):
+        if latencies := state.latencies.get((shard, is_same_region)):
             p50_s, p99_s = median_and_p99(latencies)
             error = latency_error_text(p50_s, error_s)
             parts.append(f"{words} {_milliseconds(p50_s)}/{_milliseconds(p99_s)} ms{error}")
-    return Text.assemble(
-        (f"{shard} ", "bold"),
-        "text " if any(group.shard == shard for group in state.probes.groups) else "",
-        (word.upper(), _STATE_STYLES[word]),
-        (f"  may lose {state.tolerated[shard]:.2%}" if shard in state.tolerated else "", "dim"),
-        (f"  latency p50/p99 {', '.join(parts)}" if parts else "", "dim"),
-    )
+    title = Text.assemble((f"{shard} ", "bold"))
+    if any(group.shard == shard for group in state.probes.groups):
+        title.append("text ")  # the functions have states of their own
+    title.append(word.upper(), _STATE_STYLES[word])
+    if shard in state.tolerated:
+        title.append(f"  may lose {state.tolerated[shard]:.2%}", "dim")
+    if parts:
+        title.append(f"  latency p50/p99 {', '.join(parts)}", "dim")
+    return title
 
 
 def _trends(state: ScreenState, shard: str, width: int) -> Iterator[Text]:
-    # Bars for the availability and for the mean latency of each ten seconds. The latest are at the right.
+    """Yield a line of bars for the availability and the mean latency of each ten seconds, if any fit. The latest are at the right."""
     if shard not in state.reach_trends:
         return
-    near, far = (state.latency_trends.get((shard, together)) for together in (True, False))
-    latencies = {"same region": near, "cross-region": far} if near and far else {"latency": near or far}
-    names = ["availability", *latencies]
-    count = min((width - sum(len(f"  {name} ") for name in names)) // len(names), TREND_MAX)
+    same_region = state.latency_trends.get((shard, True))
+    cross_region = state.latency_trends.get((shard, False))
+    if same_region and cross_region:
+        latencies = {"same region": same_region, "cross-region": cross_region}
+    elif only := same_region or cross_region:
+        latencies = {"latency": only}
+    else:
+        latencies = {}
+    # A latency has its room before it has results, so that the bars do not move then.
+    names = ["availability", *(latencies or ["latency"])]
+    room = width - sum(len(f"  {name} ") for name in names)
+    bar_count = min(room // len(names), TREND_MAX)
+    if bar_count < TREND_MIN:
+        return
+
     judged_at = state.now - TREND_LAG_S - TREND_STEP_S
-    shares = state.reach_trends[shard].ratios(judged_at, max(count, 0))
-    first = next((number for number, share in enumerate(shares) if share is not None), count)
-    if count < TREND_MIN or first == count:
+    shares = state.reach_trends[shard].ratios(judged_at, bar_count)
+    first_known = next((number for number, share in enumerate(shares) if share is not None), None)
+    if first_known is None:
         return
     line = Text.assemble(("availability ", "dim"))
-    for share in shares[first:]:
+    for share in shares[first_known:]:
         line.append(share_bars([share]), _share_style(share))
     for name, trend in latencies.items():
-        if trend is not None:
-            line.append(f"  {name} ", "dim")
-            line.append(level_bars(trend.ratios(judged_at, count)[first:]))
+        line.append(f"  {name} ", "dim")
+        line.append(level_bars(trend.ratios(judged_at, bar_count)[first_known:]))
     yield line
 
 
-def _matrix(state: ScreenState, cells: _Cells, label_width: int, width: int) -> Iterator[Text]:
-    # A row stands for a node that accepted heartbeats, a column for a node that delivered them. The columns are grouped
-    # by region, the shard's own region first. All `cells` must belong to the same shard.
-    shard = next(iter(cells)).shard
-    if label_width + _columns_width(_columns(cells)) > width:
-        cells = _by_region(cells)
-    columns = sorted(_columns(cells), key=lambda column: (column[0] != state.homes[shard], column))
-    yield _matrix_head(columns, label_width)
-    for node in sorted({cell.sender_node for cell in cells}):
+def _matrix(state: ScreenState, shard: str, cells: _Cells, label_width: int, width: int) -> Iterator[Text]:
+    """Draw the cells of one shard, with the columns of its own region first."""
+    columns, rows = arrange(_cell_texts(cells), first_region=state.homes[shard])
+    needed = label_width + sum(len(_region_heading(column)) + _CELL_WIDTH for column in columns)
+    if needed > width:
+        columns, rows = arrange(_cell_texts(_by_region(cells)), first_region=state.homes[shard])
+
+    head = Text(_fitted(CORNER, label_width), style="dim")
+    for column in columns:
+        end_of_name = column.short_name[-(_CELL_WIDTH - 1) :]  # a space must separate it from its neighbour
+        head.append(_region_heading(column) + end_of_name.rjust(_CELL_WIDTH))
+    yield head
+
+    no_route = Text("-".rjust(_CELL_WIDTH), style="dim")
+    for node, row in rows.items():
         line = Text(_fitted(_node_text(state, node), label_width))
-        for region, receiver_node in columns:
-            line.append(" " * _group_gap(columns, region, receiver_node))
-            line.append_text(_cell_text(cells, MatrixPlace(shard, node, region, receiver_node)))
+        for column, cell in zip(columns, row, strict=True):
+            line.append(" " * len(_region_heading(column)))
+            line.append_text(no_route if cell is None else cell)
         yield line
 
 
-def _columns(cells: Iterable[MatrixPlace]) -> list[tuple[str, str]]:
-    return sorted({(cell.receiver_region, cell.receiver_node) for cell in cells})
-
-
-def _matrix_head(columns: list[tuple[str, str]], label_width: int) -> Text:
-    head = Text(_fitted(_CORNER, label_width), style="dim")
-    short = short_names([node for _, node in columns])
-    for region, node in columns:
-        gap = _group_gap(columns, region, node)
-        head.append(f" {region}:" if gap else "")
-        head.append(short[node][1 - _CELL_WIDTH :].rjust(_CELL_WIDTH))  # a space separates it from the next
-    return head
-
-
-def _columns_width(columns: list[tuple[str, str]]) -> int:
-    return sum(_CELL_WIDTH + _group_gap(columns, *column) for column in columns)
-
-
-def _group_gap(columns: list[tuple[str, str]], region: str, node: str) -> int:
-    # The name of a region needs room before its first column only.
-    first = next(column for column in columns if column[0] == region)
-    return len(region) + 2 if (region, node) == first else 0
+def _region_heading(column: MatrixColumn) -> str:
+    return f" {column.region}:" if column.begins_region else ""
 
 
 def _by_region(cells: _Cells) -> _Cells:
-    # For terminals that are too narrow for a column for each node: each region has one column, with the mean of their
-    # shares.
-    shares: dict[MatrixPlace, list[float]] = {}
-    for cell, reach in cells.items():
-        shares.setdefault(cell._replace(receiver_node="all"), []).extend([] if reach is None else [reach])
-    return {cell: sum(found) / len(found) if found else None for cell, found in shares.items()}
+    """Merge the columns of each region into one with the mean of their shares, for a narrow terminal."""
+    known_shares: dict[MatrixPlace, list[float]] = {}
+    for cell, share in cells.items():
+        shares = known_shares.setdefault(cell._replace(receiver_node="all"), [])
+        if share is not None:
+            shares.append(share)
+    return {cell: fmean(shares) if shares else None for cell, shares in known_shares.items()}
 
 
-def _cell_text(cells: _Cells, cell: MatrixPlace) -> Text:
-    if cell not in cells:
-        return Text("-".rjust(_CELL_WIDTH), style="dim")
-    reach = cells[cell]
-    if reach is None:
+def _cell_texts(cells: _Cells) -> dict[tuple[str, str, str], Text]:
+    return {
+        (cell.sender_node, cell.receiver_region, cell.receiver_node): _cell_text(share)
+        for cell, share in cells.items()
+    }
+
+
+def _cell_text(share: float | None) -> Text:
+    if share is None:
         return Text("...".rjust(_CELL_WIDTH), style="dim")
-    return Text(f"{'' if reach == 1 else '!'}{percent(reach)}".rjust(_CELL_WIDTH), style=_share_style(reach))
+    mark = "" if share == 1 else "!"
+    return Text(f"{mark}{percent(share)}".rjust(_CELL_WIDTH), style=_share_style(share))
 
 
 def _node_text(state: ScreenState, node: str) -> str:
     changed_at = state.build_changed_at.get(node)
-    new = changed_at is not None and state.now - changed_at < NEW_BUILD_S
-    return f"{node} {state.builds.get(node, '')}{'*' if new else ''}"
+    is_new = changed_at is not None and state.now - changed_at < NEW_BUILD_S
+    return f"{node} {state.builds.get(node, '')}{'*' if is_new else ''}"
 
 
 def _incidents(state: ScreenState, width: int) -> Iterator[Text]:
@@ -325,27 +332,24 @@ def _incidents(state: ScreenState, width: int) -> Iterator[Text]:
         listening = sum(map(len, state.outsiders.values()))
         outside = f"; {listening} listening outside the channel" if listening else ""
         yield Text(f"no incident is open{outside}", style="dim")
-    lines_max = 3 if width >= 80 else 1  # on a narrow screen, wrapped lines would displace the log
     for incident in state.gravest_incidents()[:INCIDENTS_MAX]:
-        brief = briefing(incident, state.wall - incident.onset_wall)
-        style = "bold yellow" if incident.is_ticket else "bold red"
-        yield Text(f"! {incident_label(incident)}  {brief.headline}", style=style)
-        for text in brief.lines:
-            yield from map(
-                Text,
-                wrap(
-                    text,
-                    width,
-                    initial_indent="  ",
-                    subsequent_indent="  ",
-                    break_on_hyphens=False,
-                    max_lines=lines_max,
-                ),
-            )
-        for example in incident.examples[:1]:
-            yield _trace_line(example, state, width)
+        yield from _incident_lines(incident, state, width)
     if len(state.incidents) > INCIDENTS_MAX:
         yield Text(f"! and {len(state.incidents) - INCIDENTS_MAX} more incidents", style="bold red")
+
+
+def _incident_lines(incident: Incident, state: ScreenState, width: int) -> Iterator[Text]:
+    brief = briefing(incident, state.wall - incident.onset_wall)
+    style = "bold yellow" if incident.is_ticket else "bold red"
+    yield Text(f"! {incident_label(incident)}  {brief.headline}", style=style)
+    lines_max = 3 if width >= 80 else 1  # on a narrow screen, wrapped lines would displace the log
+    wrapper = TextWrapper(
+        width, initial_indent="  ", subsequent_indent="  ", break_on_hyphens=False, max_lines=lines_max
+    )
+    for text in brief.lines:
+        yield from map(Text, wrapper.wrap(text))
+    if incident.examples:
+        yield _trace_line(incident.examples[0], state, width)
 
 
 def _trace_line(example: HeartbeatId, state: ScreenState, width: int) -> Text:
@@ -362,11 +366,11 @@ def _feed(state: ScreenState, lines: int) -> list[Text]:
         entries = sorted([*entries, *state.steps], key=lambda entry: entry.wall)
     return [
         Text.assemble(
-            (f"{clock_text(told.wall)} ", "dim"),
-            (f"{told.mark.upper():<9}", _MARK_STYLES.get(told.mark, "")),
-            told.text,
+            (f"{clock_text(entry.wall)} ", "dim"),
+            (f"{entry.mark.upper():<9}", _MARK_STYLES.get(entry.mark, "")),
+            entry.text,
         )
-        for told in entries[-lines:]
+        for entry in entries[-lines:]
     ]
 
 
@@ -388,10 +392,6 @@ def _fitted(text: str, width: int) -> str:
 
 
 # --- the output ----------------------------------------------------------------------------------------------------
-
-
-Picture = Callable[[int, int], RenderableType]
-"""Draws the current picture. The arguments are the numbers of columns and of lines."""
 
 
 async def run_screen(
@@ -426,50 +426,3 @@ async def run_screen(
         probes=LatestProbes(probes),
     )
     await show_live(events, state.observe, partial(render, state), console or TextConsole())
-
-
-async def show_live(
-    events: AsyncIterable[Event],
-    observe: Callable[[Event], None],
-    picture: Picture,
-    console: Console,
-    transient: bool = False,
-) -> None:
-    """Pass each event to `observe`, and redraw the terminal four times a second, until `events` ends.
-
-    `picture` returns what to draw, given the numbers of columns and lines. With `transient`, the last picture is removed. A
-    thread writes to the terminal, so a terminal that accepts no output (Ctrl-S, a slow line) does not delay the caller.
-    """
-    live = Live(console=console, auto_refresh=False, vertical_overflow="crop", transient=transient)
-    drawing = _Drawing(picture, live, console.size)
-    with live:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(drawing.keep_drawing)
-            async for event in events:
-                observe(event)
-            nursery.cancel_scope.cancel()
-        drawing.show(drawing.next_picture())
-
-
-@dataclass(slots=True)
-class _Drawing:
-    picture: Picture
-    live: Live
-    size: ConsoleDimensions
-    """The size of the terminal when the last picture was drawn."""
-
-    async def keep_drawing(self) -> None:
-        while True:
-            await trio.to_thread.run_sync(self.show, self.next_picture())
-            await trio.sleep(REFRESH_S)
-
-    def next_picture(self) -> RenderableType:
-        return self.picture(self.live.console.width, self.live.console.height)
-
-    def show(self, drawn: RenderableType) -> None:
-        console = self.live.console
-        if console.size != self.size:
-            # A terminal that is resized wraps the last picture anew, so its lines can no longer be found and replaced.
-            self.size = console.size
-            console.clear()
-        self.live.update(drawn, refresh=True)

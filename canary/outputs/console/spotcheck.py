@@ -1,6 +1,6 @@
 """Draws a spot check while it runs: canaries that still wait for a session, then the delivery matrix as it fills.
 
-`show_live` in `screen.py` shows it. The final result comes from `summary.py`.
+`show_live` in `redrawing.py` shows it. The final result comes from `summary.py`.
 """
 
 from collections.abc import Iterable, Sequence
@@ -39,7 +39,7 @@ class SpotCheckView:
         self._expected = len(routes) * beats
         self._nodes: dict[CanaryName, str] = {}
         self._waiting: dict[CanaryName, str] = dict.fromkeys(self._canaries, "no answer yet")
-        self._groups: dict[MatrixPlace, dict[tuple[HeartbeatId, Route], Settled]] = {}
+        self._settled: dict[MatrixPlace, dict[tuple[HeartbeatId, Route], Settled]] = {}
         self._cells: dict[MatrixPlace, SpotCheckCell] = {}
         self._silent: Sequence[SilentNode] = ()
         """The nodes on which no canary had a session in the last check."""
@@ -59,7 +59,7 @@ class SpotCheckView:
     def begin(self) -> None:
         """Begin another check. Each cell of the displayed table keeps its result until there is a new one."""
         self._waiting = dict.fromkeys(self._canaries, "no answer yet")
-        self._groups.clear()
+        self._settled.clear()
 
     def finish(self, summary: Summary) -> None:
         """Show the final result of a check in the table. `summary` is what `summarise` returned."""
@@ -82,22 +82,25 @@ class SpotCheckView:
     def _expect(self, name: CanaryName) -> None:
         # Completes the matrix early: with cells for the routes of a canary that has just connected.
         for route in self._routes:
-            if name in _ends(route) and self._nodes.keys() >= _ends(route):
+            ends = {route.sender, route.receiver}
+            if name in ends and ends <= self._nodes.keys():
                 receiver = self._canaries[route.receiver]
-                nodes = self._nodes[route.sender], self._nodes[route.receiver]
-                place = MatrixPlace(receiver.shard, nodes[0], receiver.region, nodes[1])
+                sender_node, receiver_node = self._nodes[route.sender], self._nodes[route.receiver]
+                place = MatrixPlace(receiver.shard, sender_node, receiver.region, receiver_node)
                 self._cells.setdefault(place, cell_of(place, ()))
 
     def _put(self, settled: Settled) -> None:
         # A later verdict for the same heartbeat and receiver replaces the earlier one.
-        key = (settled.heartbeat, settled.route)
-        group = self._groups.setdefault(place_of(settled), {})
-        group[key] = settled
-        self._cells[place_of(settled)] = cell_of(place_of(settled), list(group.values()))
+        place = place_of(settled)
+        deliveries = self._settled.setdefault(place, {})
+        deliveries[settled.heartbeat, settled.route] = settled
+        self._cells[place] = cell_of(place, list(deliveries.values()))
 
     def _headline(self) -> Text:
         attached = len(self._canaries) - len(self._waiting)
-        verdicts = [one.verdict for group in self._groups.values() for one in group.values()]
+        verdicts = [
+            settled.verdict for deliveries in self._settled.values() for settled in deliveries.values()
+        ]
         judged = len(verdicts)
         if not judged:
             return Text(f"attached {attached} of {len(self._canaries)} canaries")
@@ -110,7 +113,3 @@ class SpotCheckView:
             yield Text(f"  waiting: {name}: {self._waiting[name]}", style="yellow")
         if len(self._waiting) > WAITING_SHOWN:
             yield Text(f"  and {len(self._waiting) - WAITING_SHOWN} more", style="yellow")
-
-
-def _ends(route: Route) -> set[CanaryName]:
-    return {route.sender, route.receiver}

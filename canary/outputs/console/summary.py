@@ -1,11 +1,10 @@
 """Writes the result of a spot check as tables, sentences and JUnit: the output of `canary check`.
 
-`canary/judge/spotcheck/__init__.py` decides the result. This module words it and writes neither to a terminal nor to a file.
+`canary/judge/spotcheck/` decides the result, and `diagnosis.py` explains it. This module writes neither to a terminal nor to a file.
 """
 
-import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 
 import msgspec
 from rich.console import Group, RenderableType
@@ -14,24 +13,18 @@ from rich.text import Text
 
 from canary.config import Shard
 from canary.events import (
-    FAILED,
-    ORACLE_TEXTS,
     Availability,
-    Canary,
     CanaryName,
-    Detached,
     Event,
     HeartbeatId,
-    Kind,
-    Rate,
     Scope,
     Tried,
     trace_id,
     trace_url,
 )
 from canary.judge.coverage import one_node_text
+from canary.judge.probe_results import FunctionState
 from canary.judge.spotcheck import (
-    CALL_KINDS,
     Health,
     SilentNode,
     SpotCheckCell,
@@ -39,24 +32,29 @@ from canary.judge.spotcheck import (
     judge_spot_check,
     silent_nodes,
 )
-from canary.judge.spotcheck.functions import CheckedFunction, FunctionState, nodes_text
+from canary.judge.spotcheck.functions import CheckedFunction
 from canary.judge.spotcheck.latency import LatencyLimit, MeasuredLatency
 from canary.outputs.availability import availability_text
-from canary.outputs.briefing import spot_briefing
-from canary.outputs.console.functions import FunctionTables, function_cases, function_text, having, names_text
+from canary.outputs.console.diagnosis import FollowUp as FollowUp  # old name
+from canary.outputs.console.diagnosis import diagnose, example_heartbeats, latency_text, sessions_text
+from canary.outputs.console.functions import (
+    CheckedFunctionTables,
+    function_cases,
+    function_names_text,
+    function_text,
+    having,
+)
 from canary.outputs.console.terminal import WrappedText
 from canary.outputs.junit import Case, CaseOutcome, junit_text
+from canary.outputs.node_matrix import CORNER, arrange
 from canary.outputs.text import (
     EXAMPLES_MAX,
-    kind_text,
-    kinds_text,
     one_line,
     percent,
-    route_text,
     same_line,
-    short_names,
 )
-from canary.probe_plan import ProbeGroup
+
+NO_FOLLOW_UP = FollowUp()
 
 
 class ExampleTrace(msgspec.Struct, frozen=True):
@@ -66,32 +64,6 @@ class ExampleTrace(msgspec.Struct, frozen=True):
     trace_id: str
     url: str | None
     """The page that shows the trace; None if no collector has it."""
-
-
-@dataclass(frozen=True, slots=True)
-class FollowUp:
-    """The links and commands that `canary check` can propose as the next step, such as the URL of a trace."""
-
-    view: str | None = None
-    """URL of a trace's page, with `{trace_id}` in it; None if no collector has the traces."""
-    journal: str | None = None
-    """The journal file that `canary trace` can read; None if it was deleted."""
-    addresses: Mapping[CanaryName, str] = field(default_factory=dict)
-    """The URL at which each canary connects to its shard."""
-    again: str = "canary check"
-    """The command that repeats this check."""
-    canaries: Sequence[Canary] = ()
-    """All canaries of the check, to name the nodes on which none has a session."""
-    heartbeats_min: int = 0
-    """The number of heartbeats of each sender from which every latency limit can be judged."""
-    expected: int = 0
-    """The number of deliveries of a complete check."""
-    shards: Sequence[Shard] = ()
-    """The checked shards, for the limits and the advice of their drivers."""
-    probes: Sequence[ProbeGroup] = ()
-    """The probes of the plan, to name the functions that have no result."""
-    untraced: Set[str] = frozenset()
-    """The ids of probes that are not in this check's journal."""
 
 
 class Summary(msgspec.Struct, frozen=True):
@@ -129,13 +101,17 @@ class Summary(msgspec.Struct, frozen=True):
     """What the check did not test, and what it saw and did not count as a failure."""
     functions: list[CheckedFunction] = []
     """The result of each function that a shard lists, besides text."""
+    diagnosed_function: int | None = None
+    """The index in `functions` of the failure that `diagnosis` describes, if it describes one."""
+    diagnosed_latencies: list[int] = []
+    """The indexes in `latencies` of those that `diagnosis` describes."""
 
 
 def summarise(
     events: Iterable[Event],
     troubles: Mapping[CanaryName, str] | None,
     scope: Scope | None,
-    evidence: FollowUp = FollowUp(),
+    evidence: FollowUp = NO_FOLLOW_UP,
     limits: Sequence[LatencyLimit] = (),
 ) -> Summary:
     """Return the result of `canary check` in words and numbers, given all its events.
@@ -146,18 +122,13 @@ def summarise(
         evidence: links and commands that the result can propose as the next step, such as the URL of a trace.
     """
     result = judge_spot_check(events, troubles, limits, evidence.probes)
-    diagnosis, next_step = _diagnose(result, scope, evidence)
-    if result.is_interrupted:
-        diagnosis = f"{diagnosis} {_interrupted_text(result, evidence.expected)}".strip()
-    is_slow = result.health is Health.SLOW
-    shown = dict.fromkeys(one.heartbeat for one in result.slowest) if is_slow else result.main_heartbeats
-    traced = [heartbeat for heartbeat in shown if heartbeat in result.recorded]
-    traced = traced or _failed_probes(result, evidence)
+    diagnosis = diagnose(result, scope, evidence)
+    examples = example_heartbeats(result, evidence)[:EXAMPLES_MAX]
     return Summary(
         health=result.health,
-        diagnosis=same_line(diagnosis),
-        next_step=same_line(next_step),
-        examples=[_example(heartbeat, evidence) for heartbeat in traced[:EXAMPLES_MAX]],
+        diagnosis=same_line(diagnosis.text),
+        next_step=same_line(diagnosis.next_step),
+        examples=[_example(heartbeat, evidence) for heartbeat in examples],
         heartbeats=len(result.settled),
         delivered=result.delivered,
         judged=result.judged,
@@ -171,12 +142,15 @@ def summarise(
         deliveries=result.availability,
         warnings=[same_line(text) for text in (*_advice(result, evidence.shards), *_warnings(result))],
         functions=list(result.functions),
+        diagnosed_function=result.functions.index(diagnosis.function) if diagnosis.function else None,
+        diagnosed_latencies=[result.latencies.index(latency) for latency in diagnosis.latencies],
     )
 
 
 def _advice(result: SpotCheckResult, shards: Sequence[Shard]) -> Iterator[str]:
     for shard in shards:
-        used = {one.heartbeat.shape.channel for one in result.closed if one.heartbeat.shard == shard.name}
+        heartbeats = [closed.heartbeat for closed in result.closed if closed.heartbeat.shard == shard.name]
+        used = {heartbeat.shape.channel for heartbeat in heartbeats}
         if shard.channel_count > 2 and 0 < len(used) < shard.channel_count:
             yield f"{shard.name}: the check used only {len(used)} of {shard.channel_count} channels; more --heartbeats reach the others."
         if (guide := shard.driver.guide) is not None:
@@ -200,9 +174,9 @@ def _warnings(result: SpotCheckResult) -> Iterator[str]:
     for shard, node in result.single_nodes.items():
         yield one_node_text(shard, node)
     if result.endings and result.text_health is not Health.FAILING:
-        yield f"Sessions ended, as in a restart: {_sessions_text(result.endings)}."
-    for call in result.forbidden[:1]:
-        yield f"Not looked up: {forbidden_text(call)}"
+        yield f"Sessions ended, as in a restart: {sessions_text(result.endings)}."
+    if result.forbidden:
+        yield f"Not looked up: {forbidden_text(result.forbidden[0])}"
 
 
 def forbidden_text(call: Tried) -> str:
@@ -210,184 +184,9 @@ def forbidden_text(call: Tried) -> str:
     return same_line(f"{call.error}; {call.remedy}")
 
 
-def _sessions_text(events: Sequence[Detached]) -> str:
-    more = f" (and {len(events) - 1} more)" if len(events) > 1 else ""
-    return f"{events[0].canary}{more}: {one_line(events[0].reason)}"
-
-
-def _diagnose(result: SpotCheckResult, scope: Scope | None, follow_up: FollowUp) -> tuple[str, str]:
-    # Returns the diagnosis in one sentence, and what to do next (empty if there is nothing to do).
-    if result.text_health is not Health.FAILING and (failed := result.failed_functions):
-        also = f" Also failing: {names_text(failed[1:])}." if failed[1:] else ""
-        steps = [_trace_step(probe, follow_up) for probe in _failed_probes(result, follow_up)]
-        return f"{function_text(failed[0])}{also}", next(
-            iter(steps), f"See whether it goes on: {follow_up.again}"
-        )
-    diagnosis, next_step = _diagnose_text(result, scope, follow_up)
-    if result.text_health is not Health.HEALTHY or result.is_interrupted:
-        return diagnosis, next_step
-    if unjudged := having(result.functions, FunctionState.UNJUDGED):
-        also = f" Nor could {names_text(unjudged[1:])}." if unjudged[1:] else ""
-        return (
-            f"{function_text(unjudged[0])}{also} Text messages arrive.",
-            f"Check again, or choose other functions with --only: {follow_up.again}",
-        )
-    working = having(result.functions, FunctionState.OK)
-    return diagnosis + (f" All checked functions work ({len(working)})." if working else ""), next_step
-
-
-def _failed_probes(result: SpotCheckResult, follow_up: FollowUp) -> list[HeartbeatId]:
-    # Returns the probe that the diagnosis is about, if its trace can be shown.
-    failed = [] if result.text_health is Health.FAILING else result.failed_functions[:1]
-    return [HeartbeatId(one.probe) for one in failed if one.probe not in follow_up.untraced]
-
-
-def _diagnose_text(result: SpotCheckResult, scope: Scope | None, follow_up: FollowUp) -> tuple[str, str]:
-    total = len(result.settled)
-    if result.text_health is Health.HEALTHY:
-        everywhere = "" if result.single_nodes else ", on every route"
-        return f"Every delivery was in time{everywhere} ({total} of {total}).", ""
-    if result.health is Health.FAILING and result.failures:
-        return _diagnose_failures(result, scope, follow_up)
-    if result.health is Health.SLOW:
-        return _diagnose_slow(result, follow_up)
-    if result.troubles:
-        return _diagnose_missing_sessions(result, follow_up)
-    if result.health is Health.FAILING and result.failed_calls:
-        return _diagnose_calls(result, follow_up)
-    if result.health is Health.FAILING and (losses := result.violations or result.endings):
-        lost = losses[0]
-        return (
-            f"DETACHED: {kind_text(Kind.DETACHED)} ({len(losses)} lost).",
-            f"Example: {lost.canary}: {one_line(lost.reason)}. See whether it goes on: canary run --for 2m",
-        )
-    if result.is_interrupted:
-        return "", ""
-    if result.refusals:
-        return (
-            f"Clients could not connect at first: {_sessions_text(result.refusals)}.",
-            f"A restart of a node can cause that. Check again: {follow_up.again}",
-        )
-    unknown = [latency for latency in result.latencies if latency.latency_ms is None]
-    if unknown and result.judged == total and not result.skipped:
-        return (
-            f"Every delivery was in time, but {_latency_text(unknown[0])}",
-            f"Leave out --heartbeats, or give at least {follow_up.heartbeats_min}.",
-        )
-    own = f": this agent itself was at fault ({one_line(result.stalls[0].reason)})" if result.stalls else ""
-    if not result.stalls and (refusal := result.excused_refusal):
-        own = f": {one_line(refusal)}"
-    mend = "Mend that first" if own else "If it stays so, look at this machine's own network"
-    return f"Not every route could be judged{own}.", f"{mend}, and check again: {follow_up.again}"
-
-
-def _diagnose_calls(result: SpotCheckResult, follow_up: FollowUp) -> tuple[str, str]:
-    call = result.failed_calls[0]
-    kind = CALL_KINDS[call.aspect]
-    what = f"read {ORACLE_TEXTS[call.oracle]}" if call.oracle else "open a new session"
-    where = f" at {follow_up.addresses[call.canary]}" if call.canary in follow_up.addresses else ""
-    return (
-        f"{kind.value.upper()}: {kind_text(kind)} ({result.kinds[kind]} requests failed).",
-        f"Example: {call.canary} could not {what}{where}: {one_line(call.error)}. See whether it goes on: {follow_up.again}",
-    )
-
-
-def _diagnose_missing_sessions(result: SpotCheckResult, follow_up: FollowUp) -> tuple[str, str]:
-    name, why = next(iter(result.troubles.items()))
-    more = f" (and {len(result.troubles) - 1} more)" if len(result.troubles) > 1 else ""
-    look = "Check the address and that the shard is up, then check again: " + follow_up.again
-    if name in follow_up.addresses:
-        look = f"Does the shard answer there? curl -v {follow_up.addresses[name]}"
-    described = {shard.name for shard in follow_up.shards if shard.driver.guide is not None}
-    if any(canary.name == name and canary.shard in described for canary in follow_up.canaries):
-        look = f"See all that was sent and received: {follow_up.again} --frames"
-    return f"{name} has no session{more}: {one_line(why)}.", look
-
-
-def _diagnose_failures(result: SpotCheckResult, scope: Scope | None, follow_up: FollowUp) -> tuple[str, str]:
-    # Returns the same two texts. The diagnosis states how often the most frequent kind of failure occurred, and lists
-    # the other kinds without a number.
-    example = result.main_failures[0]
-    main = example.kind
-    others = [kind for kind, _ in result.kinds.most_common() if kind is not main]
-    also = f"; also {kinds_text(others)}" if others else ""
-    is_loss = main.value in {
-        verdict.value for verdict in FAILED
-    }  # the scope was computed from these verdicts
-    looked_up = {
-        one.heartbeat: one.stored
-        for one in result.settled
-        if one.verdict in FAILED and one.stored is not None
-    }
-    stored = Rate(sum(not is_stored for is_stored in looked_up.values()), len(looked_up))
-    brief = spot_briefing(main, scope if is_loss and scope else Scope((), Rate(0, 0)), stored)
-    if main is Kind.UNDELIVERED and (node := result.cut_off_node):
-        brief = replace(
-            brief,
-            where=f"{node} is cut off: no message passes between it and the other nodes.",
-            next_step=f"Next: check the connection of {node} to the message bus between the nodes.",
-        )
-    elif is_loss and (channels := result.broken_channels):
-        brief = replace(
-            brief,
-            where=f"Nothing arrived in time in {nodes_text(channels)}, and everything in the other channels.",
-            next_step="Next: check again. If the same channels fail, look at the partition that holds them.",
-        )
-    seen = f"{route_text(example.route, main)}: {one_line(example.reason)}"
-    trace = f" {_trace_step(example.heartbeat, follow_up)}" if example.heartbeat in result.recorded else ""
-    return (
-        " ".join([f"{main.value.upper()}: {brief.headline} ({_share_text(result)}){also}.", *brief.lines]),
-        f"Example: heartbeat {example.heartbeat}, {seen}.{trace}",
-    )
-
-
-def _diagnose_slow(result: SpotCheckResult, follow_up: FollowUp) -> tuple[str, str]:
-    slowest = result.slowest[0]
-    took_ms = 1000 * (slowest.latency_s or 0.0)
-    return (
-        " ".join(_latency_text(latency) for latency in result.latencies if latency.is_exceeded),
-        f"Slowest: heartbeat {slowest.heartbeat}, {route_text(slowest.route, Kind.LATE)}: {took_ms:.0f} ms. "
-        f"{_trace_step(slowest.heartbeat, follow_up)}",
-    )
-
-
-def _latency_text(latency: MeasuredLatency) -> str:
-    name = f"p{latency.percentile} on {latency.shard}"
-    if latency.latency_ms is None:
-        return (
-            f"{name} is unknown: it needs {latency.deliveries_min} deliveries after the first heartbeat of each sender, "
-            f"and there were {latency.deliveries}."
-        )
-    return f"{name} is {latency.latency_ms:g} ms; the limit is {latency.limit_ms:g} ms ({latency.deliveries} deliveries)."
-
-
-def _interrupted_text(result: SpotCheckResult, expected: int) -> str:
-    in_time = ", all in time" if result.judged and result.delivered == result.judged else ""
-    return f"Interrupted: {result.judged} of {expected} deliveries were judged{in_time}."
-
-
-def _trace_step(heartbeat: HeartbeatId, follow_up: FollowUp) -> str:
-    # It names a web page if a collector has the trace, else a command that reads it from a file.
-    if follow_up.view is not None:
-        return f"Open its trace: {trace_url(follow_up.view, heartbeat)}"
-    if follow_up.journal is not None:
-        return f"See its trace: canary trace {heartbeat} --journal {shlex.quote(follow_up.journal)}"
-    return "Keep its trace next time: canary check --journal check.sqlite"
-
-
 def _example(heartbeat: HeartbeatId, follow_up: FollowUp) -> ExampleTrace:
     url = trace_url(follow_up.view, heartbeat) if follow_up.view else None
     return ExampleTrace(heartbeat, trace_id(heartbeat), url)
-
-
-def _share_text(result: SpotCheckResult) -> str:
-    """Return how many deliveries failed, as text such as `2 of 6 deliveries`.
-
-    If the failures do not concern deliveries, the text is like `1 of 3 heartbeats sent`.
-    """
-    if (deliveries := result.failed_deliveries) is not None:
-        return f"{deliveries.missed} of {deliveries.total} deliveries"
-    return f"{len(result.main_heartbeats)} of {len(result.closed)} heartbeats sent"
 
 
 # --- for CI --------------------------------------------------------------------------------------------------------
@@ -408,11 +207,24 @@ def junit(summary: Summary, took_s: float) -> str:
 def _diagnosis_case(summary: Summary) -> Case:
     if summary.health is Health.HEALTHY:
         return Case("canary.check", "diagnosis")
-    other = "slow" if summary.health is Health.SLOW else "no-session" if summary.troubles else "not-judged"
-    kinds = [*summary.failures, *(one.kind.value for one in summary.functions if one.kind)]
-    kind = next(iter(kinds), other)
-    text = diagnosis_text(summary)
-    return Case("canary.check", "diagnosis", _unhealthy(summary), summary.diagnosis, kind, text)
+    return Case(
+        "canary.check",
+        "diagnosis",
+        _unhealthy(summary),
+        message=summary.diagnosis,
+        type=_failure_type(summary),
+        text=diagnosis_text(summary),
+    )
+
+
+def _failure_type(summary: Summary) -> str:
+    kinds = list(summary.failures)
+    kinds += [checked.kind.value for checked in summary.functions if checked.kind]
+    if kinds:
+        return kinds[0]
+    if summary.health is Health.SLOW:
+        return "slow"
+    return "no-session" if summary.troubles else "not-judged"
 
 
 def _cell_cases(summary: Summary) -> Iterator[Case]:
@@ -421,7 +233,8 @@ def _cell_cases(summary: Summary) -> Iterator[Case]:
         name = f"accepted on {cell.sender_node}, received on {cell.receiver_node} in {cell.receiver_region}"
         case = Case(f"canary.check.{cell.shard}", name)
         if failures := cell.failures:
-            counts = ", ".join(f"{count} {name}" for name, count in failures.items())
+            counts = ", ".join(f"{count} {kind}" for kind, count in failures.items())
+            # A result that is no failure by itself fails the cell if the failed check has counted it.
             is_counted = summary.health is Health.FAILING and failures.keys() & summary.failures.keys()
             case = replace(
                 case,
@@ -455,15 +268,14 @@ def render_summary(summary: Summary) -> RenderableType:
 
     Print it with Rich's option `soft_wrap`, so that commands stay on one line and can be copied.
     """
-    first, *rest = diagnosis_text(summary).splitlines()
-    figure = _availability_text(summary)
-    return Group(
-        *matrices(summary.cells, summary.silent_nodes),
-        *([WrappedText(figure, "bold")] if figure else []),
-        FunctionTables(summary.functions),
-        WrappedText(first, HEALTH_STYLES[summary.health]),
-        *(WrappedText(line) for line in rest if line != figure),
-    )
+    parts = matrices(summary.cells, summary.silent_nodes)
+    if availability := _availability_text(summary):
+        parts.append(WrappedText(availability, "bold"))
+    parts.append(CheckedFunctionTables(summary.functions))
+    first, *others = _diagnosis_lines(summary)
+    parts.append(WrappedText(first, HEALTH_STYLES[summary.health]))
+    parts += map(WrappedText, others)
+    return Group(*parts)
 
 
 def diagnosis_text(summary: Summary) -> str:
@@ -473,27 +285,34 @@ def diagnosis_text(summary: Summary) -> str:
     failed messages follow, if there are any. Commands and addresses stand at the end of their line, where they are easy to
     copy.
     """
-    return "\n".join(
-        [
-            f"{summary.health.name}  {summary.diagnosis}",
-            *(text for text in _function_lines(summary) if text not in summary.diagnosis),
-            *([summary.next_step] if summary.next_step else []),
-            *(
-                f"Another example: heartbeat {one.heartbeat}, trace {one.url or one.trace_id}"
-                for one in summary.examples[1:]
-            ),
-            *(text for text in map(_latency_text, summary.latencies) if text not in summary.diagnosis),
-            *summary.warnings,
-            *filter(None, [_availability_text(summary)]),
-        ]
-    )
+    lines = _diagnosis_lines(summary)
+    if availability := _availability_text(summary):
+        lines.append(availability)
+    return "\n".join(lines)
+
+
+def _diagnosis_lines(summary: Summary) -> list[str]:
+    lines = [f"{summary.health.name}  {summary.diagnosis}", *_function_lines(summary)]
+    if summary.next_step:
+        lines.append(summary.next_step)
+    for example in summary.examples[1:]:
+        lines.append(
+            f"Another example: heartbeat {example.heartbeat}, trace {example.url or example.trace_id}"
+        )
+    for index, latency in enumerate(summary.latencies):
+        if index not in summary.diagnosed_latencies:
+            lines.append(latency_text(latency))
+    return lines + summary.warnings
 
 
 def _function_lines(summary: Summary) -> Iterator[str]:
+    """Yield the failed and the switched-off functions that the diagnosis does not describe."""
     failed = having(summary.functions, FunctionState.FAILED)
     if failed and summary.failures:  # the failure of text messages may explain them all
-        yield f"These functions fail as well: {names_text(failed)}."
+        yield f"These functions fail as well: {function_names_text(failed)}."
     else:
+        if summary.diagnosed_function is not None:
+            failed.remove(summary.functions[summary.diagnosed_function])
         yield from map(function_text, failed)
     yield from map(function_text, having(summary.functions, FunctionState.OFF))
 
@@ -511,31 +330,31 @@ def matrices(cells: Sequence[SpotCheckCell], silent: Sequence[SilentNode] = ()) 
     `silent` nodes have the text `no session`.
     """
     shards = sorted({cell.shard for cell in cells} | {node.shard for node in silent})
-    return [_matrix(shard, cells, {one.node for one in silent if one.shard == shard}) for shard in shards]
+    tables: list[RenderableType] = []
+    for shard in shards:
+        shard_cells = [cell for cell in cells if cell.shard == shard]
+        silent_names = {node.node for node in silent if node.shard == shard}
+        tables.append(_matrix(shard, shard_cells, silent_names))
+    return tables
 
 
 def _matrix(shard: str, cells: Sequence[SpotCheckCell], silent: Set[str]) -> Table:
-    here = [cell for cell in cells if cell.shard == shard]
-    columns = sorted({(cell.receiver_region, cell.receiver_node) for cell in here})
-    short = short_names([node for _, node in columns])
+    columns, rows = arrange(
+        {(cell.sender_node, cell.receiver_region, cell.receiver_node): cell for cell in cells}
+    )
     table = Table(title=Text(f"shard {shard}"), title_justify="left", box=None, pad_edge=False)
-    table.add_column("accepted \\ received", style="dim", no_wrap=True)
-    named: set[str] = set()
-    for region, node in columns:  # as on the live screen, the first column of a region has its name before it
-        table.add_column(
-            short[node] if region in named else f"{region}: {short[node]}", justify="right", no_wrap=True
-        )
-        named.add(region)
+    table.add_column(CORNER, style="dim", no_wrap=True)
+    for column in columns:
+        heading = f"{column.region}: {column.short_name}" if column.begins_region else column.short_name
+        table.add_column(heading, justify="right", no_wrap=True)
     if not columns:
-        table.add_column("", no_wrap=True)
-    for sender in sorted({cell.sender_node for cell in here} | silent):
+        table.add_column("", no_wrap=True)  # for the words `no session`
+    for sender in sorted(rows.keys() | silent):
         if sender in silent:
-            table.add_row(sender, Text("no session", style="red"), *["-"] * (len(columns) - 1))
-            continue
-        row = {
-            (cell.receiver_region, cell.receiver_node): cell for cell in here if cell.sender_node == sender
-        }
-        table.add_row(sender, *(_cell_text(row.get(column)) for column in columns))
+            dashes = ["-" for _ in columns[1:]]
+            table.add_row(sender, Text("no session", style="red"), *dashes)
+        else:
+            table.add_row(sender, *map(_cell_text, rows[sender]))
     return table
 
 

@@ -89,9 +89,9 @@ def _wrapped(line: str, width: int) -> str:
         return line
     words = line.lstrip()
     indent = line[: len(line) - len(words)]
-    whole = COMMAND.sub(lambda found: found[0].replace(" ", "\xa0"), words)
+    unbreakable = COMMAND.sub(lambda command: command[0].replace(" ", "\xa0"), words)
     lines = textwrap.wrap(
-        whole,
+        unbreakable,
         width,
         initial_indent=indent,
         subsequent_indent=f"{indent}  " if indent else "",
@@ -113,7 +113,9 @@ class FittedTable:
 
     def __rich_console__(self, console: Console, options: ConsoleOptions) -> Iterable[RenderableType]:
         columns = self.table.columns
-        gaps = 2 * (len(columns) - (not self.table.pad_edge))
+        gaps = 2 * (len(columns) - 1)
+        if self.table.pad_edge:
+            gaps += 2
         if sum(map(_width_needed, columns)) + gaps <= options.max_width:
             yield self.table
             return
@@ -123,19 +125,21 @@ class FittedTable:
         for first, *others in zip(*(column.cells for column in columns), strict=True):
             yield Text(f"{headings[0]} {first}", style="bold")
             values = [
-                Text(f"{heading} ").append_text(_as_text(cell)) if heading else _as_text(cell)
+                _labelled(heading, cell)
                 for heading, cell in zip(headings[1:], others, strict=True)
                 if str(cell)
             ]
             yield Padding(Text(", ").join(values), (0, 0, 0, 2))
 
 
-def _as_text(cell: RenderableType) -> Text:
-    return cell.copy() if isinstance(cell, Text) else Text(str(cell))
+def _labelled(heading: str, cell: RenderableType) -> Text:
+    value = cell.copy() if isinstance(cell, Text) else Text(str(cell))
+    return Text(f"{heading} ").append_text(value) if heading else value
 
 
 def _width_needed(column: Column) -> int:
     # Without a line break inside a word, or anywhere if the column allows none.
     texts = [str(column.header), *map(str, column.cells)]
-    parts = [part for text in texts for part in (text.splitlines() if column.no_wrap else text.split())]
+    split = str.splitlines if column.no_wrap else str.split
+    parts = [part for text in texts for part in split(text)]
     return max(map(cell_len, parts), default=0)

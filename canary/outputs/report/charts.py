@@ -13,7 +13,7 @@ from canary.events import Availability, Closed, Probed, round_of, trace_id
 from canary.judge.failures import failures
 from canary.outputs.availability import availability_text
 from canary.outputs.report.steps import STEP_WIDTHS_S, ChartStep, LatencyQuantiles
-from canary.outputs.report.timeline import Lane, Segment, TimeSpan
+from canary.outputs.report.timeline import Segment, TimelineLane, TimeSpan
 from canary.outputs.text import DAY_S, moment_text, time_text
 from canary.outputs.traces.spans import WORST_FIRST
 from canary.outputs.traces.waterfall import (
@@ -134,12 +134,12 @@ class DrawnLane(NamedTuple):
     segments: list[DrawnSegment]
 
 
-def draw_lane(lane: Lane, scale: Scale, nodes: Sequence[Lane]) -> DrawnLane:
+def draw_lane(lane: TimelineLane, scale: Scale, nodes: Sequence[TimelineLane]) -> DrawnLane:
     """Return a lane with the position of each bar. `nodes` are the lanes of all nodes, which determine the colour of each build."""
     return DrawnLane(lane.name, [_segment(segment, scale, nodes) for segment in lane.segments])
 
 
-def _segment(segment: Segment, scale: Scale, nodes: Sequence[Lane]) -> DrawnSegment:
+def _segment(segment: Segment, scale: Scale, nodes: Sequence[TimelineLane]) -> DrawnSegment:
     look = segment.look
     if look == "build":
         look = f"build-{build_looks(nodes)[segment.text]}"
@@ -156,7 +156,7 @@ BUILD_LOOKS = 4
 """The number of styles for builds in the template. Further builds share the last one."""
 
 
-def build_looks(nodes: Sequence[Lane]) -> dict[str, int]:
+def build_looks(nodes: Sequence[TimelineLane]) -> dict[str, int]:
     """Return a bar style, 0 to 3, for each build in the lanes `nodes`, in the order of appearance. Later builds share style 3."""
     first: dict[str, float] = {}
     for lane in nodes:
@@ -245,7 +245,7 @@ def _stack(step: ChartStep, step_s: float, most: int, scale: Scale) -> Iterator[
 # --- latencies over time -------------------------------------------------------------------------------------------
 
 
-class _Line(NamedTuple):
+class _Curve(NamedTuple):
     name: str
     path: str
     """Of an SVG 1000 wide and 100 high that is stretched over the chart."""
@@ -255,7 +255,7 @@ class LatencyChart(NamedTuple):
     """A chart of latencies over time, with lines for the median and for the 95th and 99th percentiles."""
 
     title: str
-    lines: list[_Line]
+    lines: list[_Curve]
     grid: list[tuple[float, str]]
     """Per cent from the top, and how long that is."""
 
@@ -287,7 +287,7 @@ def latency_charts(
                 (1000 * scale.share(wall + step_s / 2), latency)
                 for wall, latency in sorted([*points, *gaps], key=itemgetter(0))
             ]
-            lines = [_Line(name, _path(placed, name, low, high)) for name in ("p50", "p95", "p99")]
+            lines = [_Curve(name, _path(placed, name, low, high)) for name in ("p50", "p95", "p99")]
             yield LatencyChart(title, lines, grid)
 
 

@@ -20,7 +20,7 @@ from canary.outputs.report.charts import (
     time_axis,
     verdict_chart,
 )
-from canary.outputs.report.tally import (
+from canary.outputs.report.report import (
     ExampleHeartbeat,
     Feature,
     Report,
@@ -95,4 +95,6 @@ def _link(example: ExampleHeartbeat) -> TraceLink:
 
 def _pair_to_compare(examples: Sequence[ExampleHeartbeat]) -> list[ExampleHeartbeat]:
     """Return the first message that failed and the first one that did not, so that a reader can compare them."""
-    return [one for wanted in (True, False) for one in [e for e in examples if e.failed is wanted][:1]]
+    failed = [example for example in examples if example.failed]
+    delivered = [example for example in examples if not example.failed]
+    return failed[:1] + delivered[:1]

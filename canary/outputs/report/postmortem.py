@@ -13,7 +13,7 @@ from canary.events import HeartbeatId, Incident, trace_id
 from canary.functions import TEXT
 from canary.outputs.briefing import briefing
 from canary.outputs.functions import failure_text
-from canary.outputs.report.tally import Report
+from canary.outputs.report.report import Report
 from canary.outputs.report.timeline import MAJOR_MARKS
 from canary.outputs.text import (
     EXAMPLES_MAX,

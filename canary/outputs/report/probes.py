@@ -10,7 +10,7 @@ from canary.journal.group import JournalRecords
 from canary.journal.sums.probes import probe_sums_between
 from canary.journal.sums.reading import followers
 from canary.outputs.availability import UNWATCHED_MAX
-from canary.outputs.functions import names_text
+from canary.outputs.functions import few_names_text
 from canary.outputs.report.timeline import TimeSpan
 from canary.outputs.text import EXAMPLES_MAX
 from canary.outputs.traces.collected import collected_round_url
@@ -39,34 +39,44 @@ def example_probes(
     journal: JournalRecords, incident: Incident, counted: TimeSpan
 ) -> tuple[ExampleProbe, ...]:
     """Return the examples of a function's incident or, if the journal no longer has them, its last failed probes."""
-    rows = [row for name in incident.examples for row in journal.round(name) if row.probed.id == name] or [
-        row
-        for one in followers(journal)
-        for row in one.failed_probes(counted.begin_wall, counted.end_wall, SEARCHED_MAX, incident.function)
-        if row.probed.shard in incident.shards
-    ]
-    found = [(row.probed, collected_round_url(journal, row.probed.id)) for row in rows[:EXAMPLES_MAX]]
-    return tuple(
-        ExampleProbe(probed, url if url.startswith(("http://", "https://")) else "") for probed, url in found
-    )
+    probes = []
+    for name in incident.examples:
+        probes += [row.probed for row in journal.round(name) if row.probed.id == name]
+    if not probes:
+        probes = _failed_probes(journal, incident, counted)
+    return tuple(_example(journal, probed) for probed in probes[:EXAMPLES_MAX])
+
+
+def _failed_probes(journal: JournalRecords, incident: Incident, counted: TimeSpan) -> list[Probed]:
+    probes = []
+    for follower in followers(journal):
+        rows = follower.failed_probes(counted.begin_wall, counted.end_wall, SEARCHED_MAX, incident.function)
+        probes += [row.probed for row in rows if row.probed.shard in incident.shards]
+    return probes
+
+
+def _example(journal: JournalRecords, probed: Probed) -> ExampleProbe:
+    url = collected_round_url(journal, probed.id)
+    is_web_address = url.startswith(("http://", "https://"))  # the journal may hold any text
+    return ExampleProbe(probed, url if is_web_address else "")
 
 
 def function_figures(journal: JournalRecords, span: TimeSpan) -> tuple[FunctionFigures, ...]:
     """Return the functions of which a probe failed in a period, the worst first, and then those that were mostly not judged."""
-    sums = defaultdict[tuple[str, str], Availability](Availability)
-    for one in probe_sums_between(journal, span.begin_wall, span.end_wall):
-        sums[one.key.shard, one.key.function] += one.deliveries
-    found = [
-        FunctionFigures(*key, one)
-        for key, one in sorted(sums.items())
-        if one.failed or one.unwatched_share > UNWATCHED_MAX
-    ]
-    return tuple(
-        sorted(found, key=lambda one: (one.deliveries.share or 0.0) if one.deliveries.failed else 1.0)
-    )
+    totals = defaultdict[tuple[str, str], Availability](Availability)
+    for probe_sum in probe_sums_between(journal, span.begin_wall, span.end_wall):
+        totals[probe_sum.key.shard, probe_sum.key.function] += probe_sum.deliveries
+    failed, unjudged = [], []
+    for (shard, function), deliveries in sorted(totals.items()):
+        if deliveries.failed:
+            failed.append(FunctionFigures(shard, function, deliveries))
+        elif deliveries.unwatched_share > UNWATCHED_MAX:
+            unjudged.append(FunctionFigures(shard, function, deliveries))
+    failed.sort(key=lambda figures: figures.deliveries.share or 0.0)
+    return (*failed, *unjudged)
 
 
 def functions_sentence(functions: Sequence[FunctionFigures]) -> str:
     """Return a sentence, after a space, that names the first of these functions. Empty if there is none."""
-    names = names_text(one.function for one in functions)
+    names = few_names_text(figures.function for figures in functions)
     return f" Probes failed or were not judged: {names}." if names else ""

@@ -1,6 +1,6 @@
 """Builds the timeline of a report from the journal's transitions: lanes to draw, and log entries to read.
 
-Transitions are all events but heartbeats, which `tally.py` counts. Memory is bounded: lanes by the smallest gap that can be
+Transitions are all events but heartbeats, which `builder.py` counts. Memory is bounded: lanes by the smallest gap that can be
 seen, the log by STORY_ENTRIES_MAX.
 """
 
@@ -24,7 +24,7 @@ from canary.events import (
     Tier,
 )
 from canary.journal import Transition
-from canary.outputs.log.lines import LogBuilder, LogEntry
+from canary.outputs.log.entries import LogBuilder, LogEntry
 from canary.outputs.text import scope_text
 
 STORY_ENTRIES_MAX = 200
@@ -59,11 +59,14 @@ class Segment(Struct, frozen=True):
     """How to draw it: `build`, `suspect`, `page`, `unnoticed`, `explained`, or `trouble`."""
 
 
-class Lane(Struct, frozen=True):
+class TimelineLane(Struct, frozen=True):
     """A row of a timeline: how one thing changed, such as the build of a node. A gap means nothing, or an unknown state."""
 
     name: str
     segments: tuple[Segment, ...]
+
+
+Lane = TimelineLane  # old name
 
 
 class Trouble(Struct, frozen=True):
@@ -178,6 +181,7 @@ class Timeline:
         # Only if no client is connected to that node any more.
         if node not in self._sessions.values():
             self.nodes.become(node, wall)
+            del self._builds[node]
 
     def _explain(self, event: IncidentChanged, agent: str) -> None:
         incident, wall = event.incident, event.at
@@ -245,8 +249,8 @@ class _Lanes:
         for name in list(self._open):
             self.become(name, self.shown.end_wall)
 
-    def lanes(self) -> tuple[Lane, ...]:
-        return tuple(Lane(name, tuple(found)) for name, found in sorted(self._segments.items()))
+    def lanes(self) -> tuple[TimelineLane, ...]:
+        return tuple(TimelineLane(name, tuple(found)) for name, found in sorted(self._segments.items()))
 
 
 class _FirstAndLast:

@@ -19,12 +19,14 @@ def month_period(text: str, now_wall: float) -> Period:
     Raises ValueError for any other text, and for a month that has not begun.
     """
     if text.strip().lower() == "last":
-        text = f"{datetime.fromtimestamp(now_wall, UTC).replace(day=1) - timedelta(days=1):%Y-%m}"
-    found = re.fullmatch(r"(2\d{3})-(0?[1-9]|1[0-2])", text.strip(), re.ASCII)
-    if found is None:
+        first_of_month = datetime.fromtimestamp(now_wall, UTC).replace(day=1)
+        text = f"{first_of_month - timedelta(days=1):%Y-%m}"
+    match = re.fullmatch(r"(?P<year>2\d{3})-(?P<month>0?[1-9]|1[0-2])", text.strip(), re.ASCII)
+    if match is None:
         raise ValueError(f'"{text}" is not a month; write it like "2026-11" or "last"')
-    begin = datetime(int(found[1]), int(found[2]), 1, tzinfo=UTC)
-    end_wall = (begin + timedelta(days=31)).replace(day=1).timestamp()
+    begin = datetime(int(match["year"]), int(match["month"]), 1, tzinfo=UTC)
+    day_of_next_month = begin + timedelta(days=31)
+    end_wall = day_of_next_month.replace(day=1).timestamp()
     if begin.timestamp() >= now_wall:
         raise ValueError(f'{begin:%B %Y} has not begun; give an earlier month, or "last"')
     title = f"{begin:%B %Y}{' so far' if now_wall < end_wall else ''}"

@@ -2,12 +2,12 @@
 
 import time
 from collections.abc import Callable
-from math import inf
 from pathlib import Path
+from typing import NamedTuple
 
 from canary.journal import JournalError, follow
 from canary.journal.sums.stored import progress_of
-from canary.outputs.report.tally import NothingToReport
+from canary.outputs.report.reading import NothingToReport
 from canary.outputs.slo.levels import level_report
 from canary.outputs.slo.period import recent_days
 from canary.outputs.slo.records import LevelReport
@@ -24,6 +24,14 @@ UNSUMMED_MAX_S = 300.0
 """Heartbeats that have no sums yet are counted, unless they span more than this: then an older journal is still being summed."""
 
 
+class _Reading(NamedTuple):
+    report: LevelReport
+    days_html: str
+    wall: float
+    failing: set[tuple[str, str]]
+    """The shards and functions with an open incident. A month's figure hardly shows its first minutes, so they are marked."""
+
+
 class RecentLevels:
     """Renders the service levels in the journal of a running agent. `clock` returns the present Unix time.
 
@@ -31,57 +39,49 @@ class RecentLevels:
     """
 
     def __init__(self, journal: Path, clock: Callable[[], float] = time.time) -> None:
-        self._journal, self._clock = journal, clock
-        self._latest: tuple[LevelReport, str] | None = None
-        """The report, and its bars as HTML."""
-        self._read_wall = -inf
-        self._failing: set[tuple[str, str]] = set()
-        """The shards and functions with an open incident. A month's figure hardly shows its first minutes, so they are marked."""
+        self._journal = journal
+        self._clock = clock
+        self._latest: _Reading | None = None
 
     def days(self, status: AgentStatus) -> str:
         """Return the HTML with a bar for each day. It is empty while the journal cannot be read, so that the live page still works."""
         try:
-            return self._read(status)[1]
+            return self._read(status).days_html
         except JournalError:
             return ""
 
     def page(self, status: AgentStatus) -> str:
         """Return the whole report as HTML. Raises JournalError."""
-        return render_page(self._read(status)[0])
+        return render_page(self._read(status).report)
 
     def badge(self, status: AgentStatus, shard: str = "", function: str = "") -> str:
         """Return the badge of one shard and function as SVG. An empty name stands for all.
 
         Raises NothingToReport for an unknown name, and JournalError.
         """
-        known = self._read(status)[0].levels
-        levels = [one for one in known if shard in ("", one.shard) and function in ("", one.function)]
+        reading = self._read(status)
+        known = reading.report.levels
+        levels = [level for level in known if shard in ("", level.shard) and function in ("", level.function)]
         if not levels and (shard or function):
-            names = ", ".join(f"{one.function} on {one.shard}" for one in known)
+            names = ", ".join(f"{level.function} on {level.shard}" for level in known)
             raise NothingToReport(f"there is no such shard or function; there are: {names}")
-        return render_badge(
-            " ".join(filter(None, [shard, function, f"availability {DAYS}d"])), levels, self._failing
-        )
+        label = " ".join(filter(None, [shard, function, f"availability {DAYS}d"]))
+        return render_badge(label, levels, reading.failing)
 
-    def _read(self, status: AgentStatus) -> tuple[LevelReport, str]:
+    def _read(self, status: AgentStatus) -> _Reading:
         now = self._clock()
-        failing = {
-            (shard, one.function)
-            for one in status.incidents
-            if one.resolved_wall is None
-            for shard in one.shards
-        }
-        if self._latest is None or abs(now - self._read_wall) >= RENEW_S or failing != self._failing:
-            shards = [shard.name for shard in status.shards]
-            with follow(self._journal) as journal:
-                objectives, _ = stored_objectives(journal)
-                is_behind = progress_of(journal).summed_wall < now - UNSUMMED_MAX_S
-                report = level_report(
-                    journal, recent_days(DAYS, now), objectives, shards, stored_only=is_behind
-                )
-            self._latest, self._read_wall, self._failing = (
-                (report, render_days(report, failing)),
-                now,
-                failing,
-            )
+        open_incidents = [incident for incident in status.incidents if incident.resolved_wall is None]
+        failing = {(shard, incident.function) for incident in open_incidents for shard in incident.shards}
+        latest = self._latest
+        if (
+            latest and latest.failing == failing and abs(now - latest.wall) < RENEW_S
+        ):  # the clock may be set back
+            return latest
+
+        shards = [shard.name for shard in status.shards]
+        with follow(self._journal) as journal:
+            objectives, _ = stored_objectives(journal)
+            is_behind = progress_of(journal).summed_wall < now - UNSUMMED_MAX_S
+            report = level_report(journal, recent_days(DAYS, now), objectives, shards, stored_only=is_behind)
+        self._latest = _Reading(report, render_days(report, failing), now, failing)
         return self._latest

@@ -9,7 +9,7 @@ from canary.functions import TEXT
 from canary.outputs.report.timeline import TimeSpan
 
 
-class Result(Word):
+class ObjectiveResult(Word):
     """Whether objectives were kept. Of several results, the first in this order counts."""
 
     MISSED = "missed"
@@ -19,8 +19,12 @@ class Result(Word):
     NO_OBJECTIVE = "no objective"
 
     @classmethod
-    def worst(cls, results: Iterable["Result"]) -> "Result":
-        return min(results, key=[*cls].index, default=cls.NO_OBJECTIVE)
+    def worst(cls, results: Iterable["ObjectiveResult"]) -> "ObjectiveResult":
+        """Return the result that counts; `NO_OBJECTIVE` if there is none."""
+        return min(results, key=list(cls).index, default=cls.NO_OBJECTIVE)
+
+
+Result = ObjectiveResult  # old name
 
 
 class Uptime(Struct, frozen=True):
@@ -35,12 +39,12 @@ class Uptime(Struct, frozen=True):
     """The watched time, weighted by the share of the deliveries that failed: two minutes in which half of them failed count as one."""
 
 
-class Budget(Struct, frozen=True):
+class ErrorBudget(Struct, frozen=True):
     """An objective, and the error budget that it leaves in the watched time."""
 
     objective: float
     reached: float | None
-    result: Result
+    result: ObjectiveResult
     allowed_s: float
     used_share: float | None
     """Above 1 if the objective was missed."""
@@ -75,7 +79,7 @@ class Day(Struct, frozen=True):
     date: str
     uptime: Uptime
     planned_s: float
-    result: Result
+    result: ObjectiveResult
     """The day, judged by the objectives as if it were the whole period."""
 
 
@@ -84,12 +88,12 @@ class ServiceLevel(Struct, frozen=True):
 
     shard: str
     function: str
-    result: Result
+    result: ObjectiveResult
     uptime: Uptime
     planned: Uptime
-    availability_budget: Budget | None
+    availability_budget: ErrorBudget | None
     """None without an objective."""
-    latency_budget: Budget | None
+    latency_budget: ErrorBudget | None
     latency_limit_s: float | None
     is_watched: bool
     """True if enough of the period was watched for objectives to count as kept."""
@@ -128,7 +132,7 @@ class LevelReport(Struct, frozen=True):
     title: str
     """The period in words, such as `November 2026`."""
     period: TimeSpan
-    result: Result
+    result: ObjectiveResult
     levels: tuple[ServiceLevel, ...]
     incidents: tuple[IncidentTimes, ...]
     agents: tuple[str, ...]

@@ -9,7 +9,7 @@ from markupsafe import Markup
 from canary.functions import TEXT
 from canary.outputs.report.postmortem import markdown_text
 from canary.outputs.report.templates import template
-from canary.outputs.slo.records import Day, LevelReport, Result, ServiceLevel
+from canary.outputs.slo.records import Day, LevelReport, ObjectiveResult, ServiceLevel
 from canary.outputs.slo.words import day_text, grids, headline, level_share_text
 from canary.outputs.text import moment_text
 
@@ -20,10 +20,10 @@ USUAL_AVAILABILITY = 0.999
 """Without an objective, a day below this is drawn in red. The rules for Prometheus use the same value."""
 
 BADGE_COLOURS = {
-    Result.MISSED: "#b3261e",
-    Result.UNKNOWN: "#6b7682",
-    Result.KEPT: "#1f7a4d",
-    Result.NO_OBJECTIVE: "#0b57c2",
+    ObjectiveResult.MISSED: "#b3261e",
+    ObjectiveResult.UNKNOWN: "#6b7682",
+    ObjectiveResult.KEPT: "#1f7a4d",
+    ObjectiveResult.NO_OBJECTIVE: "#0b57c2",
 }
 LETTER_PX, MARGIN_PX = 6.6, 6
 """The mean width of a letter in a badge, and the space beside a text. SVG fits the text to the width that results."""
@@ -38,9 +38,8 @@ def render_page(report: LevelReport) -> str:
 
 def render_sections(report: LevelReport) -> Markup:
     """Return the bars and tables, for another page that includes `slo/style.css`."""
-    return Markup(
-        _macros().sections(report, "" if report.result is Result.NO_OBJECTIVE else headline(report))
-    )
+    lead = "" if report.result is ObjectiveResult.NO_OBJECTIVE else headline(report)
+    return Markup(_macros().sections(report, lead))
 
 
 def render_days(report: LevelReport, failing: Failing = ()) -> str:
@@ -66,45 +65,56 @@ def render_badge(label: str, levels: Sequence[ServiceLevel], failing: Failing = 
 
     It is green only if all of them kept their objectives, each probed function was measured, and none is in `failing`.
     """
-    measured = [level for level in levels if level.uptime.availability is not None]
-    result = Result.worst(level.result for level in levels)
-    if not measured:
-        value, result = "not watched", Result.UNKNOWN
-    else:
-        value = level_share_text(min(measured, key=lambda level: level.uptime.availability or 0.0))
-        value += ", objective missed" if result is Result.MISSED else ""
-        value += "" if all(level.is_watched for level in levels) else ", partly watched"
-    if result is not Result.MISSED and any(
-        level.function != TEXT and level not in measured for level in levels
-    ):
-        result = Result.UNKNOWN
+    value, result = _badge_value(levels)
     if any((level.shard, level.function) in failing for level in levels):
-        value, result = f"{value}, incident now", Result.MISSED
+        value += ", incident now"
+        result = ObjectiveResult.MISSED
     left, right = (round(LETTER_PX * len(text)) + 2 * MARGIN_PX for text in (label, value))
     return template("slo/badge.svg.jinja").render(
         label=label, value=value, left=left, right=right, margin=MARGIN_PX, colour=BADGE_COLOURS[result]
     )
 
 
+def _badge_value(levels: Sequence[ServiceLevel]) -> tuple[str, ObjectiveResult]:
+    measured = [level for level in levels if level.uptime.availability is not None]
+    if not measured:
+        return "not watched", ObjectiveResult.UNKNOWN
+    lowest = min(measured, key=lambda level: level.uptime.availability or 0.0)
+    value = level_share_text(lowest)
+    result = ObjectiveResult.worst(level.result for level in levels)
+    if result is ObjectiveResult.MISSED:
+        value += ", objective missed"
+    elif any(level.function != TEXT and level.uptime.availability is None for level in levels):
+        result = ObjectiveResult.UNKNOWN
+    if not all(level.is_watched for level in levels):
+        value += ", partly watched"
+    return value, result
+
+
 @cache
 def _macros() -> Any:
-    functions = {"grids": grids, "day_text": day_text, "level_share_text": level_share_text}
-    return template("slo/parts.html.jinja").make_module(
-        {**functions, "day_look": _day_look, "is_bad": _is_bad}
-    )
+    """Return the macros of `parts.html.jinja` as the attributes of an object."""
+    functions = {
+        "grids": grids,
+        "day_text": day_text,
+        "level_share_text": level_share_text,
+        "day_look": _day_look,
+        "is_bad": _is_bad,
+    }
+    return template("slo/parts.html.jinja").make_module(functions)
 
 
 def _is_bad(level: ServiceLevel, failing: Failing) -> bool:
     is_low_today = bool(level.days) and _day_look(level.days[-1]) == "bad"
-    return is_low_today or level.result is Result.MISSED or (level.shard, level.function) in failing
+    return is_low_today or level.result is ObjectiveResult.MISSED or (level.shard, level.function) in failing
 
 
 def _day_look(day: Day) -> str:
     availability = day.uptime.availability
     if availability is None:
         return "planned" if day.planned_s and not day.uptime.lasted_s else "unwatched"
-    is_low = day.result is Result.NO_OBJECTIVE and availability < USUAL_AVAILABILITY
-    return "bad" if is_low or day.result is Result.MISSED else "good"
+    is_low = day.result is ObjectiveResult.NO_OBJECTIVE and availability < USUAL_AVAILABILITY
+    return "bad" if is_low or day.result is ObjectiveResult.MISSED else "good"
 
 
 def _row(cells: Iterable[str]) -> str:

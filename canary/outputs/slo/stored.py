@@ -11,13 +11,13 @@ NOTE = "objectives"
 
 
 def objectives_note(objectives: Objectives) -> Mapping[str, object]:
-    """Return the note that an agent stores at the begin of each run."""
+    """Return the note that an agent stores at the start of each run."""
     return {NOTE: objectives}
 
 
 def stored_objectives(journal: JournalRecords) -> tuple[Objectives, tuple[str, ...]]:
     """Return the objectives and the configured shards of the agent's last run. Of several journals, the first with objectives counts."""
     for follower in followers(journal):
-        if (found := follower.notes(NOTE, Objectives).get("")) and found.is_set:
-            return found, known_shards(follower)
+        if (objectives := follower.notes(NOTE, Objectives).get("")) and objectives.is_set:
+            return objectives, known_shards(follower)
     return Objectives(), ()

@@ -6,7 +6,15 @@ from statistics import median
 from typing import NamedTuple
 
 from canary.functions import TEXT
-from canary.outputs.slo.records import Budget, Day, IncidentTimes, Latency, LevelReport, Result, ServiceLevel
+from canary.outputs.slo.records import (
+    Day,
+    ErrorBudget,
+    IncidentTimes,
+    Latency,
+    LevelReport,
+    ObjectiveResult,
+    ServiceLevel,
+)
 from canary.outputs.text import duration_text, moment_text
 
 NOTHING = "\u2013"
@@ -20,6 +28,8 @@ class Grid(NamedTuple):
     note: str
     head: tuple[str, ...]
     rows: list[tuple[str, ...]]
+    result_column: int | None = None
+    """The index of the column that a page colours, because it has the values of `ObjectiveResult`."""
 
 
 def exact_share_text(share: float | None, objective: float | None = None) -> str:
@@ -29,10 +39,14 @@ def exact_share_text(share: float | None, objective: float | None = None) -> str
     """
     if share is None:
         return "unknown"
-    decimals = max(3, len(_goal_text(objective or 0.0).partition(".")[2]))
-    whole = 100 * 10**decimals
-    steps = min(floor(round(share * whole, 6)), whole - 1)
-    return "100%" if share == 1 else f"{steps / 10**decimals:.{decimals}f}%"
+    if share == 1:
+        return "100%"
+    _, _, objective_decimals = _goal_text(objective or 0.0).removesuffix("%").partition(".")
+    decimals = max(3, len(objective_decimals) + 1)
+    # The share is counted in units of its last decimal. `round` removes the error of floats, which `floor` would enlarge.
+    units_in_whole = 100 * 10**decimals
+    units = min(floor(round(share * units_in_whole, 6)), units_in_whole - 1)
+    return f"{units / 10**decimals:.{decimals}f}%"
 
 
 def level_share_text(level: ServiceLevel) -> str:
@@ -49,19 +63,20 @@ def headline(report: LevelReport) -> str:
     more = f", and {len(reasons) - 1} more" if len(reasons) > 1 else ""
     reason = f": {reasons[0]}{more}" if reasons else ""
     return {
-        Result.MISSED: f"Objectives missed in {report.title}{reason}",
-        Result.UNKNOWN: f"Not known whether the objectives were kept in {report.title}{reason}",
-        Result.KEPT: f"All objectives kept in {report.title}",
-        Result.NO_OBJECTIVE: f"Service levels in {report.title}; no objective is set",
+        ObjectiveResult.MISSED: f"Objectives missed in {report.title}{reason}",
+        ObjectiveResult.UNKNOWN: f"Not known whether the objectives were kept in {report.title}{reason}",
+        ObjectiveResult.KEPT: f"All objectives kept in {report.title}",
+        ObjectiveResult.NO_OBJECTIVE: f"Service levels in {report.title}; no objective is set",
     }[report.result]
 
 
-def _reasons(level: ServiceLevel, result: Result) -> Iterator[str]:
+def _reasons(level: ServiceLevel, overall: ObjectiveResult) -> Iterator[str]:
     name = f"{level.function} on {level.shard}"
-    if result is level.result is Result.UNKNOWN:
+    # If an objective was missed, the headline leaves out what is only unknown.
+    if overall is ObjectiveResult.UNKNOWN and level.result is ObjectiveResult.UNKNOWN:
         yield f"{name} {_doubt_text(level)}"
     for what, budget in _budgets(level):
-        if budget.result is Result.MISSED:
+        if budget.result is ObjectiveResult.MISSED:
             reached = exact_share_text(budget.reached, budget.objective)
             yield f"{name} had {reached} {what}, less than {_goal_text(budget.objective)}"
 
@@ -76,7 +91,7 @@ def _doubt_text(level: ServiceLevel) -> str:
     return f"was not watched for {duration_text(missed_s)}"
 
 
-def _budgets(level: ServiceLevel) -> Iterator[tuple[str, Budget]]:
+def _budgets(level: ServiceLevel) -> Iterator[tuple[str, ErrorBudget]]:
     if level.availability_budget:
         yield "availability", level.availability_budget
     if level.latency_budget:
@@ -86,20 +101,25 @@ def _budgets(level: ServiceLevel) -> Iterator[tuple[str, Budget]]:
 def day_text(day: Day) -> str:
     """Describe a day, such as `2026-11-03: 99.305%, 10.0 min down, objective missed`."""
     uptime = day.uptime
-    parts = [
-        "" if uptime.availability is None else exact_share_text(uptime.availability),
-        f"{_minutes_text(uptime.down_s)} down" if uptime.down_s else "",
-        "objective missed" if day.result is Result.MISSED else "",
-        f"{duration_text(uptime.unwatched_s)} not watched" if uptime.unwatched_s >= 1 else "",
-        f"{duration_text(day.planned_s)} planned work" if day.planned_s else "",
-    ]
-    return f"{day.date}: {', '.join(filter(None, parts)) or 'not watched'}"
+    parts = []
+    if uptime.availability is not None:
+        parts.append(exact_share_text(uptime.availability))
+    if uptime.down_s:
+        parts.append(f"{_minutes_text(uptime.down_s)} down")
+    if day.result is ObjectiveResult.MISSED:
+        parts.append("objective missed")
+    if uptime.unwatched_s >= 1:
+        parts.append(f"{duration_text(uptime.unwatched_s)} not watched")
+    if day.planned_s:
+        parts.append(f"{duration_text(day.planned_s)} planned work")
+    return f"{day.date}: {', '.join(parts) or 'not watched'}"
 
 
 def grids(report: LevelReport) -> list[Grid]:
     """Return the tables of a report that have rows."""
     makers = (_availability, _objectives, _incidents, _planned, _region_pairs, _builds)
-    return [grid for make in makers if (grid := make(report)).rows]
+    all_grids = [make(report) for make in makers]
+    return [grid for grid in all_grids if grid.rows]
 
 
 def _availability(report: LevelReport) -> Grid:
@@ -141,41 +161,47 @@ def _objectives(report: LevelReport) -> Grid:
             for level in report.levels
             for what, budget in _budgets(level)
         ],
+        result_column=4,
     )
 
 
 def _incidents(report: LevelReport) -> Grid:
     note = f"{len(report.incidents)} in this period. Times count from the onset."
-    for what, times in (
-        (
-            "page",
-            [one.to_page_s for one in report.incidents if one.to_page_s is not None and not one.is_ticket],
-        ),
-        ("resolve", [one.to_resolve_s for one in report.incidents if one.to_resolve_s is not None]),
-    ):
-        note += f" Median time to {what}: {duration_text(median(times))}." if len(times) > 1 else ""
+    pages = [incident for incident in report.incidents if not incident.is_ticket]
+    note += _median_sentence("page", [incident.to_page_s for incident in pages])
+    note += _median_sentence("resolve", [incident.to_resolve_s for incident in report.incidents])
     return Grid(
         "Incidents",
         note,
         ("incident", "kind", "shards", "onset", "time to page", "time to resolve"),
         [
             (
-                one.id,
-                one.kind.value if one.function == TEXT else f"{one.function}: {one.kind.value}",
-                ", ".join(one.shards),
-                moment_text(one.onset_wall),
-                _to_page_text(one),
-                "still open" if one.to_resolve_s is None else duration_text(one.to_resolve_s),
+                incident.id,
+                incident.kind.value
+                if incident.function == TEXT
+                else f"{incident.function}: {incident.kind.value}",
+                ", ".join(incident.shards),
+                moment_text(incident.onset_wall),
+                _to_page_text(incident),
+                "still open" if incident.to_resolve_s is None else duration_text(incident.to_resolve_s),
             )
-            for one in report.incidents
+            for incident in report.incidents
         ],
     )
+
+
+def _median_sentence(what: str, times_s: list[float | None]) -> str:
+    """Return a sentence, after a space, with the median of the known times. Empty if there are fewer than two."""
+    known_s = [time_s for time_s in times_s if time_s is not None]
+    return f" Median time to {what}: {duration_text(median(known_s))}." if len(known_s) > 1 else ""
 
 
 def _to_page_text(incident: IncidentTimes) -> str:
     if incident.to_page_s is None:
         return "none: planned work"
-    return f"{'none: a ticket after ' if incident.is_ticket else ''}{duration_text(incident.to_page_s)}"
+    if incident.is_ticket:
+        return f"none: a ticket after {duration_text(incident.to_page_s)}"
+    return duration_text(incident.to_page_s)
 
 
 def _planned(report: LevelReport) -> Grid:
@@ -206,9 +232,9 @@ def _region_pairs(report: LevelReport) -> Grid:
         "Of the delivered heartbeats, from their intended send time.",
         ("shard", "function", "from", "to", *LATENCY_HEAD),
         [
-            (level.shard, level.function, one.sender_region, one.receiver_region, *_cells(one.latency))
+            (level.shard, level.function, pair.sender_region, pair.receiver_region, *_cells(pair.latency))
             for level in report.levels
-            for one in level.region_pairs
+            for pair in level.region_pairs
         ],
     )
 
@@ -219,9 +245,9 @@ def _builds(report: LevelReport) -> Grid:
         "By the build of the node that accepted the heartbeat.",
         ("shard", "function", "build", *LATENCY_HEAD),
         [
-            (level.shard, level.function, one.build, *_cells(one.latency))
+            (level.shard, level.function, of_build.build, *_cells(of_build.latency))
             for level in report.levels
-            for one in level.builds
+            for of_build in level.builds
         ],
     )
 

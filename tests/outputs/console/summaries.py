@@ -1,11 +1,8 @@
 """Results of spot checks."""
 
 from canary.judge.spotcheck.latency import LatencyLimit
-from canary.outputs.console.summary import (
-    FollowUp,
-    Summary,
-    summarise,
-)
+from canary.outputs.console.diagnosis import FollowUp
+from canary.outputs.console.summary import Summary, summarise
 from tests.outputs.records import (
     FAR,
     closed,

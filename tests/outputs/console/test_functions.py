@@ -5,7 +5,8 @@ from xml.etree.ElementTree import fromstring
 
 import pytest
 
-from canary.outputs.console.summary import FollowUp, Summary, diagnosis_text, junit, render_summary, summarise
+from canary.outputs.console.diagnosis import FollowUp
+from canary.outputs.console.summary import Summary, diagnosis_text, junit, render_summary, summarise
 from canary.outputs.console.terminal import TextConsole
 from tests.outputs.records import closed, failed, heartbeat
 from tests.probed import group, round_of

@@ -31,8 +31,9 @@ from canary.events import (
 )
 from canary.judge.incident.restart import STILL_OPEN
 from canary.judge.spotcheck import MatrixPlace
-from canary.outputs.console.screen import INCIDENTS_MAX, ScreenState, render, run_screen, show_live
-from canary.outputs.log.lines import LogEntry
+from canary.outputs.console.redrawing import show_live
+from canary.outputs.console.screen import INCIDENTS_MAX, ScreenState, render, run_screen
+from canary.outputs.log.entries import LogEntry
 from tests.outputs.console.live_events import attached, canary, demonstration, leak, outcome
 from tests.outputs.records import (
     LOCAL_FANOUT,

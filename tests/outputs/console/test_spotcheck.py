@@ -5,8 +5,9 @@ from msgspec.structs import replace
 from rich.console import Console
 
 from canary.events import Attached, Canary, CanaryName, Detached, Route, Verdict
+from canary.outputs.console.diagnosis import FollowUp
 from canary.outputs.console.spotcheck import WAITING_SHOWN, SpotCheckView
-from canary.outputs.console.summary import FollowUp, summarise
+from canary.outputs.console.summary import summarise
 from tests.outputs.records import FAR, NEAR, SENDER, closed, heartbeat, settled
 
 NODES = {SENDER: "us-east-1", NEAR: "us-east-1", FAR: "us-east-2"}

@@ -31,9 +31,9 @@ from canary.events import (
 from canary.judge.coverage import one_node_text
 from canary.judge.spotcheck import Health, MatrixPlace, SilentNode, cell_of
 from canary.judge.spotcheck.latency import LatencyLimit
+from canary.outputs.console.diagnosis import FollowUp
 from canary.outputs.console.summary import (
     ExampleTrace,
-    FollowUp,
     Summary,
     diagnosis_text,
     junit,

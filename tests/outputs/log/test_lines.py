@@ -29,7 +29,8 @@ from canary.events import (
     Verdict,
 )
 from canary.judge.incident.restart import STILL_OPEN
-from canary.outputs.log.lines import GROUPS_MAX, LogBuilder, json_line, run_lines
+from canary.outputs.log.entries import GROUPS_MAX, LogBuilder
+from canary.outputs.log.lines import json_line, run_lines
 from tests.outputs.records import (
     FAR,
     NEAR,

@@ -7,7 +7,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from canary.events import CanaryName, Change, Detached, End, Event, Skipped, Stalled, Verdict
-from canary.outputs.report.tally import Report
+from canary.outputs.report.report import Report
 from tests.outputs.records import (
     FAR,
     NEAR,

@@ -19,12 +19,10 @@ from canary.events import (
     Tier,
 )
 from canary.journal import Follower, follow, open_journal
-from canary.outputs.report.tally import (
-    Report,
-    ReportBuilder,
-    TimeSpan,
-    incident_report,
-)
+from canary.outputs.report.builder import ReportBuilder
+from canary.outputs.report.reading import incident_report
+from canary.outputs.report.report import Report
+from canary.outputs.report.timeline import TimeSpan
 from canary.outputs.traces.sampling import CURSOR, FAILED_CURSOR
 from tests.outputs.records import (
     FAR,

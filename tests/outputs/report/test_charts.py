@@ -17,7 +17,7 @@ from canary.outputs.report.charts import (
 )
 from canary.outputs.report.page import render_page
 from canary.outputs.report.steps import ChartStep, LatencyQuantiles
-from canary.outputs.report.timeline import Lane, Segment, TimeSpan
+from canary.outputs.report.timeline import Segment, TimelineLane, TimeSpan
 from canary.outputs.traces.waterfall import heartbeat_text, result_text
 from tests.outputs.records import FAR, NEAR, closed, failed, heartbeat
 from tests.outputs.report.outages import attached, built
@@ -69,7 +69,7 @@ def test_builds_have_styles_in_the_order_in_which_they_appeared():
 
 def test_the_first_build_is_the_one_that_any_node_ran_first():
     nodes = [
-        Lane(node, tuple(Segment(begin, begin + 1.0, build, "build") for begin, build in found))
+        TimelineLane(node, tuple(Segment(begin, begin + 1.0, build, "build") for begin, build in found))
         for node, found in (("n1", [(1.0, "old")]), ("n2", [(5.0, "new"), (9.0, "old")]))
     ]
     assert build_looks(nodes) == {"old": 0, "new": 1}
@@ -77,7 +77,9 @@ def test_the_first_build_is_the_one_that_any_node_ran_first():
 
 def test_a_segment_has_its_position_and_a_text_with_its_times():
     day, minute, later = 864_000.0, 864_060.0, 864_120.0
-    lane = Lane("n1", (Segment(day, minute, "good", "build"), Segment(minute, later, "better", "build")))
+    lane = TimelineLane(
+        "n1", (Segment(day, minute, "good", "build"), Segment(minute, later, "better", "build"))
+    )
     first, second = draw_lane(lane, Scale(TimeSpan(day, day + 240.0)), [lane]).segments
     assert (first.bar, second.bar) == (Bar(0.0, 25.0), Bar(25.0, 25.0))
     assert (second.look, second.title) == ("build-1", "00:01:00Z to 00:02:00Z: better")

@@ -7,7 +7,8 @@ from msgspec.structs import replace
 
 from canary.events import Detached, Skipped, Stalled, Verdict
 from canary.outputs.report.page import render_page
-from canary.outputs.report.tally import ExampleHeartbeat, last_report
+from canary.outputs.report.reading import last_report
+from canary.outputs.report.report import ExampleHeartbeat
 from tests.outputs.records import (
     FAR,
     NEAR,

@@ -20,21 +20,19 @@ from canary.events import (
     Verdict,
 )
 from canary.journal import follow, open_journal
+from canary.outputs.report.builder import ROUTES_MAX, TEXT_MAX, TEXTS_SHOWN
 from canary.outputs.report.page import render_page
-from canary.outputs.report.tally import (
+from canary.outputs.report.reading import (
     MARGIN_S,
-    ROUTES_MAX,
-    TEXT_MAX,
-    TEXTS_SHOWN,
-    ChartStep,
     NothingToReport,
-    ReportCell,
-    TimeSpan,
     find_incident,
     incident_report,
     last_report,
     span_report,
 )
+from canary.outputs.report.report import ReportCell
+from canary.outputs.report.steps import ChartStep
+from canary.outputs.report.timeline import TimeSpan
 from canary.outputs.text import EXAMPLES_MAX
 from tests.outputs.records import (
     FAR,

@@ -9,7 +9,7 @@ from canary.journal import follow
 from canary.journal.sums.stored import PROGRESS_NOTE, progress_of
 from canary.outputs.slo.levels import level_report
 from canary.outputs.slo.period import month_period
-from canary.outputs.slo.records import Result
+from canary.outputs.slo.records import ObjectiveResult
 from tests.journal.several_agents import grouped, outage_away, write
 from tests.outputs.records import FAR, closed, heartbeat, settled
 from tests.outputs.report.outages import outage
@@ -19,7 +19,11 @@ from tests.simulated_month import BEGIN_WALL, MONTH_S, OUTAGES, PLANNED, UNWATCH
 
 @pytest.mark.parametrize(
     ("goal", "result", "used"),
-    [(0.9, Result.KEPT, 0.5), (0.95, Result.KEPT, 1.0), (0.99, Result.MISSED, 5.0)],
+    [
+        (0.9, ObjectiveResult.KEPT, 0.5),
+        (0.95, ObjectiveResult.KEPT, 1.0),
+        (0.99, ObjectiveResult.MISSED, 5.0),
+    ],
 )
 def test_a_minute_in_which_half_fails_uses_half_a_minute_of_the_budget(tmp_path, goal, result, used):
     report = report_of(tmp_path, beats(failing=range(90, 150)), Objectives(goal))
@@ -35,22 +39,22 @@ def test_a_period_that_was_not_watched_enough_is_not_kept(tmp_path):
     with follow(write(tmp_path / "canary.sqlite", beats([*range(121), *range(480, 600)]))) as journal:
         strict = level_report(journal, TEN_MINUTES, Objectives(0.99))
         lenient = level_report(journal, TEN_MINUTES, Objectives(0.99, watched=0.3))
-    assert (strict.result, lenient.result) == (Result.UNKNOWN, Result.KEPT)
+    assert (strict.result, lenient.result) == (ObjectiveResult.UNKNOWN, ObjectiveResult.KEPT)
     assert strict.levels[0].uptime.unwatched_s == pytest.approx(360, abs=1)
 
 
 def test_what_was_seen_to_fail_counts_however_little_was_watched(tmp_path):
     report = report_of(tmp_path, beats(range(31), failing=range(31)), Objectives(0.99))
-    assert report.result is Result.MISSED
+    assert report.result is ObjectiveResult.MISSED
     assert report.levels[0].uptime.down_s == pytest.approx(15, abs=1)
 
 
 def test_a_shard_or_a_journal_without_heartbeats_is_not_kept(tmp_path):
     report = report_of(tmp_path, beats(), Objectives(0.99), expected=["asia", "us-east"])
-    assert [level.result for level in report.levels] == [Result.UNKNOWN, Result.KEPT]
-    assert (report.result, report.levels[0].uptime.unwatched_s) == (Result.UNKNOWN, 600)
+    assert [level.result for level in report.levels] == [ObjectiveResult.UNKNOWN, ObjectiveResult.KEPT]
+    assert (report.result, report.levels[0].uptime.unwatched_s) == (ObjectiveResult.UNKNOWN, 600)
     with follow(write(tmp_path / "empty.sqlite", [])) as journal:
-        assert level_report(journal, TEN_MINUTES, Objectives(0.99)).result is Result.UNKNOWN
+        assert level_report(journal, TEN_MINUTES, Objectives(0.99)).result is ObjectiveResult.UNKNOWN
 
 
 def test_a_period_of_which_an_older_version_has_deleted_heartbeats_is_not_kept(tmp_path):
@@ -58,7 +62,7 @@ def test_a_period_of_which_an_older_version_has_deleted_heartbeats_is_not_kept(t
         progress = replace(progress_of(journal), incomplete=TEN_MINUTES.span.begin_wall + 60)
         journal.write_notes({PROGRESS_NOTE: progress})
         (level,) = level_report(journal, TEN_MINUTES, Objectives(0.99)).levels
-    assert (level.result, level.is_incomplete) == (Result.UNKNOWN, True)
+    assert (level.result, level.is_incomplete) == (ObjectiveResult.UNKNOWN, True)
 
 
 def test_planned_work_is_counted_apart(tmp_path):
@@ -72,12 +76,16 @@ def test_planned_work_is_counted_apart(tmp_path):
         *beats(range(220, 600)),
     ]
     (level,) = report_of(tmp_path, events, Objectives(0.999)).levels
-    assert (level.result, level.uptime.availability, level.uptime.unwatched_s) == (Result.KEPT, 1.0, 0.0)
+    assert (level.result, level.uptime.availability, level.uptime.unwatched_s) == (
+        ObjectiveResult.KEPT,
+        1.0,
+        0.0,
+    )
     assert (level.planned.lasted_s, level.planned.down_s) == pytest.approx((120, 30), abs=1.5)
     assert level.planned.availability == pytest.approx(0.75, abs=0.01)
 
 
-@pytest.mark.parametrize(("share", "result"), [(0.9, Result.KEPT), (0.99, Result.MISSED)])
+@pytest.mark.parametrize(("share", "result"), [(0.9, ObjectiveResult.KEPT), (0.99, ObjectiveResult.MISSED)])
 def test_latency_is_judged_and_split_by_region_pair_and_build(tmp_path, share, result):
     events = beats(range(540))
     for second in range(540, 600):
@@ -105,7 +113,7 @@ def test_two_agents_of_one_region_count_once_and_fill_each_others_gaps(tmp_path)
     with grouped(first, second) as journals:
         (level,) = level_report(journals, TEN_MINUTES, Objectives(0.9)).levels
     assert (level.uptime.deliveries.due, level.uptime.down_s) == pytest.approx((1200, 30))
-    assert level.result is Result.KEPT
+    assert level.result is ObjectiveResult.KEPT
 
 
 def test_an_incident_of_two_regions_is_listed_once_with_its_times(tmp_path):
@@ -126,11 +134,11 @@ def test_the_availability_of_a_month_with_known_outages_is_the_true_one(tmp_path
     assert 100 * level.uptime.availability == pytest.approx(100 * (1 - down_s / watched_s), abs=0.0001)
     found = level.uptime.down_s, level.uptime.unwatched_s, level.planned.lasted_s
     assert found == pytest.approx((down_s, len(UNWATCHED), len(PLANNED)), abs=2)
-    assert report.result is Result.KEPT
+    assert report.result is ObjectiveResult.KEPT
     assert len(level.days) == 30
-    assert {day.date: day.result for day in level.days if day.result is not Result.KEPT} == {
-        "2026-11-03": Result.MISSED,
-        "2026-11-10": Result.MISSED,
-        "2026-11-11": Result.MISSED,
-        "2026-11-25": Result.UNKNOWN,
+    assert {day.date: day.result for day in level.days if day.result is not ObjectiveResult.KEPT} == {
+        "2026-11-03": ObjectiveResult.MISSED,
+        "2026-11-10": ObjectiveResult.MISSED,
+        "2026-11-11": ObjectiveResult.MISSED,
+        "2026-11-25": ObjectiveResult.UNKNOWN,
     }

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from canary.config import Objectives
-from canary.outputs.slo.records import Result
+from canary.outputs.slo.records import ObjectiveResult
 from canary.outputs.slo.render import BADGE_COLOURS, render_badge, render_days, render_markdown, render_page
 from canary.outputs.slo.words import exact_share_text
 from tests.outputs.report.html_pages import HOSTILE, Elements
@@ -32,11 +32,11 @@ def test_a_share_is_rounded_down(share, objective, text):
 @pytest.mark.parametrize(
     ("seconds", "failing", "goal", "value", "result", "look"),
     [
-        (600, 0, 0.99, "100%", Result.KEPT, "d-good"),
-        (600, 60, 0.99, "95.000%, objective missed", Result.MISSED, "d-bad"),
-        (600, 60, None, "95.000%", Result.NO_OBJECTIVE, "d-bad"),
-        (60, 0, 0.99, "100%, partly watched", Result.UNKNOWN, "d-good"),
-        (0, 0, None, "not watched", Result.UNKNOWN, "d-unwatched"),
+        (600, 0, 0.99, "100%", ObjectiveResult.KEPT, "d-good"),
+        (600, 60, 0.99, "95.000%, objective missed", ObjectiveResult.MISSED, "d-bad"),
+        (600, 60, None, "95.000%", ObjectiveResult.NO_OBJECTIVE, "d-bad"),
+        (60, 0, 0.99, "100%, partly watched", ObjectiveResult.UNKNOWN, "d-good"),
+        (0, 0, None, "not watched", ObjectiveResult.UNKNOWN, "d-unwatched"),
     ],
 )
 def test_badge_and_bar_are_green_only_for_what_was_watched(

@@ -1,0 +1,293 @@
+"""Assembles the briefing of an incident, or of a failure that a spot check has found."""
+
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from canary.events import Deploy, Incident, Kind, Rate, Rule, Scope
+from canary.functions import DO_NOT_ARRIVE, TEXT
+from canary.lists import list_text
+from canary.outputs.briefing.functions import function_symptom
+from canary.outputs.briefing.next_step import incident_step, scope_step, step_sentence
+from canary.outputs.briefing.places import is_partial, place_sentences
+from canary.outputs.briefing.suspects import (
+    deploys_in_scope,
+    is_down,
+    is_on_a_link,
+    rule_builds,
+    scope_builds,
+    scope_nodes,
+)
+from canary.outputs.briefing.wordings import WORDINGS, agreeing, in_tense, names_text
+from canary.outputs.text import DAY_S, duration_text, one_line, percent, quoted
+
+ERROR_MAX = 250
+"""Most characters of an error text. Its cause often comes last, after an address and a status."""
+
+
+@dataclass(frozen=True, slots=True)
+class Briefing:
+    """An incident in plain words. Each text is one line of printable characters, and may be empty."""
+
+    headline: str
+    """Such as `us-east: 22% of messages do not arrive, since 22:16:57 UTC`. It is never empty, and has no full stop."""
+    where: str
+    changed: str
+    """The deploys before the failure."""
+    effect: str
+    """Whether the messages are stored, the error text, other kinds of failure, and maintenance."""
+    next_step: str
+    """Begins with `Next:`. Empty for a resolved incident."""
+
+    @property
+    def lines(self) -> list[str]:
+        """The texts below the headline, without the empty ones: place and change, effect, next step."""
+        lines = (_sentences(self.where, self.changed), self.effect, self.next_step)
+        return [line for line in lines if line]
+
+    @property
+    def body(self) -> str:
+        return " ".join(self.lines)
+
+    @property
+    def text(self) -> str:
+        return _sentences(f"{self.headline}.", self.body)
+
+
+def briefing(incident: Incident, shown_s: float = 0.0) -> Briefing:
+    """Describe an incident; a resolved one in the past tense.
+
+    `shown_s` is the length of the period that the reader has in view. From a day on, the onset has its date.
+    """
+    is_over = _is_over(incident)
+    deploys = _deploy_sentences(deploys_in_scope(incident), incident.onset_wall)
+    return Briefing(
+        headline=_headline(incident, shown_s),
+        where=_where(incident),
+        changed=deploys or _builds_sentence(incident.scope, is_over),
+        effect=_effect(incident),
+        next_step="" if is_over else step_sentence(incident.kind, incident_step(incident)),
+    )
+
+
+def spot_briefing(kind: Kind, scope: Scope, stored: Rate) -> Briefing:
+    """Describe a failure that a spot check has found. It has no onset and no deploys, and the headline names no shard.
+
+    `stored` counts the missing heartbeats that were looked up in the store, and those that were not found.
+    """
+    return Briefing(
+        headline=symptom_text(kind),
+        where=place_sentences(scope, kind, is_over=False),
+        changed=_builds_sentence(scope, is_over=False),
+        effect=_stored_sentence(kind, stored, is_over=False),
+        next_step=step_sentence(kind, scope_step(scope, kind)) if scope.rules else "",
+    )
+
+
+def incident_headline(incident: Incident, shown_s: float = 0.0) -> str:
+    """Return the headline of an incident's briefing and the place, for a list of incidents."""
+    brief = briefing(incident, shown_s)
+    maintenance = ", during maintenance" if incident.alerted_wall is None else ""
+    return f"{brief.headline}{maintenance}. {brief.where}"
+
+
+def short_headline(incident: Incident) -> str:
+    """Return the headline for a list that has the name of a shard above it. It omits the shard if there is only one."""
+    if len(incident.shards) > 1 or is_down(incident):
+        return _headline(incident, 0.0)
+    return f"{_symptom_and_share(incident)}, {_when(incident, 0.0)}"
+
+
+class Gist(NamedTuple):
+    """What a briefing states besides its counts, which change all the time. It is for comparing, and is never shown."""
+
+    words: Briefing
+    has_further_loss: bool
+    """True if the headline adds a share of failed deliveries to another symptom."""
+
+
+def briefing_gist(incident: Incident, shown_s: float = 0.0) -> Gist:
+    """Return a value that is equal for two states of an incident if their briefings differ only in counts."""
+    # Each count is replaced by a fixed one for which a briefing chooses the same words.
+    lookups = _store_lookups(incident)
+    rules = tuple(_with_fixed_share(rule) for rule in incident.scope.rules)
+    fixed = replace(
+        incident,
+        scope=replace(incident.scope, rules=rules),
+        stored=Rate(min(lookups.missed, 1), min(lookups.total, 1)),
+        unfound=0,
+        deliveries=Rate(0, 0),
+    )
+    has_further_loss = bool(_share_clause(incident)) and not WORDINGS[incident.kind].share_is_symptom
+    return Gist(briefing(fixed, shown_s), has_further_loss and not is_down(incident))
+
+
+def _with_fixed_share(rule: Rule) -> Rule:
+    return replace(rule, inside=Rate(1, 2)) if is_partial(rule.inside) else rule
+
+
+def runbook_name(incident: Incident) -> str:
+    """Return the name of an incident's runbook: its kind, or `functions` for all functions that are probed."""
+    return incident.kind.value if incident.function == TEXT else "functions"
+
+
+def symptom_text(kind: Kind, is_over: bool = False, function: str = TEXT) -> str:
+    """Return what users suffer from this kind of failure, such as `messages do not arrive`."""
+    if function != TEXT:
+        return function_symptom(function, kind, is_over)
+    wording = WORDINGS[kind]
+    return in_tense(f"{wording.noun} {wording.suffers}", is_over)
+
+
+# --- the headline --------------------------------------------------------------------------------------------------
+
+
+def _headline(incident: Incident, shown_s: float) -> str:
+    shards = names_text(incident.shards)
+    when = _when(incident, shown_s)
+    if not is_down(incident):
+        return f"{shards}: {_symptom_and_share(incident)}, {when}"
+    verb = in_tense(agreeing("[is|was]", "[are|were]", incident.shards), _is_over(incident))
+    node_count = _node_count(incident)
+    if node_count > 1:
+        return f"{shards} {verb} down: {node_count} of {node_count} nodes, {when}"
+    return f"{shards} {verb} down, {when}"
+
+
+def _symptom_and_share(incident: Incident) -> str:
+    symptom = symptom_text(incident.kind, _is_over(incident), incident.function)
+    share = _share_clause(incident)
+    if not share:
+        return symptom
+    if WORDINGS[incident.kind].share_is_symptom:
+        return share
+    return f"{symptom}; {share}"
+
+
+def _share_clause(incident: Incident) -> str:
+    """Return a clause such as `22% of messages do not arrive`. Empty if this incident does not make deliveries fail."""
+    if incident.function != TEXT or not incident.deliveries.missed:
+        return ""
+    suffers = WORDINGS[incident.kind].counted
+    # A message that is lost from the store may have arrived live. These two rates count only messages that did not.
+    if not suffers and (incident.stored.total or incident.replayed.total):
+        suffers = DO_NOT_ARRIVE
+    if not suffers:
+        return ""
+    return f"{percent(incident.deliveries.share)} of messages {in_tense(suffers, _is_over(incident))}"
+
+
+def _when(incident: Incident, shown_s: float) -> str:
+    lasted_s = (incident.resolved_wall or incident.counted_wall) - incident.onset_wall
+    needs_date = max(shown_s, lasted_s) >= DAY_S
+    time_format = "%Y-%m-%d %H:%M:%S UTC" if needs_date else "%H:%M:%S UTC"
+    onset = time.strftime(time_format, time.gmtime(incident.onset_wall))
+    if _is_over(incident):
+        return f"from {onset} for {duration_text(lasted_s)}"
+    return f"since {onset}"
+
+
+# --- place and change ----------------------------------------------------------------------------------------------
+
+
+def _where(incident: Incident) -> str:
+    is_over = _is_over(incident)
+    nodes_down = [node for outage in incident.outages for node in outage.down]
+    if is_down(incident):
+        clause = in_tense("No client [can|could] connect", is_over)
+        return f"{clause} to {names_text(nodes_down, 'or')}." if nodes_down else f"{clause}."
+
+    places = place_sentences(incident.scope, incident.kind, is_over, incident.function)
+    if not nodes_down or is_on_a_link(incident.scope):
+        return places or in_tense("The place [is not known yet|was not found].", is_over)
+
+    verb = in_tense(agreeing("[is|was]", "[are|were]", nodes_down), is_over)
+    outage = f"{names_text(nodes_down)} {verb} down: {len(nodes_down)} of {_node_count(incident)} nodes."
+    if incident.kind is Kind.DETACHED and set(scope_nodes(incident.scope)) <= set(nodes_down):
+        return outage  # a sentence about the lost sessions on these nodes would only repeat it
+    return _sentences(outage, places)
+
+
+def _deploy_sentences(deploys: Sequence[Deploy], onset_wall: float) -> str:
+    """Return a sentence for each build, such as `us-1 got build b2 40 s before, then us-2`."""
+    sentences = []
+    for build in dict.fromkeys(deploy.build for deploy in deploys):
+        first, *later = (deploy for deploy in deploys if deploy.build == build)
+        sentence = f"{first.node} got build {build} {_relative_time(round(onset_wall - first.wall))}"
+        if later:
+            sentence += f", then {names_text(deploy.node for deploy in later)}"
+        sentences.append(f"{sentence}.")
+    return one_line(" ".join(sentences))
+
+
+def _relative_time(before_s: int) -> str:
+    if before_s > 0:
+        return f"{duration_text(before_s)} before"
+    if before_s < 0:
+        return f"{duration_text(-before_s)} later"
+    return "at that time"
+
+
+def _builds_sentence(scope: Scope, is_over: bool) -> str:
+    """Return a sentence such as `us-2 runs build b2`, if all faults of the scope name the same build."""
+    nodes, builds = scope_nodes(scope), scope_builds(scope)
+    has_one_build = len(builds) == 1 and all(rule_builds(rule) for rule in scope.rules)
+    if not nodes or not has_one_build:
+        return ""
+    verb = in_tense(agreeing("[runs|ran]", "[run|ran]", nodes), is_over)
+    return f"{names_text(nodes)} {verb} build {names_text(builds)}."
+
+
+# --- the effect ----------------------------------------------------------------------------------------------------
+
+
+def _effect(incident: Incident) -> str:
+    is_over = _is_over(incident)
+    sentences = []
+    # In a shard that is down, all kinds of failure are consequences.
+    if not is_down(incident):
+        if incident.function == TEXT:
+            sentences.append(_stored_sentence(incident.kind, _store_lookups(incident), is_over))
+        if incident.also:
+            symptoms = [symptom_text(kind, is_over, incident.function) for kind in incident.also]
+            sentences.append(f"Also, {list_text(symptoms)}.")
+    if incident.reason:
+        sentences.append(f"The error: {quoted(incident.reason, ERROR_MAX)}.")
+    if incident.alerted_wall is None:
+        sentences.append(
+            f"No alert was sent, because it began during maintenance: {quoted(incident.maintenance)}."
+        )
+    return _sentences(*sentences)
+
+
+def _store_lookups(incident: Incident) -> Rate:
+    # A message that is still searched counts as not found. Otherwise a briefing could call lost messages stored.
+    return Rate(incident.stored.missed + incident.unfound, incident.stored.total + incident.unfound)
+
+
+def _stored_sentence(kind: Kind, lookups: Rate, is_over: bool) -> str:
+    if effect := WORDINGS[kind].effect:
+        return in_tense(effect, is_over)
+    if kind is Kind.UNDELIVERED and not lookups.total:
+        return "It is not known whether they are stored."
+    if kind not in (Kind.UNDELIVERED, Kind.UNREPLAYED) or not lookups.total:
+        return ""
+    if not lookups.missed:
+        return "They are stored: a reload shows them."
+    return f"{lookups.missed} of {lookups.total} that were looked up were not found in the store."
+
+
+def _is_over(incident: Incident) -> bool:
+    return incident.resolved_wall is not None
+
+
+def _node_count(incident: Incident) -> int:
+    """Return the number of all nodes of the shards that have an outage."""
+    return sum(outage.nodes for outage in incident.outages)
+
+
+def _sentences(*texts: str) -> str:
+    return " ".join(text for text in texts if text)

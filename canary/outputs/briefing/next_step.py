@@ -1,0 +1,79 @@
+"""Chooses and words the next step that a briefing recommends."""
+
+from canary.events import Incident, Kind, Scope
+from canary.functions import TEXT
+from canary.lists import list_text
+from canary.outputs.briefing.functions import function_wording
+from canary.outputs.briefing.suspects import (
+    best_conjunctions,
+    explanations,
+    is_down,
+    is_on_a_link,
+    scope_builds,
+    scope_nodes,
+    suspected_builds,
+)
+from canary.outputs.briefing.wordings import WORDINGS, agreeing, names_text
+from canary.outputs.scope_words import property_words
+from canary.outputs.text import one_line
+
+
+def step_sentence(kind: Kind, step: str) -> str:
+    """Return a step as it is shown, followed by the caution for this kind of failure."""
+    return one_line(f"Next: {step}. {WORDINGS[kind].caution}")
+
+
+def incident_step(incident: Incident) -> str:
+    """Return the step for an open incident. A recent deploy is suspected first, then nodes that are down, then the scope."""
+    builds = suspected_builds(incident)
+    if builds and not is_on_a_link(incident.scope):
+        return f"roll back {names_text(builds)}"
+    if is_down(incident):
+        return WORDINGS[Kind.DETACHED].everywhere
+    nodes_down = [node for outage in incident.outages if not outage.is_total for node in outage.down]
+    if nodes_down:
+        return f"{_drain(nodes_down)}, then read {agreeing('its', 'their', nodes_down)} logs"
+    if incident.function == TEXT:
+        return scope_step(incident.scope, incident.kind)
+    return _function_step(incident)
+
+
+def scope_step(scope: Scope, kind: Kind) -> str:
+    """Return the step for a failure of text messages without a known deploy."""
+    conjunctions = best_conjunctions(scope)
+    if is_on_a_link(scope):
+        return "check the network between the regions, and whether the shard works from its own region"
+    if any(len(explanations(rule)) > 1 for rule in scope.rules if rule.conjunctions):
+        return "find out which it is: compare the examples in `canary trace`"
+    if any(key in ("sender", "receiver") for conjunction in conjunctions for key, _ in conjunction):
+        return "check that user's account and address, for example for a ban or a limit"
+    properties = [words for conjunction in conjunctions for words in property_words(conjunction)]
+    if properties:
+        return f"check what the chat does differently with messages {list_text(properties)}"
+
+    nodes, builds = scope_nodes(scope), scope_builds(scope)
+    steps = []
+    if len(nodes) == 1 or (nodes and not builds):  # several nodes with a faulty build may be all nodes
+        steps.append(_drain(nodes))
+    if builds:
+        steps.append(_roll_back_if_new(builds))
+    return ", and ".join(steps) or WORDINGS[kind].everywhere
+
+
+def _function_step(incident: Incident) -> str:
+    if incident.kind is Kind.UNMEASURED:
+        return f"run `canary check --only {incident.function}`, which shows why"
+    steps = []
+    if nodes := scope_nodes(incident.scope):
+        steps.append(f"read the logs of {names_text(nodes)}")
+    if builds := scope_builds(incident.scope):
+        steps.append(_roll_back_if_new(builds))
+    return ", and ".join(steps) or f"check {function_wording(incident.function).check}"
+
+
+def _drain(nodes: list[str]) -> str:
+    return f"take {names_text(nodes)} out of the load balancer"
+
+
+def _roll_back_if_new(builds: list[str]) -> str:
+    return f"roll back {names_text(builds)} if it is new"

@@ -1,0 +1,98 @@
+"""Finds what an incident and its scope point to: nodes, builds, a link between regions, or the whole shard.
+
+A rule of a scope has several conjunctions if they fit equally well. The first is the best.
+"""
+
+from collections.abc import Sequence
+
+from canary.events import UNKNOWN, Conjunction, Deploy, Incident, Rule, Scope
+from canary.outputs.scope_words import property_words
+
+ENDS = ("sender", "receiver")
+
+
+def best_conjunctions(scope: Scope) -> list[Conjunction]:
+    return [rule.conjunctions[0] for rule in scope.rules if rule.conjunctions]
+
+
+def is_link(conjunction: Conjunction) -> bool:
+    """Return True if a conjunction is limited to the clients of a region, so that the network may be the cause."""
+    return any(key in ("receiver.region", "same_region") for key, _ in conjunction)
+
+
+def is_on_a_link(scope: Scope) -> bool:
+    return any(is_link(conjunction) for conjunction in best_conjunctions(scope))
+
+
+def is_down(incident: Incident) -> bool:
+    """Return True if no canary has a session on any shard of the incident, and a broken link cannot be the reason."""
+    shards_down = {outage.shard for outage in incident.outages if outage.is_total}
+    if not shards_down or is_on_a_link(incident.scope):
+        return False
+    return shards_down >= set(incident.shards)
+
+
+def explanations(rule: Rule) -> list[Conjunction]:
+    """Return one conjunction for each explanation that a person would act on differently.
+
+    All conjunctions of a rule cover the same trials, so a build, its nodes and their canaries are one place. A region differs
+    from that only if it is the best explanation: then the link to the shard may be broken, or the shard.
+    """
+    best, *others = rule.conjunctions
+    # Two conjunctions are one explanation if they name the same properties of messages, and both or neither blame the link.
+    distinct = {(property_words(best), is_link(best)): best}
+    for other in others:
+        is_whole_shard = [key for key, _ in other] == ["shard"]
+        blames_link = is_link(best) and not is_whole_shard
+        distinct.setdefault((property_words(other), blames_link), other)
+    return list(distinct.values())
+
+
+def end_nodes(rule: Rule, conjunction: Conjunction, end: str) -> Sequence[str]:
+    """Return the nodes to which a conjunction of `rule` limits one of the `ENDS`; none if it does not, or if they have no names."""
+    if not any(key in (end, f"{end}.node", f"{end}.build") for key, _ in conjunction):
+        return ()
+    # The conjunctions cover the same trials, so the node that any of them names is the node of this one too.
+    for equivalent in rule.conjunctions:
+        node = dict(equivalent).get(f"{end}.node", UNKNOWN)
+        if node != UNKNOWN:
+            return (node,)
+    return rule.sender_nodes if end == "sender" else rule.receiver_nodes
+
+
+def scope_nodes(scope: Scope) -> list[str]:
+    """Return the nodes to which the failure is limited; none if it is not, or if they have no names."""
+    nodes: set[str] = set()
+    for rule in scope.rules:
+        if rule.conjunctions:
+            for end in ENDS:
+                nodes.update(end_nodes(rule, rule.conjunctions[0], end))
+    return sorted(nodes)
+
+
+def rule_builds(rule: Rule) -> list[str]:
+    """Return the builds that the best conjunction of a rule names."""
+    if not rule.conjunctions:
+        return []
+    return [value for key, value in rule.conjunctions[0] if key.endswith(".build") and value != UNKNOWN]
+
+
+def scope_builds(scope: Scope) -> list[str]:
+    """Return the builds that the scope names, each once."""
+    builds = [build for rule in scope.rules for build in rule_builds(rule)]
+    return list(dict.fromkeys(builds))
+
+
+def deploys_in_scope(incident: Incident) -> list[Deploy]:
+    nodes = scope_nodes(incident.scope)
+    return [deploy for deploy in incident.deploys if not nodes or deploy.node in nodes]
+
+
+def suspected_builds(incident: Incident) -> list[str]:
+    """Return the new builds on the failing nodes. One that other nodes ran before the onset is left out, unless the scope names it."""
+    deploys = deploys_in_scope(incident)
+    elsewhere = [deploy for deploy in incident.deploys if deploy not in deploys]
+    working = {deploy.build for deploy in elsewhere if deploy.wall < incident.onset_wall}
+    cleared = working - set(scope_builds(incident.scope))
+    builds = [deploy.build for deploy in deploys if deploy.build not in cleared]
+    return list(dict.fromkeys(builds))

@@ -1,0 +1,310 @@
+"""Explains the result of a spot check in one sentence, and proposes the next step."""
+
+import shlex
+from collections.abc import Mapping, Sequence, Set, Sized
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
+
+from canary.config import Shard
+from canary.events import (
+    FAILED,
+    ORACLE_TEXTS,
+    Canary,
+    CanaryName,
+    Detached,
+    HeartbeatId,
+    Kind,
+    Rate,
+    Scope,
+    trace_url,
+)
+from canary.judge.probe_results import FunctionState
+from canary.judge.spotcheck import (
+    CALL_KINDS,
+    Health,
+    SpotCheckResult,
+)
+from canary.judge.spotcheck.functions import CheckedFunction, nodes_text
+from canary.judge.spotcheck.latency import MeasuredLatency
+from canary.outputs.briefing import Briefing, spot_briefing
+from canary.outputs.console.functions import (
+    function_names_text,
+    function_text,
+    having,
+)
+from canary.outputs.text import (
+    kind_text,
+    kinds_text,
+    one_line,
+    route_text,
+)
+from canary.probe_plan import ProbeGroup
+
+
+@dataclass(frozen=True, slots=True)
+class FollowUp:
+    """The links and commands that `canary check` can propose as the next step, such as the URL of a trace."""
+
+    view: str | None = None
+    """URL of a trace's page, with `{trace_id}` in it; None if no collector has the traces."""
+    journal: str | None = None
+    """The journal file that `canary trace` can read; None if it was deleted."""
+    addresses: Mapping[CanaryName, str] = field(default_factory=dict)
+    """The URL at which each canary connects to its shard."""
+    again: str = "canary check"
+    """The command that repeats this check."""
+    canaries: Sequence[Canary] = ()
+    """All canaries of the check, to name the nodes on which none has a session."""
+    heartbeats_min: int = 0
+    """The number of heartbeats of each sender from which every latency limit can be judged."""
+    expected: int = 0
+    """The number of deliveries of a complete check."""
+    shards: Sequence[Shard] = ()
+    """The checked shards, for the limits and the advice of their drivers."""
+    probes: Sequence[ProbeGroup] = ()
+    """The probes of the plan, to name the functions that have no result."""
+    untraced: Set[str] = frozenset()
+    """The ids of probes that are not in this check's journal."""
+
+
+class Diagnosis(NamedTuple):
+    text: str
+    next_step: str = ""
+    """Empty if there is nothing to do."""
+    function: CheckedFunction | None = None
+    """The failed function that `text` describes, if any."""
+    latencies: Sequence[MeasuredLatency] = ()
+    """The latencies that `text` describes."""
+
+
+def diagnose(result: SpotCheckResult, scope: Scope | None, follow_up: FollowUp) -> Diagnosis:
+    """Explain the gravest finding of a check. `scope` is where heartbeats went missing, or None if that is unknown."""
+    if failed := _diagnosed_functions(result):
+        diagnosis = _diagnose_functions(failed, follow_up)
+    elif result.text_health is Health.HEALTHY:
+        diagnosis = _diagnose_working_text(result, follow_up)
+    else:
+        diagnosis = _diagnose_text(result, scope, follow_up)
+    if result.is_interrupted:
+        text = f"{diagnosis.text} {_interrupted_text(result, follow_up.expected)}"
+        return diagnosis._replace(text=text.strip())
+    return diagnosis
+
+
+def example_heartbeats(result: SpotCheckResult, follow_up: FollowUp) -> list[HeartbeatId]:
+    """Return the heartbeats, or else the probe, that the diagnosis is about and whose traces can be shown."""
+    if result.health is Health.SLOW:
+        heartbeats = list(dict.fromkeys(settled.heartbeat for settled in result.slowest))
+    else:
+        heartbeats = list(result.main_heartbeats)
+    if traced := [heartbeat for heartbeat in heartbeats if heartbeat in result.recorded]:
+        return traced
+    failed = _diagnosed_functions(result)
+    if failed and failed[0].probe not in follow_up.untraced:
+        return [HeartbeatId(failed[0].probe)]
+    return []
+
+
+def sessions_text(events: Sequence[Detached]) -> str:
+    """Return the first canary that lost or did not get a session, the number of the others, and its reason."""
+    return f"{events[0].canary}{_others_text(events)}: {one_line(events[0].reason)}"
+
+
+def _others_text(items: Sized) -> str:
+    return f" (and {len(items) - 1} more)" if len(items) > 1 else ""
+
+
+def _diagnosed_functions(result: SpotCheckResult) -> list[CheckedFunction]:
+    # A failure of text messages may explain those of the functions, so it has priority.
+    return [] if result.text_health is Health.FAILING else result.failed_functions
+
+
+def _diagnose_functions(failed: Sequence[CheckedFunction], follow_up: FollowUp) -> Diagnosis:
+    first, *others = failed
+    text = function_text(first)
+    if others:
+        text += f" Also failing: {function_names_text(others)}."
+    if first.probe in follow_up.untraced:
+        next_step = f"See whether it goes on: {follow_up.again}"
+    else:
+        next_step = _trace_step(HeartbeatId(first.probe), follow_up)
+    return Diagnosis(text, next_step, function=first)
+
+
+def _diagnose_working_text(result: SpotCheckResult, follow_up: FollowUp) -> Diagnosis:
+    if unjudged := having(result.functions, FunctionState.UNJUDGED):
+        first, *others = unjudged
+        also = f" Nor could {function_names_text(others)}." if others else ""
+        return Diagnosis(
+            f"{function_text(first)}{also} Text messages arrive.",
+            f"Check again, or choose other functions with --only: {follow_up.again}",
+        )
+    total = len(result.settled)
+    everywhere = "" if result.single_nodes else ", on every route"
+    text = f"Every delivery was in time{everywhere} ({total} of {total})."
+    if working := having(result.functions, FunctionState.OK):
+        text += f" All checked functions work ({len(working)})."
+    return Diagnosis(text)
+
+
+def _diagnose_text(result: SpotCheckResult, scope: Scope | None, follow_up: FollowUp) -> Diagnosis:
+    is_failing = result.health is Health.FAILING
+    if is_failing and result.failures:
+        return _diagnose_failures(result, scope, follow_up)
+    if result.health is Health.SLOW:
+        return _diagnose_slow(result, follow_up)
+    if result.troubles:
+        return _diagnose_missing_sessions(result, follow_up)
+    if is_failing and result.failed_calls:
+        return _diagnose_calls(result, follow_up)
+    if is_failing and (losses := result.violations or result.endings):
+        lost = losses[0]
+        return Diagnosis(
+            f"DETACHED: {kind_text(Kind.DETACHED)} ({len(losses)} lost).",
+            f"Example: {lost.canary}: {one_line(lost.reason)}. See whether it goes on: canary run --for 2m",
+        )
+    if result.is_interrupted:
+        return Diagnosis("")
+    if result.refusals:
+        return Diagnosis(
+            f"Clients could not connect at first: {sessions_text(result.refusals)}.",
+            f"A restart of a node can cause that. Check again: {follow_up.again}",
+        )
+    return _diagnose_unjudged(result, follow_up)
+
+
+def _diagnose_unjudged(result: SpotCheckResult, follow_up: FollowUp) -> Diagnosis:
+    unknown = [latency for latency in result.latencies if latency.latency_ms is None]
+    if unknown and result.judged == len(result.settled) and not result.skipped:
+        return Diagnosis(
+            f"Every delivery was in time, but {latency_text(unknown[0])}",
+            f"Leave out --heartbeats, or give at least {follow_up.heartbeats_min}.",
+            latencies=unknown[:1],
+        )
+    if result.stalls:
+        cause = f"this agent itself was at fault ({one_line(result.stalls[0].reason)})"
+    elif result.excused_refusal:
+        cause = one_line(result.excused_refusal)
+    else:
+        return Diagnosis(
+            "Not every route could be judged.",
+            f"If it stays so, look at this machine's own network, and check again: {follow_up.again}",
+        )
+    return Diagnosis(
+        f"Not every route could be judged: {cause}.", f"Mend that first, and check again: {follow_up.again}"
+    )
+
+
+def _diagnose_calls(result: SpotCheckResult, follow_up: FollowUp) -> Diagnosis:
+    call = result.failed_calls[0]
+    kind = CALL_KINDS[call.aspect]
+    what = f"read {ORACLE_TEXTS[call.oracle]}" if call.oracle else "open a new session"
+    where = f" at {follow_up.addresses[call.canary]}" if call.canary in follow_up.addresses else ""
+    return Diagnosis(
+        f"{kind.value.upper()}: {kind_text(kind)} ({result.kinds[kind]} requests failed).",
+        f"Example: {call.canary} could not {what}{where}: {one_line(call.error)}. See whether it goes on: {follow_up.again}",
+    )
+
+
+def _diagnose_missing_sessions(result: SpotCheckResult, follow_up: FollowUp) -> Diagnosis:
+    name, reason = next(iter(result.troubles.items()))
+    described_shards = {shard.name for shard in follow_up.shards if shard.driver.guide is not None}
+    if any(canary.name == name and canary.shard in described_shards for canary in follow_up.canaries):
+        next_step = f"See all that was sent and received: {follow_up.again} --frames"
+    elif name in follow_up.addresses:
+        next_step = f"Does the shard answer there? curl -v {follow_up.addresses[name]}"
+    else:
+        next_step = f"Check the address and that the shard is up, then check again: {follow_up.again}"
+    return Diagnosis(f"{name} has no session{_others_text(result.troubles)}: {one_line(reason)}.", next_step)
+
+
+def _diagnose_failures(result: SpotCheckResult, scope: Scope | None, follow_up: FollowUp) -> Diagnosis:
+    """Describe the most frequent kind of failure with its share, and list the other kinds."""
+    example = result.main_failures[0]
+    brief = _failure_briefing(result, example.kind, scope)
+    headline = f"{example.kind.value.upper()}: {brief.headline} ({_share_text(result)})"
+    if other_kinds := [kind for kind, _ in result.kinds.most_common() if kind is not example.kind]:
+        headline += f"; also {kinds_text(other_kinds)}"
+
+    route = route_text(example.route, example.kind)
+    next_step = f"Example: heartbeat {example.heartbeat}, {route}: {one_line(example.reason)}."
+    if example.heartbeat in result.recorded:
+        next_step += f" {_trace_step(example.heartbeat, follow_up)}"
+    return Diagnosis(" ".join([f"{headline}.", *brief.lines]), next_step)
+
+
+def _failure_briefing(result: SpotCheckResult, kind: Kind, scope: Scope | None) -> Briefing:
+    # The scope was computed from the failed verdicts, so it does not apply to other kinds of failure.
+    is_failed_verdict = any(verdict.value == kind.value for verdict in FAILED)
+    if scope is None or not is_failed_verdict:
+        scope = Scope((), Rate(0, 0))
+    brief = spot_briefing(kind, scope, _store_lookups(result))
+    if kind is Kind.UNDELIVERED and (node := result.cut_off_node):
+        return replace(
+            brief,
+            where=f"{node} is cut off: no message passes between it and the other nodes.",
+            next_step=f"Next: check the connection of {node} to the message bus between the nodes.",
+        )
+    if is_failed_verdict and (channels := result.broken_channels):
+        return replace(
+            brief,
+            where=f"Nothing arrived in time in {nodes_text(channels)}, and everything in the other channels.",
+            next_step="Next: check again. If the same channels fail, look at the partition that holds them.",
+        )
+    return brief
+
+
+def _store_lookups(result: SpotCheckResult) -> Rate:
+    """Return how many of the failed heartbeats that were looked up are not in the store."""
+    is_stored = {
+        settled.heartbeat: settled.stored
+        for settled in result.settled
+        if settled.verdict in FAILED and settled.stored is not None
+    }
+    return Rate(list(is_stored.values()).count(False), len(is_stored))
+
+
+def _diagnose_slow(result: SpotCheckResult, follow_up: FollowUp) -> Diagnosis:
+    slowest = result.slowest[0]
+    took_ms = 1000 * (slowest.latency_s or 0.0)
+    exceeded = [latency for latency in result.latencies if latency.is_exceeded]
+    return Diagnosis(
+        " ".join(map(latency_text, exceeded)),
+        f"Slowest: heartbeat {slowest.heartbeat}, {route_text(slowest.route, Kind.LATE)}: {took_ms:.0f} ms. "
+        f"{_trace_step(slowest.heartbeat, follow_up)}",
+        latencies=exceeded,
+    )
+
+
+def latency_text(latency: MeasuredLatency) -> str:
+    name = f"p{latency.percentile} on {latency.shard}"
+    if latency.latency_ms is None:
+        return (
+            f"{name} is unknown: it needs {latency.deliveries_min} deliveries after the first heartbeat of each sender, "
+            f"and there were {latency.deliveries}."
+        )
+    return f"{name} is {latency.latency_ms:g} ms; the limit is {latency.limit_ms:g} ms ({latency.deliveries} deliveries)."
+
+
+def _interrupted_text(result: SpotCheckResult, expected: int) -> str:
+    in_time = ", all in time" if result.judged and result.delivered == result.judged else ""
+    return f"Interrupted: {result.judged} of {expected} deliveries were judged{in_time}."
+
+
+def _trace_step(heartbeat: HeartbeatId, follow_up: FollowUp) -> str:
+    # It names a web page if a collector has the trace, else a command that reads it from a file.
+    if follow_up.view is not None:
+        return f"Open its trace: {trace_url(follow_up.view, heartbeat)}"
+    if follow_up.journal is not None:
+        return f"See its trace: canary trace {heartbeat} --journal {shlex.quote(follow_up.journal)}"
+    return "Keep its trace next time: canary check --journal check.sqlite"
+
+
+def _share_text(result: SpotCheckResult) -> str:
+    """Return how many deliveries failed, as text such as `2 of 6 deliveries`.
+
+    If the failures do not concern deliveries, the text is like `1 of 3 heartbeats sent`.
+    """
+    if (deliveries := result.failed_deliveries) is not None:
+        return f"{deliveries.missed} of {deliveries.total} deliveries"
+    return f"{len(result.main_heartbeats)} of {len(result.closed)} heartbeats sent"

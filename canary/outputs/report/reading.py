@@ -1,0 +1,192 @@
+"""Reads the report about an incident or a period from a journal: it chooses the time to show, the sums and the examples."""
+
+from collections.abc import Iterable
+from itertools import islice
+
+from msgspec.structs import replace
+
+from canary.events import (
+    Closed,
+    HeartbeatId,
+    Incident,
+    IncidentId,
+    Skipped,
+    Verdict,
+)
+from canary.functions import TEXT
+from canary.journal.group import JournalGroup, JournalRecords
+from canary.journal.sums import EXACT, MINUTE
+from canary.journal.sums.counting import (
+    positions_of,
+)
+from canary.journal.sums.probes import probe_sums_between
+from canary.journal.sums.reading import (
+    counted_period,
+    followers,
+    incomplete_before,
+    last_due_wall,
+    sums_between,
+)
+from canary.journal.sums.stored import whole_slots
+from canary.judge.failures import failures
+from canary.outputs.report.builder import ReportBuilder
+from canary.outputs.report.probes import (
+    example_probes,
+    function_figures,
+    functions_sentence,
+)
+from canary.outputs.report.report import ExampleHeartbeat, Report
+from canary.outputs.report.timeline import TimeSpan
+from canary.outputs.text import (
+    EXAMPLES_MAX,
+)
+from canary.outputs.traces.collected import collected_url
+
+MARGIN_S = 60.0
+"""Seconds shown before and after an incident, to compare with normal operation."""
+EXAMPLES_FROM = 200
+"""Heartbeats without a failure among which one that arrived everywhere is searched."""
+
+
+class NothingToReport(Exception):
+    """Raised if there is no data for the requested report. The message says what is missing."""
+
+
+def incident_report(journal: JournalRecords, incident: Incident) -> Report:
+    """Return a report about an incident and up to 60 s before and after it, as far as the journal still contains that time.
+
+    An incident that is not over ends with the last heartbeat in the journal.
+    """
+    last_wall = max(_last_wall(journal), incident.opened_wall)
+    end_wall = last_wall if incident.resolved_wall is None else incident.resolved_wall
+    if incident.function != TEXT:  # its sums are by minute
+        shown_end_wall = max(end_wall, min(end_wall + MARGIN_S, last_wall))
+        shown = TimeSpan(*whole_slots(incident.onset_wall - MARGIN_S, shown_end_wall, MINUTE))
+        return _read(journal, shown, TimeSpan(incident.onset_wall, end_wall), incident)
+    begin_wall = incident.onset_wall - MARGIN_S
+    first = next(sums_between(journal, begin_wall, incident.onset_wall, EXACT), None)
+    begin_wall = max(begin_wall, (first.begin_wall if first else incident.onset_wall) - 1.0)
+    # The end of the incident is shown too, although no heartbeat may have been due since then, and a span is open at its end.
+    shown = TimeSpan(begin_wall, max(end_wall + 1e-3, min(end_wall + MARGIN_S, last_wall)))
+    return _read(journal, shown, TimeSpan(incident.onset_wall, end_wall), incident)
+
+
+def last_report(journal: JournalRecords, lasted_s: float) -> Report:
+    """Return a report about the last `lasted_s` seconds of the journal. Raises NothingToReport if no heartbeat was sent in them."""
+    end_wall = _last_wall(journal)
+    if not end_wall:
+        raise NothingToReport("no heartbeat yet")
+    return span_report(journal, TimeSpan(end_wall - lasted_s, end_wall))
+
+
+def span_report(journal: JournalRecords, span: TimeSpan) -> Report:
+    """Return a report about all heartbeats and incidents in `span`."""
+    whole = TimeSpan(*counted_period(journal, span.begin_wall, span.end_wall)[:2])
+    return _read(journal, whole, whole, None)
+
+
+def find_incident(journal: JournalRecords, name: IncidentId) -> Incident:
+    """Return the incident with the id `name`. If there is none, raises NothingToReport with a list of the latest ones."""
+    incidents = journal.incidents()
+    wanted = journal.incident_id(name) if isinstance(journal, JournalGroup) else name
+    for incident in incidents:
+        if incident.id == wanted:
+            return incident
+    known = ", ".join(incident.id for incident in incidents[-5:])
+    hint = f"the last ones are {known}" if known else "there was none"
+    raise NothingToReport(f"no incident {name}; {hint}")
+
+
+def _last_wall(journal: JournalRecords) -> float:
+    last_wall = last_due_wall(journal)
+    return 0.0 if last_wall is None else last_wall + 1e-3  # a span is open at its end
+
+
+def _read(journal: JournalRecords, shown: TimeSpan, counted: TimeSpan, incident: Incident | None) -> Report:
+    regions: tuple[str, ...] = ()
+    agents: tuple[str, ...] = ()
+    if isinstance(journal, JournalGroup):
+        regions, agents = journal.regions, tuple(dict.fromkeys(journal.names))
+    others = [
+        other
+        for other in journal.incidents(since_wall=shown.begin_wall)
+        if other.onset_wall < shown.end_wall and (incident is None or other.id != incident.id)
+    ]
+    if incident and incident.function != TEXT:
+        builder = _count_probes(journal, shown, counted, incident)
+        report = builder.report(journal.fleet, others, [], journal.dropped(), agents)
+        return replace(report, probes=example_probes(journal, incident, counted))
+    _, _, narrowest_s = counted_period(journal, shown.begin_wall, shown.end_wall)
+    builder = ReportBuilder(shown, counted, incident, regions, narrowest_s)
+    for row in journal.transitions_before(shown.end_wall):
+        builder.observe(row.event, row.agent)
+    before = TimeSpan(shown.begin_wall, counted.begin_wall)
+    after = TimeSpan(counted.end_wall, shown.end_wall)
+    for part in (before, counted, after):
+        for slot_sum in sums_between(journal, part.begin_wall, part.end_wall, builder.sum_width_s):
+            builder.add(slot_sum, is_counted=part is counted)
+    examples = _examples(journal, counted, incident)
+    report = builder.report(
+        journal.fleet, others, examples, journal.dropped(), agents, incomplete_before(journal)
+    )
+    functions = () if incident else function_figures(journal, shown)
+    return replace(report, functions=functions, headline=report.headline + functions_sentence(functions))
+
+
+def _count_probes(
+    journal: JournalRecords, shown: TimeSpan, counted: TimeSpan, incident: Incident
+) -> ReportBuilder:
+    builder = ReportBuilder(shown, counted, incident, narrowest_s=MINUTE)
+    for row in journal.transitions_before(shown.end_wall):
+        if not isinstance(row.event, Skipped):
+            builder.observe(row.event, row.agent)
+    for slot_sum in probe_sums_between(journal, shown.begin_wall, shown.end_wall, builder.sum_width_s):
+        if slot_sum.key.function == incident.function and slot_sum.key.shard in incident.shards:
+            builder.add(
+                slot_sum,
+                is_counted=counted.begin_wall - slot_sum.width_s < slot_sum.begin_wall < counted.end_wall,
+            )
+    return builder
+
+
+def _examples(
+    journal: JournalRecords, counted: TimeSpan, incident: Incident | None
+) -> list[ExampleHeartbeat]:
+    # Some failed heartbeats and one that arrived everywhere. The failed ones are the incident's own examples. If the
+    # journal no longer has them, they are the first failures of the counted time.
+    named = incident.examples[:EXAMPLES_MAX] if incident else ()
+    failed = _examples_named(journal, named)
+    if not failed:
+        failed = _examples_named(journal, _first(journal, counted, True, EXAMPLES_MAX)[:EXAMPLES_MAX])
+    results = (journal.find(name) for name in _first(journal, counted, False, EXAMPLES_FROM))
+    spotless = next((closed for closed in results if closed and _is_spotless(closed)), None)
+    return [*failed, *([_example(journal, spotless)] if spotless else [])]
+
+
+def _first(journal: JournalRecords, span: TimeSpan, failed: bool, limit: int) -> list[HeartbeatId]:
+    # Returns up to `limit` heartbeats of each journal, with or without a failure, in the order of their due times.
+    period = span.begin_wall, span.end_wall
+    heartbeats = []
+    for follower in followers(journal):
+        records = follower.heartbeats_between(*period, positions_of(follower, *period), failed)
+        heartbeats += [closed.heartbeat for closed in islice(records, limit)]
+    heartbeats.sort(key=lambda heartbeat: heartbeat.due_wall)
+    return list(dict.fromkeys(heartbeat.id for heartbeat in heartbeats))
+
+
+def _examples_named(journal: JournalRecords, names: Iterable[HeartbeatId]) -> list[ExampleHeartbeat]:
+    return [_example(journal, closed) for name in names if (closed := journal.find(name))]
+
+
+def _example(journal: JournalRecords, closed: Closed) -> ExampleHeartbeat:
+    # The URL of the trace is empty if it is not a web address.
+    url = collected_url(journal, closed)  # the journal may hold any text
+    return ExampleHeartbeat(
+        closed, bool(failures(closed)), url if url.startswith(("http://", "https://")) else ""
+    )
+
+
+def _is_spotless(closed: Closed) -> bool:
+    return bool(closed.settled) and all(
+        settled.verdict is Verdict.DELIVERED and not settled.flags for settled in closed.settled
+    )

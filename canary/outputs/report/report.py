@@ -1,0 +1,261 @@
+"""The data of a report, which `page.py` draws, `postmortem.py` writes and `--json` prints. `reading.py` makes it from a journal.
+
+Its charts and log cover the whole period that is shown. Its numbers count the heartbeats that were due during the incident, or in the
+whole period if the report is about no incident.
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from msgspec import Struct
+
+from canary.events import (
+    Availability,
+    Closed,
+    Incident,
+    Literal,
+    Rate,
+    Route,
+)
+from canary.functions import TEXT
+from canary.outputs.availability import (
+    UNWATCHED_MAX,
+    share_text,
+    unwatched_text,
+    whole_numbers,
+)
+from canary.outputs.log.entries import LogEntry
+from canary.outputs.report.probes import (
+    ExampleProbe,
+    FunctionFigures,
+)
+from canary.outputs.report.steps import ChartStep, silences
+from canary.outputs.report.timeline import TimelineLane, TimeSpan, Trouble
+from canary.outputs.text import (
+    duration_text,
+    percent,
+    time_text,
+)
+
+
+class ReportCell(Struct, frozen=True):
+    """The number of deliveries from one chat server to another, and how many failed: a cell in a report's table."""
+
+    shard: str
+    sender_node: str
+    sender_build: str
+    receiver_region: str
+    receiver_node: str
+    failed: Rate
+    kinds: dict[str, int]
+
+    @property
+    def arrived(self) -> int:
+        """The number of messages that arrived without any failure."""
+        return self.failed.total - self.failed.missed
+
+
+class Feature(Struct, frozen=True):
+    """A property of some deliveries, such as "between different servers", with the failure rate of these deliveries."""
+
+    literal: Literal
+    failed: Rate
+
+
+class Totals(Struct, frozen=True):
+    """The totals of a report: the number of messages, deliveries, connections and failures."""
+
+    heartbeats: Rate
+    """The heartbeats that were sent, and how many of them had any failure."""
+    deliveries: Rate
+    """The judged deliveries, one for each heartbeat and receiver, and how many of them failed."""
+    unjudged: int
+    kinds: dict[str, int]
+    answers: dict[str, int]
+    """The shard's answers to sends, with their number."""
+    skipped: dict[str, int]
+    """Scheduled heartbeats that were not sent, by reason."""
+    look_ups: dict[str, Rate]
+    """Lookups in the store and in the replay, and how many of them did not find the heartbeat."""
+    attached: int
+    detached: dict[str, int]
+    """Sessions that ended or could not be opened, by reason."""
+    routes: int
+    worst_routes: tuple[tuple[Route, Rate], ...]
+    features: tuple[Feature, ...]
+    steps: dict[str, int] = {}
+    """In a report about probes, the steps that failed, with their number."""
+
+
+class ExampleHeartbeat(Struct, frozen=True):
+    """A heartbeat that the report shows as an example, with the URL of the page that shows its trace."""
+
+    closed: Closed
+    failed: bool
+    url: str
+    """The page that shows its trace; empty if unknown."""
+
+
+class ImpactFigure(NamedTuple):
+    """A number in a report that shows how severe an incident was: its name, its value and a detail, all as text.
+
+    Example: `lasted`, `1 min`, `22:15:00Z to 22:16:00Z`.
+    """
+
+    name: str
+    value: str
+    note: str
+
+
+class WorstMoment(Struct, frozen=True):
+    """The moment with the lowest availability. `wall` is the Unix time at which its first failed delivery was due."""
+
+    wall: float
+    deliveries: Availability
+
+
+class Report(Struct, frozen=True):
+    """The data of a report about an incident or a period: what the page and the post-mortem show, and `--json` prints."""
+
+    fleet: str
+    headline: str
+    shown: TimeSpan
+    counted: TimeSpan
+    incident: Incident | None
+    others: tuple[Incident, ...]
+    """Other incidents in the shown time."""
+    explained: tuple[TimelineLane, ...]
+    alarms: tuple[TimelineLane, ...]
+    nodes: tuple[TimelineLane, ...]
+    agent: tuple[TimelineLane, ...]
+    step_s: float
+    steps: tuple[ChartStep, ...]
+    cells: tuple[ReportCell, ...]
+    tried: Totals
+    troubles: tuple[Trouble, ...]
+    """Faults of this agent in the shown time."""
+    examples: tuple[ExampleHeartbeat, ...]
+    """Failed heartbeats first, then one without a failure."""
+    story: tuple[LogEntry, ...]
+    untold: int
+    """The number of log entries that were left out of `story`."""
+    dropped: dict[str, int]
+    """Records that the journal lost or deleted, by reason."""
+    watched_s: float = 0.0
+    """For how many seconds of the counted time deliveries could be judged."""
+    agents: tuple[str, ...] = ()
+    """The names of the agents, if the report is made from the journals of several."""
+    availability: dict[str, Availability] = {}
+    """The deliveries that were due in the counted time, by shard. A report about an incident has only the shards of the incident."""
+    worst_moment: WorstMoment | None = None
+    """None if no delivery failed."""
+    incomplete_before_wall: float | None = None
+    """Set if an older version had pruned heartbeats of the counted time before this Unix time. The figures are then too bad."""
+    probes: tuple[ExampleProbe, ...] = ()
+    """Failed probes, if the report is about an incident of a probed function. All its figures then count the probes of that function
+    as heartbeats, and their results as deliveries."""
+    functions: tuple[FunctionFigures, ...] = ()
+    """In a report about a period, the probed functions that failed in it or were not measured."""
+
+    @property
+    def function(self) -> str:
+        """The function that the figures and charts are about."""
+        return self.incident.function if self.incident else TEXT
+
+    @property
+    def deliveries(self) -> Availability:
+        return sum(self.availability.values(), Availability())
+
+    @property
+    def is_watched(self) -> bool:
+        """True if the chat was monitored for the whole time of the report, or of its incident, without a pause of over 15 s."""
+        is_whole = self.incomplete_before_wall is None and self.watched_s >= self.counted.lasted_s
+        return is_whole and all(
+            deliveries.unwatched_share <= UNWATCHED_MAX for deliveries in self.availability.values()
+        )
+
+    @property
+    def worst(self) -> ChartStep | None:
+        """The time step of the report's charts in which the smallest share of messages arrived in time.
+
+        None if the report contains no message with a known result.
+        """
+        steps = [
+            step
+            for step in self.steps
+            if step.reach is not None
+            and step.begin_wall + self.step_s > self.counted.begin_wall
+            and step.begin_wall < self.counted.end_wall
+        ]
+        return min(steps, key=lambda step: step.reach or 0.0, default=None)
+
+    @property
+    def silences(self) -> list[TimeSpan]:
+        """The periods in which no message was due, so that the state of the chat service is unknown."""
+        return silences(self.shown, self.steps, self.step_s)
+
+    def impact(self) -> list[ImpactFigure]:
+        """Return the figures that show how severe the incident was, such as its duration and the failed deliveries.
+
+        If the report is not about one incident, they are those of the whole period, without a duration.
+        """
+        figures = [*self._availability_figures()]
+        heartbeats = self.tried.heartbeats
+        # Heartbeats that were not sent are not among these. So `0% affected` would mislead unless all deliveries arrived.
+        if heartbeats.missed or (heartbeats.total and self.deliveries.share == 1):
+            sent = f"{heartbeats.missed} of {heartbeats.total} sent"
+            name = "heartbeats affected" if self.function == TEXT else "probes failed"
+            figures.append(ImpactFigure(name, percent(heartbeats.share), sent))
+        if self.incident is None:
+            return figures
+        return [*self._duration_figures(self.incident), *figures, *_lookup_figures(self.incident)]
+
+    def _availability_figures(self) -> Iterator[ImpactFigure]:
+        deliveries, shards = self.deliveries, self.availability
+        if deliveries.share is None:
+            yield ImpactFigure("availability", share_text(None), "no delivery was measured")
+            return
+        note = f"on {', '.join(shards)}"
+        if len(shards) > 1:
+            lowest = min(shards, key=lambda shard: shards[shard].share or 0.0)
+            note = f"of {len(shards)} shards; {lowest} {share_text(shards[lowest].share)}"
+        if self.function != TEXT:
+            yield ImpactFigure(
+                f"availability of {self.function}",
+                share_text(deliveries.share),
+                note + unwatched_text(deliveries),
+            )
+            return
+        yield ImpactFigure("availability", share_text(deliveries.share), note + unwatched_text(deliveries))
+        failed, due = whole_numbers(deliveries)
+        yield ImpactFigure("deliveries failed", percent(1 - deliveries.share), f"{failed} of {due}")
+        if (worst := self.worst_moment) is not None:
+            when = f"at {self._time_text(worst.wall)}"
+            yield ImpactFigure("availability at its worst", share_text(worst.deliveries.share), when)
+
+    def _duration_figures(self, incident: Incident) -> list[ImpactFigure]:
+        ended = (
+            "still open"
+            if incident.resolved_wall is None
+            else f"to {self._time_text(incident.resolved_wall)}"
+        )
+        lasted = ImpactFigure(
+            "lasted", duration_text(self.counted.lasted_s), f"{self._time_text(incident.onset_wall)} {ended}"
+        )
+        paged_wall, paged = incident.alerted_wall, "ticket" if incident.is_ticket else "paged"
+        if paged_wall is None:
+            return [lasted, ImpactFigure(paged, "no", "during maintenance")]
+        after = duration_text(paged_wall - incident.onset_wall)
+        return [lasted, ImpactFigure(f"{paged} after", after, f"at {self._time_text(paged_wall)}")]
+
+    def _time_text(self, wall: float) -> str:
+        return time_text(wall, self.counted.lasted_s)
+
+
+def _lookup_figures(incident: Incident) -> list[ImpactFigure]:
+    rates = {"stored": incident.stored, "replayed": incident.replayed}
+    if not (asked := {name: rate for name, rate in rates.items() if rate.total}):
+        return []
+    shares = " / ".join(percent(rate.share) for rate in asked.values())
+    total = max(rate.total for rate in asked.values())
+    return [ImpactFigure(f"not {' / '.join(asked)}", shares, f"of {total} missing live")]
