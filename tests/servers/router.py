@@ -9,14 +9,14 @@ import httpx
 import trio
 
 from canary.drivers.network import Sockets
-from canary.http.server import HttpResponse, HttpServer, Request, ServerLimits, listening_socket
+from canary.http.server import HttpResponse, HttpServer, ReceivedRequest, ServerLimits, listening_socket
 
 
 async def main(host: str, port: str, *words: str) -> None:
     routes = dict(word.split("=") for word in words)
     client = httpx.AsyncClient(transport=Sockets().transport(), timeout=None)
 
-    async def forward(request: Request) -> HttpResponse:
+    async def forward(request: ReceivedRequest) -> HttpResponse:
         url = next(url for pattern, url in routes.items() if pattern in request.path)
         try:
             answer = await client.request(
