@@ -239,17 +239,18 @@ def _otlp(table: "Table", signal: str) -> tuple[str | None, str]:
     # is None if there is no collector.
     environ = table.reader.environ
     variables = ("OTEL_EXPORTER_OTLP_{}", f"OTEL_EXPORTER_OTLP_{signal}_{{}}")
-    said = {
+    from_environ = {
         name: environ[variable]
         for name in ("ENDPOINT", "PROTOCOL")
-        for variable in (one.format(name) for one in variables)
+        for variable in (pattern.format(name) for pattern in variables)
         if environ.get(variable)
     }
-    default = said.get("PROTOCOL", PROTOCOLS[0])
+    default = from_environ.get("PROTOCOL", PROTOCOLS[0])
     protocol = table.choice("protocol", PROTOCOLS, default if default in PROTOCOLS else PROTOCOLS[0])
     if table.has("endpoint"):
         return table.url("endpoint"), protocol
-    return "" if "ENDPOINT" in said else None, protocol
+    endpoint = "" if "ENDPOINT" in from_environ else None
+    return endpoint, protocol
 
 
 def _metrics(table: "Table") -> Metrics:

@@ -137,3 +137,10 @@ def test_a_configuration_without_an_agent_is_one_clear_error(tmp_path, text, com
 def test_the_exit_code_follows_the_gravest_state(states, health):
     answers = [AgentAnswer("x", state and replace(HEALTHY, state=state)) for state in states]
     assert health_of(answers) is health
+
+
+def test_an_agent_with_a_failing_part_cannot_show_that_the_chat_is_healthy():
+    suspect = replace(HEALTHY, state="suspect")
+    with agent(suspect) as sound, agent(replace(suspect, failing_parts=("probes",))) as impaired:
+        assert invoke("status", sound).code == Health.HEALTHY.value
+        assert invoke("status", sound, impaired).code == Health.INCONCLUSIVE.value

@@ -11,14 +11,14 @@ from markdown_it import MarkdownIt
 import canary.cli
 import cluster.__main__
 from canary.events import Kind
+from canary.outputs.metrics.definitions import INSTRUMENTS
 from canary.outputs.metrics.exposition import prometheus_name
-from canary.outputs.metrics.instruments import INSTRUMENTS
 from canary.rehearsal.catalogue import parse_catalogue
 from tests.proving import ROOT
 
 RUNBOOKS = ROOT / "docs" / "runbooks"
 PAGES = sorted(path for path in RUNBOOKS.glob("*.md") if path.name != "index.md")
-OF_THE_WATCH = {"blind", "budget-burn", "canary-silent", "clock", "coverage-lost", "spool"}
+OF_THE_WATCH = {"blind", "budget-burn", "bug", "canary-silent", "clock", "coverage-lost", "spool"}
 PARTS = (
     "What it means for the users",
     "What the canary saw",

@@ -25,9 +25,9 @@ import trustme
 from canary.config import Traces
 from canary.events import Closed
 from canary.journal import follow
-from canary.outputs.metrics import instruments as metrics
+from canary.outputs.metrics import definitions as metrics
+from canary.outputs.metrics.definitions import INSTRUMENTS, MetricType
 from canary.outputs.metrics.exposition import prometheus_name
-from canary.outputs.metrics.instruments import INSTRUMENTS, MetricType
 from canary.outputs.traces.sampling import is_exported
 from tests.e2e.prometheus_server import (
     Prometheus,
@@ -52,8 +52,8 @@ the first notification; the interval is longer, for a busy one."""
 SERVERS = ["classic", *(pytest.param(name, marks=pytest.mark.long) for name in ("native", "pushed"))]
 """The fields of `Seen` that have a Prometheus."""
 
-ONLY_AFTER_ERRORS = {metrics.UPGRADES, metrics.DROPPED}
-"""Metrics without a value until a later event changes a verdict, or until the journal drops a row."""
+ONLY_AFTER_ERRORS = {metrics.UPGRADES, metrics.DROPPED, metrics.BUGS}
+"""Metrics without a value until a later event changes a verdict, the journal drops a row, or a bug interrupts a part."""
 
 
 # --- the receiver of alerts ---------------------------------------------------------------------------------------------------

@@ -50,13 +50,19 @@ def status(urls: tuple[str, ...], config_path: str, as_json: bool) -> None:
 def health_of(answers: list[AgentAnswer]) -> Health:
     """Return FAILING if an agent reports a failure of the chat, INCONCLUSIVE if an agent cannot judge it, else HEALTHY.
 
-    An agent that did not answer counts as one that cannot judge. So does one whose last probes failed without an incident.
+    An agent that did not answer counts as one that cannot judge. So does one whose last probes failed without an incident, and one
+    with a part that a bug has interrupted.
     """
-    states = {answer.status.state if answer.status else "" for answer in answers}
-    if PAGE in states or any(answer.status and answer.status.incidents for answer in answers):
+    statuses = [answer.status for answer in answers if answer.status is not None]
+    if any(status.state == PAGE or status.incidents for status in statuses):
         return Health.FAILING
-    functions = {one.state for answer in answers if answer.status for one in answer.status.functions}
-    return Health.HEALTHY if states <= {OK, SUSPECT} and functions <= {OK} else Health.INCONCLUSIVE
+    if len(statuses) < len(answers):
+        return Health.INCONCLUSIVE
+    for status in statuses:
+        functions_work = all(function.state == OK for function in status.functions)
+        if status.state not in (OK, SUSPECT) or status.failing_parts or not functions_work:
+            return Health.INCONCLUSIVE
+    return Health.HEALTHY
 
 
 def _table(answers: list[AgentAnswer]) -> Table:
