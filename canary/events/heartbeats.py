@@ -22,7 +22,9 @@ UNKNOWN = "unknown"
 """The name of a node or build that is not known."""
 
 ACCEPTED = "accepted"
-"""The answer to a heartbeat that the shard accepted, as in `Closed.answer`. Any other answer is the reason why not."""
+"""The answer to a heartbeat that the shard accepted, as in `Closed.answer`. Any other answer is the reason why not.
+
+It is a code and no wording: journals, JSON and the labels of metrics contain it."""
 
 
 class Word(Enum):
@@ -204,7 +206,8 @@ def sender_of(heartbeat: HeartbeatId) -> CanaryName:
 
 def trace_id(heartbeat: HeartbeatId) -> str:
     """Return the id of a heartbeat's trace, 32 hex digits, computed from the heartbeat's id. The probes of a round share one."""
-    return _hex_id("trace", round_of(heartbeat) if heartbeat.count(".") > 2 else heartbeat, 16)
+    is_probe = heartbeat.count(".") > 2  # its id has the function as a fourth part
+    return _hex_id("trace", round_of(heartbeat) if is_probe else heartbeat, 16)
 
 
 def round_of(probe: HeartbeatId) -> HeartbeatId:

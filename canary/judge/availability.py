@@ -78,6 +78,10 @@ class Member(NamedTuple):
     shard: str
     region: str
 
+    @classmethod
+    def of(cls, canary: Canary) -> "Member":
+        return cls(canary.name, canary.shard, canary.region)
+
 
 class DeliveryPlan(Struct, frozen=True):
     """What the plan of one run makes due. The journal stores it, so new fields need defaults."""
@@ -102,8 +106,8 @@ class DeliveryPlan(Struct, frozen=True):
             timing.deadline_s,
             timing.audit_window_s,
             config.detection.session_down_s,
-            tuple([Member(one.name, one.shard, one.region) for one in canaries if one.member]),
-            tuple([Member(one.name, one.shard, one.region) for one in remote_senders]),
+            tuple([Member.of(canary) for canary in canaries if canary.member]),
+            tuple([Member.of(sender) for sender in remote_senders]),
         )
 
     @property
@@ -113,23 +117,24 @@ class DeliveryPlan(Struct, frozen=True):
 
 
 def total(counts: Iterable[Counted]) -> Availability:
-    return sum((one.deliveries for one in counts), Availability())
+    return sum((count.deliveries for count in counts), Availability())
 
 
 def by_shard(counts: Iterable[Counted], start: Mapping[str, Availability] = {}) -> dict[str, Availability]:
     """Return the sum of the counts of each shard, added to `start`."""
     sums = defaultdict(Availability, start)
-    for one in counts:
-        sums[one.group.shard] += one.deliveries
+    for count in counts:
+        sums[count.group.shard] += count.deliveries
     return dict(sums)
 
 
 def counts_of_run(events: Iterable[Event]) -> list[Counted]:
     """Return the counts of all deliveries of one run, given its events in order."""
     measured = [event for event in events if isinstance(event, Measured)]
-    return [one for event in measured for one in event.final] + [
-        *(measured[-1].provisional if measured else ())
-    ]
+    counts = [count for event in measured for count in event.final]
+    if measured:
+        counts += measured[-1].provisional
+    return counts
 
 
 class _Gap(Struct):
@@ -140,6 +145,10 @@ class _Gap(Struct):
     counts_as: int | None = None
     """Set if the cause decides: a bug of the agent, a protocol violation, or one loss too many. Else the length decides."""
 
+    @property
+    def is_open(self) -> bool:
+        return self.end_at == inf
+
 
 class _Interruptions:
     """The recent gaps between the sessions of each canary, and the recent faults of the agent."""
@@ -148,20 +157,28 @@ class _Interruptions:
         self._plan = plan
         self._gaps = defaultdict[CanaryName, list[_Gap]](list)
         self._stalls = deque[tuple[float, float]]()
+        """The begin and the end of each."""
 
     def attach(self, event: Attached) -> None:
-        if (gaps := self._gaps.get(event.canary)) and gaps[-1].end_at == inf:
+        gaps = self._gaps.get(event.canary)
+        if gaps and gaps[-1].is_open:
             gaps[-1].end_at = event.at
 
     def detach(self, event: Detached) -> None:
         gaps = self._gaps[event.canary]
-        if gaps and gaps[-1].end_at == inf and event.bug != (gaps[-1].counts_as == UNWATCHED):
-            gaps[-1].end_at = event.at  # the same gap goes on with another cause
-        if not gaps or gaps[-1].end_at < inf:
+        if gaps and gaps[-1].is_open:
+            was_bug = gaps[-1].counts_as == UNWATCHED
+            if event.bug != was_bug:
+                gaps[
+                    -1
+                ].end_at = event.at  # the time without a session continues as a new gap, with the other cause
+        if not gaps or not gaps[-1].is_open:
             losses = sum(gap.begin_at > event.at - LOSSES_WITHIN_S for gap in gaps)
             gaps.append(_Gap(event.at, counts_as=FAILED if losses >= LOSSES_MAX else None))
-        if event.bug or event.violation:
-            gaps[-1].counts_as = UNWATCHED if event.bug else FAILED
+        if event.bug:
+            gaps[-1].counts_as = UNWATCHED
+        elif event.violation:
+            gaps[-1].counts_as = FAILED
 
     def stall(self, event: Stalled) -> None:
         self._stalls.append((event.at - event.lasted_s, event.at))
@@ -176,7 +193,7 @@ class _Interruptions:
     def is_stalled(self, from_at: float, until_at: float) -> bool:
         return any(begin_at <= until_at and from_at <= end_at for begin_at, end_at in self._stalls)
 
-    def count_gap(self, canary: CanaryName, due_at: float, within_s: float, otherwise: int) -> int:
+    def way_in_gap(self, canary: CanaryName, due_at: float, within_s: float, otherwise: int) -> int:
         """Return how a delivery counts if the canary had no session within `within_s` after `due_at`, and else `otherwise`."""
         for gap in self._gaps.get(canary, ()):
             if gap.begin_at <= due_at + within_s and due_at <= gap.end_at:
@@ -204,6 +221,8 @@ class _Awaited(Struct):
 
 
 class _Unsent(NamedTuple):
+    """A heartbeat that was skipped."""
+
     due_at: float
     counts_as: int | None
     """None: the sender had no session, so the gap decides."""
@@ -234,8 +253,8 @@ class AvailabilityMeter:
 
     def __init__(self, plan: DeliveryPlan, since_at: float = -inf, by_sender: bool = False) -> None:
         self._plan, self._by_sender = plan, by_sender
-        self._senders = {one.name: one for one in (*plan.members, *plan.remote_senders)}
-        self._remote = {one.name for one in plan.remote_senders}
+        self._senders = {member.name: member for member in (*plan.members, *plan.remote_senders)}
+        self._remote = {sender.name for sender in plan.remote_senders}
         self._receivers = defaultdict[str, list[Member]](list)
         for member in plan.members:
             self._receivers[member.shard].append(member)
@@ -274,13 +293,16 @@ class AvailabilityMeter:
     def add(self, result: Closed | Completed) -> None:
         """Count the result of a heartbeat that was not announced by `Expected`."""
         heartbeat = result.heartbeat
-        known = (
-            self._whole_parts(result) if isinstance(result, Completed) else _decided_parts(result) or result
-        )
-        self._turn(heartbeat.sender, heartbeat.due_at).heartbeats[heartbeat.id] = known
-        if not isinstance(known, Closed) or known.answer == ACCEPTED:
+        turn = self._turn(heartbeat.sender, heartbeat.due_at)
+        if isinstance(result, Completed):
+            turn.heartbeats[heartbeat.id] = self._whole_parts(result)
             self._refused.discard(heartbeat.sender)
-        elif any(one.verdict is Verdict.REJECTED for one in known.settled):
+            return
+        # If the verdicts alone do not decide, the record is kept: the length of a gap is known only later.
+        turn.heartbeats[heartbeat.id] = _decided_parts(result) or result
+        if result.answer == ACCEPTED:
+            self._refused.discard(heartbeat.sender)
+        elif any(settled.verdict is Verdict.REJECTED for settled in result.settled):
             self._refused.add(heartbeat.sender)
 
     def advance(self, now: float) -> list[Measured]:
@@ -329,7 +351,8 @@ class AvailabilityMeter:
             awaited.arrived = {*(awaited.arrived or ()), event.route.receiver}
 
     def _close(self, result: Closed | Completed) -> None:
-        if self._awaited.pop(result.heartbeat.id, None) is not None or self.is_revisable(result.heartbeat):
+        was_awaited = self._awaited.pop(result.heartbeat.id, None) is not None
+        if was_awaited or self.is_revisable(result.heartbeat):
             self.add(result)
 
     def is_revisable(self, heartbeat: Heartbeat) -> bool:
@@ -383,15 +406,19 @@ class AvailabilityMeter:
 
     def _is_overdue(self, period: int, turn: _Turn, now: float) -> bool:
         # A turn is not reported earlier, because its successes would show seconds before the failures of others.
-        due_at = min(self._begin_of(period + 1), turn.due_at + TOGETHER_S if turn.heartbeats else inf)
+        due_at = self._begin_of(period + 1)
+        if turn.heartbeats:
+            due_at = min(due_at, turn.due_at + TOGETHER_S)
         return now >= due_at + self._plan.pause_allowance_s
 
     def _is_final(self, period: int, turn: _Turn, now: float) -> bool:
         over_s = now - self._begin_of(period + 1)
         if over_s < self._plan.pause_allowance_s:
             return False
-        kinds = {*map(type, turn.heartbeats.values())}
-        return kinds == {list} or (over_s >= self._plan.settle_s and _Awaited not in kinds)
+        types = set(map(type, turn.heartbeats.values()))
+        if types == {list}:  # there are heartbeats, and each is a list of parts, which no later event changes
+            return True
+        return over_s >= self._plan.settle_s and _Awaited not in types
 
     # --- counts ----------------------------------------------------------------------------------------------------
 
@@ -403,42 +430,52 @@ class AvailabilityMeter:
 
     def _count(self, turns: dict[tuple[int, CanaryName], _Turn], now: float) -> tuple[Counted, ...]:
         sums: dict[tuple[object, DeliveryGroup], tuple[float, list[float]]] = {}
+        """By slot and group: the first due time, and the sum for each way to count."""
         for (period, sender), turn in turns.items():
-            known = [parts for one in turn.heartbeats.values() if (parts := self._parts(sender, one, now))]
-            if not turn.heartbeats and self._is_overdue(period, turn, now):
-                known = [[*self._silent_parts(sender, turn.due_at)]]
             slot = (period, sender) if self._by_sender else period
-            for parts in known:
+            heartbeats = self._countable(period, sender, turn, now)
+            for parts in heartbeats:
                 for group, way, number in parts:
-                    if (found := sums.get((slot, group))) is None:
-                        found = sums[slot, group] = turn.due_at, [0.0, 0.0, 0.0, 0.0]
-                    found[1][way] += number / len(known)
+                    if (slot, group) not in sums:
+                        sums[slot, group] = turn.due_at, [0.0, 0.0, 0.0, 0.0]
+                    _, ways = sums[slot, group]
+                    ways[way] += number / len(heartbeats)  # they share the weight of one
         return tuple(
             [Counted(due_at, group, Availability(*ways)) for (_, group), (due_at, ways) in sums.items()]
         )
+
+    def _countable(self, period: int, sender: CanaryName, turn: _Turn, now: float) -> list[list[_Part]]:
+        # Returns the parts of each heartbeat of a turn that can be counted by now.
+        if not turn.heartbeats and self._is_overdue(period, turn, now):
+            return [list(self._silent_parts(sender, turn.due_at))]
+        all_parts = [self._parts(sender, heartbeat, now) for heartbeat in turn.heartbeats.values()]
+        return [parts for parts in all_parts if parts]
 
     def _parts(self, sender: CanaryName, heartbeat: _Heartbeat, now: float) -> list[_Part]:
         if isinstance(heartbeat, list):
             return heartbeat
         if isinstance(heartbeat, Closed):
-            return [(_group(one.labels), self._count_verdict(heartbeat, one), 1) for one in heartbeat.settled]
+            return [
+                (_group(settled.labels), self._way_of_verdict(heartbeat, settled), 1)
+                for settled in heartbeat.settled
+            ]
         if isinstance(heartbeat, _Awaited):
             return [*self._awaited_parts(heartbeat, now)]
         way = heartbeat.counts_as
         if way is None:
-            way = self._interruptions.count_gap(sender, heartbeat.due_at, self._plan.period_s / 2, FAILED)
+            way = self._interruptions.way_in_gap(sender, heartbeat.due_at, self._plan.period_s / 2, FAILED)
         return [(group, way, 1) for _, group in self._planned(sender)]
 
     def _whole_parts(self, result: Completed) -> list[_Part]:
         # Nearly all heartbeats arrive everywhere, and share their labels with the one before.
         sender, labels = result.heartbeat.sender, result.arrivals.labels
-        known, parts = self._whole.get(sender, ((), []))
-        if known is not labels:
+        last_labels, parts = self._whole.get(sender, ((), []))
+        if last_labels is not labels:
             parts = [(group, ARRIVED, number) for group, number in Counter(map(_group, labels)).items()]
             self._whole[sender] = labels, parts
         return parts
 
-    def _count_verdict(self, closed: Closed, settled: Settled) -> int:
+    def _way_of_verdict(self, closed: Closed, settled: Settled) -> int:
         due_at, deadline_s = closed.heartbeat.due_at, self._plan.deadline_s
         if settled.verdict is Verdict.VOID:
             return UNWATCHED
@@ -449,12 +486,12 @@ class AvailabilityMeter:
             answered_at = closed.answered_at or due_at + deadline_s
             return ARRIVED if self._interruptions.is_stalled(due_at, answered_at) else FAILED
         if settled.verdict is Verdict.DETACHED and closed.answer == ACCEPTED:
-            return self._count_missing(settled.route.receiver, due_at)
+            return self._way_of_missing(settled.route.receiver, due_at)
         return FAILED
 
-    def _count_missing(self, receiver: CanaryName, due_at: float) -> int:
+    def _way_of_missing(self, receiver: CanaryName, due_at: float) -> int:
         # The end of a session does not excuse a heartbeat that was overdue before.
-        return self._interruptions.count_gap(receiver, due_at, self._plan.pause_allowance_s, FAILED)
+        return self._interruptions.way_in_gap(receiver, due_at, self._plan.pause_allowance_s, FAILED)
 
     def _awaited_parts(self, awaited: _Awaited, now: float) -> Iterator[_Part]:
         # What is overdue counts as failed until it arrives.
@@ -469,13 +506,13 @@ class AvailabilityMeter:
             elif is_stalled:
                 way = UNWATCHED
             else:
-                way = self._count_missing(route.receiver, due_at)
+                way = self._way_of_missing(route.receiver, due_at)
             yield _group(labels), way, 1
 
     def _silent_parts(self, sender: CanaryName, due_at: float) -> Iterator[_Part]:
         # Whether the heartbeat was sent is unknown. But a receiver without a session could not have received it.
         for receiver, group in self._planned(sender):
-            yield group, self._interruptions.count_gap(receiver, due_at, self._plan.period_s, UNWATCHED), 1
+            yield group, self._interruptions.way_in_gap(receiver, due_at, self._plan.period_s, UNWATCHED), 1
 
     def _planned(self, name: CanaryName) -> Iterator[tuple[CanaryName, DeliveryGroup]]:
         # Yields each receiver of a sender. An old journal may not show who they are: the sender then counts as its only receiver.
@@ -489,13 +526,13 @@ def _decided_parts(closed: Closed) -> list[_Part]:
     # Returns nothing if the send failed, or if a session or the agent may be why the heartbeat is missing somewhere.
     if closed.answer != ACCEPTED or not closed.settled:
         return []
-    found = Counter([(one.labels.receiver.region, one.verdict) for one in closed.settled])
-    if any(verdict not in DECIDED for _, verdict in found):
+    numbers = Counter([(settled.labels.receiver.region, settled.verdict) for settled in closed.settled])
+    if any(verdict not in DECIDED for _, verdict in numbers):
         return []
     shard, sender = closed.heartbeat.shard, closed.settled[0].labels.sender
     return [
         (DeliveryGroup(shard, sender.region, region, sender.build), DECIDED[verdict], number)
-        for (region, verdict), number in found.items()
+        for (region, verdict), number in numbers.items()
     ]
 
 

@@ -13,13 +13,16 @@ def single_nodes(sessions: Iterable[tuple[str, str]]) -> dict[str, str]:
     nodes: dict[str, set[str]] = {}
     for shard, node in sessions:
         nodes.setdefault(shard, set()).add(node)
-    return {shard: node for shard, (node, *others) in sorted(nodes.items()) if not others}
+    return {shard: names.pop() for shard, names in sorted(nodes.items()) if len(names) == 1}
 
 
 def one_node_text(shard: str, node: str) -> str:
     """Return the warning for one entry of `single_nodes`, with the remedy."""
-    why = "the chat does not name its nodes" if node == UNKNOWN else f"all test clients reach the node {node}"
+    if node == UNKNOWN:
+        problem = f"is not tested for certain on {shard}: the chat does not name its nodes"
+    else:
+        problem = f"is not tested on {shard}: all test clients reach the node {node}"
     return (
-        f"Delivery between nodes is not tested {'for certain ' if node == UNKNOWN else ''}on {shard}: {why}. "
+        f"Delivery between nodes {problem}. "
         "If it has several, list the address of each under `nodes` in the configuration, or as NAME=URL in the command."
     )

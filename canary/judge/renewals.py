@@ -28,6 +28,7 @@ class _Doubt:
     due_at: dict[CanaryName, float]
     """The canaries that have failed, each with the earliest time of its next attempt."""
     search_until: float = -inf
+    """Until this time all canaries of the shard renew."""
     failed_at: float = -inf
 
 
@@ -45,11 +46,10 @@ class EarlyRenewals:
         self._shard_of = {canary.name: canary.shard for canary in canaries}
         self._is_suspected = is_suspected
         self._judged_after_s = judged_after_s
-        self._doubts = {  # with an incident of an earlier run
-            shard: _Doubt(dict.fromkeys(self._canaries_of(shard), -inf))
-            for shard in dict.fromkeys(self._shard_of.values())
-            if is_suspected(shard)
-        }
+        self._doubts: dict[str, _Doubt] = {}
+        for shard in dict.fromkeys(self._shard_of.values()):
+            if is_suspected(shard):  # by an incident of an earlier run
+                self._doubts[shard] = _Doubt(dict.fromkeys(self._canaries_of(shard), -inf))
         self._due_at = -inf
 
     def observe(self, call: Tried) -> None:
@@ -61,6 +61,7 @@ class EarlyRenewals:
         if call.canary not in doubt.due_at:
             doubt.search_until = call.at + SEARCH_S
         doubt.failed_at = call.at
+        # Renewals are requested only every `EVERY_S`. Half of that is subtracted, so that the nearest request is not missed.
         doubt.due_at[call.canary] = call.began_at + FAILING_EVERY_S - EVERY_S / 2
 
     def advance(self, now: float) -> list[RenewalDue]:

@@ -224,4 +224,4 @@ def _regions_of_remote_shards(canaries: Iterable[Canary], remote_senders: Iterab
     for canary in canaries:
         if canary.shard in remote:
             regions.setdefault(canary.shard, set()).add(canary.region)
-    return {shard: region for shard, (region, *others) in regions.items() if not others}
+    return {shard: names.pop() for shard, names in regions.items() if len(names) == 1}

@@ -2,6 +2,7 @@
 
 from canary.events import UNKNOWN
 from canary.judge.coverage import one_node_text, single_nodes
+from tests.golden import assert_golden
 
 
 def test_only_shards_with_one_node_are_returned():
@@ -10,5 +11,5 @@ def test_only_shards_with_one_node_are_returned():
 
 
 def test_the_warning_does_not_claim_one_node_if_the_chat_names_none():
-    assert "not tested on eu: all test clients reach the node eu-1." in one_node_text("eu", "eu-1")
-    assert "not tested for certain on sg: the chat does not name its nodes." in one_node_text("sg", UNKNOWN)
+    assert_golden("judge", "coverage: one node", one_node_text("eu", "eu-1"))
+    assert_golden("judge", "coverage: no names", one_node_text("sg", UNKNOWN))

@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from canary.events import Closed, Flag, Kind, Oracle, Verdict
 from canary.judge.failures import GRAVITY, failures
+from tests.golden import assert_golden
 from tests.outputs.records import FAR, NEAR, OUTSIDER, SENDER, closed, failed, heartbeat, looked, settled
 
 
@@ -87,7 +88,7 @@ def test_a_heartbeat_that_is_never_found_is_missing_and_counts_once(oracle, said
     (failure,) = failures(asked(False, False, oracle=oracle, **said))
     assert failure.kind is kind
     assert failure.route.receiver == FAR
-    assert failure.reason == f"not {oracle.value} at us-east-2 when asked"
+    assert_golden("judge", f"failure: not {oracle.value}", failure.reason)
 
 
 @pytest.mark.parametrize("oracle", Oracle)

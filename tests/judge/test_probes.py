@@ -120,6 +120,19 @@ def test_a_probe_that_was_never_sent_has_a_result_too():
     assert [one.is_judged for one in result.observations] == [False] * 3
 
 
+@pytest.mark.parametrize(
+    "facts",
+    [
+        [Skipped(PROBERS[0], 0, 1.0, 1.0, "why", Excuse.RATIONED)],
+        [sent(), Refused(PROBE, 1.1, "why", excused=True, cause=Excuse.RATIONED)],
+        [*worked()[:2], *(Excused(PROBE, user, 1.2, "why", Excuse.RATIONED) for user in PROBERS)],
+    ],
+)
+def test_the_result_has_the_cause_of_an_excuse(facts):
+    (result,) = by_hand(*(ProbeFact("edit", fact, fact.at, PROBE) for fact in facts)).results
+    assert [observation.cause for observation in result.observations] == [Excuse.RATIONED] * 3
+
+
 def test_silence_during_a_stall_of_the_agent_is_not_judged():
     (result,) = by_hand(*worked()[:3], Stalled(3.0, 1.5)).results
     assert [(one.failed, one.is_judged) for one in result.observations] == [

@@ -75,9 +75,7 @@ class LatencyTest:
 
     def add(self, pairs: Sequence[tuple[float, float]], slot: int, is_warm: bool) -> None:
         """Add one message of the period `slot`. `pairs` has latencies of the candidate, each with one of the baseline."""
-        score = fmean(
-            [(own > other + self._tolerance_s) - (other > own + self._tolerance_s) for own, other in pairs]
-        )
+        score = fmean([self._score(own_s, other_s) for own_s, other_s in pairs])
         self._scores.append(score)
         self._pairs += pairs
         self._for_all = _bet(self._for_all, STAKES_FOR, SLOW_EXCLUDED - score)
@@ -89,6 +87,11 @@ class LatencyTest:
             self._slot_scores = []
         self._slot = max(slot, self._slot)
         self._slot_scores.append(score)
+
+    def _score(self, own_s: float, other_s: float) -> int:
+        if own_s > other_s + self._tolerance_s:
+            return 1
+        return -1 if other_s > own_s + self._tolerance_s else 0
 
     @property
     def evidence_against(self) -> float:
@@ -144,9 +147,9 @@ def _pairs(deliveries: Sequence[Delivery], baseline: Sequence[Delivery]) -> list
     pairs = []
     for labels, latency_s in deliveries:
         regions = _regions(labels)
-        near = [one for one in baseline if _regions(one.labels) == regions]
-        alike = [one for one in near if one.labels.same_node == labels.same_node]
-        pairs += [(latency_s, one.latency_s) for one in alike or near]
+        near = [other for other in baseline if _regions(other.labels) == regions]
+        alike = [other for other in near if other.labels.same_node == labels.same_node]
+        pairs += [(latency_s, other.latency_s) for other in alike or near]
     return pairs
 
 

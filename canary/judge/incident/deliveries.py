@@ -20,11 +20,11 @@ class IncidentDeliveries:
         self._final = deque[Counted]()
         self._provisional: tuple[Counted, ...] = ()
         self._measured_at = 0.0
-        self._older: dict[IncidentId, Availability] = {
-            one.id: Availability(one.deliveries.total - one.deliveries.missed, one.deliveries.missed)
-            for one in carried
-        }
+        self._older: dict[IncidentId, Availability] = {}
         """For each open incident, the sum of its counts that are no longer kept."""
+        for incident in carried:
+            rate = incident.deliveries
+            self._older[incident.id] = Availability(arrived=rate.total - rate.missed, failed=rate.missed)
 
     def observe(self, event: Measured, incidents: Iterable[Incident]) -> None:
         """Store the counts of `event`. `incidents` are the open ones."""
@@ -33,7 +33,7 @@ class IncidentDeliveries:
         dropped = []
         while self._final and self._final[0].due_at < event.at - KEPT_S:
             dropped.append(self._final.popleft())
-        self._older = {one.id: self._sum(one, dropped) for one in incidents}
+        self._older = {incident.id: self._sum(incident, dropped) for incident in incidents}
 
     def of(self, incident: Incident) -> Rate:
         """Return how many of the deliveries that were due on the incident's shards since its onset have failed."""
@@ -44,12 +44,14 @@ class IncidentDeliveries:
         # Only whole periods count, so that each sender has the same weight. They must be old enough for a missing delivery to be
         # overdue, because a success is known earlier.
         period_s = self._heartbeats.period_s
-        begin_at = incident.onset_wall - self._wall_offset_s - period_s / 1000
-        end_at = (
-            begin_at
-            + (self._measured_at - self._heartbeats.pause_allowance_s - begin_at) // period_s * period_s
-        )
-        own = (
-            one for one in counts if begin_at <= one.due_at < end_at and one.group.shard in incident.shards
-        )
-        return self._older.get(incident.id, Availability()) + total(own)
+        onset_at = incident.onset_wall - self._wall_offset_s
+        begin_at = onset_at - period_s / 1000  # the onset is a due time, which rounding must not exclude
+        known_until = self._measured_at - self._heartbeats.pause_allowance_s
+        whole_periods = (known_until - begin_at) // period_s
+        end_at = begin_at + whole_periods * period_s
+        own_counts = [
+            count
+            for count in counts
+            if begin_at <= count.due_at < end_at and count.group.shard in incident.shards
+        ]
+        return self._older.get(incident.id, Availability()) + total(own_counts)

@@ -86,9 +86,14 @@ class Calls:
         if call.error and (presence.session is None or call.began_at <= self._unwatched_until(presence)):
             return []
         if call.oracle is not None:
-            (self._unread.add if call.error else self._unread.discard)((call.canary, call.oracle))
-        held, key = _Held(call, _labels(presence)), (presence.canary.shard, call.aspect)
-        if not call.error and not (key in self._series and self._series[key].held):
+            if call.error:
+                self._unread.add((call.canary, call.oracle))
+            else:
+                self._unread.discard((call.canary, call.oracle))
+        held = _Held(call, _labels(presence))
+        key = presence.canary.shard, call.aspect
+        has_waiting_failure = key in self._series and self._series[key].held
+        if not call.error and not has_waiting_failure:
             return [self._trial(held)]
         self._series.setdefault(key, _Series()).held.append(held)
         return []
@@ -97,6 +102,8 @@ class Calls:
         """Discard the held failures that the end of a session, or a stall of the agent, explains."""
 
         def explains(call: Tried) -> bool:
+            if not call.error:
+                return False
             if isinstance(fact, Detached):
                 return call.canary == fact.canary
             return call.at >= fact.at - fact.lasted_s - STALL_MARGIN_S
@@ -104,14 +111,17 @@ class Calls:
         if isinstance(fact, Stalled):
             self._stalled_at = max(self._stalled_at, fact.at)
         for series in self._series.values():
-            series.held = deque(one for one in series.held if not (one.call.error and explains(one.call)))
+            series.held = deque(held for held in series.held if not explains(held.call))
 
     def advance(self, now: float) -> list[Trial]:
         trials = []
         for (shard, aspect), series in list(self._series.items()):
             outlasted_at = now - CALL_RULES[aspect].outlast * self._down_s
-            while series.held and (series.held[0].call.at <= outlasted_at or not series.held[0].call.error):
-                held = series.held.popleft()
+            while series.held:
+                held = series.held[0]
+                if held.call.error and held.call.at > outlasted_at:
+                    break
+                series.held.popleft()
                 if not held.call.error or self._counts(held.call, series):
                     trials.append(self._trial(held, now))
             if not series.held and now > series.failed_at + self._down_s:
@@ -122,8 +132,9 @@ class Calls:
         return max(self._stalled_at, presence.attached_since)
 
     def _counts(self, failure: Tried, series: _Series) -> bool:
+        # Returns whether a failure that has waited is a trial, and records it in its burst.
         if self._presences[failure.canary].alive_at <= failure.at:
-            return False
+            return False  # the session has been silent since
         is_first = failure.began_at > series.failed_at + self._down_s
         series.failed_at = failure.at
         if is_first:
@@ -140,8 +151,11 @@ class Calls:
     def _reason(self, call: Tried) -> str:
         if not call.error or call.oracle is None:
             return call.error
-        failing = [one for one in Oracle if one is call.oracle or (call.canary, one) in self._unread]
-        return f"{' and '.join(ORACLE_TEXTS[one] for one in failing)}: {call.error}"
+        failing = [
+            oracle for oracle in Oracle if oracle is call.oracle or (call.canary, oracle) in self._unread
+        ]
+        names = " and ".join(ORACLE_TEXTS[oracle] for oracle in failing)
+        return f"{names}: {call.error}"
 
 
 def _labels(presence: Presence) -> Labels:

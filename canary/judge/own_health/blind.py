@@ -46,8 +46,11 @@ class BlindDetector:
         self._since_at: float | None = None
         """When the first of the faults began that add up."""
         self._watched_s = 0.0
+        """The time since then that no fault has spoilt."""
         self._longest_pause_s = 0.0
+        """The longest time between two of these faults."""
         self._last_at = 0.0
+        """The end of the latest fault."""
         self._reason = ""
         self._reported = False
         self._bugs: set[tuple[CanaryName, str]] = set()
@@ -71,15 +74,15 @@ class BlindDetector:
         if bug is None and not self._bugs:
             return []
         if isinstance(attempt, Attached | Detached):
-            canary, what = attempt.canary, "connect"
+            canary, action = attempt.canary, "connect"
         else:
-            canary, what = sender_of(attempt.heartbeat), "send"
+            canary, action = sender_of(attempt.heartbeat), "send"
         findings = self.advance(attempt.at)  # with the bugs that were known until now
         if bug is None:
-            self._bugs.discard((canary, what))
+            self._bugs.discard((canary, action))
             return findings
-        findings += self._add(attempt.at, attempt.at, f"canary {canary} cannot {what}: {bug}")
-        self._bugs.add((canary, what))
+        findings += self._add(attempt.at, attempt.at, f"canary {canary} cannot {action}: {bug}")
+        self._bugs.add((canary, action))
         return findings
 
     def _add(self, began_at: float, at: float, reason: str) -> list[Blind]:
@@ -93,6 +96,7 @@ class BlindDetector:
         return findings + self._report_if_long(at)
 
     def _is_made_up_for(self, since_at: float, now: float) -> bool:
+        # Returns True if at least half of the time since the first fault was watched, so that the faults add up from 0 again.
         return not self._reported and 0 < now - since_at <= 2 * self._watched_s
 
     def _alarm_at(self, since_at: float) -> float:
@@ -101,7 +105,9 @@ class BlindDetector:
 
     @property
     def _over_at(self) -> float:
-        return self._last_at + max(self._spoilt_s, 2 * min(self._longest_pause_s, self._spoilt_s))
+        # Faults that came with pauses may come again, so the alarm outlasts twice their longest pause.
+        pause_s = min(self._longest_pause_s, self._spoilt_s)
+        return self._last_at + max(self._spoilt_s, 2 * pause_s)
 
     def _report_if_long(self, now: float) -> list[Blind]:
         if self._reported or self._since_at is None or now < self._alarm_at(self._since_at):
@@ -122,4 +128,6 @@ class BlindDetector:
     def next_deadline(self) -> float | None:
         if self._reported:
             return None if self._bugs else self._over_at
-        return self._alarm_at(self._since_at) if self._bugs and self._since_at is not None else None
+        if self._bugs and self._since_at is not None:
+            return self._alarm_at(self._since_at)
+        return None

@@ -1,5 +1,6 @@
 """Collects the result of a spot check from its events."""
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from math import inf
 
@@ -45,8 +46,7 @@ def judge_spot_check(
     last_detached = {event.canary: event for event in events if isinstance(event, Detached)}
     # A heartbeat is closed again when a late fact changes a verdict; the last one counts.
     closed = {event.heartbeat.id: event for event in events if isinstance(event, Closed)}
-    known = troubles if troubles is not None else _troubles_so_far(events)
-    settled = {(one.heartbeat, one.route): one for one in events if isinstance(one, Settled)}
+    known_troubles = troubles if troubles is not None else _troubles_so_far(events)
     stalls = [event for event in events if isinstance(event, Stalled)]
     calls = [event for event in events if isinstance(event, Tried) and event.error and not event.excused]
     refusals, endings = _interruptions(events)
@@ -56,11 +56,11 @@ def judge_spot_check(
         skipped=any(isinstance(event, Skipped) for event in events),
         violations=[event for event in events if isinstance(event, Detached) and event.violation],
         stalls=stalls,
-        troubles=known,
-        disabled={name for name in known if name in last_detached and last_detached[name].bug},
+        troubles=known_troubles,
+        disabled={name for name in known_troubles if name in last_detached and last_detached[name].bug},
         limits=limits,
         is_interrupted=troubles is None,
-        unfinished=[one for one in settled.values() if one.heartbeat not in closed],
+        unfinished=[settled for settled in _last_verdicts(events) if settled.heartbeat not in closed],
         failed_calls=[call for call in calls if not call.remedy and not _is_stalled(call, stalls)],
         forbidden=[call for call in calls if call.remedy],
         refusals=refusals,
@@ -69,6 +69,12 @@ def judge_spot_check(
         availability=total(counts_of_run(events)),
         functions=check_functions(probes, (event for event in events if isinstance(event, Probed))),
     )
+
+
+def _last_verdicts(events: Iterable[Event]) -> list[Settled]:
+    # A late fact may replace a verdict.
+    last = {(event.heartbeat, event.route): event for event in events if isinstance(event, Settled)}
+    return list(last.values())
 
 
 def _is_contact(event: Event, last_sent_at: float) -> bool:
@@ -93,7 +99,7 @@ def _interruptions(events: Iterable[Event]) -> tuple[list[Detached], list[Detach
             case Detached(bug=False, violation=False) if has_session[event.canary]:
                 has_session[event.canary] = False
                 endings.append(event)
-    return [one for one in refusals if one.canary in has_session], endings
+    return [refusal for refusal in refusals if refusal.canary in has_session], endings
 
 
 def _troubles_so_far(events: Iterable[Event]) -> dict[CanaryName, str]:
@@ -114,12 +120,11 @@ def locate_losses(events: Iterable[Event], tolerated_loss: float) -> Scope:
     The result has no rules if no place stands out. If a verdict was replaced later, the last one counts. `tolerated_loss` is
     the share, 0 to 1, that a healthy shard may lose.
     """
-    last = {(one.heartbeat, one.route): one for one in events if isinstance(one, Settled)}
-    counts: dict[Labels, list[int]] = {}
-    for settled in last.values():
-        if settled.verdict is Verdict.DELIVERED or settled.verdict in FAILED:
-            count = counts.setdefault(settled.labels, [0, 0])
-            count[0] += settled.verdict in FAILED
-            count[1] += 1
-    rates = {labels: Rate(missed, total) for labels, (missed, total) in counts.items()}
+    failed, judged = Counter[Labels](), Counter[Labels]()
+    for settled in _last_verdicts(events):
+        if settled.verdict in FAILED:
+            failed[settled.labels] += 1
+        if settled.verdict in FAILED or settled.verdict is Verdict.DELIVERED:
+            judged[settled.labels] += 1
+    rates = {labels: Rate(failed[labels], number) for labels, number in judged.items()}
     return explain(rates, tolerated_loss)

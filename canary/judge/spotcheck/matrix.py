@@ -37,7 +37,7 @@ def silent_nodes(canaries: Iterable[Canary], troubles: Container[CanaryName]) ->
         if canary.node:
             node = SilentNode(canary.shard, canary.node)
             has_session[node] = has_session.get(node, False) or canary.name not in troubles
-    return [node for node, one in has_session.items() if not one]
+    return [node for node in has_session if not has_session[node]]
 
 
 class MatrixPlace(NamedTuple):
@@ -90,15 +90,17 @@ def cell_of(place: MatrixPlace, group: Sequence[Settled]) -> SpotCheckCell:
 
     `place` is the row and the column: the sending node, and the receiving region and node.
     """
-    verdicts = [one.verdict for one in group]
+    verdicts = [settled.verdict for settled in group]
     latencies = [
-        one.latency_s for one in group if one.verdict is Verdict.DELIVERED and one.latency_s is not None
+        settled.latency_s
+        for settled in group
+        if settled.verdict is Verdict.DELIVERED and settled.latency_s is not None
     ]
     return SpotCheckCell(
         **place._asdict(),
         heartbeats=len(group),
         delivered=verdicts.count(Verdict.DELIVERED),
         verdicts={verdict.value: verdicts.count(verdict) for verdict in Verdict if verdict in verdicts},
-        flags=dict(sorted(Counter(flag.value for one in group for flag in one.flags).items())),
+        flags=dict(sorted(Counter(flag.value for settled in group for flag in settled.flags).items())),
         latency_ms=round(median(latencies) * 1000, 1) if latencies else None,
     )

@@ -1,7 +1,7 @@
 """The result of a spot check, and the conclusions that follow from it."""
 
 from collections import Counter
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import cached_property
@@ -27,6 +27,7 @@ from canary.events import (
 )
 from canary.judge.coverage import single_nodes
 from canary.judge.failures import Failure, failures, route_failures
+from canary.judge.incident.scope import FEW_CHANNELS
 from canary.judge.probe_results import FunctionState
 from canary.judge.spotcheck.functions import CheckedFunction
 from canary.judge.spotcheck.latency import LatencyLimit, MeasuredLatency, measure_latencies
@@ -96,7 +97,7 @@ class SpotCheckResult:
     @cached_property
     def settled(self) -> list[Settled]:
         """The last verdict of each heartbeat at each receiver."""
-        return [*(one for closed in self.closed for one in closed.settled), *self.unfinished]
+        return [settled for closed in self.closed for settled in closed.settled] + list(self.unfinished)
 
     @cached_property
     def failures(self) -> list[Failure]:
@@ -121,43 +122,51 @@ class SpotCheckResult:
     @property
     def excused_refusal(self) -> str:
         """Why a send failed through no fault of the shard, such as a rate limit. Empty if none did."""
-        void = [one for one in self.closed if any(each.verdict is Verdict.VOID for each in one.settled)]
-        return next((one.answer for one in void if one.answer != ACCEPTED), "")
+        for closed in self.closed:
+            if closed.answer != ACCEPTED and any(
+                settled.verdict is Verdict.VOID for settled in closed.settled
+            ):
+                return closed.answer
+        return ""
 
     @property
     def single_nodes(self) -> dict[str, str]:
         """The node of each shard on which one node accepted and delivered everything. Empty if sessions were missing."""
-        labels = [] if self.troubles else [one.labels for one in self.settled]
-        return single_nodes((one.shard, end.node) for one in labels for end in (one.sender, one.receiver))
+        if self.troubles:
+            return {}
+        paths = [settled.labels for settled in self.settled]
+        return single_nodes((path.shard, end.node) for path in paths for end in (path.sender, path.receiver))
 
     @property
     def delivered(self) -> int:
-        return sum(one.verdict is Verdict.DELIVERED for one in self.settled)
+        return sum(settled.verdict is Verdict.DELIVERED for settled in self.settled)
 
     @property
     def judged(self) -> int:
         """The number of deliveries with a known result. Verdicts such as `void` are not counted."""
-        return self.delivered + sum(one.verdict in FAILED for one in self.settled)
+        return self.delivered + sum(settled.verdict in FAILED for settled in self.settled)
 
     @property
     def failed_functions(self) -> list[CheckedFunction]:
         """The functions that failed by a fault of the chat, those that page first."""
         failed = [
-            one for one in self.functions if one.kind and (self.has_network or one.kind not in AMBIGUOUS)
+            checked
+            for checked in self.functions
+            if checked.kind and (self.has_network or checked.kind not in AMBIGUOUS)
         ]
-        return sorted(failed, key=lambda one: not one.pages)
+        return sorted(failed, key=lambda checked: not checked.pages)
 
     @cached_property
     def health(self) -> Health:
         """The conclusion of the check. A function that only makes a ticket counts like any other."""
         if self.failed_functions:
             return Health.FAILING
-        is_complete = all(one.state in (FunctionState.OK, FunctionState.UNCHECKED) for one in self.functions)
-        return (
-            Health.INCONCLUSIVE
-            if self.text_health is Health.HEALTHY and not is_complete
-            else self.text_health
+        is_complete = all(
+            checked.state in (FunctionState.OK, FunctionState.UNCHECKED) for checked in self.functions
         )
+        if self.text_health is Health.HEALTHY and not is_complete:
+            return Health.INCONCLUSIVE
+        return self.text_health
 
     @cached_property
     def text_health(self) -> Health:
@@ -166,7 +175,9 @@ class SpotCheckResult:
         # A heartbeat is skipped also while the first check creates its accounts, without any error of the chat.
         has_gap = bool(self.endings or self.refusals) and not self.is_interrupted
         is_unavailable = has_gap and self.availability.failed > 0
-        if self.kinds.keys() - AMBIGUOUS or (self.has_network and (self.kinds or detached or is_unavailable)):
+        if self.kinds.keys() - AMBIGUOUS:
+            return Health.FAILING
+        if self.has_network and (self.kinds or detached or is_unavailable):
             return Health.FAILING
         if any(latency.is_exceeded for latency in self.latencies):
             return Health.SLOW
@@ -177,7 +188,7 @@ class SpotCheckResult:
             or self.forbidden
             or self.refusals
             or self.availability.failed
-            or any(one.verdict in UNJUDGED for one in self.settled)
+            or any(settled.verdict in UNJUDGED for settled in self.settled)
             or any(latency.latency_ms is None for latency in self.latencies)
         )
         if not self.delivered or incomplete:
@@ -194,7 +205,9 @@ class SpotCheckResult:
         measured: dict[str, list[Settled]] = {closed.heartbeat.shard: [] for closed in self.closed}
         for closed in self.closed:
             if closed.heartbeat.seq:
-                measured[closed.heartbeat.shard] += [one for one in closed.settled if one.verdict in ARRIVED]
+                measured[closed.heartbeat.shard] += [
+                    settled for settled in closed.settled if settled.verdict in ARRIVED
+                ]
         return measured
 
     @cached_property
@@ -204,8 +217,8 @@ class SpotCheckResult:
         Empty if the user has set no limit for them, such as `--max-p95`.
         """
         seconds = {
-            shard: [one.latency_s for one in found if one.latency_s is not None]
-            for shard, found in self.measured.items()
+            shard: [settled.latency_s for settled in deliveries if settled.latency_s is not None]
+            for shard, deliveries in self.measured.items()
         }
         return measure_latencies(seconds, self.limits)
 
@@ -213,8 +226,8 @@ class SpotCheckResult:
     def slowest(self) -> list[Settled]:
         """All deliveries of the shards whose latency exceeds a limit, the slowest first."""
         shards = {latency.shard for latency in self.latencies if latency.is_exceeded}
-        found = [one for shard in shards for one in self.measured[shard]]
-        return sorted(found, key=lambda one: one.latency_s or 0.0, reverse=True)
+        deliveries = [settled for shard in shards for settled in self.measured[shard]]
+        return sorted(deliveries, key=lambda settled: settled.latency_s or 0.0, reverse=True)
 
     @cached_property
     def main_failures(self) -> list[Failure]:
@@ -240,26 +253,35 @@ class SpotCheckResult:
         None if no delivery failed, or if something else failed more often, such as lookups in the message store.
         """
         main = {failure.kind for failure in self.main_failures}
-        failed = [kinds for one in self.settled if (kinds := {each.kind for each in route_failures(one)})]
-        return Rate(len(failed), len(self.settled)) if any(main & kinds for kinds in failed) else None
+        failures_by_delivery = [
+            {failure.kind for failure in route_failures(settled)} for settled in self.settled
+        ]
+        if not any(main & kinds for kinds in failures_by_delivery):
+            return None
+        return Rate(sum(map(bool, failures_by_delivery)), len(self.settled))
 
     def is_all_repeated(self, shard: str) -> bool:
         """Return True if heartbeats arrived on this shard, and all of them more than once.
 
         The copy of a sender's last heartbeat may come after the end of the check, so one repetition on each route is enough.
         """
-        arrived = [one for one in self.settled if one.labels.shard == shard and one.verdict in ARRIVED]
-        repeated = {one.route for one in arrived if Flag.DUPLICATED in one.flags}
-        return bool(repeated) and repeated == {one.route for one in arrived}
+        arrived = [
+            settled
+            for settled in self.settled
+            if settled.labels.shard == shard and settled.verdict in ARRIVED
+        ]
+        repeated = {settled.route for settled in arrived if Flag.DUPLICATED in settled.flags}
+        return bool(repeated) and repeated == {settled.route for settled in arrived}
 
     def is_not_echoed(self, shard: str) -> bool:
         """Return True if the heartbeats of this shard arrived everywhere except at their own senders."""
-        seen = {
-            (one.route.sender == one.route.receiver, one.verdict in ARRIVED)
-            for one in self.settled
-            if one.labels.shard == shard
-        }
-        return seen == {(True, False), (False, True)}
+        echoes, others = list[bool](), list[bool]()
+        for settled in self.settled:
+            if settled.labels.shard == shard:
+                is_echo = settled.route.sender == settled.route.receiver
+                arrivals = echoes if is_echo else others
+                arrivals.append(settled.verdict in ARRIVED)
+        return bool(echoes and others) and not any(echoes) and all(others)
 
     @property
     def cut_off_node(self) -> str:
@@ -267,22 +289,18 @@ class SpotCheckResult:
 
         Empty if there is none, or if two nodes fit, as on a shard that has only two.
         """
-        failed = {one.labels.shard for one in self.settled if one.verdict in FAILED}
-        seen = {
-            (one.labels.sender.node, one.labels.receiver.node, one.verdict in FAILED)
-            for one in self.settled
-            if one.labels.shard in failed and (one.verdict in FAILED or one.verdict is Verdict.DELIVERED)
-        }
-        broken = {(sender, receiver) for sender, receiver, has_failed in seen if has_failed}
+        failed, delivered = self._labels_in_failing_shards()
+        if len({labels.shard for labels in failed}) != 1:
+            return ""
+        senders = {labels.sender.node for labels in failed}
+        receivers = {labels.receiver.node for labels in failed}
         nodes = [
             node
-            for node in {sender for sender, _ in broken} & {receiver for _, receiver in broken}
-            if all(
-                has_failed == ((sender == node) != (receiver == node))
-                for sender, receiver, has_failed in seen
-            )
+            for node in senders & receivers
+            if all(_crosses(node, labels) for labels in failed)
+            and not any(_crosses(node, labels) for labels in delivered)
         ]
-        return nodes[0] if len(nodes) == len(failed) == 1 and nodes != [UNKNOWN] else ""
+        return nodes[0] if len(nodes) == 1 and nodes[0] != UNKNOWN else ""
 
     @property
     def broken_channels(self) -> list[str]:
@@ -290,22 +308,21 @@ class SpotCheckResult:
 
         A check sends only one or two heartbeats in each of many channels, which is too few for `locate_losses` to name them.
         """
-        failed = [one.labels for one in self.settled if one.verdict in FAILED]
+        failed, delivered = self._labels_in_failing_shards()
+        if not _other_properties(failed) <= _other_properties(delivered):
+            return []  # a sender, a size or a text has only failed, and may be the cause
+        broken = {labels.shape.channel for labels in failed}
+        working = {labels.shape.channel for labels in delivered}
+        if broken & working or len(broken | working) <= FEW_CHANNELS:
+            return []
+        return sorted(broken)
+
+    def _labels_in_failing_shards(self) -> tuple[list[Labels], list[Labels]]:
+        # Returns those of the failed deliveries, and those of the successful ones in the same shards.
+        failed = [settled.labels for settled in self.settled if settled.verdict in FAILED]
         shards = {labels.shard for labels in failed}
-        good = [
-            one.labels
-            for one in self.settled
-            if one.verdict is Verdict.DELIVERED and one.labels.shard in shards
-        ]
-        broken, working = ({labels.shape.channel for labels in group} for group in (failed, good))
-
-        def others(labels: Labels) -> set[object]:
-            return {labels.sender, labels.shape.size, labels.shape.text}
-
-        is_explained = not set[object]().union(*map(others, failed)) <= set[object]().union(
-            *map(others, good)
-        )
-        return [] if is_explained or broken & working or len(broken | working) <= 2 else sorted(broken)
+        delivered = [settled.labels for settled in self.settled if settled.verdict is Verdict.DELIVERED]
+        return failed, [labels for labels in delivered if labels.shard in shards]
 
     def cells(self) -> list[SpotCheckCell]:
         """Return the table of deliveries: the failures and the latency for each pair of sending and receiving node.
@@ -313,6 +330,19 @@ class SpotCheckResult:
         Receivers in different regions are counted separately, even if they are on the same node.
         """
         groups: dict[MatrixPlace, list[Settled]] = {}
-        for one in self.settled:
-            groups.setdefault(place_of(one), []).append(one)
+        for settled in self.settled:
+            groups.setdefault(place_of(settled), []).append(settled)
         return [cell_of(place, group) for place, group in sorted(groups.items())]
+
+
+def _crosses(node: str, labels: Labels) -> bool:
+    # Returns True if a delivery passes from this node to another one, or from another one to it.
+    return (labels.sender.node == node) != (labels.receiver.node == node)
+
+
+def _other_properties(deliveries: Iterable[Labels]) -> set[object]:
+    # The properties besides the channel that may explain a failure.
+    properties = set[object]()
+    for labels in deliveries:
+        properties.update((labels.sender, labels.shape.size, labels.shape.text))
+    return properties

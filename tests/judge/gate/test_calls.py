@@ -20,6 +20,7 @@ from canary.events import (
     Tried,
 )
 from canary.judge.gate import Decision, Gate, GateAnswer, Reason
+from tests.golden import assert_golden
 from tests.judge.gate.rollouts import NEW, OLD, Fleet
 
 Step = Callable[[str, float, bool], Event]
@@ -63,7 +64,9 @@ STEPS = pytest.mark.parametrize("step", [read, renew, connect, look])
 def test_a_build_whose_calls_fail_is_rolled_back(step: Step, each: int):
     decision = decide(step, lambda build, second: build == NEW and second % each == 0)
     assert (decision.answer, decision.reason) == (GateAnswer.ROLL_BACK, Reason.CANDIDATE_CALLS_FAIL)
-    assert " failed on new (" in decision.text
+    (failing,) = [calls for calls in decision.calls if calls.failed.missed]
+    assert failing.failed_beside.missed == 0
+    assert failing.error in decision.text
 
 
 @STEPS
@@ -93,7 +96,7 @@ def test_a_build_without_a_session_is_not_promoted():
 
     decision = BehindBalancer().run(until=60)
     assert decision.answer is GateAnswer.INCONCLUSIVE
-    assert decision.text.startswith("no client has a session on new")
+    assert_golden("judge", "gate: no session on the candidate", decision.text)
 
 
 def test_the_candidate_is_not_blamed_while_the_baseline_has_made_too_few_calls_to_fail():

@@ -7,7 +7,9 @@ import pytest
 from canary.config import Detection, Heartbeats
 from canary.events import Kind
 from canary.judge.gate import Decision, Gate, GateAnswer, Reason
+from canary.judge.gate.functions import Comparison, comparison_text
 from canary.outputs.console.decision import decision_text, junit
+from tests.golden import assert_golden
 from tests.judge.gate.rollouts import NEW, OLD, Fleet
 from tests.probed import group, never, round_of, switched_off
 
@@ -28,7 +30,11 @@ def rounds(fails=never, **more):
 def test_a_build_on_which_the_functions_work_is_promoted_and_those_not_checked_are_named():
     decision = decide(rounds())
     assert decision.answer is GateAnswer.PROMOTE
-    assert "functions that work on new: edit\nfunction idle_session: not checked\n" in decision_text(decision)
+    assert {compared.function: compared.result for compared in decision.functions} == {
+        "edit": Comparison.WORKS,
+        "idle_session": Comparison.UNCHECKED,
+    }
+    assert_golden("judge", "gate: functions that work", decision_text(decision))
 
 
 @pytest.mark.parametrize(
@@ -42,7 +48,9 @@ def test_a_build_on_which_the_functions_work_is_promoted_and_those_not_checked_a
 def test_a_build_that_breaks_a_function_is_rolled_back(fails, kind):
     decision = decide(rounds(fails, kind=kind))
     assert (decision.answer, decision.reason) == (GateAnswer.ROLL_BACK, Reason.CANDIDATE_BREAKS_FUNCTION)
-    assert f"probes of `edit` failed on new ({kind.value} " in decision.text
+    assert decision.functions[0].result is Comparison.BROKEN
+    assert kind.value in decision.functions[0].error
+    assert decision.functions[0].error in decision.text
     assert '<failure type="broken"' in junit(decision, 1.0)
 
 
@@ -73,7 +81,8 @@ def test_one_failed_round_only_delays_the_promotion():
 def test_a_function_that_was_not_measured_through_the_candidate_holds_the_rollout(probes):
     decision = decide(probes)
     assert (decision.answer, decision.reason) == (GateAnswer.INCONCLUSIVE, Reason.NOT_COVERED)
-    assert decision.text.startswith("`edit` was not measured through new")
+    assert decision.functions[0].result is Comparison.UNMEASURED
+    assert decision.text == comparison_text(decision.functions[0], NEW)
 
 
 @pytest.mark.parametrize(

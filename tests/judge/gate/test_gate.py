@@ -27,6 +27,7 @@ from canary.events import (
     Verdict,
 )
 from canary.judge.gate import Decision, Gate, GateAnswer, Reason, stratum_text
+from tests.golden import assert_golden
 from tests.judge.gate.rollouts import FIVE_PER_CENT, NEW, OLD, Fleet, Lost, heartbeats_to_answer
 
 
@@ -52,7 +53,7 @@ def test_each_answer_has_the_documented_exit_code():
 def test_a_good_build_on_one_node_of_three_is_promoted_within_a_minute():
     decision = Fleet().run()
     assert (decision.answer, decision.reason) == (GateAnswer.PROMOTE, Reason.LOSS_EXCLUDED)
-    assert decision.text == "new does not lose 5 % of the messages or more on any path"
+    assert_golden("judge", "gate: loss excluded", decision.text)
     assert decision.at < 40
     assert decision.others == (OLD,)
 
@@ -102,13 +103,13 @@ def test_a_build_that_delivers_only_to_its_own_node_is_rolled_back_within_six_se
 def test_a_candidate_whose_clients_receive_nothing_is_rolled_back():
     decision = Fleet(lost=lambda labels: float(labels.receiver.build == NEW)).run()
     assert decision.reason is Reason.CANDIDATE_LOSES
-    assert decision.text == "new loses messages that the baseline builds deliver"
+    assert_golden("judge", "gate: candidate loses", decision.text)
 
 
 def test_a_bad_build_that_runs_on_all_nodes_is_rolled_back_without_a_comparison():
     decision = Fleet(builds=(NEW, NEW, NEW), lost=local_fanout).run()
     assert (decision.answer, decision.reason) == (GateAnswer.ROLL_BACK, Reason.CANDIDATE_LOSES_ALONE)
-    assert "no other build runs" in decision.text
+    assert_golden("judge", "gate: candidate loses alone", decision.text)
 
 
 def settled(number: int, verdict: Verdict, flags: frozenset[Flag] = frozenset()) -> Settled:
@@ -291,7 +292,7 @@ def test_a_loss_on_all_builds_is_inconclusive(share, builds):
     decisions = [Fleet(builds, everywhere(share), seed).run() for seed in range(20)]
     assert {decision.reason for decision in decisions} == {Reason.ENVIRONMENT}
     assert decisions[0].answer is GateAnswer.INCONCLUSIVE
-    assert "hold the rollout" in decisions[0].text
+    assert_golden("judge", "gate: environment", decisions[0].text)
 
 
 def test_a_candidate_that_loses_everything_is_rolled_back_although_the_baseline_loses_a_little():
@@ -311,7 +312,7 @@ def test_a_gate_is_inconclusive_if_no_node_runs_the_candidate():
 def test_a_gate_is_inconclusive_if_the_time_was_too_short():
     decision = Fleet().run(20)
     assert (decision.answer, decision.reason) == (GateAnswer.INCONCLUSIVE, Reason.NOT_COVERED)
-    assert "more clean messages are needed on new -> " in decision.text
+    assert decision.strata[0].clean_needed > 0
 
 
 def test_a_path_without_sessions_keeps_the_gate_inconclusive():
@@ -326,7 +327,7 @@ def test_a_gate_is_inconclusive_at_its_timeout_while_one_build_is_unknown_and_al
     assert (decision.answer, decision.reason) == (GateAnswer.INCONCLUSIVE, Reason.NOT_COVERED)
     assert decision.strata
     assert not any(path.clean_needed for path in decision.strata)
-    assert "the build at n2 is unknown and may be new" in decision.text
+    assert_golden("judge", "gate: unknown build", decision.text)
 
 
 def test_losses_at_a_node_whose_build_is_unknown_count_against_no_build():
@@ -411,10 +412,7 @@ def test_a_decision_contains_what_was_counted_also_of_messages_behind_an_open_on
     (path,) = decision.strata
     assert (path.clean, path.missed) == (3, 1)
     assert script.gate.coverage() == decision.strata
-    assert decision.text == (
-        f"the time was too short to exclude a loss of 5 %; {path.clean_needed} more clean messages"
-        " are needed on new -> new, same node"
-    )
+    assert_golden("judge", "gate: not covered", decision.text)
     script.tell(0, Live.ARRIVED)
     (path,) = script.gate.coverage()
     assert (path.clean, path.clean_needed) == (4, 138 - 4), "those behind it count now"
@@ -521,7 +519,7 @@ def test_the_first_five_canaries_whose_node_is_unknown_are_named():
         script.tell(number, *ARRIVED)
     for name in ("c7", "c2", "c3", "c4", "c5", "c6"):
         script.tell(140, *ARRIVED, sender=End("us", UNKNOWN, UNKNOWN, CanaryName(name)))
-    assert "the build at c2, c3, c4, c5, c6 is unknown" in script.gate.give_up(141.0).text
+    assert_golden("judge", "gate: many unknown builds", script.gate.give_up(141.0).text)
 
 
 @pytest.mark.parametrize("lost", [LATE, LOST])

@@ -9,6 +9,7 @@ from canary.events import Labels
 from canary.judge.gate import GateAnswer, Reason
 from canary.judge.gate.evidence import BOUND
 from canary.judge.gate.latency import SLOW_EXCLUDED, SLOW_TOLERATED, WARM_UP_S, LatencyTest
+from tests.golden import assert_golden
 from tests.judge.gate.rollouts import NEW, OLD, Fleet
 
 Latency = Callable[[Labels, float], float]
@@ -27,7 +28,7 @@ def plus(extra: Latency) -> Latency:
 def test_a_build_that_takes_seconds_is_rolled_back_with_both_latencies():
     decision = Fleet(latency=lambda labels, _: 1.5 if labels.sender.build == NEW else 0.02).run()
     assert (decision.answer, decision.reason) == (GateAnswer.ROLL_BACK, Reason.CANDIDATE_SLOWER)
-    assert decision.text.endswith("the medians are 1500 ms and 20 ms")
+    assert_golden("judge", "gate: slower", decision.text)
     assert decision.at < 30
 
 
@@ -76,7 +77,7 @@ def test_without_a_baseline_the_latency_is_not_compared():
 def test_a_gate_that_ends_while_the_latency_is_in_doubt_names_the_path():
     decision = Fleet(latency=plus(lambda labels, at: 1.0 * (at > 27))).run(until=4 * WARM_UP_S)
     assert decision.reason is Reason.NOT_COVERED
-    assert decision.text.startswith("the time was too short to exclude that new is slower on ")
+    assert_golden("judge", "gate: latency in doubt", decision.text)
 
 
 @pytest.mark.parametrize(

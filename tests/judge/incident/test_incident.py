@@ -24,6 +24,7 @@ from canary.events import (
     Trial,
 )
 from canary.judge.incident.symptom import CELLS_MAX, MISSING_MAX, REASONS_MAX
+from tests.golden import assert_golden
 from tests.judge.incident.stories import OFFSET_S, Story
 from tests.places import (
     NEW_BUILD_TO_OTHER_NODE,
@@ -53,7 +54,7 @@ def test_an_incident_opens_with_kind_scope_onset_routes_and_examples() -> None:
     story = a_rollout_begun()
     opened = story.changes[0]
     assert opened.change is Change.OPENED
-    assert "us pages" in opened.reason
+    assert_golden("judge", "incident: opened", opened.reason)
     incident = opened.incident
     assert (incident.kind, incident.shards, incident.resolved_wall) == (Kind.UNDELIVERED, ("us",), None)
     assert incident.onset_wall == OFFSET_S + 10
@@ -216,7 +217,7 @@ def test_refused_sends_open_an_incident_of_kind_rejected() -> None:
     opened = story.page("us", onset_at=10, kind=Kind.REJECTED)
     incident = opened.incident
     assert opened.change is Change.OPENED
-    assert "us pages: 100% rejected" in opened.reason
+    assert_golden("judge", "incident: opened by refusals", opened.reason)
     assert (incident.kind, incident.also, incident.reason) == (
         Kind.REJECTED,
         (),
@@ -338,7 +339,7 @@ def test_lookups_by_any_canary_show_that_a_sender_has_recovered() -> None:
             story.page("us", onset_at=0, kind=Kind.LOST, loss=1.0)
     assert where(story.incident.scope) == ("sender.node=us-0", Rate(5, 5), Rate(0, 10))
     assert story.changes[-1].change is Change.RESOLVED
-    assert "lost on 1 routes" in story.changes[-1].reason
+    assert_golden("judge", "incident: a loss is resolved", story.changes[-1].reason)
 
 
 def test_an_incident_changes_its_kind_when_a_graver_one_pages() -> None:
@@ -349,13 +350,12 @@ def test_an_incident_changes_its_kind_when_a_graver_one_pages() -> None:
     story.play(5)
     lost = story.page("us", onset_at=5, kind=Kind.LOST)
     assert lost.change is Change.UPDATED
-    assert "lost, so far stale: 30 of 180 lookups" in lost.reason
-    assert "the failure is receiver.node=us-0" in lost.reason
+    assert_golden("judge", "incident: a graver kind", lost.reason)
     assert said(lost.incident.scope) == [{frozenset({"receiver.node=us-0"})}]
     assert lost.incident.earlier == ()
     assert {route.receiver for route in lost.incident.routes} == {"us-0-us", "us-0-sg"}
     unacked = story.page("us", onset_at=0, kind=Kind.UNACKED)
-    assert "also unacked" in unacked.reason
+    assert_golden("judge", "incident: a further kind", unacked.reason)
     assert unacked.incident.also == (Kind.UNACKED, Kind.STALE)
     assert unacked.incident.scope == lost.incident.scope
     assert unacked.incident.shards == ("us",)
@@ -460,7 +460,7 @@ def test_an_incident_is_resolved_after_the_hold_time_without_a_miss() -> None:
     # The hold time begins when the last lost heartbeat was due, at 26.
     assert resolved.at == pytest.approx(26 + 120, abs=1.5)
     assert resolved.incident.resolved_wall == OFFSET_S + resolved.at
-    assert "clean messages" in resolved.reason
+    assert_golden("judge", "incident: resolved", resolved.reason)
     assert resolved.incident.scope.rules[0].inside.share == 1.0
     assert story.incidents.next_deadline() is None
 
@@ -622,7 +622,7 @@ def test_each_kind_is_resolved_by_good_trials_of_its_own_after_the_hold_time(kin
     resolved = resolution(story.play(60))
     # Two canaries send on us-0, one of them by plan; 25 good trials refute a quarter of what was lost.
     assert resolved.at == pytest.approx(12 + 20, abs=2)
-    assert f"nothing {kind.value} on" in resolved.reason
+    assert resolved.incident.kind is kind
     assert resolved.incident.scope.rules[0].inside.share == 1.0
 
 
@@ -661,8 +661,7 @@ def test_an_incident_is_resolved_when_the_last_of_its_kinds_is_over() -> None:
     story.tries[Aspect.SESSION] = lambda labels: None
     resolved = resolution(story.play(60))
     assert resolved.at == pytest.approx(ended_at + 40 + 20, abs=2)
-    assert "nothing missed on" in resolved.reason
-    assert "nothing detached on" in resolved.reason
+    assert_golden("judge", "incident: two kinds are resolved", resolved.reason)
     assert (resolved.incident.kind, resolved.incident.also) == (Kind.UNDELIVERED, (Kind.DETACHED,))
 
 

@@ -28,6 +28,7 @@ from canary.judge.batches import flat
 from canary.judge.ledger import REMEMBERED_MAX, Ledger
 from canary.judge.ledger.entry import LedgerEntry
 from canary.judge.ledger.lookups import AUDIT_AFTER_S, LAST_ANSWER_S
+from tests.golden import assert_golden
 from tests.judge.ledger_rig import (
     AFAR,
     ANSWER_S,
@@ -78,7 +79,7 @@ def test_silence_does_not_count_on_a_session_without_a_sign_of_life():
     rig.until(60)
     assert rig.verdicts(beat) == [Verdict.DETACHED]
     assert rig.lives(beat) == [Live.EXPECTED, Live.EXCUSED]
-    assert rig.settled(beat)[0].reason == "no sign of life from the session"
+    assert_golden("judge", "verdict: silent session", rig.settled(beat)[0].reason)
 
 
 def test_a_sign_of_life_from_before_the_heartbeat_does_not_count():
@@ -189,7 +190,7 @@ def test_a_missing_heartbeat_of_an_earlier_run_is_void_and_has_no_outcome():
     beat = resumed(rig, due_at=-60)
     rig.until(1)
     assert rig.verdicts(beat) == [Verdict.VOID]
-    assert rig.settled(beat)[0].reason == "the agent restarted"
+    assert_golden("judge", "verdict: resumed", rig.settled(beat)[0].reason)
     assert rig.lives(beat) == []
 
 

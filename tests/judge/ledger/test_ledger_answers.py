@@ -13,6 +13,7 @@ from canary.events import (
     Unanswered,
     Verdict,
 )
+from tests.golden import assert_golden
 from tests.judge.ledger_rig import DEADLINE, FAR, SENDER, Rig, unanswered
 
 # --- what the shard answered -----------------------------------------------------------------------------------------
@@ -81,7 +82,7 @@ def test_a_refused_heartbeat_that_arrives_is_delivered():
     rig.observe(Refused(beat.id, 0.1, "500"))
     rig.receive(beat, FAR)
     assert rig.verdicts(beat) == [Verdict.REJECTED, Verdict.DELIVERED]
-    assert rig.settled(beat)[-1].reason == "arrived although the send said: 500"
+    assert_golden("judge", "verdict: arrived after a refusal", rig.settled(beat)[-1].reason)
 
 
 def test_a_send_without_an_answer_excuses_silence_until_store_and_replay_answer():
@@ -98,7 +99,7 @@ def test_a_heartbeat_without_an_answer_that_is_not_stored_is_rejected():
     beat = unanswered(rig)
     rig.until(60)
     assert rig.verdicts(beat) == [Verdict.REJECTED]
-    assert rig.settled(beat)[0].reason == "timed out; nothing was stored"
+    assert_golden("judge", "verdict: unanswered and not stored", rig.settled(beat)[0].reason)
 
 
 def test_a_heartbeat_without_any_answer_is_unacked():
@@ -114,7 +115,7 @@ def test_a_heartbeat_without_an_answer_that_arrives_is_delivered():
     rig.receive(beat, FAR)
     rig.observe(Unanswered(beat.id, 1, "timed out"))
     assert rig.lives(beat) == [Live.EXPECTED, Live.ARRIVED]
-    assert rig.settled(beat)[0].reason == "arrived although the send said: timed out"
+    assert_golden("judge", "verdict: arrived without an answer", rig.settled(beat)[0].reason)
 
 
 def test_a_late_arrival_at_one_receiver_changes_the_other_routes_from_unacked_to_undelivered():

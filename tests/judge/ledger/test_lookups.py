@@ -18,6 +18,7 @@ from canary.events import (
 from canary.judge.ledger import Ledger
 from canary.judge.ledger.lookups import AUDIT_AFTER_S, AUDIT_EVERY_S, LAST_ANSWER_S
 from canary.plan import shape_of
+from tests.golden import assert_golden
 from tests.judge.ledger_rig import (
     AFAR,
     ANSWER_S,
@@ -126,7 +127,8 @@ def test_a_delivered_heartbeat_that_is_stored_late_is_stale():
     assert rig.failed(Aspect.LOOK).count(None) == 1
     settled = rig.settled(beat)[-1]
     assert (settled.verdict, settled.stored, settled.replayed) == (Verdict.DELIVERED, True, True)
-    assert (settled.reason, settled.upgrades) == ("arrived in time; late in the store", Verdict.DELIVERED)
+    assert settled.upgrades is Verdict.DELIVERED
+    assert_golden("judge", "verdict: arrived, late in the store", settled.reason)
     assert len(rig.records(beat)) == 2
     assert [look.found for look in rig.records(beat)[-1].looks] == [False, True, True]
 
@@ -142,7 +144,7 @@ def test_a_delivered_heartbeat_that_is_never_stored_is_a_loss_after_the_audit_wi
     ]
     settled = rig.settled(beat)[-1]
     assert (settled.verdict, settled.stored, settled.replayed) == (Verdict.DELIVERED, False, False)
-    assert settled.reason == "arrived in time; not in the store; not in the replay"
+    assert_golden("judge", "verdict: arrived, in no oracle", settled.reason)
     assert len(rig.records(beat)) == 2
     times = [question.at for question in rig.questions()]
     assert times == [*range(1, PATIENCE + 1)]
@@ -153,7 +155,7 @@ def test_a_delivered_heartbeat_that_is_never_replayed_is_unreplayed():
     beat = sample(rig)
     rig.until(60)
     assert rig.failed(Aspect.LOOK) == [None, Kind.STALE, Kind.UNREPLAYED]
-    assert rig.settled(beat)[-1].reason == "arrived in time; not in the replay"
+    assert_golden("judge", "verdict: arrived, not in the replay", rig.settled(beat)[-1].reason)
 
 
 def test_a_missing_heartbeat_that_is_never_found_is_lost_and_not_stale():
@@ -198,7 +200,7 @@ def test_an_overdue_heartbeat_that_arrives_is_looked_up_until_the_answers_are_fi
     assert rig.ledger.unsettled == 1
     rig.until(60)
     assert rig.failed(Aspect.LOOK) == [None, Kind.LOST]
-    assert rig.settled(beat)[-1].reason == "arrived in time; not in the store"
+    assert_golden("judge", "verdict: arrived, not in the store", rig.settled(beat)[-1].reason)
 
 
 def test_a_look_up_without_an_answer_is_no_trial_and_the_wait_for_it_ends():
@@ -292,7 +294,7 @@ def test_a_final_no_after_the_wait_for_it_is_a_trial_and_causes_a_new_record():
     rig.until(60)
     rig.look(beat, Oracle.STORED, False)
     assert rig.failed(Aspect.LOOK) == [Kind.STALE, Kind.LOST]
-    assert rig.settled(beat)[-1].reason == "arrived in time; not in the store"
+    assert_golden("judge", "verdict: arrived, not in the store", rig.settled(beat)[-1].reason)
     assert len(rig.records(beat)) == 2
 
 

@@ -8,6 +8,7 @@ from canary.events import (
     Verdict,
 )
 from canary.judge.ledger.lookups import AUDIT_EVERY_S, LAST_ANSWER_S
+from tests.golden import assert_golden
 from tests.judge.ledger_rig import ANSWER_S, DEADLINE, FAR, PATIENCE, SENDER, Rig
 
 
@@ -43,7 +44,7 @@ def test_the_reason_of_a_loss_mentions_that_the_replay_has_the_heartbeat():
     rig = Rig(store=False, replay=True)
     beat = rig.send()
     rig.until(PATIENCE + 1)
-    assert rig.settled(beat)[0].reason == "accepted, and not in the store; the replay has it"
+    assert_golden("judge", "verdict: lost, and in the replay", rig.settled(beat)[0].reason)
 
 
 def test_a_store_that_lags_for_less_than_the_audit_window_has_lost_nothing():
@@ -63,7 +64,7 @@ def test_a_no_before_the_end_of_the_audit_window_is_not_final():
     rig.until(60)
     [settled] = rig.settled(beat)
     assert (settled.verdict, settled.stored) == (Verdict.UNDELIVERED, None)
-    assert settled.reason == "no receipt; the store could not be asked"
+    assert_golden("judge", "verdict: store without an answer", settled.reason)
     assert settled.at == PATIENCE + LAST_ANSWER_S
 
 
@@ -119,7 +120,7 @@ def test_a_heartbeat_that_first_arrives_after_the_stores_final_no_is_not_lost():
     rig.receive(beat, SENDER)
     assert rig.verdicts(beat) == [Verdict.REJECTED, Verdict.UNDELIVERED]
     reason = rig.settled(beat)[-1].reason
-    assert reason == "no receipt; the store was asked before the heartbeat arrived anywhere"
+    assert_golden("judge", "verdict: store asked too early", reason)
 
 
 def test_a_chat_without_a_replay_is_not_asked_for_it():
@@ -127,10 +128,8 @@ def test_a_chat_without_a_replay_is_not_asked_for_it():
     beat = rig.send()
     rig.until(DEADLINE)
     settled = rig.settled(beat)[0]
-    assert (settled.verdict, settled.reason) == (
-        Verdict.UNDELIVERED,
-        "no receipt; stored; this chat has no replay",
-    )
+    assert settled.verdict is Verdict.UNDELIVERED
+    assert_golden("judge", "verdict: chat without a replay", settled.reason)
     assert {oracle for question in rig.questions() for oracle in question.oracles} == {Oracle.STORED}
 
 
@@ -139,7 +138,8 @@ def test_without_store_and_replay_a_missing_heartbeat_is_undelivered():
     beat = rig.send()
     rig.until(DEADLINE)
     settled = rig.settled(beat)[0]
-    assert (settled.verdict, settled.reason) == (Verdict.UNDELIVERED, "no receipt; this chat has no store")
+    assert settled.verdict is Verdict.UNDELIVERED
+    assert_golden("judge", "verdict: chat without a store", settled.reason)
     assert not rig.questions()
     assert not rig.ledger.unsettled
 
@@ -148,5 +148,5 @@ def test_a_missing_heartbeat_is_undelivered_if_it_is_stored_and_the_replay_does_
     rig = Rig(replay=None)
     beat = rig.send()
     rig.until(60)
-    assert rig.settled(beat)[0].reason == "no receipt; stored; the replay could not be asked"
+    assert_golden("judge", "verdict: replay without an answer", rig.settled(beat)[0].reason)
     assert rig.verdicts(beat) == [Verdict.UNDELIVERED]

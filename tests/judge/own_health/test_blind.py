@@ -2,6 +2,7 @@
 
 from canary.events import Acked, Attached, Blind, CanaryName, Detached, HeartbeatId, Stalled, Unanswered
 from canary.judge.own_health.blind import CALM_S, BlindDetector
+from tests.golden import assert_golden
 
 
 def stall(
@@ -94,7 +95,8 @@ def test_a_canary_whose_sends_fail_by_a_bug_is_disabled_until_a_send_works():
     detector.observe_attempt(Unanswered(HeartbeatId("e.ann.1"), 100.0, "a bug", bug=True))
     assert detector.observe_attempt(attach(101.0)) == []
     assert detector.disabled == {ANN}
-    assert [one.reason for one in detector.advance(105.0)] == ["canary ann cannot send: a bug"]
+    (blind,) = detector.advance(105.0)
+    assert_golden("judge", "blind: a bug in a send", blind.reason)
     detector.observe_attempt(Acked(HeartbeatId("e.ann.2"), 106.0, "node-1", "good-1"))
     assert detector.disabled == set()
 

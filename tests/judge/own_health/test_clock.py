@@ -7,6 +7,7 @@ import pytest
 
 from canary.events import CanaryName, ClockWrong, Discovered, HeartbeatId, SenderReport
 from canary.judge.own_health.clock import AGENT_FRESH_S, AGENTS_MAX, CALM_S, ClockCheck
+from tests.golden import assert_golden
 
 HERE, THERE, ELSEWHERE = "aa", "bb", "cc"
 REGIONS = {CanaryName("far-1"): "far", CanaryName("other-1"): "other"}
@@ -69,8 +70,7 @@ def test_a_clock_that_differs_from_all_chat_servers_is_reported_once(ahead_s: fl
     (wrong,) = rig.run(30, rig.server, lambda: rig.server("n2", took_s=0.02))
     assert (wrong.over, wrong.at - wrong.since_at) == (False, ALARM_S)
     assert wrong.ahead_s == pytest.approx(ahead_s, abs=0.6)
-    side = "ahead of" if ahead_s > 0 else "behind"
-    assert wrong.reason.endswith(f"s {side} the clocks of 2 chat servers")
+    assert_golden("judge", f"clock: {ahead_s:+g} s from two servers", wrong.reason)
 
 
 @pytest.mark.parametrize("ahead_s", [0.0, 0.4, -0.4])
@@ -97,7 +97,7 @@ def test_another_agent_with_the_same_time_shows_that_the_servers_are_wrong():
     rig = Rig()
     assert rig.run(30, lambda: rig.server(wrong_s=9.0), rig.agent) == []
     (wrong,) = rig.run(AGENT_FRESH_S + ALARM_S + 2, lambda: rig.server(wrong_s=9.0))
-    assert wrong.reason == "the clock of this machine is about 9 s behind that of n1"
+    assert_golden("judge", "clock: behind one server", wrong.reason)
 
 
 def test_an_agent_on_the_same_machine_has_the_same_clock_and_proves_nothing():
@@ -146,9 +146,7 @@ def test_a_synchronised_clock_is_trusted_more_than_that_of_a_single_server(
 def test_a_heartbeat_that_arrives_before_it_was_sent_names_both_clocks():
     rig = Rig(-3.0)
     (wrong,) = rig.run(30, rig.agent)
-    assert wrong.reason == (
-        "the clock of this machine is 2.9 s behind that of the agent in far; one of the two is wrong"
-    )
+    assert_golden("judge", "clock: behind an agent", wrong.reason)
     assert rig.check.early(rig.now) == ((THERE, pytest.approx(2.9)),)
     assert rig.check.early(rig.now + AGENT_FRESH_S) == ()
 
@@ -158,9 +156,7 @@ def test_a_clock_that_is_ahead_is_detected_by_the_report_of_the_other_agent():
     rig = Rig(3.0)
     assert rig.run(30, rig.agent) == []
     (wrong,) = rig.run(30, lambda: rig.agent(early_s=2.9))
-    assert wrong.reason == (
-        "the clock of this machine is 2.9 s ahead of that of the agent in far; one of the two is wrong"
-    )
+    assert_golden("judge", "clock: ahead of an agent", wrong.reason)
 
 
 @pytest.mark.parametrize(

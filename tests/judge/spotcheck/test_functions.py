@@ -6,8 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from canary.events import UNKNOWN, Excuse, Kind, Shape
+from canary.judge.probe_results import FunctionState
 from canary.judge.spotcheck import Health, judge_spot_check
-from canary.judge.spotcheck.functions import FunctionState, check_functions
+from canary.judge.spotcheck.functions import check_functions
+from tests.golden import assert_golden
 from tests.outputs.records import closed, failed, heartbeat
 from tests.probed import group, round_of, switched_off
 
@@ -16,34 +18,24 @@ ALL = ["n1", "n2", "n3"]
 
 
 @pytest.mark.parametrize(
-    ("fails", "nodes", "where"),
+    ("case", "fails", "nodes"),
     [
-        (lambda sender, receiver: receiver == "n2", ["n2"], "for clients of n2"),
-        (lambda sender, receiver: sender == "n2", ["n2"], "when done through n2"),
-        (
-            lambda sender, receiver: sender == "n2" != receiver,
-            ["n2"],
-            "when done through n2, only between nodes",
-        ),
-        (lambda sender, receiver: "n2" in (sender, receiver), ["n2"], "on n2"),
-        (lambda sender, receiver: sender != receiver, ALL, "between nodes, and not within a node"),
-        (lambda sender, receiver: True, ALL, "on every node"),
-        (
-            lambda sender, receiver: (sender, receiver) == ("n1", "n3"),
-            ["n1", "n3"],
-            "from n1 to n3, only between nodes",
-        ),
+        ("receiver", lambda sender, receiver: receiver == "n2", ["n2"]),
+        ("sender", lambda sender, receiver: sender == "n2", ["n2"]),
+        ("sender to others", lambda sender, receiver: sender == "n2" != receiver, ["n2"]),
+        ("both ends", lambda sender, receiver: "n2" in (sender, receiver), ["n2"]),
+        ("fan-out", lambda sender, receiver: sender != receiver, ALL),
+        ("everywhere", lambda sender, receiver: True, ALL),
+        ("one pair", lambda sender, receiver: (sender, receiver) == ("n1", "n3"), ["n1", "n3"]),
     ],
 )
-def test_only_the_nodes_that_explain_the_failures_are_marked(fails, nodes, where):
-    (found,) = check_functions([EDIT], round_of(EDIT, fails))
-    assert found.nodes == {node: FunctionState.FAILED if node in nodes else FunctionState.OK for node in ALL}
-    assert (found.state, found.where, found.step, found.reason) == (
-        FunctionState.FAILED,
-        where,
-        "wait",
-        "no event",
-    )
+def test_only_the_nodes_that_explain_the_failures_are_marked(case, fails, nodes):
+    (checked,) = check_functions([EDIT], round_of(EDIT, fails))
+    assert checked.nodes == {
+        node: FunctionState.FAILED if node in nodes else FunctionState.OK for node in ALL
+    }
+    assert (checked.state, checked.step, checked.reason) == (FunctionState.FAILED, "wait", "no event")
+    assert_golden("judge", f"function fails: {case}", checked.where)
 
 
 def health(of, probes, events=None) -> Health:
@@ -81,7 +73,8 @@ def test_a_function_is_switched_off_only_if_it_works_nowhere():
     (off,) = check_functions([EDIT], map(switched_off, [first, *others]))
     assert (off.state, off.remedy) == (FunctionState.OFF, "switch it on")
     (partly,) = check_functions([EDIT], [switched_off(first), *others])
-    assert (partly.state, partly.where) == (FunctionState.FAILED, "when done through n1")
+    assert partly.state is FunctionState.FAILED
+    assert [node for node, state in partly.nodes.items() if state is FunctionState.FAILED] == ["n1"]
 
 
 @pytest.mark.parametrize(("made", "state"), [(0, FunctionState.UNCHECKED), (1, FunctionState.OK)])
