@@ -18,8 +18,9 @@ from canary.journal import JournalError
 from canary.judge.spotcheck import Health, judge_spot_check, locate_losses
 from canary.judge.spotcheck.functions import FunctionState
 from canary.judge.spotcheck.latency import LatencyLimit
+from canary.outputs.console.diagnosis import FollowUp
 from canary.outputs.console.functions import function_text, having
-from canary.outputs.console.summary import FollowUp, Summary, forbidden_text, summarise
+from canary.outputs.console.summary import Summary, forbidden_text, summarise
 from canary.plan import Plan, make_plan, shape_of, spot_check
 from canary.probe_plan import ProbeGroup
 

@@ -16,7 +16,8 @@ from canary.events import EVENT_NAMES, Event
 from canary.outputs.console.changes import CHANGES, write_changes
 from canary.outputs.console.screen import run_screen
 from canary.outputs.feed import SelectiveView
-from canary.outputs.log.lines import TICKS, UNLOGGED, LogBuilder, LogEntry, run_lines, write_log
+from canary.outputs.log.entries import TICKS, UNLOGGED, LogBuilder, LogEntry
+from canary.outputs.log.lines import run_lines, write_log
 from canary.outputs.traces.view import CollectorState
 from canary.plan import Plan
 from canary.supervision import isolated, keep_running

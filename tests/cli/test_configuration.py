@@ -6,7 +6,8 @@ from random import Random
 
 import pytest
 
-from canary.cli.configuration import agent_addresses, load_config, load_plan
+from canary.cli.configuration import agent_addresses, load_plan
+from canary.loading.config_file import load_config
 from canary.plan import make_plan, of_shards
 
 

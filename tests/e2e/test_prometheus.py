@@ -283,10 +283,9 @@ def test_pushed_metrics_cause_the_same_page(seen):
 @pytest.mark.parametrize("server", SERVERS)
 def test_every_panel_of_the_dashboard_has_data(seen, panel, server):
     for query in queries(panel):
-        is_empty = "canary_journal_dropped" in query or re.search("canary_(function|probe)_", query)
-        assert getattr(seen, server).ask(query) or is_empty, (
-            query
-        )  # these agents lose no row and probe no function
+        # These agents lose no row, have no bug and probe no function.
+        is_empty = re.search("canary_(journal_dropped|bugs_|function_|probe_)", query)
+        assert getattr(seen, server).ask(query) or is_empty, query
 
 
 @pytest.mark.parametrize("instrument", INSTRUMENTS, ids=lambda instrument: instrument.name)

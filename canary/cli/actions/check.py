@@ -23,7 +23,7 @@ from canary.events import Event
 from canary.judge.spotcheck import Health
 from canary.judge.spotcheck.latency import LatencyLimit
 from canary.loading.config_file import load_config
-from canary.outputs.console.screen import show_live
+from canary.outputs.console.redrawing import show_live
 from canary.outputs.console.spotcheck import SpotCheckView
 from canary.outputs.console.summary import Summary, diagnosis_text, junit, render_summary
 from canary.outputs.console.terminal import TextConsole

@@ -19,7 +19,7 @@ from canary.cli.signals import run_until_signal
 from canary.events import Event
 from canary.judge.spotcheck import Health
 from canary.outputs.console.check_history import CheckHistory
-from canary.outputs.console.screen import show_live
+from canary.outputs.console.redrawing import show_live
 from canary.outputs.console.spotcheck import SpotCheckView
 from canary.outputs.console.summary import HEALTH_STYLES, Summary, diagnosis_text, render_summary
 from canary.outputs.console.terminal import TextConsole, WrappedText

@@ -20,7 +20,7 @@ from canary.judge.incident.merging import AgentIncident
 from canary.outputs.console.incidents import incident_text
 from canary.outputs.console.terminal import WrappedText
 from canary.outputs.report.postmortem import render_postmortem
-from canary.outputs.report.tally import NothingToReport, find_incident, incident_report
+from canary.outputs.report.reading import NothingToReport, find_incident, incident_report
 from canary.outputs.text import EXAMPLES_MAX, seen_from_text
 from canary.outputs.traces.collected import collected_url
 

@@ -34,7 +34,8 @@ from canary.judge.spotcheck import Health
 from canary.loading.config_file import load_config
 from canary.loading.encoding import read_text
 from canary.outputs.console.terminal import WrappedText
-from canary.outputs.log.lines import LogEntry, run_lines
+from canary.outputs.log.entries import LogEntry
+from canary.outputs.log.lines import run_lines
 from canary.plan import Plan
 from canary.rehearsal.agents import journal_of
 from canary.rehearsal.catalogue import Catalogue, parse_catalogue

@@ -15,17 +15,17 @@ from canary.cli.console import exit_with, print_json, say, write
 from canary.cli.options import incident_id
 from canary.events import IncidentId
 from canary.journal.group import JournalRecords
-from canary.outputs.report.tally import (
+from canary.outputs.report.reading import (
     NothingToReport,
-    Report,
     find_incident,
     incident_report,
     last_report,
     span_report,
 )
+from canary.outputs.report.report import Report
 from canary.outputs.report.timeline import TimeSpan
 from canary.outputs.slo.period import Period, month_period, recent_period
-from canary.outputs.slo.records import LevelReport, Result
+from canary.outputs.slo.records import LevelReport, ObjectiveResult
 from canary.outputs.slo.words import headline
 
 HOUR_S = 3600.0
@@ -112,7 +112,7 @@ def _write_page(found: Report | None, levels: LevelReport | None, output: Path, 
         exit_with(f"cannot write {output}: {error.strerror}; give another path with -o")
     if found:
         say(found.headline)
-    if levels and (not found or levels.result is not Result.NO_OBJECTIVE):
+    if levels and (not found or levels.result is not ObjectiveResult.NO_OBJECTIVE):
         say(headline(levels))
     if is_opened and not webbrowser.open(output.resolve().as_uri()):
         say(f"No browser was found. Open {output.resolve()}")

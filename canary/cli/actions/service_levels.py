@@ -12,10 +12,10 @@ from canary.journal.group import JournalRecords
 from canary.loading.encoding import read_text
 from canary.outputs.slo.levels import level_report
 from canary.outputs.slo.period import Period
-from canary.outputs.slo.records import LevelReport, Result
+from canary.outputs.slo.records import LevelReport, ObjectiveResult
 from canary.outputs.slo.stored import stored_objectives
 
-EXIT_CODES = {Result.MISSED: 1, Result.UNKNOWN: 3}
+EXIT_CODES = {ObjectiveResult.MISSED: 1, ObjectiveResult.UNKNOWN: 3}
 
 
 def read_levels(
