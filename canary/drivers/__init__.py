@@ -24,6 +24,11 @@ it in one line, and goes on as if the call had failed:
      |   +- LookForbidden       the chat does not permit it, or does not offer it
      |   +- LookImpossible      the chat could not be asked, and is not the cause
      +- OwnFault                this machine failed before the chat could be asked
+
+Two more errors can end any call, and never count against the chat. `canary.drivers.logins` decides when they apply:
+
+    LoginHeld                   canary holds back a login: the secret was refused, or the chat limits logins
+    LoginExpired                the login has expired, and the next call has a new one
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -72,8 +77,8 @@ class Unauthorized(AttachError):
     """Raised when the chat rejects a canary, for example because of a wrong secret.
 
     `remedy` says in one line what the operator must correct. If `Driver.prepare` raises this error, the agent ends,
-    unless the chat accepted its canaries in an earlier run. In all other cases it tries again within 2 s, because the
-    chat may recover.
+    unless the chat accepted its canaries in an earlier run. In all other cases it calls the driver again within 2 s, because the
+    chat may recover. `canary.drivers.logins.LoginPolicy` keeps these calls from repeating a refused secret.
     """
 
     exit_code = 2
@@ -143,6 +148,20 @@ class LookForbidden(LookFailed):
 
 class LookImpossible(LookFailed):
     """Raised when this machine or the driver cannot make a lookup. It does not count against the chat."""
+
+
+class LoginHeld(SenderRefused, LookImpossible):
+    """Raised when canary holds back a login, for `again_s` more seconds, to respect a limit or to keep an account from being locked.
+
+    It can end an attach, a send and a lookup. What it prevents is void, and if it lasts, the agent reports itself as blind.
+    """
+
+
+class LoginExpired(SessionEnded, LookImpossible):
+    """Raised when a session ends, or a send has an unknown result, because the login has expired. The next call has a new one.
+
+    What it interrupts is void.
+    """
 
 
 class Part(Enum):
@@ -430,6 +449,8 @@ __all__ = [
     "EarlyConnection",
     "Found",
     "HeartbeatSearch",
+    "LoginExpired",
+    "LoginHeld",
     "LookFailed",
     "LookForbidden",
     "LookImpossible",

@@ -43,6 +43,9 @@ ANSWER_BYTES_MAX = 8 * 2**20
 """The maximum size of an answer, unpacked. The largest that a healthy chat gives is a page of 100 Matrix events of at
 most 64 KiB each. Without a limit one answer could use up this machine's memory."""
 
+COOKIES_MAX = 50
+"""The most cookies that a canary keeps: as many as RFC 6265 asks a browser to keep for one domain."""
+
 NOT_CONNECTED = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
 """The errors of httpx after which nothing was sent."""
 
@@ -189,7 +192,7 @@ class Calls:
                 assert isinstance(stream, httpx.AsyncByteStream)
                 try:
                     if "set-cookie" in response.headers:
-                        self._cookies.setdefault(canary.name, httpx.Cookies()).extract_cookies(response)
+                        self._keep_cookies(canary, response)
                     _reject_redirect(response)
                     return _ReadResponse(response, await read_body(response, ANSWER_BYTES_MAX))
                 finally:
@@ -199,6 +202,14 @@ class Calls:
         except Exception as error:  # a transport passes on whatever its libraries raise for an odd answer
             raise httpx.RemoteProtocolError(f"its answer is invalid: {error_text(error)}") from error
         raise trio.TooSlowError
+
+    def _keep_cookies(self, canary: Canary, response: httpx.Response) -> None:
+        cookies = self._cookies.setdefault(canary.name, httpx.Cookies())
+        cookies.extract_cookies(response)
+        # The first ones stay, because the login has set them.
+        if len(cookies) > COOKIES_MAX:
+            for cookie in list(cookies.jar)[COOKIES_MAX:]:
+                cookies.jar.clear(cookie.domain, cookie.path, cookie.name)
 
     def _transport(self, canary: Canary) -> httpx.AsyncBaseTransport:
         if self._is_closed:

@@ -1,11 +1,13 @@
 """Find the channel of a heartbeat, and ask many channels in the time of a few."""
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from math import ceil
 from typing import TypeVar
 
 import trio
 
 from canary.config import Shard
+from canary.errors import innermost_errors
 from canary.events import Heartbeat
 
 IN_A_ROW = 3
@@ -24,26 +26,26 @@ def channel_of(heartbeat: Heartbeat, shard: Shard) -> str:
 def by_channel(heartbeats: Sequence[Heartbeat], shard: Shard) -> Iterator[tuple[str, list[Heartbeat]]]:
     """Yield the id of each channel that has some of these heartbeats, with the list of them."""
     for channel in shard.channels:
-        if found := [heartbeat for heartbeat in heartbeats if channel_of(heartbeat, shard) == channel]:
-            yield channel, found
+        if in_channel := [heartbeat for heartbeat in heartbeats if channel_of(heartbeat, shard) == channel]:
+            yield channel, in_channel
 
 
 async def ask_each(channels: Sequence[str], ask: Callable[[str], Awaitable[T]]) -> list[T]:
     """Return what `ask` returns for each channel. Of many channels several are asked at a time. The first error ends all, and is raised."""
     results: dict[str, T] = {}
-    errors: list[Exception] = []
+    errors: list[BaseException] = []
     waiting = iter(channels)
 
     async def work() -> None:
         try:
             for channel in waiting:
                 results[channel] = await ask(channel)
-        except Exception as error:  # noqa: BLE001 - raised below, without a group around it
-            errors.append(error)
+        except* Exception as group:  # noqa: BLE001 - raised below, without a group around it
+            errors.extend(innermost_errors(group))
             nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
-        for _ in channels[: TASKS_MAX * IN_A_ROW : IN_A_ROW]:
+        for _ in range(min(ceil(len(channels) / IN_A_ROW), TASKS_MAX)):
             nursery.start_soon(work)
     if errors:
         raise errors[0]

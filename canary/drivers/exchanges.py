@@ -11,6 +11,7 @@ import trio
 from canary.drivers import (
     AttachError,
     DriverError,
+    LoginExpired,
     LookFailed,
     LookImpossible,
     OwnFault,
@@ -27,13 +28,15 @@ def sending() -> Iterator[None]:
     """Limit a `with` block that sends a heartbeat to 5 s, and convert its errors.
 
     Put the whole send into the block, with the attach if there is no session yet. AttachError becomes SendRefused, because
-    nothing was sent. SessionEnded and the timeout become SendUnanswered. Other errors pass unchanged.
+    nothing was sent. SessionEnded and the timeout become SendUnanswered. LoginExpired and other errors pass unchanged.
     """
     try:
         with trio.fail_after(CALL_S):
             yield
     except AttachError as error:
         raise SendRefused(f"no session: {error}") from error
+    except LoginExpired:
+        raise
     except SessionEnded as error:
         raise ended_unanswered(error) from error
     except trio.TooSlowError:

@@ -25,6 +25,7 @@ import trio
 from canary.config import Secret, Shard
 from canary.drivers import DriverError, OwnFault, Part
 from canary.drivers.calls import InvalidRequest
+from canary.drivers.logins import token_pause_s
 from canary.drivers.network import Network
 
 PLACEHOLDER = "{user}"
@@ -37,7 +38,8 @@ COMMANDS_MAX = 8
 OUTPUT_BYTES_MAX = 8192
 """The maximum size of a token. It is sent in a header, and servers accept headers of 8 KiB."""
 RETRY_S = 5.0
-"""The minimum time between two runs of `token_command` for one user if it fails, or if the chat refuses its tokens."""
+"""The minimum time between two runs of `token_command` for one user if it fails, or if the chat refuses its tokens. It grows
+with each failure in a row, because the program may present a password, or ask a server that limits its requests."""
 EXPIRY_S = 10.0
 """A token is not used for a new call if it expires within this time, because the call may take half of it."""
 
@@ -67,6 +69,8 @@ class _Kept:
     """Half of the token's life is over. Then a call that can wait gets a new one."""
     expires_at: float = -inf
     retry_at: float = -inf
+    failures: int = 0
+    """The runs in a row that gave no token."""
     error: DriverError | None = None
     """The reason why the last run gave no token."""
 
@@ -101,7 +105,7 @@ class IssuedTokens:
         if trio.current_time() < kept.expires_at:
             return kept.token
         assert kept.error is not None, "only a failure leaves no valid token"
-        raise kept.error
+        raise kept.error.with_traceback(None)  # or the traceback would grow with each call
 
     def renew(self, refused: str) -> None:
         """Discard a token that the chat rejected, so that `user` gets a new one.
@@ -112,18 +116,25 @@ class IssuedTokens:
             if kept.token == refused and trio.current_time() >= kept.retry_at:
                 kept.renew_at = kept.expires_at = -inf
 
+    def has_expired(self, name: str, token: str) -> bool:
+        """Return whether a token that `user` returned for `name` is past its life, or has been replaced."""
+        kept = self._kept[name]
+        return token != kept.token or trio.current_time() >= kept.expires_at
+
     async def _renew(self, name: str, kept: _Kept) -> None:
         try:
             async with self._limiter:
                 token = await self._issue(name)
             life_s = self._life_s(token, name)
             now = trio.current_time()
+            kept.failures = 0
             kept.token, kept.expires_at = token, now + life_s - EXPIRY_S
             kept.renew_at = min(now + life_s / 2, kept.expires_at)
             kept.retry_at = min(now + RETRY_S, kept.expires_at)
         except DriverError as error:
             kept.error = error
-            kept.retry_at = trio.current_time() + RETRY_S
+            kept.failures += 1
+            kept.retry_at = trio.current_time() + max(RETRY_S, token_pause_s(kept.failures + 1))
 
     def _life_s(self, token: str, name: str) -> float:
         """Return for how many more seconds an access token is valid, or infinity if it does not expire.

@@ -20,9 +20,13 @@ from canary.fleet.bugs import BugReporter, DriverBug
 from canary.fleet.client import Client
 from canary.fleet.remote import StoreSearch
 from canary.fleet.sender import ReportFact
+from canary.supervision import isolated, keep_running
 
 BATCH_WAIT_S = 0.0
 """For programs written for earlier versions. A batch does not wait, because the judge makes all requests of a tick at once."""
+
+PART = "lookups"
+"""The name under which the supervisor counts the bugs in this module. The ledger repeats the requests that one has interrupted."""
 
 CONFIRM_S = 1.0
 """Timeout of the one request that confirms a whole batch. After it, store and replay are asked separately, because only one of them
@@ -62,8 +66,9 @@ async def keep_auditing(
     members = {client.canary.name: client for client in clients if client.canary.member}
     # The members take turns. Twice their usual interval, because a healthy shard may answer for both oracles in one request.
     reads = _Reads(driver, tell, bugs or BugReporter(), min(2 * sample_s * len(members), PAUSE_MAX_S))
-    async with trio.open_nursery() as nursery:
-        waiting: dict[CanaryName, list[AuditDue]] = {}
+    waiting: dict[CanaryName, list[AuditDue]] = {}
+
+    async def distribute(nursery: trio.Nursery) -> None:
         async for first in due:
             for request in (first, *_ready(due)):
                 if isinstance(request, SearchDue):
@@ -78,6 +83,9 @@ async def keep_auditing(
                 elif len(waiting[asker]) < QUEUE_MAX:
                     waiting[asker].append(request)
 
+    async with trio.open_nursery() as nursery:
+        await keep_running(PART, distribute, nursery)
+
 
 def _ready(due: trio.MemoryReceiveChannel[AuditDue | SearchDue]) -> Iterator[AuditDue | SearchDue]:
     # Without a switch to another task, so that a lookup begins with all of them.
@@ -89,8 +97,9 @@ def _ready(due: trio.MemoryReceiveChannel[AuditDue | SearchDue]) -> Iterator[Aud
 async def _search(
     search: StoreSearch, request: SearchDue, askers: Sequence[Canary], tell: ReportFact
 ) -> None:
-    for discovered in await search.find(request, askers):
-        await tell(discovered)
+    with isolated(PART):
+        for discovered in await search.find(request, askers):
+            await tell(discovered)
 
 
 def _choose_asker(members: Mapping[CanaryName, Client], request: AuditDue) -> CanaryName:
@@ -121,15 +130,19 @@ class _Reads:
         # Ends when no request waits for this canary. A task and a channel that stay would take 3 kB of memory for each canary.
         while waiting[asker.name]:
             batch, waiting[asker.name] = waiting[asker.name], []
-            if await self._confirm(asker, batch):
-                continue
-            async with trio.open_nursery() as nursery:
-                for oracle in Oracle:
-                    heartbeats = [request.heartbeat for request in batch if oracle in request.oracles]
-                    pause = self._pauses.get((asker.name, oracle))
-                    if heartbeats and (pause is None or trio.current_time() >= pause.until_at):
-                        nursery.start_soon(self._look_up, asker, oracle, heartbeats)
+            with isolated(PART):
+                await self._look_up_batch(asker, batch)
         del waiting[asker.name]
+
+    async def _look_up_batch(self, asker: Canary, batch: Sequence[AuditDue]) -> None:
+        if await self._confirm(asker, batch):
+            return
+        async with trio.open_nursery() as nursery:
+            for oracle in Oracle:
+                heartbeats = [request.heartbeat for request in batch if oracle in request.oracles]
+                pause = self._pauses.get((asker.name, oracle))
+                if heartbeats and (pause is None or trio.current_time() >= pause.until_at):
+                    nursery.start_soon(self._look_up, asker, oracle, heartbeats)
 
     async def _confirm(self, asker: Canary, batch: Sequence[AuditDue]) -> bool:
         """Look up a batch in one request. Return False if this is not possible, or does not find all of it in both places."""
@@ -141,8 +154,8 @@ class _Reads:
             if self._quick is not None:
                 with trio.move_on_after(CONFIRM_S):
                     node = await self._quick.has_all(asker, [request.heartbeat for request in batch])
-        except Exception as error:  # noqa: BLE001 - as in `_look_up`
-            self._bugs.driver_error(error, f"a lookup in shard {asker.shard}")
+        except* Exception as errors:  # noqa: BLE001 - as in `_look_up`
+            self._bugs.driver_error(errors, f"a lookup in shard {asker.shard}")
         if node is None:
             return False
         at = trio.current_time()
@@ -154,11 +167,12 @@ class _Reads:
         return True
 
     async def _look_up(self, asker: Canary, oracle: Oracle, heartbeats: list[Heartbeat]) -> None:
-        began_at = trio.current_time()
+        began_at, failure = trio.current_time(), None
         try:
             answers = await _facts_from_driver(self._driver, asker, oracle, heartbeats)
-        except Exception as error:  # noqa: BLE001 - a bug in one lookup must not end the agent; the ledger repeats the request
-            failure = self._bugs.driver_error(error, f"a lookup in shard {asker.shard}")
+        except* Exception as errors:  # noqa: BLE001 - a bug in one lookup must not end the agent; the ledger repeats the request
+            failure = self._bugs.driver_error(errors, f"a lookup in shard {asker.shard}")
+        if failure is not None:
             await self._report_failure(asker, oracle, began_at, failure)
             return
         at = trio.current_time()

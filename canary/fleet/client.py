@@ -24,6 +24,9 @@ from canary.drivers import (
     Part,
     Receipt,
     SessionEnded,
+    Unauthorized,
+    Unreachable,
+    WrongProtocol,
 )
 from canary.drivers.receiving import as_direct
 from canary.events import Alive, Aspect, Attached, Canary, Detached, Discovered, HeartbeatId, Received, Tried
@@ -31,7 +34,8 @@ from canary.fleet.bugs import BugReporter, DriverBug
 from canary.fleet.copies import CopyFilter, remembered_s
 from canary.fleet.remote import RemoteReader, SendHistory
 from canary.fleet.schedule import Timetable
-from canary.fleet.sender import InFlight, ReportAnswer, ReportFact, ReportOwnFault, Sender
+from canary.fleet.sender import OWN_MATTERS, InFlight, ReportAnswer, ReportFact, ReportOwnFault, Sender
+from canary.supervision import isolated, keep_running
 
 BACKOFF_FIRST_S, BACKOFF_MAX_S = 0.1, 2.0
 """The first and the longest pause between two attempts to connect. The pause doubles from one attempt to the next.
@@ -52,6 +56,9 @@ RELEASE_CHECK_S = 0.1
 
 EARLY_SERIES_S = 60.0
 """After the request for an early renewal, a canary stays prepared for the next one for this long."""
+
+PART = "sessions"
+"""The name under which the supervisor counts the bugs in this module."""
 
 ReportReceipt = Callable[[Received | Discovered], None]
 """Passes the facts about a receipt to the judge at once."""
@@ -221,14 +228,25 @@ class Client:
         # session and none for each canary, because a task takes 5 kB of memory.
         failures = 0
         while True:
-            opened_at = await self._run_session(sessions)
+            opened_at = inf
+            with isolated(PART) as attempt:
+                opened_at = await self._run_session(sessions)
+            if attempt.failed and self._current is None:
+                # The judge may not have received the end of the session.
+                await keep_running(PART, self._report_bug)
             if self._current is not None or self._is_connecting:
                 return  # another task has the newest session, or opens one
             self._is_connecting = True
             if trio.current_time() > opened_at + BACKOFF_MAX_S:
                 failures = 0  # a shorter session may end at once each time
             failures += 1
-            await trio.sleep(self._draw(partial(backoff_s, failures, BACKOFF_FIRST_S, BACKOFF_MAX_S)))
+            with isolated(PART):
+                await trio.sleep(self._draw(partial(backoff_s, failures, BACKOFF_FIRST_S, BACKOFF_MAX_S)))
+
+    async def _report_bug(self) -> None:
+        if self._current is None:
+            self.trouble = None
+            await self.leave(DriverBug("a bug in canary ended the session"))
 
     def _draw(self, draw: Callable[[Random], float] = Random.random) -> float:
         # Returns a random number, by default from 0 to 1. A `Random` takes 3 kB, so no canary keeps one.
@@ -251,10 +269,11 @@ class Client:
             await self._tell(self._detached(ending))
 
     def _detached(self, ending: DriverError) -> Detached:
-        is_bug = isinstance(ending, DriverBug)
-        is_refused = type(ending) is AttachError  # its subclasses have other causes
+        is_own = isinstance(ending, OWN_MATTERS)
+        has_other_cause = isinstance(ending, Unreachable | Unauthorized | WrongProtocol)
+        is_refused = isinstance(ending, AttachError) and not has_other_cause
         return Detached(
-            self.canary.name, trio.current_time(), str(ending), ending.violation, is_bug, is_refused
+            self.canary.name, trio.current_time(), str(ending), ending.violation, is_own, is_refused
         )
 
     # --- one session -----------------------------------------------------------------------------------------------
@@ -262,26 +281,35 @@ class Client:
     async def _run_session(self, sessions: trio.Nursery) -> float:
         # Opens a session and reads it until it ends or is released. Returns the time at which it was open, or infinity.
         opened = failure = None
-        began_at, opened_at, is_over = trio.current_time(), inf, False
+        began_at, opened_at, is_end_reported = trio.current_time(), inf, False
         try:
             async with self.driver.attach(self.canary) as session:
-                opened = await self._make_current(as_direct(session), sessions, began_at)
+                is_renewal = self._current is not None
+                opened = self._make_current(as_direct(session), sessions)
+                await self._report_attached(opened.session, began_at, is_renewal)
                 opened_at = trio.current_time()
                 ending = await self._read_until_end_or_release(opened)
-                is_over = True
                 await self._report_end(opened, ending)
+                is_end_reported = True
         except* Exception as errors:  # noqa: BLE001 - a bug in one session must not end the agent
             failure = self._bugs.driver_error(errors, f"the session of canary {self.canary.name}")
         if failure is not None and opened is None:
-            await self._report_failed_attempt(failure, began_at)
-            self._is_connecting = False
-        elif failure is not None and opened is not None and not is_over:
-            await self._report_end(opened, failure)
+            try:
+                await self._report_failed_attempt(failure, began_at)
+            finally:
+                self._is_connecting = False
+        elif failure is not None and opened is not None and not is_end_reported:
+            self._mark_over(opened)
+            # Without a current session, a bug may have interrupted the report of the end.
+            if self._current is None:
+                await self.leave(failure)
+            else:
+                await self._report_end(opened, failure)
         failure = None  # its traceback refers to this frame, so both would wait for a garbage collection
         return opened_at
 
     async def _report_failed_attempt(self, failure: DriverError, began_at: float) -> None:
-        is_own = isinstance(failure, DriverBug)
+        is_own = isinstance(failure, OWN_MATTERS)
         if isinstance(failure, OwnFault):
             # A proxy's fault is not admitted while sessions work, and is no fault of the chat either.
             is_own = await self._admit(failure) or failure.part is Part.PROXY
@@ -291,12 +319,8 @@ class Client:
             name, at = self.canary.name, trio.current_time()
             await self._tell(Tried(name, Aspect.CONNECT, began_at, at, str(failure), excused=is_own))
 
-    async def _make_current(
-        self, session: DirectSession, sessions: trio.Nursery, began_at: float
-    ) -> _OpenSession:
+    def _make_current(self, session: DirectSession, sessions: trio.Nursery) -> _OpenSession:
         now, opened = trio.current_time(), _OpenSession(session)
-        attached = Attached(self.canary.name, now, session.node, session.build, session.connection)
-        is_renewal = self._current is not None
         if self._current is not None:
             self._current.replaced_at = now
             self._replaced_count += not self._current.is_over
@@ -304,15 +328,18 @@ class Client:
             sessions.start_soon(self._release_when_done, self._current)
         self._current, self._is_connecting, self.trouble = opened, False, None
         self._alive_at = now
+        return opened
+
+    async def _report_attached(self, session: DirectSession, began_at: float, is_renewal: bool) -> None:
+        now = trio.current_time()
         if self._history is not None:
             self._history.attach(session.node, session.build)
-        await self._tell(attached)
+        await self._tell(Attached(self.canary.name, now, session.node, session.build, session.connection))
         if is_renewal:
             await self._tell(Tried(self.canary.name, Aspect.CONNECT, began_at, now))
         if self._attached is not None:
             self._attached.set()
             self._attached = None
-        return opened
 
     async def _report_end(self, opened: _OpenSession, ending: DriverError | None) -> None:
         # If `ending` is None, the session was replaced and released, so there is nothing to report.
@@ -331,11 +358,14 @@ class Client:
             except SessionEnded as error:
                 return None if opened.is_released else error
             finally:
-                opened.is_over = True
-                if opened.replaced_at < inf:
-                    self._replaced_count -= 1
-                    self._copies_until = trio.current_time() + self._remember_s
+                self._mark_over(opened)
         return None  # released
+
+    def _mark_over(self, opened: _OpenSession) -> None:
+        if not opened.is_over and opened.replaced_at < inf:
+            self._replaced_count -= 1
+            self._copies_until = trio.current_time() + self._remember_s
+        opened.is_over = True
 
     def _report_receipt(self, report: ReportReceipt, connection: tuple[str], receipt: Receipt) -> None:
         """Call `report` with the facts about a receipt, unless it is the second session's copy during a renewal."""
@@ -442,6 +472,11 @@ async def keep_sessions(clients: Sequence[Client], nursery: trio.Nursery) -> NoR
     """Keep a session open for each of these canaries, and renew it when due, in tasks of `nursery`. Never return."""
     for client in clients:
         client.start(nursery)
+    await keep_running(PART, _keep_renewing, clients, nursery)
+    raise AssertionError("the renewals never end")
+
+
+async def _keep_renewing(clients: Sequence[Client], nursery: trio.Nursery) -> NoReturn:
     due_at = -inf
     while True:
         await trio.sleep_until(due_at)

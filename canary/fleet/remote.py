@@ -170,7 +170,8 @@ class RemoteReader:
 
 def _cleaned(report: SenderReport) -> SenderReport:
     earlier = (
-        structs.replace(one, node=clean_name(one.node), build=clean_name(one.build)) for one in report.earlier
+        structs.replace(send, node=clean_name(send.node), build=clean_name(send.build))
+        for send in report.earlier
     )
     return structs.replace(
         report, node=clean_name(report.node), build=clean_name(report.build), earlier=tuple(earlier)
@@ -199,12 +200,13 @@ class StoreSearch:
         if asker is None or not isinstance(self._driver, HeartbeatSearch):
             return []
         self._busy.append(asker.name)
+        stored: Sequence[Recognised] = ()
         try:
-            found = await self._driver.recent(asker, self._reader.wall(request.since_at) - SEARCH_MARGIN_S)
-        except Exception as error:  # noqa: BLE001 - a bug in one search must not end the agent
-            self._bugs.driver_error(error, f"a search in shard {request.shard}")
-            return []
+            stored = await self._driver.recent(asker, self._reader.wall(request.since_at) - SEARCH_MARGIN_S)
+        except* Exception as errors:  # noqa: BLE001 - a bug in one search must not end the agent
+            self._bugs.driver_error(errors, f"a search in shard {request.shard}")
         finally:
             self._busy.remove(asker.name)
         at = trio.current_time()
-        return [read for one in found if (read := self._reader.read(one, at, arrived=False)) is not None]
+        discoveries = [self._reader.read(heartbeat, at, arrived=False) for heartbeat in stored]
+        return [discovered for discovered in discoveries if discovered is not None]

@@ -14,6 +14,8 @@ from canary.drivers import (
     Driver,
     DriverError,
     EarlyConnection,
+    LoginExpired,
+    LoginHeld,
     OwnFault,
     SenderRefused,
     SendRefused,
@@ -23,6 +25,7 @@ from canary.events import (
     NO_SESSION,
     Acked,
     Canary,
+    Excuse,
     Fact,
     Heartbeat,
     HeartbeatId,
@@ -35,6 +38,7 @@ from canary.fleet.bugs import BugReporter, DriverBug
 from canary.fleet.remote import SendHistory
 from canary.fleet.schedule import Schedule, Timetable
 from canary.plan import shape_of
+from canary.supervision import isolated, keep_running
 from canary.wire import heartbeat_id
 
 ReportFact = Callable[[Fact], Awaitable[None]]
@@ -45,6 +49,12 @@ ReportAnswer = Callable[[Acked | Refused | Unanswered], None]
 
 ReportOwnFault = Callable[[OwnFault], Awaitable[bool]]
 """Decides whether this machine really caused the fault. If so, reports it as `Stalled` and returns True."""
+
+PART = "senders"
+"""The name under which the supervisor counts the bugs in this module."""
+
+OWN_MATTERS = (DriverBug, LoginHeld, LoginExpired)
+"""The errors that prove nothing about the chat. What they prevent is void, and if they last, the agent reports itself as blind."""
 
 HOLD_MAX_S = 60.0
 """The longest time for which a canary sends nothing because the chat asked it to wait. A chat that refuses a user for longer
@@ -128,8 +138,8 @@ class _Connector:
     async def _connect(self, needed_at: float) -> None:
         try:
             await self._driver.connect_ahead(self._canary, needed_at)
-        except Exception as error:  # noqa: BLE001 - a bug in a driver must not end the agent
-            self._bugs.driver_error(error, f"connecting as canary {self._canary.name}")
+        except* Exception as errors:  # noqa: BLE001 - a bug in a driver must not end the agent
+            self._bugs.driver_error(errors, f"connecting as canary {self._canary.name}")
 
 
 class Sender:
@@ -281,38 +291,64 @@ class Sender:
             due_wall=due_at + timetable.wall_offset_s,
             shape=shape_of(self._canary.name, seq, timetable.channels),
         )
-        reason = self._reason_to_skip(heartbeat, timetable.gap_s(sends_extra))
-        if reason is None:
+        skip = self._reason_to_skip(heartbeat, timetable.gap_s(sends_extra))
+        if skip is None:
             await self._send(heartbeat, nursery)
         else:
             if self._history is not None:
                 self._history.skip(seq, due_at)
-            await self._tell(Skipped(self._canary.name, seq, due_at, trio.current_time(), reason))
+            reason, cause = skip
+            await self._tell(Skipped(self._canary.name, seq, due_at, trio.current_time(), reason, cause))
 
-    def _reason_to_skip(self, heartbeat: Heartbeat, gap_s: float) -> str | None:
+    def _reason_to_skip(self, heartbeat: Heartbeat, gap_s: float) -> tuple[str, Excuse | None] | None:
         if not self._has_session():
-            return NO_SESSION  # the last `Detached` has the cause
+            return NO_SESSION, Excuse.NO_SESSION  # the last `Detached` has the cause
         if self._held_until is not None and trio.current_time() < self._held_until:
-            return "the chat limits how often a user may send"
+            return "the chat limits how often a user may send", None
         if trio.current_time() - heartbeat.due_at > gap_s / 2:
-            return AGENT_LATE
+            return AGENT_LATE, Excuse.AGENT_LATE
         return None
 
     async def _send(self, heartbeat: Heartbeat, nursery: trio.Nursery) -> None:
         sent_at = trio.current_time()
+        message = self._history.add_report(heartbeat, sent_at) if self._history is not None else heartbeat
         self._in_flight.add(heartbeat.id, sent_at)
         self._unanswered[heartbeat.id] = sent_at
-        message = self._history.add_report(heartbeat, sent_at) if self._history is not None else heartbeat
-        await self._tell(Sent(heartbeat, sent_at))
+        with isolated(PART) as report:
+            await self._tell(Sent(heartbeat, sent_at))
+        if report.failed:
+            self._in_flight.discard(heartbeat.id)
+            nursery.start_soon(self._void, heartbeat)
+            return
         # In a task of its own, so that a slow answer does not delay the next heartbeat.
         nursery.start_soon(self._send_and_wait, heartbeat, message, sent_at)
 
     async def _send_and_wait(self, heartbeat: Heartbeat, message: Heartbeat, sent_at: float) -> None:
+        with isolated(PART) as send:
+            await self._send_and_report(heartbeat, message, sent_at)
+        if send.failed:
+            await self._void(heartbeat)
+
+    async def _void(self, heartbeat: Heartbeat) -> None:
+        """Report that a bug has interrupted a send, so that the missing answer does not count against the chat."""
+        self._end_wait(heartbeat)
+        answer = Unanswered(
+            heartbeat.id, trio.current_time(), "a bug in canary interrupted the send", bug=True
+        )
+        with isolated(PART):
+            await self._tell(answer)
+
+    def _end_wait(self, heartbeat: Heartbeat) -> None:
+        self._unanswered.pop(heartbeat.id, None)
+        if self._all_answered is not None and not self._unanswered:
+            self._all_answered.set()
+
+    async def _send_and_report(self, heartbeat: Heartbeat, message: Heartbeat, sent_at: float) -> None:
         result: Accepted | DriverError
         try:
             result = await self._driver.send(self._canary, message)
-        except Exception as error:  # noqa: BLE001 - a bug in one send must not end the agent
-            result = self._bugs.driver_error(error, f"sending as canary {self._canary.name}")
+        except* Exception as errors:  # noqa: BLE001 - a bug in one send must not end the agent
+            result = self._bugs.driver_error(errors, f"sending as canary {self._canary.name}")
         answer = self._answer(heartbeat, result, sent_at)
         if isinstance(result, OwnFault):
             # After a fault of this machine nothing was sent. The fault excuses the heartbeat, so it needs no answer of the shard.
@@ -330,21 +366,19 @@ class Sender:
             self._held_until = None
             self._accepted += not self._is_limited
             answer = Acked(heartbeat.id, result.at, result.node, result.build, result.remark)
-        elif isinstance(result, OwnFault | SendRefused):
+        elif isinstance(result, OwnFault | SendRefused) and not isinstance(result, OWN_MATTERS):
             self._in_flight.discard(heartbeat.id)
             is_excused = self._is_excused(result, sent_at)
             answer = Refused(heartbeat.id, trio.current_time(), str(result), is_excused)
         else:
             self._held_until = None
-            is_bug = isinstance(result, DriverBug)
-            answer = Unanswered(heartbeat.id, trio.current_time(), str(result), is_bug)
+            is_own = isinstance(result, OWN_MATTERS)
+            answer = Unanswered(heartbeat.id, trio.current_time(), str(result), is_own)
         if not isinstance(answer, Acked):
             self._spare(answer.at)
         if self._history is not None:
             self._history.answer(heartbeat.seq, answer)
-        del self._unanswered[heartbeat.id]
-        if self._all_answered is not None and not self._unanswered:
-            self._all_answered.set()
+        self._end_wait(heartbeat)
         return answer
 
     def _spare(self, now: float) -> None:
@@ -375,7 +409,14 @@ async def keep_sending(senders: Sequence[tuple[Sender, Timetable, float]], stop:
     schedule = Schedule()
     for sender, timetable, phase_s in senders:
         sender.start(schedule, timetable, phase_s)
-    async with trio.open_nursery() as nursery:
-        await schedule.run(stop, nursery)
+
+    async def send_all(answers: trio.Nursery) -> None:
+        for sender, _, _ in senders:
+            schedule.add(sender)  # a bug may have ended the last run after a sender had left the schedule
+        await schedule.run(stop, answers)
         for sender, _, _ in senders:
             await sender.finish()
+
+    # The tasks that wait for answers are outside the part, so that they continue when it starts again.
+    async with trio.open_nursery() as answers:
+        await keep_running(PART, send_all, answers)

@@ -145,10 +145,10 @@ async def test_a_token_of_a_short_life_is_replaced_as_soon_as_it_expires(
         mock_clock.jump(used_s)
 
 
-async def test_a_program_that_failed_runs_again_after_five_seconds(issued, tmp_path, mock_clock):
+async def test_a_program_that_failed_runs_again_after_a_pause_that_grows(issued, tmp_path, mock_clock):
     mock_clock.rate = 1.0
     tokens = issued(f"run; n=$(wc -l < {tmp_path}/runs); [ $n = 3 ] && echo {token()} || exit $n")
-    for code in (1, 1, 2, 2):
+    for code in (1, 1, 2, 2, 2, 2):
         with pytest.raises(AttachError, match=f"exit code {code}"):
             await tokens.user("tweety")
         mock_clock.jump(RETRY_S / 2)

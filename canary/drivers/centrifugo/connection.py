@@ -14,10 +14,12 @@ from canary import wire
 from canary.drivers import (
     Accepted,
     DriverError,
+    LoginExpired,
     Receipt,
     SessionEnded,
 )
 from canary.drivers.centrifugo.messages import (
+    CONNECTION_EXPIRED,
     NOT_AVAILABLE,
     PAGE_MAX,
     STAY_AWAY,
@@ -78,7 +80,7 @@ class LiveOffsets:
         return range(min(offsets), max(offsets) + 1) if all(offsets) else None
 
 
-class Connection(LiveSession):
+class CentrifugoConnection(LiveSession):
     """Sends commands to a Centrifugo server over one websocket, and receives their replies and the heartbeats."""
 
     def __init__(
@@ -101,6 +103,8 @@ class Connection(LiveSession):
         """The interval of the server's pings in seconds. 0 if it sends none."""
         self._checks = 0
         """Checks since the server's last ping."""
+        self.has_token_expired: Callable[[], bool] | None = None
+        """Asked if the server closes the connection as expired."""
         self._start()
 
     async def connect(self, token: str) -> None:
@@ -169,32 +173,34 @@ class Connection(LiveSession):
             return []
         numbers = [next(self._ids) for _ in commands]
 
-        def replies() -> list[tuple[Reply, float]] | None:
-            found = [reply for number in numbers if (reply := self._replies[number]) is not None]
-            return found if len(found) == len(numbers) else None
+        def all_replies() -> list[tuple[Reply, float]] | None:
+            arrived = [reply for number in numbers if (reply := self._replies[number]) is not None]
+            return arrived if len(arrived) == len(numbers) else None
 
         self._replies |= dict.fromkeys(numbers)
         try:
             numbered = zip(numbers, commands, strict=True)
             lines = [msgspec.json.encode({"id": number, **command}) for number, command in numbered]
             self._websocket.post(b"\n".join(lines))
-            found = await self._wait(replies)
+            replies = await self._wait(all_replies)
         finally:
-            self._replies = {number: one for number, one in self._replies.items() if number not in numbers}
-        for reply, _ in found:
+            for number in numbers:
+                del self._replies[number]
+        for reply, _ in replies:
             if reply.error is not None:
                 raise CommandError(reply.error)
-        return found
+        return replies
 
     def _handle(self, message: bytes, arrival: Arrival) -> None:
         if (seen := self._recent.find(message)) is not None:
             self._add(Receipt(seen.id, arrival.at, arrival.stamp, seen.intact, "", seen.body))
             return
-        for line in message.splitlines():  # a frame may contain several replies, one a line
-            if line == PING:
-                self._checks = 0
-                self._websocket.post(PING)
-            else:
+        lines = message.splitlines()  # a frame may contain several replies, one a line
+        if PING in lines:
+            self._checks = 0
+            self._websocket.post(PING)
+        for line in lines:
+            if line != PING:
                 seen = self._handle_reply(decoded(line), arrival)
                 if seen is not None and len(line) == len(message):
                     self._recent.remember(message, seen)
@@ -223,6 +229,8 @@ class Connection(LiveSession):
 
     def _ended(self, error: ConnectionClosed) -> SessionEnded:
         ending = super()._ended(error)
+        if close_code(error) == CONNECTION_EXPIRED and self.has_token_expired and self.has_token_expired():
+            return LoginExpired(f"the token has expired: {ending}")
         ending.violation |= any(close_code(error) in codes for codes in STAY_AWAY)
         return ending
 
@@ -230,3 +238,6 @@ class Connection(LiveSession):
         self._checks += 1
         if self._ping_s and self._checks * CHECK_EVERY_S > self._ping_s + PING_LATE_S:
             raise SessionEnded("the chat stopped sending pings", violation=True)
+
+
+Connection = CentrifugoConnection  # old name

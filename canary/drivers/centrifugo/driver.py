@@ -2,9 +2,10 @@
 
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain
 from math import inf
 
 import trio
@@ -39,28 +40,26 @@ IDLE_S = 60.0
 """How long the connection of a lookup is kept for the next one at the same address."""
 
 
-class CentrifugoDriver:
+class CentrifugoDriver(CentrifugoProbes):
     """The `canary.drivers.Driver` for Centrifugo, with one websocket for each canary. Create it with `open_driver`."""
 
     def __init__(self, shard: Shard, fleet: str, period_s: float, network: Network) -> None:
-        self._shard = shard
+        super().__init__(shard, network, Logins(shard, network))
         self._fleet = fleet
         self._period_s = period_s
-        self._logins = Logins(shard, network)
         self._sessions: dict[CanaryName, CentrifugoSession] = {}
         self._idle: list[_IdleSession] = []
         """Connections for lookups that are not in use, oldest first."""
         self._recent = RecentHeartbeats()
         self._offsets: defaultdict[str, LiveOffsets] = defaultdict(LiveOffsets)
         """Channel -> where its last heartbeats are in its history."""
-        self._probes = probes = CentrifugoProbes(shard, network, self._logins)
-        self.prepare_probes, self.attach_probe = probes.prepare_probes, probes.attach_probe
-        self.perform, self.read_hook, self.sweep = probes.perform, probes.read_hook, probes.sweep
 
     async def aclose(self) -> None:
         """Close the connections that are kept for lookups and probes. Each session is closed by the block that opened it."""
-        async with aclosing(self._probes):
+        try:
             await self._close_idle(inf)
+        finally:
+            await super().aclose()
 
     async def prepare(self, canaries: Sequence[Canary]) -> None:
         """Check with one canary, at the first address that answers, that it may subscribe to every channel and read its history.
@@ -178,10 +177,10 @@ class CentrifugoDriver:
         try:
             with looking(asker):
                 async with self._lookup_session(asker) as session:
-                    found = await ask_each(
+                    heartbeats_by_channel = await ask_each(
                         self._shard.channels, partial(session.recent, since_wall=since_wall)
                     )
-                    return [one for of_channel in found for one in of_channel]
+                    return list(chain.from_iterable(heartbeats_by_channel))
         except CommandError as error:
             raise LookFailed(str(error)) from error
 
@@ -191,15 +190,15 @@ class CentrifugoDriver:
         # a session takes as much memory as a canary, and all members have the same rights.
         await self._close_idle(trio.current_time() - IDLE_S)
         # The newest one is used, so that those which were needed only for simultaneous lookups are closed.
-        kept = next(
-            (one for one in reversed(self._idle) if one.url == asker.url and one.session.is_open), None
-        )
-        async with AsyncExitStack() if kept is None else kept.closing as stack:
-            if kept is None:
+        usable = [idle for idle in self._idle if idle.url == asker.url and idle.session.is_open]
+        stack, session = AsyncExitStack(), None
+        if usable:
+            newest = usable[-1]
+            self._idle.remove(newest)
+            stack, session = newest.closing, newest.session
+        async with stack:
+            if session is None:
                 session = await stack.enter_async_context(self._open_session(asker))
-            else:
-                self._idle.remove(kept)
-                session = kept.session
             yield session
             self._idle.append(_IdleSession(asker.url, session, stack.pop_all(), trio.current_time()))
 

@@ -1,13 +1,13 @@
 """Connects the users of a shard to Centrifugo with their tokens."""
 
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from functools import partial
 from typing import TypeVar
 
 from canary.config import Shard
 from canary.drivers import AttachError, SessionEnded, Unauthorized, WrongProtocol
-from canary.drivers.centrifugo.connection import Connection
+from canary.drivers.centrifugo.connection import CentrifugoConnection
 from canary.drivers.centrifugo.messages import (
     CHAT,
     DENIED,
@@ -15,10 +15,12 @@ from canary.drivers.centrifugo.messages import (
     INVALID_TOKEN,
     LIMIT_EXCEEDED,
     NOT_AVAILABLE,
+    TOO_MANY_REQUESTS,
     UNKNOWN_CHANNEL,
     CommandError,
     close_code,
 )
+from canary.drivers.logins import LoginPolicy, TooManyLogins
 from canary.drivers.network import Network
 from canary.drivers.tokens import IssuedTokens, sign_token
 from canary.drivers.websocket import DatedConnection, logging_in, open_websocket
@@ -32,7 +34,7 @@ NAMESPACE = (
     "`allow_history_for_subscriber`"
 )
 
-C = TypeVar("C", bound=Connection)
+C = TypeVar("C", bound=CentrifugoConnection)
 
 
 class Logins:
@@ -41,25 +43,49 @@ class Logins:
     def __init__(self, shard: Shard, network: Network) -> None:
         self._shard = shard
         self._network = network
+        self._policy = LoginPolicy(shard)
         self._issued = IssuedTokens(shard, network) if shard.token_command else None
 
     @asynccontextmanager
     async def connected(self, canary: Canary, make: Callable[[DatedConnection], C]) -> AsyncIterator[C]:
-        """Connect a user for an `async with` block, and yield what `make` returns for its websocket. Raises AttachError and OwnFault."""
-        token, refusal = await self._token(canary), partial(_refused_handshake, canary.url)
-        async with open_websocket(
-            self._network, canary.url, ENDPOINT, CHAT, refusal, text_only=True
-        ) as websocket:
-            connection = make(websocket)
-            try:
-                with self.attaching(canary.url):
-                    await connection.connect(token)
-            except Unauthorized:
-                if self._issued is not None:
-                    self._issued.renew(token)
-                raise
-            del token, refusal  # a session lasts long
+        """Connect a user for an `async with` block, and yield what `make` returns for its websocket.
+
+        Raises AttachError, LoginHeld and OwnFault.
+        """
+        async with AsyncExitStack() as stack:
+            with self._policy.token(canary.name, canary.url):
+                connection = await self._connect_with_valid_token(stack, canary, make)
             yield connection
+
+    async def _connect_with_valid_token(
+        self, stack: AsyncExitStack, canary: Canary, make: Callable[[DatedConnection], C]
+    ) -> C:
+        token = await self._token(canary)
+        try:
+            return await self._connect(stack, canary, make, token)
+        except Unauthorized:
+            if self._issued is None:
+                raise  # a token that canary has just signed has not expired
+            self._issued.renew(token)
+            if (new_token := await self._token(canary)) == token:
+                raise
+        return await self._connect(stack, canary, make, new_token)
+
+    async def _connect(
+        self, stack: AsyncExitStack, canary: Canary, make: Callable[[DatedConnection], C], token: str
+    ) -> C:
+        refusal = partial(_refused_handshake, canary.url)
+        async with AsyncExitStack() as opening:
+            websocket = await opening.enter_async_context(
+                open_websocket(self._network, canary.url, ENDPOINT, CHAT, refusal, text_only=True)
+            )
+            connection = make(websocket)
+            with self.attaching(canary.url):
+                await connection.connect(token)
+            stack.push_async_exit(opening.pop_all())
+        if self._issued is not None:
+            connection.has_token_expired = partial(self._issued.has_expired, canary.name, token)
+        return connection
 
     @contextmanager
     def attaching(self, url: str) -> Iterator[None]:
@@ -92,7 +118,7 @@ class Logins:
 
 def _refused_handshake(url: str, status: int, _: bytes) -> AttachError:
     where = f"{url}{ENDPOINT}"
-    if status >= 500:
+    if status >= 500 or status == 429:
         return AttachError(f"{where} refused the canary: HTTP {status}")
     return WrongProtocol(f"{where} does not speak {CHAT}'s protocol: HTTP {status}")
 
@@ -108,6 +134,8 @@ def _remedy(shard: Shard) -> str:
 
 def _refused(error: CommandError, url: str, shard: Shard) -> AttachError:
     reason = f"{url} refused the canary: {error}"
+    if error.code == TOO_MANY_REQUESTS:
+        return TooManyLogins(reason)
     if error.code == EXPIRED:
         return Unauthorized(
             reason, "the token is valid by this machine's clock, so that clock is slow: set it"

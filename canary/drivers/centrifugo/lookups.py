@@ -6,13 +6,17 @@ from typing import Any
 from canary import wire
 from canary.drivers import (
     LookForbidden,
+    LookImpossible,
 )
-from canary.drivers.centrifugo.connection import Connection
+from canary.drivers.centrifugo.connection import CentrifugoConnection
 from canary.drivers.centrifugo.messages import PAGE, PAGE_MAX, CommandError, Publication, result_of
 from canary.events import HeartbeatId
 
+SEARCHED_MAX = 20_000
+"""The most publications that one search reads: those of an hour in a busy channel, and some 40 MB."""
 
-class CentrifugoSession(Connection):
+
+class CentrifugoSession(CentrifugoConnection):
     """A connection that can also look up heartbeats. Implements `canary.drivers.Session`."""
 
     async def try_history(self, channels: Sequence[str]) -> None:
@@ -89,14 +93,15 @@ class CentrifugoSession(Connection):
         # Only then is a heartbeat that was not found missing.
         kept: list[Publication] = []
         since: dict[str, Any] = {}
-        limit = PAGE
-        while True:
+        limit, missing = PAGE, set(wanted)
+        while len(kept) < SEARCHED_MAX:
             reply, _ = await self.ask("history", channel=channel, limit=limit, reverse=True, **since)
             page = result_of(reply.history)
             kept += page.publications
-            due_walls = [wire.due_wall(one.message, self._fleet) for one in page.publications]
+            missing -= self._heartbeats(page.publications)
+            due_walls = [wire.due_wall(publication.message, self._fleet) for publication in page.publications]
             # All of a page must be older: a few heartbeats may have been published late, and stand among newer ones.
-            if wanted <= self._heartbeats(kept) or (due_walls and max(due_walls) < since_wall):
+            if not missing or (due_walls and max(due_walls) < since_wall):
                 return kept, page.epoch, True
             first = kept[-1].offset if kept else page.offset + 1
             if first == 1:  # the history still has everything
@@ -106,11 +111,12 @@ class CentrifugoSession(Connection):
                 return kept, page.epoch, reaches_back
             since = {"since": {"epoch": page.epoch, "offset": first}}
             limit = min(2 * limit, PAGE_MAX)
+        raise LookImpossible(f"there are more than {SEARCHED_MAX} publications to search")
 
     def _heartbeats(self, publications: Sequence[Publication]) -> set[HeartbeatId]:
         ids = [wire.find_id(publication.message, self._fleet) for publication in publications]
-        return {one for one in ids if one is not None}
+        return {heartbeat for heartbeat in ids if heartbeat is not None}
 
     def _recognised(self, publications: Sequence[Publication]) -> list[wire.Recognised]:
         seen = [wire.recognise(publication.message, self._fleet) for publication in publications]
-        return [one for one in seen if one is not None]
+        return [heartbeat for heartbeat in seen if heartbeat is not None]

@@ -115,6 +115,10 @@ def result_of(result: T | None) -> T:
 
 INTERNAL, UNKNOWN_CHANNEL, DENIED, LIMIT_EXCEEDED, NOT_AVAILABLE, EXPIRED = 100, 102, 103, 106, 108, 109
 """Error codes in replies."""
+TOO_MANY_REQUESTS = 111
+"""The error code of a rate limit."""
+CONNECTION_EXPIRED = 3005
+"""The close code of a websocket whose token has expired."""
 INVALID_TOKEN = 3500
 """The close code of a websocket whose token is not valid."""
 STAY_AWAY = (range(3500, 4000), range(4500, 5000))

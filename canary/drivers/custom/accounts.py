@@ -1,7 +1,8 @@
 """The HTTP steps of a description, and the logins that they give."""
 
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import urlencode, urlsplit
 from uuid import uuid4
@@ -11,12 +12,13 @@ import trio
 from msgspec.structs import replace
 
 from canary.config import Shard
-from canary.drivers import AttachError, Unauthorized, WrongProtocol
+from canary.drivers import AttachError, LoginHeld, Unauthorized, WrongProtocol
 from canary.drivers.calls import Calls
-from canary.drivers.custom.description import Description, Step
+from canary.drivers.custom.description import DescribedStep, Description
 from canary.drivers.custom.framings.framing import from_json_or_text, to_json
 from canary.drivers.custom.messages import failure_text, log
-from canary.drivers.custom.templates import Values, fill, fill_text, fill_url, matches, pick
+from canary.drivers.custom.templates import Values, fill, fill_text, fill_url, matches, pick, placeholders
+from canary.drivers.logins import LoginPolicy, Renewal, limit_in
 from canary.drivers.network import Network
 from canary.drivers.tokens import IssuedTokens, sign_token
 from canary.events import Canary
@@ -25,6 +27,9 @@ CHAT = "the described chat"
 """Its name in errors of the network."""
 
 JWT_LIFE_S = 3600
+
+LOGIN_NUMBER = "number of the login"
+"""The key under which the placeholders of a call name its login for `Renewal`. No description can use a name with spaces."""
 
 CONTENT_TYPES = {
     "json": "application/json",
@@ -37,9 +42,35 @@ class NotTaken(ValueError):
     """An answer lacks what `take` names. The message completes the sentence "step X ..."."""
 
 
+class SubscriptionRefused(Unauthorized):
+    """Raised when the chat has let a user in, and refuses it a room. So the password is right."""
+
+
+class _UnexpectedAnswer(AttachError):
+    """Raised when the answer to an HTTP step does not match `expect`."""
+
+
+class _IncompleteAnswer(WrongProtocol):
+    """Raised when the answer to an HTTP step lacks what `take` names."""
+
+
+@dataclass(slots=True)
+class _Login:
+    """The login of one user at one address."""
+
+    renewal: Renewal = field(default_factory=Renewal)
+    lock: trio.Lock = field(default_factory=trio.Lock)
+    number: int | None = None
+    """The `Renewal.number` for which the user logged in. None before the first login."""
+    values: dict[str, Any] = field(default_factory=dict)
+    """What the step `login` took."""
+    is_used: bool = False
+    """Whether the chat has opened a session with this login."""
+
+
 def taken(take: Mapping[str, str], document: Any, headers: httpx.Headers) -> dict[str, Any]:
     """Return the values that `take` names in an answer. Raises NotTaken, unless the missing value is the node or the build."""
-    found = {}
+    values = {}
     for name, source in take.items():
         kind, _, key = source.partition(":")
         if kind == "header":
@@ -50,16 +81,16 @@ def taken(take: Mapping[str, str], document: Any, headers: httpx.Headers) -> dic
         else:
             value = pick(document, source)
         if isinstance(value, str | int | float):
-            found[name] = value
+            values[name] = value
         elif name not in ("node", "build"):
             raise NotTaken(f"got an answer without `{source}`, which `take.{name}` needs")
-    return found
+    return values
 
 
 class Accounts:
     """Logs the users of one shard in, and makes the HTTP requests of the description as them.
 
-    A login is kept for each user and address, with its cookies, until `forget` is called.
+    A login is kept for each user and address, with its cookies, until the chat refuses it: see `refused`.
     """
 
     def __init__(self, shard: Shard, description: Description, network: Network) -> None:
@@ -68,19 +99,22 @@ class Accounts:
         self._description = description
         self._network = network
         self._issued = IssuedTokens(shard, network) if shard.token_command else None
-        self._logins: dict[tuple[str, str], dict[str, Any]] = {}
-        self._locks: dict[tuple[str, str], trio.Lock] = {}
+        self._policy = LoginPolicy(shard, (description.login, description.connect, description.values))
+        self._logins: dict[tuple[str, str], _Login] = {}
+        self._registered: set[str] = set()
+        self.can_expire = bool(description.login or description.jwt is not None or self._issued)
+        """Whether sessions and calls present something else than the secret itself."""
+        password_steps = [step for step in description.login if _has_secret(step)]
+        self._login_has_password = bool(password_steps)
+        self._login_shows_refusal = any(map(_shows_refusal, password_steps))
+        self._connect_has_password = not self.can_expire and _connects_with_secret(description)
 
     def user(self, canary: Canary) -> str:
         return fill_text(self._description.user, {"canary": canary.name})
 
-    def has_login(self, canary: Canary) -> bool:
-        """Return True if `values` would use an earlier login, which may have expired."""
-        return bool(self._description.login or self._issued) and self._key(canary) in self._logins
-
     async def values(self, canary: Canary) -> dict[str, Any]:
-        """Return the placeholders of a canary that is logged in. Raises AttachError if the login fails, and OwnFault."""
-        values, key = self._constants(canary), self._key(canary)
+        """Return the placeholders of a canary that is logged in. Raises AttachError if the login fails, LoginHeld and OwnFault."""
+        values, login = self._constants(canary), self._login(canary)
         if self._issued is not None:
             values["token"] = await self._issued.user(values["user"], may_wait=False)
         if self._description.jwt is not None:
@@ -89,55 +123,119 @@ class Accounts:
                 **fill(dict(self._description.jwt), with_uuid(values)),
             }
             values["token"] = sign_token(claims, self._shard.secret)
-        if key not in self._logins:
-            async with self._locks.setdefault(key, trio.Lock()):
-                if key not in self._logins:
-                    self._logins[key] = await self._log_in(canary, values)
-        return values | self._logins[key]
+        if login.number != login.renewal.number:
+            async with login.lock:
+                if login.number != login.renewal.number:
+                    await self._renew(canary, login, values)
+        return values | login.values | {LOGIN_NUMBER: login.number}
 
-    def forget(self, canary: Canary, refused: Values) -> None:
-        """Discard the login that gave the placeholders `refused`. A newer one is kept."""
-        key = self._key(canary)
-        if key in self._logins and self._logins[key].items() <= refused.items():
-            del self._logins[key]
-        if self._issued is not None:
-            self._issued.renew(refused["token"])
+    async def _renew(self, canary: Canary, login: _Login, values: Values) -> None:
+        number = login.renewal.number
+        try:
+            login.values = await self._log_in(canary, values)
+        except LoginHeld:
+            if login.number is None or not login.renewal.is_optional:
+                raise
+        else:
+            login.number, login.is_used = number, False
+
+    def before(self, canary: Canary, call: str) -> None:
+        """Call `Renewal.before` for the login of a canary."""
+        self._login(canary).renewal.before(call)
+
+    def accepted(self, canary: Canary, call: str) -> None:
+        """Call `Renewal.accepted` for the login of a canary."""
+        if self.can_expire:
+            self._login(canary).renewal.accepted(call)
+
+    def refused(self, canary: Canary, call: str, values: Values, *, hides_failure: bool = False) -> bool:
+        """Return True if a call with these placeholders may have failed because its login has expired, as `Renewal.refused` does.
+
+        The next call of `values` then gives a new login.
+        """
+        if not self.can_expire:
+            return False
+        renewal = self._login(canary).renewal
+        number_before = renewal.number
+        may_have_expired = renewal.refused(call, values[LOGIN_NUMBER], hides_failure=hides_failure)
+        if self._issued is not None and renewal.number != number_before:
+            self._issued.renew(values["token"])
+        return may_have_expired
+
+    @asynccontextmanager
+    async def opening_session(self, canary: Canary) -> AsyncIterator[None]:
+        """Apply the login policy to a block that opens a session."""
+        user = self.user(canary)
+        if self._connect_has_password:
+            async with self._policy.password(user, canary.url, _is_wrong_password):
+                yield
+        else:
+            with self._policy.token(user, canary.url):
+                yield
+
+    def session_opened(self, canary: Canary) -> None:
+        """Record that the chat has accepted the login of a canary for a session."""
+        login = self._login(canary)
+        if self._is_unproven(login):
+            self._policy.record_success(self.user(canary), self._login_url(canary))
+        login.is_used = True
+        self.accepted(canary, "connect")
+
+    def session_refused(self, canary: Canary, values: Values, error: AttachError) -> bool:
+        """Record that no session could be opened with these placeholders. Return True if a new login may help."""
+        login = self._login(canary)
+        if self._is_unproven(login) and _is_wrong_password(error):
+            self._policy.record_refusal(self.user(canary), self._login_url(canary), error)
+            login.number = None
+            return False
+        return self.refused(canary, "connect", values)
+
+    def _is_unproven(self, login: _Login) -> bool:
+        # A form may answer a wrong password like the right one. The first session then shows which it was.
+        is_new = login.number is not None and not login.is_used
+        return is_new and self._login_has_password and not self._login_shows_refusal
 
     async def try_login(self, canary: Canary) -> None:
         """Run the step `login`, and keep what it takes in place of the earlier login. Raises as `values`."""
-        self._logins[self._key(canary)] = await self._log_in(canary, await self.values(canary))
+        self._login(canary).values = await self._log_in(canary, await self.values(canary))
 
     async def register(self, canary: Canary) -> None:
-        """Run the step `register`. A refusal is ignored, because the user may exist; the login then shows whether it does."""
+        """Run the step `register`, once for each user. Raises AttachError, LoginHeld and OwnFault.
+
+        A refusal is ignored, because the user may exist; the login then shows whether it does.
+        """
         values = self._constants(canary)
-        with suppress(Unauthorized):
+        if values["user"] in self._registered:
+            return
+        with suppress(Unauthorized), self._policy.limited("registration", canary.url):
             for step in self._description.register:
                 values |= await self.attach(canary, step, values)
+        self._registered.add(values["user"])
 
-    async def attach(self, canary: Canary, step: Step, values: Values) -> dict[str, Any]:
+    async def attach(self, canary: Canary, step: DescribedStep, values: Values) -> dict[str, Any]:
         """Run an HTTP step that prepares a session, and return what it takes. Raises AttachError and OwnFault."""
         values = with_uuid(values)
         client, request = self.request(canary, step, values)
         response = await self.calls.attach(client, request, returns_redirects=True)  # a form answers with one
         document, status = self.read(canary, response, values), response.status_code
-        problem, error = "", AttachError
-        if status in (404, 405):
-            problem, error = "has no such address", WrongProtocol
-        elif status >= 500 or status in (408, 429):
-            problem = "failed"
-        elif status >= 400 or (step.refused is not None and matches(step.refused, document, values)):
-            remedy = f"check the secret, the user and the table `{step.name}`"
-            raise Unauthorized(self.failure_text(step, "was refused", response, values), remedy)
-        elif step.expect is not None and not matches(step.expect, document, values):
-            problem = "got another answer"
-        else:
-            try:
-                return taken(step.take, document, response.headers)
-            except NotTaken as missing:
-                problem, error = str(missing), WrongProtocol
-        raise error(self.failure_text(step, problem, response, values))
 
-    def request(self, canary: Canary, step: Step, values: Values) -> tuple[Canary, httpx.Request]:
+        def text(problem: str) -> str:
+            return self.failure_text(step, problem, response, values)
+
+        if status in (404, 405):
+            raise WrongProtocol(text("has no such address"))
+        if status >= 500 or status in (408, 429):
+            raise limit_in(status, response.headers, text("failed")) or AttachError(text("failed"))
+        if status >= 400 or (step.refused is not None and matches(step.refused, document, values)):
+            raise refusal_of(step, text("was refused"))
+        if step.expect is not None and not matches(step.expect, document, values):
+            raise _UnexpectedAnswer(text("got another answer"))
+        try:
+            return taken(step.take, document, response.headers)
+        except NotTaken as missing:
+            raise _IncompleteAnswer(text(str(missing))) from None
+
+    def request(self, canary: Canary, step: DescribedStep, values: Values) -> tuple[Canary, httpx.Request]:
         """Return the request of an HTTP step, and the client that `calls` must use for it. Raises InvalidRequest."""
         client = self._client(canary, step)
         path = fill_url(step.url, values).removeprefix(client.url)
@@ -158,7 +256,7 @@ class Accounts:
         )
         return client, self.calls.request(client, step.method, path, headers=headers, body=body)
 
-    async def connect_ahead(self, canary: Canary, step: Step, needed_at: float) -> None:
+    async def connect_ahead(self, canary: Canary, step: DescribedStep, needed_at: float) -> None:
         await self.calls.connect_ahead(self._client(canary, step), needed_at)
 
     def read(self, canary: Canary, response: httpx.Response, values: Values) -> Any:
@@ -166,7 +264,9 @@ class Accounts:
         log(canary.name, "<", _answer_text(response), values, self._description.private)
         return from_json_or_text(response.content)
 
-    def failure_text(self, step: Step, problem: str, response: httpx.Response, values: Values) -> str:
+    def failure_text(
+        self, step: DescribedStep, problem: str, response: httpx.Response, values: Values
+    ) -> str:
         return failure_text(step, problem, [_answer_text(response)], values, self._description.private)
 
     def cookies(self, canary: Canary, path: str) -> dict[str, str]:
@@ -175,10 +275,30 @@ class Accounts:
         return {"Cookie": cookie} if cookie else {}
 
     async def _log_in(self, canary: Canary, values: Values) -> dict[str, Any]:
-        login: dict[str, Any] = {}
+        if not self._description.login:
+            return {}
+        user, url = self.user(canary), self._login_url(canary)
+        if not self._login_has_password:
+            with self._policy.limited("login", url):
+                return await self._run_login_steps(canary, values)
+        async with self._policy.password(user, url, _is_wrong_password, self._login_shows_refusal):
+            return await self._run_login_steps(canary, values)
+
+    async def _run_login_steps(self, canary: Canary, values: Values) -> dict[str, Any]:
+        results: dict[str, Any] = {}
         for step in self._description.login:
-            login |= await self.attach(canary, step, {**values, **login})
-        return login
+            results |= await self.attach(canary, step, {**values, **results})
+        return results
+
+    def _login_url(self, canary: Canary) -> str:
+        """Return the address that logs a canary in. It is the same for all nodes if the description names a whole URL."""
+        return self._client(canary, self._description.login[-1]).url
+
+    def _login(self, canary: Canary) -> _Login:
+        key = self._key(canary)
+        if key not in self._logins:
+            self._logins[key] = _Login()
+        return self._logins[key]
 
     def _constants(self, canary: Canary) -> dict[str, Any]:
         return {**self._description.values, "user": self.user(canary), "secret": self._shard.secret.reveal()}
@@ -186,17 +306,48 @@ class Accounts:
     def _key(self, canary: Canary) -> tuple[str, str]:
         return self.user(canary), canary.url
 
-    def _client(self, canary: Canary, step: Step | None = None) -> Canary:
+    def _client(self, canary: Canary, step: DescribedStep | None = None) -> Canary:
         # `Calls` keeps cookies by name, and canaries that share a login must share its cookies.
-        url = canary.url if step is None or step.url.startswith("/") else "/".join(step.url.split("/")[:3])
+        url = canary.url
+        if step is not None and not step.url.startswith("/"):
+            scheme, _, host = step.url.split("/")[:3]
+            url = f"{scheme}//{host}"
         return replace(canary, name=" at ".join(self._key(canary)), url=url)
+
+
+def refusal_of(step: DescribedStep, reason: str) -> Unauthorized:
+    """Return the error for a step before the first heartbeat that the chat has refused."""
+    kind = SubscriptionRefused if step.name == "subscribe" else Unauthorized
+    return kind(reason, f"check the secret, the user and the table `{step.name}`")
+
+
+def _is_wrong_password(error: AttachError) -> bool:
+    # Many chats answer a wrong password with status 200, and an error or the form in place of the token.
+    is_refusal = isinstance(error, Unauthorized | _UnexpectedAnswer | _IncompleteAnswer)
+    return is_refusal and not isinstance(error, SubscriptionRefused)
+
+
+def _has_secret(step: DescribedStep) -> bool:
+    return "secret" in placeholders([step.url, step.body, step.frame, dict(step.headers)])
+
+
+def _connects_with_secret(description: Description) -> bool:
+    connect = description.connect
+    names = placeholders([connect.path, dict(connect.query), dict(connect.headers), connect.auth])
+    return "secret" in names or any(map(_has_secret, connect.hello))
+
+
+def _shows_refusal(step: DescribedStep) -> bool:
+    """Return whether the description can distinguish the answers to a wrong and to the right password by more than the status."""
+    takes_token = any(not source.startswith("cookie:") for source in step.take.values())
+    return takes_token or step.expect is not None or step.refused is not None
 
 
 def with_uuid(values: Values) -> dict[str, Any]:
     return {**values, "uuid": str(uuid4())}
 
 
-def _body(step: Step, values: Values) -> str:
+def _body(step: DescribedStep, values: Values) -> str:
     match step.encoding:
         case "json":
             return to_json(fill(step.body, values))

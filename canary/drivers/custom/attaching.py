@@ -12,10 +12,10 @@ import trio
 from websockets.exceptions import ConnectionClosed
 
 from canary.drivers import AttachError, DriverError, SessionEnded, Unauthorized, Unreachable, WrongProtocol
-from canary.drivers.custom.accounts import CHAT, Accounts, NotTaken, taken, with_uuid
+from canary.drivers.custom.accounts import CHAT, Accounts, NotTaken, refusal_of, taken, with_uuid
 from canary.drivers.custom.connections import Connection, Room
-from canary.drivers.custom.description import Description, Step
-from canary.drivers.custom.framings.framing import Meaning, Part, Request
+from canary.drivers.custom.description import DescribedStep, Description
+from canary.drivers.custom.framings.framing import IncomingPart, Meaning, OutgoingFrame
 from canary.drivers.custom.messages import failure_text, log
 from canary.drivers.custom.session import MARK, Awaited, CustomSession
 from canary.drivers.custom.templates import Values, fill, fill_text, fill_url
@@ -36,6 +36,8 @@ PostText = Callable[[CustomSession, Room, str], Awaitable[None]]
 
 @dataclass(slots=True)
 class Attacher:
+    """Opens sessions that subscribe to `rooms`."""
+
     description: Description
     fleet: str
     rooms: Sequence[Room]
@@ -86,15 +88,14 @@ class Attacher:
             {name: fill_text(value, values) for name, value in connect.query.items()}, quote_via=quote
         )
         path = fill_url(connect.path, values)
-        path += f"{'&' if '?' in path else '?'}{query}" if query else ""
-        address = urlsplit(canary.url)
-        origin = connect.origin or f"{address.scheme}://{address.netloc}"
-        own = {
-            **self.accounts.cookies(canary, path),
-            **{name: fill_text(one, values) for name, one in connect.headers.items()},
-        }
-        own |= {} if "origin" in map(str.lower, own) else {"Origin": origin}
-        step = Step("connect", method="GET", url=connect.path)
+        if query:
+            path += ("&" if "?" in path else "?") + query
+        headers = self.accounts.cookies(canary, path)
+        headers |= {name: fill_text(template, values) for name, template in connect.headers.items()}
+        if "origin" not in map(str.lower, headers):
+            address = urlsplit(canary.url)
+            headers["Origin"] = connect.origin or f"{address.scheme}://{address.netloc}"
+        step = DescribedStep("connect", method="GET", url=connect.path)
 
         def refusal(status: int, body: bytes) -> AttachError:
             text = failure_text(step, "was refused", [b"HTTP %d %s" % (status, body)], values, private)
@@ -103,14 +104,12 @@ class Attacher:
         log(canary.name, ">", f"GET {canary.url}{path}", values, private)
         offered = [connect.subprotocol] if connect.subprotocol else []
         websocket = await stack.enter_async_context(
-            open_websocket(self.network, canary.url, path, CHAT, refusal, offered, own)
+            open_websocket(self.network, canary.url, path, CHAT, refusal, offered, headers)
         )
         answered = httpx.Headers(
             list(websocket.response.headers.raw_items()) if websocket.response else [], "utf-8"
         )
-        from_headers = {
-            name: one for name, one in connect.take.items() if one.startswith(("header:", "cookie:"))
-        }
+        from_headers = {name: source for name, source in connect.take.items() if _is_header(source)}
         try:
             values |= taken(from_headers, None, answered)
         except NotTaken as missing:
@@ -119,28 +118,22 @@ class Attacher:
 
     async def _greet(self, session: CustomSession) -> None:
         connect = self.description.connect
-        step = Step("connect", frame=connect.auth)
-        from_frames = {
-            name: one for name, one in connect.take.items() if not one.startswith(("header:", "cookie:"))
-        }
-        with ExitStack() as stack:
-            exchanges = [
-                (
-                    request,
-                    stack.enter_context(
-                        session.awaiting(Awaited(one, step, one.framing.values, request.key))
-                    ),
+        step = DescribedStep("connect", frame=connect.auth)
+        from_frames = {name: source for name, source in connect.take.items() if not _is_header(source)}
+        exchanges: list[tuple[OutgoingFrame, Awaited]] = []
+        for connection in session.connections:
+            values = connection.framing.values
+            for request in connection.framing.greeting(fill(connect.auth, values)):
+                exchanges.append((request, Awaited(connection, step, values, request.key)))
+        # The application may greet first, and its frame may have arrived with the handshake.
+        if connect.hello and connect.hello[0].frame is None:
+            for connection in session.connections:
+                exchanges.append(
+                    (OutgoingFrame(None), Awaited(connection, connect.hello[0], connection.framing.values))
                 )
-                for one in session.connections
-                for request in one.framing.greeting(fill(connect.auth, one.framing.values))
-            ]
-            # The application may greet first, and its frame may have arrived with the handshake.
-            waits = [one for one in connect.hello[:1] if one.frame is None]
-            exchanges += [
-                (Request(None), stack.enter_context(session.awaiting(Awaited(one, wait, one.framing.values))))
-                for one in session.connections
-                for wait in waits
-            ]
+        with ExitStack() as stack:
+            for _, awaited in exchanges:
+                stack.enter_context(session.awaiting(awaited))
             session.start()
             last: dict[Connection, Awaited] = {}
             for request, awaited in exchanges:
@@ -165,7 +158,7 @@ class Attacher:
                 await self._run(session, connection, step, room, waits)
 
     async def _run(
-        self, session: CustomSession, connection: Connection, step: Step, room: Room, waits: bool
+        self, session: CustomSession, connection: Connection, step: DescribedStep, room: Room, waits: bool
     ) -> None:
         framing, number = connection.framing, session.next_number()
         values = {**with_uuid(framing.values), "ref": str(number)} | ({"room": room} if room != "" else {})
@@ -175,7 +168,7 @@ class Attacher:
         elif step is self.description.connect.hello[0]:
             return  # `_greet` has waited for it
         else:
-            request = Request(None)
+            request = OutgoingFrame(None)
         with session.awaiting(Awaited(connection, step, values, request.key)) as awaited:
             session.post(connection, request)
             if waits:
@@ -185,7 +178,7 @@ class Attacher:
     async def _probe(self, session: CustomSession, room: Room) -> None:
         """Send marks to a room until one of them arrives, which proves the subscription."""
         mark = f"{MARK}{uuid4().hex}"
-        connection = next(one for one in session.connections if room in one.rooms)
+        connection = next(candidate for candidate in session.connections if room in candidate.rooms)
         step = replace(self.description.subscribe[-1], expect=None, refused=None, is_answered_by_event=False)
         values = {**connection.framing.values, "room": room}
 
@@ -199,25 +192,22 @@ class Attacher:
                 wait_s *= 2
 
         silence = "was not confirmed: no message that `send` sent came back"
-        hint = (
-            "; if the chat skips the sender, write `echo = false` in `send`" if self.description.echo else ""
-        )
+        hint = ""
+        if self.description.echo:
+            hint = "; if the chat skips the sender, write `echo = false` in `send`"
         with session.awaiting(Awaited(connection, step, values, echo=mark)) as awaited:
             await _in_time(session, awaited, send_marks, silence, hint)
 
 
 async def _confirmed(session: CustomSession, awaited: Awaited) -> None:
     """Wait for the answer to a step that opens a session. Raises AttachError unless it is the expected one."""
-    hint = (
-        '; if the chat does not answer this frame, write `confirm = "probe"`'
-        if awaited.step.name == "subscribe"
-        else ""
-    )
+    hint = ""
+    if awaited.step.name == "subscribe":
+        hint = '; if the chat does not answer this frame, write `confirm = "probe"`'
     await _in_time(session, awaited, lambda: session.answer(awaited), "got no answer", hint)
     assert awaited.answer is not None
     if awaited.answer.meaning is Meaning.REFUSAL:
-        remedy = f"check the secret, the user and the table `{awaited.step.name}`"
-        raise Unauthorized(session.failure_text(awaited, "was refused"), remedy)
+        raise refusal_of(awaited.step, session.failure_text(awaited, "was refused"))
     if awaited.answer.meaning is Meaning.FAILURE:
         raise AttachError(session.failure_text(awaited, "got another answer"))
 
@@ -225,7 +215,7 @@ async def _confirmed(session: CustomSession, awaited: Awaited) -> None:
 async def _in_time(
     session: CustomSession,
     awaited: Awaited,
-    wait: Callable[[], Awaitable[Part | None]],
+    wait: Callable[[], Awaitable[IncomingPart | None]],
     silence: str,
     hint: str = "",
 ) -> None:
@@ -243,14 +233,23 @@ def _ended_error(session: CustomSession, awaited: Awaited, ending: SessionEnded)
     closed = ending.__cause__
     text = session.failure_text(awaited, f"ended the connection ({ending})")
     if isinstance(closed, ConnectionClosed) and closed.rcvd:
-        if closed.rcvd.code in awaited.connection.framing.login_refusals:
+        code, framing = closed.rcvd.code, awaited.connection.framing
+        if code in framing.protocol_refusals and awaited.step.name == "connect":
+            return WrongProtocol(
+                f"{framing.protocol_refusals[code]}; check `preset` and `connect.subprotocol`: {text}"
+            )
+        if code in framing.login_refusals:
             return Unauthorized(text, "check the secret, the user and the tables `login` and `connect`")
     elif closed is None and ending.violation and awaited.step.name == "connect":
         return WrongProtocol(f"{ending}; check `preset` and `connect.path`")
     return AttachError(text, violation=ending.violation)
 
 
-def _take(session: CustomSession, awaited: Awaited, step: Step) -> None:
+def _is_header(source: str) -> bool:
+    return source.startswith(("header:", "cookie:"))
+
+
+def _take(session: CustomSession, awaited: Awaited, step: DescribedStep) -> None:
     content: Any = awaited.answer.content if awaited.answer else None
     try:
         awaited.connection.framing.values |= taken(step.take, content, httpx.Headers())

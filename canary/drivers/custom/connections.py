@@ -42,18 +42,18 @@ class Connections:
 
     @property
     def alive_at(self) -> float:
-        return min([one.websocket.alive_at for one in self.all])
+        return min([connection.websocket.alive_at for connection in self.all])
 
     @property
     def is_open(self) -> bool:
-        return all(one.websocket.is_open for one in self.all)
+        return all(connection.websocket.is_open for connection in self.all)
 
     def listen(self, on_message: Callable[[Any, Arrival], None], on_end: Callable[[], None]) -> None:
         def pass_on(connection: Connection, message: bytes, arrival: Arrival) -> None:
             on_message((connection, message), arrival)
 
-        for one in self.all:
-            one.websocket.listen(partial(pass_on, one), on_end)
+        for connection in self.all:
+            connection.websocket.listen(partial(pass_on, connection), on_end)
 
     def post(self, message: str | bytes) -> None:
         self.all[0].websocket.post(message)
@@ -62,8 +62,9 @@ class Connections:
         await self.all[0].websocket.send(message)
 
     def post_ping(self) -> None:
-        for one in self.all:
-            one.websocket.post_ping()
+        for connection in self.all:
+            connection.websocket.post_ping()
 
     async def ended(self) -> ConnectionClosed:
-        return await next(one.websocket for one in self.all if not one.websocket.is_open).ended()
+        closed = next(connection for connection in self.all if not connection.websocket.is_open)
+        return await closed.websocket.ended()

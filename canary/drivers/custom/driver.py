@@ -13,6 +13,7 @@ from canary.drivers import (
     Accepted,
     AttachError,
     Found,
+    LoginHeld,
     LookImpossible,
     Unauthorized,
     Unreachable,
@@ -64,8 +65,8 @@ class CustomDriver(CustomProbes):
                 return
         except (Unauthorized, WrongProtocol, Unreachable):
             raise
-        except AttachError:
-            return  # the chat may be failing, which the canaries then report
+        except (AttachError, LoginHeld):
+            return  # the chat may be failing or limit logins, which the canaries then report
 
     def attach(self, canary: Canary) -> AbstractAsyncContextManager[CustomSession]:
         return self._clients.attach(canary, self._clients.rooms)
@@ -87,9 +88,14 @@ class CustomDriver(CustomProbes):
             for channel, asked in by_channel(heartbeats, self._shard):
                 if (room := self._rooms[channel]) not in pages:
                     pages[room] = await self._page(asker, room)
-                found |= {one.id for one in asked} & {one.id for one in pages[room].heartbeats}
-                unknown |= {one.id for one in asked if one.due_wall <= pages[room].since_wall}
-        return Found(frozenset(found), clean_name(asker.node) or UNKNOWN, frozenset(unknown - found))
+                page = pages[room]
+                stored = {heartbeat.id for heartbeat in page.heartbeats}
+                for heartbeat in asked:
+                    if heartbeat.id in stored:
+                        found.add(heartbeat.id)
+                    elif heartbeat.due_wall <= page.since_wall:
+                        unknown.add(heartbeat.id)
+        return Found(frozenset(found), clean_name(asker.node) or UNKNOWN, frozenset(unknown))
 
     async def replayed(self, asker: Canary, heartbeats: Sequence[Heartbeat], since_wall: float) -> Found:
         raise LookImpossible("a described chat has no replay")

@@ -1,6 +1,6 @@
 """The session of one canary with a described chat: runs the steps that are frames, and finds the heartbeats in what arrives."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import count
@@ -10,12 +10,12 @@ from uuid import uuid4
 import trio
 
 from canary import wire
-from canary.drivers import Receipt, SessionEnded
+from canary.drivers import LoginExpired, Receipt, SessionEnded
 from canary.drivers.calls import JUNK
 from canary.drivers.custom.accounts import with_uuid
 from canary.drivers.custom.connections import Connection, Connections, Room
-from canary.drivers.custom.description import Description, Step
-from canary.drivers.custom.framings.framing import Meaning, Part, Request, to_json
+from canary.drivers.custom.description import DescribedStep, Description
+from canary.drivers.custom.framings.framing import IncomingPart, Meaning, OutgoingFrame, to_json
 from canary.drivers.custom.messages import failure_text, log, masked
 from canary.drivers.custom.templates import Values, fill, matches
 from canary.drivers.live import LiveSession, RecentHeartbeats
@@ -37,13 +37,13 @@ class Awaited:
     """An answer for which a task waits."""
 
     connection: Connection
-    step: Step
+    step: DescribedStep
     values: Values
     key: str = ""
     """The key under which the framing reports the answer."""
     echo: str = ""
     """The id of a heartbeat, or a mark, whose delivery to this session is the answer."""
-    answer: Part | None = None
+    answer: IncomingPart | None = None
     at: float = 0.0
 
 
@@ -68,6 +68,32 @@ class CustomSession(LiveSession):
         self._pinged_at = trio.current_time()
         self.on_event: Callable[[Any, float], None] | None = None
         """Gets each message of the application that is no answer, with the time of its arrival."""
+        self.has_login_expired: Callable[[SessionEnded], Awaitable[bool]] | None = None
+        """Asked once when the open session has ended."""
+        self._is_expired = False
+        self._asking = trio.Lock()
+
+    def expire(self, reason: str) -> None:
+        """End the session with LoginExpired, so that its owner opens one with a new login."""
+        if self.is_open:
+            self._end_with(LoginExpired(reason))
+
+    async def pass_receipts(self, take: Callable[[Receipt], None]) -> None:
+        try:
+            await super().pass_receipts(take)
+        except SessionEnded as ending:
+            await self._raise_if_expired(ending)
+            raise
+
+    async def _raise_if_expired(self, ending: SessionEnded) -> None:
+        if isinstance(ending, LoginExpired):
+            return
+        async with self._asking:  # the reader and a send may both meet the end
+            if self.has_login_expired is not None:
+                self._is_expired = await self.has_login_expired(ending)
+                self.has_login_expired = None
+        if self._is_expired:
+            raise LoginExpired(f"the login has expired: {ending}") from ending
 
     def start(self) -> None:
         """Process what has arrived, and all later messages. Await the answers of the greeting before, because they may be there."""
@@ -80,7 +106,10 @@ class CustomSession(LiveSession):
 
     def connection_to(self, room: Room) -> Connection | None:
         """Return the connection that sends to a room, or None if the session is not subscribed to it."""
-        return next((one for one in reversed(self.connections) if room in one.rooms), None)
+        for connection in reversed(self.connections):  # those that only send come last
+            if room in connection.rooms:
+                return connection
+        return None
 
     def identity(self, values: Values) -> tuple[str, str]:
         """Return the node and the build that the steps have taken, or else those of the configuration."""
@@ -92,7 +121,7 @@ class CustomSession(LiveSession):
     def next_number(self) -> int:
         return next(self._numbers)
 
-    def post(self, connection: Connection, request: Request) -> None:
+    def post(self, connection: Connection, request: OutgoingFrame) -> None:
         if request.frame is not None:
             log(self.canary.name, ">", request.frame, connection.framing.values, self._description.private)
             connection.websocket.post(request.frame)
@@ -109,9 +138,13 @@ class CustomSession(LiveSession):
                 for connection in self.connections:
                     connection.last.clear()
 
-    async def answer(self, awaited: Awaited) -> Part:
+    async def answer(self, awaited: Awaited) -> IncomingPart:
         """Wait for an answer, a refusal or a failure. Raises SessionEnded."""
-        return await self._wait(lambda: awaited.answer)
+        try:
+            return await self._wait(lambda: awaited.answer)
+        except SessionEnded as ending:
+            await self._raise_if_expired(ending)
+            raise
 
     def failure_text(self, awaited: Awaited, problem: str) -> str:
         """Return the message about a failed step. Call it while the answer is awaited."""
@@ -139,31 +172,33 @@ class CustomSession(LiveSession):
             self._deliver(connection, seen, arrival)
             return
         parts = self._parts(connection, data)
-        found = [seen for part in parts for seen in self._handle_part(connection, part, arrival)]
-        if len(parts) == len(found) == 1 and not framing.spans_messages:
-            self._recent.remember(data, found[0])
+        heartbeats = [seen for part in parts for seen in self._handle_part(connection, part, arrival)]
+        if len(parts) == len(heartbeats) == 1 and not framing.spans_messages:
+            self._recent.remember(data, heartbeats[0])
 
-    def _parts(self, connection: Connection, data: bytes) -> list[Part]:
+    def _parts(self, connection: Connection, data: bytes) -> list[IncomingPart]:
         try:
             return list(connection.framing.read(data))
         except JUNK:
-            step = Step("receive")
+            step = DescribedStep("receive")
             problem = f"got a frame that is not valid for the preset `{connection.framing.name}`"
             text = failure_text(step, problem, [data], connection.framing.values, self._description.private)
             raise SessionEnded(text, violation=True) from None
 
-    def _handle_part(self, connection: Connection, part: Part, arrival: Arrival) -> list[wire.Recognised]:
+    def _handle_part(
+        self, connection: Connection, part: IncomingPart, arrival: Arrival
+    ) -> list[wire.Recognised]:
         match part.meaning:
             case Meaning.EVENT:
                 return self._handle_event(connection, part.content, arrival)
             case Meaning.PING:
-                self.post(connection, Request(part.content))
+                self.post(connection, OutgoingFrame(part.content))
             case Meaning.END:
                 raise SessionEnded(masked(part.content, connection.framing.values, self._description.private))
             case _:
-                for one in self._awaited:
-                    if one.connection is connection and one.key and one.key == part.key:
-                        self._answer(one, _judged(part, one), arrival)
+                for awaited in self._awaited:
+                    if awaited.connection is connection and awaited.key and awaited.key == part.key:
+                        self._answer(awaited, _judged(part, awaited), arrival)
         return []
 
     def _handle_event(self, connection: Connection, event: Any, arrival: Arrival) -> list[wire.Recognised]:
@@ -178,36 +213,40 @@ class CustomSession(LiveSession):
             self.on_event(event, arrival.at)
         if description.receive is not None and not matches(description.receive, event):
             return []
-        found = recognise_text(event, self._fleet, description.verbatim)
-        for seen in found:
+        heartbeats = recognise_text(event, self._fleet, description.verbatim)
+        for seen in heartbeats:
             self._deliver(connection, seen, arrival)
-        if not found and connection.receives:
-            for one in self._awaited:
-                if one.echo.startswith(MARK) and one.echo in text_of(event):
-                    self._answer(one, Part(Meaning.ANSWER, event), arrival)
-        return found
+        if not heartbeats and connection.receives:
+            for awaited in self._awaited:
+                if awaited.echo.startswith(MARK) and awaited.echo in text_of(event):
+                    self._answer(awaited, IncomingPart(Meaning.ANSWER, event), arrival)
+        return heartbeats
 
     def _answers(self, connection: Connection, event: Any, arrival: Arrival) -> bool:
         """Return True if an event is the answer to the oldest request that it fits, and pass it on."""
-        for one in self._awaited:
-            step = one.step
-            if one.connection is connection and one.answer is None and not step.method:
-                if step.refused is not None and matches(step.refused, event, one.values):
-                    self._answer(one, Part(Meaning.REFUSAL, event), arrival)
-                elif step.is_answered_by_event and not one.echo and matches(step.expect, event, one.values):
-                    self._answer(one, Part(Meaning.ANSWER, event), arrival)
-                if one.answer is not None:
+        for awaited in self._awaited:
+            step = awaited.step
+            if awaited.connection is connection and awaited.answer is None and not step.method:
+                if step.refused is not None and matches(step.refused, event, awaited.values):
+                    self._answer(awaited, IncomingPart(Meaning.REFUSAL, event), arrival)
+                elif (
+                    step.is_answered_by_event
+                    and not awaited.echo
+                    and matches(step.expect, event, awaited.values)
+                ):
+                    self._answer(awaited, IncomingPart(Meaning.ANSWER, event), arrival)
+                if awaited.answer is not None:
                     return True
         return False
 
     def _deliver(self, connection: Connection, seen: wire.Recognised, arrival: Arrival) -> None:
         if connection.receives:
-            for one in self._awaited:
-                if one.echo == seen.id:
-                    self._answer(one, Part(Meaning.ANSWER, None), arrival)
+            for awaited in self._awaited:
+                if awaited.echo == seen.id:
+                    self._answer(awaited, IncomingPart(Meaning.ANSWER, None), arrival)
             self._add(Receipt(seen.id, arrival.at, arrival.stamp, seen.intact, body=seen.body))
 
-    def _answer(self, awaited: Awaited, answer: Part, arrival: Arrival) -> None:
+    def _answer(self, awaited: Awaited, answer: IncomingPart, arrival: Arrival) -> None:
         if awaited.answer is None:
             awaited.answer, awaited.at = answer, arrival.at
             self._news.wake()
@@ -229,7 +268,7 @@ class CustomSession(LiveSession):
             if is_own_due:
                 self._post_own(connection, ping.frame)
             elif self._checks % ASK_CHECKS == 0:
-                self.post(connection, Request(connection.framing.ping()))
+                self.post(connection, OutgoingFrame(connection.framing.ping()))
 
     def _post_own(self, connection: Connection, template: Any) -> None:
         self.post(
@@ -244,7 +283,7 @@ def text_of(event: Any) -> str:
         return ""
 
 
-def _judged(part: Part, awaited: Awaited) -> Part:
+def _judged(part: IncomingPart, awaited: Awaited) -> IncomingPart:
     """Apply the patterns of a step to an answer that the framing has paired with it."""
     step, values = awaited.step, awaited.values
     if step.refused is not None and matches(step.refused, part.content, values):

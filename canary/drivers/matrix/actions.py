@@ -13,7 +13,7 @@ import msgspec
 
 from canary.drivers import probes
 from canary.drivers.matrix.errors import problem_of
-from canary.drivers.matrix.homeserver import RETENTION, Event, JoinedRooms
+from canary.drivers.matrix.homeserver import RETENTION, JoinedRooms, MatrixEvent
 from canary.drivers.matrix.hooks import PUSH_PATH, SECRET
 from canary.drivers.matrix.login import CLIENT
 from canary.drivers.matrix.signals import invitation_key, probe_id, user_key
@@ -233,11 +233,11 @@ class _Created(msgspec.Struct):
 
 
 class _Page(msgspec.Struct):
-    chunk: list[Event]
+    chunk: list[MatrixEvent]
 
 
 class _Hit(msgspec.Struct):
-    result: Event
+    result: MatrixEvent
 
 
 class _Hits(msgspec.Struct):
@@ -252,7 +252,7 @@ class _Searched(msgspec.Struct):
     search_categories: _Categories
 
 
-def _probe_ids(events: Iterable[Event]) -> frozenset[str]:
+def _probe_ids(events: Iterable[MatrixEvent]) -> frozenset[str]:
     return frozenset(probe_id(event.content) for event in events) - {""}
 
 

@@ -26,9 +26,10 @@ from canary.drivers import (
 )
 from canary.drivers.calls import Calls, decode_acknowledgement
 from canary.drivers.channels import channel_of
+from canary.drivers.logins import LoginPolicy
 from canary.drivers.matrix.address import find_homeserver
 from canary.drivers.matrix.errors import CHAT, problem_of
-from canary.drivers.matrix.homeserver import Account, Event, NewEvents, build_of, unique_ms
+from canary.drivers.matrix.homeserver import Account, MatrixEvent, NewEvents, build_of, unique_ms
 from canary.drivers.matrix.limits import EVENTS, Allowance
 from canary.drivers.matrix.probes import MatrixProbes
 from canary.drivers.matrix.rooms import RoomPlan, at_once, in_turn
@@ -67,6 +68,7 @@ class MatrixDriver(MatrixProbes):
         # Logins that an earlier command has used up are missing to the probes of a later one.
         self._counts_logins = bool(shard.functions or (shard.options["sessions"] and not allowance.is_raised))
         self._issued = issued
+        self._policy = LoginPolicy(shard)
         self._fleet = fleet
         self._period_s = period_s
         self._calls = calls
@@ -91,7 +93,8 @@ class MatrixDriver(MatrixProbes):
     @asynccontextmanager
     async def attach(self, canary: Canary) -> AsyncIterator["MatrixSession"]:
         account = await self._log_in_and_join(canary)
-        first = await account.begin()  # the answer must contain every room
+        with self._policy.limited(f"session of {canary.name}", canary.url):
+            first = await account.begin()  # the answer must contain every room
         if not canary.member:
             self._require_outside(account, first)
         connection = f"{clean_name(account.name)}/{next(self._sessions)}"
@@ -149,15 +152,16 @@ class MatrixDriver(MatrixProbes):
         position = account.position_before(min(heartbeat.due_at for heartbeat in heartbeats))
         news = await account.news(position, unique_ms(), self._user_ids(heartbeats))
         by_room = {room: _RoomHeartbeats(events) for room, events in news.events.items()}
-        states = {
-            it.id: by_room.get(self._room_id(account, it), _RoomHeartbeats([])).has(it) for it in heartbeats
-        }
+        states: States = {}
+        for heartbeat in heartbeats:
+            in_room = by_room.get(self._room_id(account, heartbeat), _RoomHeartbeats([]))
+            states[heartbeat.id] = in_room.has(heartbeat)
         return _found(heartbeats, states, account.node)
 
     async def recent(self, asker: Canary, since_wall: float) -> Sequence[wire.Recognised]:
         """Implement `canary.drivers.HeartbeatSearch` by reading all rooms backwards."""
 
-        def is_far_enough(event: Event) -> bool:
+        def is_far_enough(event: MatrixEvent) -> bool:
             return (beat := _heartbeat_in(event)) is not None and beat.due_ns < since_wall * 1e9
 
         account = self._account(asker)
@@ -168,18 +172,18 @@ class MatrixDriver(MatrixProbes):
         ]
         messages = [message for event in events if (message := _message_in(event)) is not None]
         seen = [wire.recognise(message, self._fleet) for message in messages]
-        return [one for one in seen if one is not None]
+        return [heartbeat for heartbeat in seen if heartbeat is not None]
 
     async def _search(self, account: Account, room: str, heartbeats: Sequence[Heartbeat]) -> States:
         oldest_ns = min(map(_due_ns, heartbeats))  # the search goes back from now to the oldest heartbeat
 
-        def is_far_enough(event: Event) -> bool:
+        def is_far_enough(event: MatrixEvent) -> bool:
             return (beat := _heartbeat_in(event)) is not None and beat.due_ns <= oldest_ns
 
-        found = _RoomHeartbeats(
+        in_room = _RoomHeartbeats(
             await account.read_back(room, self._user_ids(heartbeats), is_far_enough, SEARCH_PAGE)
         )
-        return {heartbeat.id: found.has(heartbeat) for heartbeat in heartbeats}
+        return {heartbeat.id: in_room.has(heartbeat) for heartbeat in heartbeats}
 
     async def _logged_in(self, canary: Canary) -> Account:
         account = await self._open_account(canary)
@@ -189,14 +193,19 @@ class MatrixDriver(MatrixProbes):
 
     async def _log_in_and_join(self, canary: Canary) -> Account:
         account = await self._logged_in(canary)
-        channels = [one for one in self._shard.channels if canary.member and one not in account.rooms]
-        if self._has_few_calls:
-            for channel in channels:
-                await account.join(channel, self._server_of_rooms(account))
-        elif channels:
-            home = self._server_of_rooms(account)
-            await self._rooms.enter(account, [RoomPlan(channel, account, home) for channel in channels])
+        channels = [channel for channel in self._shard.channels if channel not in account.rooms]
+        if canary.member and channels:
+            await self._join(account, channels)
         return account
+
+    async def _join(self, account: Account, channels: Sequence[str]) -> None:
+        home = self._server_of_rooms(account)
+        with self._policy.limited(f"join of {account.canary.name}", account.canary.url):
+            if self._has_few_calls:
+                for channel in channels:
+                    await account.join(channel, home)
+            else:
+                await self._rooms.enter(account, [RoomPlan(channel, account, home) for channel in channels])
 
     def _require_outside(self, outsider: Account, first: NewEvents) -> None:
         # Possible if the tokens come from the operator. Every heartbeat would look like a leak.
@@ -217,6 +226,7 @@ class MatrixDriver(MatrixProbes):
             self._calls,
             self._shard,
             issued=self._issued,
+            policy=self._policy,
             allowance=self._allowance if self._counts_logins else None,
         )
         return self._accounts.setdefault(canary.name, account)
@@ -312,7 +322,7 @@ def _event_content(heartbeat: Heartbeat, fleet: str, period_s: float) -> dict[st
     return {"msgtype": "m.notice", "body": message["text"], wire.FIELD: beat}
 
 
-def _message_in(event: Event) -> Mapping[str, Any] | None:
+def _message_in(event: MatrixEvent) -> Mapping[str, Any] | None:
     content = event.content
     if not isinstance(content, dict) or not isinstance(content.get(wire.FIELD), dict):
         return None
@@ -327,7 +337,7 @@ class _DueHeartbeat:
     due_ns: int
 
 
-def _heartbeat_in(event: Event) -> _DueHeartbeat | None:
+def _heartbeat_in(event: MatrixEvent) -> _DueHeartbeat | None:
     message = _message_in(event)
     if message is None:
         return None
@@ -344,7 +354,7 @@ def _due_ns(heartbeat: Heartbeat) -> int:
 
 
 class _RoomHeartbeats:
-    def __init__(self, events: Iterable[Event]) -> None:
+    def __init__(self, events: Iterable[MatrixEvent]) -> None:
         self._there: set[HeartbeatId] = set()
         self._newest_ns: dict[str, int] = {}
         for beat in filter(None, map(_heartbeat_in, events)):
@@ -358,7 +368,7 @@ class _RoomHeartbeats:
         return False if _due_ns(heartbeat) < self._newest_ns.get(heartbeat.sender, 0) else None
 
 
-def _is_there(event: Event | None) -> bool:
+def _is_there(event: MatrixEvent | None) -> bool:
     if event is not None and _heartbeat_in(event) is None:
         raise LookFailed("the event exists, but does not contain the heartbeat")
     return event is not None
@@ -366,7 +376,7 @@ def _is_there(event: Event | None) -> bool:
 
 def _found(heartbeats: Iterable[Heartbeat], states: States, node: str) -> Found:
     return Found(
-        ids=frozenset(it.id for it in heartbeats if states.get(it.id)),
+        ids=frozenset(heartbeat.id for heartbeat in heartbeats if states.get(heartbeat.id)),
         node=node,
-        unknown=frozenset(it.id for it in heartbeats if states.get(it.id) is None),
+        unknown=frozenset(heartbeat.id for heartbeat in heartbeats if states.get(heartbeat.id) is None),
     )

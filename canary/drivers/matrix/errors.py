@@ -9,6 +9,7 @@ from canary.backoff import retry_after_s
 from canary.config import Shard
 from canary.drivers import AttachError, LookFailed, Unauthorized, WrongProtocol
 from canary.drivers.calls import JUNK, T
+from canary.drivers.logins import TooManyLogins, limit_in
 
 CHAT = "Matrix"
 
@@ -62,15 +63,16 @@ class MatrixErrorResponse(msgspec.Struct):
     @property
     def again_s(self) -> float:
         """Return how many seconds to wait after a rate limit was exceeded: from 0.5 to 60."""
-        return min(max(self._asked_s, WAIT_MIN_S), WAIT_MAX_S)
+        return min(max(self.asked_s, WAIT_MIN_S), WAIT_MAX_S)
 
     @property
-    def _asked_s(self) -> float:
-        return (self.retry_after_ms or 0.0) / 1000
+    def asked_s(self) -> float:
+        """Return the wait that the answer asks for, or 0."""
+        return max(self.retry_after_ms or 0.0, 0.0) / 1000
 
     @property
     def text(self) -> str:
-        again = f"; again in {self._asked_s:.1f} s" if self._asked_s > 0 else ""
+        again = f"; again in {self.asked_s:.1f} s" if self.asked_s > 0 else ""
         limit = f"; the limit is `{self.limit}` of Synapse" if self.limit else ""
         return f"HTTP {self.status}{self.code and ', '}{self.code}: {self.error[:200]}{again}{limit}"
 
@@ -107,7 +109,7 @@ def decode_success(
 
     `remedies` maps Matrix error codes to what the operator must do; the shard's name replaces `{shard}` in them. Raises
     Unauthorized, with the remedy, for an error with such a code; WrongProtocol if the answer does not come from a
-    homeserver or is not of type `kind`; and AttachError for any other error.
+    homeserver or is not of type `kind`; TooManyLogins for a rate limit; and AttachError for any other error.
     """
     where = str(response.request.url.copy_with(query=None))
     if response.is_success:
@@ -125,4 +127,7 @@ def decode_success(
         )
     if not problem.code and response.status_code < 500 and not problem.is_rate_limit:
         raise WrongProtocol(f"{where} does not speak Matrix's protocol: HTTP {response.status_code}")
-    raise AttachError(f"{where} refused the canary: {problem.text}")
+    reason = f"{where} refused the canary: {problem.text}"
+    if problem.is_rate_limit:
+        raise TooManyLogins(reason, problem.asked_s)
+    raise limit_in(problem.status, response.headers, reason) or AttachError(reason)

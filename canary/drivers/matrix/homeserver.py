@@ -13,10 +13,19 @@ import httpx
 import msgspec
 import trio
 
-from canary.drivers import AttachError, LookFailed, LookImpossible, OwnFault, SenderRefused, SessionEnded
+from canary.drivers import (
+    AttachError,
+    LoginExpired,
+    LoginHeld,
+    LookFailed,
+    LookImpossible,
+    OwnFault,
+    SenderRefused,
+    SessionEnded,
+)
 from canary.drivers.calls import decode_found, refused_lookup
 from canary.drivers.matrix.errors import CHAT, RateLimited, decode_success, is_token_refused, problem_of
-from canary.drivers.matrix.login import CLIENT, MatrixLogin
+from canary.drivers.matrix.login import ANY_CALL, CLIENT, MatrixLogin
 from canary.drivers.text import clean_name
 from canary.events import UNKNOWN
 
@@ -30,6 +39,8 @@ NEWS_MAX = 50
 """The maximum number of messages of a room in one `/sync` answer. The rest is read page by page."""
 PAGE, PAGES_MAX = 100, 100
 """Messages in one page, and the maximum number of pages: together the traffic of a busy room in one hour."""
+READ_BYTES_MAX = 32 * 2**20
+"""The maximum size of all pages of one search. A heartbeat has some 2 kB."""
 POSITION_EVERY_S, POSITIONS_MAX = 1.0, 900
 """Positions in the event stream are kept for later lookups: one a second, for the last 15 minutes."""
 KEEP_MS = 24 * 3600 * 1000
@@ -43,7 +54,7 @@ JOIN_S = 15.0
 """How long to wait for a room that others are joining: Synapse lets ten users join at once, then one a second."""
 
 
-class Event(msgspec.Struct, frozen=True, gc=False):
+class MatrixEvent(msgspec.Struct, frozen=True, gc=False):
     """An event in a Matrix room, such as a message.
 
     The fields are not validated: users can write anything in `content`, and one odd event must not hide the others.
@@ -59,7 +70,7 @@ class NewEvents:
 
     position: str
     """The position after these events, from which the next call continues."""
-    events: Mapping[str, Sequence[Event]]
+    events: Mapping[str, Sequence[MatrixEvent]]
     """Room id -> its events, oldest first."""
     at: float
     """When the answer with these events arrived, in monotonic seconds."""
@@ -184,6 +195,8 @@ class Account(MatrixLogin):
         if is_token_refused(response):
             await self.renew(token)
             response = await self.calls.attach(self.canary, self.request(method, path, query, body))
+        if response.is_success:
+            self.renewal.accepted(ANY_CALL)
         return response
 
     # --- reading events: raises LookFailed ---------------------------------------------------------------------------
@@ -207,9 +220,9 @@ class Account(MatrixLogin):
         at, answer = trio.current_time(), decode_found(response, _Sync, CHAT)
         if not self._positions or at >= self._positions[-1][0] + POSITION_EVERY_S:
             self._positions.append((at, answer.next_batch))
-        events: dict[str, list[Event]] = {}
+        events: dict[str, list[MatrixEvent]] = {}
         for room, joined in answer.rooms.join.items():
-            timeline, gap = joined.timeline, list[Event]()
+            timeline, gap = joined.timeline, list[MatrixEvent]()
             if timeline.limited:
                 gap = await self.read_back(room, senders, start=timeline.prev_batch, end=since)
             events[room] = [*reversed(gap), *timeline.events]
@@ -225,6 +238,8 @@ class Account(MatrixLogin):
                 raise SessionEnded(str(error)) from error
             await trio.sleep(error.again_s)
             return None
+        except LoginHeld as error:
+            raise LoginExpired(str(error)) from error
         except LookFailed as error:
             raise SessionEnded(str(error), violation=error.violation) from error
 
@@ -238,23 +253,23 @@ class Account(MatrixLogin):
                 return position
         raise LookImpossible("this canary has no position in the event stream from before the heartbeat")
 
-    async def event(self, room: str, event_id: str) -> Event | None:
+    async def event(self, room: str, event_id: str) -> MatrixEvent | None:
         """Return the event with this id from a Matrix room, or None if the homeserver does not have it.
 
         Raises LookFailed if there is no usable answer.
         """
         response = await self._ask(f"/rooms/{quote(room)}/event/{quote(event_id)}", {}, allowed_status=404)
-        return None if response.status_code == 404 else decode_found(response, Event, CHAT)
+        return None if response.status_code == 404 else decode_found(response, MatrixEvent, CHAT)
 
     async def read_back(
         self,
         room: str,
         senders: Collection[str],
-        is_far_enough: Callable[[Event], bool] = lambda _: False,
+        is_far_enough: Callable[[MatrixEvent], bool] = lambda _: False,
         page: int = PAGE,
         start: str = "",
         end: str = "",
-    ) -> list[Event]:
+    ) -> list[MatrixEvent]:
         """Return messages of a Matrix room, newest first.
 
         Args:
@@ -265,13 +280,18 @@ class Account(MatrixLogin):
             start: position to start from; by default the newest.
             end: position to stop at; by default the beginning of the room.
 
-        Raises LookFailed if there is no usable answer, or if 100 pages are not enough.
+        Raises LookFailed if there is no usable answer, or if 100 pages or 32 MiB are not enough.
         """
         query = {"dir": "b", "limit": str(page), "filter": _encode(_message_filter(senders))}
         query |= {key: position for key, position in (("from", start), ("to", end)) if position}
-        events: list[Event] = []
+        events: list[MatrixEvent] = []
+        read_bytes = 0
         for _ in range(PAGES_MAX):
-            answer = decode_found(await self._ask(f"/rooms/{quote(room)}/messages", query), _Page, CHAT)
+            response = await self._ask(f"/rooms/{quote(room)}/messages", query)
+            read_bytes += len(response.content)
+            if read_bytes > READ_BYTES_MAX:
+                raise LookImpossible(f"there are more than {READ_BYTES_MAX >> 20} MiB of messages to search")
+            answer = decode_found(response, _Page, CHAT)
             events += answer.chunk
             if not answer.end or any(map(is_far_enough, answer.chunk)):
                 return events
@@ -286,6 +306,7 @@ class Account(MatrixLogin):
             response = await self.calls.look(self.canary, self.request("GET", path, query))
         self.node = self.node_of(response)
         if response.is_success or response.status_code == allowed_status:
+            self.renewal.accepted(ANY_CALL)
             return response
         problem = problem_of(response)
         if problem.is_rate_limit:
@@ -313,6 +334,8 @@ class Account(MatrixLogin):
         expired = f"the access token of {self.name} was no longer valid ({problem.text})"
         try:
             await self.renew(token)
+        except LoginHeld as held:
+            return held
         except (AttachError, OwnFault) as error:
             return SenderRefused(f"{expired}, and there is no new one: {error}")
         return SenderRefused(f"{expired}; the next heartbeat has a new one")
@@ -356,7 +379,7 @@ def _encode(value: Mapping[str, Any]) -> str:
 
 
 class _Timeline(msgspec.Struct, frozen=True, gc=False):
-    events: list[Event] = []
+    events: list[MatrixEvent] = []
     limited: bool = False
     """True if there are more events, to be read from `prev_batch` backwards."""
     prev_batch: str = ""
@@ -376,7 +399,7 @@ class _Sync(msgspec.Struct, frozen=True, gc=False):
 
 
 class _Page(msgspec.Struct):
-    chunk: list[Event]
+    chunk: list[MatrixEvent]
     end: str = ""
 
 
@@ -392,3 +415,6 @@ def build_of(response: httpx.Response) -> str:
     """Return the version of Synapse from the `Server` header, or `unknown`, as when a proxy puts its own name there."""
     server = str(response.headers.get("server", "")).partition(" ")[0]
     return clean_name(server) if server.startswith("Synapse/") else UNKNOWN
+
+
+Event = MatrixEvent  # old name

@@ -14,9 +14,8 @@ from typing import NamedTuple
 import msgspec
 import trio
 
-from canary.drivers import SenderRefused
 from canary.drivers.calls import JUNK
-from canary.functions import RATIONED
+from canary.drivers.probes import Rationed
 
 
 class Limit(NamedTuple):
@@ -65,14 +64,14 @@ class Allowance:
         """The Unix time at which each bucket is full again."""
 
     async def take(self, uses: Sequence[Use], wait_max_s: float = inf) -> None:
-        """Wait until all these uses are allowed, and count them. Raises SenderRefused, and counts nothing, if that takes too long."""
+        """Wait until all these uses are allowed, and count them. Raises Rationed, and counts nothing, if that takes too long."""
         if self.is_raised or not uses:
             return
         self._load()
         wait_s, limit = max((self._wait_s(use), use[0]) for use in uses)
         if wait_s > wait_max_s:
-            raise SenderRefused(
-                f"{RATIONED}: `{limit.setting}` of a Synapse as installed allows the next in {wait_s:.0f} s",
+            raise Rationed(
+                f"a rate limit of the chat allows no probe yet: `{limit.setting}` of a Synapse as installed allows the next in {wait_s:.0f} s",
                 wait_s,
             )
         self._count(uses, self._wall() + wait_s)
@@ -86,11 +85,11 @@ class Allowance:
 
     def postpone(self, uses: Sequence[Use]) -> None:
         """Correct the counts of `take` for a call that has been delayed until now."""
+        if self.is_raised:
+            return
         for use in uses:
-            if not self.is_raised:
-                self._full_at[_key(use)] = max(
-                    self._full_at.get(_key(use), 0.0), self._wall() + use[0].interval_s
-                )
+            limit, key = use[0], _key(use)
+            self._full_at[key] = max(self._full_at.get(key, 0.0), self._wall() + limit.interval_s)
 
     def _wait_s(self, use: Use) -> float:
         limit = use[0]
@@ -109,9 +108,8 @@ class Allowance:
     def _load(self) -> None:
         if self._file is not None:
             with suppress(OSError, *JUNK):
-                for key, full_at in msgspec.json.decode(
-                    self._file.read_bytes(), type=dict[str, float]
-                ).items():
+                stored = msgspec.json.decode(self._file.read_bytes(), type=dict[str, float])
+                for key, full_at in stored.items():
                     self._full_at[key] = max(full_at, self._full_at.get(key, full_at))
 
 
@@ -136,13 +134,14 @@ class Turns:
             self._ends_at[action] = -inf
             return
         async with self._queue:
-            while (
-                len(others := [at for at in self._ends_at.values() if at > trio.current_time()]) >= TURNS_MAX
-            ):
+            while len(others := self._running_until()) >= TURNS_MAX:
                 self._ended = trio.Event()
                 with trio.move_on_at(min(others)):
                     await self._ended.wait()
             self._ends_at[action] = trio.current_time() + TURN_S
+
+    def _running_until(self) -> list[float]:
+        return [ends_at for ends_at in self._ends_at.values() if ends_at > trio.current_time()]
 
     def end(self, action: Hashable) -> None:
         self._ends_at.pop(action, None)

@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import httpx
 import msgspec
@@ -24,8 +24,9 @@ import trio
 from msgspec.structs import replace
 
 from canary.config import Shard
-from canary.drivers import AttachError, OwnFault, Unauthorized
+from canary.drivers import AttachError, LoginHeld, OwnFault, Unauthorized
 from canary.drivers.calls import JUNK, Calls
+from canary.drivers.logins import LoginPolicy, Renewal
 from canary.drivers.matrix.errors import REMEDIES, decode_success, problem_of
 from canary.drivers.matrix.limits import LOGINS, Allowance, Use
 from canary.drivers.matrix.limits import write_private as write_private
@@ -46,16 +47,14 @@ REFRESHABLE = {"refresh_token": True}
 
 SECRET, TOKENS = "secret", "tokens"
 """The values of the option `login`: the shard's secret is the registration secret, or a list of access tokens."""
+ANY_CALL = "call"
+"""For `Renewal`. A homeserver names an invalid token as the cause, so the kinds of calls need not be judged apart."""
 RENEW_EVERY_S = 10.0
 """The pause after a failed attempt to renew a token that is still valid."""
 SHORTENED = 0.75
 """A refreshed token whose life is less than this share of the previous token's shows that the login is about to end.
 
 No token outlives Synapse's `session_lifetime`, so near its end each refresh at half of the life halves the life."""
-
-
-class _LoginLimited(AttachError):
-    """Raised while the homeserver's limit of logins is reached. That is no failure of the homeserver."""
 
 
 class MatrixTokens(msgspec.Struct):
@@ -101,23 +100,37 @@ class MatrixLogin:
     _life_ms: float = 0.0
     """The life of the token when it was issued. 0 if it is unknown."""
     _lock: trio.Lock = field(default_factory=trio.Lock, repr=False)
-    _limit: str = ""
-    """Why the last login was refused, if it came too early after others."""
-    _limited_until: float = -inf
+    policy: LoginPolicy = field(default=cast(LoginPolicy, None), kw_only=True, repr=False)
+    """That of the driver. By default the account has one of its own."""
+    renewal: Renewal = field(default_factory=Renewal, kw_only=True, repr=False)
+    _number: int = 0
+    """The `Renewal.number` of `token`."""
+    _is_registration_tried: bool = False
+
+    def __post_init__(self) -> None:
+        self.policy = self.policy or LoginPolicy(self.shard)
 
     async def log_in(self) -> None:
         """Get a new access token and store it in `token`. With the registration secret, create the user if it does not exist.
 
         Raises AttachError if there is no new token, and OwnFault if this machine could not ask for one.
         """
-        await self.renew(self.token)
+        await self._replace(self.token, is_valid=False)
 
     async def renew(self, refused: str) -> None:
         """Replace the access token `refused`, which the homeserver rejected or which expires soon, by a new one.
 
-        Do nothing if a concurrent call has replaced it already. Raises AttachError if there is no new token, and
-        OwnFault if this machine could not ask for one.
+        Do nothing if a concurrent call has replaced it already. Raises AttachError if there is no new token, LoginHeld if
+        the login must wait, and OwnFault if this machine could not ask for one.
         """
+        if refused == self.token:
+            number = self.renewal.number
+            self.renewal.refused(ANY_CALL, self._number)
+            if self.renewal.number == number == self._number and has_password(self.shard):
+                # Further logins would use up the homeserver's limit, and so hide its failure.
+                raise AttachError(
+                    f"{self.canary.url} rejects the access token that it has just given to {self.name}"
+                )
         await self._replace(refused, is_valid=False)
 
     async def _replace(self, token: str, is_valid: bool) -> None:
@@ -126,7 +139,7 @@ class MatrixLogin:
                 return
             tokens = await self._new_tokens(token, is_valid)
             self.name, self.token = tokens.user_id or self.name, tokens.access_token
-            self._refresh_token = tokens.refresh_token
+            self._refresh_token, self._number = tokens.refresh_token, self.renewal.number
             self._life_ms = life_ms = inf if tokens.expires_in_ms is None else tokens.expires_in_ms
             self._renew_at = trio.current_time() + life_ms / 2000
 
@@ -137,7 +150,7 @@ class MatrixLogin:
         """
         if trio.current_time() >= self._renew_at:
             self._renew_at = trio.current_time() + RENEW_EVERY_S
-            with suppress(AttachError, OwnFault):
+            with suppress(AttachError, LoginHeld, OwnFault):
                 await self._replace(self.token, is_valid=True)
 
     def probing_login(self) -> dict[str, Any]:
@@ -200,12 +213,13 @@ class MatrixLogin:
     async def _identified(self, token: str) -> MatrixTokens:
         headers = {"Authorization": f"Bearer {token}"}
         request = self.calls.request(self.canary, "GET", f"{CLIENT}/account/whoami", headers=headers)
-        response = await self.calls.attach(self.canary, request)
         remedies = dict.fromkeys(
             ("M_UNKNOWN_TOKEN", "M_FORBIDDEN"),
             f"the access token of the canary {self.canary.name} is not valid; get a new one",
         )
-        return MatrixTokens(token, decode_success(response, _User, self.shard, remedies).user_id)
+        with self.policy.token(self.canary.name, self.canary.url):
+            response = await self.calls.attach(self.canary, request)
+            return MatrixTokens(token, decode_success(response, _User, self.shard, remedies).user_id)
 
     # --- tokens that were kept ---------------------------------------------------------------------------------------
 
@@ -251,15 +265,16 @@ class MatrixLogin:
     async def _refresh_or_log_in(self, is_valid: bool) -> MatrixTokens:
         # A homeserver allows few logins. So while the access token is valid, a refresh that failed is only repeated later.
         try:
-            tokens = await self._refresh()
-        except AttachError:
+            with self.policy.limited("refresh", self.canary.url):
+                tokens = await self._refresh()
+        except (AttachError, LoginHeld):
             if is_valid:
                 raise
             tokens = None
         if tokens is None:
             return await self._log_in_with_password()
         if tokens.expires_in_ms is not None and tokens.expires_in_ms < SHORTENED * self._life_ms < inf:
-            with suppress(AttachError, OwnFault):  # the next refresh leads here again
+            with suppress(AttachError, LoginHeld, OwnFault):  # the next refresh leads here again
                 return await self._log_in_with_password()
         return tokens
 
@@ -279,30 +294,42 @@ class MatrixLogin:
         return tokens
 
     async def _log_in_with_password(self) -> MatrixTokens:
-        # Creates the user if it does not exist. The password is computed from the registration secret. If that secret was
-        # changed during this run, the homeserver still has the previous password: log in with that one, and change it.
-        if trio.current_time() < self._limited_until:
-            raise _LoginLimited(self._limit)
+        """Log in, and create the user if it does not exist. The password is computed from the registration secret."""
+        if self.allowance and (registered := await self._register_once()):
+            return registered
+        try:
+            return await self._present_password()
+        except LoginHeld:
+            # Synapse limits logins, and not this kind of registration.
+            if registered := await self._register_once():
+                return registered
+            raise
+
+    async def _present_password(self) -> MatrixTokens:
         password = self._derived_password
-        if self.allowance and not self.name and (registered := await self._register_new(password)):
-            self.password = password
-            return self._decode_login(registered)
-        previous = "" if self.password == password else self.password
-        response = await self._post_login(password)
-        problem = problem_of(response)
-        if problem.code == "M_FORBIDDEN" and previous:
-            response = await self._post_login(previous)
-        else:
-            previous = ""
-            if (
-                problem.code == "M_FORBIDDEN" or problem.status == 404
-            ):  # 404: there are no logins with a password
+        is_forbidden = False
+
+        def is_refusal(error: AttachError) -> bool:
+            # The homeserver has counted the failed login, also if the registration after it gets no answer.
+            return is_forbidden or isinstance(error, Unauthorized)
+
+        async with self.policy.password(self.canary.name, self.canary.url, is_refusal):
+            response = await self._post_login(password)
+            is_forbidden = problem_of(response).code == "M_FORBIDDEN"
+            if is_forbidden and self.password not in ("", password):
+                return await self._log_in_with_previous(password)
+            if is_forbidden or response.status_code == 404:  # 404: there are no logins with a password
                 response = await self._register(password)
-            elif problem.is_rate_limit:
-                response = await self._register_new(password) or response
-        tokens = self._decode_login(response)
-        if not previous or await self._change_password(tokens, previous, password):
-            self.password = password  # else `previous` remains valid
+            tokens = decode_success(response, MatrixTokens, self.shard, REMEDIES)
+        self.password = password
+        return tokens
+
+    async def _log_in_with_previous(self, password: str) -> MatrixTokens:
+        """Log in with the password from before the secret was changed, and replace it by `password` if the homeserver permits."""
+        response = await self._post_login(self.password)
+        tokens = decode_success(response, MatrixTokens, self.shard, REMEDIES)
+        if await self._change_password(tokens, self.password, password):
+            self.password = password
         return tokens
 
     async def _post_login(self, password: str) -> httpx.Response:
@@ -312,21 +339,20 @@ class MatrixLogin:
         request = self.calls.request(self.canary, "POST", f"{CLIENT}/login", body=body)
         return await self.calls.attach(self.canary, request)
 
-    async def _register_new(self, password: str) -> httpx.Response | None:
-        # Synapse limits logins and not this kind of registration. None if the user exists.
-        with suppress(AttachError):
-            response = await self._register(password)
-            return response if response.is_success else None
-        return None
-
-    def _decode_login(self, response: httpx.Response) -> MatrixTokens:
+    async def _register_once(self) -> MatrixTokens | None:
+        """Create the user without a login. Return None if it exists, if that fails, or if it was tried before."""
+        if self.name or self._is_registration_tried:
+            return None
+        password = self._derived_password
         try:
-            return decode_success(response, MatrixTokens, self.shard, REMEDIES)
-        except AttachError as error:
-            if (problem := problem_of(response)).is_rate_limit:
-                self._limit, self._limited_until = str(error), trio.current_time() + problem.again_s
-                raise _LoginLimited(self._limit) from None
-            raise
+            response = await self._register(password)
+        except AttachError:
+            return None
+        self._is_registration_tried = True
+        if not response.is_success:
+            return None
+        self.password = password
+        return decode_success(response, MatrixTokens, self.shard)
 
     def _proof(self, password: str) -> dict[str, Any]:
         return {

@@ -20,6 +20,7 @@ from canary.drivers import (
     SendRefused,
     SendUnanswered,
     SessionEnded,
+    Unauthorized,
     probes,
 )
 from canary.drivers.matrix.actions import (
@@ -39,6 +40,7 @@ from canary.drivers.matrix.cleanup import (
     remove_file,
     remove_room,
 )
+from canary.drivers.matrix.errors import REMEDIES, decode_success
 from canary.drivers.matrix.functions import ADMIN_TOKEN, AS_TOKEN, HS_TOKEN
 from canary.drivers.matrix.homeserver import RETENTION, Account, build_of, unique_ms
 from canary.drivers.matrix.hooks import (
@@ -353,7 +355,15 @@ async def _log_in(account: Account, action: Action) -> Performed:
         return _performed(account, answer, key=action.id)
     remedy = "set `password_config.enabled: true` in Synapse"
     request = MatrixRequest("POST", f"{CLIENT}/login", account.probing_login(), off_remedy=remedy)
-    answer = await send(account, request, action.traceparent)
+    try:
+        async with account.policy.password(account.canary.name, account.canary.url):
+            answer = await send(account, request, action.traceparent, allowed=(403, 429))
+            if not answer.response.is_success:
+                decode_success(answer.response, MatrixTokens, account.shard, REMEDIES)  # raises
+    except Unauthorized as error:
+        raise FunctionOff(str(error), "permit this call to the users of the probes") from None
+    except AttachError as error:
+        raise SendRefused(str(error)) from None
     token = answer.decoded(MatrixTokens).access_token
     with suppress(SendRefused, SendUnanswered, OwnFault):  # the next logout ends all logins of the device
         await send(account, MatrixRequest("POST", f"{CLIENT}/logout", {}, is_routed=True, token=token))

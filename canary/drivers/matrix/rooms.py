@@ -6,7 +6,7 @@ from typing import Any, NamedTuple
 
 import trio
 
-from canary.drivers import AttachError, DriverError, Unauthorized, WrongProtocol
+from canary.drivers import AttachError, DriverError, LoginHeld, Unauthorized, WrongProtocol
 from canary.drivers.matrix.homeserver import Account
 from canary.drivers.matrix.limits import EVENTS, JOINS, JOINS_OF_ROOM, NEW_ROOMS, Allowance, Use
 from canary.events import Canary
@@ -42,7 +42,8 @@ class Rooms:
             waiting = list(plans)
             while waiting:
                 # Users who prepare at the same time so create different rooms, and share the limit for that.
-                plan = next((one for one in waiting if not self._creating[one.channel].locked()), waiting[0])
+                free = [plan for plan in waiting if not self._creating[plan.channel].locked()]
+                plan = (free or waiting)[0]
                 waiting.remove(plan)
                 room = await self._find_or_create(account, plan)
                 if room in joined:
@@ -74,22 +75,28 @@ def creating(user: Canary) -> list[Use]:
 
 
 async def in_turn(canaries: Sequence[Canary], prepare: Callable[[Canary], Awaitable[object]]) -> list[Canary]:
-    """Prepare one canary after the other, but none at an address that has failed. Return those at the other addresses.
+    """Prepare one canary after the other, but none at an address that has failed. Return those that are prepared.
 
-    Raises AttachError if all addresses fail, and Unauthorized, WrongProtocol and OwnFault at once.
+    A canary whose login is held back is left out. Raises LoginHeld if all are, AttachError if all addresses fail,
+    and Unauthorized, WrongProtocol and OwnFault at once.
     """
     failed: dict[str, AttachError] = {}
+    held: dict[Canary, LoginHeld] = {}
     for canary in canaries:
         try:
             if canary.url not in failed:
                 await prepare(canary)
         except (Unauthorized, WrongProtocol):
             raise
+        except LoginHeld as error:
+            held[canary] = error
         except AttachError as error:
             failed[canary.url] = error
     if failed and len(failed) == len({canary.url for canary in canaries}):
         raise next(iter(failed.values()))
-    return [canary for canary in canaries if canary.url not in failed]
+    if held and len(held) == len(canaries):
+        raise next(iter(held.values()))
+    return [canary for canary in canaries if canary.url not in failed and canary not in held]
 
 
 async def at_once(canaries: Sequence[Canary], prepare: Callable[[Canary], Awaitable[object]]) -> None:

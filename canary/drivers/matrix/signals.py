@@ -7,7 +7,7 @@ import msgspec
 
 from canary.drivers import SessionEnded
 from canary.drivers.calls import JUNK
-from canary.drivers.matrix.homeserver import NEWS_MAX, Account, Event, NewEvents
+from canary.drivers.matrix.homeserver import NEWS_MAX, Account, MatrixEvent, NewEvents
 from canary.drivers.probes import FIELD, Notice, Signal
 from canary.drivers.signals import Signals
 
@@ -117,7 +117,7 @@ FILTER = msgspec.json.encode(
 
 
 class Events(msgspec.Struct, frozen=True, gc=False):
-    events: list[Event] = []
+    events: list[MatrixEvent] = []
 
 
 class _Unread(msgspec.Struct, frozen=True, gc=False):
@@ -182,7 +182,7 @@ class MatrixProbeSession:
                 yield Signal(Notice.UNREAD, channel, news.at, count=count)
 
 
-def _events_by_room(news: NewEvents, synced: _Synced) -> Iterator[tuple[str, Sequence[Event]]]:
+def _events_by_room(news: NewEvents, synced: _Synced) -> Iterator[tuple[str, Sequence[MatrixEvent]]]:
     yield from news.events.items()
     for room, left in synced.rooms.leave.items():  # a leak to a removed member could be there
         yield room, left.timeline.events
@@ -191,7 +191,7 @@ def _events_by_room(news: NewEvents, synced: _Synced) -> Iterator[tuple[str, Seq
     yield "", synced.presence.events
 
 
-def _matching_signals(event: Event, room: str, at: float) -> Iterator[Signal]:
+def _matching_signals(event: MatrixEvent, room: str, at: float) -> Iterator[Signal]:
     for notice, matcher in MATCHERS.items():
         if event.type == matcher.event_type:
             for key in matcher.keys(event.content, room):

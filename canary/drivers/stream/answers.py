@@ -48,7 +48,8 @@ class Message(Customised):
 
     @property
     def files(self) -> list[str]:
-        return [one.asset_url for one in self.attachments or () if isinstance(one.asset_url, str)]
+        urls = [attachment.asset_url for attachment in self.attachments or ()]
+        return [url for url in urls if isinstance(url, str)]
 
 
 class Channel(Customised):
@@ -104,7 +105,7 @@ class SentMessage(msgspec.Struct):
             decision = self.moderation or self.moderation_details
             action = decision.get("action") if isinstance(decision, dict) else None
             # Moderation may return the message's own text, which is no reason.
-            reasons = [str(one)[:200] for one in (action, self.text) if one and one != text]
+            reasons = [str(reason)[:200] for reason in (action, self.text) if reason and reason != text]
             raise SendRefused(
                 f"refused by moderation or the before-send hook: {': '.join(reasons) or 'no reason given'}"
             )
@@ -121,9 +122,9 @@ class Sent(msgspec.Struct):
 def messages_in(raw: Iterable[msgspec.Raw]) -> list[Message]:
     """Decode messages, and leave out those of an unknown form."""
     messages = []
-    for one in raw:
+    for encoded in raw:
         with suppress(*JUNK):
-            messages.append(msgspec.json.decode(one, type=Message))
+            messages.append(msgspec.json.decode(encoded, type=Message))
     return messages
 
 

@@ -22,6 +22,7 @@ from msgspec import structs
 from canary.config import Secret, Shard
 from canary.drivers import AttachError, LookFailed, SendRefused, Unauthorized, WrongProtocol
 from canary.drivers.calls import JUNK, Calls, refused_lookup
+from canary.drivers.logins import LoginPolicy, TooManyLogins, limit_in
 from canary.drivers.net.transport import FOREIGN
 from canary.drivers.network import AGENT, Network
 from canary.drivers.text import clean_name
@@ -86,7 +87,7 @@ class Version(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class ApiCall:
     """One call of Stream Chat's REST API, which can be sent to version 1 or version 2 of the API."""
 
     method: str
@@ -100,9 +101,9 @@ class Call:
     headers: Mapping[str, str] = field(default_factory=dict)
 
 
-def post(path: str, body: Mapping[str, Any], user: str = "", connection: str = "") -> Call:
+def post(path: str, body: Mapping[str, Any], user: str = "", connection: str = "") -> ApiCall:
     """Return a POST whose body is the same in both versions. `connection` is the id of the websocket that it concerns."""
-    return Call("POST", path, {"connection_id": connection} if connection else {}, lambda _: body, user)
+    return ApiCall("POST", path, {"connection_id": connection} if connection else {}, lambda _: body, user)
 
 
 def channel_path(channel: str) -> str:
@@ -136,6 +137,7 @@ class Api:
 
     def __init__(self, shard: Shard, network: Network) -> None:
         self.tokens = StreamTokenSigner(shard.secret, network)
+        self.logins = LoginPolicy(shard)
         self._issued = IssuedTokens(shard, network) if shard.token_command else None
         self._shard = shard
         self._network = network
@@ -168,7 +170,7 @@ class Api:
         else:
             self._issued.renew(refused)
 
-    async def attach(self, canary: Canary, call: Call) -> httpx.Response:
+    async def attach(self, canary: Canary, call: ApiCall) -> httpx.Response:
         """Make a call to `canary.url` that prepares a session, for example one that creates a channel. Return the answer.
 
         Raises AttachError if the call does not succeed, and OwnFault if this machine could not connect.
@@ -176,10 +178,14 @@ class Api:
         response = await self._exchange(self._calls.attach, canary, call)
         if not response.is_success or not _is_object(response.content):
             where = urljoin(canary.url, response.request.url.path)
-            raise refused_attach(problem_of(response), where, self._shard)
+            error = refused_attach(problem_of(response), where, self._shard)
+            if (limit := limit_in(response.status_code, response.headers, str(error))) is None:
+                raise error
+            limit.again_s = limit.again_s or self.wait_s(response)
+            raise limit
         return response
 
-    async def attach_reading(self, canary: Canary, call: Call, kind: type[T]) -> T:
+    async def attach_reading(self, canary: Canary, call: ApiCall, kind: type[T]) -> T:
         """Make a call as `attach` does, and return its answer as `kind`."""
         response = await self.attach(canary, call)
         try:
@@ -191,7 +197,7 @@ class Api:
         """Open the connection for a heartbeat that is due at the monotonic time `needed_at`."""
         await self._calls.connect_ahead(canary, needed_at)
 
-    async def send(self, canary: Canary, call: Call) -> tuple[httpx.Response, float]:
+    async def send(self, canary: Canary, call: ApiCall) -> tuple[httpx.Response, float]:
         """Make the call that sends a heartbeat. Return the response, whatever its status, and its monotonic arrival time.
 
         Raises SendRefused if the server could not be reached, SendUnanswered if the request was sent but not answered, and
@@ -231,7 +237,7 @@ class Api:
             return 1.0
         return min(max(allowance.reset - self._network.wall(), 1.0), 60.0)
 
-    async def look(self, asker: Canary, call: Call) -> httpx.Response:
+    async def look(self, asker: Canary, call: ApiCall) -> httpx.Response:
         """Make the call of a lookup and return its successful response. Raises LookFailed otherwise."""
         response = await self._exchange(self._calls.look, asker, call)
         if not response.is_success:
@@ -246,7 +252,7 @@ class Api:
         self,
         ask: Callable[[Canary, httpx.Request], Awaitable[httpx.Response]],
         canary: Canary,
-        call: Call,
+        call: ApiCall,
         may_wait: bool = True,
     ) -> httpx.Response:
         # A call that was rejected because of its path or token is repeated once: the chat has not read it yet.
@@ -280,7 +286,9 @@ class Api:
             "and refuses heartbeats beyond that"
         )
 
-    async def _request(self, canary: Canary, call: Call, version: Version, may_wait: bool) -> httpx.Request:
+    async def _request(
+        self, canary: Canary, call: ApiCall, version: Version, may_wait: bool
+    ) -> httpx.Request:
         user = call.user or ("" if self.is_server else canary.name)
         token = await self.user_token(user, may_wait=may_wait) if user else self.tokens.server()
         named = {"user_id": user} if user else {}
@@ -392,7 +400,8 @@ REMEDIES = {
 }
 """Stream's error code -> what the operator must do."""
 NOT_YET = (41, 42)
-REFUSED_TOKENS = (40, 43, *NOT_YET)
+TOKEN_EXPIRED = 40
+REFUSED_TOKENS = (TOKEN_EXPIRED, 43, *NOT_YET)
 """Error codes after which a new token may be accepted."""
 
 INVALID_INPUT, DOES_NOT_EXIST = 4, 16
@@ -425,6 +434,8 @@ def refusal(problem: StreamErrorResponse, where: str, shard: Shard) -> AttachErr
     reason = f"{where} refused the canary: {problem.text}"
     if problem.code in (INVALID_INPUT, DOES_NOT_EXIST) and USER_IS_GONE.search(problem.message):
         return Unauthorized(reason, NEW_USERS)
+    if problem.status == 429:
+        return TooManyLogins(reason)
     if problem.code not in REMEDIES:
         return AttachError(reason)
     remedy = REMEDIES[problem.code].format(shard=shard.name)
@@ -505,3 +516,6 @@ class StreamTokenSigner:
             token = sign_token({**claims, **times}, self._secret)
             self._kept[key] = (token, now + TOKEN_LIFE_S / 2)
         return token
+
+
+Call = ApiCall  # old name

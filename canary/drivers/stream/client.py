@@ -12,7 +12,7 @@ from msgspec import structs
 from websockets.exceptions import ConnectionClosed
 
 from canary.config import Shard
-from canary.drivers import AttachError, WrongProtocol
+from canary.drivers import AttachError, DriverError, WrongProtocol
 from canary.drivers.calls import JUNK
 from canary.drivers.network import AGENT, Network, through_first
 from canary.drivers.stream.answers import ChannelState, ChannelStates
@@ -70,7 +70,12 @@ class Client:
         Raises as `Driver.prepare` does.
         """
         names = {channel: [member.name for member in members] for channel, members in channels.items()}
-        await through_first(users, partial(self._prepare, users, names))
+
+        async def prepare_through(door: Canary) -> None:
+            with self._api.logins.token(f"preparation by {door.name}", door.url):
+                await self._prepare(users, names, door)
+
+        await through_first(users, prepare_through)
 
     async def _prepare(
         self, users: Sequence[Canary], channels: Mapping[str, Sequence[str]], door: Canary
@@ -113,9 +118,9 @@ class Client:
         return ({"created_by_id": members[0]} if self._api.is_server else {}) | team_of(self._shard)
 
     async def _add(self, door: Canary, owner: str, channel: str, members: Sequence[str]) -> None:
-        for some in batches(members, NAMES_MAX):
+        for batch in batches(members, NAMES_MAX):
             await self._api.attach(
-                door, post(channel_path(channel), {"add_members": as_members(some)}, owner)
+                door, post(channel_path(channel), {"add_members": as_members(batch)}, owner)
             )
 
     async def _query(
@@ -127,14 +132,14 @@ class Client:
         connection: str = "",
     ) -> dict[str, ChannelState]:
         """Return those of `channels` that exist."""
-        found: dict[str, ChannelState] = {}
-        for some in batches(channels, CHANNELS_MAX):
-            query = {**channels_query(some), **options}
+        states: dict[str, ChannelState] = {}
+        for batch in batches(channels, CHANNELS_MAX):
+            query = {**channels_query(batch), **options}
             answer = await self._api.attach_reading(
                 canary, post("/channels", query, user, connection), ChannelStates
             )
-            found |= {state.channel.cid: state for state in answer.channels}
-        return found
+            states |= {state.channel.cid: state for state in answer.channels}
+        return states
 
     async def _create_users(self, users: Sequence[Canary], door: Canary) -> None:
         if not self._api.is_server:
@@ -142,20 +147,20 @@ class Client:
             return
         team = self._shard.options.get("team")
         teams = {"teams": [team]} if team else {}
-        for some in batches([user.name for user in users], NAMES_MAX):
+        for batch in batches([user.name for user in users], NAMES_MAX):
             await self._api.attach(
-                door, post("/users", {"users": {name: {"id": name, **teams} for name in some}})
+                door, post("/users", {"users": {name: {"id": name, **teams} for name in batch}})
             )
 
     async def _connect_all(self, users: Sequence[Canary], door: Canary) -> None:
         # The chat creates a user who connects for the first time.
-        errors: list[AttachError] = []
+        errors: list[DriverError] = []
 
         async def connect(canary: Canary) -> None:
             try:
                 async with self._websocket(canary, await self._api.user_token(canary.name)) as websocket:
                     await _receive_hello(websocket, canary.url, self._shard)
-            except AttachError as error:
+            except DriverError as error:
                 errors.append(error)
 
         async with trio.open_nursery() as nursery:
@@ -178,12 +183,13 @@ class Client:
         """
         async with AsyncExitStack() as stack:
             opening = partial(self._open, stack, canary, channels, presence)
-            token = await self._api.user_token(canary.name)
-            try:
-                websocket, hello = await opening(token)
-            except TokenRefused as refused:
-                self._api.renew_token(token, refused.code)
-                websocket, hello = await opening(await self._api.user_token(canary.name))
+            with self._api.logins.token(canary.name, canary.url):
+                token = await self._api.user_token(canary.name)
+                try:
+                    websocket, hello = await opening(token)
+                except TokenRefused as refused:
+                    self._api.renew_token(token, refused.code)
+                    websocket, hello = await opening(await self._api.user_token(canary.name))
             yield make_session(websocket, hello)
 
     async def _open(
@@ -247,7 +253,7 @@ async def _receive_hello(websocket: DatedConnection, url: str, shard: Shard) -> 
         raise WrongProtocol(f"{url} opened a websocket, but its first frame is not Stream Chat's") from None
     if hello.error is not None:
         raise refusal(
-            StreamErrorResponse(hello.error.status, hello.error.code, hello.error.message),
+            StreamErrorResponse(hello.error.status, hello.error.code, hello.error.message[:200]),
             f"{url}/connect",
             shard,
         )

@@ -21,8 +21,8 @@ from canary.drivers.network import Network
 from canary.drivers.stream.answers import ChannelStates, Sent
 from canary.drivers.stream.api import (
     CHAT,
+    ApiCall,
     BeyondReplay,
-    Call,
     Version,
     batches,
     build_of,
@@ -100,7 +100,7 @@ class StreamDriver(StreamProbes):
 
         path = f"{channel_path(channel_of(heartbeat, self._shard))}/message"
         trace = {"traceparent": message[wire.FIELD]["traceparent"]}
-        response, at = await self._api.send(canary, Call("POST", path, {}, body, canary.name, trace))
+        response, at = await self._api.send(canary, ApiCall("POST", path, {}, body, canary.name, trace))
         sent = decode_acknowledgement(response, Sent, CHAT, lambda response: problem_of(response).text)
         sent.message.require_accepted(heartbeat.id, message["text"], response.status_code)
         node, build = node_of(response.headers, canary), build_of(response.headers)
@@ -115,16 +115,16 @@ class StreamDriver(StreamProbes):
             # A user has one read by id a second. So one query finds what is there, and a read by id confirms an absence.
             since_wall = min(heartbeat.due_wall for heartbeat in heartbeats)
             newest, node = await self._newest(asker, [channel for channel, _ in channels], since_wall)
-            found = {one.id for one in newest}
+            found = {heartbeat.id for heartbeat in newest}
             missing = [heartbeat for heartbeat in heartbeats if heartbeat.id not in found]
             channels = list(by_channel(missing, self._shard))
-            unknown = frozenset(one.id for _, asked in channels[READS_MAX:] for one in asked)
+            unknown = frozenset(heartbeat.id for _, asked in channels[READS_MAX:] for heartbeat in asked)
             del channels[READS_MAX:]
         for channel, asked in channels:
-            for some in batches([heartbeat.id for heartbeat in asked], IDS_MAX):
+            for batch in batches([heartbeat.id for heartbeat in asked], IDS_MAX):
                 await self._wait_turn_without_secret(asker, Oracle.STORED)
                 # With the server's token if there is one, because no user is named.
-                call = Call("GET", f"{channel_path(channel)}/messages", {"ids": ",".join(some)}, None)
+                call = ApiCall("GET", f"{channel_path(channel)}/messages", {"ids": ",".join(batch)}, None)
                 response = await self._api.look(asker, call)
                 found |= {
                     HeartbeatId(message.id) for message in decode_found(response, _Messages, CHAT).messages
@@ -141,7 +141,7 @@ class StreamDriver(StreamProbes):
 
         asked = frozenset(heartbeat.id for heartbeat in heartbeats)
         try:
-            response = await self._api.look(asker, Call("POST", "/sync", {}, body, asker.name))
+            response = await self._api.look(asker, ApiCall("POST", "/sync", {}, body, asker.name))
         except BeyondReplay:
             return Found(frozenset(), asker.node or UNKNOWN, asked)
         events = decode_found(response, _Events, CHAT).events
@@ -160,17 +160,21 @@ class StreamDriver(StreamProbes):
     ) -> tuple[list[wire.Recognised], str]:
         """Return the heartbeats in these channels since about a Unix time, and the node that answered."""
         # The plan keeps all senders together within this limit. A channel may get twice its share, and all of a short time.
-        sent = LIMITS.live_per_client_per_s * (self._network.wall() - since_wall)
-        number = max(self._shard.channel_count, FEW_CHANNELS)
-        limit = min(max(ceil(sent * 2 / number), min(ceil(sent), BURST), 1), FOUND_MAX * 2 // number)
+        sent_max = LIMITS.live_per_client_per_s * (self._network.wall() - since_wall)
+        channel_count = max(self._shard.channel_count, FEW_CHANNELS)
+        share = ceil(sent_max * 2 / channel_count)
+        burst = min(ceil(sent_max), BURST)
+        limit = min(max(share, burst, 1), FOUND_MAX * 2 // channel_count)
         options = {"state": True, "watch": False, "presence": False, "message_limit": limit}
-        found: list[wire.Recognised | None] = []
-        for some in batches(channels, CHANNELS_MAX):
+        heartbeats: list[wire.Recognised | None] = []
+        for batch in batches(channels, CHANNELS_MAX):
             await self._wait_turn_without_secret(asker, None)
-            response = await self._api.look(asker, post("/channels", channels_query(some) | options))
+            response = await self._api.look(asker, post("/channels", channels_query(batch) | options))
             for channel in decode_found(response, ChannelStates, CHAT).channels:
-                found += [heartbeat_in(bytes(message), self._fleet) for message in channel.messages]
-        return [one for one in found if one is not None], node_of(response.headers, asker)
+                heartbeats += [heartbeat_in(bytes(message), self._fleet) for message in channel.messages]
+        return [heartbeat for heartbeat in heartbeats if heartbeat is not None], node_of(
+            response.headers, asker
+        )
 
     async def remove_heartbeats(self, asker: Canary, before_wall: float, others: Sequence[str] = ()) -> None:
         """Implement `canary.drivers.probes.HeartbeatRemoval`. The channels `others` need the secret."""

@@ -7,11 +7,11 @@ from typing import Any
 import msgspec
 
 from canary import wire
-from canary.drivers import Receipt, SessionEnded
+from canary.drivers import LoginExpired, Receipt, SessionEnded
 from canary.drivers.calls import JUNK
 from canary.drivers.live import LiveSession, RecentHeartbeats
 from canary.drivers.net.arrival import Arrival
-from canary.drivers.stream.api import Error, build_of, node_of
+from canary.drivers.stream.api import TOKEN_EXPIRED, Error, build_of, node_of
 from canary.drivers.text import clean_name
 from canary.drivers.websocket import ASK_CHECKS, ASKS_MAX, DatedConnection
 from canary.events import Canary, HeartbeatId, trace_id
@@ -44,7 +44,10 @@ class CheckedSession(LiveSession):
         if kind == "health.check":
             self._asks = 0
         elif error is not None:
-            raise SessionEnded(f"the chat ended the session: {error.message[:200]}")
+            # A token that the chat has just accepted has not expired.
+            has_expired = error.code == TOKEN_EXPIRED and self._checks >= ASK_CHECKS
+            ending = LoginExpired if has_expired else SessionEnded
+            raise ending(f"the chat ended the session: {error.message[:200]}")
         else:
             self._events += 1
 
@@ -167,4 +170,5 @@ def _fan_out(event: _Event, heartbeat: HeartbeatId) -> tuple[str, float | None]:
     if span is None or span[1] != trace_id(heartbeat):
         return "", None
     start_ns = event.span_start_ns
-    return span[2], start_ns / 1e9 if type(start_ns) is int and 0 < start_ns < SPAN_START_NS_MAX else None
+    is_time = type(start_ns) is int and 0 < start_ns < SPAN_START_NS_MAX
+    return span[2], start_ns / 1e9 if is_time else None

@@ -1,36 +1,58 @@
 """Connects to an XMPP server, registers the accounts of canaries, and logs in to them."""
 
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from urllib.parse import urlsplit
 from xml.etree.ElementTree import Element
 
 from canary.config import Shard
 from canary.drivers import AttachError, Unauthorized, WrongProtocol
+from canary.drivers.logins import LoginPolicy, TooManyLogins
 from canary.drivers.network import Network, Sockets
 from canary.drivers.websocket import logging_in, open_websocket
 from canary.drivers.xmpp.tcp import SCHEMES, TcpConnection, open_tcp
-from canary.drivers.xmpp.xmlstream import NoAccount, StanzaError, XmlConnection, XmppLogin
+from canary.drivers.xmpp.xmlstream import LoginFailure, NoAccount, StanzaError, XmlConnection, XmppLogin
 from canary.events import CanaryName
 
 CHAT = "XMPP"
 REGISTRATION = "{http://jabber.org/features/iq-register}register"
 
+REFUSED_PASSWORD = ("account-disabled", "credentials-expired", "not-authorized")
+"""The conditions with which a server refuses an account (RFC 6120, sections 4.9.3 and 6.5)."""
+TOO_MANY_LOGINS = "policy-violation"
+"""The stream error with which ejabberd answers an address that it has banned."""
+WAIT_S = 60.0
+"""The pause after such an answer. XMPP has no field for the time."""
 
-class Accounts:
+
+class XmppAccounts:
     """The accounts of one shard. All have the shard's secret as their password."""
 
     def __init__(self, shard: Shard, network: Network) -> None:
         self._shard = shard
         self._network = network
         self._domain = shard.options["domain"]
+        self._policy = LoginPolicy(shard)
+        self._existing: set[CanaryName] = set()
+        """The accounts that `create_if_missing` has logged in to, and that the server has not refused since."""
 
-    def connected(self, url: str) -> AbstractAsyncContextManager[XmlConnection]:
-        """Open a connection for the length of an `async with` block, over TCP or a websocket as `url` says."""
+    @asynccontextmanager
+    async def connected(self, url: str) -> AsyncIterator[XmlConnection]:
+        """Open a connection for the length of an `async with` block, over TCP or a websocket as `url` says.
+
+        Raises AttachError, LoginHeld and OwnFault.
+        """
+        async with AsyncExitStack() as stack:
+            with self._policy.limited("session", url):
+                connection = await stack.enter_async_context(self._open(url))
+            yield connection
+
+    def _open(self, url: str) -> AbstractAsyncContextManager[XmlConnection]:
         if urlsplit(url).scheme in SCHEMES:
             return open_tcp(self._network, url, self._domain)
 
         def refusal(status: int, _: bytes) -> AttachError:
-            if status >= 500:
+            if status >= 500 or status == 429:
                 return AttachError(f"{url} refused the canary: HTTP {status}")
             return WrongProtocol(
                 f"{url} opens no websocket for XMPP: HTTP {status}; most servers do at /ws, prosody at /xmpp-websocket"
@@ -39,28 +61,52 @@ class Accounts:
         return open_websocket(self._network, url, "", CHAT, refusal, subprotocols=["xmpp"], text_only=True)
 
     async def log_in(self, connection: XmlConnection, url: str, name: CanaryName) -> XmppLogin:
-        """Prove the password of an account, and return the login, ready for `bind` or `resume`. Raises AttachError."""
+        """Prove the password of an account, and return the login, ready for `bind` or `resume`. Raises AttachError and LoginHeld."""
         login = self._new_login(connection, url)
-        try:
-            await login.authenticate(await login.open(), name, self._shard.secret.reveal())
-        except NoAccount:
-            raise self._no_account_error(url, name) from None
+        async with self._presenting_password(url, name):
+            try:
+                await login.authenticate(await login.open(), name, self._shard.secret.reveal())
+            except NoAccount:
+                self._existing.discard(name)
+                raise self._no_account_error(url, name) from None
         await login.open()
         return login
 
     async def create_if_missing(self, url: str, name: CanaryName) -> None:
-        """Register the account unless it exists. Raises AttachError, and OwnFault if this machine could not connect."""
+        """Register the account unless it exists. Raises AttachError, LoginHeld, and OwnFault if this machine could not connect."""
+        # A preparation that a limit has interrupted continues with the next account.
+        if name in self._existing:
+            return
         async with self.connected(url) as connection:
             with logging_in(url):
                 login = self._new_login(connection, url)
-                features = await login.open()
-                try:
-                    await login.authenticate(features, name, self._shard.secret.reveal())
-                except NoAccount:
-                    if features.find(REGISTRATION) is None:
-                        raise self._no_account_error(url, name) from None
-                    await self._register(login, features, url, name)
+                await self._log_in_or_register(login, url, name)
                 await login.close()
+        self._existing.add(name)
+
+    async def _log_in_or_register(self, login: XmppLogin, url: str, name: CanaryName) -> None:
+        async with self._presenting_password(url, name):
+            features = await login.open()
+            try:
+                await login.authenticate(features, name, self._shard.secret.reveal())
+            except NoAccount:
+                if features.find(REGISTRATION) is None:
+                    raise self._no_account_error(url, name) from None
+                await self._register(login, features, url, name)
+
+    @asynccontextmanager
+    async def _presenting_password(self, url: str, name: CanaryName) -> AsyncIterator[None]:
+        """Apply the login policy to a block, and translate XMPP's conditions for it."""
+        async with self._policy.password(name, url):
+            try:
+                yield
+            except LoginFailure as failure:
+                if failure.condition in REFUSED_PASSWORD:
+                    remedy = f"check the account {name}@{self._domain} on the server"
+                    raise Unauthorized(str(failure), remedy) from None
+                if failure.condition == TOO_MANY_LOGINS:
+                    raise TooManyLogins(str(failure), WAIT_S) from None
+                raise
 
     def _new_login(self, connection: XmlConnection, url: str) -> XmppLogin:
         # Only `Sockets` sends anything to other machines as `url` says. `canary driver-check` makes TLS connections itself,
@@ -77,6 +123,8 @@ class Accounts:
         except StanzaError as problem:
             if problem.condition != "conflict":
                 raise self._no_account_error(url, name, f", and refuses to create it ({problem})") from None
+            if self._policy.was_refused(name):
+                raise self._other_password_error(url, name) from None
             is_new = False  # another agent may have created it since the first login
         # ejabberd counts failed logins for each address, and bans it after 20 (mod_fail2ban). A login that succeeds
         # sets the count to zero.
@@ -85,10 +133,13 @@ class Accounts:
         except NoAccount:
             if is_new:
                 raise AttachError(f"{url} created {name}@{self._domain}, but refuses its login") from None
-            raise Unauthorized(
-                f"{url} has an account {name}@{self._domain} with another password",
-                f"check `secret_env` or `secret_file` of shard `{self._shard.name}`",
-            ) from None
+            raise self._other_password_error(url, name) from None
+
+    def _other_password_error(self, url: str, name: CanaryName) -> Unauthorized:
+        return Unauthorized(
+            f"{url} has an account {name}@{self._domain} with another password",
+            f"check `secret_env` or `secret_file` of shard `{self._shard.name}`",
+        )
 
     def _no_account_error(self, url: str, name: CanaryName, more: str = "") -> Unauthorized:
         return Unauthorized(
@@ -96,3 +147,6 @@ class Accounts:
             f"create one for every canary that `canary config --json` lists, with the secret of shard `{self._shard.name}` as password, "
             f"such as `ejabberdctl register {name} {self._domain} PASSWORD`, or allow registration (XEP-0077) from here",
         )
+
+
+Accounts = XmppAccounts  # old name

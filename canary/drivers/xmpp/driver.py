@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequenc
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime
 from functools import partial
-from itertools import count
+from itertools import chain, count
 from math import inf
 from xml.etree.ElementTree import Element
 from xml.sax.saxutils import escape
@@ -22,6 +22,7 @@ from canary.drivers import (
     Found,
     LookFailed,
     LookForbidden,
+    LookImpossible,
     Receipt,
     SendRefused,
     SessionEnded,
@@ -34,7 +35,6 @@ from canary.drivers.net.arrival import Arrival
 from canary.drivers.network import Network, through_first
 from canary.drivers.text import clean_name
 from canary.drivers.websocket import CLOSE_WITHIN_S, logging_in
-from canary.drivers.xmpp.accounts import Accounts
 from canary.drivers.xmpp.extensions import (
     ARCHIVE,
     FORWARD,
@@ -68,6 +68,8 @@ HEARTBEAT = "urn:x-canary:heartbeat"
 
 PAGE = 250
 """Messages requested from an archive at a time. Servers may return fewer."""
+SEARCHED_MAX = 20_000
+"""The most messages that one search keeps: those of an hour in a busy archive."""
 RATE_S = 15.0
 """Time limit for measuring how fast the server reads from a client. Without such a limit on the server it takes some
 milliseconds, with the defaults of prosody and ejabberd 4 to 6 s."""
@@ -90,15 +92,14 @@ NOT_PERMITTED = ("forbidden", "not-allowed", "not-authorized")
 """The error conditions with which a server refuses a search to this user."""
 
 
-class XmppDriver:
+class XmppDriver(XmppProbes):
     """The `canary.drivers.Driver` for the XMPP servers of one shard. Create it with `open_driver`."""
 
     def __init__(self, shard: Shard, fleet: str, period_s: float, network: Network) -> None:
+        super().__init__(shard, network)
         self._shard = shard
         self._fleet = fleet
         self._period_s = period_s
-        self._accounts = Accounts(shard, network)
-        self._domain = shard.options["domain"]
         rooms = shard.options["rooms"]
         self._rooms = {channel: room_of(channel, rooms) for channel in shard.channels if rooms}
         """Channel -> address of its room. Empty if canaries talk one to one."""
@@ -116,14 +117,6 @@ class XmppDriver:
         """The warning that the server keeps no archive. Empty once the operator has it."""
         self._turns: dict[str, _ArchiveTurns] = {}
         """Address -> the order of searches in the archives there."""
-        self._probes = probes = XmppProbes(shard, network)
-        self.prepare_probes, self.attach_probe = probes.prepare_probes, probes.attach_probe
-        self.wait_turn = probes.wait_turn
-        self.perform, self.read_hook, self.sweep = probes.perform, probes.read_hook, probes.sweep
-
-    async def aclose(self) -> None:
-        """Close the HTTP connections of the probes. Each session is closed by the block that opened it."""
-        await self._probes.aclose()
 
     async def prepare(self, canaries: Sequence[Canary]) -> None:
         self._members = tuple(canary.name for canary in canaries if canary.member)
@@ -294,7 +287,7 @@ class XmppDriver:
                     async with self._open_or_new_session(asker) as session:
                         parts = await ask_each(
                             sorted(archives),
-                            lambda one: session.find(frozenset(archives[one]), one, since_wall),
+                            lambda archive: session.find(frozenset(archives[archive]), archive, since_wall),
                         )
                         found = frozenset[HeartbeatId]().union(*parts)
                         if found != wanted and not await session.are_archiving(sorted(archives)):
@@ -315,8 +308,8 @@ class XmppDriver:
                 with looking(asker):
                     async with self._open_or_new_session(asker) as session:
                         archives = sorted(self._rooms.values()) or [self._account(self._user(asker))]
-                        found = await ask_each(archives, partial(session.recent, since_wall=since_wall))
-                        return [one for of_archive in found for one in of_archive]
+                        by_archive = await ask_each(archives, partial(session.recent, since_wall=since_wall))
+                        return list(chain.from_iterable(by_archive))
             except StanzaError as error:
                 raise LookFailed(f"the archive answers: {error}") from error
 
@@ -475,6 +468,8 @@ class XmppSession:
                 query = {"xmlns": ARCHIVE, "queryid": name}
                 question = element("query", query, data_form(fields), element("set", {"xmlns": PAGES}, page))
                 after = _next_page(await self._stream.ask("set", archive, question))
+                if len(found) >= SEARCHED_MAX:
+                    raise LookImpossible(f"there are more than {SEARCHED_MAX} messages to search")
         finally:
             del self._found[name]
         return found
@@ -498,7 +493,8 @@ class XmppSession:
             self._handle_refusal(stanza, place)
         elif (result := stanza.find(f"{{{ARCHIVE}}}result")) is not None:
             message = result.find(f"{{{FORWARD}}}forwarded/{{{CLIENT}}}message")
-            if message is not None and (found := self._found.get(result.get("queryid", ""))) is not None:
+            found = self._found.get(result.get("queryid", ""))
+            if message is not None and found is not None and len(found) < SEARCHED_MAX:
                 found[_id_from_sender(message)] = message
         elif (seen := _recognise(stanza, self._fleet)) is not None:
             return Receipt(seen.id, arrival.at, arrival.stamp, seen.intact, "", seen.body)

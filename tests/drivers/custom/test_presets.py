@@ -14,6 +14,7 @@ from tests.drivers.custom.chats import (
     PUSHER,
     SECRET,
     TWO,
+    ChatServer,
     PhoenixServer,
     PusherServer,
     SupabaseServer,
@@ -39,6 +40,23 @@ def opened(odd):
         return open_driver(described(description, **environ).shards[0], "drill", 1.0, odd)
 
     return open_with
+
+
+async def test_a_server_of_the_older_graphql_protocol_is_an_error_of_the_description(opened, autojump_clock):
+    class OlderServer(ChatServer):
+        path = "/graphql"
+
+        def greet(self, client):
+            client.protocol.send_close(1002)
+
+        def handle(self, client, frame):
+            pass
+
+    description = 'preset = "graphql-ws"\nsubscribe.frame.query = "{room}"\nsend.frame.query = "{text}"'
+    async with opened(OlderServer(), description) as driver:
+        with pytest.raises(WrongProtocol, match="subscriptions-transport-ws"):
+            async with driver.attach(ONE):
+                pass
 
 
 async def received_within(session, seconds):

@@ -2,6 +2,7 @@ import httpx
 import pytest
 
 from canary.drivers import AttachError, Unauthorized, WrongProtocol
+from canary.drivers.logins import TooManyLogins
 from canary.drivers.matrix.errors import REMEDIES, decode_success, is_token_refused, problem_of
 from tests.drivers.conftest import SHARD
 
@@ -57,7 +58,7 @@ def test_the_limit_of_a_proxy_is_not_called_one_of_synapse():
         (answer(200, content=b"<html>"), WrongProtocol),
         (answer(404, content=b"<html>"), WrongProtocol),
         (answer(400, json={"errcode": "M_BAD_JSON"}), AttachError),
-        (answer(429, content=b"slow down"), AttachError),
+        (answer(429, content=b"slow down"), TooManyLogins),
         (answer(500, content=b"<html>"), AttachError),
         (answer(502, content=b"<html>"), AttachError),
         (answer(403, json={"errcode": "M_UNKNOWN"}), Unauthorized),

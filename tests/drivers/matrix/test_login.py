@@ -10,7 +10,7 @@ import trio
 from msgspec import structs
 
 from canary.config import Secret
-from canary.drivers import AttachError, Unauthorized
+from canary.drivers import AttachError, LoginHeld, Unauthorized
 from canary.drivers.tokens import RETRY_S as TOKEN_RETRY_S
 from tests.drivers.conftest import SHARD
 from tests.drivers.matrixserver import Homeserver, open_on, refused
@@ -190,7 +190,7 @@ async def test_a_rate_limit_is_reported_although_users_cannot_be_registered(
     homeserver.odd = answer
     async with opened() as driver:
         for logins in (1, 1, 2):
-            with pytest.raises(AttachError, match="the limit is `rc_login`"):
+            with pytest.raises(LoginHeld, match="the limit is `rc_login`"):
                 await driver.prepare(canaries[:1])
             assert len(homeserver.asked("/login")) == logins
             await trio.sleep(5)
@@ -208,11 +208,11 @@ async def test_new_users_are_registered_while_logins_are_limited(
         await driver.prepare(canaries)
     async with opened() as driver:  # the users exist now, so they must log in
         for _ in range(20):
-            with pytest.raises(AttachError, match=r"again in 324\.0 s; the limit is `rc_login` of Synapse"):
+            with pytest.raises(LoginHeld, match=r"again in 324\.0 s; the limit is `rc_login` of Synapse"):
                 await driver.prepare(canaries)
             await trio.sleep(2)
-        assert len(homeserver.asked("/login")) == 2 * len(canaries)  # it waits before it asks again
-        await trio.sleep(25)  # the longest wait is a minute
+        assert len(homeserver.asked("/login")) == len(canaries)  # the wait outlasts the driver
+        await trio.sleep(324 - 40)
         homeserver.odd = lambda _: None
         await driver.prepare(canaries)
 

@@ -14,6 +14,7 @@ from canary import wire
 from canary.drivers import (
     AttachError,
     Driver,
+    LoginHeld,
     LookFailed,
     SenderRefused,
     SendRefused,
@@ -474,7 +475,7 @@ async def test_a_join_is_repeated_when_too_many_users_join_at_once(
     )
     async with opened() as driver:
         began_at = trio.current_time()
-        with pytest.raises(AttachError, match="the limit is `rc_joins` or `rc_joins_per_room` of Synapse"):
+        with pytest.raises(LoginHeld, match="the limit is `rc_joins` or `rc_joins_per_room` of Synapse"):
             await driver.prepare(canaries[:1])
         assert 14 < trio.current_time() - began_at <= 15
 
@@ -518,8 +519,9 @@ async def test_a_refused_heartbeat_names_the_reason_why_there_is_no_new_token(
     )
     with pytest.raises(SenderRefused, match=r"there is no new one: .*M_USER_DEACTIVATED"):
         await driver.send(canaries[0], beat(canaries[0]))
-    with pytest.raises(LookFailed, match=r"is no longer valid: .*M_USER_DEACTIVATED"):
+    with pytest.raises(LoginHeld, match="M_USER_DEACTIVATED"):
         await driver.stored(canaries[0], [beat(canaries[0])])
+    await trio.sleep(45)
 
     def disconnected(request: httpx.Request) -> httpx.Response | None:
         if "/login" in request.url.path:

@@ -22,6 +22,7 @@ from canary.config import Secret
 from canary.drivers import (
     AttachError,
     Driver,
+    LoginHeld,
     LookFailed,
     OwnFault,
     Part,
@@ -538,7 +539,7 @@ async def test_prepare_uses_the_first_address_that_answers(network, opened, cana
 
 
 async def refusal(driver, canary, violation: bool | None = None) -> AttachError:
-    with pytest.raises(AttachError) as caught:
+    with pytest.raises((AttachError, LoginHeld)) as caught:
         async with driver.attach(canary):
             raise AssertionError("there is no session to have")
     assert "\n" not in str(caught.value)
@@ -659,7 +660,7 @@ async def test_a_watch_without_answer_is_unreachable(odd, odd_driver, canary, au
         (b"SSH-2.0-OpenSSH_9.2p1\r\n", WrongProtocol),
         (b"HTTP/1.1 500 Internal Server Error\r\nContent-Length: 0\r\n\r\n", AttachError),
         (b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 8\r\n\r\ndraining", AttachError),
-        (b"HTTP/1.1 429 Too Many Requests\r\nContent-Length: 0\r\n\r\n", AttachError),
+        (b"HTTP/1.1 429 Too Many Requests\r\nContent-Length: 0\r\n\r\n", LoginHeld),
     ],
 )
 async def test_a_rejected_handshake_raises_the_matching_error(
@@ -1278,6 +1279,7 @@ async def test_tokens_become_valid_if_a_wrong_clock_is_corrected_later(
     async with open_driver(shard, "drill", 1.0, clock) as driver:
         assert not await attached(driver, canary)
         clock.wrong_s = 0.0
+        await trio.sleep(2)
         assert [await attached(driver, canary) for _ in range(3)] == [True, True, True]
 
 
@@ -1289,4 +1291,6 @@ async def test_tokens_use_the_clock_that_the_shard_accepts(network, shard, canar
         clock.wrong_s = 7200.0
         await trio.sleep(10)
         network.revoked_before = network.wall() // 1
-        assert [await attached(driver, canary) for _ in range(3)] == [False, True, True]
+        assert not await attached(driver, canary)
+        await trio.sleep(2)
+        assert [await attached(driver, canary) for _ in range(2)] == [True, True]

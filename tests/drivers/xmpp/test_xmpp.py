@@ -18,6 +18,7 @@ from canary.config import Secret, Shard
 from canary.drivers import (
     AttachError,
     Driver,
+    LoginHeld,
     LookFailed,
     SendRefused,
     SendUnanswered,
@@ -736,7 +737,7 @@ async def test_if_the_server_registers_no_accounts_the_error_lists_those_to_crea
         (
             "open",
             '<e:error xmlns:e="http://etherx.jabber.org/streams"><policy-violation/><e:text>Too many logins</e:text></e:error>',
-            AttachError,
+            LoginHeld,
             r"policy-violation \(Too many logins\)",
         ),
         (

@@ -1,0 +1,325 @@
+"""Decides whether a login, a registration or a new session may be attempted now.
+
+A chat locks an account, or bans an address, after a few wrong passwords. So a refusal starts a pause, which ends early only if the
+secret changes. One refusal does not show whether the account, the node or the secret is at fault. So refusals in a row are counted
+for each of the three, and the pause spreads from the account to its node, and from there to all nodes.
+
+A token locks no account, and a faulty node may refuse a valid one. Its pauses are short, and concern one user at one node.
+"""
+
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager
+from dataclasses import dataclass, field
+from hashlib import sha256
+from math import inf
+from typing import NamedTuple
+
+import trio
+from websockets.exceptions import InvalidStatus
+
+from canary.backoff import retry_after_s
+from canary.config import Shard
+from canary.drivers import AttachError, LoginHeld, Unauthorized
+
+PASSWORD_PAUSES_S = (45.0, 180.0, 720.0, 2880.0, 3900.0)
+"""The pauses after refusals in a row. The first ends before the agent reports itself as blind, so a single wrong answer alerts no
+operator. The last is repeated, and is longer than the hour for which ejabberd remembers a failed login."""
+NODE_REFUSALS, SHARD_REFUSALS = 2, 5
+"""The refusals in a row after which no account tries the password at that node, and at any node."""
+EVIDENCE_S = 60.0
+"""For this time after a refusal, a login that is held back fails with the chat's answer. Later the chat may have recovered."""
+
+SHORT_PAUSE_FIRST_S, SHORT_PAUSE_MAX_S = 2.0, 60.0
+"""The first and the longest pause after a refused token, and after a limit that names no time."""
+LIMIT_MAX_S = 3900.0
+"""The longest wait that a limit can ask for."""
+
+ACCOUNT_WAIT_S = 3.0
+"""How long a login waits for another one of the same account. It must leave time within the 5 s of a call."""
+NODE_WAIT_S = 1.0
+"""How long a login waits for those of other accounts at its node, and how long a success lets them all run at once."""
+
+
+class TooManyLogins(AttachError):
+    """Raised by a driver, inside a block of `LoginPolicy`, when the chat asks it to wait.
+
+    `again_s` is the time that the chat names, or 0. Set `is_outage` if the chat reports a failure of its own, as with HTTP 503.
+    """
+
+    def __init__(self, reason: str, again_s: float = 0.0, *, is_outage: bool = False) -> None:
+        super().__init__(reason)
+        self.again_s = again_s
+        self.is_outage = is_outage
+
+
+def limit_in(status: int, headers: Mapping[str, str], reason: str) -> TooManyLogins | None:
+    """Return the error for an HTTP answer that asks the client to wait: 429, or 503 with `Retry-After`. Else None."""
+    again_s = retry_after_s(headers.get("retry-after", "").strip())
+    if status == 429 or (status == 503 and again_s):
+        return TooManyLogins(reason, again_s, is_outage=status == 503)
+    return None
+
+
+def token_pause_s(failures: int) -> float:
+    """Return the pause after `failures` failed attempts in a row (1 or more) that lock no account."""
+    doublings = min(failures - 1, 10)
+    return min(SHORT_PAUSE_FIRST_S * 2.0**doublings, SHORT_PAUSE_MAX_S)
+
+
+@dataclass(slots=True)
+class _Pause:
+    """The refusals in a row within one scope."""
+
+    refusals: int
+    error: AttachError
+    refused_at: float
+    lasts_s: float
+
+    @property
+    def left_s(self) -> float:
+        return self.refused_at + self.lasts_s - trio.current_time()
+
+
+class _Scope(NamedTuple):
+    """The logins that share a pause after a refused password. An empty `account` or `url` stands for all."""
+
+    secret: bytes
+    account: str = ""
+    url: str = ""
+    is_repetition: bool = False
+    """Accounts that were refused before are counted apart. Otherwise two deleted accounts would hold back all others."""
+
+
+@dataclass(slots=True)
+class _ChatMemory:
+    """What one chat has refused. It outlasts a driver, so that a reload ends no pause."""
+
+    passwords: dict[_Scope, _Pause] = field(default_factory=dict)
+    limits: dict[tuple[str, str], _Pause] = field(default_factory=dict)
+    """By the kind of request and the address."""
+
+
+_memories = trio.lowlevel.RunVar[dict[str, _ChatMemory]]("refused logins")
+"""By the name and by each address of a shard, because a reload may change either."""
+
+
+def _is_unauthorized(error: AttachError) -> bool:
+    return isinstance(error, Unauthorized)
+
+
+class LoginPolicy:
+    """The pauses of one shard. A driver puts each attempt into a block of `password`, `token` or `limited`.
+
+    During a pause the block does not run. It raises the chat's last answer if that is recent and more than a single event, so that
+    an outage of the login still counts against the chat. Otherwise it raises LoginHeld.
+
+    `settings` are what the login depends on besides the shard's secret and options. A change of any of them ends the pauses.
+    """
+
+    def __init__(self, shard: Shard, settings: object = None) -> None:
+        self._shard = shard
+        self._settings = repr((sorted(shard.options.items()), settings))
+        self._found_memory: _ChatMemory | None = None
+        self._tokens: dict[tuple[str, str], tuple[bytes, _Pause]] = {}
+        """By user and address: the fingerprint of the secret at the last refusal, and the pause."""
+        self._account_turns: dict[str, trio.Lock] = {}
+        self._node_turns: dict[str, trio.Lock] = {}
+        self._accepted_at: dict[str, float] = {}
+        """When each address last accepted the password."""
+
+    @property
+    def _memory(self) -> _ChatMemory:
+        # Found at the first use, because a driver may be created outside `trio.run`.
+        if self._found_memory is None:
+            memories = _memories.get({})
+            _memories.set(memories)
+            names = [self._shard.name, *self._shard.urls]
+            known = [memories[name] for name in names if name in memories]
+            self._found_memory = known[0] if known else _ChatMemory()
+            memories.update(dict.fromkeys(names, self._found_memory))
+        return self._found_memory
+
+    def _fingerprint(self) -> bytes:
+        return sha256(repr((self._shard.secret.reveal(), self._settings)).encode()).digest()
+
+    # --- limits ----------------------------------------------------------------------------------------------------
+
+    @contextmanager
+    def limited(self, kind: str, url: str) -> Iterator[None]:
+        """Run a block unless the chat at `url` has asked to wait with this `kind` of request, such as `registration`.
+
+        TooManyLogins, and a websocket handshake that asks to wait, start the wait and become LoginHeld. If they report an
+        outage, they remain errors of the chat.
+        """
+        limits, key = self._memory.limits, (kind, url)
+        earlier = limits.get(key)
+        if earlier is not None and earlier.left_s > 0:
+            raise _limit_error(earlier, kind)
+        try:
+            yield
+        except AttachError as error:
+            if (limit := _limit_behind(error)) is None:
+                raise
+            refusals = earlier.refusals + 1 if earlier else 1
+            longest_s = EVIDENCE_S if limit.is_outage else LIMIT_MAX_S
+            wait_s = min(limit.again_s, longest_s) or token_pause_s(refusals)
+            limits[key] = _Pause(refusals, limit, trio.current_time(), wait_s)
+            raise _limit_error(limits[key], kind) from None
+        # A concurrent attempt may have met the limit meanwhile.
+        if earlier is not None and limits.get(key) is earlier:
+            del limits[key]
+
+    # --- tokens ----------------------------------------------------------------------------------------------------
+
+    @contextmanager
+    def token(self, user: str, url: str) -> Iterator[None]:
+        """Run a block that opens a session with a token. Unauthorized starts a pause, and limits apply as in `limited`."""
+        key, refusals = (user, url), 0
+        if key in self._tokens:
+            fingerprint, pause = self._tokens[key]
+            if fingerprint == self._fingerprint():
+                refusals = pause.refusals
+                if pause.left_s > 0:
+                    raise pause.error.with_traceback(None)
+        try:
+            with self.limited("session", url):
+                yield
+        except Unauthorized as error:
+            pause = _Pause(refusals + 1, error, trio.current_time(), token_pause_s(refusals + 1))
+            self._tokens[key] = self._fingerprint(), pause
+            raise
+        self._tokens.pop(key, None)
+
+    # --- passwords -------------------------------------------------------------------------------------------------
+
+    @asynccontextmanager
+    async def password(
+        self,
+        account: str,
+        url: str,
+        is_refusal: Callable[[AttachError], bool] = _is_unauthorized,
+        is_proof: bool = True,
+    ) -> AsyncIterator[None]:
+        """Run a block that presents the shard's secret as the password of `account`. Limits apply as in `limited`.
+
+        An error for which `is_refusal` is true starts a pause. Unset `is_proof` if the chat answers a wrong password like the
+        right one, and call `record_success` or `record_refusal` when the result is known.
+        """
+        self._require_no_pause(account, url)
+        async with self._account_turn(account), self._node_turn(url):
+            self._require_no_pause(account, url)  # an attempt that had its turn before may have been refused
+            with self.limited("login", url):
+                try:
+                    yield
+                except AttachError as error:
+                    if _limit_behind(error) is None and is_refusal(error):
+                        self.record_refusal(account, url, error)
+                    raise
+            if is_proof:
+                self.record_success(account, url)
+
+    def was_refused(self, account: str) -> bool:
+        """Return whether the chat refused the present secret at the last login of `account`."""
+        return _Scope(self._fingerprint(), account) in self._memory.passwords
+
+    def record_success(self, account: str, url: str) -> None:
+        """End the pauses of the account, of its node and of the shard. Other accounts that were refused keep theirs."""
+        self._accepted_at[url] = trio.current_time()
+        if self._memory.passwords:
+            for is_repetition in (False, True):
+                for scope in self._scopes(account, url, is_repetition):
+                    self._memory.passwords.pop(scope, None)
+
+    def record_refusal(self, account: str, url: str, error: AttachError) -> None:
+        """Count a refusal of the password, and start the pauses that follow from it."""
+        pauses = self._memory.passwords
+        self._accepted_at.pop(url, None)
+        for scope, tolerated in self._scopes(account, url, self.was_refused(account)).items():
+            refusals = pauses[scope].refusals + 1 if scope in pauses else 1
+            step = min(refusals - tolerated, len(PASSWORD_PAUSES_S) - 1)
+            lasts_s = PASSWORD_PAUSES_S[step] if step >= 0 else 0.0
+            pauses[scope] = _Pause(refusals, error, trio.current_time(), lasts_s)
+
+    def _scopes(self, account: str, url: str, is_repetition: bool) -> dict[_Scope, int]:
+        """Return the scopes of a login, each with the number of refusals in a row that starts its first pause."""
+        secret = self._fingerprint()
+        return {
+            _Scope(secret, account): 1,
+            _Scope(secret, url=url, is_repetition=is_repetition): NODE_REFUSALS,
+            _Scope(secret, is_repetition=is_repetition): SHARD_REFUSALS,
+        }
+
+    def _require_no_pause(self, account: str, url: str) -> None:
+        pauses = self._memory.passwords
+        if not pauses:
+            return
+        scopes = self._scopes(account, url, self.was_refused(account))
+        running = [pauses[scope] for scope in scopes if scope in pauses and pauses[scope].left_s > 0]
+        if not running:
+            return
+        if (evidence := self._recent_evidence(account, url)) is not None:
+            raise evidence.with_traceback(None)
+        longest = max(running, key=lambda pause: pause.left_s)
+        reason = f"canary pauses this login for {longest.lasts_s:.0f} s or until the secret changes, so that no account is locked"
+        raise LoginHeld(f"{reason}: {longest.error}", longest.left_s)
+
+    def _recent_evidence(self, account: str, url: str) -> AttachError | None:
+        """Return the chat's last refusal if it is recent, and if further refusals have confirmed it."""
+        pauses = self._memory.passwords
+        for is_repetition in (False, True):
+            for scope, tolerated in self._scopes(account, url, is_repetition).items():
+                # If all canaries share one account, no other account can confirm its refusal.
+                needed = 2 if scope.account and len(self._account_turns) > 1 else tolerated
+                pause = pauses.get(scope)
+                if pause and pause.refusals >= needed and trio.current_time() < pause.refused_at + EVIDENCE_S:
+                    return pause.error
+        return None
+
+    @asynccontextmanager
+    async def _account_turn(self, account: str) -> AsyncIterator[None]:
+        """Let one login of an account run at a time, however slowly the chat refuses it."""
+        turn = self._account_turns.setdefault(account, trio.Lock())
+        if not await _acquire_within(turn, ACCOUNT_WAIT_S):
+            raise LoginHeld(f"another login of {account} has no answer yet")
+        try:
+            yield
+        finally:
+            turn.release()
+
+    @asynccontextmanager
+    async def _node_turn(self, url: str) -> AsyncIterator[None]:
+        """Let one login at a node go first, because a changed password ends all sessions at the same moment."""
+        turn = self._node_turns.setdefault(url, trio.Lock())
+        has_turn = await _acquire_within(turn, NODE_WAIT_S)
+        if has_turn and trio.current_time() < self._accepted_at.get(url, -inf) + NODE_WAIT_S:
+            turn.release()
+            has_turn = False
+        try:
+            yield
+        finally:
+            if has_turn:
+                turn.release()
+
+
+async def _acquire_within(lock: trio.Lock, wait_s: float) -> bool:
+    with trio.move_on_after(wait_s):
+        await lock.acquire()
+        return True
+    return False
+
+
+def _limit_behind(error: AttachError) -> TooManyLogins | None:
+    if not isinstance(error.__cause__, InvalidStatus):
+        return error if isinstance(error, TooManyLogins) else None
+    handshake = error.__cause__.response
+    headers = {name.lower(): value for name, value in handshake.headers.raw_items()}
+    return limit_in(handshake.status_code, headers, str(error))
+
+
+def _limit_error(pause: _Pause, kind: str) -> AttachError | LoginHeld:
+    assert isinstance(pause.error, TooManyLogins)
+    if pause.error.is_outage:
+        return AttachError(str(pause.error))
+    return LoginHeld(
+        f"canary waits for the end of the chat's limit on each {kind}: {pause.error}", pause.left_s
+    )

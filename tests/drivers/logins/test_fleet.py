@@ -1,0 +1,194 @@
+"""A whole fleet on a described chat whose logins expire, are limited or are refused: what pages, and what the chat has to bear."""
+
+import json
+from collections import Counter
+from dataclasses import replace
+from functools import partial
+from math import inf
+from random import Random
+
+import httpx
+import pytest
+import trio
+from websockets.protocol import State
+
+from canary.config import Secret
+from canary.drivers.custom import open_driver
+from canary.events import Acked, Alarm, Attached, Blind, Detached, IncidentId, Tier
+from canary.fleet import Fleet, run_fleet
+from canary.judge.watch import Watch
+from canary.plan import make_plan
+from tests.drivers.custom.chats import SECRET, ChatServer, described
+
+LOGIN = 'login = { post = "/login", json = { user = "{user}", password = "{secret}" }, take = { token = "token" } }\n'
+FORM = LOGIN.replace('take = { token = "token" }', 'take = { token = "cookie:session" }')
+SESSION = """\
+connect = { path = "/ws", query = { token = "{token}" } }
+subscribe = { frame = { type = "join", room = "{room}" }, expect = { type = "ok" } }
+"""
+POST = 'send = { post = "/say", json = { token = "{token}", room = "{room}", text = "{text}" }, expect = { type = "ok" } }\n'
+FRAME = 'send = { frame = { type = "say", room = "{room}", text = "{text}" }, expect = { type = "ok" }, refused = { type = "no" } }\n'
+OK, NO = {"type": "ok"}, {"type": "no"}
+
+
+class Chat(ChatServer):
+    """`refusal_form` is the answer to a send with an expired login, and to each send while `is_broken`."""
+
+    path = "/ws"
+
+    def __init__(self, refusal_form=None, life_s=inf):
+        super().__init__()
+        self.refusal_form, self.life_s, self.is_broken = refusal_form, life_s, False
+        self.password, self.wrong_passwords = SECRET, Counter()
+        self.wrong_password_form = lambda: httpx.Response(401)
+        self.logins_per_min, self.login_times, self.limited = inf, [], 0
+        self.expiries, self.texts = {}, Counter()
+
+    def is_valid(self, token):
+        return trio.current_time() < self.expiries.get(token, -inf)
+
+    def refusal(self, client):
+        return 0 if self.is_valid(client.query["token"]) else 401
+
+    def handle(self, client, frame):
+        if frame["type"] == "join":
+            client.topics[frame["room"]] = None
+        elif not self.publish(client.query["token"], frame):
+            return self.refusal_form(client)
+        return client.send(OK)
+
+    def publish(self, token, message):
+        self.texts[message["text"]] += 1
+        if self.is_broken or not self.is_valid(token):
+            return False
+        for member in self.members(message["room"]):
+            member.send({"text": message["text"]})
+        return True
+
+    def rest(self, request):
+        body, now = json.loads(request.content), trio.current_time()
+        if request.url.path == "/say":
+            return httpx.Response(200, json=OK) if self.publish(body["token"], body) else self.refusal_form()
+        recent = [at for at in self.login_times if at > now - 60]
+        if len(recent) >= self.logins_per_min:
+            self.limited += 1
+            return httpx.Response(429, headers={"Retry-After": str(int(recent[0] + 61 - now))})
+        self.login_times.append(now)
+        if body["password"] != self.password:
+            self.wrong_passwords[body["user"]] += 1
+            return self.wrong_password_form()
+        token = f"token{len(self.expiries)}"
+        self.expiries[token] = now + self.life_s
+        return httpx.Response(200, json={"token": token}, headers={"Set-Cookie": f"session={token}"})
+
+    def change_password(self, password):
+        self.password = password
+        self.expiries = dict.fromkeys(self.expiries, -inf)
+        for client in self.clients:
+            close(client, 1001)
+
+
+def close(client, code):
+    if client.protocol.state is State.OPEN:
+        client.protocol.send_close(code)
+        client.flush()
+
+
+async def watch(odd, chat, description, timeline, read_secret=None):
+    """Run the fleet until `timeline` returns, and return its events."""
+    odd.websocket, odd.rest = chat.serve, chat.rest
+    config, random, events = described(description), Random(1), []
+    shard = replace(config.shards[0], secret=Secret(SECRET, read_secret))
+    plan, offset_s = make_plan(config, random), odd.wall() - trio.current_time()
+    judge = Watch(plan.config, plan.canaries, plan.routes, offset_s, lambda wall: IncidentId(f"{wall:.0f}"))
+    async with open_driver(shard, config.fleet, 1.0, odd) as driver, trio.open_nursery() as nursery:
+        fleet = Fleet(
+            plan, {shard.name: driver}, judge, [events.append], random, "e1", offset_s, odd, say=pytest.fail
+        )
+        nursery.start_soon(run_fleet, fleet)
+        await timeline()
+        nursery.cancel_scope.cancel()
+    return events
+
+
+def pages(events):
+    return [event for event in events if isinstance(event, Alarm) and event.tier is Tier.PAGE]
+
+
+def connected(events):
+    last = {event.canary: event for event in events if isinstance(event, Attached | Detached)}
+    return [isinstance(event, Attached) for event in last.values()]
+
+
+REFUSALS = {
+    "401": (POST, lambda: httpx.Response(401)),
+    "403": (POST, lambda: httpx.Response(403)),
+    "redirect": (POST, lambda: httpx.Response(302, headers={"Location": "/login"})),
+    "login page": (POST, lambda: httpx.Response(200, text="<form>")),
+    "error in the ack": (FRAME, lambda client: client.send(NO)),
+    "close with 4401": (FRAME, lambda client: close(client, 4401)),
+    "ordinary close": (FRAME, lambda client: close(client, 1000)),
+}
+
+
+@pytest.mark.parametrize("form", REFUSALS)
+async def test_an_expired_login_is_renewed_without_an_alarm_or_a_repeated_heartbeat(
+    odd, form, autojump_clock
+):
+    send, refusal_form = REFUSALS[form]
+    chat = Chat(refusal_form, life_s=12)
+    events = await watch(odd, chat, LOGIN + SESSION + send, partial(trio.sleep, 38))
+    assert not [event for event in events if isinstance(event, Alarm | Blind)]
+    assert set(chat.texts.values()) == {1}
+    assert len(chat.texts) * 0.85 < sum(isinstance(event, Acked) for event in events) < len(chat.texts)
+
+
+@pytest.mark.parametrize("form", REFUSALS)
+async def test_the_same_refusal_with_a_new_login_pages(odd, form, autojump_clock):
+    send, refusal_form = REFUSALS[form]
+    chat = Chat(refusal_form)
+
+    async def timeline():
+        await trio.sleep(5)
+        chat.is_broken = True
+        await trio.sleep(8)
+
+    assert pages(await watch(odd, chat, LOGIN + SESSION + send, timeline))
+    assert len(chat.login_times) <= 6 + 3 * 2
+
+
+async def test_a_limit_of_logins_is_respected_and_pages_not(odd, autojump_clock):
+    chat = Chat()
+    chat.logins_per_min = 4
+    events = await watch(odd, chat, LOGIN + SESSION + FRAME, partial(trio.sleep, 70))
+    assert chat.limited <= 2
+    assert not pages(events)
+    assert any(isinstance(event, Detached) and event.bug for event in events)
+    assert connected(events) == [True] * 6
+
+
+@pytest.mark.parametrize(
+    ("login", "form"),
+    [
+        pytest.param(LOGIN, lambda: httpx.Response(401), id="401"),
+        pytest.param(LOGIN, lambda: httpx.Response(200, json={"ok": False}), id="200 without a token"),
+        pytest.param(FORM, lambda: httpx.Response(302, headers={"Set-Cookie": "session=guest"}), id="form"),
+    ],
+)
+async def test_a_changed_password_locks_no_account_and_the_new_one_is_used_at_once(
+    odd, login, form, autojump_clock
+):
+    chat, secret = Chat(), [SECRET]
+    chat.wrong_password_form = form
+
+    async def timeline():
+        await trio.sleep(3)
+        chat.change_password("new-word")
+        await trio.sleep(50)
+        secret[0] = "new-word"
+        await trio.sleep(3)
+
+    events = await watch(odd, chat, login + SESSION + FRAME, timeline, lambda: secret[0])
+    assert max(chat.wrong_passwords.values()) <= 2
+    assert pages(events)
+    assert connected(events) == [True] * 6
