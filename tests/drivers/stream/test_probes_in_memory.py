@@ -35,7 +35,7 @@ n2 = "http://n2"
 async def test_every_function_works_except_the_one_whose_events_stay_on_their_node(nursery, autojump_clock):
     config = parse(CONFIG, {"SECRET": "s" * 32}, lambda _: "", Drivers())
     network = MemoryNetwork(config.shards, 1, nursery)
-    network.nodes["n1"].build = Build("local-edits", local_events=frozenset({"message.updated"}))
+    network.nodes["n1"].build = Build("local-reactions", local_events=frozenset({"reaction.new"}))
     worked, failed = set(), set()
 
     async def watch(events):
@@ -51,7 +51,7 @@ async def test_every_function_works_except_the_one_whose_events_stay_on_their_no
         await run_agent(
             Agent(make_plan(config, Random(1)), Random(1), offset_s, print, views=[watch], network=network)
         )
-    assert (worked, failed) == (FUNCTIONS, {("edit", "n1", "n2")})
+    assert (worked, failed) == (FUNCTIONS, {("reaction", "n1", "n2")})
     channels = network.chat(network.nodes["n1"]).store.values()
     left = [one for channel in channels for one, _ in channel.messages.values() if not one.get("silent")]
     assert len(left) <= 8, "only the messages of probes that are under way"
