@@ -5,9 +5,10 @@ from itertools import pairwise
 import pytest
 import trio
 
-from canary.events import Change, Measured
+from canary.events import Change, Kind, Measured
 from canary.judge.availability import counts_of_run, total
-from canary.outputs.briefing import briefing
+from canary.outputs.briefing import briefing, is_down
+from canary.outputs.briefing.suspects import scope_nodes, suspected_builds
 from canary.testing.builds import Build
 from tests.simulated import Simulation, simulate
 
@@ -20,10 +21,11 @@ def test_a_broken_build_is_named_with_its_node_and_its_share_is_counted_while_it
 
     run = simulate(timeline)
     first, *later = (change.incident for change in run.incidents())
-    brief = briefing(first)
-    assert brief.where == "Messages sent through us-east-2 reach only clients of that node."
-    assert brief.changed.startswith("us-east-2 got build local-fanout ")
-    assert brief.lines[1:] == ["They are stored: a reload shows them.", "Next: roll back local-fanout."]
+    assert (scope_nodes(first.scope), suspected_builds(first)) == (["us-east-2"], ["local-fanout"])
+    assert ("same_node", "no") in first.scope.rules[0].conjunctions[0]
+    assert (first.stored.missed, first.unfound) == (0, 0)
+    assert first.stored.total > 0
+    assert "local-fanout" in briefing(first).next_step
     assert first.deliveries.share == pytest.approx(2 / 9, abs=0.05)  # of about 40 deliveries
     assert all(after.counted_wall - before.counted_wall < 7 for before, after in pairwise([first, *later]))
     assert later[-1].scope.rules[0].inside.missed > 60
@@ -38,9 +40,11 @@ def test_messages_that_the_store_has_not_returned_are_not_called_stored():
         await run.network.restart("us-east-2", 1.0, Build("lost", dropped=1.0, unstored=1.0))
         await trio.sleep(12)
 
-    effects = [briefing(change.incident).effect for change in simulate(timeline).incidents()]
-    assert "not found in the store" in effects[0]
-    assert not any("They are stored" in effect for effect in effects)
+    incidents = [change.incident for change in simulate(timeline).incidents()]
+    assert incidents
+    assert all(
+        incident.stored.missed or incident.unfound or incident.kind is Kind.LOST for incident in incidents
+    )
 
 
 def test_a_dead_shard_is_down_from_the_first_alert_to_the_last():
@@ -52,8 +56,8 @@ def test_a_dead_shard_is_down_from_the_first_alert_to_the_last():
         await trio.sleep(90)
 
     *opened, resolved = simulate(timeline).incidents()
-    assert {briefing(change.incident).headline.partition(",")[0] for change in opened} == {
-        "us-east is down: 3 of 3 nodes"
-    }
+    assert opened
     assert resolved.change is Change.RESOLVED
-    assert briefing(resolved.incident).headline.startswith("us-east was down: 3 of 3 nodes, from ")
+    for change in (*opened, resolved):
+        assert is_down(change.incident)
+        assert [(len(outage.down), outage.nodes) for outage in change.incident.outages] == [(3, 3)]

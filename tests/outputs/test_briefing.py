@@ -1,4 +1,4 @@
-"""The words for a person on call, for each kind of failure and each form of a scope."""
+"""The words for a person on call. The texts are in tests/golden/briefings.txt; the other tests check what holds for any wording."""
 
 import re
 
@@ -6,7 +6,18 @@ import pytest
 from msgspec.structs import replace
 
 from canary.events import Deploy, Incident, Kind, Outage, Rate, Rule, Scope
-from canary.outputs.briefing import briefing, spot_briefing
+from canary.functions import FUNCTIONS
+from canary.outputs.briefing import (
+    Briefing,
+    briefing,
+    briefing_gist,
+    is_down,
+    short_headline,
+    spot_briefing,
+    symptom_text,
+)
+from canary.outputs.briefing.suspects import explanations, suspected_builds
+from tests.golden import assert_golden
 from tests.outputs.records import incident
 
 ONSET = incident().onset_wall
@@ -14,8 +25,8 @@ NODES = ("us-1", "us-2", "us-3")
 NOTHING, ALL = Rate(0, 0), Rate(16, 16)
 
 
-def scope(*explanations: str, senders=(), receivers=(), inside=ALL) -> Scope:
-    conjunctions = tuple(tuple(tuple(one.split("=")) for one in words.split()) for words in explanations)
+def scope(*conditions: str, senders=(), receivers=(), inside=ALL) -> Scope:
+    conjunctions = tuple(tuple(tuple(one.split("=")) for one in words.split()) for words in conditions)
     return Scope((Rule(conjunctions, inside, senders, receivers),), Rate(0, 56))
 
 
@@ -38,103 +49,131 @@ FAN_OUT = scope(
 )
 
 
-def test_a_broken_build_is_described_by_its_nodes_its_deploy_and_the_next_step():
-    brief = briefing(failure(FAN_OUT, deliveries=Rate(8, 36), deploys=(deploy("us-2", 1),)))
-    assert [brief.headline, *brief.lines] == [
-        "us: 22% of messages do not arrive, since 22:15:00 UTC",
-        "Messages sent through us-2 reach only clients of that node. us-2 got build b2 1 s before.",
-        "They are stored: a reload shows them.",
-        "Next: roll back b2.",
-    ]
+EVERYWHERE, ONE_NODE = scope(""), scope("receiver.node=us-2")
+ALL_DOWN = (Outage("us", NODES, 3, True),)
+FIVE_NODES = tuple(f"us-{number}" for number in range(1, 6))
+ROLLOUT = deploy("us-1", 200), deploy("us-2", 100), deploy("us-3", 50)
+LONG_ERROR = 'http://127.2.0.2:8800/connect refused the canary: HTTP 401, code 40: Connect failed with error: "token is expired"'
+
+INCIDENTS = {
+    "build: after a deploy": failure(FAN_OUT, deliveries=Rate(8, 36), deploys=(deploy("us-2", 1),)),
+    "build: resolved": failure(FAN_OUT, deliveries=Rate(8, 36), resolved_wall=ONSET + 75),
+    "build: on all nodes": failure(EVERYWHERE, deploys=ROLLOUT),
+    "build: works on other nodes": failure(ONE_NODE, deploys=ROLLOUT),
+    "build: on five nodes": failure(scope("sender.build=b2", senders=FIVE_NODES)),
+    "down: a shard of three nodes": failure(EVERYWHERE, Kind.DETACHED, outages=ALL_DOWN, also=(Kind.UNACKED,)),
+    "down: a shard of one node": failure(EVERYWHERE, Kind.DETACHED, outages=(Outage("us", NODES[:1], 1, True),)),
+    "down: a shard of five nodes": failure(EVERYWHERE, Kind.DETACHED, outages=(Outage("us", FIVE_NODES, 5, True),)),
+    "down: a shard without names of nodes": failure(EVERYWHERE, Kind.DETACHED, outages=(Outage("us", (), 0, True),)),
+    "down: one node": failure(ONE_NODE, Kind.DETACHED, outages=(Outage("us", ("us-2",), 3, False),), deliveries=Rate(5, 9)),
+    "down: as seen from one region": failure(scope("receiver.region=eu shard=us", "shard=us"), Kind.DETACHED, outages=ALL_DOWN),
+    "effect: no lookup yet": failure(FAN_OUT, stored=NOTHING),
+    "effect: not all are stored": failure(FAN_OUT, stored=Rate(1, 4)),
+    "effect: still searched": failure(FAN_OUT, stored=Rate(0, 4), unfound=2),
+    "effect: a long error": failure(EVERYWHERE, Kind.DETACHED, reason=LONG_ERROR),
+    "effect: other kinds, in maintenance": failure(EVERYWHERE, also=(Kind.LATE, Kind.STALE), maintenance="new disks"),
+    "scope: unknown": failure(Scope((), NOTHING)),
+    "scope: a part of one node": failure(scope("receiver.node=us-2", inside=Rate(5, 100))),
+    "scope: between nodes": failure(scope("same_node=no")),
+    "scope: large messages": failure(scope("size=large")),
+    "scope: some channels": failure(scope("channel=a,b")),
+    "scope: one user": failure(scope("receiver=bob")),
+    "scope: an unnamed build": failure(scope("receiver.build=unknown")),
+    "scope: two explanations": failure(scope("size=large", "sender.node=us-2")),
+    "scope: other regions": failure(scope("shard=us same_region=no"), Kind.LATE),
+    "scope: two faults on two shards": replace(failure(Scope(ONE_NODE.rules + FAN_OUT.rules, NOTHING)), shards=("eu", "us")),
+    "function: at one node": failure(ONE_NODE, function="typing"),
+    "function: between nodes": failure(scope("same_node=no"), function="edit"),
+    "function: from one node to the others": failure(scope("sender.node=a same_node=no"), function="edit"),
+    "function: from one node": failure(scope("sender.node=a"), function="push"),
+    "function: on one build": failure(FAN_OUT, function="reaction"),
+    "function: a part is refused": failure(scope("sender.node=a", inside=Rate(3, 6)), Kind.REJECTED, function="login"),
+    "function: a leak": failure(ONE_NODE, Kind.MISDELIVERED, function="member_removed"),
+    "function: not measured": failure(EVERYWHERE, Kind.UNMEASURED, function="edit"),
+    "function: of a later version": failure(EVERYWHERE, function="polls"),
+}  # fmt: skip
 
 
-def test_a_resolved_incident_is_in_the_past_and_has_no_next_step():
-    over = failure(FAN_OUT, deliveries=Rate(8, 36), resolved_wall=ONSET + 75)
-    assert briefing(over).text == (
-        "us: 22% of messages did not arrive, from 22:15:00 UTC for 1 min 15 s. Messages sent through us-2 reached only"
-        " clients of that node. us-2 ran build b2. They are stored: a reload shows them."
-    )
+def whole(*briefings: Briefing) -> str:
+    return "\n\n".join("\n  ".join([brief.headline, *brief.lines]) for brief in briefings)
 
 
-@pytest.mark.parametrize(
-    ("outage", "text"),
-    [
-        (Outage("us", NODES, 3, True), "us is down: 3 of 3 nodes, since 22:15:00 UTC. No client can connect to us-1, us-2 or us-3."),
-        (Outage("us", (), 0, True), "us is down, since 22:15:00 UTC. No client can connect."),
-    ],
-)  # fmt: skip
-def test_a_dead_shard_is_down(outage, text):
-    dead = failure(scope(""), Kind.DETACHED, outages=(outage,), also=(Kind.UNACKED,))
-    assert briefing(dead).text == f"{text} Next: check the load balancer and whether the nodes run."
+@pytest.mark.parametrize("name", INCIDENTS)
+def test_the_text_of_an_incident(name):
+    assert_golden("briefings", name, whole(briefing(INCIDENTS[name])))
 
 
-def test_a_dead_node_is_named_with_the_share_that_users_lose():
-    outage = Outage("us", ("us-2",), 3, False)
-    dead = failure(scope("receiver.node=us-2"), Kind.DETACHED, outages=(outage,), deliveries=Rate(5, 9))
-    assert briefing(dead).text == (
-        "us: clients cannot stay connected; 56% of messages do not arrive, since 22:15:00 UTC. us-2 is down: 1 of 3 nodes."
-        " Next: take us-2 out of the load balancer, then read its logs."
-    )
+@pytest.mark.parametrize("kind", Kind)
+def test_the_text_of_a_kind_of_failure(kind):
+    everywhere = failure(EVERYWHERE, kind, deliveries=Rate(1, 3))
+    resolved = failure(ONE_NODE, kind, resolved_wall=ONSET + 60)
+    assert_golden("briefings", f"kind: {kind.value}", whole(briefing(everywhere), briefing(resolved)))
+
+
+def test_the_words_of_each_function():
+    lines = []
+    for function in FUNCTIONS:
+        symptoms = [symptom_text(kind, function=function) for kind in (Kind.UNDELIVERED, Kind.CORRUPTED)]
+        next_step = briefing(failure(EVERYWHERE, function=function)).next_step
+        lines.append(f"{function}: {' | '.join(symptoms)} | {next_step}")
+    assert_golden("briefings", "words of each function", "\n".join(lines))
 
 
 def test_a_shard_that_only_one_region_tests_is_not_called_down():
-    where = scope("receiver.region=eu shard=us", "shard=us")
-    brief = briefing(failure(where, Kind.DETACHED, outages=(Outage("us", NODES, 3, True),)))
-    assert "down" not in brief.text
-    assert brief.where == (
-        "The place is not certain: either clients of us in region eu cannot stay connected, or clients of us cannot stay"
-        " connected."
-    )
-    assert brief.next_step.startswith("Next: check the network between the regions")
+    assert is_down(INCIDENTS["down: a shard of three nodes"])
+    assert not is_down(INCIDENTS["down: one node"])
+    assert not is_down(INCIDENTS["down: as seen from one region"])
 
 
-@pytest.mark.parametrize(
-    ("kind", "where", "sentence", "step"),
-    [
-        (Kind.UNDELIVERED, scope("receiver.node=us-2", inside=Rate(5, 100)), "5% of messages to clients of us-2 do not arrive.", "take us-2 out"),
-        (Kind.UNDELIVERED, scope("same_node=no"), "Messages reach only clients of the node that accepted them.", "check the message bus"),
-        (Kind.UNDELIVERED, scope("size=large"), "Messages larger than 4 kB do not arrive.", "check what the chat does differently"),
-        (Kind.UNDELIVERED, scope(""), "All tested nodes are affected.", "check the message bus"),
-        (Kind.UNDELIVERED, scope("receiver=bob"), "Messages to clients of one address (only test user bob) do not arrive.", "check that user's"),
-        (Kind.UNDELIVERED, scope("receiver.build=unknown"), "Messages to clients of an unnamed node do not arrive.", "check the message bus"),
-        (Kind.UNDELIVERED, scope("size=large", "sender.node=us-2"), "The place is not certain: either messages larger than 4 kB do not arrive, or messages sent through us-2 do not arrive.", "find out which"),
-        (Kind.LATE, scope("shard=us same_region=no"), "Messages on us for clients in other regions arrive late.", "check the network"),
-        (Kind.UNREPLAYED, scope("receiver.node=us-2"), "Messages read from us-2 are missing after a reconnect.", "take us-2 out"),
-        (Kind.MISDELIVERED, scope("receiver.node=us-2"), "Messages delivered by us-2 reach users outside their channel.", "take us-2 out"),
-        (Kind.UNREADABLE, scope("receiver.node=us-2"), "Clients of us-2 cannot load earlier messages.", "take us-2 out"),
-        (Kind.UNCONNECTABLE, scope(""), "All tested nodes are affected.", "stop any deploy"),
-    ],
-)  # fmt: skip
-def test_place_and_step_fit_the_scope(kind, where, sentence, step):
-    brief = briefing(failure(where, kind))
-    assert brief.where == sentence
-    assert brief.next_step.startswith(f"Next: {step}")
-    assert "roll back" not in brief.text
-
-
-def test_the_cause_at_the_end_of_an_error_is_kept():
-    error = 'http://127.2.0.2:8800/connect refused the canary: HTTP 401, code 40: Connect failed with error: "token is expired"'
-    assert briefing(failure(scope(""), Kind.DETACHED, reason=error)).effect == f'The error: "{error}".'
+def test_a_build_and_its_node_are_one_explanation():
+    assert len(explanations(FAN_OUT.rules[0])) == 1
+    assert len(explanations(scope("size=large", "sender.node=us-2").rules[0])) == 2
 
 
 def test_a_new_build_that_works_on_other_nodes_is_mentioned_but_not_blamed():
-    deploys = deploy("us-1", 200), deploy("us-2", 100), deploy("us-3", 50)
-    brief = briefing(failure(scope("receiver.node=us-2"), deploys=deploys))
-    assert brief.changed == "us-2 got build b2 1 min 40 s before."
-    assert brief.next_step == "Next: take us-2 out of the load balancer."
+    cleared = INCIDENTS["build: works on other nodes"]
+    assert suspected_builds(cleared) == []
+    assert "b2" in briefing(cleared).changed
+    assert "b2" not in briefing(cleared).next_step
+    assert suspected_builds(replace(cleared, scope=FAN_OUT)) == ["b2"]
+
+
+def test_the_cause_at_the_end_of_an_error_is_kept():
+    assert LONG_ERROR in briefing(INCIDENTS["effect: a long error"]).effect
+
+
+def test_messages_are_called_stored_only_if_lookups_have_found_them():
+    lookups = NOTHING, Rate(0, 4), Rate(1, 4)
+    effects = [briefing(failure(FAN_OUT, stored=stored)).effect for stored in lookups]
+    assert len(set(effects)) == 3
+    assert [spot_briefing(Kind.UNDELIVERED, FAN_OUT, stored).effect for stored in lookups] == effects
+    assert briefing(failure(FAN_OUT, stored=Rate(0, 3), unfound=1)).effect == effects[2]
+
+
+def test_a_short_headline_omits_only_a_single_shard():
+    one_shard = failure(ONE_NODE, function="edit")
+    assert briefing(one_shard).headline == f"us: {short_headline(one_shard)}"
+    two_shards = replace(one_shard, shards=("eu", "us"))
+    assert short_headline(two_shards) == briefing(two_shards).headline
 
 
 @pytest.mark.parametrize(
-    ("stored", "effect"),
+    ("kind", "before", "after", "is_same"),
     [
-        (NOTHING, "It is not known whether they are stored."),
-        (Rate(0, 4), "They are stored: a reload shows them."),
-        (Rate(1, 4), "1 of 4 that were looked up were not found in the store."),
+        (Kind.UNDELIVERED, {}, {"deliveries": Rate(2, 9)}, True),
+        (Kind.UNDELIVERED, {"stored": Rate(1, 4)}, {"stored": Rate(0, 9), "unfound": 3}, True),
+        (Kind.UNDELIVERED, {"stored": Rate(0, 4)}, {"stored": Rate(1, 4)}, False),
+        (Kind.UNDELIVERED, {"scope": scope("size=large", inside=Rate(1, 9))}, {"scope": scope("size=large", inside=Rate(5, 9))}, True),
+        (Kind.UNDELIVERED, {"scope": scope("size=large", inside=Rate(1, 9))}, {"scope": scope("size=large")}, False),
+        (Kind.DETACHED, {}, {"deliveries": Rate(2, 9)}, False),
+        (Kind.DETACHED, {"deliveries": Rate(1, 9)}, {"deliveries": Rate(2, 9)}, True),
+        (Kind.REJECTED, {"reason": "5% of quota left"}, {"reason": "0% of quota left"}, False),
     ],
-)
-def test_messages_are_called_stored_only_if_lookups_have_found_them(stored, effect):
-    assert briefing(failure(FAN_OUT, stored=stored)).effect == effect
-    assert spot_briefing(Kind.UNDELIVERED, FAN_OUT, stored).effect == effect
+)  # fmt: skip
+def test_the_gist_changes_with_everything_but_the_counts(kind, before, after, is_same):
+    first, second = (replace(failure(FAN_OUT, kind), **changes) for changes in (before, after))
+    assert briefing(first) != briefing(second)
+    assert (briefing_gist(first) == briefing_gist(second)) is is_same
 
 
 @pytest.mark.parametrize("kind", Kind)

@@ -6,7 +6,7 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from canary.events import Alive, Change, Conjunction, Incident, Kind, ProbeFact, Rate, Rule, Scope
+from canary.events import Alive, Change, Excuse, Kind, ProbeFact, Rate, Scope
 from canary.functions import FUNCTIONS
 from canary.judge.probes.function import PROBE_WEIGHTS
 from canary.outputs.alerts.notifications import Notification, headline_of, notification_of
@@ -15,19 +15,14 @@ from canary.outputs.alerts.receivers.alertmanager import alertmanager_body
 from canary.outputs.alerts.receivers.mail import mail_of
 from canary.outputs.alerts.receivers.pagerduty import pagerduty_event
 from canary.outputs.alerts.receivers.webhook import webhook_body
-from canary.outputs.briefing import briefing
 from canary.outputs.console.changes import write_changes
 from canary.outputs.console.incidents import incident_text
 from canary.outputs.feed import Feed
 from canary.outputs.log.entries import LogBuilder
 from canary.outputs.log.lines import json_line
+from tests.golden import assert_golden
 from tests.outputs.alerts.notices import AT, HERE, told
 from tests.outputs.probes import NODES, PROBERS, function_incident, probed, refused, skipped
-
-
-def failing(function: str, kind: Kind, place: Conjunction, failed: int = 6) -> Incident:
-    scope = Scope((Rule((place,), Rate(failed, 6)),), Rate(0, 12))
-    return replace(function_incident(function).incident, kind=kind, scope=scope)
 
 
 def notice(function: str) -> Notification:
@@ -41,44 +36,6 @@ def logged(*events: object) -> list[str]:
     ]
 
 
-def test_a_briefing_names_the_function_the_node_and_the_next_step():
-    assert briefing(function_incident("typing").incident).text == (
-        "us-east: typing indicators do not arrive, since 22:15:00 UTC. "
-        "Typing indicators do not arrive at node us-east-2. Next: read the logs of us-east-2."
-    )
-
-
-@pytest.mark.parametrize(
-    ("incident", "where"),
-    [
-        (
-            failing("edit", Kind.UNDELIVERED, (("same_node", "no"),)),
-            "Edits do not arrive between different nodes.",
-        ),
-        (
-            failing("edit", Kind.UNDELIVERED, (("sender.node", "a"), ("same_node", "no"))),
-            "Edits do not arrive from node a to other nodes.",
-        ),
-        (failing("search", Kind.UNDELIVERED, ()), "Searches do not find new messages on all tested nodes."),
-        (
-            failing("login", Kind.REJECTED, (("sender.node", "a"),), 3),
-            "Logins are refused at node a, in 50% of the tests.",
-        ),
-        (
-            failing("push", Kind.UNDELIVERED, (("sender.node", "a"),)),
-            "Push notifications do not arrive from node a.",
-        ),
-        (
-            failing("member_removed", Kind.MISDELIVERED, (("receiver.node", "a"),)),
-            "Removed members still get messages at node a.",
-        ),
-        (failing("edit", Kind.UNMEASURED, ()), "The place is not known yet."),
-    ],
-)
-def test_the_place_is_a_sentence(incident, where):
-    assert briefing(incident).where == where
-
-
 @pytest.mark.parametrize("change", [Change.OPENED, Change.RESOLVED])
 def test_no_text_about_a_function_speaks_of_heartbeats_or_lookups(change):
     kinds = [Kind.LATE, Kind.UNMEASURED, *(kind for kind, weight in PROBE_WEIGHTS.items() if weight)]
@@ -90,11 +47,6 @@ def test_no_text_about_a_function_speaks_of_heartbeats_or_lookups(change):
                 assert not re.search(
                     r"heartbeat|stored|replay|fan-out|[\[|]", incident_text(one, "", details=True)
                 )
-
-
-def test_a_function_of_a_later_version_is_named_too():
-    incident = replace(function_incident().incident, function="polls")
-    assert briefing(incident).headline.startswith("us-east: uses of polls do not arrive")
 
 
 @pytest.mark.parametrize(("function", "is_ticket"), [("edit", False), ("typing", True)])
@@ -127,21 +79,23 @@ async def test_agents_that_cannot_ask_each_other_choose_one_key_for_each_functio
 def test_the_log_shows_failed_probes_and_no_others():
     fact = ProbeFact("edit", Alive(PROBERS[NODES[0]], 100.0), 100.0)
     assert not logged(fact, probed(), skipped(probed()))
-    assert logged(probed(broken=NODES[1:2]), refused(probed("login"))) == [
-        "1 probe of edit failed from us-east-1 to us-east-2: no event within 15 s",
-        "1 probe of login failed at us-east-1: login: HTTP 500",
-    ]
+    entries = logged(probed(broken=NODES[1:2]), refused(probed("login")))
+    assert len(entries) == 2
+    assert_golden("log", "failed probes", "\n".join(entries))
     assert json.loads(json_line(fact, 0.0))["of"] == "alive"
 
 
 def test_the_log_says_once_why_a_function_is_not_tested():
     times = (100.0, 200.0, 300.0, 400.0)
-    assert logged(*(skipped(probed(due_at=at)) for at in times)) == [
-        "us-east: edit cannot be tested: no session"
-    ]
-    assert logged(*(skipped(probed(due_at=at), "permit edits") for at in times)) == [
-        "configuration error: us-east: edit is switched off in the chat (no session); permit edits, or remove it from `functions`"
-    ]
+    (untested,) = logged(*(skipped(probed(due_at=at)) for at in times))
+    (switched_off,) = logged(*(skipped(probed(due_at=at), "permit edits") for at in times))
+    assert_golden("log", "functions that are not tested", f"{untested}\n{switched_off}")
+
+
+def test_the_log_leaves_out_a_function_that_is_not_tested_because_text_fails():
+    probes = [skipped(probed(due_at=at)) for at in (100.0, 400.0)]
+    excused = (replace(probes[0].observations[0], cause=Excuse.TEXT_FAILS),)
+    assert not logged(*(replace(probe, observations=excused) for probe in probes))
 
 
 async def test_the_changes_have_failed_probes_and_the_first_remedy(autojump_clock):

@@ -5,7 +5,7 @@ import pytest
 from msgspec.structs import replace
 
 from canary.events import EVENT_NAMES, KIND_TEXTS, Change, Event, Kind, Rate, Route, Rule, Scope
-from canary.outputs.briefing import incident_headline
+from canary.outputs.briefing import briefing, incident_headline
 from canary.outputs.console.incidents import incident_text
 from canary.outputs.text import (
     QUOTED_MAX,
@@ -30,6 +30,7 @@ from canary.outputs.text import (
     statistics_lines,
     window_text,
 )
+from tests.golden import assert_golden
 from tests.outputs.records import (
     FAR,
     LOCAL_FANOUT,
@@ -189,21 +190,10 @@ def test_an_incident_is_a_paragraph_with_traces_to_open():
     earlier = incident().scope, Scope((), Rate(1, 9))
     resolved = replace(incident(resolved=True), earlier=earlier)
     *words, trace = incident_text(resolved, VIEW).splitlines()
-    assert words == [
-        "i1  UNDELIVERED  us-east: messages did not arrive, from 2023-11-14 22:15:00 UTC for 1 min",
-        "  Messages sent through nodes with build local-fanout reached only clients of the node that accepted them.",
-        "  They are stored: a reload shows them.",
-    ]
     assert trace == f"  trace http://jaeger/trace/{heartbeat().trace_id}  {heartbeat().id}"
-    assert incident_text(resolved, VIEW, details=True).splitlines() == [
-        *words,
-        "  messages accepted on build local-fanout and received on another node",
-        "  missing inside 100% (16/16), outside 0% (0/56)",
-        "  of those missing live, not stored 0% (0/16), not replayed 0% (0/16)",
-        "  before: messages accepted on build local-fanout and received on another node",
-        "  before: no scope found yet",
-        trace,
-    ]
+    detailed = incident_text(resolved, VIEW, details=True)
+    assert detailed.splitlines() == [*words, *(f"  {line}" for line in statistics_lines(resolved)), trace]
+    assert_golden("console", "incidents: a resolved one", detailed)
 
 
 def test_the_rates_of_an_open_incident_have_the_time_of_their_count():
@@ -296,13 +286,10 @@ def test_a_latency_between_two_machines_has_the_error_of_their_clocks_if_it_matt
 
 
 def test_a_headline_is_one_sentence_of_what_where_when_and_which():
-    assert incident_headline(incident(resolved=True)) == (
-        "us-east: messages did not arrive, from 22:15:00 UTC for 1 min."
-        " Messages sent through nodes with build local-fanout reached only clients of the node that accepted them."
-    )
-    assert ", from 2023-11-14 22:15:00 UTC for 1 min. " in incident_headline(incident(True), 86400.0)
-    wide = incident_headline(replace(incident(), shards=("eu", "us")))
-    assert wide.startswith("eu and us: messages do not arrive, since 22:15:00 UTC. ")
+    brief = briefing(incident())
+    assert incident_headline(incident()) == f"{brief.headline}. {brief.where}"
+    assert "2023-11-14" not in brief.headline
+    assert "2023-11-14" in incident_headline(incident(), 86400.0)
 
 
 def test_maintenance_is_one_line_with_what_until_when_and_why():
@@ -324,11 +311,11 @@ def test_planned_maintenance_has_its_times_and_its_id():
 
 def test_the_texts_of_an_incident_without_an_alert_name_the_maintenance():
     quiet = silent(incident_changed(Change.RESOLVED)).incident
-    assert " from 22:15:00 UTC for 1 min, during maintenance. " in incident_headline(quiet)
+    assert "maintenance" in incident_headline(quiet)
     assert extra_clauses(quiet) == ['no alert, because it began during maintenance: "new disks"']
     paged = replace(quiet, paged_wall=quiet.opened_wall)  # at the end of the maintenance
     assert extra_clauses(paged) == []
-    assert " from 22:15:00 UTC for 1 min. " in incident_headline(paged)
+    assert "maintenance" not in incident_headline(paged)
 
 
 def test_lookups_in_the_store_and_in_the_replay_have_separate_rates():
@@ -356,18 +343,8 @@ def test_an_open_incident_names_all_shards_kinds_and_explanations_and_some_trace
         replayed=Rate(8, 8),
         examples=tuple(names),
     )
-    assert incident_text(wide, VIEW, "canary trace", names[:1], details=True).splitlines()[4:] == [
-        "  messages accepted on build local-fanout and received on another node",
-        "  or messages accepted on node a",
-        "  messages received on node b",
-        "  missing inside 83% (5/6), 75% (3/4), outside 2% (1/40), as of 22:15:09Z",
-        "  of those missing live, not stored 12% (1/8), not replayed 100% (8/8)",
-        "  also late and stale",
-        '  the reason given: "no disk"',
-        f"  trace http://jaeger/trace/{heartbeat(1).trace_id}  {names[0]}",
-        f"  its trace: canary trace {names[1]}",
-        f"  its trace: canary trace {names[2]}",
-    ]
+    text = incident_text(wide, VIEW, "canary trace", names[:1], details=True)
+    assert_golden("console", "incidents: an open one with several faults", text)
     assert seen_from_text(incident(resolved=True), "eu\nwest") == (
         "seen from eu west: UNDELIVERED, since 2023-11-14 22:15:00Z, resolved after 60 s [i1]"
     )

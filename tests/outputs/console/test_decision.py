@@ -5,11 +5,12 @@ from xml.etree import ElementTree
 
 import pytest
 
-from canary.events import HeartbeatId, Rate, trace_id
+from canary.events import HeartbeatId, Rate
 from canary.judge.gate import Coverage, Decision, GateAnswer, Reason
-from canary.judge.gate.calls import Call, ComparedCalls
+from canary.judge.gate.calls import CallKind, ComparedCalls
 from canary.judge.gate.latency import ComparedLatency
 from canary.outputs.console.decision import decision_text, junit, progress_text
+from tests.golden import assert_golden
 from tests.outputs.console.decisions import BAD, GOOD, SAME
 
 HELD = replace(GOOD, answer=GateAnswer.INCONCLUSIVE, reason=Reason.NOT_COVERED, text="the time was too short")
@@ -32,16 +33,7 @@ def test_the_text_has_a_command_for_each_example():
 
 
 def test_the_text_has_the_counts_behind_the_decision():
-    assert decision_text(BAD).splitlines() == [
-        "messages past new: missing 16% (7/43); beside it: 0% (0/200)",
-        "of these not accepted: 2",
-        "of these duplicated: 3",
-        "new -> new, same node: 10 messages clean, 0 missed, 128 more clean ones needed",
-        "new -> baseline, other node: 0 messages clean, 7 missed, 138 more clean ones needed",
-        "latency not compared: that needs deliveries on the candidate and on another build of the same shard",
-        f"trace {trace_id(HeartbeatId('e.s.1'))}  e.s.1",
-        "ROLL BACK: new does not deliver what the builds beside it deliver (candidate-loses)",
-    ]
+    assert_golden("console", "gate: roll back", decision_text(BAD))
 
 
 def test_a_path_whose_loss_is_excluded_needs_no_more_messages():
@@ -118,7 +110,7 @@ def test_both_latencies_the_tolerance_and_the_error_rate_are_in_the_text_and_in_
 
 def test_a_slow_build_and_failed_calls_fail_their_cases():
     slow = compared(ComparedLatency(25, 1500.0, 20.0, 1.0, is_within_tolerance=False))
-    calls = (ComparedCalls(Call.READ, Rate(9, 9), Rate(0, 20), "503\nPROMOTE", is_in_doubt=True),)
+    calls = (ComparedCalls(CallKind.READ, Rate(9, 9), Rate(0, 20), "503\nPROMOTE", is_in_doubt=True),)
     decision = replace(slow, answer=GateAnswer.ROLL_BACK, reason=Reason.CANDIDATE_SLOWER, calls=calls)
     _, found = outcomes(decision)
     assert found["latency"] == found["reads of history or replay"] == "failure"

@@ -8,6 +8,7 @@ import pytest
 from canary.outputs.console.diagnosis import FollowUp
 from canary.outputs.console.summary import Summary, diagnosis_text, junit, render_summary, summarise
 from canary.outputs.console.terminal import TextConsole
+from tests.golden import assert_golden
 from tests.outputs.records import closed, failed, heartbeat
 from tests.probed import group, round_of
 
@@ -54,7 +55,10 @@ def test_of_many_nodes_only_those_that_are_not_ok_are_named():
 
 
 def test_the_diagnosis_names_function_place_step_and_reason():
-    assert checked().diagnosis == "chat: edit undelivered for clients of n2 (3 of 9). Step `wait`: no event."
+    summary = checked()
+    assert summary.functions[summary.diagnosed_function].function == "edit"
+    assert diagnosis_text(summary).count(summary.diagnosis) == 1
+    assert_golden("console", "check: a function fails", summary.diagnosis)
 
 
 def test_while_text_fails_that_is_the_headline():

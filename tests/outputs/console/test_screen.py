@@ -1,6 +1,8 @@
 import io
+import re
 import threading
 from collections import Counter
+from random import Random
 
 import pytest
 import trio
@@ -21,6 +23,7 @@ from canary.events import (
     Kind,
     Live,
     Measured,
+    Occasion,
     Rate,
     Rule,
     Scope,
@@ -29,11 +32,13 @@ from canary.events import (
     Tier,
     Tolerated,
 )
-from canary.judge.incident.restart import STILL_OPEN
 from canary.judge.spotcheck import MatrixPlace
+from canary.outputs.briefing import briefing, symptom_text
 from canary.outputs.console.redrawing import show_live
 from canary.outputs.console.screen import INCIDENTS_MAX, ScreenState, render, run_screen
 from canary.outputs.log.entries import LogEntry
+from canary.supervision import supervising
+from tests.golden import assert_golden
 from tests.outputs.console.live_events import attached, canary, demonstration, leak, outcome
 from tests.outputs.records import (
     LOCAL_FANOUT,
@@ -64,6 +69,11 @@ def drawn(state, width=80, height=24):
     console = Console(file=io.StringIO(), width=width, height=height, color_system=None)
     console.print(render(state, width, height))
     return console.file.getvalue().splitlines()
+
+
+def words(lines):
+    """Return the lines as one, without the breaks that wrapping has added."""
+    return " ".join(" ".join(lines).split())
 
 
 def row(lines, start):
@@ -119,7 +129,7 @@ def test_a_shard_whose_other_agent_is_silent_is_not_ok_and_stays_on_the_screen()
         state.observe(second(due_at, unwatched=9))
         if due_at in (3, 199):
             lines = drawn(state)
-            assert lines[0] == " UNKNOWN   Not everything can be judged now on us-east."
+            assert lines[0].split()[0] == "UNKNOWN"
             assert any(line.startswith("us-east UNKNOWN") for line in lines)
             assert not any(line.startswith("us-east-1") and "100%" in line for line in lines)
 
@@ -149,9 +159,9 @@ def test_a_receiver_without_a_session_leaves_its_cell_empty_and_a_moved_one_leav
 def test_a_shard_is_not_ok_while_one_of_its_nodes_has_no_session():
     canaries = [attached("us-east", node, "us-east") for node in (1, 2, 3)]
     state = state_of(*canaries, outcome(2), outcome(2, receiver=3))
-    assert drawn(state)[0] == " OK   All is well: messages arrive in time."
+    assert drawn(state)[0].split()[0] == "OK"
     state.observe(Detached(canary("us-east", 3, "us-east"), 3.0, "closed"))
-    assert drawn(state)[0] == " UNKNOWN   Not everything can be judged now on us-east."
+    assert drawn(state)[0].split()[0] == "UNKNOWN"
 
 
 def test_a_node_that_no_longer_accepts_heartbeats_is_removed():
@@ -213,18 +223,16 @@ def test_the_matrix_fits_80_columns():
 
 
 def test_an_incident_is_described_with_its_kind_and_scope():
-    text = "\n".join(drawn(state_of(*demonstration())))
-    assert "UNDELIVERED  us-east: messages do not arrive, since 22:15:00 UTC" in text
-    assert "  Messages sent through nodes with build local-fanout reach only" in text
-    assert "  They are stored: a reload shows them.\n  Next: roll back local-fanout if it is new." in text
-    assert "us-east PAGE  latency p50/p99 same region 4.0/4.0 ms, cross-region 187/187 ms" in text
-    assert "36 heartbeats sent" in text
+    lines = drawn(state_of(*demonstration()), height=40)
+    brief = briefing(incident())
+    assert f"! UNDELIVERED {brief.headline} {brief.body}" in words(lines)
+    assert_golden("console", "screen: a faulty build", "\n".join(lines))
 
 
 def test_an_open_incident_has_its_latest_count():
     counts = [replace(incident(), deliveries=Rate(failed, 9)) for failed in (2, 6)]
     lines = drawn(state_of(*(replace(incident_changed(), incident=one) for one in counts), outcome(1)))
-    assert "! UNDELIVERED  us-east: 67% of messages do not arrive, since 22:15:00 UTC" in lines
+    assert f"! UNDELIVERED  {briefing(counts[-1]).headline}" in lines
 
 
 def test_all_scopes_shards_maintenance_windows_and_outsiders_are_shown():
@@ -233,8 +241,8 @@ def test_all_scopes_shards_maintenance_windows_and_outsiders_are_shown():
     second = maintenance()
     second = replace(second, window=replace(second.window, id="w2", shards=("eu",)))
     lines = drawn(state_of(replace(incident_changed(), incident=wide), maintenance(), second), height=40)
-    assert "Messages sent through a do not arrive." in " ".join(" ".join(lines).split())
-    assert "! UNDELIVERED  eu and us: messages do not arrive, since 22:15:00 UTC" in lines
+    assert briefing(wide).where in words(lines)
+    assert f"! UNDELIVERED  {briefing(wide).headline}" in lines
     assert [line.split()[2] for line in lines if line.startswith("Maintenance of")] == ["us-east", "eu"]
     one = leak(1, False)
     other = replace(one, route=replace(one.route, receiver=CanaryName("another")))
@@ -274,10 +282,9 @@ def test_the_whole_picture_of_a_bad_day():
         Detached(canary("us-east", 2, "singapore"), 22.0, "closed"),
     ):
         state.observe(event)
-    assert "\n".join(drawn(state, 100, 40)) == BAD_DAY.strip("\n")
+    assert_golden("console", "screen: a bad day", "\n".join(drawn(state, 100, 40)))
     lines = render(state, 100, 40).renderables
-    assert Counter(str(line.style) for line in lines) == {
-        "": 30,
+    assert Counter(str(line.style) for line in lines if line.style) == {
         "bold white on red": 1,
         "bold yellow": 3,
         "dim": 2,
@@ -292,60 +299,17 @@ def test_the_whole_picture_of_a_bad_day():
     assert cells in styles
 
 
-BAD_DAY = """
- PAGE   us-east: messages do not arrive, since 22:15:00 UTC. singapore and us-east: messages arrive…
-canary demo  22:13:47Z  availability 74% in 10 s  60 heartbeats sent
-! THIS AGENT IS BLIND since 22:13:29Z: no network
-! the clock is 3 s ahead
-Maintenance of us-east until 22:44:50Z, no alerts: new disks
-Maintenance of singapore until 22:44:50Z, no alerts: new rack
-
-singapore PAGE  may lose 0.31%  latency p50/p99 same region 4.0/4.0 ms, cross-region 187/187 ms
-availability ██  same region ▄▄  cross-region ▄▄
-accepted \\ received      singapore:    1    2 us-east:    1    2
-singapore-1 good-1                  100% 100%          !80% 100%
-singapore-2 good-1                  100% 100%          100% 100%
-
-us-east PAGE  latency p50/p99 same region 4.0/4.0 ms ±40 ms, cross-region 187/187 ms ±40 ms
-availability ▄▄  same region ▄▄  cross-region ▄▄
-accepted \\ received      us-east:    1    2 singapore:    1    2
-us-east-1 local-fanout*           100%  !0%            100%  ...
-us-east-2 local-fanout*            !0% 100%             !0%  ...
-! 33% reaches canaries outside the channel
-
-! UNDELIVERED  us-east: messages do not arrive, since 22:15:00 UTC
-  Messages sent through nodes with build local-fanout reach only clients of the node that accepted
-  them.
-  They are stored: a reload shows them.
-  Next: roll back local-fanout if it is new.
-  trace http://jaeger/4cb3bb96a51cbc957635eb0ef21b61d8  e1.us-east-1-a.1
-! LATE  singapore and us-east: messages arrive late, since 22:13:32 UTC
-  Messages sent through us-east-1 to clients of other nodes arrive late. Messages to clients of
-  us-east-2 arrive late.
-  Also, messages are accepted and then lost. The error: "no disk".
-  Next: roll back local-fanout if it is new.
-  trace http://jaeger/a96b64ac1404b69fa558363ff2bc6874  e1.us-east-1-a.7
-
-22:13:36Z PLANNED  Maintenance of singapore until 22:44:50Z, no alerts: new rack
-22:13:40Z LEARNED  singapore may lose 0.31% from now on without an alarm: it lost 103 of 100000 hea…
-22:13:40Z ODD      1 heartbeat misdelivered to us-east-1-outside, an outsider
-22:13:41Z BLIND    this agent is blind since 22:13:29Z: no network; it may miss failures of the chat
-22:13:41Z CLOCK    the clock is 3 s ahead, since 22:13:28Z
-22:13:41Z INCIDENT singapore and us-east: messages arrive late, since 22:13:32 UTC. Messages sent…
-"""
-
-
 def test_an_incident_that_has_lasted_for_days_has_the_date_of_its_beginning():
-    assert "! UNDELIVERED  us-east: messages do not arrive, since 2023-11-14 22:15:00 UTC" in drawn(
-        state_of(incident_changed(), *later(100_000.0))
-    )
+    lines = drawn(state_of(incident_changed(), *later(100_000.0)), width=120)
+    assert "2023-11-14" in " ".join(row(lines, "! UNDELIVERED"))
 
 
 def test_an_incident_of_an_earlier_run_is_a_page_from_the_first_picture():
-    lines = drawn(state_of(incident_changed(Change.UPDATED, reason=STILL_OPEN)))
-    assert lines[0].startswith(" PAGE   us-east: messages do not arrive, since 22:15:00 UTC.")
-    assert "! UNDELIVERED  us-east: messages do not arrive, since 22:15:00 UTC" in lines
-    assert any(line.startswith("22:15:04Z PAGE     still open: us-east: messages do not") for line in lines)
+    state = state_of(replace(incident_changed(Change.UPDATED), occasion=Occasion.CARRIED))
+    lines = drawn(state)
+    assert lines[0].startswith(" PAGE ")
+    assert f"! UNDELIVERED  {briefing(incident()).headline}" in lines
+    assert [entry.mark for entry in state.feed] == ["page"]
     assert not any("no incident is open" in line for line in lines)
 
 
@@ -361,10 +325,8 @@ def test_leaks_stand_below_their_shard():
 def test_an_incident_shows_the_other_kinds_and_the_shards_reason():
     refused = replace(incident(), kind=Kind.REJECTED, also=(Kind.LATE,), reason="HTTP 429 slow down\nplease")
     lines = drawn(state_of(replace(incident_changed(), incident=refused)))
-    assert "! REJECTED  us-east: messages are refused, since 22:15:00 UTC" in lines
-    assert 'Also, messages arrive late. The error: "HTTP 429 slow down please".' in " ".join(
-        " ".join(lines).split()
-    )
+    assert f"! REJECTED  {briefing(refused).headline}" in lines
+    assert briefing(refused).effect in words(lines)
 
 
 def test_an_incident_shows_a_trace_to_open():
@@ -395,18 +357,18 @@ def test_blindness_is_shown_at_the_top_until_it_ends():
 
 
 @pytest.mark.parametrize(
-    ("events", "said"),
+    ("events", "word"),
     [
-        ([outcome(1)], " OK   All is well: messages arrive in time."),
+        ([outcome(1)], "OK"),
         (
             [outcome(1), alarm(Tier.SUSPECT)],
-            " SUSPECT   A failure of us-east is likely, but not certain yet.",
+            "SUSPECT",
         ),
-        ([outcome(1), alarm()], " PAGE   us-east: messages are not delivered as they should be."),
-        ([alarm()], " PAGE   us-east: messages are not delivered as they should be."),
+        ([outcome(1), alarm()], "PAGE"),
+        ([alarm()], "PAGE"),
         (
             [outcome(1), Blind(2.0, 1.0, "no network", over=False)],
-            " BLIND   This agent cannot judge the chat: no network.",
+            "BLIND",
         ),
         (
             [
@@ -414,13 +376,13 @@ def test_blindness_is_shown_at_the_top_until_it_ends():
                 outcome(1),
                 Detached(canary("us-east", 2, "us-east"), 3.0, "x"),
             ],
-            " UNKNOWN   Not everything can be judged now on us-east.",
+            "UNKNOWN",
         ),
     ],
     ids=["ok", "suspect", "page", "page-before-any-result", "blind", "unknown"],
 )
-def test_the_first_line_is_the_overall_state(events, said):
-    assert drawn(state_of(*events))[0] == said
+def test_the_first_line_is_the_overall_state(events, word):
+    assert drawn(state_of(*events))[0].split()[0] == word
 
 
 def test_a_wrong_clock_is_shown_at_the_top_until_it_is_right():
@@ -434,7 +396,7 @@ def test_a_wrong_clock_is_shown_at_the_top_until_it_is_right():
 def test_a_state_and_a_learned_loss_are_those_of_their_shard():
     learned = Tolerated("us-east", 0.0031, 103, 100_000, 2.0)
     lines = drawn(state_of(outcome(1), outcome(1, shard="singapore"), learned, alarm()))
-    assert lines[0] == " PAGE   us-east: messages are not delivered as they should be."
+    assert lines[0].split()[0] == "PAGE"
     assert any(line.startswith("us-east PAGE  may lose 0.31%") for line in lines)
     assert any(line.startswith("singapore OK  latency") for line in lines)
 
@@ -590,9 +552,7 @@ def test_a_line_end_in_the_name_of_a_build_does_not_end_the_line():
 
 def test_the_last_events_stand_in_the_feed():
     lines = drawn(state_of(*demonstration()))
-    assert lines[-3][10:].startswith("SUSPECT  us-east: it seems that messages do not arrive")
-    assert lines[-2][10:].startswith("PAGE     us-east: messages do not arrive")
-    assert lines[-1][10:].startswith("INCIDENT us-east: messages do not arrive")
+    assert [line.split()[1] for line in lines[-3:]] == ["SUSPECT", "PAGE", "INCIDENT"]
 
 
 def test_steps_from_outside_stand_among_the_entries_of_the_log():
@@ -627,7 +587,7 @@ async def test_the_last_picture_stays_when_the_run_ends():
                 has_collector=lambda: False,
             )
     assert "REHEARSE deploying bad to us-east-1" in console.file.getvalue()
-    assert "messages do not arrive" in console.file.getvalue()
+    assert symptom_text(Kind.UNDELIVERED) in console.file.getvalue()
     assert f"its trace: show {heartbeat().id}" in console.file.getvalue()
 
 
@@ -655,6 +615,39 @@ async def test_a_terminal_that_was_resized_is_cleared_before_the_next_picture():
     assert "60 columns" in new
     assert "80 columns" not in new
     assert "\x1b[2K" in new.rpartition("60 columns")[2]  # the last picture is removed
+
+
+async def test_a_screen_that_has_missed_an_event_continues_and_is_not_green():
+    console = Console(file=io.StringIO(), width=80, height=24, force_terminal=True, color_system=None)
+    broken = replace(incident_changed(at=2.0), incident=None)
+    with supervising(lambda _: None, Random(1)) as supervisor:
+        async with channel_of([broken, *with_counts(outcome(1)), sent(1, 2.0)]) as events:
+            await run_screen(events, "demo", WALL_OFFSET_S, console=console)
+    assert supervisor.bugs == {"live screen": 1}
+    last_picture = console.file.getvalue().rpartition("\x1b[2K")[2]
+    assert last_picture.split()[0] == "UNKNOWN"
+    assert "1 heartbeats sent" in last_picture
+
+
+async def test_a_picture_that_cannot_be_drawn_replaces_the_previous_one_until_it_works_again(autojump_clock):
+    console = Console(file=io.StringIO(), width=80, height=24, force_terminal=True, color_system=None)
+    pictures = iter(["healthy", None])
+
+    def picture(_width, _height):
+        return next(pictures, "recovered").upper()
+
+    async def events():
+        while "RECOVERED" not in console.file.getvalue():  # noqa: ASYNC110 - a terminal gives no signal
+            await trio.sleep(0.1)
+        yield sent()
+
+    with supervising(lambda _: None, Random(1)):
+        await show_live(events(), lambda _: None, picture, console)
+    assert re.findall("HEALTHY|UNKNOWN|RECOVERED", console.file.getvalue())[:3] == [
+        "HEALTHY",
+        "UNKNOWN",
+        "RECOVERED",
+    ]
 
 
 class FrozenTerminal(io.StringIO):

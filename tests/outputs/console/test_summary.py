@@ -17,6 +17,7 @@ from canary.events import (
     Detached,
     End,
     Flag,
+    Kind,
     Measured,
     Oracle,
     Rate,
@@ -31,6 +32,7 @@ from canary.events import (
 from canary.judge.coverage import one_node_text
 from canary.judge.spotcheck import Health, MatrixPlace, SilentNode, cell_of
 from canary.judge.spotcheck.latency import LatencyLimit
+from canary.outputs.briefing import spot_briefing
 from canary.outputs.console.diagnosis import FollowUp
 from canary.outputs.console.summary import (
     ExampleTrace,
@@ -41,6 +43,7 @@ from canary.outputs.console.summary import (
     render_summary,
     summarise,
 )
+from tests.golden import assert_golden
 from tests.outputs.console.summaries import limited
 from tests.outputs.records import (
     FAR,
@@ -177,46 +180,46 @@ def unstored(seq: int):
 
 
 @pytest.mark.parametrize(
-    ("record", "said", "example"),
+    ("record", "kind", "example"),
     [
         (
             flagged(2, Flag.DUPLICATED),
-            "DUPLICATED: messages arrive more than once (1 of 4 deliveries).",
+            "duplicated",
             f"{SENDER} -> {FAR}",
         ),
         (
             flagged(2, Flag.CORRUPTED),
-            "CORRUPTED: messages arrive altered (1 of 4 deliveries).",
+            "corrupted",
             f"{SENDER} -> {FAR}",
         ),
         (
             flagged(2, Flag.REORDERED),
-            "REORDERED: messages arrive out of order (1 of 4 deliveries).",
+            "reordered",
             f"{SENDER} -> {FAR}",
         ),
         (
             replace(good(2), leaks=(OUTSIDER,)),
-            "MISDELIVERED: messages reach users outside their channel (1 of 2 heartbeats sent).",
+            "misdelivered",
             f"{SENDER} -> {OUTSIDER}: leaked to {OUTSIDER}",
         ),
         (
             unstored(2),
-            "LOST: messages are accepted and then lost (1 of 2 heartbeats sent). They are not stored: a reload does not show them.",
+            "lost",
             f"{SENDER} -> {FAR}: not stored at us-east-2 when asked",
         ),
         (
             replace(good(2), answer="HTTP 500"),
-            "UNACKED: messages are not confirmed to the sender (1 of 2 heartbeats sent). They may be stored: a user who sends again may post twice.",
+            "unacked",
             f"{SENDER}: HTTP 500",
         ),
     ],
 )
-def test_failures_other_than_losses_are_diagnosed_too(record, said, example):
+def test_failures_other_than_losses_are_diagnosed_too(record, kind, example):
     summary = check(good(1), record)
     assert summary.health is Health.FAILING
-    assert summary.diagnosis == said
+    assert_golden("console", f"check: {kind}", summary.diagnosis)
     assert example in summary.next_step
-    assert (summary.delivered, sum(summary.failures.values())) == (4, 1)
+    assert (summary.delivered, summary.failures) == (4, {kind: 1})
 
 
 def test_a_heartbeat_that_reaches_two_outsiders_is_one_of_those_sent():
@@ -231,9 +234,7 @@ def test_every_kind_of_failure_is_named_the_most_frequent_first():
         flagged(3, Flag.DUPLICATED, Flag.CORRUPTED, Flag.REORDERED),
         flagged(4, Flag.REORDERED),
     )
-    assert summary.diagnosis == (
-        "DUPLICATED: messages arrive more than once (4 of 8 deliveries); also reordered and corrupted."
-    )
+    assert_golden("console", "check: three kinds", summary.diagnosis)
     assert list(summary.failures.items()) == [("duplicated", 3), ("reordered", 2), ("corrupted", 1)]
 
 
@@ -264,7 +265,7 @@ def test_lost_answers_without_any_delivery_are_inconclusive():
 
 def test_the_scope_of_losses_is_not_shown_for_other_failures():
     summary = check(flagged(1, Flag.DUPLICATED), scope=WHERE)
-    assert "Where" not in summary.diagnosis
+    assert summary.diagnosis == check(flagged(1, Flag.DUPLICATED)).diagnosis
 
 
 # --- the sentence --------------------------------------------------------------------------------------------------
@@ -272,18 +273,17 @@ def test_the_scope_of_losses_is_not_shown_for_other_failures():
 
 def test_the_most_frequent_failure_is_the_diagnosis_and_the_example_is_one_of_its_kind():
     summary = check(beat(1, Verdict.LATE, 7.0), beat(2, Verdict.UNDELIVERED), beat(3, Verdict.UNDELIVERED))
-    assert summary.diagnosis.startswith("UNDELIVERED: messages do not arrive (3 of 6")
+    assert summary.diagnosis.startswith("UNDELIVERED: ")
+    assert "3 of 6" in summary.diagnosis
     assert list(summary.failures.items()) == [("undelivered", 2), ("late", 1)]
     assert str(heartbeat(2).id) in summary.next_step
 
 
 def test_the_scope_is_shown_if_it_is_known():
     summary = check(beat(1, Verdict.UNDELIVERED), scope=WHERE)
-    assert (
-        "Messages sent through nodes with build local-fanout reach only clients of the node that accepted them."
-        in summary.diagnosis
-    )
-    assert "Where" not in check(beat(1, Verdict.UNDELIVERED), scope=Scope((), Rate(0, 0))).diagnosis
+    assert spot_briefing(Kind.UNDELIVERED, WHERE, Rate(0, 1)).where in summary.diagnosis
+    unknown = check(beat(1, Verdict.UNDELIVERED), scope=Scope((), Rate(0, 0)))
+    assert unknown.diagnosis == check(beat(1, Verdict.UNDELIVERED)).diagnosis
 
 
 def test_a_heartbeat_that_was_closed_again_counts_once_as_last_known():
@@ -350,7 +350,10 @@ def test_a_check_above_a_limit_is_slow_and_leads_to_the_trace_of_the_slowest_hea
     assert step.startswith(f"Slowest: heartbeat {slowest}, {SENDER} -> ")
     assert step.endswith(f": 400 ms. See its trace: canary trace {slowest} --journal kept.sqlite")
     assert cases(summary)["diagnosis"] == "failure"
-    assert limited(11, 0.4, LatencyLimit(50, 1.0)).diagnosis == summary.diagnosis
+    two_limits = limited(11, 0.4, LatencyLimit(50, 1.0))
+    assert two_limits.diagnosis == summary.diagnosis
+    assert [two_limits.latencies[index].percentile for index in two_limits.diagnosed_latencies] == [95]
+    assert [diagnosis_text(two_limits).count(name) for name in ("p50", "p95")] == [1, 1]
 
 
 def test_a_check_within_its_limit_shows_the_latency():
@@ -389,9 +392,7 @@ def test_an_interrupted_check_states_how_many_deliveries_were_judged():
 def test_an_interrupted_check_shows_the_failures_that_are_known():
     summary = interrupted(good(1), beat(2, Verdict.LOST))
     assert summary.health is Health.FAILING
-    assert summary.diagnosis == (
-        "LOST: messages are accepted and then lost (1 of 4 deliveries). They are not stored: a reload does not show them. Interrupted: 4 of 8 deliveries were judged."
-    )
+    assert_golden("console", "check: interrupted after a failure", summary.diagnosis)
     late = interrupted(settled(heartbeat(1), FAR, Verdict.LATE, 7.0))
     assert late.next_step.endswith(
         "-> us-east-2-a: nothing live within 5 s."
@@ -547,7 +548,7 @@ def test_a_case_of_junit_has_the_kind_of_failure_and_the_counts_of_its_cell():
     assert "of 2 deliveries 1 late, 1 lost" in both
     assert found["diagnosis"][0] == "canary.check"
     assert found["diagnosis"][1]["type"] == "lost"
-    assert found["diagnosis"][1]["message"].startswith("LOST: messages are accepted and then lost")
+    assert found["diagnosis"][1]["message"].startswith("LOST: ")
 
 
 def test_the_whole_result_of_a_check_with_several_failures():
@@ -578,16 +579,8 @@ def test_the_whole_result_of_a_check_with_several_failures():
     assert list(summary.failures.items()) == [("undelivered", 4), ("duplicated", 2), ("lost", 1)]
     assert summary.silent_nodes == [SilentNode("singapore", "sg-3")]
     assert [latency.latency_ms for latency in summary.latencies] == [4.0, None]
-    text = f"""\
-FAILING  UNDELIVERED: messages do not arrive (7 of 15 deliveries); also duplicated and lost. \
-Messages sent through nodes with build local-fanout reach only clients of the node that accepted them. \
-They are stored: a reload shows them. Next: roll back local-fanout if it is new.
-Example: heartbeat {names[0]}, {SENDER} -> {FAR}: nothing live within 5 s. Open its trace: {page(trace_id(names[0]))}
-Another example: heartbeat {names[1]}, trace {page(trace_id(names[1]))}
-Another example: heartbeat {names[2]}, trace {page(trace_id(names[2]))}
-p50 on us-east is 4 ms; the limit is 1 ms (9 deliveries).
-p95 on us-east is unknown: it needs 20 deliveries after the first heartbeat of each sender, and there were 9."""
-    assert diagnosis_text(summary) == text
+    text = diagnosis_text(summary)
+    assert_golden("console", "check: several failures", text)
     assert [line.split() for line in shown(summary).splitlines()[:7]] == [
         ["shard", "singapore"],
         ["accepted", "\\", "received", "us-east:", "2"],

@@ -1,7 +1,7 @@
 import json
+from random import Random
 
 import msgspec
-import pytest
 from msgspec.structs import replace
 
 from canary.events import (
@@ -15,6 +15,7 @@ from canary.events import (
     Detached,
     Flag,
     Kind,
+    Occasion,
     Rate,
     Refused,
     Route,
@@ -28,9 +29,12 @@ from canary.events import (
     Unanswered,
     Verdict,
 )
-from canary.judge.incident.restart import STILL_OPEN
+from canary.outputs.briefing import briefing
 from canary.outputs.log.entries import GROUPS_MAX, LogBuilder
 from canary.outputs.log.lines import json_line, run_lines
+from canary.outputs.log.sessions import FORGOTTEN_S, KnownSessions
+from canary.supervision import supervising
+from tests.golden import assert_golden
 from tests.outputs.records import (
     FAR,
     NEAR,
@@ -51,12 +55,6 @@ from tests.outputs.records import (
     trial,
 )
 
-BRIEFING = (
-    "us-east: messages do not arrive, since 22:15:00 UTC. Messages sent through nodes with build local-fanout reach only"
-    " clients of the node that accepted them. They are stored: a reload shows them. Next: roll back local-fanout if it is"
-    " new. Kind: UNDELIVERED [i1]"
-)
-
 
 async def lines_of(*events, as_json=False):
     written = []
@@ -69,6 +67,17 @@ async def lines_of(*events, as_json=False):
 async def plain(*events):
     """The marks and texts, without the time of day."""
     return [line[:-1].split(maxsplit=2)[1:] for line in await lines_of(*events)]
+
+
+async def assert_log(name, marks, *events):
+    """Check the marks of the entries, and compare the lines with tests/golden/log.txt."""
+    lines = await lines_of(*events)
+    assert [line.split()[1] for line in lines] == marks.split()
+    assert_golden("log", name, "".join(lines))
+
+
+def carried(changed):
+    return replace(changed, change=Change.UPDATED, occasion=Occasion.CARRIED)
 
 
 async def test_a_remark_in_an_acknowledgement_is_an_entry():
@@ -128,18 +137,16 @@ async def test_sessions_that_attach_together_are_one_line():
 
 
 async def test_a_node_that_restarts_with_another_build_is_reported_with_both_builds():
-    assert await plain(
+    await assert_log(
+        "a restart with another build",
+        "SESSION SESSION SESSION",
         Attached(NEAR, 1.0, "us-east-1", "good-1", "c1"),
         Attached(FAR, 1.0, "us-east-1", "good-1", "c2"),
         Detached(NEAR, 5.0, "1001 going away"),
         Detached(FAR, 5.1, "1001 going away"),
         Attached(NEAR, 8.0, "us-east-1", "local-fanout", "c3"),
         Attached(FAR, 8.1, "us-east-1", "local-fanout", "c4"),
-    ) == [
-        ["SESSION", "2 canaries attached to us-east-1 (good-1)"],
-        ["SESSION", "2 canaries detached from us-east-1: 1001 going away"],
-        ["SESSION", "2 canaries attached to us-east-1 (local-fanout, was good-1)"],
-    ]
+    )
 
 
 async def test_a_renewed_session_is_reported_only_with_a_new_node_or_build():
@@ -199,17 +206,13 @@ def test_an_entry_has_the_command_for_a_trace_while_no_collector_receives_traces
 
 
 async def test_alarms_and_incidents_are_reported_at_once():
-    assert await plain(alarm(Tier.SUSPECT, Tier.OK), alarm(), incident_changed()) == [
-        [
-            "SUSPECT",
-            "us-east: it seems that messages do not arrive, since 22:15:00Z on us-east-1-a -> us-east-2-a and 1 more route",
-        ],
-        [
-            "PAGE",
-            "us-east: messages do not arrive, since 22:15:00Z on us-east-1-a -> us-east-2-a and 1 more route",
-        ],
-        ["INCIDENT", BRIEFING],
-    ]
+    await assert_log(
+        "alarms and an incident",
+        "SUSPECT PAGE INCIDENT",
+        alarm(Tier.SUSPECT, Tier.OK),
+        alarm(),
+        incident_changed(),
+    )
 
 
 async def test_an_entry_has_all_shards_of_an_incident_and_all_flags_of_a_delivery():
@@ -217,15 +220,9 @@ async def test_an_entry_has_all_shards_of_an_incident_and_all_flags_of_a_deliver
     scope = Scope((Rule(((("sender.node", "a"),),), Rate(5, 6)), Rule(((),), Rate(3, 4))), Rate(1, 40))
     wide = replace(opened.incident, shards=("eu", "us"), kind=Kind.REJECTED, scope=scope)
     opened = replace(opened, incident=wide)
-    text = (
-        "eu and us: messages are refused, since 22:15:00 UTC. 83% of messages sent through a are refused. All tested nodes are"
-        " affected. They are not stored: the sender gets an error. Next: take a out of the load balancer."
-        " Kind: REJECTED [i1]"
+    await assert_log(
+        "an incident on two shards, and after a restart", "INCIDENT PAGE", opened, carried(opened)
     )
-    assert await plain(opened, replace(opened, change=Change.UPDATED, reason=STILL_OPEN)) == [
-        ["INCIDENT", text],
-        ["PAGE", f"still open: {text}"],
-    ]
     odd = settled(heartbeat(), flags=frozenset({Flag.CORRUPTED, Flag.DUPLICATED}))
     assert [text for _, text in await plain(odd)] == [
         "1 delivery corrupted on us-east",
@@ -234,19 +231,14 @@ async def test_an_entry_has_all_shards_of_an_incident_and_all_flags_of_a_deliver
 
 
 async def test_a_resolved_incident_is_reported_with_its_duration():
-    assert await plain(incident_changed(Change.RESOLVED, reason="clean for 30 s")) == [
-        ["RESOLVED", "us-east: messages did not arrive, from 22:15:00 UTC for 1 min. [i1]"]
-    ]
+    await assert_log(
+        "a resolved incident", "RESOLVED", incident_changed(Change.RESOLVED, reason="clean for 30 s")
+    )
 
 
-@pytest.mark.parametrize(("at", "since"), [(300.0, "22:15:00"), (200_000.0, "2023-11-14 22:15:00")])
-async def test_an_incident_that_was_open_before_the_start_is_a_page_with_its_onset(at, since):
-    assert await plain(incident_changed(Change.UPDATED, at, STILL_OPEN)) == [
-        [
-            "PAGE",
-            f"still open: {BRIEFING.replace('22:15:00', since)}",
-        ]
-    ]
+async def test_an_incident_that_was_open_before_the_start_is_a_page_with_its_onset():
+    after_minutes, after_days = (carried(incident_changed(at=at)) for at in (300.0, 200_000.0))
+    await assert_log("an incident of an earlier run", "PAGE PAGE", after_minutes, after_days)
 
 
 async def test_a_flood_of_different_refusals_stays_a_bounded_number_of_lines():
@@ -259,57 +251,44 @@ async def test_a_flood_of_different_refusals_stays_a_bounded_number_of_lines():
 
 async def test_a_stall_of_this_agent_and_corrupted_deliveries_are_reported():
     odd = settled(heartbeat(), verdict=Verdict.DELIVERED, flags=frozenset({Flag.CORRUPTED}))
-    assert await plain(odd, odd, Stalled(100.5, 1.25)) == [
-        ["AGENT", "this agent could not see for 1.2 s; what it did not see then proves nothing"],
-        ["ODD", "2 deliveries corrupted on us-east"],
-    ]
+    await assert_log("a stall and corrupted deliveries", "AGENT ODD", odd, odd, Stalled(100.5, 1.25))
 
 
 async def test_an_alarm_names_its_kind_of_failure():
-    assert await plain(
+    await assert_log(
+        "alarms of other kinds",
+        "PAGE PAGE PAGE PAGE OK",
         replace(alarm(), kind=Kind.DUPLICATED, loss=0.25),
         replace(alarm(), kind=Kind.REJECTED, routes=(Route(SENDER, SENDER),)),
         replace(alarm(), kind=Kind.UNMEASURED, routes=()),
         replace(alarm(), kind=Kind.UNMEASURED, routes=(Route(SENDER, FAR),)),
         alarm(Tier.OK, Tier.PAGE),
-    ) == [
-        [
-            "PAGE",
-            "us-east: messages arrive more than once, since 22:15:00Z on us-east-1-a -> us-east-2-a and 1 more route",
-        ],
-        ["PAGE", "us-east: messages are refused, since 22:15:00Z on us-east-1-a"],
-        ["PAGE", "us-east: messages cannot be tested, since 22:15:00Z"],
-        ["PAGE", "us-east: messages cannot be tested, since 22:15:00Z on us-east-1-a -> us-east-2-a"],
-        ["OK", "us-east delivers again"],
-    ]
+    )
 
 
 async def test_an_incident_names_the_other_kinds_and_the_shards_reason():
     refused = replace(incident(), kind=Kind.REJECTED, also=(Kind.DUPLICATED,), reason="HTTP 429 slow\ndown")
     ((mark, text),) = await plain(replace(incident_changed(), incident=refused))
     assert mark == "INCIDENT"
-    assert ' Also, messages arrive more than once. The error: "HTTP 429 slow down". ' in text
+    assert briefing(refused).effect in text
+    assert "HTTP 429 slow down" in text
 
 
 async def test_the_beginning_and_the_end_of_blindness_are_reported():
     why = "own network is down"
-    assert await plain(Blind(220.0, 100.0, why, over=False), Blind(250.0, 100.0, why, over=True)) == [
-        [
-            "BLIND",
-            "this agent is blind since 22:15:00Z: own network is down; it may miss failures of the chat",
-        ],
-        ["BLIND", "this agent sees again; it was blind for 150 s: own network is down"],
-    ]
+    await assert_log(
+        "blindness", "BLIND BLIND", Blind(220.0, 100.0, why, over=False), Blind(250.0, 100.0, why, over=True)
+    )
 
 
 async def test_a_wrong_clock_is_reported_in_one_plain_line():
     why = "the clock of this machine is 3 s ahead of the clocks of 6 chat servers"
-    assert await plain(
-        ClockWrong(220.0, 100.0, why, over=False), ClockWrong(250.0, 100.0, why, over=True)
-    ) == [
-        ["CLOCK", f"{why}, since 22:15:00Z"],
-        ["CLOCK", "the clock of this machine is right again, after 150 s"],
-    ]
+    await assert_log(
+        "a wrong clock",
+        "CLOCK CLOCK",
+        ClockWrong(220.0, 100.0, why, over=False),
+        ClockWrong(250.0, 100.0, why, over=True),
+    )
 
 
 async def test_a_lasting_fault_of_the_agent_is_reported_once():
@@ -324,29 +303,16 @@ async def test_a_lasting_fault_of_the_agent_is_reported_once():
 
 
 async def test_a_fault_of_the_agent_is_reported_with_its_reason_and_its_duration_if_any():
-    assert await plain(
+    await assert_log(
+        "faults of the agent",
+        "AGENT AGENT",
         Stalled(100.5, 2.0, "own network is down"),
         Stalled(100.5, 0.0, "the wall clock stepped by +3600 s"),
-    ) == [
-        [
-            "AGENT",
-            "this agent could not see for 2.0 s: own network is down; what it did not see then proves nothing",
-        ],
-        [
-            "AGENT",
-            "this agent could not see: the wall clock stepped by +3600 s; what it did not see then proves nothing",
-        ],
-    ]
+    )
 
 
 async def test_a_change_of_the_tolerated_loss_is_reported():
-    assert await plain(Tolerated("us-east", 0.0031, 103, 100_000, 9.0)) == [
-        [
-            "LEARNED",
-            "us-east may lose 0.31% from now on without an alarm: "
-            "it lost 103 of 100000 heartbeats while no failure was suspected",
-        ]
-    ]
+    await assert_log("a learned loss", "LEARNED", Tolerated("us-east", 0.0031, 103, 100_000, 9.0))
 
 
 async def test_a_breach_of_the_protocol_is_marked_and_precedes_more_frequent_reasons():
@@ -363,17 +329,16 @@ async def test_a_breach_of_the_protocol_is_marked_and_precedes_more_frequent_rea
 
 
 async def test_leaks_and_failed_lookups_are_reported_and_good_ones_are_not():
-    assert await plain(
+    await assert_log(
+        "leaks and failed lookups",
+        "ODD ODD",
         trial(Kind.MISDELIVERED, OUTSIDER),
         trial(Kind.MISDELIVERED, OUTSIDER),
         trial(Kind.STALE),
         trial(None, aspect=Aspect.LOOK),
         trial(None, OUTSIDER, Aspect.LEAK),
         trial(Kind.LATE),  # one in twenty is later than 95 % are
-    ) == [
-        ["ODD", "2 heartbeats misdelivered to us-east-1-outside, an outsider"],
-        ["ODD", "1 look-up stale on us-east"],
-    ]
+    )
 
 
 async def test_line_ends_in_a_shards_answer_do_not_end_the_line():
@@ -382,16 +347,13 @@ async def test_line_ends_in_a_shards_answer_do_not_end_the_line():
 
 
 async def test_the_begin_and_end_of_maintenance_and_what_it_holds_back_are_reported():
-    assert await plain(maintenance(), silent(incident_changed()), maintenance(over=True, at=190.0)) == [
-        ["PLANNED", "Maintenance of us-east until 22:44:50Z, no alerts: new disks"],
-        [
-            "INCIDENT",
-            BRIEFING.replace(
-                "Next:", 'No alert was sent, because it began during maintenance: "new disks". Next:'
-            ),
-        ],
-        ["PLANNED", "The maintenance of us-east has ended: new disks"],
-    ]
+    await assert_log(
+        "maintenance",
+        "PLANNED INCIDENT PLANNED",
+        maintenance(),
+        silent(incident_changed()),
+        maintenance(over=True, at=190.0),
+    )
     assert await plain(maintenance(over=True, shards=())) == [
         ["PLANNED", "The maintenance of all shards has ended: new disks"]
     ]
@@ -409,11 +371,14 @@ async def test_an_entry_has_the_time_of_its_event_and_a_group_that_of_its_first(
 async def test_heartbeats_without_an_answer_and_those_that_were_skipped_are_reported_apart():
     skipped = Skipped(SENDER, 1, 100.0, 100.0, "no session")
     session = Attached(NEAR, 100.5, "us-east-1", "good-1", "c1")
-    assert await plain(Unanswered(heartbeat().id, 100.0, "time-out"), skipped, skipped, session) == [
-        ["SESSION", "1 canary attached to us-east-1 (good-1)"],
-        ["SEND", "1 heartbeat without an answer: time-out"],
-        ["SEND", "2 heartbeats skipped: no session"],
-    ]
+    await assert_log(
+        "unanswered and skipped heartbeats",
+        "SESSION SEND SEND",
+        Unanswered(heartbeat().id, 100.0, "time-out"),
+        skipped,
+        skipped,
+        session,
+    )
 
 
 async def test_a_changed_incident_is_logged_only_if_more_than_its_counts_have_changed():
@@ -426,7 +391,9 @@ async def test_a_changed_incident_is_logged_only_if_more_than_its_counts_have_ch
         updated(deliveries=Rate(3, 9)),
         updated(shards=("eu",)),
     )
-    assert lines == [["INCIDENT", BRIEFING], ["INCIDENT", f"now {BRIEFING.replace('us-east', 'eu')}"]]
+    (_, opened), (_, changed) = lines
+    assert briefing(incident()).text in opened
+    assert briefing(updated(shards=("eu",)).incident).text in changed
 
 
 async def test_the_last_line_about_a_node_shows_whether_it_has_sessions():
@@ -457,3 +424,22 @@ async def test_more_than_two_nodes_and_routes_are_only_counted():
     told = await plain(*sessions, replace(page, routes=(*page.routes, Route(SENDER, NEAR))))
     assert told[0] == ["SESSION", "3 canaries attached to 3 nodes (good-1)"]
     assert told[1][1].endswith(" on us-east-1-a -> us-east-2-a and 2 more routes")
+
+
+def test_nodes_that_deploys_have_replaced_are_forgotten_and_one_in_use_is_not():
+    sessions = KnownSessions()
+    sizes = []
+    for hour in range(7 * 24):
+        canary = FAR if hour == 0 else NEAR
+        assert sessions.attach(Attached(canary, 3600.0 * hour, f"node-{hour}", f"build-{hour}", "c"))
+        sessions.builds[f"node-{hour}"] = f"build-{hour}"
+        sizes.append(len(sessions.builds))
+    assert max(sizes) == sizes[24] <= FORGOTTEN_S / 3600 + 2
+    assert sessions.builds["node-0"] == "build-0"
+
+
+async def test_a_bug_costs_only_the_lines_of_one_event():
+    broken = replace(alarm(), kind=None)
+    with supervising(lambda _: None, Random(1)) as supervisor:
+        marks = [mark for mark, _ in await plain(broken, alarm())]
+    assert (marks, supervisor.bugs) == (["PAGE"], {"log": 1})

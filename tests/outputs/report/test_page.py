@@ -1,14 +1,17 @@
 """The page of a report: its text, that text from outside cannot become markup in it, and its size."""
 
 import re
+from textwrap import fill
 
 import pytest
 from msgspec.structs import replace
 
 from canary.events import Detached, Skipped, Stalled, Verdict
+from canary.outputs.briefing import briefing
 from canary.outputs.report.page import render_page
 from canary.outputs.report.reading import last_report
 from canary.outputs.report.report import ExampleHeartbeat
+from tests.golden import assert_golden
 from tests.outputs.records import (
     FAR,
     NEAR,
@@ -26,7 +29,7 @@ from tests.outputs.report.outages import built, journal_of, outage, plain_outage
 def test_the_page_shows_what_happened_and_the_evidence():
     said = words_of(render_page(plain_outage_report()))
     for words in (
-        "us-east: messages did not arrive, from 22:15:00 UTC for 1 min",
+        briefing(incident(resolved=True)).headline,
         "missing inside 100% (16/16), outside 0% (0/56)",
         "PAGE undelivered",
         "undelivered 50",
@@ -63,59 +66,8 @@ def test_the_page_of_a_period_shows_all_incidents_shards_agents_and_examples():
     rest = said[incidents : said.index("What happened when")] + said[measured:]
     for number, beat in enumerate(beats, 1):
         rest = rest.replace(beat.heartbeat.trace_id, f"TRACE-{number}")
-    assert rest.split() == REST.split()
+    assert_golden("report", "page of a period", fill(" ".join(rest.split()), 110))
     assert " agents stalled no CPU " in said  # the name of the lanes, and the first of them
-
-
-REST = """
-Incidents of this time
-i1 us-east: messages did not arrive, from 22:15:00 UTC for 1 min.
-Messages sent through nodes with build local-fanout reached only clients of the node that accepted them.
-i2 us-east: messages do not arrive, since 22:15:00 UTC.
-Messages sent through nodes with build local-fanout reach only clients of the node that accepted them.
-singapore in singapore accepted \\ received 2 sg-1 good-1 !0%
-us-east in us-east accepted \\ received 1 2 us-east-1 good-1 100% !50%
-Example traces Measured by the canaries. In a terminal, canary trace ID shows the same.
-UNDELIVERED messages do not arrive live: nothing live within 5 s
-e1.us-east-1-a.1 shard us-east, due 2023-11-14T22:13:21.000Z, small ascii in trace TRACE-1
-heartbeat 5.4 s undelivered
-send us-east-1 2 ms accepted (good-1)
-receive us-east-1 3 ms delivered
-receive sg-2 5.4 s undelivered
-audit stored us-east-2 200 ms found
-audit replayed us-east-2 200 ms found
-DELIVERED accepted
-e1.us-east-1-a.3 shard us-east, due 2023-11-14T22:13:23.000Z, small ascii in trace TRACE-3
-heartbeat 4 ms delivered
-send us-east-1 2 ms accepted (good-1)
-receive us-east-1 3 ms delivered
-receive us-east-2 3 ms delivered
-All examples:
-TRACE-1 e1.us-east-1-a.1 failed
-TRACE-2 e1.us-east-1-a.2 failed
-TRACE-3 e1.us-east-1-a.3 delivered
-What was measured 3 heartbeats on 2 routes; 6 deliveries could be judged.
-Deliveries that failed, by what they had in common
-messages received on another node 67% (2/3)
-messages received on the same node 0% (0/3)
-messages received in another region 100% (1/1)
-messages received in the same region 20% (1/5)
-Failures by kind undelivered 2
-What the shard answered to sends accepted 3
-Heartbeats not sent no session 1
-Lookups that did not find the heartbeat replayed 0% (0/2) stored 0% (0/2)
-Sessions that ended or could not be opened (0 were opened) closed 1
-Faults of the agents no CPU 1 time, 2 s
-Routes that failed most us-east-1-a → us-east-2-a 67% (2/3)
-Log The first and the last lines; 5 between them are left out.
-22:13:24Z agent this agent could not see for 2.0 s: no CPU; what it did not see then proves nothing
-22:13:25Z send 1 heartbeat skipped: no session
-22:13:26Z session 1 canary detached from its node: closed
-Written by canary from the journals of fleet demo.
-Charts show 2023-11-14 22:13:20Z to 2023-11-14 22:15:00Z;
-numbers count heartbeats that were due 22:13:20Z to 22:15:00Z.
-Missing from the journals: unwritten 3, refused_traces 4.
-"""
 
 
 def test_the_incident_is_tinted_and_its_page_has_a_line():
@@ -176,7 +128,7 @@ def test_the_log_of_a_day_or_more_has_dates(tmp_path):
     with journal_of(tmp_path, [*outage(), closed(heartbeat(1, 90_000.0))]) as journal:
         said = words_of(render_page(last_report(journal, 90_000.0)))
     assert "2023-11-14 22:15:04Z incident" in said
-    assert "from 2023-11-14 22:15:00 UTC for 1 min" in said
+    assert briefing(incident(resolved=True), 90_000.0).headline in said
     assert " 11-15 " in said
 
 

@@ -9,6 +9,7 @@ from canary.config import Objectives
 from canary.outputs.slo.records import ObjectiveResult
 from canary.outputs.slo.render import BADGE_COLOURS, render_badge, render_days, render_markdown, render_page
 from canary.outputs.slo.words import exact_share_text
+from tests.golden import assert_golden
 from tests.outputs.report.html_pages import HOSTILE, Elements
 from tests.outputs.slo.levels_rig import beats, report_of
 
@@ -64,3 +65,8 @@ def test_text_from_outside_stays_text(tmp_path):
     assert markdown.count("<script") == markdown.count("\\<script") > 0
     assert " | a" not in markdown.replace("| availability", "")
     assert "\n# b" not in markdown
+
+
+def test_the_whole_text_of_a_missed_objective(tmp_path):
+    report = report_of(tmp_path, beats(range(600), range(60)), Objectives(0.99, latency_s=0.5))
+    assert_golden("report", "service levels", render_markdown(report))

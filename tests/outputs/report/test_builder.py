@@ -20,6 +20,7 @@ from canary.events import (
     Verdict,
 )
 from canary.journal import follow, open_journal
+from canary.outputs.briefing import briefing
 from canary.outputs.report.builder import ROUTES_MAX, TEXT_MAX, TEXTS_SHOWN
 from canary.outputs.report.page import render_page
 from canary.outputs.report.reading import (
@@ -435,7 +436,7 @@ def test_an_open_incident_ends_with_the_journal(tmp_path):
         report = incident_report(journal, journal.incidents()[-1])
     assert (report.counted.end_wall, report.shown.end_wall) == (at(130), at(130))
     assert report.shown.begin_wall == at(99)
-    assert "messages do not arrive, since 22:15:00 UTC" in report.headline
+    assert briefing(report.incident).headline in report.headline
     assert report.impact()[0] == ("lasted", "30 s", "22:15:00Z still open")
 
 
