@@ -15,8 +15,7 @@ from msgspec import structs
 
 from canary.config import Entry, Shard
 from canary.events import Canary, CanaryName, Route
-from canary.functions import FUNCTIONS, Function, Role, SharedStep, Trait
-from canary.functions import Reach as Reach  # old name
+from canary.functions import Function, Role, SharedStep, Trait
 
 TEAM_MAX = 3
 """Three nodes are enough to tell a sending from a receiving node. On Stream a session follows the presence of at most ten users."""
@@ -31,9 +30,6 @@ MEMBERSHIP_CALLS = 3
 IN_COMMON_CHANNEL = (Role.PROBER, Role.PEER, Role.VISITOR)
 ADDRESSED = (Role.READER, Role.AWAY, Role.OFFLINE, Role.IDLE, Role.LONG_IDLE)
 """Each of these users has a channel of its own, in which the peers send to it."""
-
-
-CASTS = {name: function.users for name, function in FUNCTIONS.items()}  # old name
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from math import inf
-from typing import Any
+from typing import Any, TypeGuard
 from urllib.parse import quote, unquote
 
 from msgspec import structs
@@ -47,6 +47,9 @@ PERIOD_MS_MAX, DUE_NS_MAX = 10**9, 2**63
 
 REPORT_CHARS_MAX = 400
 """The maximum length of the report. The oldest of the earlier heartbeats are left out of a longer one."""
+
+READ_CHARS_MAX = 10 * REPORT_CHARS_MAX
+"""A longer field `report` or `early` is ignored: any member of a channel can send one. The margin is for later versions."""
 
 NAME_CHARS_MAX = 64
 """The maximum length of the name of a node or build in a report. A longer name is cut."""
@@ -172,13 +175,17 @@ def read_origin(heartbeat: Recognised) -> Origin | None:
     if not (heartbeat.intact and is_own_id and 0 < period_ms < PERIOD_MS_MAX and 0 <= due_ns < DUE_NS_MAX):
         return None
     text, early, failed = body.get("report"), body.get("early"), body.get("failed")
-    report = _read_report(text) if isinstance(text, str) else None
-    if report is not None and isinstance(early, str):
-        found = EARLY.findall(early)[:EARLY_MAX]
-        report = structs.replace(report, early=tuple((machine, int(ms) / 1000) for machine, ms in found))
+    report = _read_report(text) if _is_readable(text) else None
+    if report is not None and _is_readable(early):
+        machines = EARLY.findall(early)[:EARLY_MAX]
+        report = structs.replace(report, early=tuple((machine, int(ms) / 1000) for machine, ms in machines))
     if report is not None and isinstance(failed, str):
         report = structs.replace(report, failed=_read_failed(failed))
     return Origin(seq, due_ns / 1e9, period_ms / 1000, report)
+
+
+def _is_readable(field: object) -> TypeGuard[str]:
+    return isinstance(field, str) and len(field) <= READ_CHARS_MAX
 
 
 def due_wall(message: Mapping[str, Any], fleet: str) -> float:

@@ -303,6 +303,18 @@ def test_only_four_machines_are_reported_to_respect_the_limits_of_the_chat():
     assert len(read.report.early) == 4
 
 
+def test_fields_about_the_sender_that_are_far_too_long_are_ignored():
+    body = message(reporting(REPORT))[wire.FIELD]
+
+    def report_with(**fields: str):
+        return wire.read_origin(wire.Recognised(HEARTBEAT.id, True, {**body, **fields})).report
+
+    earlier = ";1000 a 0 5"
+    assert report_with(report=body["report"] + earlier * 10) is not None
+    assert report_with(report=body["report"] + earlier * wire.READ_CHARS_MAX) is None
+    assert report_with(early="3f2a 5;" * wire.READ_CHARS_MAX) == REPORT
+
+
 @pytest.mark.parametrize("text", ["", "3f2a", "3f2a -5", "xyz 5", 7, None, ["3f2a 5"]])
 def test_an_invalid_field_about_clocks_is_ignored(text):
     body = {**message(reporting(REPORT))[wire.FIELD], "early": text}

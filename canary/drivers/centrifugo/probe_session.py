@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from canary.drivers import SessionEnded
-from canary.drivers.centrifugo.connection import Connection
+from canary.drivers.centrifugo.connection import CentrifugoConnection
 from canary.drivers.centrifugo.messages import PAGE, Publication, Push, result_of
 from canary.drivers.net.arrival import Arrival
 from canary.drivers.probes import FIELD, Notice, Signal
@@ -26,7 +26,7 @@ def presence_key(channel: str, user: str) -> str:
     return f"{channel} {user}"
 
 
-class CentrifugoProbeSession(Connection):
+class CentrifugoProbeSession(CentrifugoConnection):
     """Implements `canary.drivers.probes.ProbeSession`. Its commands raise CommandError and SessionEnded."""
 
     def __init__(self, websocket: DatedConnection, user: Canary) -> None:

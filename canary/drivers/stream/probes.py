@@ -15,7 +15,7 @@ from canary.drivers.network import Network
 from canary.drivers.probes import Action, FunctionOff, HookAnswer, HookRequest, Performed
 from canary.drivers.stream.actions import REST_ACTIONS, Actor, StopWatching, decode, switched_off
 from canary.drivers.stream.answers import ChannelState
-from canary.drivers.stream.api import Api, Call, Version, build_of, channel_path, node_of, problem_of
+from canary.drivers.stream.api import Api, ApiCall, Version, build_of, channel_path, node_of, problem_of
 from canary.drivers.stream.cleanup import sweep
 from canary.drivers.stream.client import Client, Hello, team_of
 from canary.drivers.stream.signals import SignalSession, event_in, read_webhook
@@ -138,7 +138,7 @@ class StreamProbes:
         def body(version: Version) -> dict[str, Any]:
             return {"channel_cids": list(channels), "last_sync_at": version.time(since_wall)}
 
-        call = Call("POST", "/sync", {"connection_id": session.connection_id}, body, user.name)
+        call = ApiCall("POST", "/sync", {"connection_id": session.connection_id}, body, user.name)
         replay = await self._api.attach_reading(user, call, _Replay)
         session.put_first([event_in(event) for event in replay.events], trio.current_time())
 
@@ -171,7 +171,7 @@ class StreamProbes:
         if action.traceparent:
             headers["traceparent"] = action.traceparent
         caller = "" if rest.by_server else user.name
-        call = Call(request.method, request.path, request.query or {}, request.body, caller, headers)
+        call = ApiCall(request.method, request.path, request.query or {}, request.body, caller, headers)
         response, at = await self._send(user, call)
         if not response.is_success and (off := rest.refusal(action.channel, response)):
             raise off
@@ -181,7 +181,7 @@ class StreamProbes:
             at, node_of(response.headers, user), build_of(response.headers), request.key, **fields
         )
 
-    async def _send(self, user: Canary, call: Call) -> tuple[httpx.Response, float]:
+    async def _send(self, user: Canary, call: ApiCall) -> tuple[httpx.Response, float]:
         response, at = await self._api.send(user, call)
         if response.status_code == 429:  # a rate limit is no result of the function
             raise SenderRefused(problem_of(response).text, self._api.wait_s(response))
@@ -192,7 +192,7 @@ class StreamProbes:
         kind = channel.partition(":")[0]
         if not switch or (kind, switch) in self._switched_on:
             return
-        query = Call(
+        query = ApiCall(
             "POST",
             f"{channel_path(channel)}/query",
             {},
@@ -212,7 +212,7 @@ class StreamProbes:
             raise FunctionOff("the signature of a webhook cannot be verified without the secret", remedy)
         if self._has_webhook:
             return
-        response, _ = await self._send(user, Call("GET", "/app", {}, None))
+        response, _ = await self._send(user, ApiCall("GET", "/app", {}, None))
         if not decode(response, _Settings).app.reports_new_messages:
             remedy = (
                 "add one that leads to `url` of [probes]; canary never changes the hooks of an application"

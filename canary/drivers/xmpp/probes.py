@@ -22,7 +22,7 @@ from canary.drivers.network import Network, through_first
 from canary.drivers.probes import Action, FunctionOff, HookAnswer, HookRequest, Performed
 from canary.drivers.signals import OpenSessions
 from canary.drivers.websocket import CLOSE_WITHIN_S, logging_in
-from canary.drivers.xmpp.accounts import Accounts
+from canary.drivers.xmpp.accounts import XmppAccounts
 from canary.drivers.xmpp.extensions import NO_MODULE, ROOM, configure_rooms, is_archiving, room_of, version_of
 from canary.drivers.xmpp.files import Files
 from canary.drivers.xmpp.probe_session import LINK, PROBE, XmppProbeSession
@@ -79,7 +79,7 @@ class XmppProbes:
     def __init__(self, shard: Shard, network: Network) -> None:
         self._domain = shard.options["domain"]
         self._room_domain = shard.options["rooms"]
-        self._accounts = Accounts(shard, network)
+        self._accounts = XmppAccounts(shard, network)
         self._files = Files(shard, network)
         self._channel_members: dict[str, Sequence[Canary]] = {}
         """Channel of `prepare_probes` -> its members, the owner first."""

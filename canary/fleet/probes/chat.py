@@ -6,7 +6,7 @@ from functools import cached_property
 
 import trio
 
-from canary.drivers import DriverError, OwnFault, Part, SenderRefused
+from canary.drivers import DriverError, LoginExpired, OwnFault, Part, SenderRefused
 from canary.drivers.probes import Action, Performed, ProbeDriver, RatedProbes, Rationed
 from canary.errors import innermost_errors
 from canary.events import Canary, Excuse
@@ -31,7 +31,8 @@ class NotJudged(Exception):
 class Chat:
     """The driver of one shard, as the probes use it.
 
-    The methods raise DriverError for a failure of the chat, and NotJudged for a rate limit, a fault of this machine or a bug.
+    The methods raise DriverError for a failure of the chat, and NotJudged for a rate limit, a login that is held back or has
+    expired, a fault of this machine or a bug.
     """
 
     def __init__(self, driver: ProbeDriver, admit: ReportOwnFault, bugs: BugReporter) -> None:
@@ -101,7 +102,7 @@ class Chat:
         if isinstance(failure, OwnFault):
             # A proxy's fault is not admitted while sessions work, and is no fault of the chat either.
             return await self._admit(failure) or failure.part is Part.PROXY
-        return isinstance(failure, SenderRefused | DriverBug)
+        return isinstance(failure, SenderRefused | LoginExpired | DriverBug)
 
 
 def _not_judged(failure: DriverError) -> NotJudged:

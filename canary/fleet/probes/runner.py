@@ -168,7 +168,7 @@ class ShardProbes:
         lost_before_at = trio.current_time() - SWEEP_EVERY_S / 2
         for user in users:
             if user.trouble and user.lost_at < lost_before_at and self._is_up():
-                self._run.say(f"{user.name}, a user of the probes, cannot connect: {user.trouble}")
+                self._run.say(f"canary: {user.name}, a user of the probes, cannot connect: {user.trouble}")
 
     async def _prepare(self) -> None:
         users = [user for team in self._teams for user in team.all_users]
@@ -216,7 +216,7 @@ class ShardProbes:
         except (DriverError, NotJudged) as error:
             if self._is_up():
                 self._run.say(
-                    f"what earlier probes left on shard {self._shard.name} was not removed: {error}"
+                    f"canary: what earlier probes left on shard {self._shard.name} was not removed: {error}"
                 )
 
     # --- the schedule ----------------------------------------------------------------------------------------------

@@ -6,9 +6,9 @@ from itertools import pairwise
 import pytest
 import trio
 
-from canary.drivers import OwnFault, Part, SenderRefused, SendRefused, Unreachable
+from canary.drivers import LoginExpired, LoginHeld, OwnFault, Part, SenderRefused, SendRefused, Unreachable
 from canary.drivers import probes as do
-from canary.events import Kind, Sent, Skipped
+from canary.events import Excuse, Kind, Sent, Skipped
 from canary.fleet.probes.runner import PREPARING
 from canary.fleet.probes.steps import PATIENCE_S, needs_of
 from canary.functions import FUNCTIONS, SharedStep
@@ -93,9 +93,16 @@ def test_a_refused_call_fails_its_function_with_the_chats_words(action, function
 
 @pytest.mark.parametrize("action", [do.Edit, do.Search])
 @pytest.mark.parametrize(
-    "error", [SenderRefused("429", 1.0), OwnFault("no file descriptor", Part.MACHINE), KeyError("s3cret")]
+    "error",
+    [
+        SenderRefused("429", 1.0),
+        LoginHeld("held", 1.0),
+        LoginExpired("expired"),
+        OwnFault("no file descriptor", Part.MACHINE),
+        KeyError("s3cret"),
+    ],
 )
-def test_a_rate_limit_a_fault_of_the_machine_and_a_bug_do_not_count_against_the_chat(action, error):
+def test_a_rate_limit_a_login_a_fault_of_the_machine_and_a_bug_do_not_count_against_the_chat(action, error):
     result = run(plan_of("edit", "search", rounds=1), failing(action, error))
     assert (result.functions(failed=True), result.functions(unjudged=True)) == (
         set(),
@@ -103,6 +110,13 @@ def test_a_rate_limit_a_fault_of_the_machine_and_a_bug_do_not_count_against_the_
     )
     assert all("bug" in line and "s3cret" not in line for line in result.said)
     assert bool(result.said) is isinstance(error, KeyError)
+
+
+@pytest.mark.parametrize("action", [do.Post, do.Edit, do.Search])
+def test_a_rationed_probe_has_that_cause_at_any_step(action):
+    result = run(plan_of("edit", "search", nodes=1, rounds=1), failing(action, do.Rationed("not yet", 300.0)))
+    causes = {seen.cause for probe in result.probed for seen in probe.observations if not seen.is_judged}
+    assert causes == {Excuse.RATIONED}
 
 
 def test_a_user_makes_no_such_call_for_as_long_as_the_chat_has_asked():
