@@ -3,45 +3,40 @@
 `canary run`, `canary check`, `canary gate` and rehearsals all run their agent through `run_agent`.
 """
 
-import gc
 import time
-from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import Random
 from socket import gethostname
 
 import trio
-from msgspec.structs import replace
 
 import canary as package
 from canary.drivers.network import Network, Sockets
 from canary.drivers.plugins import Drivers
 from canary.events import (
-    Attached,
-    Blind,
     CanaryName,
     Change,
-    ClockWrong,
-    Closed,
     Event,
-    Heartbeat,
-    HeartbeatId,
     Incident,
     IncidentChanged,
     IncidentId,
+    Occasion,
 )
 from canary.fleet import Fleet, Output, run_fleet
 from canary.journal import Journal, open_journal, write_journal
-from canary.journal.availability import record_plan
-from canary.journal.maintenance import MaintenanceReporter, agent_notes, read_windows
+from canary.journal.maintenance import MaintenanceReporter, agent_notes
+from canary.journal.resuming.takeover import FAILED_BACK_MAX as FAILED_BACK_MAX  # old name
+from canary.journal.resuming.takeover import FAILED_BACK_S as FAILED_BACK_S  # old name
+from canary.journal.resuming.takeover import ClockCorrection as ClockCorrection
+from canary.journal.resuming.takeover import Takeover, take_over
 from canary.journal.sums.probes import periods_note
-from canary.judge.availability import DeliveryPlan
-from canary.judge.incident.maintenance import AlertHold
-from canary.judge.incident.restart import NOT_PLANNED, STILL_OPEN, can_continue
+from canary.judge.incident.restart import STILL_OPEN
 from canary.judge.probes import watch_of
 from canary.judge.watch import Watch
+from canary.memory import frozen_heap
 from canary.outputs.alerts.notifications import NotificationOrigin
 from canary.outputs.alerts.notifier import alert_notifier
 from canary.outputs.alerts.peers import Peers
@@ -54,10 +49,7 @@ from canary.outputs.traces.view import CollectorState
 from canary.outputs.web.address import page_url
 from canary.outputs.web.web_config import tls_for_peers
 from canary.plan import Plan
-from canary.supervision import supervising
-
-FAILED_BACK_S, FAILED_BACK_MAX = 60.0, 100
-"""A restarted agent reports again the heartbeats that failed in this time before its start, and at most so many."""
+from canary.supervision import isolated, supervising
 
 View = Callable[[AsyncIterable[Event]], Awaitable[None]]
 """An async function that reads every event of a run, in order. Its argument ends when the run ends. A `SelectiveView` gets only the
@@ -70,16 +62,6 @@ def wall_offset_s() -> float:
     Add it to a value of `trio.current_time()` to get the Unix time.
     """
     return time.time() - trio.current_time()
-
-
-@dataclass(frozen=True, slots=True)
-class ClockCorrection:
-    """A change of the wall clock, because of which an agent replaces another one of the same process."""
-
-    step_s: float = 0.0
-    """Positive: it was set forward."""
-    since_at: float = 0.0
-    """When the process began to use the wrong clock, in monotonic time."""
 
 
 @dataclass(slots=True)
@@ -118,7 +100,7 @@ class Agent:
     """Called each second after the machine's clock has been corrected, with the seconds by which it was set forward.
 
     An agent keeps its `wall_offset_s`, so only a new one has the right time."""
-    correction: ClockCorrection = ClockCorrection()
+    correction: ClockCorrection = field(default_factory=ClockCorrection)
     """What to correct in the times of the open incidents and own faults that this agent takes over."""
 
 
@@ -136,7 +118,7 @@ async def run_agent(agent: Agent) -> dict[CanaryName, str]:
     config = agent.plan.config
     installed = Drivers()
     async with AsyncExitStack() as stack:
-        stack.enter_context(supervising(agent.say, agent.random))
+        supervisor = stack.enter_context(supervising(agent.say, agent.random))
         journal = _open_journal(stack, agent)
         drivers = {
             load.shard: await stack.enter_async_context(
@@ -152,10 +134,11 @@ async def run_agent(agent: Agent) -> dict[CanaryName, str]:
                     TraceExport(agent.journal, to.endpoint, to.protocol, to.successes), agent.say
                 )
             )
-        carried = _carried(agent, journal) if journal else []
-        watch = _watch(agent, journal, carried)
-        resumed = _resumed(journal) if journal else []
-        worked_before = journal is not None and _worked_before(journal)
+        takeover = Takeover()
+        if journal is not None:
+            takeover = take_over(journal, agent.plan, trio.current_time(), agent.correction, agent.say)
+        carried = takeover.incidents
+        watch = watch_of(agent.plan, agent.wall_offset_s, _incident_id, carried, on_bug=supervisor.record)
         trace_view = await stack.enter_async_context(_trace_view(agent))
         peers = _peers(agent.plan)
         notifiers = await _notifiers(stack, agent, trace_view, peers)
@@ -169,33 +152,17 @@ async def run_agent(agent: Agent) -> dict[CanaryName, str]:
             epoch=f"{round((agent.wall_offset_s + trio.current_time()) * 1000):x}",
             wall_offset_s=agent.wall_offset_s,
             network=agent.network,
-            resumed=resumed,
-            failed=_failed_lately(agent, journal) if journal else (),
+            resumed=takeover.heartbeats,
+            failed=takeover.failed,
             beats=agent.beats,
             stop=agent.stop,
-            patient=agent.patient and worked_before,
+            patient=agent.patient and takeover.worked_before,
             say=agent.say,
-            sources=_sources(agent, journal),
+            sources=_sources(agent, takeover),
             clock_corrected=agent.clock_corrected,
         )
         stack.enter_context(frozen_heap())
         return await run_fleet(fleet)
-
-
-@contextmanager
-def frozen_heap() -> Iterator[None]:
-    """Exclude all objects that exist now from garbage collection while the `with` block runs.
-
-    Otherwise each full collection would pause the agent for 20 to 100 ms, thirty times as long. Enter it when modules,
-    configuration and judges exist, which live as long as the agent, and before sessions are opened: these are renewed, so their
-    objects must be collected.
-    """
-    gc.collect()
-    gc.freeze()
-    try:
-        yield
-    finally:
-        gc.unfreeze()
 
 
 def origin(plan: Plan, listen: str | None = None) -> NotificationOrigin:
@@ -227,11 +194,10 @@ def _is_alone(plan: Plan) -> bool:
     )
 
 
-def _sources(agent: Agent, journal: Journal | None) -> list[Callable[..., Awaitable[None]]]:
-    if agent.journal is None or journal is None:
+def _sources(agent: Agent, takeover: Takeover) -> list[Callable[..., Awaitable[None]]]:
+    if agent.journal is None:
         return []
-    wall = agent.network.wall
-    return [MaintenanceReporter(agent.journal, wall, read_windows(journal, wall())).run]
+    return [MaintenanceReporter(agent.journal, agent.network.wall, takeover.windows).run]
 
 
 @asynccontextmanager
@@ -303,82 +269,6 @@ def _open_journal(stack: AsyncExitStack, agent: Agent) -> Journal | None:
     )
 
 
-def _watch(agent: Agent, journal: Journal | None, carried: Sequence[Incident]) -> Watch:
-    plan = agent.plan
-    if journal:
-        _end_own_faults(journal, agent.wall_offset_s - agent.correction.step_s)
-        due = DeliveryPlan.of(plan.config, plan.canaries, plan.remote_senders)
-        record_plan(journal, due, journal.on_wall(trio.current_time()))
-    return watch_of(plan, agent.wall_offset_s, _incident_id, carried)
-
-
-def _worked_before(journal: Journal) -> bool:
-    """Return True if the journal shows that an earlier run has connected to the chat service."""
-    return journal.last_transition(Attached, journal.newest_transition()) is not None
-
-
-def _resumed(journal: Journal) -> list[Heartbeat]:
-    # Their verdicts are still to come.
-    # If the wall clock was set back since, the heartbeats seem to be due in the future. They count as due now, so that
-    # the ledger does not wait for that time.
-    now = trio.current_time()
-    return [replace(left.heartbeat, due_at=min(left.heartbeat.due_at, now)) for left in journal.unsettled()]
-
-
-def _failed_lately(agent: Agent, journal: Journal) -> list[HeartbeatId]:
-    # The last run may have ended before it could report these to other agents.
-    since_wall = trio.current_time() + agent.wall_offset_s - FAILED_BACK_S
-    none: list[tuple[int, Closed]] = []
-    rows = journal.read_sound(
-        lambda: journal.heartbeats_before(journal.last_heartbeat() + 1, FAILED_BACK_MAX, Closed, failed=True),
-        otherwise=none,
-    )
-    return [closed.heartbeat.id for _, closed in rows if closed.heartbeat.due_wall >= since_wall]
-
-
-def _carried(agent: Agent, journal: Journal) -> list[Incident]:
-    # The incidents that this run continues. All other open incidents are resolved in the journal.
-    left = [_on_corrected_clock(incident, agent) for incident in journal.incidents(open_only=True)]
-    carried = [incident for incident in left if can_continue(incident, agent.plan)]
-    now, hold = trio.current_time(), AlertHold(left, agent.wall_offset_s)
-    journal.append_or_postpone(
-        [
-            hold.mark(
-                IncidentChanged(
-                    replace(incident, resolved_wall=now + agent.wall_offset_s),
-                    Change.RESOLVED,
-                    NOT_PLANNED,
-                    now,
-                )
-            )
-            for incident in left
-            if incident not in carried
-        ]
-    )
-    return carried
-
-
-def _on_corrected_clock(incident: Incident, agent: Agent) -> Incident:
-    step_s = agent.correction.step_s
-    opened_at = incident.opened_wall + step_s - agent.wall_offset_s
-    if not step_s or not agent.correction.since_at <= opened_at <= trio.current_time():
-        return incident  # another process opened it, by another clock
-    times = ("onset_wall", "opened_wall", "counted_wall", "paged_wall")
-    return replace(incident, **{name: wall + step_s for name in times if (wall := getattr(incident, name))})
-
-
-def _end_own_faults(journal: Journal, wall_offset_s: float) -> None:
-    # A run that stopped while it was blind, or while its clock was wrong, could not record the end of that state. The new
-    # run measures anew and records a state of its own.
-    for kind in (Blind, ClockWrong):
-        last = journal.last_transition(kind, journal.newest_transition())
-        if last is not None and isinstance(last.event, Blind | ClockWrong) and not last.event.over:
-            since_at = last.event.since_at - wall_offset_s
-            journal.append_or_postpone(
-                [kind(trio.current_time(), since_at, "the agent was started again", over=True)]
-            )
-
-
 def _incident_id(opened_wall: float) -> IncidentId:
     """Return the id of an incident that opened at this Unix time, such as `20201209T112803Z`."""
     # Unique, since the judge asks for no two ids with times less than a second apart.
@@ -417,7 +307,8 @@ async def _outputs(
             now = trio.current_time()
             for incident in carried:
                 for show in showing:
-                    show(IncidentChanged(incident, Change.UPDATED, STILL_OPEN, now))
+                    with isolated("incidents of the run before"):
+                        show(IncidentChanged(incident, Change.UPDATED, STILL_OPEN, now, Occasion.CARRIED))
             yield [*showing, *keeping]
 
 

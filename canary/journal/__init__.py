@@ -6,7 +6,7 @@ through `follow`, from other tasks or processes, each at its own pace and with i
 
 from typing import TYPE_CHECKING, Any
 
-from canary.journal.database import JournalDamaged, JournalError, JournalUnwritable
+from canary.journal.database import JournalDamaged, JournalError, JournalTimeout, JournalUnwritable
 from canary.journal.reader import Follower, follow
 from canary.journal.rows import Author, ClosedRow, Transition, TransitionRow, Unsettled
 from canary.journal.writer import Journal, open_journal
@@ -21,6 +21,7 @@ __all__ = [
     "Journal",
     "JournalDamaged",
     "JournalError",
+    "JournalTimeout",
     "JournalUnwritable",
     "Transition",
     "TransitionRow",

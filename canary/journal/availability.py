@@ -7,15 +7,15 @@ without a note, such as those of older versions, the plan is inferred from the h
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from itertools import pairwise
-from math import inf
-from operator import itemgetter
+from math import inf, isfinite
+from typing import NamedTuple
 
-from msgspec import Raw, Struct
+from msgspec import Struct
 from msgspec.structs import replace
 
 from canary.config import Detection, Heartbeats
 from canary.events import Attached, CanaryName, Closed, Counted, Detached, Heartbeat, Skipped, Stalled
+from canary.journal.clock.history import PAUSE_MAX_S
 from canary.journal.database import JournalError, JournalUnwritable
 from canary.journal.reader import Follower
 from canary.journal.rows import Transition
@@ -37,7 +37,7 @@ STEP_S = 30.0
 Rows are read for as long beyond the end of a period, because they decide how its last deliveries count."""
 
 ADVANCE_S = 10.0
-"""It advances by so much at a time. Longer steps need more memory, shorter ones more CPU."""
+"""The meter advances by so much at a time. Longer steps need more memory, shorter ones more CPU."""
 
 COUNTED_TRANSITIONS = (Attached, Detached, Skipped, Stalled)
 
@@ -45,34 +45,73 @@ COUNTED_TRANSITIONS = (Attached, Detached, Skipped, Stalled)
 def record_plan(journal: Follower, plan: DeliveryPlan, begin_wall: float) -> None:
     """Store the plan of a run that begins at this Unix time. If the disk refuses, readers use the plan of the run before."""
     with suppress(JournalError, JournalUnwritable):
-        old = sorted(journal.notes(PLAN_NOTE, Raw))[: 1 - PLANS_MAX]
-        journal.write_notes({PLAN_NOTE + name: None for name in old} | {f"{PLAN_NOTE}{begin_wall:.3f}": plan})
+        runs = _stored_runs(journal)
+        # Not the earliest ones go first, since runs with a clock that was ahead would then stay for ever.
+        runs.sort(key=lambda run: abs(run.begin_wall - begin_wall))
+        obsolete = runs[PLANS_MAX - 1 :]
+        # After the clock was set back, the plan of an earlier run would take effect in the middle of this one.
+        obsolete += [run for run in runs if begin_wall < run.begin_wall <= begin_wall + PAUSE_MAX_S]
+        notes: dict[str, DeliveryPlan | None] = {PLAN_NOTE + run.name: None for run in obsolete}
+        notes[f"{PLAN_NOTE}{begin_wall:.3f}"] = plan
+        journal.write_notes(notes)
+
+
+def is_usable_plan(name: str, plan: DeliveryPlan) -> bool:
+    """Return True if deliveries can be counted by the note with this name, which is given without its prefix."""
+    try:
+        return isfinite(float(name)) and plan.period_s > 0
+    except ValueError:
+        return False
+
+
+class _Run(NamedTuple):
+    name: str
+    begin_wall: float
+    plan: DeliveryPlan
+
+
+def _stored_runs(journal: Follower) -> list[_Run]:
+    """Return the runs whose plans are stored, earliest first."""
+    plans = journal.notes(PLAN_NOTE, DeliveryPlan)
+    runs = [_Run(name, float(name), plan) for name, plan in plans.items() if is_usable_plan(name, plan)]
+    return sorted(runs, key=lambda run: run.begin_wall)
 
 
 class Replay:
     """Passes the events of one journal to a meter for each run of the agent. All times are Unix times.
 
+    A running agent advances its meter by its clock. Here the dates of the events take the place of that clock. A count is *final*
+    when no later event can change it. The methods that return an iterator do their work only while it is read.
+
     Deliveries from other agents are due from `begin_wall` on.
     """
 
     def __init__(self, journal: Follower, begin_wall: float) -> None:
-        notes = journal.notes(PLAN_NOTE, DeliveryPlan)
-        self._runs = deque(sorted([(float(name), plan) for name, plan in notes.items()], key=itemgetter(0)))
-        """The begin and the plan of each run that is still to come."""
         self._begin_wall = begin_wall
-        is_known = self._runs and self._runs[0][0] <= begin_wall
-        self._start(self._runs.popleft()[1] if is_known else _inferred_plan(journal, begin_wall))
+        self._coming_runs = deque(_stored_runs(journal))
+        if self._coming_runs and self._coming_runs[0].begin_wall <= begin_wall:
+            # This may be a much earlier run. The first event moves on to the run to which it belongs.
+            self._start(self._coming_runs.popleft().plan)
+        else:
+            self._start(_inferred_plan(journal, begin_wall))
 
     def _start(self, plan: DeliveryPlan) -> None:
+        self._plan = plan
         self._meter = AvailabilityMeter(plan, self._begin_wall, by_sender=True)
-        self.period_s, self._settle_s = plan.period_s, plan.settle_s
-        self._last_wall = self._meter_wall = -inf
-        """The time of the newest event of this run, and that to which the meter has advanced."""
+        self.period_s = plan.period_s
+        self._last_wall = -inf
+        """The date of the newest event that this meter has had."""
+        self._meter_wall = -inf
+        """The time to which this meter has advanced."""
+
+    @property
+    def _has_events(self) -> bool:
+        return self._last_wall > -inf
 
     @property
     def settled_wall(self) -> float:
         """The counts of the deliveries that were due before this time have been returned."""
-        return self._meter_wall - self._settle_s - self.period_s
+        return self._meter_wall - self._plan.settle_s - self.period_s
 
     def is_open(self, heartbeat: Heartbeat) -> bool:
         """Return True if a new result of this heartbeat would replace the one that was passed before."""
@@ -80,32 +119,47 @@ class Replay:
 
     def count(self, event: Transition | Closed | Completed) -> Iterator[Counted]:
         """Take the next event, and yield the counts that have become final."""
-        while self._runs and self._runs[0][0] <= event.at:
+        while self._coming_runs and self._coming_runs[0].begin_wall <= event.at:
             yield from self.finish()
-            self._start(self._runs.popleft()[1])
-        if self._last_wall == -inf:
+            self._start(self._coming_runs.popleft().plan)
+        yield from self.advance(event.at)
+        if not self._has_events:
             self._meter_wall = event.at // ADVANCE_S * ADVANCE_S
         self._last_wall = max(self._last_wall, event.at)
-        yield from self.advance(event.at)
         if isinstance(event, Closed | Completed):
             self._meter.add(event)
         else:
             self._meter.handlers(event)
 
     def advance(self, wall: float) -> Iterator[Counted]:
-        while -inf < self._meter_wall <= wall - STEP_S - ADVANCE_S:
-            # A journal can have a gap of years, after a wrong clock.
-            steps = (wall - STEP_S - self._meter_wall) // ADVANCE_S if self._meter.is_idle else 1
+        """Let the time pass until `wall`, and yield the counts that have become final."""
+        if not self._has_events:
+            return
+        if wall > self._last_wall + PAUSE_MAX_S:
+            # No run was at work in this time, which can be years after a wrong clock. Its steps would take hours.
+            yield from self.finish()
+            self._start(self._plan)
+            return
+        target_wall = wall - STEP_S
+        while self._meter_wall + ADVANCE_S <= target_wall:
+            steps = (target_wall - self._meter_wall) // ADVANCE_S if self._meter.is_idle else 1
             self._meter_wall += max(steps, 1) * ADVANCE_S
             for measured in self._meter.advance(self._meter_wall):
                 yield from measured.final
 
     def finish(self) -> Iterator[Counted]:
-        for measured in self._meter.finish(self._last_wall) if self._last_wall > -inf else ():
+        """Yield all counts that are left, as if the run had ended with its last event."""
+        if not self._has_events:
+            return
+        for measured in self._meter.finish(self._last_wall):
             yield from measured.final
 
     def provisional(self, wall: float) -> tuple[Counted, ...]:
+        """Return the counts that are not final at the time `wall`."""
         return self._meter.provisional(wall)
+
+
+# --- the plan of a run without a note --------------------------------------------------------------------------------
 
 
 class _Receiver(Struct, frozen=True, gc=False):
@@ -134,30 +188,39 @@ class _Sampled(Struct, gc=False):
 
 
 def _inferred_plan(journal: Follower, wall: float) -> DeliveryPlan:
-    deliveries, sample = set[_Delivery](), list[Heartbeat]()
+    """Return a plan with the receivers and the period of the heartbeats around a Unix time, and the default of all other settings."""
+    deliveries: set[_Delivery] = set()
+    sample: list[Heartbeat] = []
     position = journal.position_at(wall) + SAMPLE // 2
     # A few rows at a time, because one with many receivers is large.
     while len(sample) < SAMPLE and (rows := journal.heartbeats_before(position, SAMPLE // 20, _Sampled)):
-        position = rows[-1][0]
+        position, _ = rows[-1]
         for _, closed in rows:
             sample.append(closed.heartbeat)
             deliveries.update(closed.settled)
-    members = [Member(one.route.receiver, one.labels.shard, one.labels.receiver.region) for one in deliveries]
+    members = [
+        Member(delivery.route.receiver, delivery.labels.shard, delivery.labels.receiver.region)
+        for delivery in deliveries
+    ]
     # Senders of other agents are not named: their silence cannot be distinguished from a time in which this agent did not run.
     timing = Heartbeats()
     return DeliveryPlan(
-        max(_intervals(sample), default=timing.period_s),
-        timing.pause_allowance_s,
-        timing.deadline_s,
-        timing.audit_window_s,
-        Detection().session_down_s,
-        tuple(sorted(members)),
+        # The longest interval is the period, because extra heartbeats make the others shorter.
+        period_s=max(_intervals(sample), default=timing.period_s),
+        pause_allowance_s=timing.pause_allowance_s,
+        deadline_s=timing.deadline_s,
+        audit_window_s=timing.audit_window_s,
+        session_down_s=Detection().session_down_s,
+        members=tuple(sorted(members)),
     )
 
 
 def _intervals(sample: Iterable[Heartbeat]) -> Iterator[float]:
-    # Yields the seconds between consecutive heartbeats of a sender. The longest is the period: extra heartbeats make the others shorter.
-    sent = sorted({(one.id.rpartition(".")[0], one.seq, one.due_wall) for one in sample})
-    for (run, seq, due_wall), (next_run, next_seq, next_wall) in pairwise(sent):
-        if (run, seq + 1) == (next_run, next_seq) and (interval_s := round(next_wall - due_wall, 3)) > 0:
+    """Yield the seconds between the consecutive heartbeats of each sender."""
+    # An id without its sequence number names the run and the sender.
+    due_walls = {(sent.id.rpartition(".")[0], sent.seq): sent.due_wall for sent in sample}
+    for (series, seq), due_wall in due_walls.items():
+        next_wall = due_walls.get((series, seq + 1), due_wall)
+        interval_s = round(next_wall - due_wall, 3)
+        if interval_s > 0:
             yield interval_s

@@ -61,6 +61,10 @@ class JournalMissing(JournalError):
         super().__init__(f"there is no journal at {path}; `canary run` writes one")
 
 
+class JournalTimeout(JournalError):
+    """Raised when a query is interrupted because the time of `Follower.limit_time` is over."""
+
+
 class JournalUnwritable(Exception):
     """Raised when the disk refuses a write, for example because it is full. The transaction saved nothing and may be retried."""
 
@@ -309,6 +313,8 @@ def errors_of_reading(path: Path) -> Iterator[None]:
     except (sqlite3.DatabaseError, OSError) as error:
         if is_damage(error):
             raise JournalDamaged(path, str(error)) from error
+        if _code(error) == sqlite3.SQLITE_INTERRUPT:
+            raise JournalTimeout(f"cannot read the journal {path}: {error}") from error
         raise JournalError(f"cannot read the journal {path}: {error}") from error
 
 
@@ -333,7 +339,9 @@ def errors_of_writing(path: Path) -> Iterator[None]:
 def is_damage(error: Exception) -> bool:
     """Return True if this SQLite error means that the file is damaged, and not a temporary problem such as a full disk."""
     code = _code(error)
-    return code & 0xFF in _DAMAGED or code in _UNREADABLE or "Could not decode to UTF-8" in str(error)
+    # Python's module raises this type without a code of SQLite if a text in a row is not UTF-8.
+    is_invalid_text = isinstance(error, sqlite3.OperationalError) and not code
+    return code & 0xFF in _DAMAGED or code in _UNREADABLE or is_invalid_text
 
 
 def _code(error: Exception) -> int:

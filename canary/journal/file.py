@@ -90,6 +90,16 @@ class FileIntervals:
 FILE_INTERVALS = FileIntervals()
 
 
+class Damage(str):
+    """A result of `JournalFile.fault` for a file that is damaged, as opposed to one that was deleted or replaced."""
+
+    __slots__ = ()
+
+    @classmethod
+    def of(cls, reason: str) -> "Damage":
+        return cls(f"is damaged ({reason})")
+
+
 class JournalFile(Database):
     """A journal's file, opened for writing. A lock prevents other processes from writing it."""
 
@@ -126,7 +136,7 @@ class JournalFile(Database):
             except JournalDamaged as error:
                 if not is_remains_of_journal(self._first_page()):
                     raise JournalError(f"{self.path} is not a journal: {error.reason}") from error
-                self.replace(f"is damaged ({error.reason})", {}, {})
+                self.replace(Damage.of(error.reason), {}, {})
         except JournalUnwritable as error:
             if not wait_for_disk:
                 raise JournalError(f"cannot write the journal {self.path}: {error}") from error
@@ -172,7 +182,7 @@ class JournalFile(Database):
             if now >= self._damage_at:
                 self._damage_at = now + self._intervals.damage_s
                 damage = self._damage()
-        return f"is damaged ({damage})" if damage else ""
+        return Damage.of(damage) if damage else ""
 
     def shrink(self, bytes_max: int) -> None:
         """Return the space of deleted rows to the file system if the file is well above `bytes_max`, as after its limit was lowered.

@@ -16,7 +16,9 @@ from canary.config.maintenance import RECURRING_MAX_S
 from canary.events import MaintenanceChanged, MaintenanceWindow
 from canary.journal.polling import polling
 from canary.journal.reader import Follower
+from canary.journal.rows import WINDOW_NOTE
 from canary.judge.incident.maintenance import coming_windows
+from canary.supervision import isolated, keep_running
 
 CHECK_S = 2.0
 """Pause between two looks for windows that begin or end. It is shorter than the default pause allowance, before which nothing pages."""
@@ -27,7 +29,9 @@ READ_S = 5.0
 KEPT_S = RECURRING_MAX_S
 """How long a window that is over stays in the journal. A recurring one that was ended early must not begin again."""
 
-STORED, RECURRING, SHARDS = "maintenance.window.", "maintenance.recurring", "maintenance.shards"
+PART = "maintenance"
+
+STORED, RECURRING, SHARDS = WINDOW_NOTE, "maintenance.recurring", "maintenance.shards"
 """Names of notes in the journal. The id of the window is appended to the first."""
 
 
@@ -50,12 +54,17 @@ def read_windows(journal: Follower, now_wall: float) -> list[MaintenanceWindow]:
 def store_window(journal: Follower, window: MaintenanceWindow, now_wall: float) -> None:
     """Store a maintenance window, replacing one with the same id. The agent reads it within two seconds.
 
-    Windows that ended more than KEPT_S before `now_wall` are deleted. Raises JournalUnwritable if the disk refuses the write.
+    Windows that ended more than KEPT_S before `now_wall` are deleted, if the journal has lasted so long since: `now_wall` may come
+    from a wrong clock. Raises JournalUnwritable if the disk refuses the write.
     """
+    kept_since_wall = now_wall - KEPT_S
+    if (history := journal.clock_history()) is not None:
+        first_walls = [first_wall for first_wall, _ in history.kept_times(KEPT_S)]
+        kept_since_wall = min(kept_since_wall, *first_walls)
     old = {
         f"{STORED}{known.id}": None
         for known in journal.notes(STORED, MaintenanceWindow).values()
-        if max(known.begin_wall, known.end_wall) + KEPT_S < now_wall
+        if max(known.begin_wall, known.end_wall) < kept_since_wall
     }
     journal.write_notes(old | {f"{STORED}{window.id}": window})
 
@@ -87,8 +96,14 @@ class MaintenanceReporter:
 
         `task_status.started` is called after the windows that have already begun were reported.
         """
-        await self._report_changes(report)
+        with isolated(PART):
+            await self._report_changes(report)
         task_status.started()
+        await keep_running(PART, self._keep_reporting, report)
+
+    async def _keep_reporting(self, report: Callable[[MaintenanceChanged], Awaitable[None]]) -> None:
+        # First, so that a known window ends also if each read fails by a bug. It would hold back alerts for ever.
+        await self._report_changes(report)
         with polling(self.journal) as poller:
             while True:
                 await trio.sleep(CHECK_S)
@@ -97,10 +112,13 @@ class MaintenanceReporter:
                 await self._report_changes(report)
 
     async def _report_changes(self, report: Callable[[MaintenanceChanged], Awaitable[None]]) -> None:
-        reported, self._reported = self._reported, in_effect(self.known, self.wall())
-        for window in reported.values():
-            if window.id not in self._reported:
+        # A change counts as reported only afterwards, so that a restart of this task repeats one that has failed.
+        current = in_effect(self.known, self.wall())
+        for window in list(self._reported.values()):
+            if window.id not in current:
                 await report(MaintenanceChanged(window, over=True, at=trio.current_time()))
-        for window in self._reported.values():
-            if reported.get(window.id) != window:
+                del self._reported[window.id]
+        for window in current.values():
+            if self._reported.get(window.id) != window:
                 await report(MaintenanceChanged(window, over=False, at=trio.current_time()))
+                self._reported[window.id] = window

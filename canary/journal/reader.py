@@ -20,6 +20,7 @@ from canary.events import (
     trace_id,
     trace_url,
 )
+from canary.journal.clock.history import CLOCK_NOTE, PAUSE_MAX_S, ClockHistory
 from canary.journal.database import CHECK_EVERY_S, Database, FollowedDatabase
 from canary.journal.rows import (
     FOLLOWED,
@@ -103,7 +104,7 @@ class Follower:
         return tuple(sorted({one.labels.receiver.region for _, closed in latest for one in closed.settled}))
 
     def limit_time(self, within_s: float) -> None:
-        """Make all queries of this reader raise JournalError from `within_s` seconds from now on.
+        """Make all queries of this reader raise JournalTimeout from `within_s` seconds from now on.
 
         SQLite checks the time after every 1000 instructions, so a very short query still succeeds.
         """
@@ -138,16 +139,42 @@ class Follower:
             )
         )
 
-    def position_at(self, wall: float) -> int:
-        """Return the position of the last heartbeat that was due before the Unix time `wall`, or 0.
+    def clock_history(self) -> ClockHistory | None:
+        """Return where the clock of this journal has jumped, or None if no agent has stored that."""
+        return self.note(CLOCK_NOTE, ClockHistory)
 
-        It is approximate, because rows are in the order in which the results became known.
+    def position_at(self, wall: float, after: int = 0) -> int:
+        """Return the position after which all heartbeats are stored that were due from the Unix time `wall` on.
+
+        See `positions_between`.
         """
-        low, high = 0, self.last_heartbeat()
+        ranges = self._position_ranges(wall, inf, after)
+        return self._bisect(wall, *ranges[0])
+
+    def positions_between(self, begin_wall: float, end_wall: float, after: int = 0) -> tuple[int, int]:
+        """Return the positions after which and up to which the heartbeats are stored that were due between two Unix times.
+
+        They are approximate, because rows are in the order in which the results became known. If the clock has jumped, rows with
+        other dates may lie between them. Rows up to the position `after` are ignored.
+        """
+        ranges = self._position_ranges(begin_wall, end_wall, after)
+        return self._bisect(begin_wall, *ranges[0]), self._bisect(end_wall, *ranges[-1])
+
+    def _position_ranges(self, begin_wall: float, end_wall: float, after: int) -> list[tuple[int, int]]:
+        # Returns at least one range, which may be empty. Within each, the dates rise with the positions.
+        newest = self.last_heartbeat()
+        history = self.clock_history()
+        spans = history.position_ranges("heartbeats", begin_wall, end_wall) if history else [(0, inf)]
+        ranges = [(max(low, after), int(min(high, newest))) for low, high in spans]
+        return [(low, high) for low, high in ranges if low < high] or [(newest, newest)]
+
+    def _bisect(self, wall: float, low: int, high: int) -> int:
+        # Returns the position of the last heartbeat that was due before `wall`, among those after `low` and up to `high`.
         while low < high:
             middle = (low + high) // 2
             due_wall = self._database.first(
-                "SELECT due_wall FROM heartbeats WHERE position > ? ORDER BY position LIMIT 1", (middle,)
+                "SELECT due_wall FROM heartbeats WHERE position > ? AND position <= ? ORDER BY position LIMIT 1",
+                (middle, high),
             )
             if due_wall is None or due_wall[0] >= wall:
                 high = middle
@@ -270,20 +297,29 @@ class Follower:
         )
 
     def transitions_since(
-        self, since: Mapping[type[Transition], float], end_wall: float, last: float = inf
+        self, since: Mapping[type[Transition], float], end_wall: float, last: float = inf, after: int = 0
     ) -> Iterator[Transition]:
-        """Yield the events of some types, each from its own Unix time on, before `end_wall` and up to the position `last`."""
+        """Yield the events of some types, each from its own Unix time on, before `end_wall`.
+
+        Only rows after the position `after` and up to `last` are read.
+        """
         wanted = " OR ".join(f"({_any_of([kind])} AND wall >= ?)" for kind in since)
         return self._database.query(
             f"SELECT position, wall, event, body FROM transitions WHERE ({wanted}) AND wall < ? AND position <= ?"
-            " ORDER BY position",
-            (*since.values(), end_wall, last),
+            " AND position > ? ORDER BY position",
+            (*since.values(), end_wall, last, after),
             lambda *row: transition_row(*row).event,
         )
 
     def probes_after(self, position: int, limit: int) -> list[ProbeRow]:
         """Return up to `limit` results of probes after `position`, oldest first."""
         return self._probes("position > ? ORDER BY position LIMIT ?", position, limit)
+
+    def last_probe(self) -> int:
+        """Return the position of the newest probe, or 0 if there is none."""
+        if not self._has("probes"):
+            return 0
+        return int(self._database.first("SELECT max(position) FROM probes")[0] or 0)
 
     def failed_probes(
         self, begin_wall: float, end_wall: float, limit: int, function: str = ""
@@ -334,8 +370,10 @@ class Follower:
 
         With `open_only`, only incidents that are not over are returned. With `since_wall`, incidents that ended before
         this Unix time are left out.
+
+        An incident that is dated after the present, by a clock that has been corrected since, counts as older than the others.
         """
-        return list(
+        incidents = list(
             self._database.query(
                 "SELECT body FROM incidents WHERE resolved_wall IS NULL OR (NOT :open_only AND resolved_wall >= :since)"
                 " ORDER BY opened_wall, id",
@@ -343,6 +381,10 @@ class Follower:
                 msgspec.json.Decoder(Incident).decode,
             )
         )
+        history = self.clock_history() if len(incidents) > 1 else None
+        if history is not None and len(history.spans) > 1:
+            incidents.sort(key=lambda incident: incident.opened_wall <= history.now_wall + PAUSE_MAX_S)
+        return incidents
 
     def cursor(self, name: str) -> int:
         """Return the position of the last row that the reader `name` has processed, or 0 if there is none."""
@@ -373,6 +415,7 @@ class Follower:
                 f"SELECT count(*) FROM {FOLLOWED[follows]} AND position > ?", (position,)
             )[0]
             for name, position, follows in cursors
+            if follows in FOLLOWED  # a later version may have other cursors
         }
 
     def size_bytes(self) -> int:
@@ -407,13 +450,23 @@ class Follower:
         prefix. A note that cannot be decoded is left out.
         """
         decode = msgspec.json.Decoder(as_type).decode
-        found = {}
-        for name, text in self._database.query(
-            "SELECT name, value FROM meta WHERE substr(name, 1, ?) = ?", (len(prefix), prefix)
-        ):
+        notes = {}
+        for name, text in self.note_texts(prefix).items():
             with suppress(msgspec.MsgspecError):
-                found[name.removeprefix(prefix)] = decode(text)
-        return found
+                notes[name] = decode(text)
+        return notes
+
+    def note(self, name: str, as_type: type[T]) -> T | None:
+        """Return the note with this name, or None if there is none or it cannot be decoded."""
+        return self.notes(name, as_type).get("")
+
+    def note_texts(self, prefix: str) -> dict[str, str]:
+        """Return the notes whose names begin with `prefix` as they are stored, by their names without the prefix."""
+        rows = self._database.query(
+            "SELECT name, CAST(coalesce(value, '') AS BLOB) FROM meta WHERE substr(name, 1, ?) = ?",
+            (len(prefix), prefix),
+        )
+        return {name.removeprefix(prefix): value.decode(errors="replace") for name, value in rows}
 
     def write_notes(self, notes: Mapping[str, object]) -> None:
         """Store notes by their names. A value of None deletes the note.
@@ -422,10 +475,10 @@ class Follower:
         """
         with self._database.transaction() as database:
             for name, value in notes.items():
-                database.execute("DELETE FROM meta WHERE name = ?", (name,))
-                if value is not None:
-                    text = msgspec.json.encode(value).decode()
-                    database.execute("INSERT INTO meta VALUES (?, ?)", (name, text))
+                if value is None:
+                    database.execute("DELETE FROM meta WHERE name = ?", (name,))
+                else:
+                    store_note(database, name, value)
 
     def dropped(self) -> dict[str, int]:
         """Return how many rows were lost, by cause.
@@ -462,6 +515,11 @@ def follow(
     """
     with closing(FollowedDatabase(path, must_exist, check_every_s)) as database:
         yield Follower(database)
+
+
+def store_note(database: sqlite3.Connection, name: str, value: object) -> None:
+    """Store a note that `Follower.note` returns. Call this function within a transaction."""
+    database.execute("INSERT OR REPLACE INTO meta VALUES (?, ?)", (name, msgspec.json.encode(value).decode()))
 
 
 def count(database: sqlite3.Connection, name: str, more: int) -> None:

@@ -130,6 +130,9 @@ PROBES = "probes (trace, function, due_wall, failed, planned, body)"
 SUMMED_NOTE = "probes.summed"
 """The name of the note with the position of the last probe that is in the stored sums."""
 
+WINDOW_NOTE = "maintenance.window."
+"""The name of a note with a maintenance window is this prefix and the id of the window."""
+
 _PROBE_SKELETON = (
     b'{"id":"","function":"","shard":"","sender":{"region":"","node":"","build":"","canary":""},"due_at":17,"due_wall":17,"at":17,'
     b'"observations":[{"receiver":{"region":"","node":"","build":"","canary":""},"failed":"undelivered","latency_s":null,"reason":"",'

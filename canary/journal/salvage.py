@@ -2,7 +2,6 @@
 
 import shutil
 import sqlite3
-import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -11,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from canary.events import Heartbeat, Incident
+from canary.events import UNKNOWN, Heartbeat, Incident, Kind
 from canary.journal.database import (
     DAMAGE_NOTE,
     DECODING_ERRORS,
@@ -20,7 +19,8 @@ from canary.journal.database import (
     decoded,
     errors_of_writing,
 )
-from canary.journal.rows import FOLLOWED, SUMMED_NOTE, transition_row, unpack_probe, unpacked
+from canary.journal.rows import FOLLOWED, SUMMED_NOTE, transition_row, unpack_closed, unpack_probe, unpacked
+from canary.journal.sums.stored import unpack_sums
 
 Row = tuple[Any, ...]
 KeptRows = Mapping[str, Iterable[Row]]
@@ -51,6 +51,39 @@ def _incident_row(name: str, opened_wall: float, resolved_wall: float | None, bo
     return name, opened_wall, resolved_wall, body
 
 
+def _repaired_incident_row(name: str, opened_wall: float, resolved_wall: float | None, body: bytes) -> Row:
+    """Return the row of an incident. An open one that cannot be decoded keeps the fields that can, and gets neutral others.
+
+    Its alerts may have been sent, and only an incident with the same id can resolve them.
+    """
+    try:
+        return _incident_row(name, opened_wall, resolved_wall, body)
+    except DECODING_ERRORS:
+        if resolved_wall is not None:
+            raise
+    no_rate = {"missed": 0, "total": 0}
+    fields: dict[str, object] = {
+        "kind": Kind.UNMEASURED,
+        "shards": [UNKNOWN],
+        "scope": {"rules": [], "outside": no_rate},
+        "earlier": [],
+        "onset_wall": opened_wall,
+        "opened_wall": opened_wall,
+        "stored": no_rate,
+        "replayed": no_rate,
+        "routes": [],
+        "examples": [],
+    }
+    stored_fields: dict[str, object] = {}
+    with suppress(*DECODING_ERRORS):
+        stored_fields = msgspec.json.decode(body, type=dict[str, object])
+    for field in msgspec.structs.fields(Incident):
+        with suppress(*DECODING_ERRORS):
+            fields[field.name] = msgspec.convert(stored_fields[field.name], field.type)
+    fields |= {"id": name, "resolved_wall": None}
+    return _incident_row(name, opened_wall, None, msgspec.json.encode(fields))
+
+
 def _cursor_row(name: str, position: int, follows: str = "heartbeats") -> Row:
     # Journals before format 3 lack the column `follows`.
     return name, int(position), follows
@@ -68,7 +101,10 @@ def _transition_row(position: int, wall: float, event: str, body: bytes) -> Row:
 def _heartbeat_row(
     position: int, heartbeat: str, shard: str, due_wall: float, failed: int, body: bytes
 ) -> Row:
-    unpacked(body)  # its checksum is enough: decoding each heartbeat takes ten times as long
+    if failed:
+        unpack_closed(body)  # each start of an agent reads the newest of these
+    else:
+        unpacked(body)  # its checksum is enough: decoding each heartbeat takes ten times as long
     return position, heartbeat, shard, due_wall, failed, body
 
 
@@ -80,7 +116,7 @@ def _probe_row(
 
 
 def _sum_row(width_s: int, begin_wall: float, body: bytes) -> Row:
-    zlib.decompress(body)
+    unpack_sums(body)
     return width_s, begin_wall, body
 
 
@@ -127,7 +163,7 @@ def copy_rows(
     heartbeats, probes and transitions that were copied.
     """
     with new:
-        for table, check in _BY_NAME.items():
+        for table, check in (_BY_NAME | {"incidents": _repaired_incident_row}).items():
             # Closed heartbeats are deleted from `open`, so the caller's rows replace all that the old file has there.
             if old and not (table == "open" and table in kept):
                 _insert(new, table, _rows_by_name(old, table, check))

@@ -2,8 +2,8 @@
 
 import threading
 from collections import deque
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from itertools import islice
 from queue import Empty, SimpleQueue
@@ -17,6 +17,7 @@ from canary.journal.database import JournalUnwritable
 from canary.journal.rows import TRANSITIONS
 from canary.journal.writer import Journal
 from canary.judge.batches import Completed
+from canary.supervision import current_supervisor, isolated, keep_running
 
 PRUNE_EVERY = 5_000
 """Events between two checks of the journal's age and size. The first check follows the first event, because a run may be short."""
@@ -50,6 +51,11 @@ RETRY_S = 1.0
 
 LAST_ATTEMPTS_S = 5.0
 """How long the end of a run waits for a disk that refuses."""
+
+BUGS_BEFORE_DISCARDING = 3
+"""After so many bugs in a row, events are written one by one, and those that cause a bug are discarded."""
+
+PART = "journal"
 
 KEPT = frozenset({Sent, SentElsewhere, Closed, FailedElsewhere, Probed, *TRANSITIONS.values()})
 """The event types that are written; all others are ignored.
@@ -88,9 +94,10 @@ async def write_journal(
     While the disk refuses writes, at most `limits.backlog_max` events wait in memory; the journal counts those that were discarded.
     `say` gets one message when this begins and one when it ends, one about a file that was replaced, and at the end the number
     of events that were not written.
+
+    After a bug, the thread starts again with the events that wait. Outside `canary.supervision.supervising`, the bug is raised.
     """
-    token = trio.lowlevel.current_trio_token()
-    writer = _WriterThread(journal, lambda text: token.run_sync_soon(say, text), keep_s, bytes_max, limits)
+    writer = _WriterThread(journal, say, keep_s, bytes_max, limits)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(writer.run)
         try:
@@ -113,7 +120,15 @@ class _WriterThread:
         limits: WriterLimits,
     ) -> None:
         self._journal = journal
-        self._say = say
+        self._token = trio.lowlevel.current_trio_token()
+        self._say_in_loop = say
+        self._supervisor = current_supervisor()
+        # A limiter of its own: DNS lookups that hang may occupy all threads of the shared one.
+        self._thread = trio.CapacityLimiter(1)
+        self._restarting = trio.CancelScope(shield=True)
+        self._is_done = False
+        self._bugs_in_a_row = 0
+        """How often the first events of the backlog have caused a bug."""
         self._keep_s, self._bytes_max, self._limits = keep_s, bytes_max, limits
         self._queue: deque[Event | Completed] = deque()
         """Events that the thread has not taken yet. Both ends of a `deque` can be used by two threads without a lock."""
@@ -159,33 +174,68 @@ class _WriterThread:
     def close(self) -> None:
         """End the thread after it has written all events."""
         self._closed = True
+        self._restarting.cancel()  # this ends only the pause before a restart
         self._urgent.set()
         self._bell.put(None)
 
     async def run(self) -> None:
         """Run the thread until `close` ends it. Cancellation does not interrupt it, so all queued events are written."""
-        # A limiter of its own: DNS lookups that hang may occupy all threads of the shared one.
-        thread = trio.CapacityLimiter(1)
+        with self._restarting:
+            await keep_running(PART, self._run_thread)
         with trio.CancelScope(shield=True):
-            await trio.to_thread.run_sync(self._keep_writing, limiter=thread)
+            # The run ends, so these attempts follow each other without a pause.
+            for _ in range(BUGS_BEFORE_DISCARDING + 1):
+                if not self._is_done:
+                    with isolated(PART):
+                        await self._run_thread()
+        if missing := len(self._queue) + len(self._waiting) + self._lost:
+            self._say_in_loop(f"the journal is not complete: {missing} events were not written")
+
+    def _say(self, line: str) -> None:
+        self._token.run_sync_soon(self._say_in_loop, line)
+
+    async def _run_thread(self) -> None:
+        await trio.to_thread.run_sync(self._keep_writing, limiter=self._thread)
+
+    @contextmanager
+    def _isolated(self, part: str) -> Iterator[None]:
+        """Do in the thread what `isolated` does in a task. A disk that refuses is no bug."""
+        try:
+            yield
+        except JournalUnwritable:
+            raise
+        except Exception as bug:  # noqa: BLE001 - it is recorded, or raised again
+            self._record_bug(part, bug)
+
+    def _record_bug(self, part: str, bug: Exception) -> None:
+        if self._supervisor is None:
+            raise bug
+        self._token.run_sync_soon(self._supervisor.record, part, bug)
 
     def _keep_writing(self) -> None:
         # After `close`, what is still queued is written. If the disk refuses that, this ends after `last_attempts_s`.
         is_last = False
+        if self._waiting or self._closed:  # after a bug, the call that had announced these events is used up
+            self._urgent.set()
+            self._bell.put(None)
         while not is_last:
             is_due = self._wait()
             is_last = self._closed  # before the events are taken, so that none is left
             taken = self._take()
-            sent = [event for event in taken if type(event) is Sent or type(event) is SentElsewhere]
-            if is_due or is_last or not self._journal.log_sent(sent):
+            if is_due or is_last or not self._log_sent(taken):
                 self._write()
         give_up_at = monotonic() + self._limits.last_attempts_s
         while self._refused and monotonic() < give_up_at:
             sleep(self._limits.retry_s)
             self._write()
-        if self._waiting:
-            missing = len(self._waiting) + self._lost
-            self._say(f"the journal is not complete: {missing} events were not written")
+        self._is_done = True
+
+    def _log_sent(self, events: list[Event | Completed]) -> bool:
+        # Returns False if the heartbeats that were sent need a transaction instead.
+        sent = [event for event in events if type(event) is Sent or type(event) is SentElsewhere]
+        with self._isolated(PART):
+            return self._journal.log_sent(sent)
+        return False
 
     def _wait(self) -> bool:
         # Returns True if it is time for a transaction, and False if there are only new heartbeats to log. While the disk refuses, this
@@ -230,9 +280,10 @@ class _WriterThread:
             if not self._journal.is_summed:
                 self._write_at = monotonic() + SUM_EVERY_S
             elif self._since_pruned >= PRUNE_EVERY and self._newest_at is not None:
-                # The age is computed on the clock that dated the rows: if the system clock is set a month ahead, no
-                # month of rows is deleted.
-                self._journal.prune(self._journal.on_wall(self._newest_at) - self._keep_s, self._bytes_max)
+                with self._isolated("pruning of the journal"):
+                    self._journal.prune(
+                        self._journal.on_wall(self._newest_at) - self._keep_s, self._bytes_max
+                    )
                 self._since_pruned %= PRUNE_EVERY
         except JournalUnwritable as error:
             if not self._refused:
@@ -244,10 +295,36 @@ class _WriterThread:
             self._refused = False
         for report in self._journal.take_reports():
             self._say(report)
+        for part, bug in self._journal.take_bugs():
+            self._record_bug(part, bug)
 
     def _write_batch(self) -> None:
         batch = list(islice(self._waiting, BATCH_MAX))
-        self._journal.append(batch, self._lost)
-        self._lost = 0
+        try:
+            self._journal.append(batch, self._lost)
+        except JournalUnwritable:
+            raise
+        except Exception:
+            self._bugs_in_a_row += 1
+            if self._bugs_in_a_row <= BUGS_BEFORE_DISCARDING:
+                raise
+            self._write_singly(batch)
+            return
+        self._lost = self._bugs_in_a_row = 0
         for _ in batch:
             self._waiting.popleft()
+
+    def _write_singly(self, batch: list[Event | Completed]) -> None:
+        """Write the first events of the backlog one by one, and count those as lost that cause a bug. They would block all later ones."""
+        for event in batch:
+            try:
+                self._journal.append([event])
+            except JournalUnwritable:
+                raise
+            except Exception as bug:  # noqa: BLE001 - it is recorded below
+                self._journal.maintain()  # if this raises too, the event is not the cause, and it stays
+                self._record_bug(PART, bug)
+                self._lost += 1
+            self._waiting.popleft()
+        self._journal.append([], self._lost)
+        self._lost = 0

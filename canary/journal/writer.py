@@ -4,8 +4,9 @@ All methods block. `canary/journal/thread.py` calls them from a thread of its ow
 """
 
 import sqlite3
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from math import inf
 from operator import attrgetter
 from pathlib import Path
@@ -30,10 +31,13 @@ from canary.events import (
     Sent,
     SentElsewhere,
 )
+from canary.journal.clock.history import ClockHistory, times_outside
+from canary.journal.clock.run_clock import RunClock
 from canary.journal.compact import CompactRows
 from canary.journal.database import JournalDamaged, JournalUnwritable
-from canary.journal.file import FILE_INTERVALS, FileIntervals, JournalFile
-from canary.journal.reader import Follower, count
+from canary.journal.file import FILE_INTERVALS, Damage, FileIntervals, JournalFile
+from canary.journal.reader import Follower, count, store_note
+from canary.journal.resuming.notes import SET_ASIDE_NOTE, set_aside_unusable_notes
 from canary.journal.rows import (
     FOLLOWED,
     PROBES,
@@ -49,12 +53,14 @@ from canary.journal.rows import (
 from canary.journal.salvage import Row
 from canary.journal.sentlog import SentLine
 from canary.journal.sums.counting import SLICE_ROWS, Stored
+from canary.journal.sums.guard import SumsFailed, SumsGuard
 from canary.journal.sums.probes import ProbeSumWriter
-from canary.journal.sums.stored import HOURS_KEPT_S, last_due_of
+from canary.journal.sums.stored import HOURS_KEPT_S, Positions
 from canary.journal.sums.writing import SumWriter
 from canary.judge.batches import Completed
 from canary.judge.failures import failures
 from canary.judge.incident.maintenance import CurrentMaintenance
+from canary.supervision import bug_text
 
 REPLACE_DAMAGED_EVERY_S = 600.0
 """Shortest time between two replacements of a damaged file.
@@ -75,6 +81,9 @@ TRANSITION_TYPES = frozenset[type](TRANSITIONS.values())
 FAILED_ELSEWHERE_MAX = 1_000
 """The most heartbeats that are remembered because they failed at another agent."""
 
+RESOLVED_KEPT = 100
+"""The most resolved incidents that stay in memory, for the case that the file is lost."""
+
 PRUNED_AT_ONCE = 1_000
 """Rows deleted in one transaction, which then takes about 10 ms."""
 
@@ -94,6 +103,10 @@ class Journal(Follower):
         self._compact = CompactRows()
         self._sum_writer = SumWriter(self, wall_offset_s, slice_rows)
         self._probe_sums = ProbeSumWriter(self)
+        self._sums_guard = SumsGuard("sums of heartbeats", self._sum_writer.skip_rows, self._can_repair)
+        self._probe_sums_guard = SumsGuard("sums of probes", self._probe_sums.skip_rows, self._can_repair)
+        self._bugs: list[tuple[str, Exception]] = []
+        self._clock = RunClock(self)
         self._maintenance = CurrentMaintenance()
         self._kept: dict[str, dict[str, Row]] = {
             table: {row[0]: row for row in database.query(f"SELECT * FROM {rows}")}
@@ -109,12 +122,17 @@ class Journal(Follower):
         self._log = database.sent_log
         self._last_logged: HeartbeatId | None = None
         """The newest heartbeat in the log of sent heartbeats that no transaction has written yet."""
+        with suppress(JournalUnwritable):
+            self._report(set_aside_unusable_notes(self))
         self._resume_log()
 
     @property
     def is_summed(self) -> bool:
-        """False while older rows are still being added to the sums, a slice with each call of `append` or `maintain`."""
-        return self._sum_writer.is_caught_up
+        """False while older rows are still being added to the sums, a slice with each call of `append` or `maintain`.
+
+        Sums that keep failing count as done, because pruning must not wait for them for ever.
+        """
+        return self._sum_writer.is_caught_up or self._sums_guard.fails_without_old_rows
 
     def write_notes(self, notes: Mapping[str, object]) -> None:
         super().write_notes(notes)
@@ -122,9 +140,11 @@ class Journal(Follower):
 
     def flush_sums(self) -> None:
         """Store the sums of the latest minutes, because the run ends. If that fails, readers count their rows."""
-        with suppress(JournalUnwritable), self._transaction() as database:
-            self._sum_writer.flush(database)
-            self._probe_sums.flush(database)
+        self._clock.store_soon()
+        with suppress(JournalUnwritable, SumsFailed), self._transaction() as database:
+            self._clock.update(database)
+            self._sums_guard.run(self._sum_writer.flush, database)
+            self._probe_sums_guard.run(self._probe_sums.flush, database)
 
     @contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:
@@ -135,10 +155,52 @@ class Journal(Follower):
             self._sum_writer.reset()
             raise
 
+    def _despite_sums(self, work: Callable[[], T]) -> T:
+        """Return the result of `work`. If the sums fail in it, repeat it without them. See `canary.journal.sums.guard`."""
+        while True:
+            try:
+                return work()
+            except SumsFailed as failure:
+                guard, bug = failure.guard, failure.bug
+            if guard.is_resuming:
+                guard.resume_without_rows()
+                self._set_aside_rows(guard, bug)
+                continue
+            guard.pause()
+            self._bugs.append((guard.part, bug))
+            if guard.keeps_failing:
+                self._set_aside_rows(guard, bug)
+
+    def _set_aside_rows(self, guard: SumsGuard, bug: Exception) -> None:
+        with self._transaction() as database:
+            guard.skip_rows(database)
+        if not guard.fails_without_old_rows:  # one line, however long the failures last
+            self._report(
+                f"cannot add some records to the {guard.part} ({bug_text(bug)}); "
+                "they stay in the journal, and reports show their time as not watched"
+            )
+
+    def _report(self, line: str) -> None:
+        if line:
+            self._file.reports.append(line)
+
+    def take_bugs(self) -> list[tuple[str, Exception]]:
+        """Return each new bug in the sums once, with the name of its part. The journal has continued without these sums."""
+        bugs, self._bugs = self._bugs, []
+        return bugs
+
     def take_reports(self) -> list[str]:
         """Return each new message for the operator once, for example that a damaged file was replaced."""
         reports, self._file.reports = self._file.reports, []
         return reports
+
+    def begin_run(self, at: float) -> None:
+        """Store that a run begins at this monotonic time, so that readers know of a jump of the clock before its first event.
+
+        Without this call, the first event counts as the begin. If the disk refuses, the next transaction stores it.
+        """
+        self._clock.observe(self.on_wall(at))
+        self.append_or_postpone([])
 
     def maintain(self) -> None:
         """Replace the file if it is missing or damaged, and open it if the disk refused that before.
@@ -153,7 +215,11 @@ class Journal(Follower):
         `lost` is the number of earlier events that the caller had to discard; the journal keeps the total. Raises
         JournalUnwritable if the disk refuses the write.
         """
-        self._on_sound_file(lambda: self._append(events, lost))
+        if events:
+            times = [event.at for event in events]
+            self._clock.observe(self.on_wall(min(times)))
+            self._clock.observe(self.on_wall(max(times)))
+        self._on_sound_file(lambda: self._despite_sums(lambda: self._append(events, lost)))
 
     def log_sent(self, sent: Sequence[Sent | SentElsewhere]) -> bool:
         """Write to a small file that heartbeats were sent, in case the agent is killed before the next `append`.
@@ -178,7 +244,9 @@ class Journal(Follower):
         left = self.read_sound(lambda: [one for one in sent if self.find(one.heartbeat.id) is None], sent)
         if left:
             self._last_logged = left[-1].heartbeat.id
-            self.append_or_postpone(left)
+            # Not as events of this run, because they are dated by the clock of the run before.
+            self._postponed += left
+            self.append_or_postpone([])
         elif lines:
             self._log.clear()
 
@@ -214,6 +282,8 @@ class Journal(Follower):
         transitions = [(event.at, EVENT_NAMES[type(event)], msgspec.json.encode(event)) for event in happened]
         probes = [*self._probe_rows(events)]
         with self._transaction() as database:
+            self._clock.update(database)
+            before = self.last_heartbeat(), self.newest_transition()
             database.executemany("INSERT OR REPLACE INTO open VALUES (?, ?, ?)", opened)
             database.executemany(
                 "DELETE FROM open WHERE heartbeat = ?",
@@ -221,21 +291,27 @@ class Journal(Follower):
             )
             database.executemany("INSERT OR REPLACE INTO incidents VALUES (?, ?, ?, ?)", changed)
             self._insert(database, HEARTBEATS, settled)
-            last_result = self.last_heartbeat() - len(settled)
+            first_result = self.last_heartbeat() - len(settled) + 1
             self._insert(database, HEARTBEATS, [*self._marked_rows(failed)])
             self._insert(database, "transitions (wall, event, body)", transitions)
-            stored: list[Stored] = [*enumerate(results, last_result + 1), *[(0, event) for event in happened]]
-            self._sum_writer.update(database, stored, (last_result, self.newest_transition() - len(happened)))
-            if probes:
-                self._insert(database, PROBES, probes)
-                self._probe_sums.update(database, max(row[2] for row in probes))
+            self._insert(database, PROBES, probes)
+            stored: list[Stored] = [*enumerate(results, first_result), *[(0, event) for event in happened]]
+            self._sums_guard.run(self._update_sums, database, stored, before)
+            if probes and (history := self._clock.history):
+                self._probe_sums_guard.run(self._probe_sums.update, database, history)
             if lost:
                 count(database, "dropped_unwritten", lost)
         self._postponed.clear()
+        self._report(self._clock.committed())
         if self._last_logged in sent:
             self._log.clear()
             self._last_logged = None
         self._keep(opened, ended, changed)
+
+    def _update_sums(self, database: sqlite3.Connection, stored: Sequence[Stored], before: Positions) -> None:
+        self._sum_writer.update(database, stored, before, self._clock.now_wall)
+        if self._clock.history is not None:
+            self._sum_writer.expire(database, self._clock.history)
 
     def _probe_rows(self, events: Iterable[Event | Completed]) -> Iterator[Row]:
         for event in events:
@@ -263,7 +339,7 @@ class Journal(Follower):
         try:
             return work()
         except JournalDamaged as error:
-            self._replace(f"is damaged ({error.reason})")
+            self._replace(Damage.of(error.reason))
             return work()
 
     def read_sound(self, read: Callable[[], T], otherwise: T) -> T:
@@ -277,13 +353,17 @@ class Journal(Follower):
         except JournalUnwritable:
             return otherwise
 
+    def _can_repair(self) -> bool:
+        return monotonic() >= self._replace_again_at
+
     def _replace(self, fault: str) -> None:
-        if "damaged" in fault:
-            if monotonic() < self._replace_again_at:
+        if isinstance(fault, Damage):
+            if not self._can_repair():
                 raise JournalUnwritable(f"it {fault} again")
             self._replace_again_at = monotonic() + REPLACE_DAMAGED_EVERY_S
         kept = {table: rows.values() for table, rows in self._kept.items()}
         self._sum_writer.reset()
+        self._clock.store_soon()
         self._file.replace(fault, kept, self._positions)
 
     def on_wall(self, at: float) -> float:
@@ -303,6 +383,15 @@ class Journal(Follower):
         ]
         return sorted(left, key=attrgetter("sent_wall"))
 
+    def set_aside_unsettled(self, heartbeats: Collection[HeartbeatId]) -> None:
+        """Move heartbeats from `unsettled` to a note, which keeps them for inspection. If the disk refuses, they stay unsettled."""
+        moved = [left.heartbeat for left in self.unsettled() if left.heartbeat.id in heartbeats]
+        with suppress(JournalUnwritable):
+            with self._transaction() as database:
+                store_note(database, f"{SET_ASIDE_NOTE}heartbeats", moved)
+                database.executemany("DELETE FROM open WHERE heartbeat = ?", [(name,) for name in heartbeats])
+            self._keep([], heartbeats, [])
+
     def prune(self, keep_since_wall: float, bytes_max: int) -> int:
         """Delete old rows, then the oldest ones until the file has `bytes_max`, and return how many were deleted.
 
@@ -310,33 +399,65 @@ class Journal(Follower):
         size, heartbeats and probes without a failure are deleted first, then those with one, then transitions. `bytes_max` is
         exceeded if the sums take more than half of it. The journal counts all deleted rows.
 
+        A jump of the clock does not count for the age: `keep_since_wall` is a date on the present clock, and older rows are
+        kept as `ClockHistory` explains.
+
         Raises JournalUnwritable if the disk refuses the write.
         """
-        return self._on_sound_file(lambda: self._prune(keep_since_wall, bytes_max))
+        prune = partial(self._prune, keep_since_wall, bytes_max)
+        return self._on_sound_file(lambda: self._despite_sums(prune))
 
     def _prune(self, keep_since_wall: float, bytes_max: int) -> int:
         while not self.is_summed:
             self._append([], 0)
         dropped = 0
-        for table, wall in WALLS.items():
-            oldest = f"SELECT position, {wall} AS wall FROM {table} ORDER BY position LIMIT {PRUNED_AT_ONCE}"
-            ended = f"SELECT position FROM ({oldest}) WHERE wall < {keep_since_wall!r}"
-            while deleted := self._drop(table, ended):
-                dropped += deleted
-        incidents_wall = min(keep_since_wall, (last_due_of(self) or keep_since_wall) - HOURS_KEPT_S)
-        with self._transaction() as database:
-            database.execute("DELETE FROM incidents WHERE resolved_wall < ?", (incidents_wall,))
-        self._kept["incidents"] = {
-            name: row
-            for name, row in self._kept["incidents"].items()
-            if row[2] is None or row[2] >= keep_since_wall
-        }
+        if (history := self._clock.history) is not None:
+            keep_s = history.now_wall - keep_since_wall
+            for table in WALLS:
+                dropped += self._drop_old(table, history, keep_s)
+            self._drop_old_incidents(history, keep_s)
         results = "heartbeats", "probes"
         for tables, condition in ((results, "NOT failed"), (results, "true"), (("transitions",), "true")):
             while self._is_too_large(bytes_max) and (deleted := self._drop_oldest(tables, condition)):
                 dropped += deleted
         self._file.shrink(bytes_max)
         return dropped
+
+    def _drop_old(self, table: str, history: ClockHistory, keep_s: float) -> int:
+        """Delete the rows that are older than `keep_s`, and return their number."""
+        limit, wall = history.age_limit(table, keep_s), WALLS[table]
+        # Dates have no index, so only the first rows are examined. Those that another clock has dated ahead would fill this window
+        # for years. They are passed over, and deleted together with the rows around them.
+        last_old = (
+            f"SELECT max(position) FROM (SELECT position, {wall} AS wall FROM {table}"
+            f" WHERE position > ? AND position <= ? AND {wall} <= ? ORDER BY position LIMIT {PRUNED_AT_ONCE}) WHERE wall < ?"
+        )
+        window = limit.after, limit.last, limit.latest_wall, limit.before_wall
+        is_old = (
+            f"position <= {limit.after} OR {wall} < {limit.before_wall!r} OR {wall} > {limit.latest_wall!r}"
+        )
+        dropped = 0
+        while True:
+            last = self._database.first(last_old, window)[0] or limit.after
+            old = f"SELECT position FROM {table} WHERE position <= {last} AND ({is_old}) ORDER BY position"
+            deleted = self._drop(table, f"{old} LIMIT {PRUNED_AT_ONCE}")
+            if not deleted:
+                return dropped
+            dropped += deleted
+
+    def _drop_old_incidents(self, history: ClockHistory, keep_s: float) -> None:
+        expired = list(times_outside(history.kept_times(max(keep_s, HOURS_KEPT_S))))
+        with self._transaction() as database:
+            database.executemany(
+                "DELETE FROM incidents WHERE resolved_wall >= ? AND resolved_wall < ?", expired
+            )
+        # What stays in memory would return in a new file.
+        keep_since_wall = history.now_wall - keep_s
+        self._kept["incidents"] = {
+            name: row
+            for name, row in self._kept["incidents"].items()
+            if row[2] is None or row[2] >= keep_since_wall
+        }
 
     def _is_too_large(self, bytes_max: int) -> bool:
         size = self.size_bytes()
@@ -347,20 +468,29 @@ class Journal(Follower):
     def _drop_oldest(self, tables: Iterable[str], condition: str) -> int:
         # Deletes from the table that has the oldest row, so that all of them reach equally far back.
         rows = {table: f"FROM {table} WHERE {condition} ORDER BY position LIMIT" for table in tables}
-        walls = {table: self._database.first(f"SELECT {WALLS[table]} {rows[table]} 1") for table in rows}
-        table = min(rows, key=lambda name: walls[name] or (inf,))
+        table = min(rows, key=lambda name: self._order_of_first(name, f"{rows[name]} 1"))
         return self._drop(table, f"SELECT position {rows[table]} {PRUNED_AT_ONCE}")
+
+    def _order_of_first(self, table: str, rows: str) -> tuple[float, float]:
+        """Return a key by which the first of these rows sorts among those of other tables, in the order in which they were written."""
+        row = self._database.first(f"SELECT position, {WALLS[table]} {rows}")
+        if row is None:
+            return inf, inf
+        position, wall = row
+        history = self._clock.history
+        return (history.span_of(table, position) if history else 0), wall
 
     def _drop(self, table: str, positions: str) -> int:
         # `positions` is an SQL query that returns the positions of the rows to delete.
         with self._transaction() as database:
-            newest = f"SELECT max({WALLS[table]}) FROM {table} WHERE position IN ({positions})"
-            if (newest_wall := database.execute(newest).fetchone()[0]) is None:
+            dates = f"SELECT {WALLS[table]} FROM {table} WHERE position IN ({positions})"
+            walls = [wall for (wall,) in database.execute(dates)]
+            if not walls:
                 return 0
             if table == "probes":
-                self._probe_sums.flush(database)
+                self._probe_sums_guard.run(self._probe_sums.flush, database)
             else:
-                self._sum_writer.release(database, newest_wall)
+                self._sums_guard.run(self._sum_writer.release, database, walls)
             _count_unread(database, table, positions)
             dropped = database.execute(f"DELETE FROM {table} WHERE position IN ({positions})").rowcount
             count(database, f"dropped_{table}", dropped)
@@ -377,7 +507,12 @@ class Journal(Follower):
         self._kept["open"].update({row[0]: row for row in opened})
         for heartbeat in ended:
             self._kept["open"].pop(heartbeat, None)
-        self._kept["incidents"].update({row[0]: row for row in changed})
+        if changed:
+            incidents = self._kept["incidents"]
+            incidents.update({row[0]: row for row in changed})
+            resolved = [name for name, _, resolved_wall, _ in incidents.values() if resolved_wall is not None]
+            for name in resolved[:-RESOLVED_KEPT]:
+                del incidents[name]
 
     def _open_row(self, sent: Sent | SentElsewhere) -> Row:
         heartbeat = heartbeat_on_wall(sent.heartbeat, self._offset_s)
@@ -416,7 +551,7 @@ def _count_unread(database: sqlite3.Connection, table: str, positions: str) -> N
     # Counts, for each cursor, the rows to delete that its owner has not read and now never will.
     cursors = database.execute("SELECT name, position, follows FROM cursors").fetchall()
     for name, position, follows in cursors:
-        rows = FOLLOWED[follows]
+        rows = FOLLOWED.get(follows, "")  # a later version may have other cursors
         if rows.startswith(table):
             unread = f"SELECT count(*) FROM {rows} AND position > ? AND position IN ({positions})"
             if lost := database.execute(unread, (position,)).fetchone()[0]:

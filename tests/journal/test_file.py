@@ -166,7 +166,7 @@ def test_the_write_ahead_log_of_a_deleted_journal_is_not_applied_to_a_new_one(pa
 def test_a_damaged_incident_is_noticed_at_the_start_and_the_other_rows_are_kept(path):
     with opened(path) as journal:
         fill(journal)
-        journal.append([replace(incident_changed(), incident=incident(name="i2"))])
+        journal.append([replace(incident_changed(), incident=incident(resolved=True, name="i2"))])
     with sqlite3.connect(path) as database:
         database.execute("UPDATE incidents SET body = zeroblob(300) WHERE id = 'i2'")
     database.close()

@@ -18,7 +18,7 @@ from canary.events import (
 )
 from canary.journal import follow, open_journal
 from canary.journal.group import join_results
-from canary.outputs.report.tally import find_incident, incident_report, last_report
+from canary.outputs.report.reading import find_incident, incident_report, last_report
 from tests.journal.several_agents import AWAY, grouped, outage_away, seen_away, write
 from tests.outputs.records import (
     FAR,

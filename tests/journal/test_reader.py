@@ -5,7 +5,7 @@ import pytest
 from msgspec.structs import replace
 
 from canary.events import Blind, Change, Closed, IncidentChanged, Stalled, Verdict
-from canary.journal import Author, JournalError, follow, open_journal
+from canary.journal import Author, JournalError, JournalTimeout, follow, open_journal
 from tests.journal.journals import opened, written
 from tests.outputs.records import (
     FAR,
@@ -240,7 +240,7 @@ def test_a_reader_with_a_time_limit_gives_up(path):
         follower.limit_time(60.0)
         assert len(list(follower.heartbeats_between(0.0, 1e12))) == 199
         follower.limit_time(0.0)
-        with pytest.raises(JournalError, match="interrupted"):
+        with pytest.raises(JournalTimeout):
             list(follower.heartbeats_between(0.0, 1e12))
 
 

@@ -6,6 +6,9 @@ The keys of `Sum.details`, where OUTCOME is TOTAL, FAILED or, for a cell, also e
     (FEATURE, attribute, value, OUTCOME)               (UNJUDGED_KEY,)
 
 The keys of `Sum.heartbeats`: (TOTAL,), (FAILED,), (KIND, kind of failure), (ANSWER, text) and (LOOK, oracle, OUTCOME).
+
+A sum has two kinds of counts. Verdicts, latencies and details come straight from the result of a heartbeat. The availability also
+depends on what happens afterwards, such as how soon a lost session returns. So it comes later, from a `Replay` of all events.
 """
 
 from collections import Counter
@@ -35,7 +38,6 @@ from canary.events import (
     Stalled,
     Verdict,
 )
-from canary.functions import TEXT
 from canary.journal.availability import COUNTED_TRANSITIONS, STEP_S, Replay
 from canary.journal.reader import Follower
 from canary.journal.rows import Transition
@@ -51,6 +53,7 @@ from canary.journal.sums import (
     latency_bucket,
     slot_of,
 )
+from canary.journal.sums.stored import is_of_probes, progress_of, slot_begin
 from canary.judge.batches import Completed
 from canary.judge.failures import failures, route_failures
 from canary.judge.incident.scope import ATTRIBUTES
@@ -59,10 +62,8 @@ from canary.judge.spotcheck import UNJUDGED
 CELL, ROUTE, FEATURE, UNJUDGED_KEY = "cell", "route", "feature", "unjudged"
 TOTAL, FAILED, KIND, ANSWER, LOOK = "total", "failed", "kind", "answer", "look"
 
-ROUTE_FEATURES, SHAPE_FEATURES = (
-    ("same_node", "same_build", "same_region", "session"),
-    ("size", "text", "channel"),
-)
+ROUTE_FEATURES = ("same_node", "same_build", "same_region", "session")
+SHAPE_FEATURES = ("size", "text", "channel")
 """Attributes by which deliveries are compared. Nodes and builds are missing here because the cells have them."""
 
 HEARTBEAT_KEYS_MAX, ANSWER_MAX = 30, 200
@@ -82,7 +83,9 @@ SLICE_ROWS = 2_000
 Stored = tuple[int, Transition | Closed | Completed]
 """The position of a row, and its event."""
 
-_UNJUDGED_KEYS: list[tuple[str, ...]] = [(UNJUDGED_KEY,)]
+DetailKey = tuple[str, ...]
+"""A key of `Sum.details` or `Sum.heartbeats`."""
+
 _AT = attrgetter("at")
 
 
@@ -99,30 +102,31 @@ class _OpenSum:
         self.latency: Counter[int] = Counter()
 
     def count_route(self, settled: Settled, times: int) -> None:
-        found, labels = self.sum, settled.labels
-        add_counts(found.verdicts, {settled.verdict.value: times})
+        """Count the verdict of one delivery `times` times."""
+        labels = settled.labels
+        add_counts(self.sum.verdicts, {settled.verdict.value: times})
         if settled.latency_s is not None:
             self.latency[latency_bucket(settled.latency_s)] += times
-        is_plain = settled.verdict is Verdict.DELIVERED and not settled.flags
-        kinds = [] if is_plain else [failure.kind.value for failure in route_failures(settled)]
+        is_flawless = settled.verdict is Verdict.DELIVERED and not settled.flags
+        kinds = [] if is_flawless else [failure.kind.value for failure in route_failures(settled)]
         if not kinds and settled.verdict in UNJUDGED:
-            add_counts(found.details, dict.fromkeys(_UNJUDGED_KEYS, times))
+            unjudged: dict[DetailKey, int] = {(UNJUDGED_KEY,): times}
+            add_counts(self.sum.details, unjudged)
             return
         self.routes[_shared(settled.route, labels)] += times
         self.shapes[labels.shape] += times
         if kinds:
-            keys: list[tuple[str, ...]] = [
-                *_route_keys(settled.route, labels, FAILED),
-                *_shape_keys(labels.shape, FAILED),
-            ]
+            keys = _route_keys(settled.route, labels, FAILED) + _shape_keys(labels.shape, FAILED)
             keys += [(CELL, labels.sender.node, labels.receiver.node, kind) for kind in kinds]
-            add_counts(found.details, dict.fromkeys(keys, times))
+            add_counts(self.sum.details, dict.fromkeys(keys, times))
 
-    def count_heartbeat(self, keys: Iterable[tuple[str, ...]], times: int) -> None:
+    def count_heartbeat(self, keys: Iterable[DetailKey], times: int) -> None:
         counts = self.sum.heartbeats
         for key in keys:
-            is_crowded = key[0] == ANSWER and key not in counts and len(counts) >= HEARTBEAT_KEYS_MAX
-            add_counts(counts, {(ANSWER, OTHERS) if is_crowded else key: times})
+            is_new_answer = key[0] == ANSWER and key not in counts
+            if is_new_answer and len(counts) >= HEARTBEAT_KEYS_MAX:
+                key = (ANSWER, OTHERS)
+            add_counts(counts, {key: times})
 
     def result(self) -> Sum:
         details = dict(self.sum.details)
@@ -136,12 +140,13 @@ class _OpenSum:
 
 @lru_cache(256)
 def _shared(route: Route, labels: Labels) -> tuple[Route, Labels]:
-    # Each row that is read has labels of its own, which would be half of the memory of exact sums.
+    # The cache returns the first of equal pairs. Each row that is read has labels of its own, which would be half of the memory of
+    # exact sums.
     return route, labels
 
 
 @lru_cache(128)
-def _route_keys(route: Route, labels: Labels, outcome: str) -> list[tuple[str, ...]]:
+def _route_keys(route: Route, labels: Labels, outcome: str) -> list[DetailKey]:
     return [
         (CELL, labels.sender.node, labels.receiver.node, outcome),
         (ROUTE, route.sender, route.receiver, outcome),
@@ -150,18 +155,21 @@ def _route_keys(route: Route, labels: Labels, outcome: str) -> list[tuple[str, .
 
 
 @lru_cache(64)
-def _shape_keys(shape: Shape, outcome: str) -> list[tuple[str, ...]]:
+def _shape_keys(shape: Shape, outcome: str) -> list[DetailKey]:
     return [(FEATURE, name, getattr(shape, name), outcome) for name in SHAPE_FEATURES]
 
 
-def _heartbeat_keys(closed: Closed) -> list[tuple[str, ...]]:
-    keys: list[tuple[str, ...]] = [(TOTAL,)]
+def _heartbeat_keys(closed: Closed) -> list[DetailKey]:
+    keys: list[DetailKey] = [(TOTAL,)]
     if failed := failures(closed):
-        keys += [(FAILED,), *[(KIND, failure.kind.value) for failure in failed]]
+        keys.append((FAILED,))
+        keys += [(KIND, failure.kind.value) for failure in failed]
     if not closed.remote or closed.answer == ACCEPTED:  # only the sender's agent has the text of an error
         keys.append((ANSWER, closed.answer[:ANSWER_MAX]))
     for look in closed.looks:
-        keys += [(LOOK, look.oracle.value, outcome) for outcome in (TOTAL, FAILED)[: 2 - look.found]]
+        keys.append((LOOK, look.oracle.value, TOTAL))
+        if not look.found:
+            keys.append((LOOK, look.oracle.value, FAILED))
     return keys
 
 
@@ -173,91 +181,121 @@ class OpenSums:
         self._open: dict[tuple[float, int, SumKey], _OpenSum] = {}
         self._windows: dict[tuple[str, float], MaintenanceWindow] = {}
         """The maintenance windows by id and begin, with the times in which they were in effect."""
-        self._places: dict[str, tuple[tuple[Route, ...], dict[str, list[bool]]]] = {}
-        """By sender: its routes, and which of them lead to each region."""
+        self._regions: dict[str, tuple[tuple[Route, ...], dict[str, list[bool]]]] = {}
+        """By sender: its routes, and for each region of receivers, which of the routes lead there."""
 
-    def plan_work(self, changed: MaintenanceChanged) -> None:
+    def note_maintenance(self, changed: MaintenanceChanged) -> None:
+        """Note that a maintenance window has begun, changed or ended.
+
+        It counts only from the first event about it: a window may be stored with a begin in the past.
+        """
         window = changed.window
-        known = self._windows.get((window.id, window.begin_wall))
-        self._windows[window.id, window.begin_wall] = replace(
-            window,
-            begin_wall=known.begin_wall if known else changed.at,
-            end_wall=min(window.end_wall, changed.at) if changed.over else window.end_wall,
-        )
+        name = window.id, window.begin_wall
+        earlier = self._windows.get(name)
+        begin_wall = earlier.begin_wall if earlier else changed.at
+        end_wall = min(window.end_wall, changed.at) if changed.over else window.end_wall
+        self._windows[name] = replace(window, begin_wall=begin_wall, end_wall=end_wall)
 
     def count(self, closed: Closed, times: int = 1) -> None:
         """Count the verdicts of a heartbeat. With `times=-1`, remove them again."""
         heartbeat = closed.heartbeat
-        found: dict[tuple[str, str, str, str], _OpenSum] = {}
+        open_sums: dict[tuple[str, str, str], _OpenSum] = {}
         for settled in closed.settled:
-            sender = settled.labels.sender
-            group = settled.labels.shard, sender.region, settled.labels.receiver.region, sender.build
-            if group not in found:
-                found[group] = self._at(heartbeat.due_wall, *group)
-            found[group].count_route(settled, times)
+            sender, receiver = settled.labels.sender, settled.labels.receiver
+            ends = sender.region, receiver.region, sender.build
+            if ends not in open_sums:
+                open_sums[ends] = self._sum_at(heartbeat.due_wall, heartbeat.shard, *ends)
+            open_sums[ends].count_route(settled, times)
+        if not open_sums:  # a heartbeat without a receiver still counts as one
+            ends = UNKNOWN, UNKNOWN, UNKNOWN
+            open_sums[ends] = self._sum_at(heartbeat.due_wall, heartbeat.shard, *ends)
         keys = _heartbeat_keys(closed)
-        for ends in {group[1:] for group in found} or [(UNKNOWN, UNKNOWN, UNKNOWN)]:
-            self._at(heartbeat.due_wall, heartbeat.shard, *ends).count_heartbeat(keys, times)
+        for open_sum in open_sums.values():
+            open_sum.count_heartbeat(keys, times)
 
     def count_completed(self, completed: Completed) -> None:
         """Do the same as `count(completed.closed())`, without an object for each delivery."""
-        table, heartbeat = completed.arrivals, completed.heartbeat
-        routes, regions = self._places.get(heartbeat.sender, ((), {}))
-        if routes is not table.routes:
-            ends = [labels.receiver.region for labels in table.labels]
-            regions = {region: [end == region for end in ends] for region in ends}
-            self._places[heartbeat.sender] = table.routes, regions
-        due_at = heartbeat.due_at
-        for region, places in regions.items():
-            sender = table.labels[0].sender
-            one = self._at(heartbeat.due_wall, heartbeat.shard, sender.region, region, sender.build)
-            buckets = [latency_bucket(at - due_at) for at in compress(table.received_at, places)]
-            one.latency.update(buckets)
-            one.routes.update(compress(zip(table.routes, table.labels, strict=True), places))
-            one.shapes[heartbeat.shape] += len(buckets)
-            add_counts(one.sum.verdicts, {Verdict.DELIVERED.value: len(buckets)})
-            add_counts(one.sum.heartbeats, {(TOTAL,): 1, (ANSWER, ACCEPTED): 1})
-        if not regions:
+        arrivals, heartbeat = completed.arrivals, completed.heartbeat
+        if not arrivals.labels:
             self.count(completed.closed())
+            return
+        sender, due_at = arrivals.labels[0].sender, heartbeat.due_at
+        for region, is_in_region in self._routes_by_region(completed).items():
+            open_sum = self._sum_at(heartbeat.due_wall, heartbeat.shard, sender.region, region, sender.build)
+            buckets = [latency_bucket(at - due_at) for at in compress(arrivals.received_at, is_in_region)]
+            open_sum.latency.update(buckets)
+            open_sum.routes.update(compress(zip(arrivals.routes, arrivals.labels, strict=True), is_in_region))
+            open_sum.shapes[heartbeat.shape] += len(buckets)
+            add_counts(open_sum.sum.verdicts, {Verdict.DELIVERED.value: len(buckets)})
+            add_counts(open_sum.sum.heartbeats, {(TOTAL,): 1, (ANSWER, ACCEPTED): 1})
+
+    def _routes_by_region(self, completed: Completed) -> dict[str, list[bool]]:
+        """Return, for each region of receivers, which of the heartbeat's routes lead there."""
+        arrivals, sender = completed.arrivals, completed.heartbeat.sender
+        routes, by_region = self._regions.get(sender, ((), {}))
+        if routes is not arrivals.routes:  # the heartbeats of a sender share one tuple
+            receiver_regions = [labels.receiver.region for labels in arrivals.labels]
+            by_region = {}
+            for region in dict.fromkeys(receiver_regions):
+                by_region[region] = [other == region for other in receiver_regions]
+            self._regions[sender] = arrivals.routes, by_region
+        return by_region
 
     def count_due(self, counted: Counted, period_s: float) -> None:
         """Count deliveries for the availability. Their `due_at` is a Unix time."""
-        wall, group = counted.due_at, counted.group
-        found = self._at(wall, group.shard, group.sender_region, group.receiver_region, group.build).sum
-        found.deliveries += counted.deliveries
-        found.minutes = {int(slot_of(wall, MINUTE)): found.deliveries}
-        if counted.deliveries.due:  # the pause until the next period is no silence, however long it is
-            found.watched.append((wall, wall + max(0.0, period_s - SILENCE_S / 2)))
+        due_wall, group = counted.due_at, counted.group
+        open_sum = self._sum_at(
+            due_wall, group.shard, group.sender_region, group.receiver_region, group.build
+        )
+        total = open_sum.sum
+        total.deliveries += counted.deliveries
+        total.minutes = {int(slot_of(due_wall, MINUTE)): total.deliveries}  # an open sum has only one minute
+        if counted.deliveries.due:
+            # The pause until the next period is no silence, however long it is. So the stretch ends near enough to be joined.
+            covered_s = max(0.0, period_s - SILENCE_S / 2)
+            total.watched.append((due_wall, due_wall + covered_s))
 
     def take(self, before_wall: float = inf) -> Iterator[Sum]:
         """Remove and yield the sums that begin before this Unix time, in order."""
         if before_wall < inf:
-            since_wall = before_wall - DISORDER_S
-            self._windows = {name: one for name, one in self._windows.items() if one.end_wall > since_wall}
-        for slot in sorted([slot for slot in self._open if slot[0] < before_wall]):
-            yield self._open.pop(slot).result()
+            self._forget_maintenance(before_wall - DISORDER_S)
+        complete = [place for place in self._open if place[0] < before_wall]
+        for place in sorted(complete):
+            yield self._open.pop(place).result()
 
     def results(self) -> list[Sum]:
         """Return the sums as they are now. They change when more is counted."""
-        return [one.result() for one in self._open.values()]
+        return [open_sum.result() for open_sum in self._open.values()]
 
-    def _at(self, wall: float, shard: str, sender_region: str, receiver_region: str, build: str) -> _OpenSum:
-        planned = bool(self._windows) and any(
-            one.begin_wall <= wall < one.end_wall and one.covers(shard) for one in self._windows.values()
-        )
+    def _forget_maintenance(self, before_wall: float) -> None:
+        self._windows = {
+            name: window for name, window in self._windows.items() if window.end_wall > before_wall
+        }
+
+    def _sum_at(
+        self, wall: float, shard: str, sender_region: str, receiver_region: str, build: str
+    ) -> _OpenSum:
+        """Return the sum for deliveries with this due time and these labels. Create it if it is new."""
+        key = SumKey(shard, sender_region, receiver_region, build, planned=self._is_planned(wall, shard))
         width_s = EXACT if wall < self.exact_before else MINUTE
-        slot = (
-            slot_of(wall, width_s),
-            width_s,
-            SumKey(shard, sender_region, receiver_region, build, planned=planned),
-        )
-        if (found := self._open.get(slot)) is None:
-            found = self._open[slot] = _OpenSum(Sum(*slot))
-        return found
+        place = slot_of(wall, width_s), width_s, key
+        open_sum = self._open.get(place)
+        if open_sum is None:
+            open_sum = self._open[place] = _OpenSum(Sum(*place))
+        return open_sum
+
+    def _is_planned(self, wall: float, shard: str) -> bool:
+        for window in self._windows.values():
+            if window.begin_wall <= wall < window.end_wall and window.covers(shard):
+                return True
+        return False
 
 
 class Summer:
     """Counts the rows of a journal from the Unix time `begin_wall` on, and then further events.
+
+    Pass the rows of `stored` to `add`, and later ones to `add_stored`. Take the sums before `closed_wall` from `sums`, or all of them
+    with `finish`.
 
     Args:
         journal: has the plans of the runs.
@@ -275,69 +313,84 @@ class Summer:
     ) -> None:
         self.sums = OpenSums(exact_before)
         self._replay = Replay(journal, begin_wall)
-        self._begin_wall, self._only = begin_wall, only
+        self._begin_wall = begin_wall
+        self._first_due_wall, self._end_due_wall = only
         self.newest_wall = -inf
         """The latest due time that was counted."""
 
     def closed_wall(self, width_s: int = MINUTE) -> float:
         """Return the begin of the first sums of this width that still grow. Only a result that comes very late changes an earlier one."""
-        settled_wall = self._replay.settled_wall
-        return slot_of(settled_wall, width_s) if settled_wall > -inf else settled_wall
+        return slot_begin(self._replay.settled_wall, width_s)
 
     def stored(
-        self, journal: Follower, end_wall: float, last: tuple[float, float]
+        self, journal: Follower, end_wall: float, last: tuple[float, float], also_summed: bool = False
     ) -> Iterator[Transition | Closed]:
-        """Yield the rows to pass to `add`, up to a due time and to the `last` positions of heartbeats and transitions."""
+        """Yield the rows to pass to `add`, up to a due time and to the `last` positions of heartbeats and transitions.
+
+        With `also_summed`, rows before `Progress.after` are included.
+        """
         begin_wall = self._begin_wall
-        onsets = [one.onset_wall for one in journal.incidents(since_wall=begin_wall) if one.function == TEXT]
-        back_wall = min([begin_wall, *onsets]) - SESSIONS_BACK_S
-        transitions = journal.transitions_since(
-            {
-                Attached: back_wall,
-                Detached: back_wall,
-                Stalled: back_wall,
-                Skipped: begin_wall,
-                MaintenanceChanged: -inf,
-            },
-            end_wall + STEP_S,
-            last[1],
-        )
-        heartbeats = journal.heartbeats_between(
-            begin_wall, end_wall, positions_of(journal, begin_wall, end_wall, last[0])
-        )
-        rows = merge(transitions, heartbeats, key=_AT)
-        return (row for row in rows if not isinstance(row, Skipped) or row.due_at >= begin_wall)
+        after_heartbeat, after_transition = (0, 0) if also_summed else progress_of(journal).after
+        last_heartbeat, last_transition = last
+        # Sessions that were lost in an incident may have had no event since its onset.
+        incidents = journal.incidents(since_wall=begin_wall)
+        onset_walls = [incident.onset_wall for incident in incidents if not is_of_probes(incident)]
+        sessions_wall = min([begin_wall, *onset_walls]) - SESSIONS_BACK_S
+        since: dict[type[Transition], float] = {
+            Attached: sessions_wall,
+            Detached: sessions_wall,
+            Stalled: sessions_wall,
+            Skipped: begin_wall,
+            MaintenanceChanged: -inf,
+        }
+        transitions = journal.transitions_since(since, end_wall + STEP_S, last_transition, after_transition)
+        positions = positions_of(journal, begin_wall, end_wall, last_heartbeat, after_heartbeat)
+        heartbeats = journal.heartbeats_between(begin_wall, end_wall, positions)
+        for row in merge(transitions, heartbeats, key=_AT):
+            if not isinstance(row, Skipped) or row.due_at >= begin_wall:
+                yield row
 
     def add(self, event: Transition | Closed | Completed, offset_s: float = 0.0) -> None:
         """Count the next event. Its times are Unix times; those of a `Completed` become so by adding `offset_s`."""
-        if isinstance(event, MaintenanceChanged):
-            self.sums.plan_work(event)
-            return
-        if not isinstance(event, Closed | Completed):
-            if isinstance(event, COUNTED_TRANSITIONS):
-                self._count_due(self._replay.count(event))
-            return
-        due_wall = event.heartbeat.due_wall
-        self.newest_wall = max(self.newest_wall, due_wall)
         if isinstance(event, Completed):
-            self.sums.count_completed(event)
-            table = replace(event.arrivals, heartbeat=replace(event.heartbeat, due_at=due_wall))
-            self._count_due(self._replay.count(replace(event, arrivals=table, at=event.at + offset_s)))
-            return
-        if self._only[0] <= due_wall < self._only[1]:
-            self.sums.count(event)
-        self._count_due(
-            self._replay.count(replace(event, heartbeat=replace(event.heartbeat, due_at=due_wall)))
-        )
+            self._add_completed(event, offset_s)
+        elif isinstance(event, Closed):
+            self._add_closed(event)
+        elif isinstance(event, MaintenanceChanged):
+            self.sums.note_maintenance(event)
+        elif isinstance(event, COUNTED_TRANSITIONS):
+            self._count_due(self._replay.count(event))
+
+    # The replay places a heartbeat by `due_at`, and a sum by `due_wall`. They differ for a heartbeat of another agent, so both methods
+    # give the replay a copy in which they are equal.
+
+    def _add_completed(self, completed: Completed, offset_s: float) -> None:
+        due_wall = completed.heartbeat.due_wall
+        self.newest_wall = max(self.newest_wall, due_wall)
+        self.sums.count_completed(completed)
+        heartbeat = replace(completed.heartbeat, due_at=due_wall)
+        arrivals = replace(completed.arrivals, heartbeat=heartbeat)
+        self._count_due(self._replay.count(replace(completed, arrivals=arrivals, at=completed.at + offset_s)))
+
+    def _add_closed(self, closed: Closed) -> None:
+        due_wall = closed.heartbeat.due_wall
+        self.newest_wall = max(self.newest_wall, due_wall)
+        if self._first_due_wall <= due_wall < self._end_due_wall:
+            self.sums.count(closed)
+        heartbeat = replace(closed.heartbeat, due_at=due_wall)
+        self._count_due(self._replay.count(replace(closed, heartbeat=heartbeat)))
 
     def add_stored(self, journal: Follower, rows: Iterable[Stored], offset_s: float = 0.0) -> None:
         """Count new rows of the journal as `add` does. A new result of a heartbeat replaces its earlier one.
 
         Availability that is final already stays as it is: a heartbeat that turns up so late has failed in any case.
         """
-        for position, event in sorted(
-            rows, key=lambda row: row[1].at + offset_s * (type(row[1]) is Completed)
-        ):
+
+        def wall_of(row: Stored) -> float:
+            _, event = row
+            return event.at + offset_s if type(event) is Completed else event.at
+
+        for position, event in sorted(rows, key=wall_of):
             if type(event) is Closed and (earlier := journal.heartbeat_before(event.heartbeat.id, position)):
                 self.sums.count(earlier, -1)
                 if not self._replay.is_open(event.heartbeat):
@@ -351,10 +404,10 @@ class Summer:
 
     def provisional(self, wall: float) -> list[Sum]:
         """Return what is known at the present time `wall` and has not been taken from `sums`."""
-        pending = OpenSums(-inf)
+        undecided = OpenSums(-inf)
         for counted in self._replay.provisional(wall):
-            pending.count_due(counted, self._replay.period_s)
-        return coarser([*self.sums.results(), *pending.take()], MINUTE)
+            undecided.count_due(counted, self._replay.period_s)
+        return coarser([*self.sums.results(), *undecided.take()], MINUTE)
 
     def finish(self) -> Iterator[Sum]:
         """Remove and yield all sums, with what is known of the latest deliveries. Further events may follow."""
@@ -363,37 +416,52 @@ class Summer:
 
     def _count_due(self, counts: Iterable[Counted]) -> None:
         for counted in counts:
-            if self._only[0] <= counted.due_at < self._only[1]:
+            if self._first_due_wall <= counted.due_at < self._end_due_wall:
                 self.newest_wall = max(self.newest_wall, counted.due_at)
                 self.sums.count_due(counted, self._replay.period_s)
 
 
 def positions_of(
-    journal: Follower, begin_wall: float, end_wall: float, last: float = inf
+    journal: Follower, begin_wall: float, end_wall: float, last: float = inf, after: int = 0
 ) -> tuple[float, float]:
-    """Return two positions between which the heartbeats of a period are stored, the second at most `last`."""
-    return journal.position_at(begin_wall - DISORDER_S), min(last, journal.position_at(end_wall + DISORDER_S))
+    """Return two positions between which the heartbeats of a period are stored. They lie between `after` and `last`."""
+    first_position, last_position = journal.positions_between(
+        begin_wall - DISORDER_S, end_wall + DISORDER_S, after
+    )
+    return first_position, min(last, last_position)
 
 
-def sums_of_rows(journal: Follower, begin_wall: float, end_wall: float, width_s: int) -> Iterator[Sum]:
-    """Yield the sums of the rows about deliveries between two Unix times, in order. `width_s` is EXACT or MINUTE."""
-    summer = Summer(journal, begin_wall - STEP_S, inf if width_s == EXACT else -inf, (begin_wall, end_wall))
+def sums_of_rows(
+    journal: Follower, begin_wall: float, end_wall: float, width_s: int, also_summed: bool = False
+) -> Iterator[Sum]:
+    """Yield the sums of the rows about deliveries between two Unix times, in order.
+
+    `width_s` is EXACT or MINUTE. For `also_summed` see `Summer.stored`.
+    """
+    exact_before = inf if width_s == EXACT else -inf
+    summer = Summer(journal, begin_wall - STEP_S, exact_before, only=(begin_wall, end_wall))
     taken_wall = -inf
-    for row in summer.stored(journal, end_wall + STEP_S, (inf, inf)):
+    for row in summer.stored(journal, end_wall + STEP_S, (inf, inf), also_summed):
         summer.add(row)
-        if (closed_wall := summer.closed_wall(width_s)) > taken_wall:
+        # Complete sums leave at once, so that memory does not grow with the period.
+        closed_wall = summer.closed_wall(width_s)
+        if closed_wall > taken_wall:
             taken_wall = closed_wall
             yield from summer.sums.take(taken_wall)
     yield from summer.finish()
 
 
 def slice_end(journal: Follower, begin_wall: float, last: int, slice_rows: int = SLICE_ROWS) -> float | None:
-    """Return the end of the whole minutes from `begin_wall` on that have about `slice_rows` heartbeats.
+    """Return the end of the whole minutes from `begin_wall` on that have about `slice_rows` heartbeats which are not yet summed.
 
     Returns None if the heartbeats up to the position `last` end so soon that these minutes may still grow.
     """
-    rows = journal.heartbeats_after(journal.position_at(begin_wall) + slice_rows, 1)
+    after, _ = progress_of(journal).after
+    rows = journal.heartbeats_after(journal.position_at(begin_wall, after) + slice_rows, 1)
     if not rows or rows[0].position >= last:
         return None
-    end_wall = slot_of(max(rows[0].closed.heartbeat.due_wall, begin_wall), MINUTE) + MINUTE
-    return end_wall if journal.position_at(end_wall + 2 * STEP_S) < last else None
+    last_due_wall = max(rows[0].closed.heartbeat.due_wall, begin_wall)
+    end_wall = slot_of(last_due_wall, MINUTE) + MINUTE
+    if journal.position_at(end_wall + 2 * STEP_S, after) >= last:
+        return None
+    return end_wall

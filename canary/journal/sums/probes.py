@@ -13,14 +13,22 @@ from dataclasses import dataclass
 from math import inf
 
 from canary.events import Availability, Observation
-from canary.functions import TEXT
+from canary.journal.clock.history import ClockHistory
 from canary.journal.group import JournalRecords
-from canary.journal.reader import Follower
+from canary.journal.reader import Follower, store_note
 from canary.journal.rows import SUMMED_NOTE, ProbeRow
-from canary.journal.sums import DAY, HOUR, MINUTE, Sum, SumKey, add_counts, coarser, latency_bucket, slot_of
-from canary.journal.sums.counting import CELL, FAILED, KIND, TOTAL, UNJUDGED_KEY
-from canary.journal.sums.reading import followers, without_doubles
-from canary.journal.sums.stored import AROUND_S, HOURS_KEPT_S, store_sums, unpack_sums, whole_slots
+from canary.journal.sums import DAY, HOUR, MINUTE, Sum, SumKey, add_counts, coarser, latency_bucket
+from canary.journal.sums.counting import CELL, FAILED, KIND, TOTAL, UNJUDGED_KEY, DetailKey
+from canary.journal.sums.reading import choose_for_each, followers
+from canary.journal.sums.stored import (
+    HOURS_KEPT_S,
+    around,
+    is_of_probes,
+    keep_only,
+    store_sums,
+    unpack_sums,
+    whole_slots,
+)
 from canary.probe_plan import ProbeGroup
 
 TABLE = "probe_sums"
@@ -31,6 +39,7 @@ STEP = "step"
 """`Sum.heartbeats` counts the failed steps under the key (STEP, name)."""
 
 NARROWER = {DAY: HOUR, HOUR: MINUTE}
+"""The next narrower width after each width."""
 
 KEPT_S = {MINUTE: 2.0 * DAY, HOUR: 35.0 * DAY, DAY: HOURS_KEPT_S}
 """How long the sums of each width are kept. Those of the onset and the end of a function's incident are kept as long as the days."""
@@ -40,6 +49,9 @@ ROWS_MAX = 10_000
 
 Periods = dict[str, dict[str, float]]
 """Shard -> function -> the seconds between two results of one prober."""
+
+_BySubject = dict[tuple[str, str], dict[int, list[Sum]]]
+"""Shard and function -> the number of a journal -> its sums."""
 
 
 def periods_note(groups: Iterable[ProbeGroup]) -> Mapping[str, object]:
@@ -52,57 +64,73 @@ def periods_note(groups: Iterable[ProbeGroup]) -> Mapping[str, object]:
 
 def probe_periods(journal: JournalRecords) -> Periods:
     """Return the functions that the agents probed in their last runs."""
-    found: Periods = {}
-    for one in followers(journal):
-        for shard, periods in one.notes(PERIODS_NOTE, Periods).get("", {}).items():
-            found.setdefault(shard, {}).update(periods)
-    return found
+    periods: Periods = {}
+    for follower in followers(journal):
+        for shard, by_function in (follower.note(PERIODS_NOTE, Periods) or {}).items():
+            periods.setdefault(shard, {}).update(by_function)
+    return periods
 
 
 # --- counting --------------------------------------------------------------------------------------------------------
 
 
-def _summed(journal: Follower) -> int:
-    return journal.notes(SUMMED_NOTE, int).get("", 0)
+def _summed_position(journal: Follower) -> int:
+    return journal.note(SUMMED_NOTE, int) or 0
 
 
 def _sums_of(journal: Follower, rows: Iterable[ProbeRow]) -> list[Sum]:
     periods = probe_periods(journal)
-    return coarser([one for row in rows for one in _minutes_of(row, periods)], MINUTE)
+    sums: list[Sum] = []
+    for row in rows:
+        probe_sum = _sum_of(row)
+        sums.append(probe_sum)
+        if probe_sum.deliveries.due:
+            period_s = periods.get(row.probed.shard, {}).get(row.probed.function, MINUTE)
+            sums += _watched_minutes(probe_sum, period_s)
+    return coarser(sums, MINUTE)
 
 
-def _minutes_of(row: ProbeRow, periods: Periods) -> Iterator[Sum]:
-    # A judged probe watches the time until the next one, which may reach into further minutes.
-    probed, sender, wall = row.probed, row.probed.sender, row.probed.due_wall
+def _sum_of(row: ProbeRow) -> Sum:
+    probed, sender = row.probed, row.probed.sender
+    # All users of a probe belong to one agent, so the region of the sender is that of the receivers too.
     key = SumKey(probed.shard, sender.region, sender.region, sender.build, probed.function, row.is_planned)
-    found = Sum(wall, MINUTE, key)
-    for one in probed.observations:
-        _count(found, sender.node, one)
-    kinds = [(KIND, one.failed.value) for one in probed.observations if one.failed]
-    steps = [(STEP, step.name) for step in probed.steps if step.error]
-    found.heartbeats = dict.fromkeys([(TOTAL,), *([(FAILED,), *kinds, *steps] if row.failed else [])], 1)
-    yield found
-    if found.deliveries.due:
-        end_wall = wall + periods.get(probed.shard, {}).get(probed.function, MINUTE)
-        first, last = whole_slots(wall, end_wall, MINUTE)
-        for minute in range(int(first), int(last), MINUTE):
-            yield Sum(minute, MINUTE, key, watched=[(max(wall, minute), min(end_wall, minute + MINUTE))])
+    probe_sum = Sum(probed.due_wall, MINUTE, key)
+    for observation in probed.observations:
+        _count(probe_sum, sender.node, observation)
+    keys: list[DetailKey] = [(TOTAL,)]
+    if row.failed:
+        keys.append((FAILED,))
+        keys += [(KIND, seen.failed.value) for seen in probed.observations if seen.failed]
+        keys += [(STEP, step.name) for step in probed.steps if step.error]
+    probe_sum.heartbeats = dict.fromkeys(keys, 1)
+    return probe_sum
 
 
-def _count(found: Sum, sender_node: str, one: Observation) -> None:
-    cell = CELL, sender_node, one.receiver.node
-    keys: list[tuple[str, ...]] = [(*cell, TOTAL)]
-    if one.failed is not None:
-        found.deliveries += Availability(failed=1)
-        keys += [(*cell, FAILED), (*cell, one.failed.value)]
-    elif one.is_judged:
-        found.deliveries += Availability(arrived=1)
-        if one.latency_s is not None:
-            add_counts(found.latency, {latency_bucket(one.latency_s): 1})
+def _watched_minutes(probe_sum: Sum, period_s: float) -> Iterator[Sum]:
+    """Yield sums without counts for the time that a judged probe watches. It lasts until the next probe, which may be minutes away."""
+    begin_wall = probe_sum.begin_wall
+    end_wall = begin_wall + period_s
+    first_wall, last_wall = whole_slots(begin_wall, end_wall, MINUTE)
+    for minute_wall in range(int(first_wall), int(last_wall), MINUTE):
+        watched = max(begin_wall, minute_wall), min(end_wall, minute_wall + MINUTE)
+        yield Sum(minute_wall, MINUTE, probe_sum.key, watched=[watched])
+
+
+def _count(probe_sum: Sum, sender_node: str, observation: Observation) -> None:
+    cell = CELL, sender_node, observation.receiver.node
+    keys: list[DetailKey]
+    if observation.failed is not None:
+        probe_sum.deliveries += Availability(failed=1)
+        keys = [(*cell, TOTAL), (*cell, FAILED), (*cell, observation.failed.value)]
+    elif observation.is_judged:
+        probe_sum.deliveries += Availability(arrived=1)
+        keys = [(*cell, TOTAL)]
+        if observation.latency_s is not None:
+            add_counts(probe_sum.latency, {latency_bucket(observation.latency_s): 1})
     else:
-        found.deliveries += Availability(unwatched=1)
+        probe_sum.deliveries += Availability(unwatched=1)
         keys = [(UNJUDGED_KEY,)]
-    add_counts(found.details, dict.fromkeys(keys, 1))
+    add_counts(probe_sum.details, dict.fromkeys(keys, 1))
 
 
 # --- writing ---------------------------------------------------------------------------------------------------------
@@ -115,42 +143,40 @@ class ProbeSumWriter:
         self._journal = journal
         self._stored_wall = self._expired_wall = -inf
 
-    def update(self, database: sqlite3.Connection, wall: float) -> None:
-        """Note that a probe with this due time was written. The sums are stored once a minute, because that takes milliseconds."""
-        if wall >= self._stored_wall + MINUTE:
-            self._stored_wall = wall
+    def update(self, database: sqlite3.Connection, clock: ClockHistory) -> None:
+        """Store the sums of new rows once a minute, because that takes milliseconds, and delete old sums once an hour."""
+        now_wall = clock.now_wall
+        if abs(now_wall - self._stored_wall) >= MINUTE:
             self.flush(database)
-        if wall >= self._expired_wall + HOUR:
-            self._expired_wall = wall
-            _expire(database, self._journal, wall)
+            self._stored_wall = now_wall
+        if abs(now_wall - self._expired_wall) >= HOUR:
+            self._expired_wall = now_wall
+            self._expire(database, clock)
 
     def flush(self, database: sqlite3.Connection) -> None:
         """Add all new rows to the stored sums."""
-        while rows := self._journal.probes_after(_summed(self._journal), ROWS_MAX):
-            sums = _sums_of(self._journal, rows)
+        journal = self._journal
+        while rows := journal.probes_after(_summed_position(journal), ROWS_MAX):
+            sums = _sums_of(journal, rows)
             for width_s in KEPT_S:
-                store_sums(database, self._journal, sums, width_s, TABLE)
-            database.execute(
-                "INSERT OR REPLACE INTO meta VALUES (?, ?)", (SUMMED_NOTE, str(rows[-1].position))
-            )
+                store_sums(database, journal, sums, width_s, TABLE)
+            store_note(database, SUMMED_NOTE, rows[-1].position)
 
+    def skip_rows(self, database: sqlite3.Connection) -> None:
+        """Leave all new rows out of the sums."""
+        store_note(database, SUMMED_NOTE, self._journal.last_probe())
 
-def _expire(database: sqlite3.Connection, journal: Follower, newest_wall: float) -> None:
-    # A day keeps all its hours or none, and an hour all its minutes or none.
-    delete = f"DELETE FROM {TABLE} WHERE width_s = ? AND begin_wall >= ? AND begin_wall < ?"
-    database.execute(f"DELETE FROM {TABLE} WHERE begin_wall < ?", (slot_of(newest_wall - KEPT_S[DAY], DAY),))
-    edges = sorted(
-        wall
-        for one in journal.incidents()
-        if one.function != TEXT
-        for wall in (one.onset_wall, one.resolved_wall or one.onset_wall)
-    )
-    for wide_s, width_s in NARROWER.items():
-        begin_wall, old_wall = -inf, slot_of(newest_wall - KEPT_S[width_s], wide_s)
-        for wall in [*edges, inf]:
-            first, last = whole_slots(wall - AROUND_S, wall + AROUND_S, wide_s)
-            database.execute(delete, (width_s, begin_wall, min(first, old_wall)))
-            begin_wall = last
+    def _expire(self, database: sqlite3.Connection, clock: ClockHistory) -> None:
+        for width_s in KEPT_S:
+            keep_only(database, TABLE, width_s, clock.kept_times(KEPT_S[DAY]), DAY)
+        around_incidents = []
+        for incident in self._journal.incidents():
+            if is_of_probes(incident):
+                around_incidents.append(around(incident.onset_wall))
+                around_incidents.append(around(incident.resolved_wall or incident.onset_wall))
+        for wider_s, width_s in NARROWER.items():
+            kept = [*around_incidents, *clock.kept_times(KEPT_S[width_s])]
+            keep_only(database, TABLE, width_s, kept, wider_s)
 
 
 # --- reading ---------------------------------------------------------------------------------------------------------
@@ -164,20 +190,22 @@ def probe_sums_between(
     They are at most `width_s` wide, unless narrower ones have expired. Where several journals have watched a function of a shard at
     the same time, only one of them counts.
     """
-    sources = followers(journal)
+    journals = followers(journal)
     while True:  # until no agent has stored sums in between
-        summed = [*map(_summed, sources)]
-        unsummed = [
-            _sums_of(one, one.probes_after(position, ROWS_MAX))
-            for one, position in zip(sources, summed, strict=True)
-        ]
-        found = [*_Period(sources, unsummed, begin_wall, end_wall, width_s).sums(begin_wall, end_wall, DAY)]
-        if summed == [*map(_summed, sources)]:
-            return found
+        positions = [_summed_position(follower) for follower in journals]
+        unsummed = []
+        for follower, position in zip(journals, positions, strict=True):
+            unsummed.append(_sums_of(follower, follower.probes_after(position, ROWS_MAX)))
+        period = _PeriodReader(journals, unsummed, begin_wall, end_wall, width_s)
+        sums = list(period.sums(begin_wall, end_wall, DAY))
+        if positions == [_summed_position(follower) for follower in journals]:
+            return sums
 
 
 @dataclass(frozen=True, slots=True)
-class _Period:
+class _PeriodReader:
+    """Reads the sums of a period. It begins with days, and replaces a slot by its narrower ones where these count more exactly."""
+
     journals: Sequence[Follower]
     unsummed: Sequence[list[Sum]]
     """For each journal, the sums of the rows that are not in its stored sums."""
@@ -186,30 +214,38 @@ class _Period:
     width_max_s: int
 
     def sums(self, begin_wall: float, end_wall: float, width_s: int) -> Iterator[Sum]:
-        first, last = whole_slots(max(begin_wall, self.begin_wall), min(end_wall, self.end_wall), width_s)
-        slots = defaultdict[float, dict[tuple[str, str], dict[int, list[Sum]]]](lambda: defaultdict(dict))
+        """Yield the sums of a part of the period, in order, with this width or narrower ones."""
+        first_wall, last_wall = whole_slots(
+            max(begin_wall, self.begin_wall), min(end_wall, self.end_wall), width_s
+        )
+        slots = defaultdict[float, _BySubject](dict)
         for number in range(len(self.journals)):
-            for one in self._read(number, first, last, width_s):
-                slots[one.begin_wall][one.key.shard, one.key.function].setdefault(number, []).append(one)
-        for wall, views in sorted(slots.items()):
-            chosen = [without_doubles([*by_journal.values()]) for by_journal in views.values()]
-            fits = width_s <= self.width_max_s and self.begin_wall <= wall <= self.end_wall - width_s
-            if (fits and all(is_whole for _, is_whole in chosen)) or not self._can_split(wall, width_s):
-                yield from (one for sums, _ in chosen for one in sums)
+            for slot_sum in self._read(number, first_wall, last_wall, width_s):
+                subject = slot_sum.key.shard, slot_sum.key.function
+                by_journal = slots[slot_sum.begin_wall].setdefault(subject, {})
+                by_journal.setdefault(number, []).append(slot_sum)
+        for slot_wall in sorted(slots):
+            chosen, is_whole = choose_for_each(slots[slot_wall].values())
+            is_inside = self.begin_wall <= slot_wall <= self.end_wall - width_s
+            is_exact_enough = is_inside and is_whole and width_s <= self.width_max_s
+            if is_exact_enough or not self._can_split(slot_wall, width_s):
+                yield from chosen
             else:
-                yield from self.sums(wall, wall + width_s, NARROWER[width_s])
+                yield from self.sums(slot_wall, slot_wall + width_s, NARROWER[width_s])
 
     def _read(self, number: int, begin_wall: float, end_wall: float, width_s: int) -> Iterator[Sum]:
         journal = self.journals[number]
         for body in journal.sum_rows(width_s, begin_wall, end_wall, TABLE):
             yield from journal.decoded(unpack_sums, body)
-        yield from coarser(
-            [one for one in self.unsummed[number] if begin_wall <= one.begin_wall < end_wall], width_s
-        )
+        unsummed = [minute for minute in self.unsummed[number] if begin_wall <= minute.begin_wall < end_wall]
+        yield from coarser(unsummed, width_s)
 
-    def _can_split(self, wall: float, width_s: int) -> bool:
-        return width_s in NARROWER and all(
-            one.sum_walls(NARROWER[width_s], wall, wall + width_s, TABLE)
-            or not one.sum_walls(width_s, wall, wall + 1, TABLE)
-            for one in self.journals
-        )
+    def _can_split(self, slot_wall: float, width_s: int) -> bool:
+        """Return True if each journal that has stored this slot still has its narrower sums."""
+        if width_s not in NARROWER:
+            return False
+        for journal in self.journals:
+            has_slot = journal.sum_walls(width_s, slot_wall, slot_wall + 1, TABLE)
+            if has_slot and not journal.sum_walls(NARROWER[width_s], slot_wall, slot_wall + width_s, TABLE):
+                return False
+        return True

@@ -16,7 +16,7 @@ from canary.journal.sums.probes import TABLE, periods_note, probe_sums_between
 from canary.outputs.report.timeline import TimeSpan
 from canary.outputs.slo.levels import level_report
 from canary.outputs.slo.period import Period
-from canary.outputs.slo.records import Result
+from canary.outputs.slo.records import ObjectiveResult
 from canary.outputs.slo.render import render_badge
 from tests.journal.journals import REPOSITORY, child, opened, written
 from tests.outputs.probes import NODES, all_nodes, function_incident, group, probed, skipped
@@ -69,7 +69,7 @@ def test_a_function_has_service_levels_of_its_own_and_pruning_changes_none(path,
     assert (uptime.deliveries, uptime.watched_s) == (Availability(108, 12), 20 * MINUTE)
     assert uptime.down_s == pytest.approx(2 * MINUTE)
     results = [before[name].result for name in ("edit", "search", "push")]
-    assert results == [Result.MISSED, Result.UNKNOWN, Result.UNKNOWN]
+    assert results == [ObjectiveResult.MISSED, ObjectiveResult.UNKNOWN, ObjectiveResult.UNKNOWN]
     with opened(path) as journal:
         journal.prune(EVER[1], 0)
         assert (journal.probes_after(0, 1), journal.dropped()["probes"]) == ([], 61)
@@ -79,7 +79,7 @@ def test_a_function_has_service_levels_of_its_own_and_pruning_changes_none(path,
 def test_a_badge_is_green_only_for_a_measured_function_without_an_incident(path):
     written(path, *minutes(range(10)), skipped(probed("push", MIDNIGHT)))
     found = levels(path, MIDNIGHT, MIDNIGHT + 10 * MINUTE)
-    green, edit, push = "#1f7a4d", found["edit"], replace(found["push"], result=Result.NO_OBJECTIVE)
+    green, edit, push = "#1f7a4d", found["edit"], replace(found["push"], result=ObjectiveResult.NO_OBJECTIVE)
     assert green in render_badge("", [edit], {("us-east", "text")})
     assert green not in render_badge("", [edit], {("us-east", "edit")})
     assert green not in render_badge("", [edit, push])

@@ -15,7 +15,8 @@ from canary.journal.group import JournalGroup
 from canary.journal.sums import EXACT, HOUR, MINUTE, watched_s
 from canary.journal.sums.reading import incomplete_before, sums_between
 from canary.judge.availability import DeliveryPlan, Member
-from canary.outputs.report.tally import TimeSpan, incident_report, last_report, span_report
+from canary.outputs.report.reading import incident_report, last_report, span_report
+from canary.outputs.report.timeline import TimeSpan
 from tests.journal.journals import AT_EACH_CALL, REPOSITORY, full_disk, opened, without_sums, written
 from tests.outputs.records import (
     FAR,
@@ -162,7 +163,7 @@ def test_minutes_expire_before_hours_and_those_of_an_incident_stay(path):
         assert (after.impact(), after.steps, after.cells) == (before.impact(), before.steps, before.cells)
         report = span_report(journal, TimeSpan(WALL_OFFSET_S + DAY_S, WALL_OFFSET_S + DAY_S + 10))
         assert (report.counted.lasted_s, report.deliveries) == (HOUR, Availability(200))
-    written(path, *beats([400 * DAY_S]))
+        journal.append(beats([400 * DAY_S]))
     assert counts(path)[0] == Availability(4)
 
 

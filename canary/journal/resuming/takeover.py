@@ -1,0 +1,274 @@
+"""Takes over what the run before has left open: incidents, heartbeats, the agent's own faults and maintenance.
+
+The records may come from another version or another plan, so each step here may fail on them. A record on which the judge fails would
+end the agent seconds after each start. So a judge that is thrown away afterwards gets the records first.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from canary.events import (
+    Attached,
+    Blind,
+    Change,
+    ClockWrong,
+    Closed,
+    Heartbeat,
+    HeartbeatId,
+    Incident,
+    IncidentChanged,
+    IncidentId,
+    MaintenanceWindow,
+    Occasion,
+    Resumed,
+)
+from canary.journal.availability import record_plan
+from canary.journal.maintenance import read_windows
+from canary.journal.writer import Journal
+from canary.judge.availability import DeliveryPlan
+from canary.judge.incident.maintenance import AlertHold
+from canary.judge.incident.restart import NOT_PLANNED, can_continue
+from canary.judge.probes import watch_of
+from canary.plan import Plan
+from canary.supervision import bug_text
+
+FAILED_BACK_S, FAILED_BACK_MAX = 60.0, 100
+"""A restarted agent reports again the heartbeats that failed in this time before its start, and at most so many."""
+
+NOT_RESUMED = "the agent could not continue it after a restart; if the failure lasts, a new incident opens"
+"""Why an incident that is set aside is resolved."""
+
+TRIAL_STEPS = 4
+"""How often the judge of a trial is advanced until the resumed heartbeats are settled."""
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class ClockCorrection:
+    """A change of the wall clock, because of which an agent replaces another one of the same process."""
+
+    step_s: float = 0.0
+    """Positive: it was set forward."""
+    since_at: float = 0.0
+    """When the process began to use the wrong clock, in monotonic time."""
+
+
+@dataclass(frozen=True, slots=True)
+class Takeover:
+    """What a run continues. The defaults are those of a run without a journal."""
+
+    incidents: Sequence[Incident] = ()
+    heartbeats: Sequence[Heartbeat] = ()
+    """Those whose verdicts are still to come. Their due times are on the clock of this run."""
+    failed: Sequence[HeartbeatId] = ()
+    """The heartbeats that failed shortly before. The run before may have ended before it could report them to other agents."""
+    windows: Sequence[MaintenanceWindow] = ()
+    worked_before: bool = False
+    """True if an earlier run has connected to the chat."""
+
+
+def take_over(
+    journal: Journal, plan: Plan, now: float, correction: ClockCorrection, say: Callable[[str], None]
+) -> Takeover:
+    """Begin a run in its journal at the monotonic time `now`, and return what it continues. Raises nothing.
+
+    Open incidents that the run does not continue are resolved, and the own faults of the run before are ended, so that their alerts
+    end. `say` gets a line about whatever is set aside or left out.
+    """
+    reader = _TakeoverReader(journal, plan, now, correction, say)
+    reader.attempt("the sums", reader.begin_run, None)
+    incidents: Sequence[Incident] = reader.attempt("the open incidents", reader.incidents, ())
+    for kind in (Blind, ClockWrong):
+        reader.attempt("a fault of the agent itself", partial(reader.end_own_fault, kind), None)
+    return Takeover(
+        incidents=incidents,
+        heartbeats=reader.attempt("the unsettled heartbeats", partial(reader.heartbeats, incidents), ()),
+        failed=reader.attempt("the latest failures", reader.failed_lately, ()),
+        windows=reader.attempt("the maintenance", reader.windows, ()),
+        worked_before=reader.attempt("the last session", reader.worked_before, False),
+    )
+
+
+class _TakeoverReader:
+    """The steps of `take_over`."""
+
+    def __init__(
+        self,
+        journal: Journal,
+        plan: Plan,
+        now: float,
+        correction: ClockCorrection,
+        say: Callable[[str], None],
+    ) -> None:
+        self._journal, self._plan, self._correction, self._say = journal, plan, correction, say
+        self._now, self._now_wall = now, journal.on_wall(now)
+        self._offset_s = journal.on_wall(0.0)
+        self._delivery_plan = DeliveryPlan.of(plan.config, plan.canaries, plan.remote_senders)
+
+    def attempt(self, subject: str, step: Callable[[], T], otherwise: T) -> T:
+        """Return the result of a step, or `otherwise` if it fails. A damaged file is replaced, and the step is repeated."""
+        try:
+            return self._journal.read_sound(step, otherwise)
+        except Exception as error:  # noqa: BLE001 - nothing in a journal may keep the agent from starting
+            self._say(f"cannot resume {subject} from the journal ({bug_text(error)}); the agent continues")
+            return otherwise
+
+    def begin_run(self) -> None:
+        record_plan(self._journal, self._delivery_plan, self._now_wall)
+        self._journal.begin_run(self._now)
+
+    def worked_before(self) -> bool:
+        return self._journal.last_transition(Attached, self._journal.newest_transition()) is not None
+
+    def windows(self) -> Sequence[MaintenanceWindow]:
+        return read_windows(self._journal, self._now_wall)
+
+    def failed_lately(self) -> Sequence[HeartbeatId]:
+        journal = self._journal
+        rows = journal.heartbeats_before(journal.last_heartbeat() + 1, FAILED_BACK_MAX, Closed, failed=True)
+        return [
+            closed.heartbeat.id
+            for _, closed in rows
+            if abs(closed.heartbeat.due_wall - self._now_wall) <= FAILED_BACK_S
+        ]
+
+    def end_own_fault(self, kind: type[Blind] | type[ClockWrong]) -> None:
+        """Record the end of a fault with which the run before has stopped. This run measures anew, and records a fault of its own."""
+        last = self._journal.last_transition(kind, self._journal.newest_transition())
+        if last is None or not isinstance(last.event, Blind | ClockWrong) or last.event.over:
+            return
+        since_at = last.event.since_at - self._offset_s + self._correction.step_s
+        self._journal.append_or_postpone(
+            [kind(self._now, since_at, "the agent was started again", over=True)]
+        )
+
+    # --- incidents ---------------------------------------------------------------------------------------------------
+
+    def incidents(self) -> Sequence[Incident]:
+        """Return the open incidents that this run continues, and resolve all others."""
+        stored = [self._on_corrected_clock(incident) for incident in self._journal.incidents(open_only=True)]
+        usable, failing = _separate_failing(stored, self._try_incidents)
+        for incident, cause in failing:
+            self._set_aside(incident, cause)
+        for incident in self._incidents_without_row():
+            self._set_aside(incident, "its record is lost")
+        continued = []
+        for incident in usable:
+            if can_continue(incident, self._plan):
+                continued.append(incident)
+            else:
+                self._resolve(incident, NOT_PLANNED)
+        return continued
+
+    def _try_incidents(self, incidents: Sequence[Incident]) -> None:
+        self._try_judge([incident for incident in incidents if can_continue(incident, self._plan)], ())
+
+    def _incidents_without_row(self) -> list[Incident]:
+        """Return the incidents that are open by their last alert, and whose row was lost with a damaged part of the file."""
+        journal = self._journal
+        known = {incident.id for incident in journal.incidents()}
+        changes = [row.event for row in journal.incident_changes(journal.newest_transition())]
+        return [
+            changed.incident
+            for changed in changes
+            if isinstance(changed, IncidentChanged)
+            and changed.change is not Change.RESOLVED
+            and changed.incident.id not in known
+        ]
+
+    def _set_aside(self, incident: Incident, cause: str) -> None:
+        self._resolve(incident, NOT_RESUMED)
+        self._say(
+            f"cannot resume incident {incident.id!a} ({cause}); it is resolved, and stays in the journal"
+        )
+
+    def _resolve(self, incident: Incident, reason: str) -> None:
+        resolved = replace(incident, resolved_wall=self._now_wall)
+        changed = IncidentChanged(resolved, Change.RESOLVED, reason, self._now, Occasion.UNPLANNED)
+        # The hold lets the end of an alerted incident be sent, also if maintenance held back the last change.
+        hold = AlertHold([incident], self._offset_s)
+        self._journal.append_or_postpone([hold.mark(changed)])
+
+    def _on_corrected_clock(self, incident: Incident) -> Incident:
+        step_s = self._correction.step_s
+        opened_at = incident.opened_wall + step_s - self._offset_s
+        if not step_s or not self._correction.since_at <= opened_at <= self._now:
+            return incident  # another process opened it, by another clock
+        corrected = {}
+        for name in ("onset_wall", "opened_wall", "counted_wall", "paged_wall"):
+            if wall := getattr(incident, name):
+                corrected[name] = wall + step_s
+        return replace(incident, **corrected)
+
+    # --- heartbeats --------------------------------------------------------------------------------------------------
+
+    def heartbeats(self, incidents: Sequence[Incident]) -> Sequence[Heartbeat]:
+        """Return the unsettled heartbeats that this run settles, and set aside all others."""
+        stored = [self._not_in_future(unsettled.heartbeat) for unsettled in self._journal.unsettled()]
+        usable, failing = _separate_failing(stored, partial(self._try_judge, incidents))
+        if failing:
+            self._journal.set_aside_unsettled([heartbeat.id for heartbeat, _ in failing])
+            _, cause = failing[0]
+            self._say(
+                f"cannot resume {len(failing)} of the unsettled heartbeats ({cause}); they are set aside in the journal"
+            )
+        return usable
+
+    def _not_in_future(self, heartbeat: Heartbeat) -> Heartbeat:
+        # After the clock was set back, the ledger would wait for the due time, and the result would bring the wrong date into this run.
+        if heartbeat.due_at <= self._now:
+            return heartbeat
+        return replace(heartbeat, due_at=self._now, due_wall=self._now_wall)
+
+    # --- the trial ---------------------------------------------------------------------------------------------------
+
+    def _try_judge(self, incidents: Sequence[Incident], heartbeats: Sequence[Heartbeat]) -> None:
+        """Pass the records to a new judge, and let the time pass until the heartbeats are settled. Raises what the judge raises."""
+        watch = watch_of(self._plan, self._offset_s, lambda wall: IncidentId(f"trial-{wall}"), incidents)
+        for heartbeat in heartbeats:
+            watch.observe_all([Resumed(heartbeat, self._now)])
+        step_s = self._delivery_plan.settle_s / (TRIAL_STEPS - 2)
+        for step in range(TRIAL_STEPS):
+            watch.advance_all(self._now + step * step_s)
+            watch.next_deadline()
+
+
+def _separate_failing(
+    records: Sequence[T], trial: Callable[[Sequence[T]], None]
+) -> tuple[list[T], list[tuple[T, str]]]:
+    """Return the records with which `trial` raises nothing, and the others, each with the text of its error.
+
+    The records are tried together, and halves of them only after a failure, because each trial builds a judge. If the trial fails
+    without any record, none is to blame.
+    """
+    usable: list[T] = []
+    failing: list[tuple[T, str]] = []
+
+    def error_with(tried: Sequence[T]) -> str:
+        try:
+            trial(tried)
+        except Exception as error:  # noqa: BLE001 - the caller reports it
+            return bug_text(error)
+        return ""
+
+    def add(group: Sequence[T]) -> None:
+        # Together with those that are accepted, since two records may fail only in combination.
+        error = error_with([*usable, *group])
+        if not error:
+            usable.extend(group)
+        elif len(group) == 1:
+            failing.append((group[0], error))
+        else:
+            middle = len(group) // 2
+            add(group[:middle])
+            add(group[middle:])
+
+    if not records or not error_with(records) or error_with([]):
+        return list(records), []
+    add(records)
+    return usable, failing
