@@ -25,7 +25,7 @@ import trio
 from canary.config import Secret, Shard
 from canary.drivers import DriverError, OwnFault, Part
 from canary.drivers.calls import InvalidRequest
-from canary.drivers.logins import token_pause_s
+from canary.drivers.logins import short_pause_s
 from canary.drivers.network import Network
 
 PLACEHOLDER = "{user}"
@@ -134,7 +134,7 @@ class IssuedTokens:
         except DriverError as error:
             kept.error = error
             kept.failures += 1
-            kept.retry_at = trio.current_time() + max(RETRY_S, token_pause_s(kept.failures + 1))
+            kept.retry_at = trio.current_time() + max(RETRY_S, short_pause_s(kept.failures + 1))
 
     def _life_s(self, token: str, name: str) -> float:
         """Return for how many more seconds an access token is valid, or infinity if it does not expire.

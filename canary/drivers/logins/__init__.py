@@ -3,10 +3,10 @@
     policy.py    a refused secret is not repeated, and limits are respected
     renewal.py   a login that may have expired is renewed once before the chat is blamed
 
-`docs/reference/logins.md` has the same rules for operators.
+`docs/howto/logins.md` has the same rules for operators.
 """
 
-from canary.drivers.logins.policy import LoginPolicy, TooManyLogins, limit_in, token_pause_s
+from canary.drivers.logins.policy import LoginPolicy, TooManyLogins, limit_in, short_pause_s
 from canary.drivers.logins.renewal import Renewal
 
-__all__ = ["LoginPolicy", "Renewal", "TooManyLogins", "limit_in", "token_pause_s"]
+__all__ = ["LoginPolicy", "Renewal", "TooManyLogins", "limit_in", "short_pause_s"]

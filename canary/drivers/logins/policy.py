@@ -30,7 +30,9 @@ EVIDENCE_S = 60.0
 """For this time after a refusal, a login that is held back fails with the chat's answer. Later the chat may have recovered."""
 
 SHORT_PAUSE_FIRST_S, SHORT_PAUSE_MAX_S = 2.0, 60.0
-"""The first and the longest pause after a refused token, and after a limit that names no time."""
+"""The first and the longest pause after a failure that locks no account, such as a limit that names no time."""
+TOKEN_PAUSE_MAX_S = 16.0
+"""The longest pause after a refused token. The end of an incident is noticed this much later."""
 LIMIT_MAX_S = 3900.0
 """The longest wait that a limit can ask for."""
 
@@ -60,7 +62,7 @@ def limit_in(status: int, headers: Mapping[str, str], reason: str) -> TooManyLog
     return None
 
 
-def token_pause_s(failures: int) -> float:
+def short_pause_s(failures: int) -> float:
     """Return the pause after `failures` failed attempts in a row (1 or more) that lock no account."""
     doublings = min(failures - 1, 10)
     return min(SHORT_PAUSE_FIRST_S * 2.0**doublings, SHORT_PAUSE_MAX_S)
@@ -162,7 +164,7 @@ class LoginPolicy:
                 raise
             refusals = earlier.refusals + 1 if earlier else 1
             longest_s = EVIDENCE_S if limit.is_outage else LIMIT_MAX_S
-            wait_s = min(limit.again_s, longest_s) or token_pause_s(refusals)
+            wait_s = min(limit.again_s, longest_s) or short_pause_s(refusals)
             limits[key] = _Pause(refusals, limit, trio.current_time(), wait_s)
             raise _limit_error(limits[key], kind) from None
         # A concurrent attempt may have met the limit meanwhile.
@@ -185,7 +187,8 @@ class LoginPolicy:
             with self.limited("session", url):
                 yield
         except Unauthorized as error:
-            pause = _Pause(refusals + 1, error, trio.current_time(), token_pause_s(refusals + 1))
+            lasts_s = min(short_pause_s(refusals + 1), TOKEN_PAUSE_MAX_S)
+            pause = _Pause(refusals + 1, error, trio.current_time(), lasts_s)
             self._tokens[key] = self._fingerprint(), pause
             raise
         self._tokens.pop(key, None)

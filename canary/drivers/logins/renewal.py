@@ -9,7 +9,7 @@ from math import inf
 
 import trio
 
-from canary.drivers.logins.policy import token_pause_s
+from canary.drivers.logins.policy import short_pause_s
 
 FRESH_S = 10.0
 """A login of this age has not expired. It is also the shortest time between two renewals that do not help."""
@@ -69,7 +69,7 @@ class Renewal:
         if (doubt := self._doubts.get(call)) is not None:
             if number <= doubt.refused_number:
                 return True  # this call began before the renewal
-            if now >= doubt.renewed_at + max(FRESH_S, token_pause_s(doubt.renewals + 2)):
+            if now >= doubt.renewed_at + max(FRESH_S, short_pause_s(doubt.renewals + 2)):
                 self._renew_again(doubt)
             return False
         if number == self.number:

@@ -100,12 +100,14 @@ class MatrixLogin:
     _life_ms: float = 0.0
     """The life of the token when it was issued. 0 if it is unknown."""
     _lock: trio.Lock = field(default_factory=trio.Lock, repr=False)
+    _limit: str = ""  # old name: an argument of released versions, unused
+    _limited_until: float = -inf  # old name: the same
     policy: LoginPolicy = field(default=cast(LoginPolicy, None), kw_only=True, repr=False)
     """That of the driver. By default the account has one of its own."""
     renewal: Renewal = field(default_factory=Renewal, kw_only=True, repr=False)
-    _number: int = 0
+    _number: int = field(default=0, init=False)
     """The `Renewal.number` of `token`."""
-    _is_registration_tried: bool = False
+    _is_registration_tried: bool = field(default=False, init=False)
 
     def __post_init__(self) -> None:
         self.policy = self.policy or LoginPolicy(self.shard)

@@ -154,7 +154,7 @@ async def test_stream_repeats_a_refused_secret_less_and_less_often(odd, says, au
     async with stream.open_driver(SHARD, FLEET, 1.0, odd) as driver:
         errors = await attach_for(120, driver, CANARIES[:1])
     assert all(issubclass(kind, Unauthorized) for kind in errors)
-    assert len(handshakes) == 2 * 6  # each attempt renews its token once
+    assert len(handshakes) == 2 * 10  # each attempt renews its token once
 
 
 async def test_stream_waits_for_the_limit_of_a_call_that_opens_a_session(odd, autojump_clock):
@@ -166,13 +166,15 @@ async def test_stream_waits_for_the_limit_of_a_call_that_opens_a_session(odd, au
     assert len(odd.requests) == 1
 
 
-@pytest.mark.parametrize(("code", "raised"), [(109, Unauthorized), (111, LoginHeld)])
-async def test_centrifugo_repeats_a_refused_connect_less_and_less_often(odd, code, raised, autojump_clock):
+@pytest.mark.parametrize(("code", "raised", "attempts"), [(109, Unauthorized, 10), (111, LoginHeld, 6)])
+async def test_centrifugo_repeats_a_refused_connect_less_and_less_often(
+    odd, code, raised, attempts, autojump_clock
+):
     server = Server()
     odd.websocket, server.results["connect"] = server.serve, error(code)
     async with centrifugo.open_driver(CENTRIFUGO, FLEET, 1.0, odd) as driver:
         assert (await attach_for(120, driver, CANARIES[:1])).keys() == {raised}
-    assert len(server.asked("connect")) == 6
+    assert len(server.asked("connect")) == attempts
 
 
 @pytest.fixture
