@@ -23,7 +23,7 @@ from canary.journal.sums.reading import sums_between
 from canary.journal.sums.stored import progress_of
 from canary.outputs.page.site import SPANS
 from canary.outputs.report.steps import ChartStep, StepCounts, step_width
-from canary.outputs.report.timeline import Lane, Segment, Timeline, TimeSpan
+from canary.outputs.report.timeline import Segment, Timeline, TimelineLane, TimeSpan
 
 ROWS = 1000
 """Rows that are read at once: some 50 ms of work, during which the live page waits."""
@@ -55,10 +55,10 @@ class PastPeriod(NamedTuple):
     shown: TimeSpan
     step_s: float
     steps: tuple[ChartStep, ...]
-    builds: tuple[Lane, ...]
+    builds: tuple[TimelineLane, ...]
     """The builds of each shard."""
     incidents: tuple[Incident, ...]
-    agent: tuple[Lane, ...]
+    agent: tuple[TimelineLane, ...]
     """The times at which this agent was blind, or the clock of its machine wrong."""
     read_from_wall: float
     """Heartbeats before this time may not be counted yet. Minus infinity if all are."""
@@ -229,7 +229,7 @@ def _step_s(span: str) -> float:
     return max(step_width(SPANS[span]), MINUTE)
 
 
-def _build_lanes(steps: list[tuple[float, _Step]], step_s: float) -> Iterator[Lane]:
+def _build_lanes(steps: list[tuple[float, _Step]], step_s: float) -> Iterator[TimelineLane]:
     # One lane for each shard. A segment shows all builds that ran at the time.
     for shard in sorted({shard for _, step in steps for shard in step.builds}):
         segments: list[Segment] = []
@@ -237,4 +237,4 @@ def _build_lanes(steps: list[tuple[float, _Step]], step_s: float) -> Iterator[La
         for text, group in groupby(known, key=lambda one: one[1]):
             walls = [wall for wall, _ in group]
             segments.append(Segment(walls[0], walls[-1] + step_s, text, "build"))
-        yield Lane(shard, tuple(segments))
+        yield TimelineLane(shard, tuple(segments))

@@ -3,6 +3,7 @@
 import time
 from collections import Counter
 from collections.abc import Iterator
+from math import inf
 from typing import NamedTuple
 
 from canary.events import Closed, Settled
@@ -122,10 +123,10 @@ def _search(
 
 
 def _newest_first(follower: Follower, wanted: HeartbeatFilter, failed: bool) -> Iterator[Closed]:
-    first = follower.position_at((wanted.begin_wall or 0.0) - MARGIN_S)
-    position = follower.last_heartbeat() + 1
-    if wanted.end_wall is not None:
-        position = min(position, follower.position_at(wanted.end_wall + MARGIN_S) + 1)
+    begin_wall = (wanted.begin_wall or 0.0) - MARGIN_S
+    end_wall = inf if wanted.end_wall is None else wanted.end_wall + MARGIN_S
+    first, last = follower.positions_between(begin_wall, end_wall)
+    position = last + 1
     # A heartbeat that failed on another route is fine on the wanted ones, so only the search for failures leaves rows out.
     while rows := follower.heartbeats_before(position, ROWS, Closed, failed or None):
         for position, closed in rows:

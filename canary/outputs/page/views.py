@@ -16,7 +16,7 @@ import msgspec
 
 from canary.events import Incident, IncidentId, Verdict, trace_url
 from canary.functions import TEXT
-from canary.journal import JournalError, follow
+from canary.journal import JournalError, JournalTimeout, follow
 from canary.outputs.availability import availability_text
 from canary.outputs.briefing import briefing, runbook_name
 from canary.outputs.functions import CELL_WORDS, function_tables
@@ -41,8 +41,8 @@ from canary.outputs.report.charts import (
     verdict_chart,
 )
 from canary.outputs.report.page import render_page
+from canary.outputs.report.reading import NothingToReport, find_incident, incident_report
 from canary.outputs.report.steps import ChartStep, silences
-from canary.outputs.report.tally import NothingToReport, find_incident, incident_report
 from canary.outputs.report.templates import template
 from canary.outputs.slo.recent import RecentLevels
 from canary.outputs.status.agent_status import ORDER, AgentStatus, CellStatus
@@ -139,10 +139,10 @@ class Views:
             return _message(question.status, "Not found", str(error), 404)
         except ValueError as error:
             return _message(question.status, "Not a valid address", str(error), 400)
+        except JournalTimeout:
+            text = f"It took more than {self._search_s:.0f} s. In a terminal, `canary report` and `canary trace` have no time limit."
+            return _message(question.status, "This takes too long", text, 503)
         except JournalError as error:
-            if str(error).endswith("interrupted"):
-                text = f"It took more than {self._search_s:.0f} s. In a terminal, `canary report` and `canary trace` have no time limit."
-                return _message(question.status, "This takes too long", text, 503)
             return _message(question.status, "The journal cannot be read now", str(error), 503)
 
     # --- the live page ---

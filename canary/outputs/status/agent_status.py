@@ -24,7 +24,7 @@ from canary.judge.availability import by_shard, total
 from canary.judge.coverage import one_node_text, single_nodes
 from canary.judge.spotcheck import MatrixPlace
 from canary.outputs.availability import FAILED_MAX, RECENT_S, UNWATCHED_MAX, share_text
-from canary.outputs.briefing import briefing
+from canary.outputs.briefing import briefing, short_headline
 from canary.outputs.functions import (
     OK,
     PAGE,
@@ -357,7 +357,7 @@ def shard_state(
     # An incident that an earlier run opened is still open although this run has raised no alarm.
     tier = state.tiers.get(name, Tier.OK)
     if incidents := state.text_incidents(name):
-        return PAGE, "; ".join(briefing(one).headline.removeprefix(f"{name}: ") for one in incidents)
+        return PAGE, "; ".join(map(short_headline, incidents))
     if tier is Tier.PAGE:
         return PAGE, "messages are not delivered as they should be"
     if tier is Tier.SUSPECT:

@@ -15,7 +15,7 @@ from canary.outputs.functions import (
     PAGE,
     UNKNOWN_STATE,
     FunctionStatus,
-    names_text,
+    few_names_text,
     rank_of,
 )
 from canary.outputs.status.agent_status import BLIND, ORDER, STOPPED, AgentStatus, ShardStatus
@@ -269,7 +269,9 @@ def _headline(agents: Sequence[FleetAgent], incidents: Sequence[FleetIncident]) 
     silent = [agent.name for agent in agents if agent.problem]
     if silent:
         verb = "does" if len(silent) == 1 else "do"
-        sentences.append(f"{len(silent)} of {len(agents)} agents {verb} not answer: {names_text(silent)}.")
+        sentences.append(
+            f"{len(silent)} of {len(agents)} agents {verb} not answer: {few_names_text(silent)}."
+        )
     if sentences:
         return " ".join(sentences)
     if any(agent.status is None for agent in agents):
@@ -281,8 +283,8 @@ def _incidents_text(incidents: Sequence[Incident]) -> str:
     if len(incidents) == 1:
         return f"{briefing(incidents[0]).headline}."
     shards = sorted({shard for incident in incidents for shard in incident.shards})
-    text = f"{len(incidents)} incidents are open on {names_text(shards)}"
+    text = f"{len(incidents)} incidents are open on {few_names_text(shards)}"
     functions = [incident.function for incident in incidents]
     if set(functions) == {TEXT}:
         return f"{text}."
-    return f"{text}: {names_text(functions)}."
+    return f"{text}: {few_names_text(functions)}."

@@ -20,7 +20,7 @@ from canary.events import Closed, Probed, round_of, trace_id
 from canary.journal import Author
 from canary.judge.failures import failures
 from canary.judge.spotcheck import UNJUDGED
-from canary.outputs.functions import failure_text, names_text
+from canary.outputs.functions import failure_text, few_names_text
 from canary.outputs.text import kind_text, one_line
 from canary.outputs.traces import spans
 from canary.outputs.traces.builder import spans_of
@@ -130,7 +130,7 @@ def round_result_text(probes: Sequence[Probed], name: str = "") -> str:
     unjudged = [one for one in probes if not any(seen.is_judged for seen in one.observations)]
     for word, found in (("FAILED", [one for one in probes if one.has_failed]), ("NOT JUDGED", unjudged)):
         if found:
-            also = names_text(one.function for one in found[1:])
+            also = few_names_text(one.function for one in found[1:])
             return f"{word}  {found[0].function}: {failure_text(found[0])}" + (
                 f"; also {also}" if also else ""
             )

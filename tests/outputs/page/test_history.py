@@ -19,7 +19,7 @@ from canary.events import (
 from canary.journal import follow, open_journal
 from canary.outputs.page import history as history_module
 from canary.outputs.page.history import History
-from canary.outputs.report.tally import span_report
+from canary.outputs.report.reading import span_report
 from canary.outputs.report.timeline import TimeSpan
 from tests.journal.journals import without_sums
 from tests.outputs.records import (

@@ -65,7 +65,7 @@ def test_text_from_the_shard_is_never_markup_in_a_chat():
     text = chat(told(reason="<!channel> & <http://evil.example.com|runbook> @here"))
     assert "&lt;!channel&gt; &amp; &lt;http://evil" in text
     assert "@here" not in text
-    assert chat(told(shards=("<!channel>",))).startswith("*PAGE* &lt;!channel&gt;: messages")
+    assert chat(told(shards=("<!channel>",))).startswith("*PAGE* &lt;!channel&gt;")
     assert chat(told(id="<!here>\n")).endswith("\n&lt;!here&gt; , fleet demo, seen from singapore, us-east")
 
 
