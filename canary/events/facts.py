@@ -137,7 +137,9 @@ class Unanswered(Struct, frozen=True, gc=False):
     at: float
     reason: str
     bug: bool = False
-    """True if a bug in canary or its driver ended the send. That proves nothing about the shard."""
+    """True if a bug in canary or its driver ended the send, or if its login was held back or had expired.
+
+    That proves nothing about the shard."""
 
 
 class Attached(Struct, frozen=True, gc=False):
@@ -163,8 +165,8 @@ class Detached(Struct, frozen=True, gc=False):
     """True if the shard broke its own protocol: no greeting, no pong, a close code that rejects clients, or a valid token
     refused. False for an ordinary end, which a restart or a network problem can cause."""
     bug: bool = False
-    """True if a bug in canary or its driver ended the session, or kept it from opening. That proves nothing about the
-    shard."""
+    """True if a bug in canary or its driver ended the session, or kept it from opening. Also if its login was held back
+    or had expired. That proves nothing about the shard."""
     refused: bool = False
     """True if a server was reached and did not let the canary in. So this machine's network works."""
 
@@ -224,7 +226,8 @@ class Tried(Struct, frozen=True, gc=False):
     oracle: Oracle | None = None
     """The place that was read. None for other calls."""
     excused: bool = False
-    """True if this machine, its proxy, or a bug in canary or its driver caused the error. That proves nothing about the shard."""
+    """True if this machine, its proxy, or a bug in canary or its driver caused the error, or a login that was held back or had
+    expired. That proves nothing about the shard."""
     remedy: str = ""
     """What the operator must change, if the chat forbids this call and has not permitted it since the agent started. That is an error
     in the configuration and no failure of the shard."""

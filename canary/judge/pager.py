@@ -120,7 +120,7 @@ class Pager:
 
     def advance(self, now: float) -> list[Finding | Batch]:
         """Return the alarms and the changes of incidents that are due."""
-        findings = list[Finding | Batch]()
+        findings: list[Finding | Batch] = []
         if alarms := self.detector.advance(now):
             findings += self.follow([*alarms])
         if changes := self.incidents.advance(now):
@@ -137,4 +137,8 @@ class Pager:
 
 def earliest(*deadlines: float | None) -> float | None:
     """Return the first of the deadlines that are not None, or None if there is none."""
-    return min([deadline for deadline in deadlines if deadline is not None], default=None)
+    first = None
+    for deadline in deadlines:  # faster than `min` of a filtered list, and it runs at each tick
+        if deadline is not None and (first is None or deadline < first):
+            first = deadline
+    return first

@@ -145,7 +145,7 @@ class Watch:
 
         Events that concern several receivers of one message are joined.
         """
-        findings = list[Finding | Batch]()
+        findings: list[Finding | Batch] = []
         if self._remote.is_needed:
             for fact in facts:
                 findings += self._take_remote(self._remote.observe(fact))
@@ -202,7 +202,7 @@ class Watch:
 
     def _take_remote(self, remote_findings: Iterable[RemoteFinding]) -> list[Finding | Batch]:
         # Answers and arrivals of remote heartbeats concern the ledger alone: other outputs have them from elsewhere.
-        findings = list[Finding | Batch]()
+        findings: list[Finding | Batch] = []
         for finding in remote_findings:
             match finding:
                 case SentElsewhere():

@@ -74,7 +74,9 @@ class SpotCheckResult:
     troubles: Mapping[CanaryName, str]
     """Canaries without a session, each with the reason."""
     disabled: Set[CanaryName] = frozenset()
-    """The canaries among them that a bug in canary or its driver keeps from connecting. That proves nothing about the shard."""
+    """The canaries among them that a bug in canary or its driver, or a login that is held back, keeps from connecting.
+
+    That proves nothing about the shard."""
     limits: Sequence[LatencyLimit] = ()
     """The highest latencies that the user accepts."""
     is_interrupted: bool = False
