@@ -89,6 +89,22 @@ class ClockHistory(Struct):
             self.spans.remove(min(self.spans[1:-1], key=lambda span: span.end_wall - span.begin_wall))
         return jump_s
 
+    def correction_s(self, wall: float) -> float:
+        """Return the seconds to add to a date if it comes from a wrong clock that has just been corrected, and else 0.
+
+        That is known only if the clock has returned: the present span continues the last but one, and the span between them does not
+        lie between them in time. The result moves the end of that span to the begin of the present one.
+        """
+        if len(self.spans) < 3:
+            return 0.0
+        earlier, wrong, present = self.spans[-3:]
+        if not wrong.begin_wall - MARGIN_S <= wall <= wrong.end_wall + MARGIN_S:
+            return 0.0
+        was_ahead = wrong.begin_wall > present.end_wall + PAUSE_MAX_S
+        was_behind = wrong.end_wall < earlier.end_wall - PAUSE_MAX_S
+        has_returned = earlier.end_wall <= present.begin_wall and (was_ahead or was_behind)
+        return present.begin_wall - wrong.end_wall if has_returned else 0.0
+
     def position_ranges(self, table: str, begin_wall: float, end_wall: float) -> list[tuple[int, float]]:
         """Return, in order, the positions after which and up to which `table` may have rows dated between two Unix times."""
         ranges = []

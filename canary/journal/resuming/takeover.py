@@ -195,15 +195,24 @@ class _TakeoverReader:
         self._journal.append_or_postpone([hold.mark(changed)])
 
     def _on_corrected_clock(self, incident: Incident) -> Incident:
-        step_s = self._correction.step_s
-        opened_at = incident.opened_wall + step_s - self._offset_s
-        if not step_s or not self._correction.since_at <= opened_at <= self._now:
-            return incident  # another process opened it, by another clock
+        step_s = self._clock_error_s(incident)
+        if not step_s:
+            return incident
         corrected = {}
         for name in ("onset_wall", "opened_wall", "counted_wall", "paged_wall"):
             if wall := getattr(incident, name):
                 corrected[name] = wall + step_s
         return replace(incident, **corrected)
+
+    def _clock_error_s(self, incident: Incident) -> float:
+        """Return the seconds by which the times of an incident are too early because a wrong clock has dated it."""
+        step_s = self._correction.step_s
+        opened_at = incident.opened_wall + step_s - self._offset_s
+        if step_s and self._correction.since_at <= opened_at <= self._now:
+            return step_s  # this process has opened it, and has measured the correction
+        # With a wrong year, the incident would be missing from the reports of the time in which it continues.
+        history = self._journal.clock_history()
+        return history.correction_s(incident.opened_wall) if history else 0.0
 
     # --- heartbeats --------------------------------------------------------------------------------------------------
 

@@ -199,19 +199,18 @@ class OpenSums:
     def count(self, closed: Closed, times: int = 1) -> None:
         """Count the verdicts of a heartbeat. With `times=-1`, remove them again."""
         heartbeat = closed.heartbeat
-        open_sums: dict[tuple[str, str, str], _OpenSum] = {}
+        open_sums: dict[tuple[str, str, str, str], _OpenSum] = {}
         for settled in closed.settled:
-            sender, receiver = settled.labels.sender, settled.labels.receiver
-            ends = sender.region, receiver.region, sender.build
-            if ends not in open_sums:
-                open_sums[ends] = self._sum_at(heartbeat.due_wall, heartbeat.shard, *ends)
-            open_sums[ends].count_route(settled, times)
-        if not open_sums:  # a heartbeat without a receiver still counts as one
-            ends = UNKNOWN, UNKNOWN, UNKNOWN
-            open_sums[ends] = self._sum_at(heartbeat.due_wall, heartbeat.shard, *ends)
+            labels = settled.labels
+            group = labels.shard, labels.sender.region, labels.receiver.region, labels.sender.build
+            if group not in open_sums:
+                open_sums[group] = self._sum_at(heartbeat.due_wall, *group)
+            open_sums[group].count_route(settled, times)
+        # The heartbeat itself counts once for each region of receivers, and also if it has no receiver.
+        regions_and_builds = {group[1:] for group in open_sums} or {(UNKNOWN, UNKNOWN, UNKNOWN)}
         keys = _heartbeat_keys(closed)
-        for open_sum in open_sums.values():
-            open_sum.count_heartbeat(keys, times)
+        for regions_and_build in regions_and_builds:
+            self._sum_at(heartbeat.due_wall, heartbeat.shard, *regions_and_build).count_heartbeat(keys, times)
 
     def count_completed(self, completed: Completed) -> None:
         """Do the same as `count(completed.closed())`, without an object for each delivery."""

@@ -136,6 +136,17 @@ async def collect(collected, events):
     collected += [event async for event in events]
 
 
+@pytest.mark.parametrize("jump_s", [6e7, -6e7])
+def test_an_incident_that_was_opened_with_a_wrong_year_continues_with_the_right_one(path, jump_s):
+    edit, _ = start(path)[0].incidents
+    wrong_wall = NOW_WALL + jump_s
+    misdated = replace(edit, id="misdated", onset_wall=wrong_wall - 10, opened_wall=wrong_wall)
+    with opened(path, wrong_wall) as journal:
+        journal.append([IncidentChanged(misdated, Change.OPENED, "page", 0.0)])
+    continued = {incident.id: incident for incident in start(path, NOW_WALL + 100)[0].incidents}
+    assert (continued["misdated"].onset_wall, continued[EDIT]) == (NOW_WALL + 90, edit)
+
+
 def fail_for(monkeypatch, owner, method, is_poisoned):
     """Give a method a bug that only some records trigger."""
     sound = getattr(owner, method)

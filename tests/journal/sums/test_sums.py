@@ -213,9 +213,8 @@ def test_a_period_that_an_older_version_has_pruned_is_marked_as_incomplete(path)
     for _ in ("before the migration", "after it"):
         with follow(path) as journal:
             assert incomplete_before(journal) == WALL_OFFSET_S + 200
-            assert (
-                "Incomplete: an older version" in incident_report(journal, journal.incidents()[-1]).headline
-            )
+            report = incident_report(journal, journal.incidents()[-1])
+            assert report.incomplete_before_wall == WALL_OFFSET_S + 200
             assert last_report(journal, 30.0).incomplete_before_wall is None
         with opened(path) as journal:
             journal.prune(ALL[1], 0)
