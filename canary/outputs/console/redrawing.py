@@ -42,8 +42,11 @@ async def show_live(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(partial(keep_running, SCREEN_PART, drawing.keep_drawing, fatal=(OSError,)))
             async for event in events:
-                with confined:
+                try:
                     observe(event)
+                except Exception:
+                    with confined:  # entered only now, because it would cost time for each event
+                        raise
             nursery.cancel_scope.cancel()
         with confined:
             drawing.show(drawing.next_picture())

@@ -44,24 +44,32 @@ async def run_lines(
         trace_command: command that shows a trace if `trace_view` is empty. The id of a heartbeat follows it.
     """
     if as_json:
-        confined = isolated(LOG_PART, fatal=(OSError,))
         async for event in events:
-            with confined:
+            try:
                 write(json_line(event, wall_offset_s))
+            except Exception as error:  # noqa: BLE001 - recorded or raised again
+                _record_bug(error)
     else:
         await write_log(events, LogBuilder(wall_offset_s, trace_view, trace_command), write)
 
 
 async def write_log(events: AsyncIterable[Event], log: LogBuilder, write: Callable[[str], object]) -> None:
     """Write events to a log as readable text until `events` ends. `write` is called with one line at a time."""
-    confined = isolated(LOG_PART, fatal=(OSError,))
     async for event in events:
-        with confined:
+        try:
             for entry in log.observe(event):
                 write(plain_line(entry))
-    with confined:
+        except Exception as error:  # noqa: BLE001 - recorded or raised again
+            _record_bug(error)
+    with isolated(LOG_PART, fatal=(OSError,)):
         for entry in log.flush():
             write(plain_line(entry))
+
+
+def _record_bug(error: Exception) -> None:
+    # A `with` block around each event would cost a third of the log's time, and `try` costs nothing.
+    with isolated(LOG_PART, fatal=(OSError,)):
+        raise error
 
 
 def json_line(event: Event, wall_offset_s: float) -> str:
