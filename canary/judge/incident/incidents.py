@@ -216,6 +216,9 @@ class Incidents:
     def _evaluate(self, current: OpenIncident, now: float) -> Iterator[IncidentChanged]:
         reasons = self._update(current, now)
         for fault in current.other_faults(self._history, now, self._proof):
+            # An earlier fault of this list may have taken this kind on these shards with it. Its incident then follows this one too.
+            if not current.paging_shards_of(fault):
+                continue
             separated = self._separate(current, fault, now)
             yield separated
             where = spell(fault.rule.conjunctions[0])
@@ -267,8 +270,7 @@ class Incidents:
 
     def _separate(self, current: OpenIncident, fault: Fault, now: float) -> IncidentChanged:
         # Moves a fault to the open incident with its cause, or to a new one.
-        shards = [shard for shard in fault.shards if shard in current.symptoms[fault.kind].shards]
-        alarms = [_alarm_of(fault, shard, now) for shard in shards]
+        alarms = [_alarm_of(fault, shard, now) for shard in current.paging_shards_of(fault)]
         others = [other for other in self._open if other is not current and other.has_cause_of(fault)]
         owner = others[0] if others else self._opened(alarms[0])
         for alarm in alarms:

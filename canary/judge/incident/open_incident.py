@@ -333,6 +333,13 @@ class OpenIncident:
         known = Rate(sum(results), len(results))
         return find_faults(kind, outside, symptom.labels(), symptom.tolerated, known)
 
+    def paging_shards_of(self, fault: Fault) -> list[str]:
+        """Return the shards of `fault` on which its kind of failure pages in this incident."""
+        symptom = self.symptoms.get(fault.kind)
+        if symptom is None:
+            return []
+        return [shard for shard in fault.shards if shard in symptom.shards]
+
     def give_up(
         self, fault: Fault, owner: "OpenIncident", past: Sequence[TrialRecord], wall_offset_s: float
     ) -> None:
@@ -342,8 +349,11 @@ class OpenIncident:
         symptom.exclude(owner.incident.id, Claim(owner.places(fault.kind), self.places(fault.kind)), past)
         # What is left of a kind without a place here, such as a session that a restart ended, is followed by the other incident.
         has_place = bool(self.places(fault.kind))
-        symptom.shards -= {shard for shard in fault.shards if not has_place or not symptom.fails_in(shard)}
-        if not symptom.shards:
+        given_up = {shard for shard in fault.shards if not has_place or not symptom.fails_in(shard)}
+        # If nothing would be left, the symptom stays as it is: an incident needs one, whose recovery resolves it.
+        if symptom.shards - given_up:
+            symptom.shards -= given_up
+        elif len(self.symptoms) > 1:
             del self.symptoms[fault.kind]
         shards = {shard for symptom in self.symptoms.values() for shard in symptom.shards}
         self.incident = replace(
@@ -352,7 +362,7 @@ class OpenIncident:
         self._find_cause()
         self._describe(self.incident.counted_wall)
         cause = self._cause
-        if cause and cause.kind is fault.kind and past[0].due_at < fault.onset_at <= cause.onset_at:
+        if cause and cause.kind is fault.kind and past and past[0].due_at < fault.onset_at <= cause.onset_at:
             # So far the onset was that of the fault that began first.
             own = [trial for trial in past if covers(cause.rule, trial.labels)]
             onset_at = onset_of(cause.kind, own, cause.rule.inside.share, symptom.tolerated)

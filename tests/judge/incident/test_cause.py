@@ -388,3 +388,51 @@ def test_a_place_without_servers_has_no_cause_in_common_with_any_other() -> None
 
 def replace_place(of: Fault, place: Place) -> Fault:
     return Fault(of.kind, of.rule, place, of.onset_at)
+
+
+def refusals_then_no_sessions(nodes: tuple[str, ...]) -> Story:
+    """Simulate a node that refuses sends, and 15 s later new sessions that fail on `nodes`."""
+    story = Story(detection=SHORT)
+    story.tries[Aspect.SEND] = lambda labels: Kind.REJECTED if labels.sender.node == "us-0" else None
+    story.tries[Aspect.CONNECT] = lambda labels: None
+    story.play(5)
+    story.page("us", onset_at=0, kind=Kind.REJECTED)
+    story.play(10)
+    story.tries[Aspect.CONNECT] = lambda labels: Kind.UNCONNECTABLE if labels.sender.node in nodes else None
+    story.play(5)
+    story.page("us", onset_at=15, kind=Kind.UNCONNECTABLE)
+    return story
+
+
+@pytest.mark.parametrize(
+    "nodes", [("us-1", "us-2"), ("us-1", "us-2", "sg-1"), ("us-1", "sg-1")], ids=" ".join
+)
+@pytest.mark.parametrize("second_shard_pages", [False, True])
+def test_several_faults_of_one_kind_leave_an_incident_at_once(nodes, second_shard_pages) -> None:
+    story = refusals_then_no_sessions(nodes)
+    if second_shard_pages:
+        story.page("sg", onset_at=15, kind=Kind.UNCONNECTABLE)
+    story.play(15)
+    first, *others = latest(story)
+    assert (first.kind, said(first.scope)) == (Kind.REJECTED, [{frozenset({"sender.node=us-0"})}])
+    assert {incident.kind for incident in others} == {Kind.UNCONNECTABLE}
+    assert story.incidents.paging["us"] == {Kind.REJECTED, Kind.UNCONNECTABLE}
+
+    story.tries = dict.fromkeys(story.tries, lambda labels: None)
+    story.play(45)
+    assert story.incidents.paging == {}
+
+
+def test_an_incident_of_an_earlier_run_is_resolved_although_its_shard_fails_elsewhere_now() -> None:
+    earlier = Story(detection=SHORT)
+    earlier.loss = any_of(from_node("us-0"))
+    earlier.play(7)
+    earlier.page("us", onset_at=0)
+    story = Story(carried=(earlier.incident,), detection=SHORT, now=20.0)
+    story.excused = from_node("us-0")
+    story.loss = any_of(to_node("us-2"))
+    story.play(30)
+    assert story.incidents.paging == {"us": {Kind.UNDELIVERED}}
+    story.excused, story.loss = any_of(), any_of()
+    story.play(60)
+    assert story.incidents.paging == {}
