@@ -1,7 +1,7 @@
 """Synthetic chat clients that say within seconds when delivery fails, how, and where."""
 
-from canary import moved
+from canary._released import finder as _finder
 
 __version__ = "0.2.0"
 
-moved.install()
+_finder.install()

@@ -28,10 +28,7 @@ from canary.events import (
 from canary.fleet import Fleet, Output, run_fleet
 from canary.journal import Journal, open_journal, write_journal
 from canary.journal.maintenance import MaintenanceReporter, agent_notes
-from canary.journal.resuming.takeover import FAILED_BACK_MAX as FAILED_BACK_MAX  # old name
-from canary.journal.resuming.takeover import FAILED_BACK_S as FAILED_BACK_S  # old name
-from canary.journal.resuming.takeover import ClockCorrection as ClockCorrection
-from canary.journal.resuming.takeover import Takeover, take_over
+from canary.journal.resuming.takeover import ClockCorrection, Takeover, take_over
 from canary.journal.sums.probes import periods_note
 from canary.judge.incident.restart import STILL_OPEN
 from canary.judge.probes import watch_of

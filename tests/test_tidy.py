@@ -7,11 +7,12 @@ import tomllib
 from collections import Counter
 from collections.abc import Iterator
 from functools import cache
-from graphlib import TopologicalSorter
+from graphlib import CycleError, TopologicalSorter
 from importlib.metadata import distributions
 from pathlib import Path
 from typing import NamedTuple
 
+import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
@@ -23,6 +24,8 @@ CLUSTER = list((ROOT / "cluster").rglob("*.py"))
 ARROWS = {
     "errors": set(),
     "backoff": set(),
+    "lists": set(),
+    "memory": set(),
     "supervision": {"backoff", "errors"},
     "http": {"errors", "supervision"},
     "events": set(),
@@ -33,9 +36,10 @@ ARROWS = {
     "wire": {"events"},
     "plan": {"capabilities", "config", "events", "functions", "probe_plan", "wire"},
     "usage": {"config", "plan", "probe_plan"},
-    "judge": {"config", "events", "functions", "plan", "probe_plan"},
-    "journal": {"supervision", "errors", "config", "events", "functions", "judge", "probe_plan"},
+    "judge": {"config", "events", "functions", "lists", "plan", "probe_plan"},
+    "journal": {"supervision", "errors", "config", "events", "functions", "judge", "plan", "probe_plan"},
     "drivers": {
+        "memory",
         "supervision",
         "backoff",
         "http",
@@ -47,8 +51,9 @@ ARROWS = {
         "wire",
     },
     "testing": {"config"},
-    "conformance": {"errors", "capabilities", "config", "drivers", "events", "functions", "wire"},
+    "conformance": {"fleet", "errors", "capabilities", "config", "drivers", "events", "functions", "wire"},
     "fleet": {
+        "memory",
         "supervision",
         "backoff",
         "http",
@@ -63,6 +68,8 @@ ARROWS = {
         "wire",
     },
     "outputs": {
+        "memory",
+        "lists",
         "supervision",
         "backoff",
         "http",
@@ -74,9 +81,38 @@ ARROWS = {
         "journal",
         "judge",
     },
-    "agent": {"supervision", "errors", "events", "plan", "judge", "journal", "drivers", "fleet", "outputs"},
+    "agent": {
+        "memory",
+        "supervision",
+        "errors",
+        "events",
+        "plan",
+        "judge",
+        "journal",
+        "drivers",
+        "fleet",
+        "outputs",
+    },
     "rehearsal": {"errors", "events", "config", "plan", "drivers", "journal", "agent"},
+    "loading": {"config", "drivers", "outputs"},
+    "api": {
+        "agent",
+        "config",
+        "errors",
+        "events",
+        "http",
+        "journal",
+        "judge",
+        "loading",
+        "outputs",
+        "plan",
+        "probe_plan",
+    },
     "cli": {
+        "memory",
+        "lists",
+        "loading",
+        "api",
         "supervision",
         "http",
         "errors",
@@ -95,12 +131,23 @@ ARROWS = {
         "outputs",
         "rehearsal",
     },
-    "api": {"errors", "events", "config", "plan", "judge", "outputs", "cli"},
-    "moved": set(),
+    "_released": {
+        "capabilities",
+        "cli",
+        "config",
+        "drivers",
+        "errors",
+        "events",
+        "fleet",
+        "judge",
+        "outputs",
+        "plan",
+    },
     "__main__": {"cli"},
-    "__init__": {"moved"},
+    "__init__": {"_released"},
 }
 PURE = {
+    "lists",
     "errors",
     "events",
     "functions",
@@ -130,7 +177,60 @@ JUDGE = {
     "probes": {"batches", "detector", "ledger", "watch"},
     "__init__": set(),
 }
+
+# The same for the outputs. What several surfaces use lies below them, and `monitor` connects those that serve an address.
+OUTPUTS = {
+    "__init__": set(),
+    "alerts": {"briefing", "proxies", "status", "text", "web"},
+    "availability": {"text"},
+    "briefing": {"scope_words", "text"},
+    "console": {
+        "availability",
+        "briefing",
+        "functions",
+        "junit",
+        "live",
+        "log",
+        "node_matrix",
+        "status",
+        "text",
+        "trend",
+    },
+    "feed": set(),
+    "functions": {"briefing", "text"},
+    "junit": set(),
+    "live": {"availability", "functions", "trend"},
+    "log": {"briefing", "functions", "text"},
+    "metrics": {"availability", "functions", "otlp", "web"},
+    "monitor": {"functions", "live", "metrics", "page", "status", "traces", "web"},
+    "node_matrix": {"text"},
+    "otlp": {"proxies", "text"},
+    "page": {
+        "availability",
+        "briefing",
+        "functions",
+        "node_matrix",
+        "report",
+        "slo",
+        "status",
+        "text",
+        "traces",
+        "web",
+    },
+    "proxies": set(),
+    "report": {"availability", "briefing", "functions", "log", "node_matrix", "text", "traces"},
+    "scope_words": set(),
+    "slo": {"functions", "report", "status", "text"},
+    "status": {"availability", "briefing", "functions", "live", "proxies", "text", "web"},
+    "text": {"scope_words"},
+    "traces": {"functions", "otlp", "text"},
+    "trend": set(),
+    "web": set(),
+}
 FILES_MAX = 15
+IMPORTS_BY_TEXT = re.compile(
+    r"import_module|__import__|resolve_name|find_spec|run_module|sys\.modules|LazyGroup"
+)
 WORLD = {"asyncio", "logging", "os", "socket", "subprocess", "sys", "threading", "time"}
 
 
@@ -147,8 +247,15 @@ def statements(node: ast.AST) -> Iterator[ast.AST]:
             yield from statements(child)
 
 
+def string_constants(module: ast.Module) -> list[str]:
+    constants = [node.value for node in ast.walk(module) if isinstance(node, ast.Constant)]
+    return [value for value in constants if isinstance(value, str)]
+
+
 class Outline(NamedTuple):
     imports: list[ast.Import | ast.ImportFrom]
+    strings: list[str]
+    """Empty unless the file can import a module by its name."""
     functions: list[tuple[int, int]]
     """The first and the last line of each."""
     lacks_docstring: bool
@@ -156,27 +263,58 @@ class Outline(NamedTuple):
 
 @cache
 def outline(path: Path) -> Outline:
-    module = ast.parse(path.read_text(encoding="utf-8"))
+    text = path.read_text(encoding="utf-8")
+    module = ast.parse(text)
     nodes = list(statements(module))
     functions = [node for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
     return Outline(
         [node for node in nodes if isinstance(node, ast.Import | ast.ImportFrom)],
+        string_constants(module) if IMPORTS_BY_TEXT.search(text) else [],
         [(node.lineno, node.end_lineno or 0) for node in functions],
         bool(module.body) and not ast.get_docstring(module),
     )
 
 
+def module_name(path: Path, root: Path) -> str:
+    return ".".join(path.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
+
+
 @cache
-def imports(path: Path) -> list[str]:
+def own_modules(root: Path) -> dict[str, Path]:
+    paths = [*(root / "canary").rglob("*.py"), *(root / "cluster").rglob("*.py")]
+    return {module_name(path, root): path for path in paths}
+
+
+@cache
+def imports(path: Path, root: Path = ROOT) -> list[str]:
+    """Return the modules that a file imports anywhere: also in functions, for type checking, and by a string."""
+    own = own_modules(root)
     names = []
     for node in outline(path).imports:
         if isinstance(node, ast.Import):
             names += [alias.name for alias in node.names]
-        elif node.module == "canary":
-            names += [f"canary.{alias.name}" for alias in node.names]
-        else:
-            names.append(node.module or "")
+            continue
+        for alias in node.names:
+            submodule = f"{node.module}.{alias.name}"
+            names.append(submodule if submodule in own else node.module or "")
+    for text in outline(path).strings:
+        # `module`, `module:name` or `module.name`. A text such as "canary" or "canary.sqlite" is no import.
+        target = text.partition(":")[0]
+        module = target if target in own else target.rpartition(".")[0]
+        if module in own and "." in module:
+            names.append(module)
     return names
+
+
+def circle(root: Path) -> list[str]:
+    """Return some modules that import each other in a circle, or nothing if there are none."""
+    own = own_modules(root)
+    graph = {name: (own.keys() & imports(path, root)) - {name} for name, path in own.items()}
+    try:
+        TopologicalSorter(graph).prepare()
+    except CycleError as error:
+        return error.args[1]
+    return []
 
 
 def shown(path: Path) -> str:
@@ -194,27 +332,49 @@ def test_a_module_imports_only_the_packages_that_its_own_may_use():
             assert outside - {"msgspec"} <= sys.stdlib_module_names - WORLD, shown(path)
 
 
-def test_a_part_of_the_judge_imports_only_its_permitted_neighbours():
-    for path in (ROOT / "canary/judge").rglob("*.py"):
-        own = path.relative_to(ROOT / "canary/judge").parts[0].removesuffix(".py")
-        names = {name.split(".")[2] for name in imports(path) if name.startswith("canary.judge.")}
-        assert names - {own} <= JUDGE[own], shown(path)
+@pytest.mark.parametrize(("package", "arrows"), [("judge", JUDGE), ("outputs", OUTPUTS)])
+def test_a_part_of_a_package_imports_only_its_permitted_neighbours(package, arrows):
+    folder = ROOT / "canary" / package
+    for path in folder.rglob("*.py"):
+        own = path.relative_to(folder).parts[0].removesuffix(".py")
+        names = {name.split(".")[2] for name in imports(path) if name.startswith(f"canary.{package}.")}
+        assert names - {own} <= arrows[own], shown(path)
+
+
+def test_only_the_root_imports_what_exists_for_released_versions():
+    assert [name for name, permitted in ARROWS.items() if "_released" in permitted] == ["__init__"]
+    assert imports(ROOT / "canary/__init__.py") == ["canary._released.finder"]
 
 
 def test_permitted_imports_have_no_cycle_and_pure_packages_import_only_pure_ones():
     TopologicalSorter(ARROWS).prepare()
     TopologicalSorter(JUDGE).prepare()
+    TopologicalSorter(OUTPUTS).prepare()
     assert all(ARROWS[name] <= PURE for name in PURE)
 
 
 def test_no_modules_import_each_other_in_a_circle():
-    """Imports in functions and for type checking count too."""
-    names = {
-        shown(path).removesuffix(".py").removesuffix("/__init__").replace("/", "."): path for path in CANARY
-    }
-    TopologicalSorter(
-        {name: (names.keys() & imports(path)) - {name} for name, path in names.items()}
-    ).prepare()
+    assert circle(ROOT) == []
+
+
+@pytest.mark.parametrize("package", ["canary", "cluster"])
+@pytest.mark.parametrize(
+    "source",
+    [
+        "from PACKAGE.inner.first import name",
+        "from PACKAGE.inner import first",
+        "def late():\n    import PACKAGE.inner.first",
+        "import_module('PACKAGE.inner.first')",
+        "__import__('PACKAGE.inner.first')",
+        "PATH = 'PACKAGE.inner.first:name'\nresolve_name(PATH)",
+    ],
+)
+def test_a_circle_is_found_in_each_form_of_import(tmp_path, package, source):
+    folder = tmp_path / package / "inner"
+    folder.mkdir(parents=True)
+    (folder / "first.py").write_text(f"import {package}.inner.second")
+    (folder / "second.py").write_text(source.replace("PACKAGE", package))
+    assert set(circle(tmp_path)) == {f"{package}.inner.first", f"{package}.inner.second"}
 
 
 def test_a_folder_has_few_files():

@@ -18,13 +18,14 @@ from random import Random
 
 import trio
 
-from canary.agent import Agent, ClockCorrection, run_agent
+from canary.agent import Agent, run_agent
 from canary.cli import console
 from canary.cli.held_signals import HANDLED, take_held
 from canary.cli.new_secrets import CHECK_S, CheckPlan, try_new_secrets
 from canary.cli.systemd import SystemdNotifier
 from canary.config import ConfigError
 from canary.errors import UserError, innermost_errors
+from canary.journal.resuming.takeover import ClockCorrection
 from canary.outputs.text import one_line
 from canary.plan import Plan
 from canary.supervision import bug_text, isolated, keep_running, supervising

@@ -325,20 +325,6 @@ class HeartbeatSearch(Protocol):
 
 
 @runtime_checkable
-class DirectSender(Protocol):
-    """An interface of earlier versions. The fleet does not call it: every heartbeat goes through `Driver.send`."""
-
-    def post_heartbeat(
-        self, canary: Canary, heartbeat: Heartbeat, answered: Callable[[Accepted | DriverError], None]
-    ) -> bool:
-        """Send a heartbeat once over the open session of `canary`, and return True. Return False if it has none.
-
-        `answered` is then called once, with what `Driver.send` would return or raise.
-        """
-        ...
-
-
-@runtime_checkable
 class EarlyConnection(Protocol):
     """Optional interface of a driver that sends heartbeats over connections which the chat closes when they are idle.
 
@@ -442,7 +428,6 @@ class Driver(Protocol):
 __all__ = [
     "Accepted",
     "AttachError",
-    "DirectSender",
     "DirectSession",
     "Driver",
     "DriverError",

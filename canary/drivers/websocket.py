@@ -5,10 +5,10 @@ is ever unpacked: compression is not offered, and a compressed frame ends the co
 """
 
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from math import inf
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 import trio
 from websockets.client import ClientProtocol
@@ -79,7 +79,6 @@ UNREAD_MAX = 16
 
 OnMessage = Callable[[bytes, Arrival], None]
 Message = TypeVar("Message", covariant=True)
-Known = TypeVar("Known")
 Refusal = Callable[[int, bytes], AttachError]
 """Converts a rejected handshake, given as HTTP status and body, to the error that it means in this protocol."""
 
@@ -192,8 +191,7 @@ class DatedConnection:
 
     `stream` is open, with TLS if the address demands it. A trio stream is read and written by tasks in `nursery`. A
     `canary.drivers.net.reactor.Link` takes less CPU time and needs no tasks, so `nursery` may be None. `max_size` is the
-    limit of a message in bytes that `protocol` was given. `text_only` discards binary messages. `limits` is ignored; it is
-    accepted for programs written for earlier versions.
+    limit of a message in bytes that `protocol` was given. `text_only` discards binary messages.
     """
 
     def __init__(
@@ -204,7 +202,6 @@ class DatedConnection:
         *,
         max_size: int = ANSWER_BYTES_MAX,
         text_only: bool = False,
-        **limits: Any,
     ) -> None:
         if isinstance(stream, trio.abc.Stream):
             assert nursery is not None
@@ -329,18 +326,10 @@ class DatedConnection:
         """True while messages can be sent."""
         return self.protocol.state is State.OPEN
 
-    def listen(
-        self,
-        on_message: OnMessage,
-        on_end: Callable[[], None],
-        known: Sequence[tuple[bytes, Known]] = (),
-        on_known: Callable[[Known, Arrival], None] = _discard,
-    ) -> None:
+    def listen(self, on_message: OnMessage, on_end: Callable[[], None]) -> None:
         """Call `on_message` with each message and its arrival time, and `on_end` when the connection ends.
 
         These functions must not wait. If `on_message` raises an exception, later messages are discarded.
-
-        `known` and `on_known` are ignored: `on_message` gets every message.
         """
         self.response = None  # its headers take more than a kilobyte
         self._on_message, self._on_end = on_message, on_end
@@ -489,44 +478,6 @@ class Silence:
     def skip(self) -> None:
         """Call this in place of `check` if the connection is alive and no ping is sent. The next `check` then passes."""
         self._checked_alive_at = -inf
-
-
-class LiveSocket(Generic[Message]):
-    """Receives messages from a connection, and sends a ping every 2 s to detect that the connection is dead.
-
-    It is dead if two pings in a row are not answered and no other data arrives. Only one task may read, and a connection
-    that is not read is not checked.
-
-    `on_check` is awaited after every ping and may raise SessionEnded. A driver uses it to ask the chat itself for a sign of
-    life, since a proxy may answer the pings.
-    """
-
-    def __init__(self, websocket: Datable[Message], on_check: Callable[[], Awaitable[None]]) -> None:
-        self._websocket = websocket
-        self._on_check = on_check
-        self._check_at = trio.current_time() + CHECK_EVERY_S
-        self._silence = Silence()
-
-    @property
-    def alive_at(self) -> float:
-        """Return when a frame of any kind last arrived, in monotonic seconds."""
-        return self._websocket.alive_at
-
-    async def message(self) -> tuple[Message, Arrival]:
-        """Return the next message, and its arrival time in monotonic seconds.
-
-        Raises SessionEnded if the connection has ended or is dead.
-        """
-        try:
-            while True:
-                with trio.move_on_at(self._check_at):
-                    return await self._websocket.receive()
-                self._check_at = trio.current_time() + CHECK_EVERY_S
-                self._silence.check(self._websocket.alive_at)
-                await self._websocket.ping()
-                await self._on_check()
-        except ConnectionClosed as error:
-            raise session_ended(error) from error
 
 
 def _handshake_error(error: Exception, url: str, chat: str, refusal: Refusal) -> AttachError:

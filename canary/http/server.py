@@ -72,9 +72,6 @@ class ReceivedRequest(NamedTuple):
     """Empty if it is longer than `ServerLimits.kept_bytes`."""
 
 
-Request = ReceivedRequest  # old name
-
-
 class ServerLimits(NamedTuple):
     """The most that a server accepts."""
 

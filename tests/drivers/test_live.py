@@ -9,18 +9,19 @@ import trio
 import trio.testing
 from websockets.client import ClientProtocol
 from websockets.exceptions import ConnectionClosed
+from websockets.frames import Frame, Opcode
 from websockets.uri import parse_uri
 
 from canary import wire
 from canary.drivers import Receipt, SessionEnded
-from canary.drivers.centrifugo import CentrifugoSession
+from canary.drivers.centrifugo.lookups import CentrifugoSession
 from canary.drivers.live import LiveSession, RecentHeartbeats
 from canary.drivers.net.arrival import Arrival
-from canary.drivers.net.frames import frame_of
 from canary.drivers.net.reactor import reactor_running
-from canary.drivers.stream import StreamSession
+from canary.drivers.stream.session import StreamSession
 from canary.drivers.websocket import DatedConnection, session_ended
-from canary.drivers.xmpp import XmppDriver, XmppSession
+from canary.drivers.xmpp import XmppDriver
+from canary.drivers.xmpp.driver import XmppSession
 from canary.drivers.xmpp.xmlstream import LostStream, XmlStream
 from canary.events import Stamp
 from tests.drivers.net.scripted import BINARY, ScriptedLink
@@ -58,10 +59,15 @@ class Link(ScriptedLink):
         return sum(opcode == PING for opcode, _ in frames)
 
 
+def frame_of(message: bytes) -> bytes:
+    """Return a text message as a server sends it."""
+    return Frame(Opcode.TEXT, message).serialize(mask=False)
+
+
 async def opened(**options) -> tuple[Link, DatedConnection]:
     link = Link()
     # Drivers for earlier versions give limits.
-    websocket = DatedConnection(None, link, ClientProtocol(parse_uri("ws://chat/")), max_queue=16, **options)
+    websocket = DatedConnection(None, link, ClientProtocol(parse_uri("ws://chat/")), **options)
     await websocket.handshake()
     return link, websocket
 

@@ -13,10 +13,11 @@ from websockets.exceptions import ConnectionClosed
 from websockets.http11 import Request
 from websockets.server import ServerProtocol
 
+from canary._released.drivers import LiveSocket
 from canary.drivers import AttachError, SessionEnded, Unreachable, WrongProtocol
 from canary.drivers.net.reactor import reactor_running
 from canary.drivers.network import Sockets
-from canary.drivers.websocket import LiveSocket, open_websocket
+from canary.drivers.websocket import open_websocket
 from tests.drivers.conftest import HELLO
 from tests.drivers.stream.resets import Reset
 from tests.proving import HANG_S

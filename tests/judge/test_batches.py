@@ -166,7 +166,6 @@ def test_only_judge_metrics_live_state_and_journal_import_batches():
         "outputs/monitor.py",
         "outputs/live.py",
         "fleet/judging.py",
-        "moved.py",
         "_released/",
     )
     package = ROOT / "canary"

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from canary import moved
+from canary._released import names
 from tests.released.offered import offered, parameters
 
 RELEASED = sorted(
@@ -83,7 +83,7 @@ def test_a_name_that_never_existed_raises_attribute_error():
 
 
 def test_every_moved_module_is_gone_from_its_old_path_and_exists_at_its_new_one():
-    for old, places in moved.MODULES.items():
+    for old, places in names.MODULES.items():
         assert not Path(old.replace(".", "/") + ".py").exists()
         assert all(import_module(place) for place in places)
 

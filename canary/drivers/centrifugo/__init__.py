@@ -12,28 +12,10 @@ from contextlib import AbstractAsyncContextManager, aclosing
 
 from canary.capabilities import Acceptance, Capabilities, InitialChannel, Limits, Option, Repeat
 from canary.config import Shard
-from canary.drivers import AttachError as AttachError
-from canary.drivers import SessionEnded as SessionEnded
-from canary.drivers import Unauthorized as Unauthorized
-from canary.drivers import WrongProtocol as WrongProtocol
-from canary.drivers.centrifugo.driver import IDLE_S as IDLE_S  # old name
 from canary.drivers.centrifugo.driver import CentrifugoDriver
-from canary.drivers.centrifugo.lookups import CentrifugoSession as CentrifugoSession  # old name
-from canary.drivers.centrifugo.messages import CHAT as CHAT
-from canary.drivers.centrifugo.messages import DENIED as DENIED  # old name
-from canary.drivers.centrifugo.messages import EXPIRED as EXPIRED
-from canary.drivers.centrifugo.messages import INVALID_TOKEN as INVALID_TOKEN
-from canary.drivers.centrifugo.messages import NOT_AVAILABLE as NOT_AVAILABLE  # old name
-from canary.drivers.centrifugo.messages import UNKNOWN_CHANNEL as UNKNOWN_CHANNEL
-from canary.drivers.centrifugo.messages import CommandError as CommandError  # old name
-from canary.drivers.centrifugo.messages import close_code as close_code
 from canary.drivers.centrifugo.probe_session import MATCHERS
 from canary.drivers.centrifugo.probes import GAPS, HANDLERS, SUPPORT
 from canary.drivers.network import Network, Sockets
-from canary.drivers.tokens import IssuedTokens as IssuedTokens
-from canary.drivers.tokens import sign_token as sign_token
-from canary.drivers.websocket import logging_in as logging_in
-from canary.drivers.websocket import open_websocket as open_websocket
 from canary.events import Oracle
 
 CAPABILITIES = Capabilities(

@@ -12,8 +12,6 @@ from websockets.exceptions import ConnectionClosed
 
 from canary import wire
 from canary.drivers import (
-    Accepted,
-    DriverError,
     LoginExpired,
     Receipt,
     SessionEnded,
@@ -30,10 +28,8 @@ from canary.drivers.centrifugo.messages import (
     Subscribed,
     close_code,
     decoded,
-    not_accepted,
     result_of,
 )
-from canary.drivers.exchanges import sending
 from canary.drivers.live import LiveSession, RecentHeartbeats
 from canary.drivers.net.arrival import Arrival
 from canary.drivers.text import clean_name
@@ -140,25 +136,6 @@ class CentrifugoConnection(LiveSession):
         result_of(reply.publish)
         return at
 
-    def post_message(
-        self, channel: str, message: dict[str, Any], answered: Callable[[Accepted | DriverError], None]
-    ) -> None:
-        """Call `publish` in a task of its own. `answered` gets what `CentrifugoDriver.send` would return or raise.
-
-        For programs written for earlier versions.
-        """
-
-        async def publish() -> None:
-            try:
-                with sending():
-                    answered(Accepted(await self.publish(channel, message), self.node, self.build))
-            except CommandError as error:
-                answered(not_accepted(error))
-            except DriverError as error:
-                answered(error)
-
-        trio.lowlevel.spawn_system_task(publish)
-
     async def ask(self, command: str, **words: Any) -> tuple[Reply, float]:
         """Send a command with the parameters `words`. Return the reply and its arrival time in monotonic seconds.
 
@@ -238,6 +215,3 @@ class CentrifugoConnection(LiveSession):
         self._checks += 1
         if self._ping_s and self._checks * CHECK_EVERY_S > self._ping_s + PING_LATE_S:
             raise SessionEnded("the chat stopped sending pings", violation=True)
-
-
-Connection = CentrifugoConnection  # old name

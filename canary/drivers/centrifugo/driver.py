@@ -1,7 +1,7 @@
 """Sends and looks up heartbeats on Centrifugo."""
 
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -14,7 +14,6 @@ from canary import wire
 from canary.config import Shard
 from canary.drivers import (
     Accepted,
-    DriverError,
     Found,
     LookFailed,
     LookForbidden,
@@ -107,12 +106,6 @@ class CentrifugoDriver(CentrifugoProbes):
                     return Accepted(at, session.node, session.build)
         except CommandError as error:
             raise not_accepted(error) from error
-
-    def post_heartbeat(
-        self, canary: Canary, heartbeat: Heartbeat, answered: Callable[[Accepted | DriverError], None]
-    ) -> bool:
-        """Send nothing and return False, after which a caller of `canary.drivers.DirectSender` uses `send`."""
-        return False
 
     @asynccontextmanager
     async def _open_or_new_session(self, canary: Canary) -> AsyncIterator[CentrifugoSession]:

@@ -121,8 +121,3 @@ class Description:
     def room_of(self, channel: str, number: int = 0) -> str | int:
         """Return the room for a channel. `number` is its position among the shard's channels, which take the existing rooms in turn."""
         return self.rooms[number % len(self.rooms)] if self.rooms else channel.replace(":", "-")
-
-
-Step = DescribedStep  # old name
-History = DescribedHistory  # old name
-Event = DescribedEvent  # old name

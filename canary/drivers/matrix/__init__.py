@@ -11,15 +11,9 @@ from contextlib import asynccontextmanager
 from canary.capabilities import Acceptance, Capabilities, Limits, Option, Repeat
 from canary.config import Shard
 from canary.drivers.calls import Calls
-from canary.drivers.matrix.driver import ACCEPTED_MAX as ACCEPTED_MAX  # old name
-from canary.drivers.matrix.driver import FEW_ROOMS as FEW_ROOMS  # old name
-from canary.drivers.matrix.driver import SEARCH_PAGE as SEARCH_PAGE  # old name
 from canary.drivers.matrix.driver import MatrixDriver
-from canary.drivers.matrix.driver import MatrixSession as MatrixSession  # old name
-from canary.drivers.matrix.driver import States as States  # old name
 from canary.drivers.matrix.errors import CHAT
 from canary.drivers.matrix.functions import SECRETS, SUPPORT
-from canary.drivers.matrix.homeserver import POLL_S as POLL_S
 from canary.drivers.matrix.probes import ACTIONS
 from canary.drivers.matrix.signals import NOTICES
 from canary.drivers.network import Network, Sockets

@@ -62,9 +62,6 @@ class MatrixRequest:
     """The access token, if it is not the user's."""
 
 
-Call = MatrixRequest  # old name
-
-
 def in_room(room: str, *parts: str) -> str:
     """Return the path of a call about a room."""
     return f"{CLIENT}/rooms/" + "/".join(quote(part, safe="") for part in (room, *parts))

@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from canary.drivers.matrix.actions import FILE_NAME, Call, in_room, media_path
+from canary.drivers.matrix.actions import FILE_NAME, MatrixRequest, in_room, media_path
 from canary.drivers.matrix.functions import ADMIN_TOKEN
 from canary.drivers.matrix.homeserver import Account
 from canary.drivers.matrix.requests import send
@@ -50,8 +50,8 @@ async def remove_room(account: Account, room: str) -> None:
         # 400: its deletion is under way.
         await send(account, _as_admin(account, "DELETE", f"/v2/rooms/{quote(room, safe='')}"), allowed=[400])
     else:
-        await send(account, Call("POST", in_room(room, "leave"), {}))
-        await send(account, Call("POST", in_room(room, "forget"), {}, is_routed=True))
+        await send(account, MatrixRequest("POST", in_room(room, "leave"), {}))
+        await send(account, MatrixRequest("POST", in_room(room, "forget"), {}, is_routed=True))
 
 
 async def remove_file(account: Account, file: str) -> None:
@@ -73,14 +73,14 @@ async def old_rooms(account: Account, before_wall: float) -> list[str]:
 
 
 async def _has_old_mark(account: Account, room: str, before_wall: float) -> bool:
-    creation = await send(account, Call("GET", in_room(room, "state", "m.room.create")))
+    creation = await send(account, MatrixRequest("GET", in_room(room, "state", "m.room.create")))
     created_wall = creation.decoded(dict).get(FIELD)
     return isinstance(created_wall, int) and created_wall < before_wall
 
 
 async def _is_only_author(account: Account, room: str) -> bool:
     """Return True if the user has created the room, and other users have at most joined and left it."""
-    call = Call("GET", in_room(room, "messages"), query={"dir": "b", "limit": str(EVENTS_MAX)})
+    call = MatrixRequest("GET", in_room(room, "messages"), query={"dir": "b", "limit": str(EVENTS_MAX)})
     events = (await send(account, call)).decoded(_RoomEvents).chunk
     # The creation is the first event, so a page that has it has all. Its `sender` is the creator in every room version.
     creators = {event.sender for event in events if event.type == "m.room.create"}
@@ -95,7 +95,7 @@ async def invited_to(account: Account, room: str) -> list[str]:
     """
     if has_admin(account):
         return []
-    call = Call("GET", in_room(room, "members"), query={"membership": "invite"})
+    call = MatrixRequest("GET", in_room(room, "members"), query={"membership": "invite"})
     invitations = (await send(account, call)).decoded(_RoomEvents).chunk
     return [invitation.state_key for invitation in invitations if invitation.sender == account.name]
 
@@ -112,6 +112,6 @@ async def old_files(account: Account, before_wall: float) -> list[str]:
     ]
 
 
-def _as_admin(account: Account, method: str, path: str) -> Call:
+def _as_admin(account: Account, method: str, path: str) -> MatrixRequest:
     body: dict[str, str] | None = {} if method == "DELETE" else None
-    return Call(method, ADMIN + path, body, token=account.shard.secrets[ADMIN_TOKEN].reveal())
+    return MatrixRequest(method, ADMIN + path, body, token=account.shard.secrets[ADMIN_TOKEN].reveal())

@@ -415,6 +415,3 @@ def build_of(response: httpx.Response) -> str:
     """Return the version of Synapse from the `Server` header, or `unknown`, as when a proxy puts its own name there."""
     server = str(response.headers.get("server", "")).partition(" ")[0]
     return clean_name(server) if server.startswith("Synapse/") else UNKNOWN
-
-
-Event = MatrixEvent  # old name

@@ -28,8 +28,7 @@ from canary.drivers import AttachError, LoginHeld, OwnFault, Unauthorized
 from canary.drivers.calls import JUNK, Calls
 from canary.drivers.logins import LoginPolicy, Renewal
 from canary.drivers.matrix.errors import REMEDIES, decode_success, problem_of
-from canary.drivers.matrix.limits import LOGINS, Allowance, Use
-from canary.drivers.matrix.limits import write_private as write_private
+from canary.drivers.matrix.limits import LOGINS, Allowance, Use, write_private
 from canary.drivers.network import AGENT
 from canary.drivers.tokens import IssuedTokens
 from canary.events import Canary
@@ -100,8 +99,6 @@ class MatrixLogin:
     _life_ms: float = 0.0
     """The life of the token when it was issued. 0 if it is unknown."""
     _lock: trio.Lock = field(default_factory=trio.Lock, repr=False)
-    _limit: str = ""  # old name: an argument of released versions, unused
-    _limited_until: float = -inf  # old name: the same
     policy: LoginPolicy = field(default=cast(LoginPolicy, None), kw_only=True, repr=False)
     """That of the driver. By default the account has one of its own."""
     renewal: Renewal = field(default_factory=Renewal, kw_only=True, repr=False)

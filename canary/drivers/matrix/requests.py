@@ -7,7 +7,7 @@ import httpx
 from msgspec.structs import replace
 
 from canary.drivers.calls import T, decode_acknowledgement
-from canary.drivers.matrix.actions import Call, switched_off
+from canary.drivers.matrix.actions import MatrixRequest, switched_off
 from canary.drivers.matrix.errors import CHAT, problem_of
 from canary.drivers.matrix.homeserver import Account
 
@@ -21,7 +21,9 @@ class Answer(NamedTuple):
         return decode_acknowledgement(self.response, kind, CHAT, lambda response: problem_of(response).text)
 
 
-async def send(account: Account, call: Call, traceparent: str = "", allowed: Collection[int] = ()) -> Answer:
+async def send(
+    account: Account, call: MatrixRequest, traceparent: str = "", allowed: Collection[int] = ()
+) -> Answer:
     """Make a call once, as a user. Return an answer with success or an `allowed` status.
 
     Raises the errors of `ProbeDriver.perform`.

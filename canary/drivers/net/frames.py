@@ -10,22 +10,11 @@ from websockets.protocol import Event, State
 
 WHOLE = (0x81, 0x82)
 """The first byte of a text or binary message in one frame: RFC 6455, section 5.2."""
-WHOLE_IN_BYTES = (b"\x81", b"\x82")
-SIZE_IN_TWO_BYTES = b"\x7e"
-"""This and WHOLE_IN_BYTES are for programs written for earlier versions."""
 VALID = frozenset(fin | opcode for fin in (0, 0x80) for opcode in (0, 1, 2, 8, 9, 10))
 """The first bytes of all frames that the RFC defines."""
 CONTROL = 0x08
 """The bit that control frames have in their first byte."""
 HEAD_END = b"\r\n\r\n"
-
-
-def frame_of(message: bytes) -> bytes:
-    """Return a text message as a server sends it: in one frame."""
-    size = len(message)
-    if size < 126:
-        return bytes((0x81, size)) + message
-    return (b"\x81\x7e" + size.to_bytes(2) if size < 65536 else b"\x81\x7f" + size.to_bytes(8)) + message
 
 
 class Binary(bytes):
@@ -65,16 +54,6 @@ class FrameReader:
         """True between the frames of one message."""
         self._is_invalid = False
         """True after the beginning of an invalid frame. The library gets everything that follows."""
-
-    @property
-    def is_between_messages(self) -> bool:
-        """True if the websocket is open and the next byte begins a message, a ping or another frame."""
-        is_open = self._protocol.state is State.OPEN
-        return is_open and not (self._rest or self._is_in_message or self._is_invalid)
-
-    def single(self, data: bytes) -> bytes | None:
-        """Return None, after which a program written for an earlier version passes the bytes to `feed`."""
-        return None
 
     def feed(self, data: bytes) -> list[bytes | Event]:
         """Parse received bytes, and return a list of the messages and other frames that are complete now, in order.

@@ -3,8 +3,6 @@
 import ctypes
 from functools import cache
 
-from canary.memory import release_free_memory as release_free_memory  # old name
-
 
 @cache
 def c_library() -> ctypes.CDLL:

@@ -37,7 +37,6 @@ from canary.drivers.net.arrival import (
 )
 from canary.drivers.net.waiting import WaitingTasks
 from canary.errors import innermost_errors
-from canary.memory import RELEASE_EVERY as RELEASE_EVERY  # old name
 from canary.supervision import isolated, keep_running
 
 PART = "reading of connections"

@@ -11,17 +11,9 @@ from contextlib import aclosing, asynccontextmanager
 from canary.capabilities import Acceptance, Capabilities, InitialChannel, Option, Repeat
 from canary.config import Shard
 from canary.drivers.network import Network, Sockets
-from canary.drivers.stream.driver import BURST as BURST  # old name
-from canary.drivers.stream.driver import FOUND_MAX as FOUND_MAX  # old name
-from canary.drivers.stream.driver import IDS_MAX as IDS_MAX  # old name
 from canary.drivers.stream.driver import LIMITS, StreamDriver
-from canary.drivers.stream.driver import READS_MAX as READS_MAX  # old name
-from canary.drivers.stream.driver import REPLAYED_MAX as REPLAYED_MAX  # old name
 from canary.drivers.stream.probes import ACTIONS, GAPS, SUPPORT
-from canary.drivers.stream.session import StreamSession as StreamSession  # old name
-from canary.drivers.stream.session import recogniser as recogniser  # old name
 from canary.drivers.stream.signals import NOTICES
-from canary.events import UNKNOWN as UNKNOWN  # old name
 from canary.events import Oracle
 
 CAPABILITIES = Capabilities(

@@ -516,6 +516,3 @@ class StreamTokenSigner:
             token = sign_token({**claims, **times}, self._secret)
             self._kept[key] = (token, now + TOKEN_LIFE_S / 2)
         return token
-
-
-Call = ApiCall  # old name

@@ -21,7 +21,7 @@ from canary.drivers.stream.answers import ChannelState, ChannelStates, Message, 
 from canary.drivers.stream.api import (
     DOES_NOT_EXIST,
     Api,
-    Call,
+    ApiCall,
     Version,
     batches,
     channel_path,
@@ -137,12 +137,12 @@ class _Sweep:
         return len(page) < MESSAGES_MAX and authors <= self._team
 
     async def _replies(self, message: Message) -> list[msgspec.Raw]:
-        call = Call("GET", f"{message_path(message.id)}/replies", {"limit": str(MESSAGES_MAX)}, None)
+        call = ApiCall("GET", f"{message_path(message.id)}/replies", {"limit": str(MESSAGES_MAX)}, None)
         response, _ = await self._api.send(self._user, call)
         return decode(response, _Replies).messages
 
     async def _delete(self, path: str, query: Mapping[str, str]) -> None:
-        response, _ = await self._api.send(self._user, Call("DELETE", path, query, None))
+        response, _ = await self._api.send(self._user, ApiCall("DELETE", path, query, None))
         is_gone_already = not response.is_success and problem_of(response).code == DOES_NOT_EXIST
         if not is_gone_already:
             decode(response, dict)  # raises if it is an error

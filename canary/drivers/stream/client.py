@@ -56,7 +56,7 @@ class Hello(msgspec.Struct):
     error: _LoginError | None = None
 
 
-class Client:
+class StreamClient:
     """Prepares and connects the users of one shard."""
 
     def __init__(self, shard: Shard, network: Network, api: Api) -> None:

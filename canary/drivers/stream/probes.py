@@ -17,7 +17,7 @@ from canary.drivers.stream.actions import REST_ACTIONS, Actor, StopWatching, dec
 from canary.drivers.stream.answers import ChannelState
 from canary.drivers.stream.api import Api, ApiCall, Version, build_of, channel_path, node_of, problem_of
 from canary.drivers.stream.cleanup import sweep
-from canary.drivers.stream.client import Client, Hello, team_of
+from canary.drivers.stream.client import Hello, StreamClient, team_of
 from canary.drivers.stream.signals import SignalSession, event_in, read_webhook
 from canary.drivers.websocket import DatedConnection
 from canary.events import Canary
@@ -95,7 +95,7 @@ class StreamProbes:
         self._shard = shard
         self._network = network
         self._api = Api(shard, network)
-        self._client = Client(shard, network, self._api)
+        self._client = StreamClient(shard, network, self._api)
         self._sessions: dict[str, list[SignalSession]] = {}
         """The open sessions of each user, the newest last."""
         self._appeared: dict[str, AsyncExitStack] = {}

@@ -19,34 +19,11 @@ from contextlib import AbstractAsyncContextManager, aclosing
 
 from canary.capabilities import Acceptance, Capabilities, Limits, Option, Repeat
 from canary.config import Shard
-from canary.drivers import WrongProtocol as WrongProtocol
-from canary.drivers.live import RECEIPTS_MAX as RECEIPTS_MAX  # earlier versions defined it here
 from canary.drivers.network import Network, Sockets
-from canary.drivers.text import clean_text as clean_text
-from canary.drivers.websocket import open_websocket as open_websocket
-from canary.drivers.xmpp.driver import HEARTBEAT as HEARTBEAT  # old name
-from canary.drivers.xmpp.driver import NEW_ROOMS_MAX as NEW_ROOMS_MAX  # old name
-from canary.drivers.xmpp.driver import NOT_PERMITTED as NOT_PERMITTED  # old name
-from canary.drivers.xmpp.driver import PAGE as PAGE  # old name
-from canary.drivers.xmpp.driver import RATE_S as RATE_S  # old name
-from canary.drivers.xmpp.driver import REPORT_ROOM as REPORT_ROOM  # old name
-from canary.drivers.xmpp.driver import REST as REST  # old name
-from canary.drivers.xmpp.driver import SLACK_S as SLACK_S  # old name
 from canary.drivers.xmpp.driver import XmppDriver
-from canary.drivers.xmpp.driver import XmppSession as XmppSession  # old name
-from canary.drivers.xmpp.extensions import ARCHIVE as ARCHIVE  # old name
-from canary.drivers.xmpp.extensions import FORWARD as FORWARD  # old name
-from canary.drivers.xmpp.extensions import NOT_THERE as NOT_THERE  # old name
-from canary.drivers.xmpp.extensions import ORIGIN as ORIGIN  # old name
-from canary.drivers.xmpp.extensions import PAGES as PAGES  # old name
 from canary.drivers.xmpp.probe_session import MATCHERS
 from canary.drivers.xmpp.probes import GAPS, HANDLERS, SUPPORT
 from canary.drivers.xmpp.tcp import PORTS, SCHEMES
-from canary.drivers.xmpp.tcp import TcpConnection as TcpConnection
-from canary.drivers.xmpp.tcp import open_tcp as open_tcp
-from canary.drivers.xmpp.xmlstream import NoAccount as NoAccount
-from canary.drivers.xmpp.xmlstream import XmppLogin as XmppLogin
-from canary.events import UNKNOWN as UNKNOWN  # old name
 from canary.events import Oracle
 
 CAPABILITIES = Capabilities(

@@ -147,6 +147,3 @@ class XmppAccounts:
             f"create one for every canary that `canary config --json` lists, with the secret of shard `{self._shard.name}` as password, "
             f"such as `ejabberdctl register {name} {self._domain} PASSWORD`, or allow registration (XEP-0077) from here",
         )
-
-
-Accounts = XmppAccounts  # old name

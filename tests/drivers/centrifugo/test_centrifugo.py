@@ -288,8 +288,9 @@ async def test_a_posted_heartbeat_has_the_same_result_as_a_sent_one(
         nursery.start_soon(read, session)
         nursery.start_soon(send)
         await trio.sleep(0.1)
-        assert not driver.post_heartbeat(canary, heartbeat, results.append)
-        session.post_message(message["channel"], message["data"], results.append)
+        with pytest.deprecated_call():
+            assert not driver.post_heartbeat(canary, heartbeat, results.append)
+            session.post_message(message["channel"], message["data"], results.append)
         await trio.sleep(0.1)
         if isinstance(answer, int):
             await server.close(answer)

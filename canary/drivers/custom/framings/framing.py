@@ -54,10 +54,6 @@ class OutgoingFrame(NamedTuple):
     """The key of its answer. Empty if the framing pairs no answer with it."""
 
 
-Request = OutgoingFrame  # old name
-Part = IncomingPart  # old name
-
-
 class Framing:
     """Plain JSON, or plain text: a websocket message is one message of the application, or several JSON objects.
 

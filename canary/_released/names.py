@@ -1,22 +1,7 @@
-"""Keeps old import paths and old names working, each use with a DeprecationWarning.
+"""The tables of what has moved or was retired. `finder.py` applies them.
 
-MODULES and NAMES are the whole list. `canary/__init__.py` installs the finder, so an old path works from the first import.
-To rename a public class, function or constant, add a line to NAMES; to move a module, add a line to MODULES.
+To move a module, add a row to MODULES. To rename or move a class, function or constant, add a row to NAMES.
 """
-
-import sys
-from collections.abc import Callable, Sequence
-from importlib import import_module
-from importlib.machinery import ModuleSpec, PathFinder
-from types import ModuleType
-from typing import TYPE_CHECKING, Any
-from warnings import warn
-
-if TYPE_CHECKING:
-    from importlib.abc import Loader, MetaPathFinder
-else:
-    # Importing importlib.abc takes as long as importing click, and every command would wait for it.
-    Loader = MetaPathFinder = object
 
 MODULES: dict[str, tuple[str, ...]] = {
     "canary.cli.telling": ("canary.cli.console", "canary.cli.view"),
@@ -36,6 +21,7 @@ MODULES: dict[str, tuple[str, ...]] = {
     "canary.drivers.frames": ("canary.drivers.net.frames",),
     "canary.drivers.homeserver": ("canary.drivers.matrix.homeserver",),
     "canary.drivers.libc": ("canary.drivers.net.libc",),
+    "canary.drivers.matrix.files": ("canary.drivers.matrix.limits",),
     "canary.drivers.matrix_address": ("canary.drivers.matrix.address",),
     "canary.drivers.matrix_errors": ("canary.drivers.matrix.errors",),
     "canary.drivers.matrix_login": ("canary.drivers.matrix.login",),
@@ -85,6 +71,7 @@ MODULES: dict[str, tuple[str, ...]] = {
         "canary.judge.ledger.lookups",
         "canary.judge.ledger.verdicts",
     ),
+    "canary.moved": ("canary._released.names", "canary._released.finder"),
     "canary.normal": ("canary.judge.detector.learned",),
     "canary.outputs.alerts.alertmanager": ("canary.outputs.alerts.receivers.alertmanager",),
     "canary.outputs.alerts.follower": (
@@ -151,6 +138,8 @@ MODULES: dict[str, tuple[str, ...]] = {
 """Old module -> the modules that have its names now, in the order in which they are searched."""
 
 NAMES: dict[str, str] = {
+    "canary.agent.FAILED_BACK_MAX": "canary.journal.resuming.takeover.FAILED_BACK_MAX",
+    "canary.agent.FAILED_BACK_S": "canary.journal.resuming.takeover.FAILED_BACK_S",
     "canary.cli.actions.init.SESSIONS": "canary.cli.released.SESSIONS",
     "canary.cli.catalogue.ABBREVIATED": "canary.cli.catalogue.KIND_LETTERS",
     "canary.cli.chat.CHANNELS": "canary.cli.released.CHANNELS",
@@ -184,9 +173,6 @@ NAMES: dict[str, str] = {
     "canary.config.CANARIES_MAX": "canary.config.document.CANARIES_MAX",
     "canary.config.CHANNEL_CHARS_MAX": "canary.config.document.CHANNEL_CHARS_MAX",
     "canary.config.DURATION": "canary.config.quantities.PART",
-    "canary.config.maintenance.TIME_OF_DAY": "canary.config.times.TIME_OF_DAY",
-    "canary.config.table.REFERENCE": "canary.config.variables.REFERENCE",
-    "canary.judge.maintenance.AHEAD_DAYS": "canary.config.times.AHEAD_DAYS",
     "canary.config.NAME": "canary.config.table.NAME",
     "canary.config.PROTOCOLS": "canary.config.document.PROTOCOLS",
     "canary.config.RENEW_PERIODS_MIN": "canary.config.document.RENEW_PERIODS_MIN",
@@ -206,6 +192,8 @@ NAMES: dict[str, str] = {
     "canary.config.document.PAGERDUTY_URL": "canary.outputs.alerts.receivers.pagerduty.PAGERDUTY_URL",
     "canary.config.document.SIGNING_BYTES_MIN": "canary.outputs.alerts.receivers.webhook.SIGNING_BYTES_MIN",
     "canary.config.document.SIGNING_KEYS_MAX": "canary.outputs.alerts.receivers.webhook.SIGNING_KEYS_MAX",
+    "canary.config.maintenance.TIME_OF_DAY": "canary.config.times.TIME_OF_DAY",
+    "canary.config.table.REFERENCE": "canary.config.variables.REFERENCE",
     "canary.conformance.healthy.HOLD_S": "canary.conformance.healthy.SEND_DELAY_S",
     "canary.conformance.healthy.STRANGE": "canary.conformance.malformed.MALFORMATIONS",
     "canary.conformance.healthy.UNREAD": "canary.conformance.healthy.UNREAD_HEARTBEATS",
@@ -252,10 +240,21 @@ NAMES: dict[str, str] = {
     "canary.detector.LOUD": "canary.judge.detector.streams.ROUTE_EVIDENCE_MIN",
     "canary.detector.NEVER": "canary.judge.detector.budget.RARE",
     "canary.detector.budget": "canary.judge.detector.budget.budget",
+    "canary.drivers.DirectSender": "canary._released.drivers.DirectSender",
+    "canary.drivers.centrifugo.AttachError": "canary.drivers.AttachError",
+    "canary.drivers.centrifugo.CHAT": "canary.drivers.centrifugo.messages.CHAT",
+    "canary.drivers.centrifugo.CentrifugoSession": "canary.drivers.centrifugo.lookups.CentrifugoSession",
+    "canary.drivers.centrifugo.CommandError": "canary.drivers.centrifugo.messages.CommandError",
+    "canary.drivers.centrifugo.DENIED": "canary.drivers.centrifugo.messages.DENIED",
     "canary.drivers.centrifugo.ENDPOINT": "canary.drivers.centrifugo.logins.ENDPOINT",
+    "canary.drivers.centrifugo.EXPIRED": "canary.drivers.centrifugo.messages.EXPIRED",
     "canary.drivers.centrifugo.HELLO_S": "canary.drivers.websocket.HELLO_S",
+    "canary.drivers.centrifugo.IDLE_S": "canary.drivers.centrifugo.driver.IDLE_S",
     "canary.drivers.centrifugo.INTERNAL": "canary.drivers.centrifugo.messages.INTERNAL",
+    "canary.drivers.centrifugo.INVALID_TOKEN": "canary.drivers.centrifugo.messages.INVALID_TOKEN",
+    "canary.drivers.centrifugo.IssuedTokens": "canary.drivers.tokens.IssuedTokens",
     "canary.drivers.centrifugo.NAMESPACE": "canary.drivers.centrifugo.logins.NAMESPACE",
+    "canary.drivers.centrifugo.NOT_AVAILABLE": "canary.drivers.centrifugo.messages.NOT_AVAILABLE",
     "canary.drivers.centrifugo.NO_RESULT": "canary.drivers.centrifugo.messages.NO_RESULT",
     "canary.drivers.centrifugo.OFFSETS_S": "canary.drivers.centrifugo.connection.OFFSETS_S",
     "canary.drivers.centrifugo.PAGE": "canary.drivers.centrifugo.messages.PAGE",
@@ -264,40 +263,102 @@ NAMES: dict[str, str] = {
     "canary.drivers.centrifugo.PING_LATE_S": "canary.drivers.centrifugo.connection.PING_LATE_S",
     "canary.drivers.centrifugo.RECEIPTS_MAX": "canary.drivers.live.RECEIPTS_MAX",
     "canary.drivers.centrifugo.STAY_AWAY": "canary.drivers.centrifugo.messages.STAY_AWAY",
+    "canary.drivers.centrifugo.SessionEnded": "canary.drivers.SessionEnded",
     "canary.drivers.centrifugo.T": "canary.drivers.centrifugo.messages.T",
     "canary.drivers.centrifugo.TOKEN_LIFE_S": "canary.drivers.centrifugo.logins.TOKEN_LIFE_S",
+    "canary.drivers.centrifugo.UNKNOWN_CHANNEL": "canary.drivers.centrifugo.messages.UNKNOWN_CHANNEL",
+    "canary.drivers.centrifugo.Unauthorized": "canary.drivers.Unauthorized",
+    "canary.drivers.centrifugo.WrongProtocol": "canary.drivers.WrongProtocol",
+    "canary.drivers.centrifugo.close_code": "canary.drivers.centrifugo.messages.close_code",
+    "canary.drivers.centrifugo.connection.Connection": "canary.drivers.centrifugo.connection.CentrifugoConnection",
+    "canary.drivers.centrifugo.logging_in": "canary.drivers.websocket.logging_in",
+    "canary.drivers.centrifugo.open_websocket": "canary.drivers.websocket.open_websocket",
+    "canary.drivers.centrifugo.sign_token": "canary.drivers.tokens.sign_token",
+    "canary.drivers.custom.description.Event": "canary.drivers.custom.description.DescribedEvent",
+    "canary.drivers.custom.description.History": "canary.drivers.custom.description.DescribedHistory",
+    "canary.drivers.custom.description.Step": "canary.drivers.custom.description.DescribedStep",
+    "canary.drivers.custom.framings.framing.Part": "canary.drivers.custom.framings.framing.IncomingPart",
+    "canary.drivers.custom.framings.framing.Request": "canary.drivers.custom.framings.framing.OutgoingFrame",
     "canary.drivers.homeserver.AGENT": "canary.drivers.network.AGENT",
     "canary.drivers.homeserver.JUNK": "canary.drivers.calls.JUNK",
+    "canary.drivers.homeserver.News": "canary.drivers.matrix.homeserver.NewEvents",
     "canary.drivers.homeserver.Problem": "canary.drivers.matrix.errors.MatrixErrorResponse",
     "canary.drivers.homeserver.REGISTER": "canary.drivers.matrix.login.REGISTER",
     "canary.drivers.homeserver.REMEDIES": "canary.drivers.matrix.errors.REMEDIES",
     "canary.drivers.homeserver.T": "canary.drivers.calls.T",
     "canary.drivers.homeserver.THIS_DEVICE": "canary.drivers.matrix.login.THIS_DEVICE",
-    "canary.drivers.homeserver.News": "canary.drivers.matrix.homeserver.NewEvents",
     "canary.drivers.homeserver.TooMany": "canary.drivers.matrix.homeserver.RateLimited",
+    "canary.drivers.matrix.ACCEPTED_MAX": "canary.drivers.matrix.driver.ACCEPTED_MAX",
+    "canary.drivers.matrix.FEW_ROOMS": "canary.drivers.matrix.driver.FEW_ROOMS",
     "canary.drivers.matrix.JUNK": "canary.drivers.calls.JUNK",
-    "canary.drivers.matrix.Said": "canary.drivers.matrix.States",
+    "canary.drivers.matrix.MatrixSession": "canary.drivers.matrix.driver.MatrixSession",
+    "canary.drivers.matrix.POLL_S": "canary.drivers.matrix.homeserver.POLL_S",
+    "canary.drivers.matrix.SEARCH_PAGE": "canary.drivers.matrix.driver.SEARCH_PAGE",
+    "canary.drivers.matrix.Said": "canary.drivers.matrix.driver.States",
+    "canary.drivers.matrix.States": "canary.drivers.matrix.driver.States",
+    "canary.drivers.matrix.actions.Call": "canary.drivers.matrix.actions.MatrixRequest",
+    "canary.drivers.matrix.homeserver.Event": "canary.drivers.matrix.homeserver.MatrixEvent",
+    "canary.drivers.net.frames.SIZE_IN_TWO_BYTES": "canary._released.drivers.SIZE_IN_TWO_BYTES",
+    "canary.drivers.net.frames.WHOLE_IN_BYTES": "canary._released.drivers.WHOLE_IN_BYTES",
+    "canary.drivers.net.frames.frame_of": "canary._released.drivers.frame_of",
+    "canary.drivers.net.libc.release_free_memory": "canary.memory.release_free_memory",
+    "canary.drivers.net.reactor.RELEASE_EVERY": "canary.memory.RELEASE_EVERY",
     "canary.drivers.network.said": "canary.drivers.text.error_text",
     "canary.drivers.stream.ASKS_MAX": "canary.drivers.websocket.ASKS_MAX",
     "canary.drivers.stream.ASK_CHECKS": "canary.drivers.websocket.ASK_CHECKS",
+    "canary.drivers.stream.BURST": "canary.drivers.stream.driver.BURST",
+    "canary.drivers.stream.FOUND_MAX": "canary.drivers.stream.driver.FOUND_MAX",
     "canary.drivers.stream.HELLO_S": "canary.drivers.websocket.HELLO_S",
+    "canary.drivers.stream.IDS_MAX": "canary.drivers.stream.driver.IDS_MAX",
     "canary.drivers.stream.NAMES_MAX": "canary.drivers.stream.client.NAMES_MAX",
+    "canary.drivers.stream.READS_MAX": "canary.drivers.stream.driver.READS_MAX",
+    "canary.drivers.stream.REPLAYED_MAX": "canary.drivers.stream.driver.REPLAYED_MAX",
     "canary.drivers.stream.Recognise": "canary.drivers.stream.session.Recognise",
     "canary.drivers.stream.SPAN": "canary.drivers.stream.session.SPAN",
     "canary.drivers.stream.SPAN_START_NS_MAX": "canary.drivers.stream.session.SPAN_START_NS_MAX",
+    "canary.drivers.stream.StreamSession": "canary.drivers.stream.session.StreamSession",
     "canary.drivers.stream.T": "canary.drivers.calls.T",
+    "canary.drivers.stream.UNKNOWN": "canary.events.UNKNOWN",
+    "canary.drivers.stream.api.Call": "canary.drivers.stream.api.ApiCall",
+    "canary.drivers.stream.recogniser": "canary.drivers.stream.session.recogniser",
     "canary.drivers.stream_api.Problem": "canary.drivers.stream.api.StreamErrorResponse",
     "canary.drivers.stream_api.Tokens": "canary.drivers.stream.api.StreamTokenSigner",
+    "canary.drivers.websocket.Known": "canary._released.drivers.Known",
+    "canary.drivers.websocket.LiveSocket": "canary._released.drivers.LiveSocket",
     "canary.drivers.xmlstream.Login": "canary.drivers.xmpp.xmlstream.XmppLogin",
     "canary.drivers.xmlstream.Lost": "canary.drivers.xmpp.xmlstream.LostStream",
+    "canary.drivers.xmpp.ARCHIVE": "canary.drivers.xmpp.extensions.ARCHIVE",
     "canary.drivers.xmpp.CHAT": "canary.drivers.xmpp.accounts.CHAT",
     "canary.drivers.xmpp.DISCOVERY": "canary.drivers.xmpp.extensions.DISCOVERY",
+    "canary.drivers.xmpp.FORWARD": "canary.drivers.xmpp.extensions.FORWARD",
+    "canary.drivers.xmpp.HEARTBEAT": "canary.drivers.xmpp.driver.HEARTBEAT",
     "canary.drivers.xmpp.HELLO_S": "canary.drivers.websocket.HELLO_S",
+    "canary.drivers.xmpp.NEW_ROOMS_MAX": "canary.drivers.xmpp.driver.NEW_ROOMS_MAX",
+    "canary.drivers.xmpp.NOT_PERMITTED": "canary.drivers.xmpp.driver.NOT_PERMITTED",
+    "canary.drivers.xmpp.NOT_THERE": "canary.drivers.xmpp.extensions.NOT_THERE",
     "canary.drivers.xmpp.NO_ARCHIVE": "canary.drivers.xmpp.extensions.NO_MODULE",
+    "canary.drivers.xmpp.NoAccount": "canary.drivers.xmpp.xmlstream.NoAccount",
+    "canary.drivers.xmpp.ORIGIN": "canary.drivers.xmpp.extensions.ORIGIN",
+    "canary.drivers.xmpp.PAGE": "canary.drivers.xmpp.driver.PAGE",
+    "canary.drivers.xmpp.PAGES": "canary.drivers.xmpp.extensions.PAGES",
+    "canary.drivers.xmpp.RATE_S": "canary.drivers.xmpp.driver.RATE_S",
+    "canary.drivers.xmpp.RECEIPTS_MAX": "canary.drivers.live.RECEIPTS_MAX",
     "canary.drivers.xmpp.REGISTRATION": "canary.drivers.xmpp.accounts.REGISTRATION",
+    "canary.drivers.xmpp.REPORT_ROOM": "canary.drivers.xmpp.driver.REPORT_ROOM",
+    "canary.drivers.xmpp.REST": "canary.drivers.xmpp.driver.REST",
     "canary.drivers.xmpp.ROOM": "canary.drivers.xmpp.extensions.ROOM",
+    "canary.drivers.xmpp.SLACK_S": "canary.drivers.xmpp.driver.SLACK_S",
+    "canary.drivers.xmpp.TcpConnection": "canary.drivers.xmpp.tcp.TcpConnection",
+    "canary.drivers.xmpp.UNKNOWN": "canary.events.UNKNOWN",
     "canary.drivers.xmpp.VERSION": "canary.drivers.xmpp.extensions.VERSION",
     "canary.drivers.xmpp.VERSION_CHARS_MAX": "canary.drivers.xmpp.extensions.VERSION_CHARS_MAX",
+    "canary.drivers.xmpp.WrongProtocol": "canary.drivers.WrongProtocol",
+    "canary.drivers.xmpp.XmppLogin": "canary.drivers.xmpp.xmlstream.XmppLogin",
+    "canary.drivers.xmpp.XmppSession": "canary.drivers.xmpp.driver.XmppSession",
+    "canary.drivers.xmpp.accounts.Accounts": "canary.drivers.xmpp.accounts.XmppAccounts",
+    "canary.drivers.xmpp.clean_text": "canary.drivers.text.clean_text",
+    "canary.drivers.xmpp.open_tcp": "canary.drivers.xmpp.tcp.open_tcp",
+    "canary.drivers.xmpp.open_websocket": "canary.drivers.websocket.open_websocket",
     "canary.evidence.Rounds": "canary.judge.detector.evidence.RoundCounter",
     "canary.failure.Audit": "canary.judge.incident.symptom.LookupResults",
     "canary.failure.Failure": "canary.judge.incident.symptom.Symptom",
@@ -305,27 +366,29 @@ NAMES: dict[str, str] = {
     "canary.fleet.auditor.DESK_MAX": "canary.fleet.auditor.QUEUE_MAX",
     "canary.fleet.auditor.GATHER_S": "canary.fleet.auditor.BATCH_WAIT_S",
     "canary.fleet.auditor.SLACK_S": "canary.fleet.auditor.REPLAY_MARGIN_S",
-    "canary.fleet.run.FACTS_MAX": "canary.fleet.judging.FACTS_MAX",
-    "canary.fleet.run.TICK_S": "canary.judge.own_health.selfcheck.TICK_S",
-    "canary.fleet.control.PORTS": "canary.config.proxies.PORTS",
-    "canary.fleet.client.COPIES_MAX": "canary.fleet.copies.COPIES_MAX",
     "canary.fleet.client.Admit": "canary.fleet.sender.ReportOwnFault",
+    "canary.fleet.client.COPIES_MAX": "canary.fleet.copies.COPIES_MAX",
     "canary.fleet.client.LIFE_EVERY_S": "canary.fleet.client.ALIVE_EVERY_S",
     "canary.fleet.client.Tell": "canary.fleet.sender.ReportFact",
     "canary.fleet.control.ANSWERED_S": "canary.fleet.control.RECHECK_S",
     "canary.fleet.control.ANSWER_S": "canary.fleet.control.CONTROL_TIMEOUT_S",
     "canary.fleet.control.Control": "canary.fleet.control.ControlTargets",
+    "canary.fleet.control.PORTS": "canary.config.proxies.PORTS",
     "canary.fleet.control.TOLD_EVERY_S": "canary.fleet.control.REPORT_EVERY_S",
     "canary.fleet.control.Tell": "canary.fleet.control.ReportStall",
+    "canary.fleet.run.FACTS_MAX": "canary.fleet.judging.FACTS_MAX",
+    "canary.fleet.run.TICK_S": "canary.judge.own_health.selfcheck.TICK_S",
     "canary.gate.Answer": "canary.judge.gate.GateAnswer",
     "canary.gate.CEILING": "canary.judge.gate.evidence.EVIDENCE_MAX",
     "canary.gate.DOUBT": "canary.judge.gate.BASELINE_DOUBT",
     "canary.gate.ENDINGS_TOLERATED": "canary.judge.gate.SESSION_ENDS_TOLERATED",
     "canary.gate.ODDS": "canary.judge.gate.MISS_RATIOS",
     "canary.gate.OTHER": "canary.judge.gate.BASELINE",
+    "canary.http.server.Request": "canary.http.server.ReceivedRequest",
+    "canary.judge.maintenance.AHEAD_DAYS": "canary.config.times.AHEAD_DAYS",
+    "canary.ledger.ARRIVED": "canary.judge.detector.rounds.ARRIVED",
     "canary.ledger.BOTH": "canary.judge.ledger.ALL_ORACLES",
     "canary.ledger.KINDS": "canary.judge.ledger.FLAG_KINDS",
-    "canary.ledger.ARRIVED": "canary.judge.detector.rounds.ARRIVED",
     "canary.ledger.NOWHERE": "canary.judge.ledger.entry.UNKNOWN_END",
     "canary.ledger.OTHERS": "canary.judge.ledger.SHARD_EXCUSES",
     "canary.outputs.alerts.follower.HOLDS_S": "canary.config.records.ALERT_EXPIRES_S",
@@ -336,9 +399,9 @@ NAMES: dict[str, str] = {
     "canary.outputs.alerts.notices.notice_of_a_test": "canary.outputs.alerts.notifications.notification_of_a_test",
     "canary.outputs.alerts.notifier.DRAIN_S": "canary.outputs.alerts.times.DRAIN_S",
     "canary.outputs.alerts.notifier.POLL_S": "canary.outputs.alerts.times.POLL_S",
-    "canary.outputs.alerts.receivers.alertmanager.REFRESH_S": "canary.outputs.alerts.times.REFRESH_S",
     "canary.outputs.alerts.outbox.Letter": "canary.outputs.alerts.queue.DueNotification",
     "canary.outputs.alerts.outbox.Outbox": "canary.outputs.alerts.queue.NotificationQueue",
+    "canary.outputs.alerts.receivers.alertmanager.REFRESH_S": "canary.outputs.alerts.times.REFRESH_S",
     "canary.outputs.decision.WORDS": "canary.outputs.console.decision.ANSWER_TEXTS",
     "canary.outputs.http_server.BACKLOG": "canary.http.server.BACKLOG",
     "canary.outputs.http_server.CONNECTIONS_MAX": "canary.http.server.CONNECTIONS_MAX",
@@ -355,10 +418,6 @@ NAMES: dict[str, str] = {
     "canary.outputs.lines.Narrator": "canary.outputs.log.lines.LogBuilder",
     "canary.outputs.lines.Told": "canary.outputs.log.lines.LogEntry",
     "canary.outputs.metrics.endpoint.Answer": "canary.outputs.web.http_server.HttpResponse",
-    "canary.outputs.metrics.endpoint.Pulse": "canary.outputs.metrics.endpoint.AgentHealth",
-    "canary.outputs.metrics.endpoint.STILL_PERIODS": "canary.outputs.metrics.endpoint.STUCK_AFTER_PERIODS",
-    "canary.outputs.metrics.endpoint.STILL_S": "canary.outputs.metrics.endpoint.STUCK_AFTER_S",
-    "canary.outputs.metrics.endpoint.probe": "canary.outputs.metrics.endpoint.health_page",
     "canary.outputs.metrics.endpoint.BACKLOG": "canary.http.server.BACKLOG",
     "canary.outputs.metrics.endpoint.CONNECTIONS_MAX": "canary.http.server.CONNECTIONS_MAX",
     "canary.outputs.metrics.endpoint.CONNECTIONS_PER_ADDRESS_MAX": "canary.http.server.CONNECTIONS_PER_ADDRESS_MAX",
@@ -366,11 +425,15 @@ NAMES: dict[str, str] = {
     "canary.outputs.metrics.endpoint.HEALTH_PAGES": "canary.outputs.web.http_server.HEALTH_PAGES",
     "canary.outputs.metrics.endpoint.IDLE_S": "canary.http.server.IDLE_S",
     "canary.outputs.metrics.endpoint.PageStream": "canary.http.server.PageStream",
+    "canary.outputs.metrics.endpoint.Pulse": "canary.outputs.metrics.endpoint.AgentHealth",
     "canary.outputs.metrics.endpoint.REQUEST_BODY_BYTES_MAX": "canary.http.server.REQUEST_BODY_BYTES_MAX",
     "canary.outputs.metrics.endpoint.REQUEST_HEAD_BYTES_MAX": "canary.http.server.REQUEST_HEAD_BYTES_MAX",
     "canary.outputs.metrics.endpoint.REQUEST_S": "canary.http.server.REQUEST_S",
     "canary.outputs.metrics.endpoint.RESPONSE_S": "canary.http.server.RESPONSE_S",
+    "canary.outputs.metrics.endpoint.STILL_PERIODS": "canary.outputs.metrics.endpoint.STUCK_AFTER_PERIODS",
+    "canary.outputs.metrics.endpoint.STILL_S": "canary.outputs.metrics.endpoint.STUCK_AFTER_S",
     "canary.outputs.metrics.endpoint.bind": "canary.outputs.web.http_server.bind",
+    "canary.outputs.metrics.endpoint.probe": "canary.outputs.metrics.endpoint.health_page",
     "canary.outputs.metrics.endpoint.serve_pages": "canary.outputs.web.http_server.serve_pages",
     "canary.outputs.metrics.instruments.BEHIND": "canary.outputs.metrics.instruments.JOURNAL_WAITING",
     "canary.outputs.metrics.instruments.COUNTED": "canary.outputs.metrics.instruments.SERVICE_LEVEL_VERDICTS",
@@ -387,11 +450,11 @@ NAMES: dict[str, str] = {
     "canary.outputs.report.chronicle.HEAVY": "canary.outputs.report.timeline.MAJOR_MARKS",
     "canary.outputs.report.chronicle.Span": "canary.outputs.report.timeline.TimeSpan",
     "canary.outputs.report.chronicle.TOLD_MAX": "canary.outputs.report.timeline.STORY_ENTRIES_MAX",
+    "canary.outputs.report.page.BADNESS": "canary.outputs.traces.spans.WORST_FIRST",
     "canary.outputs.report.page.BUILD_LOOKS": "canary.outputs.report.charts.BUILD_LOOKS",
     "canary.outputs.report.page.STEP_WIDTHS_S": "canary.outputs.report.steps.STEP_WIDTHS_S",
     "canary.outputs.report.page.TEXT_FUNCTIONS": "canary.outputs.report.templates.TEXT_FUNCTIONS",
     "canary.outputs.report.page.TICKS_MAX": "canary.outputs.report.charts.TICKS_MAX",
-    "canary.outputs.report.page.BADNESS": "canary.outputs.traces.spans.WORST_FIRST",
     "canary.outputs.report.postmortem.HEAVY": "canary.outputs.report.timeline.MAJOR_MARKS",
     "canary.outputs.report.tally.Cell": "canary.outputs.report.tally.ReportCell",
     "canary.outputs.report.tally.Example": "canary.outputs.report.tally.ExampleHeartbeat",
@@ -421,6 +484,8 @@ NAMES: dict[str, str] = {
     "canary.outputs.summary.Place": "canary.judge.spotcheck.MatrixPlace",
     "canary.outputs.summary.cell_of": "canary.judge.spotcheck.cell_of",
     "canary.outputs.summary.place_of": "canary.judge.spotcheck.place_of",
+    "canary.outputs.text.incident_headline": "canary.outputs.briefing.incident_headline",
+    "canary.outputs.text.incident_text": "canary.outputs.console.incidents.incident_text",
     "canary.outputs.traces.exporter.ENVIRONMENT": "canary.outputs.traces.released.ENVIRONMENT",
     "canary.outputs.traces.exporter.MALFORMED": "canary.outputs.traces.released.MALFORMED",
     "canary.outputs.traces.exporter.OtlpSession": "canary.outputs.traces.released_session.OtlpSession",
@@ -435,8 +500,6 @@ NAMES: dict[str, str] = {
     "canary.outputs.traces.spans.spans_since": "canary.outputs.traces.builder.spans_since",
     "canary.outputs.traces.waterfall.NOBODY": "canary.outputs.traces.waterfall.NO_AUTHOR",
     "canary.outputs.traces.waterfall.fate_text": "canary.outputs.traces.waterfall.result_text",
-    "canary.outputs.text.incident_headline": "canary.outputs.briefing.incident_headline",
-    "canary.outputs.text.incident_text": "canary.outputs.console.incidents.incident_text",
     "canary.outputs.words.KINDS": "canary.events.KIND_TEXTS",
     "canary.outputs.words.NAMES": "canary.events.EVENT_NAMES",
     "canary.outputs.words.besides": "canary.outputs.text.extra_clauses",
@@ -476,76 +539,30 @@ NAMES: dict[str, str] = {
 }
 """Old name, as it was imported -> where the same thing is now."""
 
-_RENAMED_IN = {old.rpartition(".")[0] for old in NAMES}
+MEMBERS: dict[str, dict[str, str]] = {
+    "canary.drivers.centrifugo.connection": {
+        "CentrifugoConnection.post_message": "canary._released.drivers.post_message"
+    },
+    "canary.drivers.centrifugo.driver": {
+        "CentrifugoDriver.post_heartbeat": "canary._released.drivers.post_heartbeat"
+    },
+    "canary.drivers.net.frames": {
+        "FrameReader.is_between_messages": "canary._released.drivers.is_between_messages",
+        "FrameReader.single": "canary._released.drivers.single",
+    },
+}
+"""Module -> retired method or property of one of its classes -> the function or property that stands in for it."""
 
+ARGUMENTS: dict[str, dict[str, dict[str, int | None]]] = {
+    "canary.drivers.matrix.homeserver": {"Account.__init__": {"_limit": 11, "_limited_until": 12}},
+    "canary.drivers.matrix.login": {"MatrixLogin.__init__": {"_limit": 11, "_limited_until": 12}},
+    "canary.drivers.websocket": {
+        "DatedConnection.__init__": {"**limits": None},
+        "DatedConnection.listen": {"known": 3, "on_known": 4},
+    },
+}
+"""Module -> method -> an argument that is accepted and ignored -> its old position, where `self` is 0.
 
-class _Moved(Loader):
-    """An import loader that fills a module at its old path, so that it finds each name at its new place."""
-
-    def create_module(self, spec: ModuleSpec) -> ModuleType | None:
-        return None  # the import system creates an ordinary module
-
-    def exec_module(self, module: ModuleType) -> None:
-        places = MODULES[module.__name__]
-        _warn(module.__name__, " and ".join(places))
-        module.__doc__ = f"Moved to {' and '.join(places)}."
-        _search(module, places)
-
-
-class _Renamed(Loader):
-    """An import loader for a module in which some names have changed. The old names still work, with a warning."""
-
-    def __init__(self, loader: Loader) -> None:
-        self._loader = loader
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._loader, name)  # get_source, is_package and others that tools ask for
-
-    def create_module(self, spec: ModuleSpec) -> ModuleType | None:
-        return self._loader.create_module(spec)
-
-    def exec_module(self, module: ModuleType) -> None:
-        self._loader.exec_module(module)
-        _search(module, ())
-
-
-class _Finder(MetaPathFinder):
-    def find_spec(
-        self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
-    ) -> ModuleSpec | None:
-        if name in MODULES:
-            return ModuleSpec(name, _Moved())
-        if name not in _RENAMED_IN:
-            return None
-        spec = PathFinder.find_spec(name, path, target)
-        if spec is not None and spec.loader is not None:
-            spec.loader = _Renamed(spec.loader)
-        return spec
-
-
-def install() -> None:
-    """Make old module paths and old names work, with a DeprecationWarning. `canary/__init__.py` calls this once."""
-    sys.meta_path.insert(0, _Finder())
-
-
-def _search(module: ModuleType, places: Sequence[str]) -> None:
-    # Names are looked up by their new names in NAMES first, then in the modules `places`.
-    module.__getattr__ = _lookup(module.__name__, places)  # type: ignore[method-assign]
-
-
-def _lookup(module: str, places: Sequence[str]) -> Callable[[str], Any]:
-    def look_up(name: str) -> Any:
-        if new := NAMES.get(f"{module}.{name}"):
-            place, _, new_name = new.rpartition(".")
-            _warn(f"{module}.{name}", new)
-            return getattr(import_module(place), new_name)
-        for place in places:
-            if not name.startswith("_") and hasattr(found := import_module(place), name):
-                return getattr(found, name)
-        raise AttributeError(f"module {module!r} has no attribute {name!r}")
-
-    return look_up
-
-
-def _warn(old: str, new: str) -> None:
-    warn(f"{old} is now {new}", DeprecationWarning, stacklevel=3)
+The position is None if the argument is ignored only by name. `**NAME` stands for all keywords that the method does not have.
+Canary's own code must pass the arguments from such a position on by name.
+"""
