@@ -246,6 +246,7 @@ DEFAULTS = {
     "shards.NAME.proxy_env": "in place of `proxy`",
     "shards.NAME.proxy_file": "in place of `proxy`",
     "shards.NAME.headers.NAME": "none",
+    "shards.NAME.region": "the only region, or else `NAME`",
     "shards.NAME.ca_file": "the authorities of the system",
     "shards.NAME.certificate_file": "none",
     "shards.NAME.key_file": "none",

@@ -164,7 +164,8 @@ def keys(text: str, drivers: Mapping[str, Capabilities]) -> "dict[str, Key]":
 def _config(top: "Table", receivers: Receivers | None) -> Config:
     regions = tuple(_region(table) for table in top.tables("regions"))
     probes = read_probes(top.section("probes"))
-    shards = tuple(_shard(table, probes) for table in top.tables("shards"))
+    only_region = regions[0].name if len(regions) == 1 else ""
+    shards = tuple(_shard(table, probes, only_region) for table in top.tables("shards"))
     config = Config(
         fleet=top.name("fleet", "canary"),
         heartbeat=_heartbeats(top.section("heartbeat")),
@@ -303,7 +304,7 @@ def _region(table: "Table") -> Region:
     return Region(table.key, watches, instances)
 
 
-def _shard(table: "Table", probes: Probes) -> Shard:
+def _shard(table: "Table", probes: Probes, only_region: str) -> Shard:
     if table.has("url") and table.has("nodes"):
         table.problem("url", "give either the front door's `url` or the `nodes`, not both")
         table.known.add("nodes")
@@ -314,7 +315,7 @@ def _shard(table: "Table", probes: Probes) -> Shard:
     token_command = _token_command(table) if driver.user_claim or driver.opaque_tokens else ()
     shard = Shard(
         name=table.key,
-        region=table.name("region", table.key),
+        region=table.name("region", only_region or table.key),
         driver=driver,
         options={option.name: _option(table, option) for option in driver.options},
         secret=Secret("") if token_command or not has_secret else table.secret("secret"),

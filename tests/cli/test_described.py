@@ -14,9 +14,10 @@ import trio
 from canary.agent import Agent, run_agent
 from canary.api.spot_check import SpotCheck
 from canary.cli.chat import Chat, configuration_text, parse_chat
-from canary.config import Secret
+from canary.config import Secret, parse
 from canary.drivers.custom.framings import PRESETS
 from canary.drivers.custom.guide import describe, recognise
+from canary.drivers.plugins import Drivers
 from canary.outputs.console.summary import diagnosis_text
 from canary.plan import make_plan, spot_check
 from tests.drivers.conftest import OddNetwork, websocket_that_says
@@ -71,6 +72,41 @@ async def test_a_check_names_the_node_that_is_cut_off(nursery, autojump_clock):
     text = await checked(nursery, bus, at={"127.0.0.2": PhoenixServer(), "127.0.0.3": alone})
     assert text.startswith("FAILING")
     assert "cut off" not in text
+
+
+@pytest.mark.parametrize(
+    ("mistake", "finding"),
+    [
+        ('receive.match = { event = "other" }', "No client got a message.*`send`, `subscribe` and `receive`"),
+        ("send.expect = { id = 1 }", "A send failed: .*step `send` got another answer"),
+    ],
+)
+async def test_a_mistake_in_a_description_names_the_step(nursery, autojump_clock, mistake, finding):
+    text = await checked(nursery, PhoenixServer(), PHOENIX + mistake)
+    assert re.match(f"FAILING.*{finding}.*--frames", text), text
+    assert "message bus" not in text
+
+
+async def test_a_node_that_refuses_the_login_is_not_blamed_on_the_bus(nursery, autojump_clock):
+    locked = PhoenixServer()
+    locked.token = "another"
+    text = await checked(nursery, PhoenixServer(), at={"127.0.0.3": locked})
+    assert re.match("FAILING.*step `connect` was refused", text), text
+    assert "message bus" not in text
+
+
+async def test_damaged_messages_are_not_called_available(nursery, autojump_clock):
+    server = PhoenixServer()
+    server.previews = True
+    text = await checked(nursery, server)
+    ((count, total),) = re.findall(r"DUPLICATED.*\((\d+) of (\d+) deliveries", text)
+    assert f"{total} of {total} deliveries in time, but {count} duplicated" in text
+    assert "100%" not in text
+
+
+def test_with_one_region_no_shard_needs_to_name_it():
+    text = HEAD.replace('region = "here"\n', "") + PHOENIX
+    assert parse(text, {"SECRET": SECRET}, str, Drivers()).shards[0].region == "here"
 
 
 async def test_a_check_without_any_session_prints_the_failed_step(nursery, autojump_clock):

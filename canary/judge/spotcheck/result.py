@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
-from enum import Enum
+from enum import Enum, auto
 from functools import cached_property
 
 from canary.events import (
@@ -57,6 +57,18 @@ class Health(Enum):
     INCONCLUSIVE = 3
     SLOW = 4
     """Nothing failed, but a latency exceeds a limit that the user has set, such as `--max-p95`."""
+
+
+class Reach(Enum):
+    """How far the heartbeats of a shard got. Only `WITHIN_NODE` is evidence of a fault between the nodes."""
+
+    NOWHERE = auto()
+    NOT_WITHIN_NODE = auto()
+    """Some arrived, and some are missing even on the node that accepted them."""
+    SENDER = auto()
+    """They returned to their senders. The nodes of the receivers that miss them are unknown."""
+    WITHIN_NODE = auto()
+    """None is missing on the node that accepted it."""
 
 
 @dataclass(frozen=True)
@@ -250,17 +262,36 @@ class SpotCheckResult:
 
     @property
     def failed_deliveries(self) -> Rate | None:
-        """The number of failed deliveries and of all deliveries in the whole check.
+        """The number of deliveries with the most frequent kind of failure, and of all deliveries in the whole check.
 
         None if no delivery failed, or if something else failed more often, such as lookups in the message store.
         """
         main = {failure.kind for failure in self.main_failures}
-        failures_by_delivery = [
-            {failure.kind for failure in route_failures(settled)} for settled in self.settled
+        failed = sum(failure.kind in main for settled in self.settled for failure in route_failures(settled))
+        return Rate(failed, len(self.settled)) if failed else None
+
+    def reach(self, shard: str) -> Reach:
+        """Return how far the heartbeats of a shard got."""
+        judged = [
+            settled
+            for settled in self.settled
+            if settled.labels.shard == shard and settled.verdict not in UNJUDGED
         ]
-        if not any(main & kinds for kinds in failures_by_delivery):
-            return None
-        return Rate(sum(map(bool, failures_by_delivery)), len(self.settled))
+        missing = [settled for settled in judged if settled.verdict in FAILED - ARRIVED]
+        if len(missing) == len(judged):
+            return Reach.NOWHERE
+        if any(map(_is_within_node, missing)):
+            return Reach.NOT_WITHIN_NODE
+        if any(UNKNOWN in (settled.labels.sender.node, settled.labels.receiver.node) for settled in missing):
+            return Reach.SENDER
+        return Reach.WITHIN_NODE
+
+    def failed_send(self, shard: str) -> str:
+        """Return the answer to the first heartbeat of a shard that was not accepted, or an empty text."""
+        for closed in self.closed:
+            if closed.heartbeat.shard == shard and closed.answer != ACCEPTED:
+                return closed.answer
+        return ""
 
     def is_all_repeated(self, shard: str) -> bool:
         """Return True if heartbeats arrived on this shard, and all of them more than once.
@@ -335,6 +366,11 @@ class SpotCheckResult:
         for settled in self.settled:
             groups.setdefault(place_of(settled), []).append(settled)
         return [cell_of(place, group) for place, group in sorted(groups.items())]
+
+
+def _is_within_node(settled: Settled) -> bool:
+    sender_node, receiver_node = settled.labels.sender.node, settled.labels.receiver.node
+    return settled.route.sender == settled.route.receiver or sender_node == receiver_node != UNKNOWN
 
 
 def _crosses(node: str, labels: Labels) -> bool:

@@ -26,6 +26,7 @@ from canary.judge.spotcheck import (
 )
 from canary.judge.spotcheck.functions import CheckedFunction, nodes_text
 from canary.judge.spotcheck.latency import MeasuredLatency
+from canary.judge.spotcheck.result import Reach
 from canary.outputs.briefing import Briefing, spot_briefing
 from canary.outputs.console.functions import (
     function_names_text,
@@ -208,8 +209,7 @@ def _diagnose_calls(result: SpotCheckResult, follow_up: FollowUp) -> Diagnosis:
 
 def _diagnose_missing_sessions(result: SpotCheckResult, follow_up: FollowUp) -> Diagnosis:
     name, reason = next(iter(result.troubles.items()))
-    described_shards = {shard.name for shard in follow_up.shards if shard.driver.guide is not None}
-    if any(canary.name == name and canary.shard in described_shards for canary in follow_up.canaries):
+    if _described_shard(name, follow_up):
         next_step = f"See all that was sent and received: {follow_up.again} --frames"
     elif name in follow_up.addresses:
         next_step = f"Does the shard answer there? curl -v {follow_up.addresses[name]}"
@@ -222,6 +222,8 @@ def _diagnose_failures(result: SpotCheckResult, scope: Scope | None, follow_up: 
     """Describe the most frequent kind of failure with its share, and list the other kinds."""
     example = result.main_failures[0]
     brief = _failure_briefing(result, example.kind, scope)
+    if shard := _described_shard(example.route.sender, follow_up):
+        brief = _naming_the_step(brief, result, shard, follow_up)
     headline = f"{example.kind.value.upper()}: {brief.headline} ({_share_text(result)})"
     if other_kinds := [kind for kind, _ in result.kinds.most_common() if kind is not example.kind]:
         headline += f"; also {kinds_text(other_kinds)}"
@@ -231,6 +233,49 @@ def _diagnose_failures(result: SpotCheckResult, scope: Scope | None, follow_up: 
     if example.heartbeat in result.recorded:
         next_step += f" {_trace_step(example.heartbeat, follow_up)}"
     return Diagnosis(" ".join([f"{headline}.", *brief.lines]), next_step)
+
+
+def _described_shard(name: CanaryName, follow_up: FollowUp) -> str:
+    """Return the name of a canary's shard if the operator has described its chat, and else an empty text."""
+    described = {shard.name for shard in follow_up.shards if shard.driver.guide is not None}
+    for canary in follow_up.canaries:
+        if canary.name == name and canary.shard in described:
+            return canary.shard
+    return ""
+
+
+def _naming_the_step(brief: Briefing, result: SpotCheckResult, shard: str, follow_up: FollowUp) -> Briefing:
+    """Return the briefing with the step of the description that explains missing messages, if a mistake in it can."""
+    kind = result.main_failures[0].kind
+    if kind not in (Kind.UNDELIVERED, Kind.LOST, Kind.REJECTED, Kind.UNACKED):
+        return brief
+    reach = result.reach(shard)
+    troubles = [name for name in result.troubles if _described_shard(name, follow_up) == shard]
+    if troubles:
+        finding = f"{troubles[0]} has no session{_others_text(troubles)}: {result.troubles[troubles[0]]}."
+        steps = "that step"
+    elif answer := result.failed_send(shard):
+        finding, steps = f"A send failed: {answer}.", "that step"
+    elif reach is Reach.NOWHERE:
+        finding = "No client got a message with the text that was sent."
+        steps = "the steps `send`, `subscribe` and `receive`"
+    elif reach is Reach.NOT_WITHIN_NODE:
+        finding = "Messages are missing even on the node that accepted them."
+        steps = "the steps `subscribe` and `send`"
+    elif kind is Kind.LOST and result.failed_deliveries is None:
+        finding, steps = "They arrive, but the step `history` does not list them.", "that step"
+    elif reach is Reach.SENDER:
+        finding = (
+            "They reach their senders. If several servers answer at this address, they may not be connected."
+        )
+        steps = "the steps `subscribe` and `send`"
+    else:
+        return brief
+    next_step = (
+        f"Next: if this description has worked before, read the chat's logs; else compare {steps} "
+        f"with what a browser sends and gets (`{follow_up.again} --frames`)."
+    )
+    return replace(brief, where=one_line(f"{brief.where} {finding}").strip(), next_step=next_step)
 
 
 def _failure_briefing(result: SpotCheckResult, kind: Kind, scope: Scope | None) -> Briefing:

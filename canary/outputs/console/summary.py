@@ -3,6 +3,7 @@
 `canary/judge/spotcheck/` decides the result, and `diagnosis.py` explains it. This module writes neither to a terminal nor to a file.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 
@@ -320,7 +321,18 @@ def _function_lines(summary: Summary) -> Iterator[str]:
 def _availability_text(summary: Summary) -> str:
     # Empty if the check is inconclusive: this machine may have caused the failures.
     is_known = summary.deliveries.due and summary.health is not Health.INCONCLUSIVE
-    return availability_text(summary.deliveries) if is_known else ""
+    if not is_known:
+        return ""
+    flags = Counter[str]()
+    for cell in summary.cells:
+        flags.update(cell.flags)
+    if not flags:
+        return availability_text(summary.deliveries)
+    # Availability counts a damaged message that is in time. Alone it would seem to contradict the diagnosis.
+    damaged = ", ".join(f"{count} {flag}" for flag, count in flags.most_common())
+    if summary.deliveries.failed:
+        return f"{availability_text(summary.deliveries)}; of those that arrived {damaged}"
+    return f"{summary.delivered} of {summary.heartbeats} deliveries in time, but {damaged}"
 
 
 def matrices(cells: Sequence[SpotCheckCell], silent: Sequence[SilentNode] = ()) -> list[RenderableType]:

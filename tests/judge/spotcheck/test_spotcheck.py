@@ -234,7 +234,7 @@ def test_the_main_failures_are_those_of_the_most_frequent_kind():
     result = check(beat(1, Verdict.LATE), twice, beat(3, Verdict.LOST), beat(4, Verdict.VOID), *ended)
     assert result.main_heartbeats == [heartbeat(2).id, heartbeat(3).id]
     assert {failure.kind for failure in result.main_failures} == {Kind.LOST}
-    assert (result.failed_deliveries, result.judged) == (Rate(4, 8), 7)
+    assert (result.failed_deliveries, result.judged) == (Rate(3, 8), 7)
 
 
 def test_which_of_two_equally_frequent_kinds_of_failure_is_the_main_one_does_not_depend_on_their_order():

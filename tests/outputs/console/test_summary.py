@@ -274,7 +274,7 @@ def test_the_scope_of_losses_is_not_shown_for_other_failures():
 def test_the_most_frequent_failure_is_the_diagnosis_and_the_example_is_one_of_its_kind():
     summary = check(beat(1, Verdict.LATE, 7.0), beat(2, Verdict.UNDELIVERED), beat(3, Verdict.UNDELIVERED))
     assert summary.diagnosis.startswith("UNDELIVERED: ")
-    assert "3 of 6" in summary.diagnosis
+    assert "2 of 6" in summary.diagnosis
     assert list(summary.failures.items()) == [("undelivered", 2), ("late", 1)]
     assert str(heartbeat(2).id) in summary.next_step
 
