@@ -103,8 +103,6 @@ class Plan:
         """Shard -> how many times as often its senders may send while it is suspect, within its load limits."""
         return {load.shard: _headroom(load) for load in self.loads}
 
-    probing = speedups  # its name in earlier versions
-
     def routes_of(self, shard: str) -> tuple[Route, ...]:
         on_shard = {canary.name for canary in (*self.canaries, *self.remote_senders) if canary.shard == shard}
         return tuple(route for route in self.routes if route.sender in on_shard)

@@ -36,8 +36,8 @@ from canary.drivers.plugins import GROUP, Drivers
 from canary.events import EVENT_NAMES, KIND_TEXTS
 from canary.functions import DEADLINE_S, FUNCTIONS, Function
 from canary.outputs.alerts.receivers import RECEIVERS
+from canary.outputs.metrics.definitions import INSTRUMENTS
 from canary.outputs.metrics.exposition import prometheus_name
-from canary.outputs.metrics.instruments import INSTRUMENTS
 from canary.outputs.traces.spans import ATTRIBUTES, ROUND_SPANS, SPANS, Attribute
 from canary.rehearsal.catalogue import parse_catalogue
 from canary.rehearsal.score import RegionScore, Score
@@ -798,7 +798,7 @@ def _spans_text(attribute: Attribute) -> str:
 METRICS = """\
 # Metrics
 
-{made} from `canary/outputs/metrics/instruments.py`. If `[metrics] listen` is set, an agent serves these metrics to
+{made} from `canary/outputs/metrics/definitions.py`. If `[metrics] listen` is set, an agent serves these metrics to
 Prometheus there. If `[metrics] endpoint` is set, it pushes them to that OTLP collector. Every sample also has the label `fleet`. The number
 of label values is bounded by the plan: labels contain no ids and no error texts. Histograms are exponential with buckets 9 % wide. A scrape gets
 them as classic histograms with powers of two as bounds, and in protobuf as native histograms too. Over OTLP, in OpenMetrics and in protobuf,

@@ -1,4 +1,4 @@
-"""Makes a method accept and ignore arguments that it had in a released version."""
+"""Makes a method accept the arguments that it had in a released version."""
 
 from collections.abc import Callable, Mapping
 from functools import wraps
@@ -6,30 +6,33 @@ from inspect import Parameter, Signature, signature
 from typing import Any
 
 
-def ignoring(positions: Mapping[str, int | None], method: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a method that calls `method` without the arguments in `positions`, a row of `names.ARGUMENTS`."""
+def accepting(
+    old_arguments: Mapping[str, int | str | None], method: Callable[..., Any]
+) -> Callable[..., Any]:
+    """Return a method that renames or drops `old_arguments`, a row of `names.ARGUMENTS`, and then calls `method`."""
     present = signature(method)
-    ignores_unknown = any(name.startswith("**") for name in positions)
-    ignored_positions = set(positions.values())
-
-    def is_passed_on(keyword: str) -> bool:
-        if ignores_unknown:
-            return keyword in present.parameters
-        return keyword not in positions
+    ignores_unknown = any(name.startswith("**") for name in old_arguments)
+    ignored_positions = {position for position in old_arguments.values() if isinstance(position, int)}
 
     @wraps(method)
     def call(*arguments: Any, **named: Any) -> Any:
         kept = [value for position, value in enumerate(arguments) if position not in ignored_positions]
-        kept_named = {keyword: value for keyword, value in named.items() if is_passed_on(keyword)}
-        return method(*kept, **kept_named)
+        for old_name in named.keys() & old_arguments.keys():
+            value = named.pop(old_name)
+            new_name = old_arguments[old_name]
+            if isinstance(new_name, str):
+                named[new_name] = value
+        if ignores_unknown:
+            named = {name: value for name, value in named.items() if name in present.parameters}
+        return method(*kept, **named)
 
-    vars(call)["__signature__"] = _extended(present, positions)
+    vars(call)["__signature__"] = _extended(present, old_arguments)
     return call
 
 
-def _extended(present: Signature, ignored: Mapping[str, object]) -> Signature:
+def _extended(present: Signature, old_arguments: Mapping[str, object]) -> Signature:
     parameters = list(present.parameters.values())
-    for name in ignored:
+    for name in old_arguments:
         if name.startswith("**"):
             parameters.append(Parameter(name.removeprefix("**"), Parameter.VAR_KEYWORD))
         else:

@@ -52,7 +52,7 @@ class _MovedModuleLoader(Loader):
 
 
 class _ChangedModuleLoader(Loader):
-    """Loads a module as usual, and then adds its old names, retired members and ignored arguments."""
+    """Loads a module as usual, and then adds its old names, members and arguments."""
 
     def __init__(self, loader: Loader) -> None:
         self._loader = loader
@@ -68,14 +68,16 @@ class _ChangedModuleLoader(Loader):
         vars(module)["__getattr__"] = _name_lookup(module.__name__, ())
         for member, stand_in in MEMBERS.get(module.__name__, {}).items():
             class_name, name = member.split(".")
-            setattr(getattr(module, class_name), name, _RetiredMember(member, stand_in))
-        for method, positions in ARGUMENTS.get(module.__name__, {}).items():
+            owner = getattr(module, class_name)
+            is_retired = "." in stand_in
+            setattr(owner, name, _RetiredMember(member, stand_in) if is_retired else vars(owner)[stand_in])
+        for method, old_arguments in ARGUMENTS.get(module.__name__, {}).items():
             # Not at the top, because it imports `inspect`, for which every command would wait.
-            from canary._released.arguments import ignoring
+            from canary._released.arguments import accepting
 
             class_name, name = method.split(".")
             owner = getattr(module, class_name)
-            setattr(owner, name, ignoring(positions, getattr(owner, name)))
+            setattr(owner, name, accepting(old_arguments, getattr(owner, name)))
 
 
 class _RetiredMember:

@@ -15,8 +15,8 @@ from canary.errors import UserError
 from canary.events import CanaryName, Event, Probed
 from canary.http.server import listening_socket
 from canary.journal import JournalError
+from canary.judge.probe_results import FunctionState
 from canary.judge.spotcheck import Health, judge_spot_check, locate_losses
-from canary.judge.spotcheck.functions import FunctionState
 from canary.judge.spotcheck.latency import LatencyLimit
 from canary.outputs.console.diagnosis import FollowUp
 from canary.outputs.console.functions import function_text, having

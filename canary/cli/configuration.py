@@ -33,16 +33,12 @@ def load_plan(
         return make_plan(config, Random(seed), regions, outsiders, instance)
 
 
-def agent_addresses(config_path: str) -> list[str]:
-    """Return the URLs in `[agent] peers` of a configuration, or else that of `[metrics] listen`, or else an empty list.
-
-    If the file has errors, print them and exit with code 2.
-    """
-    return configured_agents(config_path)[0]
-
-
 def configured_agents(config_path: str) -> tuple[list[str], ssl.SSLContext | None]:
-    """Return `agent_addresses`, and TLS settings that trust the certificate in the web configuration, if there is one."""
+    """Return the URLs of a configuration's agents, and TLS settings that trust the certificate of its web configuration, if any.
+
+    The URLs are those in `[agent] peers`, or else that of `[metrics] listen`, or else none. If the file has errors, print them and
+    exit with code 2.
+    """
     from canary.outputs.web.web_config import (
         served_certificate,  # here because only `canary status` needs it
         trusting,

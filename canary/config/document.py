@@ -46,8 +46,6 @@ from canary.config.table import (
 
 PROTOCOLS = ("http/protobuf", "grpc")
 
-ADDRESS = re.compile(r"([^\s:]+|\[[0-9a-f:]+\]):\d{1,5}")
-"""HOST:PORT. Canary itself does not use it any more, but other programs may import it."""
 
 TOLERATED_MIN, TOLERATED_MAX = 1e-6, 0.05
 """Limits of `tolerated_loss`. Below them a single lost message would page; above them hardly any failure would."""

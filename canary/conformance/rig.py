@@ -518,11 +518,6 @@ def outcome_text(ending: object) -> str:
     return "the call succeeded"
 
 
-def first_error(error: BaseException) -> BaseException:  # old name
-    """Return the first exception in an exception group, or `error` itself if it is no group."""
-    return innermost_errors(error)[0]
-
-
 def counts_text(texts: Sequence[str]) -> str:
     """Return how often each text occurs: `["ended", "skipped", "ended"]` becomes `2 ended, 1 skipped`."""
     return ", ".join(f"{texts.count(text)} {text}" for text in dict.fromkeys(texts))

@@ -62,7 +62,6 @@ from canary.events.facts import (
     StallCause,
     Stalled,
     Stamp,
-    Step,
     Tried,
     Unanswered,
 )
@@ -198,7 +197,6 @@ __all__ = [
     "StallCause",
     "Stalled",
     "Stamp",
-    "Step",  # old name
     "Tier",
     "Tolerated",
     "Trial",

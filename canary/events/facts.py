@@ -351,9 +351,6 @@ class ProbeStep(Struct, frozen=True, gc=False):
     """The id of the span that the call named to the chat as its parent, 16 hex digits."""
 
 
-Step = ProbeStep  # old name
-
-
 class Excused(Struct, frozen=True, gc=False):
     """The event that nothing can be concluded from a probe for one receiver, although it was sent."""
 

@@ -1,6 +1,6 @@
 """Looks up heartbeats in the store and the replay of one shard.
 
-The ledger (`canary/judge/ledger/__init__.py`) decides which heartbeats to look up, and when. Each canary has a queue of its own, whose
+The ledger (`canary/judge/ledger/ledger.py`) decides which heartbeats to look up, and when. Each canary has a queue of its own, whose
 requests are sent together. So a node that does not answer delays only the lookups that go through it.
 
 Each read is reported as `Tried`, and the ledger requests a failed lookup again. A canary whose reads keep failing drops these
@@ -21,9 +21,6 @@ from canary.fleet.client import Client
 from canary.fleet.remote import StoreSearch
 from canary.fleet.sender import ReportFact
 from canary.supervision import isolated, keep_running
-
-BATCH_WAIT_S = 0.0
-"""For programs written for earlier versions. A batch does not wait, because the judge makes all requests of a tick at once."""
 
 PART = "lookups"
 """The name under which the supervisor counts the bugs in this module. The ledger repeats the requests that one has interrupted."""

@@ -33,8 +33,7 @@ from canary.events import Alive, Aspect, Attached, Canary, Detached, Discovered,
 from canary.fleet.bugs import BugReporter, DriverBug
 from canary.fleet.copies import CopyFilter, remembered_s
 from canary.fleet.remote import RemoteReader, SendHistory
-from canary.fleet.schedule import Timetable
-from canary.fleet.sender import OWN_MATTERS, InFlight, ReportAnswer, ReportFact, ReportOwnFault, Sender
+from canary.fleet.sender import OWN_MATTERS, InFlight, ReportFact, ReportOwnFault, Sender
 from canary.supervision import isolated, keep_running
 
 BACKOFF_FIRST_S, BACKOFF_MAX_S = 0.1, 2.0
@@ -80,7 +79,7 @@ class _OpenSession:
 class Client:
     """One running canary: keeps a session open, and sends and receives heartbeats.
 
-    Run `keep_session` in a task of its own. If the canary also sends, run `keep_beating` in a second task.
+    Run `keep_session` in a task of its own. If the canary also sends, run `sender.keep_sending` in a second task.
 
     Args:
         tell: gets the facts that the canary observes.
@@ -89,7 +88,6 @@ class Client:
         receive: gets the facts about receipts in place of `tell`, at the moment of arrival.
         history: needed if other agents receive what this canary sends.
         reader: needed if this canary receives what other agents send.
-        report_answer: ignored. Accepted for programs written for earlier versions.
         first_renewal_s: the first renewal is within this time, if it is shorter than `renew_s`.
     """
 
@@ -106,7 +104,7 @@ class Client:
         receive: ReportReceipt | None = None,
         history: SendHistory | None = None,
         reader: RemoteReader | None = None,
-        report_answer: ReportAnswer | None = None,
+        *,
         first_renewal_s: float = inf,
     ) -> None:
         self.canary = canary
@@ -179,10 +177,6 @@ class Client:
         """Wait until this canary has opened its first session."""
         if self._attached is not None:
             await self._attached.wait()
-
-    async def keep_beating(self, timetable: Timetable, phase_s: float, stop: trio.Event) -> None:
-        """Send this canary's heartbeats, as `Sender.keep_sending` does."""
-        await self.sender.keep_sending(timetable, phase_s, stop)
 
     async def keep_session(self) -> None:
         """Open a session, and a new one whenever it ends. Never return."""

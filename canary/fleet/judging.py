@@ -17,7 +17,6 @@ from canary.drivers.net.reactor import unread_since
 from canary.events import (
     EVENT_NAMES,
     OVERLOADED,
-    Acked,
     Alarm,
     Attached,
     AuditDue,
@@ -30,7 +29,6 @@ from canary.events import (
     Kind,
     ProbeFact,
     Received,
-    Refused,
     RenewalDue,
     Resumed,
     SearchDue,
@@ -38,7 +36,6 @@ from canary.events import (
     Stalled,
     Stamp,
     Tier,
-    Unanswered,
 )
 from canary.fleet.client import ALIVE_EVERY_S, Client
 from canary.fleet.clocks import Clocks, MachineClock
@@ -109,10 +106,6 @@ class FactQueue:
             self._facts.append(receipt)
         elif self.discarded_at is None:
             self.discarded_at = trio.current_time()
-
-    def put_answer(self, answer: Acked | Refused | Unanswered) -> None:
-        """Add the answer to a send without waiting. There are never more of them than heartbeats under way."""
-        self._facts.append(answer)
 
     def put_probe(self, fact: ProbeFact) -> None:
         """Add a fact about a probe without waiting. The schedule of the probes limits their number."""

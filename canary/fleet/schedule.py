@@ -3,7 +3,7 @@
 A task for each sender would take 7 kB of memory, and a timer of its own for each heartbeat.
 """
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from heapq import heappop, heappush
 from itertools import count
 from math import inf
@@ -37,13 +37,6 @@ class Timetable:
     beats: int | None = None
     """The number of regular heartbeats that each sender sends. None: no end."""
     speedup: int = 1
-    probes: int = field(default=0, repr=False, compare=False)
-    """The name of `speedup` in earlier versions."""
-
-    def __post_init__(self) -> None:
-        speedup = self.probes or self.speedup
-        for name in ("speedup", "probes"):
-            object.__setattr__(self, name, speedup)
 
     def slots(self) -> range:
         """Return the numbers of the moments at which a heartbeat may be due: `speedup` of them in each period.

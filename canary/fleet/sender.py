@@ -44,8 +44,6 @@ from canary.wire import heartbeat_id
 ReportFact = Callable[[Fact], Awaitable[None]]
 """Passes a fact to the judge. It waits while the judge's queue is full."""
 
-ReportAnswer = Callable[[Acked | Refused | Unanswered], None]
-"""The type of an argument that is ignored, and accepted for programs written for earlier versions."""
 
 ReportOwnFault = Callable[[OwnFault], Awaitable[bool]]
 """Decides whether this machine really caused the fault. If so, reports it as `Stalled` and returns True."""
@@ -146,7 +144,7 @@ class Sender:
     """Sends the heartbeats of one canary on a fixed schedule, and reports the chat's answers.
 
     Facts go to `tell`, and possible faults of this machine to `admit`. `has_session` returns whether the canary has a
-    session now. With a `history`, the heartbeats carry a report for other agents. `report_answer` is ignored.
+    session now. With a `history`, the heartbeats carry a report for other agents.
     """
 
     __slots__ = (
@@ -185,7 +183,6 @@ class Sender:
         has_session: Callable[[], bool],
         bugs: BugReporter,
         history: SendHistory | None = None,
-        report_answer: ReportAnswer | None = None,
     ) -> None:
         self.due_at = inf
         """When the next heartbeat is due. inf before `start`, and after the last one."""
@@ -236,8 +233,6 @@ class Sender:
             self._move_to(slot)
             self._schedule.add(self)
         self._is_suspect = is_suspect
-
-    is_probing = is_suspect  # its name in earlier versions
 
     def awaits_answer(self, sent_until: float) -> bool:
         """Return True if the chat has not yet answered a heartbeat that was sent at `sent_until` or earlier."""

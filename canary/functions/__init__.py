@@ -37,5 +37,3 @@ __all__ = [
 
 TEXT = "text"
 """The function that heartbeats test: new text messages. It has no record, because it is not probed."""
-
-RATIONED = "a rate limit of the chat allows no probe yet"  # old name

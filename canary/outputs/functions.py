@@ -127,9 +127,6 @@ def few_names_text(names: Iterable[str]) -> str:
     return first_names_text(list(dict.fromkeys(names)), NAMED_MAX)
 
 
-names_text = few_names_text  # old name
-
-
 def functions_text(functions: Sequence[FunctionStatus]) -> str:
     """Return the names of some functions and of their shards, such as `edit, search on us-east`."""
     names = few_names_text(status.function for status in functions)

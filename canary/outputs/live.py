@@ -249,10 +249,6 @@ class LiveState:
         order = list(Tier)
         return Tier.PAGE if self.incidents else max(self.tiers.values(), key=order.index, default=Tier.OK)
 
-    def tier_of(self, shard: str) -> Tier:
-        """Return the alarm state of a shard's text messages. It is PAGE while an incident is open, even one of an earlier run."""
-        return Tier.PAGE if self.text_incidents(shard) else self.tiers.get(shard, Tier.OK)
-
     def text_incidents(self, shard: str) -> list[Incident]:
         """Return the open incidents of a shard's text messages."""
         return [one for one in self.incidents.values() if shard in one.shards and one.function == TEXT]

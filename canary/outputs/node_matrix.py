@@ -62,8 +62,6 @@ class MatrixCell(Protocol):
     def receiver_node(self) -> str: ...
 
 
-Cell = MatrixCell  # old name
-
 C = TypeVar("C", bound=MatrixCell)
 
 

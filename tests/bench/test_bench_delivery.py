@@ -28,7 +28,7 @@ from canary.judge.batches import Batch, Completed, flat
 from canary.judge.own_health.selfcheck import TICK_S
 from canary.judge.watch import Watch
 from canary.outputs.metrics.exposition import exposition
-from canary.outputs.metrics.instruments import Measurements, Metrics
+from canary.outputs.metrics.metrics import Measurements, Metrics
 from canary.plan import Plan
 from tests.bench.peer import FULL, parse_s, show_pairs, show_ratios, spent_s
 from tests.bench.traffic import WALL_OFFSET_S, Moment, by_second, fleet, traffic, watch_over

@@ -10,7 +10,7 @@ import pytest
 
 from canary.journal import follow
 from canary.outputs.report.page import render_page
-from canary.outputs.report.tally import incident_report
+from canary.outputs.report.reading import incident_report
 from tests.bench.figures import show
 from tests.bench.peer import show_ratios, spent_s
 from tests.rollout import write_rollout

@@ -13,7 +13,8 @@ from canary.journal.sums.reading import sums_between
 from canary.journal.sums.stored import HOURS_KEPT_S, MINUTES_KEPT_S, Progress, pack_sums, store_progress
 from canary.outputs.page.history import History
 from canary.outputs.report.page import render_page
-from canary.outputs.report.tally import TimeSpan, span_report
+from canary.outputs.report.reading import span_report
+from canary.outputs.report.timeline import TimeSpan
 from tests.bench.figures import show
 from tests.rollout import write_rollout
 

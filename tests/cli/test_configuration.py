@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from canary.cli.configuration import agent_addresses, load_plan
+from canary.cli.configuration import configured_agents, load_plan
 from canary.loading.config_file import load_config
 from canary.plan import make_plan, of_shards
 
@@ -29,7 +29,7 @@ def test_the_agents_are_the_configured_peers_or_else_the_one_that_listens_here(
     tmp_path: Path, text: str, urls: list[str]
 ):
     (tmp_path / "regions.toml").write_text(text)
-    assert agent_addresses(str(tmp_path / "regions.toml")) == urls
+    assert configured_agents(str(tmp_path / "regions.toml"))[0] == urls
 
 
 FLEET = """\

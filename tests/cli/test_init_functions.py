@@ -15,7 +15,8 @@ from canary.cli.chat import Chat, configuration_text, function_lines, parse_chat
 from canary.config import Config, ConfigError, Secret
 from canary.drivers.plugins import Drivers
 from canary.events import Kind
-from canary.judge.spotcheck.functions import CheckedFunction, FunctionState
+from canary.judge.probe_results import FunctionState
+from canary.judge.spotcheck.functions import CheckedFunction
 from canary.plan import gate_fleet, make_plan, shape_of, spot_check
 
 

@@ -39,12 +39,13 @@ from canary.judge.availability import LOSSES_MAX, LOSSES_WITHIN_S, RECONNECT_S, 
 from canary.judge.spotcheck import Health, judge_spot_check
 from canary.judge.spotcheck.latency import LatencyLimit
 from canary.outputs.console.screen import ScreenState, render
-from canary.outputs.metrics import instruments
+from canary.outputs.metrics.definitions import TIER
+from canary.outputs.metrics.metrics import Measurements, Metrics
 from canary.outputs.page.history import History
 from canary.outputs.page.process import Question
 from canary.outputs.page.views import Views
 from canary.outputs.report.page import render_page
-from canary.outputs.report.tally import span_report
+from canary.outputs.report.reading import span_report
 from canary.outputs.report.timeline import TimeSpan
 from canary.outputs.status.agent_status import AgentFacts, AgentStatus, agent_status
 from canary.outputs.status.client import AgentAnswer
@@ -98,7 +99,7 @@ class Play:
         """Return the surfaces that show a shard of the fault as healthy while the fault is active."""
         state = ScreenState("test", self.offset_s)
         run = _RunResult(self.plan)
-        metrics = instruments.Metrics(self.plan.canaries, self.plan.routes, self.offset_s, 0.0, "1")
+        metrics = Metrics(self.plan.canaries, self.plan.routes, self.offset_s, 0.0, "1")
         for event in self.until_paged:
             for observe in (state.observe, run.handlers, metrics.observe):
                 observe(event)
@@ -146,9 +147,9 @@ class Play:
             report = span_report(journal, TimeSpan(self.events[0].at + self.offset_s, wall))
         return report.headline.startswith("No incident") and ">WELL<" in render_page(report)
 
-    def _is_ok_in_metrics(self, metrics: instruments.Metrics, now: float) -> bool:
-        families = metrics.families(now, instruments.Measurements({}, {}, {}, 0, 0.0, 0))
-        (tiers,) = [dict(family.points) for family in families if family.instrument is instruments.TIER]
+    def _is_ok_in_metrics(self, metrics: Metrics, now: float) -> bool:
+        families = metrics.families(now, Measurements({}, {}, {}, 0, 0.0, 0))
+        (tiers,) = [dict(family.points) for family in families if family.instrument is TIER]
         return any(tiers[shard,] == 0 for shard in self.fault.shards)
 
     def availabilities(self) -> tuple[float, float]:

@@ -8,8 +8,8 @@ import pytest
 from opentelemetry.sdk.metrics.export import MetricExportResult
 from opentelemetry.sdk.resources import Resource
 
-from canary.outputs.metrics import instruments as metrics
-from canary.outputs.metrics.instruments import Family, Histogram
+from canary.outputs.metrics.definitions import SEND_LAG, SENT, Family
+from canary.outputs.metrics.histogram import Histogram
 from canary.outputs.metrics.push import metrics_data, open_exporter
 from tests.e2e.prometheus_server import Prometheus, free_ports, prometheus
 from tests.proving import canary_running, wait_until
@@ -73,7 +73,7 @@ def stored(one: Prometheus, at: float | None = None) -> float:
 def test_samples_that_are_older_than_the_newest_are_refused_unless_prometheus_allows_them(tmp_path: Path):
     lags = Histogram()
     lags.observe(0.5)
-    families = [Family(metrics.SENT, [(("s", "a"), 3)]), Family(metrics.SEND_LAG, [(("s",), lags)])]
+    families = [Family(SENT, [(("s", "a"), 3)]), Family(SEND_LAG, [(("s",), lags)])]
     resource = Resource({"service.name": "canary", "service.instance.id": "host"})
     now = time.time()
 

@@ -71,7 +71,8 @@ async def test_an_answer_pushes_no_other_fact_out_of_a_full_queue():
     facts = FactQueue()
     for number in range(FACTS_MAX):
         await facts.put(Alive(CanaryName("c"), float(number)))
-    facts.put_answer(Acked(HeartbeatId("e.c.1"), 1.0, "n", "b"))
+    with pytest.deprecated_call():
+        facts.put_answer(Acked(HeartbeatId("e.c.1"), 1.0, "n", "b"))
     assert (len(facts), facts.take()[0].at) == (FACTS_MAX + 1, 0.0)
 
 

@@ -10,7 +10,7 @@ import trio
 from trio.testing import memory_stream_pair
 
 from canary.events import Alarm, Aspect, Change, Kind, Tier, Trial, Tried, Verdict
-from canary.outputs.log.lines import LogBuilder
+from canary.outputs.log.entries import LogBuilder
 from canary.testing.memory import Build, MemoryNetwork
 from tests.simulated import Simulation, one_shard, simulate, with_period
 

@@ -371,7 +371,7 @@ async def test_the_answer_to_a_heartbeat_may_arrive_over_a_session_that_was_repl
     await client.wait_attached()
     renewed_at = trio.current_time() + first_renewal_s(RENEW_S)
     timetable = Timetable("e", renewed_at - 0.5, 0.0, 1.0, ("canary:c", "canary:d"), beats=1)
-    await client.keep_beating(timetable, 0.0, trio.Event())
+    await client.sender.keep_sending(timetable, 0.0, trio.Event())
     assert [type(fact) for fact in told if not isinstance(fact, Alive)] == [
         Attached,
         Sent,

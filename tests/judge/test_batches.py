@@ -15,7 +15,8 @@ from canary.judge.detector import Detector
 from canary.judge.incident.history import RECENT_MAX, TrialHistory, TrialRecord, source_of
 from canary.judge.watch import JOINED, Watch
 from canary.outputs.live import LiveState
-from canary.outputs.metrics.instruments import REACH, Measurements, Metrics
+from canary.outputs.metrics.definitions import REACH
+from canary.outputs.metrics.metrics import Measurements, Metrics
 from tests.bench.traffic import WALL_OFFSET_S, fleet, traffic, watch_over
 from tests.proving import ROOT
 

@@ -18,8 +18,8 @@ from canary.events import (
     Route,
     Rule,
     Scope,
-    Step,
 )
+from canary.events.facts import ProbeStep
 from canary.functions import FUNCTIONS
 from canary.probe_plan import ProbeGroup
 from tests.outputs.records import WALL_OFFSET_S, incident
@@ -52,7 +52,7 @@ def probed(
         if other != node
     )
     name = HeartbeatId(f"e1.{PROBERS[node]}.{int(due_at // 60)}.{function}")
-    step = Step(function, PROBERS[node], due_at + 0.001, due_at + 0.01)
+    step = ProbeStep(function, PROBERS[node], due_at + 0.001, due_at + 0.01)
     at = due_at + (15.0 if any(one.failed for one in observations) else 0.02)
     return Probed(
         name, function, shard, _end(node), due_at, due_at + WALL_OFFSET_S, at, observations, (step,)

@@ -16,8 +16,9 @@ from canary.judge.spotcheck import Health
 from canary.outputs.console.function_states import function_lines
 from canary.outputs.console.screen import ScreenState, render
 from canary.outputs.functions import LatestProbes
-from canary.outputs.metrics import instruments
+from canary.outputs.metrics.definitions import FUNCTION_INCIDENTS, FUNCTION_STATE, OF_FUNCTIONS, PROBES
 from canary.outputs.metrics.functions import FunctionMetrics
+from canary.outputs.metrics.metrics import Measurements, Metrics
 from canary.outputs.page.history import History
 from canary.outputs.page.views import Views
 from canary.outputs.report.page import render_page
@@ -87,7 +88,7 @@ def test_status_fleet_screen_and_metrics_agree_on_the_state(case):
         screen.observe(event)
         metrics.handlers(event)
     assert shown(render(screen, 100, 40)).split()[0] == state.upper()
-    states = dict(dict(metrics.families(screen.now))[instruments.FUNCTION_STATE])
+    states = dict(dict(metrics.families(screen.now))[FUNCTION_STATE])
     assert max(states.values()) == ["ok", "unknown", "suspect", "ticket", "page"].index(state)
 
 
@@ -100,8 +101,8 @@ def test_the_table_marks_the_node_that_explains_the_failures():
 
 
 def test_the_metrics_of_text_ignore_functions_and_the_plan_bounds_the_others():
-    text, functions = instruments.Metrics(CANARIES, ROUTES, 0.0, 0.0, "1"), FunctionMetrics([group("typing")])
-    outside = instruments.Measurements({}, {}, {}, 0, 0.0, None)
+    text, functions = Metrics(CANARIES, ROUTES, 0.0, 0.0, "1"), FunctionMetrics([group("typing")])
+    outside = Measurements({}, {}, {}, 0, 0.0, None)
     before, planned = text.families(300.0, outside), dict(functions.families(300.0))
     renamed = [
         replace(one, sender=replace(one.sender, node="new")) for one in all_nodes("typing", 100.0, BROKEN)
@@ -116,9 +117,9 @@ def test_the_metrics_of_text_ignore_functions_and_the_plan_bounds_the_others():
         == [len(points) for points in planned.values()]
         == [18, 1, 1, 2]
     )
-    assert all(len(labels) == len(one.labels) for one in instruments.OF_FUNCTIONS for labels in found[one])
-    assert found[instruments.PROBES]["us-east", "typing", NODES[0], NODES[1], "failed"] == 1
-    assert found[instruments.FUNCTION_INCIDENTS] == {
+    assert all(len(labels) == len(one.labels) for one in OF_FUNCTIONS for labels in found[one])
+    assert found[PROBES]["us-east", "typing", NODES[0], NODES[1], "failed"] == 1
+    assert found[FUNCTION_INCIDENTS] == {
         ("us-east", "typing", "page"): 0,
         ("us-east", "typing", "ticket"): 1,
     }

@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from canary._released.outputs import tier_of
 from canary.events import (
     Acked,
     Aspect,
@@ -199,7 +200,7 @@ def test_each_shard_has_a_state_a_reach_and_latencies_of_its_own():
     )
     assert state.tier is state_of(incident_changed()).tier is Tier.PAGE
     shards = ("us-east", "singapore", "eu")
-    assert [state.tier_of(shard) for shard in shards] == [Tier.PAGE, Tier.SUSPECT, Tier.OK]
+    assert [tier_of(state, shard) for shard in shards] == [Tier.PAGE, Tier.SUSPECT, Tier.OK]
     assert [state.reach_trends[shard].ratio(10.0) for shard in shards[:2]] == [1.0, 0.0]
     latencies = {key: list(found) for key, found in state.latencies.items()}
     assert latencies == {
@@ -211,14 +212,14 @@ def test_each_shard_has_a_state_a_reach_and_latencies_of_its_own():
     assert state.homes == {"eu": "paris", "us-east": "us-east", "singapore": "singapore"}
     wider = incident_changed(Change.UPDATED)
     state.observe(replace(wider, incident=replace(wider.incident, shards=("us-east", "eu"))))
-    assert state.tier_of("eu") is Tier.PAGE
+    assert tier_of(state, "eu") is Tier.PAGE
     second = replace(incident(name="i2"), shards=("singapore",))
     state.observe(replace(incident_changed(), incident=second))
-    assert state.tier_of("singapore") is Tier.PAGE
+    assert tier_of(state, "singapore") is Tier.PAGE
     state.observe(incident_changed(Change.RESOLVED))
     assert list(state.incidents) == ["i2"]
     state.observe(replace(incident_changed(Change.RESOLVED), incident=incident(resolved=True, name="i2")))
-    assert (state.tier_of("us-east"), state.tier) == (Tier.OK, Tier.SUSPECT)
+    assert (tier_of(state, "us-east"), state.tier) == (Tier.OK, Tier.SUSPECT)
     state.observe(alarm(Tier.OK, Tier.PAGE))
     assert state.tier is Tier.SUSPECT
     state.observe(replace(alarm(Tier.OK), shard="singapore"))

@@ -38,8 +38,9 @@ from canary.outputs.console.spotcheck import SpotCheckView
 from canary.outputs.console.summary import diagnosis_text, junit, render_summary, summarise
 from canary.outputs.console.terminal import TextConsole
 from canary.outputs.log.lines import json_line, run_lines
+from canary.outputs.metrics.definitions import INSTRUMENTS, Family, MetricType
 from canary.outputs.metrics.exposition import OPENMETRICS, TEXT, exposition
-from canary.outputs.metrics.instruments import INSTRUMENTS, Family, Histogram, MetricType
+from canary.outputs.metrics.histogram import Histogram
 from canary.outputs.report.page import render_page
 from canary.outputs.report.postmortem import render_postmortem
 from canary.outputs.report.reading import incident_report

@@ -58,8 +58,8 @@ def _commands(path: str, command: click.Command) -> Iterator[str]:
 
 
 def _names() -> Iterator[str]:
+    from canary.outputs.metrics.definitions import INSTRUMENTS
     from canary.outputs.metrics.exposition import prometheus_name
-    from canary.outputs.metrics.instruments import INSTRUMENTS
     from canary.outputs.traces.spans import ATTRIBUTES
     from tools.reference import PAGES
 

@@ -3,6 +3,7 @@
 import subprocess
 import sys
 import warnings
+from dataclasses import replace
 from importlib import import_module
 from inspect import Parameter
 from pathlib import Path
@@ -10,6 +11,8 @@ from pathlib import Path
 import pytest
 
 from canary._released import names
+from canary._released.arguments import accepting
+from canary.fleet.schedule import Timetable
 from tests.released.offered import offered, parameters
 
 RELEASED = sorted(
@@ -86,6 +89,26 @@ def test_every_moved_module_is_gone_from_its_old_path_and_exists_at_its_new_one(
     for old, places in names.MODULES.items():
         assert not Path(old.replace(".", "/") + ".py").exists()
         assert all(import_module(place) for place in places)
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_every_old_name_leads_to_its_object():
+    for old, new in names.NAMES.items():
+        assert found(old) is found(new), old
+
+
+def test_an_old_argument_is_renamed_or_ignored():
+    timetable = Timetable("e", 0.0, 0.0, 6.0, ("c",), probes=3)
+    with pytest.warns(DeprecationWarning, match=r"Timetable\.probes"):
+        assert (timetable.speedup, timetable.probes) == (3, 3)
+    assert replace(timetable, probes=2).due_at(1) == 3.0
+
+    def connect(self, url, token="", *, timeout_s=1.0):
+        return url, token, timeout_s
+
+    old = accepting({"retries": 2, "**limits": None}, connect)
+    assert old(None, "url", 5, "token") == ("url", "token", 1.0)
+    assert old(None, "url", retries=5, max_queue=16, timeout_s=2.0) == ("url", "", 2.0)
 
 
 def test_canary_itself_uses_no_old_path():

@@ -10,8 +10,6 @@ import trio
 
 from canary.agent import View
 from canary.api import spot_check
-from canary.api.spot_check import CHECK_BEATS as CHECK_BEATS  # old name
-from canary.api.spot_check import beats_for as beats_for  # old name
 from canary.cli.actions.journal_file import CommandJournal
 from canary.cli.console import say
 from canary.cli.signals import run_until_signal
@@ -69,9 +67,6 @@ class CommandCheck(spot_check.SpotCheck):
         await export_rest(export, said.append, within_s=self.export_s)
         examples = [example.heartbeat for example in summary.examples]
         return await trio.to_thread.run_sync(_are_collected, journal.path, examples)
-
-
-SpotCheck = CommandCheck  # old name
 
 
 def _are_collected(journal: Path, examples: Sequence[str]) -> bool:

@@ -35,7 +35,8 @@ from canary.conformance import (
 from canary.drivers.network import Sockets
 from canary.drivers.plugins import Drivers
 from canary.functions import FUNCTIONS
-from canary.judge.spotcheck.functions import CheckedFunction, FunctionState
+from canary.judge.probe_results import FunctionState
+from canary.judge.spotcheck.functions import CheckedFunction
 from canary.loading.config_file import load_config
 from canary.loading.encoding import file_reader
 from canary.outputs.console.functions import function_text

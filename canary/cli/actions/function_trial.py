@@ -9,7 +9,8 @@ from canary.config import Config, Shard
 from canary.config.probes import function_of
 from canary.errors import UserError, innermost_errors
 from canary.events import Event, Probed
-from canary.judge.spotcheck.functions import CheckedFunction, FunctionState, check_functions
+from canary.judge.probe_results import FunctionState
+from canary.judge.spotcheck.functions import CheckedFunction, check_functions
 from canary.plan import make_plan, spot_check
 
 

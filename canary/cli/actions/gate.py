@@ -16,7 +16,6 @@ from rich.text import Text
 from canary.agent import Agent, run_agent, wall_offset_s
 from canary.api.spot_check import without_used_listener
 from canary.cli.actions.journal_file import CommandJournal, journal_at
-from canary.cli.bug_report import BUG_EXIT_CODE as BUG_EXIT_CODE  # old name
 from canary.cli.configuration import load_plan
 from canary.cli.console import exit_with, print_json, run_main, say, trace_command, write_report
 from canary.config import Config, ConfigError, Problem

@@ -13,7 +13,8 @@ from canary.cli.chat import LINE_CHARS, function_lines
 from canary.config import Config
 from canary.events import Kind
 from canary.functions import FUNCTIONS
-from canary.judge.spotcheck.functions import CheckedFunction, FunctionState
+from canary.judge.probe_results import FunctionState
+from canary.judge.spotcheck.functions import CheckedFunction
 from canary.outputs.text import one_line
 
 ATTEMPTS = 3

@@ -24,27 +24,13 @@ at any moment. Every other failure arrives as a `Trial` once it has happened.
 The agent's own delays are subtracted from a heartbeat's latency and from its silence so far.
 """
 
-from canary.judge.detector.detector import (
-    DELAYS_S,
-    POLL_S,
-    RELEARN_EVERY,
-    SUSPECT_ENDS,
-    URGENT_ROUNDS,
-    Detector,
-    ShardEvidence,
-)
-from canary.judge.detector.shard import FAST_ROUNDS, QUIET_S, ROUNDS_IN_SLOT, UNMEASURED_ROUNDS
+from canary.judge.detector.detector import POLL_S, SUSPECT_ENDS, Detector, ShardEvidence
+from canary.judge.detector.shard import QUIET_S
 
 __all__ = [
-    "DELAYS_S",  # old name
-    "FAST_ROUNDS",  # old name
     "POLL_S",
     "QUIET_S",
-    "RELEARN_EVERY",  # old name
-    "ROUNDS_IN_SLOT",  # old name
     "SUSPECT_ENDS",
-    "UNMEASURED_ROUNDS",  # old name
-    "URGENT_ROUNDS",  # old name
     "Detector",
     "ShardEvidence",
 ]

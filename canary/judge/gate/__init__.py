@@ -24,34 +24,11 @@ A candidate that loses nothing must also be as fast as the baseline (`canary.jud
 and lookups must work (`canary.judge.gate.calls`). So must the functions that the shards list (`canary.judge.gate.functions`).
 """
 
-from canary.events import UNKNOWN
-from canary.judge.gate.decision import ANSWERS, Coverage, Decision, GateAnswer, Reason, stratum_text
+from canary.judge.gate.decision import Coverage, Decision, GateAnswer, Reason, stratum_text
 from canary.judge.gate.evidence import Stratum
-from canary.judge.gate.gate import (
-    BASELINE,
-    BASELINE_DOUBT,
-    BURST_S,
-    DIFFERENCE_MIN,
-    EXAMPLES_MAX,
-    MISS_RATIOS,
-    POLL_S,
-    SESSION_ENDS_TOLERATED,
-    SESSIONS_WEIGHT,
-    Gate,
-)
+from canary.judge.gate.gate import Gate
 
 __all__ = [
-    "ANSWERS",  # old name
-    "BASELINE",  # old name
-    "BASELINE_DOUBT",  # old name
-    "BURST_S",  # old name
-    "DIFFERENCE_MIN",  # old name
-    "EXAMPLES_MAX",  # old name
-    "MISS_RATIOS",  # old name
-    "POLL_S",  # old name
-    "SESSIONS_WEIGHT",  # old name
-    "SESSION_ENDS_TOLERATED",  # old name
-    "UNKNOWN",  # old name
     "Coverage",
     "Decision",
     "Gate",

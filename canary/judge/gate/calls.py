@@ -31,9 +31,6 @@ class CallKind(Enum):
     """Fails if the answer lacks the message."""
 
 
-Call = CallKind  # old name
-
-
 @dataclass(frozen=True, slots=True)
 class ComparedCalls:
     """How many calls of one kind failed on the candidate, and on the baseline builds."""

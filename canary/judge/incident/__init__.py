@@ -16,19 +16,9 @@ Missing heartbeats are named by the results of their lookups. The scope is found
 (`canary/judge/incident/scope.py`).
 """
 
-from canary.judge.incident.cause import BY_ORACLES
-from canary.judge.incident.incidents import EVALUATE_S, HOLD_DOUBLINGS_MAX, RECOUNTED, REFIRE_S, Incidents
-from canary.judge.incident.open_incident import CONFIRMED, DISTINCT, LIKE_MAX, RECENT_S
+from canary.judge.incident.incidents import RECOUNTED, Incidents
 
 __all__ = [
-    "BY_ORACLES",  # old name
-    "CONFIRMED",  # old name
-    "DISTINCT",  # old name
-    "EVALUATE_S",  # old name
-    "HOLD_DOUBLINGS_MAX",  # old name
-    "LIKE_MAX",  # old name
-    "RECENT_S",  # old name
     "RECOUNTED",
-    "REFIRE_S",  # old name
     "Incidents",
 ]

@@ -248,9 +248,6 @@ class TrialHistory:
         return None, self._numbered
 
 
-History = TrialHistory  # old name
-
-
 def _lookup_key(event: Trial, lookups: _Memory) -> _Key:
     # A lookup that finds nothing has two events: STALE after the first answer, LOST or UNREPLAYED at the end. Both get the same key.
     number = 0

@@ -43,9 +43,7 @@ from canary.judge.incident.history import (
     TrialRecord,
     source_of,
 )
-from canary.judge.incident.recovery import LATE_TOLERATED as LATE_TOLERATED  # old name
 from canary.judge.incident.recovery import ODDS_TO_RESOLVE, Recovery, tolerated_share
-from canary.judge.incident.recovery import TRIALS_TOLERATED as TRIALS_TOLERATED  # old name
 from canary.judge.incident.scope import RuleSet, covers, explain, loss_of, matches, rated, rule_set
 
 CELLS_MAX = 4000

@@ -20,24 +20,10 @@ A trial is one observation of one step (a send, an arrival, a look-up, a session
 once. A step that the agent itself may have spoilt is no trial.
 """
 
-from canary.judge.ledger.ledger import (
-    ALL_ORACLES,
-    AWAY,
-    CORRUPTED,
-    FLAG_KINDS,
-    REMEMBERED_MAX,
-    SHARD_EXCUSES,
-    UNKNOWN_ERROR_S,
-    Ledger,
-)
+from canary.judge.ledger.ledger import REMEMBERED_MAX, UNKNOWN_ERROR_S, Ledger
 
 __all__ = [
-    "ALL_ORACLES",  # old name
-    "AWAY",  # old name
-    "CORRUPTED",  # old name
-    "FLAG_KINDS",  # old name
     "REMEMBERED_MAX",
-    "SHARD_EXCUSES",  # old name
     "UNKNOWN_ERROR_S",
     "Ledger",
 ]

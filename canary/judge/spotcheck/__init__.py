@@ -5,7 +5,6 @@ Pure: reads events, has no clock and writes nothing. `canary/outputs/console/sum
 
 from canary.judge.spotcheck.collect import judge_spot_check, locate_losses
 from canary.judge.spotcheck.matrix import (
-    AMBIGUOUS,
     MatrixPlace,
     SilentNode,
     SpotCheckCell,
@@ -13,11 +12,9 @@ from canary.judge.spotcheck.matrix import (
     place_of,
     silent_nodes,
 )
-from canary.judge.spotcheck.result import ARRIVED, CALL_KINDS, UNJUDGED, Health, SpotCheckResult
+from canary.judge.spotcheck.result import CALL_KINDS, UNJUDGED, Health, SpotCheckResult
 
 __all__ = [
-    "AMBIGUOUS",  # old name
-    "ARRIVED",  # old name
     "CALL_KINDS",
     "UNJUDGED",
     "Health",

@@ -9,9 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from canary.events import UNKNOWN, End, Excuse, Kind, Observation, Probed
-from canary.judge.probe_results import KIND_REASONS, first_error
-from canary.judge.probe_results import UNACCEPTED as UNACCEPTED  # old name
-from canary.judge.probe_results import FunctionState as FunctionState  # old name
+from canary.judge.probe_results import KIND_REASONS, UNACCEPTED, FunctionState, first_error
 from canary.lists import first_names_text
 from canary.probe_plan import ProbeGroup
 

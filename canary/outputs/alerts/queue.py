@@ -183,9 +183,6 @@ class NotificationQueue:
         others = (previous.notice for other, previous in self._sent.items() if other != subject)
         return tuple(notice for notice in others if not notice.over)
 
-    next_letter = next_due
-    """Older name of `next_due`, kept for existing programs."""
-
     def next_at(self) -> float:
         """Return the time at which the next notification may be sent, in seconds on trio's monotonic clock.
 

@@ -27,8 +27,7 @@ from canary.judge.spotcheck import MatrixPlace
 from canary.outputs.availability import share_text, unwatched_text
 from canary.outputs.briefing import briefing
 from canary.outputs.console.function_states import STYLES, function_lines
-from canary.outputs.console.redrawing import REFRESH_S as REFRESH_S  # old name
-from canary.outputs.console.redrawing import show_live as show_live  # old name
+from canary.outputs.console.redrawing import show_live
 from canary.outputs.console.terminal import TextConsole
 from canary.outputs.functions import OK, UNKNOWN_STATE, FunctionStatus, LatestProbes
 from canary.outputs.live import TREND_STEP_S, LiveState

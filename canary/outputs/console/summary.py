@@ -36,8 +36,13 @@ from canary.judge.spotcheck import (
 from canary.judge.spotcheck.functions import CheckedFunction
 from canary.judge.spotcheck.latency import LatencyLimit, MeasuredLatency
 from canary.outputs.availability import availability_text
-from canary.outputs.console.diagnosis import FollowUp as FollowUp  # old name
-from canary.outputs.console.diagnosis import diagnose, example_heartbeats, latency_text, sessions_text
+from canary.outputs.console.diagnosis import (
+    FollowUp,
+    diagnose,
+    example_heartbeats,
+    latency_text,
+    sessions_text,
+)
 from canary.outputs.console.functions import (
     CheckedFunctionTables,
     function_cases,

@@ -6,7 +6,7 @@ screen and the timeline of a report show them too.
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
-from dataclasses import InitVar, dataclass, field
+from dataclasses import dataclass, field
 from math import inf
 
 from canary.events import (
@@ -148,11 +148,6 @@ class LogBuilder:
     """Recent reasons why this agent could not observe, each with the time until which it is not reported again."""
     _unjudged_since: dict[tuple[str, str], float] = field(default_factory=dict)
     """By shard and function, since when no probe was judged."""
-    # Released versions accepted these arguments. They are ignored.
-    _since: InitVar[object] = None  # old name
-    _nodes: InitVar[object] = None  # old name
-    _connected: InitVar[object] = None  # old name
-    _builds: InitVar[object] = None  # old name
 
     def observe(self, event: Event) -> list[LogEntry]:
         """Process one event, and return the log entries that are ready to be written. The list is often empty.

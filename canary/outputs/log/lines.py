@@ -12,14 +12,7 @@ The readable log has a line for each entry of `entries.py`.
 from collections.abc import AsyncIterable, Callable
 
 from canary.events import EVENT_NAMES, Event, ProbeFact
-from canary.outputs.log.entries import GROUPED_S as GROUPED_S  # old name
-from canary.outputs.log.entries import GROUPS_MAX as GROUPS_MAX  # old name
-from canary.outputs.log.entries import SAME_TROUBLE_S as SAME_TROUBLE_S  # old name
-from canary.outputs.log.entries import TICKS as TICKS  # old name
-from canary.outputs.log.entries import UNLOGGED as UNLOGGED  # old name
-from canary.outputs.log.entries import LogBuilder as LogBuilder  # old name
-from canary.outputs.log.entries import LogEntry as LogEntry  # old name
-from canary.outputs.log.texts import STALLED as STALLED  # old name
+from canary.outputs.log.entries import LogBuilder, LogEntry
 from canary.outputs.text import clock_text, json_text
 from canary.supervision import isolated
 

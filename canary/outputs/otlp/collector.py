@@ -180,10 +180,6 @@ class _TraceCollector:
     def took_last(self) -> bool:
         return self.last.outcome is ExportOutcome.ACCEPTED
 
-    @property
-    def is_malformed(self) -> bool:
-        return self.last.outcome is ExportOutcome.REFUSED
-
     def take(self, spans: Sequence[ReadableSpan]) -> bool:
         """Send spans once, and return True if the collector accepted them. `last` keeps its complete answer."""
         self.last = self._transport.send(encode_spans(spans))

@@ -7,20 +7,18 @@
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from functools import reduce
-from math import floor, inf
+from math import floor
 from operator import or_
 
 from canary.events import (
     Attached,
     Availability,
     CanaryName,
-    Closed,
     Detached,
     Incident,
     Rate,
     Route,
     Skipped,
-    Verdict,
 )
 from canary.functions import TEXT
 from canary.journal import Transition
@@ -36,10 +34,8 @@ from canary.journal.sums.counting import (
     ROUTE,
     TOTAL,
     UNJUDGED_KEY,
-    OpenSums,
 )
 from canary.journal.sums.probes import STEP
-from canary.judge.spotcheck import UNJUDGED
 from canary.lists import number_text
 from canary.outputs.availability import (
     availability_text,
@@ -142,15 +138,6 @@ class ReportBuilder:
                 self._attached += 1
             case Detached():
                 self._detached.add(event.reason)
-
-    def count(self, closed: Closed) -> None:
-        """Add the verdicts of one heartbeat, for a report without a journal. It has no availability."""
-        due_wall, sums = closed.heartbeat.due_wall, OpenSums(inf)
-        sums.count(closed)
-        for slot_sum in sums.take():
-            if any(Verdict(name) not in UNJUDGED for name in slot_sum.verdicts):
-                slot_sum.watched.append((due_wall, due_wall))
-            self.add(slot_sum, self._counted.holds(due_wall))
 
     def add(self, slot_sum: Sum, is_counted: bool) -> None:
         """Add a sum of the shown time to the charts and, if it is of the counted time, to the figures."""

@@ -10,9 +10,10 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from canary.events import Availability, Closed, Probed, round_of, trace_id
+from canary.journal.sums import LatencyQuantiles
 from canary.judge.failures import failures
 from canary.outputs.availability import availability_text
-from canary.outputs.report.steps import STEP_WIDTHS_S, ChartStep, LatencyQuantiles
+from canary.outputs.report.steps import STEP_WIDTHS_S, ChartStep
 from canary.outputs.report.timeline import Segment, TimelineLane, TimeSpan
 from canary.outputs.text import DAY_S, moment_text, time_text
 from canary.outputs.traces.spans import WORST_FIRST

@@ -8,9 +8,7 @@ from math import ceil
 from msgspec import Struct
 
 from canary.events import Availability, Verdict
-from canary.journal.sums import LATENCY_STEP as LATENCY_STEP
-from canary.journal.sums import SILENCE_S, Latencies, Stretch, Sum, joined, watched_s
-from canary.journal.sums import LatencyQuantiles as LatencyQuantiles
+from canary.journal.sums import SILENCE_S, Latencies, LatencyQuantiles, Stretch, Sum, joined, watched_s
 from canary.judge.spotcheck import UNJUDGED
 from canary.outputs.report.timeline import TimeSpan
 

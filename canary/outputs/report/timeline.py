@@ -66,9 +66,6 @@ class TimelineLane(Struct, frozen=True):
     segments: tuple[Segment, ...]
 
 
-Lane = TimelineLane  # old name
-
-
 class Trouble(Struct, frozen=True):
     """A reason why the agent itself could not work, with the number of times and the total duration."""
 

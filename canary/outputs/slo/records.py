@@ -24,9 +24,6 @@ class ObjectiveResult(Word):
         return min(results, key=list(cls).index, default=cls.NO_OBJECTIVE)
 
 
-Result = ObjectiveResult  # old name
-
-
 class Uptime(Struct, frozen=True):
     """The availability of a time, and how much of this time was watched."""
 

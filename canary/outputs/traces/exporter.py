@@ -367,10 +367,6 @@ class Collector(Protocol):
     def took_last(self) -> bool:
         """True if the OpenTelemetry collector accepted the traces that were last sent to it."""
 
-    @property
-    def is_malformed(self) -> bool:
-        """True if the collector refused the data of the last request, so that it must not be sent again."""
-
     def take(self, spans: Sequence[ReadableSpan]) -> bool:
         """Send spans, and return whether the collector accepted them. Blocks for at most a minute.
 

@@ -5,7 +5,6 @@ import trio
 
 from canary.drivers import SenderRefused
 from canary.drivers.matrix.limits import EVENTS, LOGINS, TURN_S, TURNS_MAX, Allowance, Turns
-from canary.functions import RATIONED
 
 
 def allowance(directory="", is_raised=False):
@@ -31,7 +30,7 @@ async def test_the_next_command_knows_what_is_used_up_and_a_refusal_uses_nothing
     for _ in range(5):
         allowance(tmp_path).count((LOGINS, "home"))
     for _ in range(2):
-        with pytest.raises(SenderRefused, match=f"^{RATIONED}: `rc_login.address` .* in 336 s$"):
+        with pytest.raises(SenderRefused, match=r"^a rate limit .*: `rc_login.address` .* in 336 s$"):
             await allowance(tmp_path).take([(LOGINS, "home"), (EVENTS, "ann")], wait_max_s=60)
     await trio.sleep(336)
     await allowance(tmp_path).take([(LOGINS, "home")], wait_max_s=0)

@@ -9,6 +9,7 @@ from tempfile import TemporaryDirectory
 import pytest
 from msgspec.structs import replace
 
+from canary._released.outputs import count
 from canary.events import (
     Attached,
     CanaryName,
@@ -105,7 +106,7 @@ def built(
     )
     for record in records:
         if isinstance(record, Closed):
-            builder.count(record)
+            count(builder, record)
         else:
             builder.observe(replace(record, at=record.at + begin))
     return builder.report("demo", [], [], {})

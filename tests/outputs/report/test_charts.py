@@ -5,6 +5,7 @@ import re
 import pytest
 from msgspec.structs import replace
 
+from canary.journal.sums import LatencyQuantiles
 from canary.outputs.report.charts import (
     Bar,
     Scale,
@@ -16,7 +17,7 @@ from canary.outputs.report.charts import (
     verdict_chart,
 )
 from canary.outputs.report.page import render_page
-from canary.outputs.report.steps import ChartStep, LatencyQuantiles
+from canary.outputs.report.steps import ChartStep
 from canary.outputs.report.timeline import Segment, TimelineLane, TimeSpan
 from canary.outputs.traces.waterfall import heartbeat_text, result_text
 from tests.outputs.records import FAR, NEAR, closed, failed, heartbeat

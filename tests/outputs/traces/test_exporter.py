@@ -19,7 +19,8 @@ import trustme
 from grpc import StatusCode
 from msgspec.structs import replace
 
-from canary.events import FailedElsewhere, Flag, Step, Verdict
+from canary.events import FailedElsewhere, Flag, Verdict
+from canary.events.facts import ProbeStep
 from canary.journal import open_journal
 from canary.outputs.traces import exporter as traces
 from canary.outputs.traces import process as process_module
@@ -943,7 +944,7 @@ def cmdline(path):
 
 
 def test_the_first_failure_of_a_round_exports_all_its_probes_once(journal):
-    shared = Step("send", PROBERS[NODES[0]], 100.0, 100.001, span_id="ab" * 8)
+    shared = ProbeStep("send", PROBERS[NODES[0]], 100.0, 100.001, span_id="ab" * 8)
     edit, delete = (replace(probed(name), steps=(shared,)) for name in ("edit", "delete"))
     assert not exported(journal, edit, delete, probed(node=NODES[1]), successes=0.0).spans
     names = [span.name for span in exported(journal, refused(probed("search")), successes=0.0).spans]

@@ -13,5 +13,3 @@ RECEIVERS: dict[str, type[Receiver]] = {
     "apprise": apprise.Apprise,
 }
 """`kind` in the configuration -> its receiver."""
-
-ALERT_KINDS = tuple(RECEIVERS)

@@ -52,11 +52,11 @@ class Slack(Receiver):
         return Destination(table.key, "slack", (url,), repeat_s=read_repeat(table))
 
     async def send(self, address: Secret, due: DueNotification) -> AttemptResult:
-        return await self.around.sender.send(slack_request(self.destination, address, due))
+        return await self.around.sender.send(post_request(address, due))
 
 
-def slack_request(_: Destination, url: Secret, due: DueNotification) -> HttpRequest:
-    """Return the request that posts a notification to the secret webhook `url`. Only other services need the first argument."""
+def post_request(url: Secret, due: DueNotification) -> HttpRequest:
+    """Return the request that posts a notification to the secret webhook `url`."""
     body = slack_body(due.notice, due.stage)
     headers = {"Content-Type": "application/json"}
     return HttpRequest(url.reveal(), body, headers, final=FINAL, meanings=MEANINGS, refusal=refusal_in)

@@ -10,7 +10,7 @@ from canary.events import Change
 from canary.outputs.alerts.attempt import AttemptResult, HttpSender
 from canary.outputs.alerts.notifications import Notification, notification_of_a_test
 from canary.outputs.alerts.queue import DueNotification
-from canary.outputs.alerts.receivers.slack import slack_body, slack_request
+from canary.outputs.alerts.receivers.slack import post_request, slack_body
 from tests.outputs.alerts.notices import AT, HERE, TRACES, told, told_widely
 from tests.outputs.receiver import Receiver
 
@@ -83,6 +83,6 @@ def test_text_from_the_shard_is_never_markup_in_a_chat():
 async def test_an_answer_of_slack_decides_whether_a_message_is_sent_again(status: int, result: AttemptResult):
     with Receiver(lambda _: status) as receiver:
         room = Destination("chat", "slack", (Secret(receiver.url),))
-        request = slack_request(room, room.urls[0], DueNotification(told(), "opened", None, 1))
+        request = post_request(room.urls[0], DueNotification(told(), "opened", None, 1))
         assert await HttpSender().send(request) == result
     assert receiver.requests[0].headers["content-type"] == "application/json"

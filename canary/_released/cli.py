@@ -1,5 +1,6 @@
-"""Tables of earlier versions, for programs that import them through `canary.moved`. Their facts are now in `Capabilities`."""
+"""Retired code of `canary.cli`. The facts of its tables are now in `Capabilities`."""
 
+from canary.cli.configuration import configured_agents
 from canary.drivers.plugins import Drivers
 
 _DRIVERS = dict(Drivers())
@@ -18,3 +19,11 @@ SESSIONS = {
     for option in driver.options
     if option.name == "sessions"
 }
+
+
+def agent_addresses(config_path: str) -> list[str]:
+    """Return the URLs in `[agent] peers` of a configuration, or else that of `[metrics] listen`, or else an empty list.
+
+    If the file has errors, print them and exit with code 2.
+    """
+    return configured_agents(config_path)[0]

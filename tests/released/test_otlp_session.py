@@ -2,7 +2,7 @@ import pytest
 import requests
 import trustme
 
-from canary.outputs.traces.released_session import OtlpSession
+from canary._released.otlp_session import OtlpSession
 from tests.outputs.collector import Collector
 
 

@@ -1,0 +1,15 @@
+"""Retired constants and functions of `canary.config`, `canary.conformance` and `canary.functions`."""
+
+import re
+
+from canary.errors import innermost_errors
+
+ADDRESS = re.compile(r"([^\s:]+|\[[0-9a-f:]+\]):\d{1,5}")
+"""HOST:PORT."""
+
+RATIONED = "a rate limit of the chat allows no probe yet"
+
+
+def first_error(error: BaseException) -> BaseException:
+    """Return the first exception in an exception group, or `error` itself if it is no group."""
+    return innermost_errors(error)[0]

@@ -1,1 +1,0 @@
-"""The old path of `canary.fleet.probes.rounds`."""  # old name
