@@ -396,6 +396,20 @@ spec:
               agent and others are unknown. Its log names the difference.
             runbook_url: http://127.0.0.1:8000/runbooks/clock.html
 
+        # The counter appears with its first bug, so its first sample counts as an increase too.
+        - alert: CanaryBug
+          expr: |
+            increase(canary_bugs_total[15m]) > 0
+            or (canary_bugs_total unless canary_bugs_total offset 15m) > 0
+          labels:
+            severity: ticket
+          annotations:
+            summary: "A bug in canary has interrupted a part of {{ $labels.instance }}: {{ $labels.part }}"
+            description: >-
+              The agent starts the part again, and its other parts continue. If the bug repeats, this part does not work. The log of
+              the agent names the bug.
+            runbook_url: http://127.0.0.1:8000/runbooks/bug.html
+
         # For faults that come and go, each too short to make the agent blind.
         - alert: CanaryVoid
           expr: |
