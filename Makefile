@@ -70,8 +70,8 @@ properties: .venv/ready ## run the property tests with three times as many examp
 sim: .venv/ready ## simulate the whole fleet in virtual time: a thousand hours; SEEDS=n sets the number of runs, SEED=n repeats one
 	@$(BIN)/python -m tests.simulation $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),34))
 
-mutants: .venv/ready ## plant thirty bugs, one at a time, and check that the tests find each; ALL=1 plants all
-	@$(BIN)/python tools/mutants.py $(if $(ALL),--all)
+mutants: .venv/ready ## plant thirty bugs, one at a time, and check that the tests find each
+	@$(BIN)/python tools/mutants.py
 
 check: style types test ## run before a commit: lint, types, tests
 

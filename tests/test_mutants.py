@@ -18,16 +18,10 @@ def test_every_bug_has_a_name_of_its_own_and_tests_that_exist():
     )
 
 
-def test_the_regular_bugs_are_a_selection_of_all_bugs():
-    regular = chosen([], every=False)
-    assert set(regular) < set(BUGS)
-    assert {"judge/ledger", "judge/detector"} < {bug.module for bug in regular}
-    assert chosen([], every=True) == list(BUGS)
-
-
 def test_a_module_or_a_folder_selects_its_bugs():
-    assert {bug.module for bug in chosen(["plan", "judge/gate"], every=False)} == {"plan", "judge/gate"}
-    assert {bug.module.split("/")[0] for bug in chosen(["drivers"], every=False)} == {"drivers"}
+    assert chosen([]) == list(BUGS)
+    assert {bug.module for bug in chosen(["plan", "wire"])} == {"plan", "wire"}
+    assert {bug.module.split("/")[0] for bug in chosen(["drivers"])} == {"drivers"}
 
 
 def test_a_bug_whose_text_does_not_occur_exactly_once_is_an_error():

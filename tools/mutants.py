@@ -1,8 +1,8 @@
 """Mutation test of `canary`: put one bug at a time into the code and check that a test of the changed module fails.
 
-`make mutants` plants the bugs that are marked as regular in `tools/planted.py`; `make mutants ALL=1` plants all. By hand:
+`make mutants` plants the bugs of `tools/planted.py`. By hand:
 
-    .venv/bin/python tools/mutants.py [--all] [--jobs N] [MODULE ...]
+    .venv/bin/python tools/mutants.py [--jobs N] [MODULE ...]
 
 A MODULE such as `drivers` or `drivers/xmpp` selects all bugs in it.
 
@@ -113,11 +113,11 @@ def proof(bug: Bug, by: str) -> Sequence[str]:
     return matching_tests(bug.module) if by else ()
 
 
-def chosen(modules: Sequence[str], every: bool) -> list[Bug]:
-    """Return the bugs in these modules or folders. Without `modules`, return the regular bugs, or all if `every` is true."""
+def chosen(modules: Sequence[str]) -> list[Bug]:
+    """Return the bugs in these modules or folders. Without `modules`, return all."""
     if modules:
         return [bug for bug in BUGS if any(f"{bug.module}/".startswith(f"{name}/") for name in modules)]
-    return [bug for bug in BUGS if every or bug.regular]
+    return list(BUGS)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -127,10 +127,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "modules", nargs="*", metavar="MODULE", help="only bugs in this module or folder of canary"
     )
-    parser.add_argument("--all", action="store_true", help="plant all bugs, not only the regular ones")
     parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="how many to plant at the same time")
     given = parser.parse_args(arguments)
-    bugs = chosen(given.modules, given.all)
+    bugs = chosen(given.modules)
     for bug in BUGS:  # check the whole list first, because the tests take minutes
         compile(planted(bug, (ROOT / bug.file).read_text()), bug.file, "exec")
     with ThreadPoolExecutor(given.jobs) as pool:
