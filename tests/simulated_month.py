@@ -13,7 +13,7 @@ from pathlib import Path
 from canary.events import Availability
 from canary.journal import follow, open_journal
 from canary.journal.sums import HOUR, MINUTE, Sum, SumKey, latency_bucket
-from canary.journal.sums.stored import Progress, store_progress, store_sums
+from canary.journal.sums.stored import SumsProgress, store_progress, store_sums
 
 BEGIN_WALL = datetime(2026, 11, 1, tzinfo=UTC).timestamp()
 DAY_S = 86_400
@@ -47,7 +47,7 @@ def write_month(path: Path, shards: Sequence[str], regions: Sequence[str]) -> No
             ]
             store_sums(database, journal, sums, HOUR)
         store_progress(
-            database, Progress(BEGIN_WALL + MONTH_S, BEGIN_WALL + MONTH_S, BEGIN_WALL + MONTH_S - 1)
+            database, SumsProgress(BEGIN_WALL + MONTH_S, BEGIN_WALL + MONTH_S, BEGIN_WALL + MONTH_S - 1)
         )
 
 

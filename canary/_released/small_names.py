@@ -1,11 +1,14 @@
-"""Retired constants and functions of `canary.config`, `canary.conformance` and `canary.functions`."""
+"""Retired constants and functions of `canary.config`, `canary.conformance`, `canary.events` and `canary.functions`."""
 
 import re
 
 from canary.errors import innermost_errors
+from canary.events.facts import GARBAGE, NO_CPU, OWN_WORK, STOOD_STILL
 
 ADDRESS = re.compile(r"([^\s:]+|\[[0-9a-f:]+\]):\d{1,5}")
 """HOST:PORT."""
+
+BUSY_REASONS = frozenset({NO_CPU, STOOD_STILL, OWN_WORK, GARBAGE})
 
 RATIONED = "a rate limit of the chat allows no probe yet"
 

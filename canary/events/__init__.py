@@ -30,7 +30,6 @@ from canary.events.availability import Availability, Counted, DeliveryGroup, Mea
 from canary.events.dispatch import EVENT_NAMES, Event, EventHandlers, FailureHandler, Finding
 from canary.events.facts import (
     AGENT_LATE,
-    BUSY_REASONS,
     GARBAGE,
     NO_CPU,
     NO_SESSION,
@@ -112,7 +111,6 @@ __all__ = [
     "ACCEPTED",
     "AGENT_LATE",
     "ASPECTS",
-    "BUSY_REASONS",
     "EVENT_NAMES",
     "FAILED",
     "GARBAGE",

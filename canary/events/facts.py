@@ -238,8 +238,6 @@ NO_CPU = "the agent got too little CPU"
 STOOD_STILL = "the agent's process stood still"
 OWN_WORK = "the agent's own work held it up"
 GARBAGE = "garbage collection held the agent up"
-BUSY_REASONS = frozenset({NO_CPU, STOOD_STILL, OWN_WORK, GARBAGE})
-"""Reasons of a stall that a busy machine causes."""
 
 
 class StallCause(Word):

@@ -39,25 +39,6 @@ STA_UNSYNC = 0x40
 """The status bit of `adjtimex` that says that no program keeps the clock right (<sys/timex.h>)."""
 
 
-YOUNG_MAX = 20_000
-"""Python searches for garbage each time this many objects were created and not deleted, 700 by default. One search takes up to a
-millisecond. Nearly all objects of an agent are deleted without it."""
-
-
-@contextmanager
-def rare_garbage_collection() -> Iterator[None]:
-    """Run Python's cyclic garbage collector less often during a `with` block.
-
-    With Python's default settings, it takes a seventh of the CPU time of this program.
-    """
-    before = gc.get_threshold()
-    gc.set_threshold(YOUNG_MAX, *before[1:])
-    try:
-        yield
-    finally:
-        gc.set_threshold(*before)
-
-
 class Clocks:
     """Measures time, CPU time and garbage collection, to detect the agent's own delays.
 

@@ -17,12 +17,12 @@ from canary.events import AuditDue, CanaryName, Event, Heartbeat, HeartbeatId, R
 from canary.fleet.auditor import keep_auditing
 from canary.fleet.bugs import BugReporter, print_to_stderr
 from canary.fleet.client import BACKOFF_FIRST_S, BACKOFF_MAX_S, Client, keep_sessions
-from canary.fleet.clocks import Clocks, MachineClock, rare_garbage_collection
+from canary.fleet.clocks import Clocks, MachineClock
 from canary.fleet.control import ControlTargets
 from canary.fleet.judging import FactQueue, JudgeTask, Output
 from canary.fleet.notices import FailureNotices
 from canary.fleet.probes import Probing
-from canary.fleet.probes.chat import Chat
+from canary.fleet.probes.chat import ProbedChat
 from canary.fleet.probes.probe import Reporter
 from canary.fleet.probes.runner import ProbeRun
 from canary.fleet.remote import RemoteReader, SendHistory, StoreSearch
@@ -30,6 +30,7 @@ from canary.fleet.removal import keep_removing
 from canary.fleet.schedule import Timetable
 from canary.fleet.sender import InFlight, RemoteInFlight, keep_sending
 from canary.judge.watch import Watch
+from canary.memory import rare_garbage_collection
 from canary.plan import Plan
 
 AUDITS_MAX = 1_000
@@ -172,7 +173,7 @@ def _probes_of(
     run = ProbeRun(fleet.epoch, fleet.plan.probe_rounds, fleet.random, fleet.say, is_up)
     reporters = {
         shard: Reporter(
-            Chat(cast(ProbeDriver, driver), control.admit, bugs), facts.put_probe, fleet.wall_offset_s
+            ProbedChat(cast(ProbeDriver, driver), control.admit, bugs), facts.put_probe, fleet.wall_offset_s
         )
         for shard, driver in fleet.drivers.items()
     }

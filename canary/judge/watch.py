@@ -38,7 +38,7 @@ from canary.judge.bugs import OnBug, raise_bug
 from canary.judge.incident_ids import NewId
 from canary.judge.ledger import Ledger
 from canary.judge.ledger.calls import CALL_RULES
-from canary.judge.ledger.remote import Acceptance, RemoteFinding, RemoteSenders
+from canary.judge.ledger.remote import RemoteAcceptance, RemoteFinding, RemoteSenders
 from canary.judge.own_health.blind import Attempt, BlindDetector
 from canary.judge.pager import Pager, earliest
 from canary.judge.renewals import EarlyRenewals
@@ -207,7 +207,7 @@ class Watch:
             match finding:
                 case SentElsewhere():
                     findings += [finding, *self._pager.follow(self._ledger.expect_remote(finding))]
-                case Acceptance():
+                case RemoteAcceptance():
                     self._ledger.date_acceptance(finding.heartbeat, finding.at)
                 case Acked() | Received():
                     findings += self._pager.follow(self._ledger.observe_all((finding,)))

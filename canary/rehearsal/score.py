@@ -9,7 +9,6 @@ from dataclasses import dataclass
 import msgspec
 
 from canary.events import (
-    BUSY_REASONS,
     FAILED,
     Alarm,
     Change,
@@ -20,6 +19,7 @@ from canary.events import (
     Kind,
     Scope,
     Settled,
+    StallCause,
     Stalled,
     Tier,
     Verdict,
@@ -178,7 +178,7 @@ def make_score(
 def busy_text(stalls: Iterable[Stalled]) -> str:
     """Return a sentence that says for how long a busy machine stalled the agent, or an empty string."""
     # The cluster runs on the same machine, so its nodes were slow too.
-    busy = [stall for stall in stalls if stall.reason in BUSY_REASONS]
+    busy = [stall for stall in stalls if stall.cause is StallCause.BUSY]
     if not busy:
         return ""
     longest = max(busy, key=lambda stall: stall.lasted_s)

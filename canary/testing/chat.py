@@ -15,12 +15,12 @@ import trio
 
 from canary.config import Shard
 from canary.testing.builds import Build
-from canary.testing.functions import Events, FunctionCall
+from canary.testing.functions import EventSink, FunctionCall
 from canary.testing.store import MemoryChannel, MemoryStore, time_text
 from canary.testing.websocket import Door, MemoryNode, MemorySocket, Refusal
 
 
-class _Network(Events, Protocol):
+class _Network(EventSink, Protocol):
     """What the REST API uses of `MemoryNetwork`."""
 
     accepted: dict[str, str]

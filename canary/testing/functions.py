@@ -13,7 +13,7 @@ from canary.testing.store import Json, MemoryChannel, MemoryStore, time_text
 from canary.testing.websocket import MemoryNode, MemorySocket, Refusal
 
 
-class Events(Protocol):
+class EventSink(Protocol):
     """What the calls use of `MemoryNetwork`."""
 
     def sockets(self, shard: str) -> list[MemorySocket]: ...
@@ -25,7 +25,7 @@ class Events(Protocol):
 class FunctionCall:
     """One authenticated request to a node. `user` is None for the server's token."""
 
-    network: Events
+    network: EventSink
     store: MemoryStore
     node: MemoryNode
     user: str | None

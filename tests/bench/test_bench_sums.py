@@ -10,7 +10,7 @@ from canary.events import Attached, CanaryName
 from canary.journal import Journal, follow, open_journal
 from canary.journal.sums import HOUR, MINUTE, Sum, coarser
 from canary.journal.sums.reading import sums_between
-from canary.journal.sums.stored import HOURS_KEPT_S, MINUTES_KEPT_S, Progress, pack_sums, store_progress
+from canary.journal.sums.stored import HOURS_KEPT_S, MINUTES_KEPT_S, SumsProgress, pack_sums, store_progress
 from canary.outputs.page.history import History
 from canary.outputs.report.page import render_page
 from canary.outputs.report.reading import span_report
@@ -91,6 +91,6 @@ def _write_month(journal: Journal, minutes: list[list[Sum]]) -> float:
             for wall in range(int(MONTH.end_wall - lasted_s), int(MONTH.end_wall), width_s):
                 sums = _moved(hour if width_s == HOUR else minutes[wall // MINUTE % 3], wall)
                 database.execute("INSERT INTO sums VALUES (?, ?, ?)", (width_s, wall, pack_sums(sums)))
-            store_progress(database, Progress(MONTH.end_wall, MONTH.end_wall, MONTH.end_wall))
+            store_progress(database, SumsProgress(MONTH.end_wall, MONTH.end_wall, MONTH.end_wall))
         size += (journal.size_bytes() - before) * kept_s / lasted_s
     return size

@@ -13,13 +13,8 @@ import trio
 from canary.drivers.net.dates import ServerDates
 from canary.drivers.network import Sockets
 from canary.fleet import clocks
-from canary.fleet.clocks import (
-    Clocks,
-    MachineClock,
-    clock_error_s,
-    machine_id,
-    rare_garbage_collection,
-)
+from canary.fleet.clocks import Clocks, MachineClock, clock_error_s, machine_id
+from canary.memory import rare_garbage_collection
 from canary.testing.memory import MemoryNetwork
 
 CLOCK_READ_S = 1.0

@@ -27,6 +27,7 @@ from canary.events import (
     Rule,
     Scope,
     Settled,
+    StallCause,
     Stalled,
     Tier,
     Verdict,
@@ -320,15 +321,19 @@ def test_a_reach_outside_the_expected_range_is_a_failure():
 
 
 @pytest.mark.parametrize(
-    ("reason", "said"),
+    ("reason", "cause", "said"),
     [
-        (NO_CPU, "this machine was too busy: canary could not work for 2.5 s (the agent got too little CPU)"),
-        ("the wall clock stepped by +9 s", ""),
+        (
+            NO_CPU,
+            StallCause.BUSY,
+            "this machine was too busy: canary could not work for 2.5 s (the agent got too little CPU)",
+        ),
+        ("the wall clock stepped by +9 s", None, ""),
     ],
 )
-def test_failures_on_a_machine_that_was_too_busy_are_inconclusive(reason, said):
+def test_failures_on_a_machine_that_was_too_busy_are_inconclusive(reason, cause, said):
     rehearsal = ninth_of_december()
-    rehearsal.events.append(Stalled(12.0, 2.5, reason))
+    rehearsal.events.append(Stalled(12.0, 2.5, reason, cause))
     assert rehearsal.score().ok
     assert rehearsal.score().inconclusive == ""
     rehearsal.routes = 3

@@ -12,9 +12,9 @@ import trio
 from canary.drivers import DriverError
 from canary.drivers.probes import Action, Delete, Performed
 from canary.events import UNKNOWN, HeartbeatId, trace_id
-from canary.fleet.probes.chat import Chat, NotJudged
+from canary.fleet.probes.chat import NotJudged, ProbedChat
 from canary.fleet.probes.probe import Probe, perform
-from canary.fleet.probes.users import ListenerSource, User
+from canary.fleet.probes.users import ListenerSource, ProbeUser
 from canary.functions import Role
 from canary.probe_plan import Team
 
@@ -33,8 +33,8 @@ class TeamEntry:
     """One entry of a team: the user of each role there, and the state that lasts from round to round."""
 
     team: Team
-    users: Mapping[Role, User]
-    chat: Chat
+    users: Mapping[Role, ProbeUser]
+    chat: ProbedChat
     part: str
     """The name under which a bug in its probes is counted."""
     deletes: bool
@@ -71,19 +71,19 @@ class ProbeBatch:
         """The id of the `Post` of the target."""
         self.target = Performed(self.began_at, UNKNOWN)
         """The chat's answer to it."""
-        self.without_target: set[User] = set()
+        self.without_target: set[ProbeUser] = set()
         """The users that have not received it."""
         self.added_key = ""
         """The key of the signal by which the guest learns that it was added."""
         self._numbers = count()
-        self._undo: list[tuple[User, Action]] = []
+        self._undo: list[tuple[ProbeUser, Action]] = []
 
     def action_fields(self, channel: str = "") -> tuple[str, str, str]:
         """Return the first fields of a new `Action`, with a new id. The default is the team's common channel."""
         action_id = f"{self.probes[0].id}.{next(self._numbers)}"
         return action_fields(action_id, channel or self.entry.team.common)
 
-    async def call(self, user: User, action: Action) -> Performed:
+    async def call(self, user: ProbeUser, action: Action) -> Performed:
         """Make a call that is a step of all the probes, before any of them is sent."""
         await self.entry.chat.wait_turn(user.canary, action)
         return await perform(self.entry.chat, user, action, self.probes, self.probes[0].until)
@@ -94,11 +94,11 @@ class ProbeBatch:
             if other is not probe:
                 await other.released.wait()
 
-    def undo(self, user: User, action: Action) -> None:
+    def undo(self, user: ProbeUser, action: Action) -> None:
         """Add an action to the clean-up, which runs the last one first."""
         self._undo.append((user, action))
 
-    def delete_later(self, user: User, post: Action, posted: Performed) -> None:
+    def delete_later(self, user: ProbeUser, post: Action, posted: Performed) -> None:
         if self.entry.deletes:
             self.undo(user, Delete(*self.action_fields(post.channel), posted.ref))
 

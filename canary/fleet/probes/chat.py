@@ -28,7 +28,7 @@ class NotJudged(Exception):
         self.cause = cause
 
 
-class Chat:
+class ProbedChat:
     """The driver of one shard, as the probes use it.
 
     The methods raise DriverError for a failure of the chat, and NotJudged for a rate limit, a login that is held back or has

@@ -32,8 +32,8 @@ from canary.events import (
     Stamp,
     Unanswered,
 )
-from canary.fleet.probes.chat import Chat, NotJudged
-from canary.fleet.probes.users import HOOKS, SignalSource, User
+from canary.fleet.probes.chat import NotJudged, ProbedChat
+from canary.fleet.probes.users import HOOKS, ProbeUser, SignalSource
 from canary.functions import Function
 
 EARLY_S = 0.25
@@ -58,7 +58,7 @@ class Seen:
 class Reporter:
     """What the probes of one shard have in common. `tell` passes a fact to the judge without waiting."""
 
-    chat: Chat
+    chat: ProbedChat
     tell: Callable[[ProbeFact], None]
     wall_offset_s: float
     sessions: dict[tuple[str, CanaryName], Attached] = field(default_factory=dict)
@@ -66,7 +66,7 @@ class Reporter:
 
 
 @contextmanager
-def step(name: str, user: User, probes: Sequence["Probe"], span_id: str = "") -> Iterator[None]:
+def step(name: str, user: ProbeUser, probes: Sequence["Probe"], span_id: str = "") -> Iterator[None]:
     """Report the block as a `ProbeStep` of each of these probes, unless it is cancelled."""
     began_at = trio.current_time()
 
@@ -84,9 +84,9 @@ def step(name: str, user: User, probes: Sequence["Probe"], span_id: str = "") ->
 
 
 async def perform(
-    chat: Chat, user: User, action: Action, probes: Sequence["Probe"], until: float
+    chat: ProbedChat, user: ProbeUser, action: Action, probes: Sequence["Probe"], until: float
 ) -> Performed:
-    """Make one call as a step of these probes. Raises as `Chat.perform` does, and SendUnanswered at the monotonic time `until`."""
+    """Make one call as a step of these probes. Raises as `ProbedChat.perform` does, and SendUnanswered at the monotonic time `until`."""
     name = " ".join(findall("[A-Z][^A-Z]*", type(action).__name__)).lower()  # MarkRead: "mark read"
     _, _, span_id, _ = action.traceparent.split("-")
     limit_s = until - trio.current_time()
@@ -105,8 +105,8 @@ class Probe:
         function: Function,
         round_id: str,
         seq: int,
-        actor: User,
-        receivers: Sequence[User],
+        actor: ProbeUser,
+        receivers: Sequence[ProbeUser],
     ) -> None:
         self.function = function
         self.id = HeartbeatId(f"{round_id}.{function.name}")
@@ -124,7 +124,7 @@ class Probe:
         self._due_at = trio.current_time()
         self._is_answered = False
         """Whether the judge has the chat's answer to the probe: `Acked`, `Refused` or `Unanswered`."""
-        self._awaited: set[User] | None = None
+        self._awaited: set[ProbeUser] | None = None
         """The receivers without a result. None until the probe is sent or skipped."""
 
     @property
@@ -151,7 +151,7 @@ class Probe:
 
     # --- the actor -------------------------------------------------------------------------------------------------
 
-    async def call(self, user: User, action: Action) -> Performed:
+    async def call(self, user: ProbeUser, action: Action) -> Performed:
         """Make a call that prepares the probe, or with which a receiver reads its result."""
         await self._chat.wait_turn(user.canary, action)
         return await perform(self._chat, user, action, [self], self.until)
@@ -175,7 +175,7 @@ class Probe:
         wall = now + self._reporter.wall_offset_s
         self.report(Sent(Heartbeat(self.id, sender.name, sender.shard, self._seq, now, wall), now))
 
-    def introduce(self, user: User) -> None:
+    def introduce(self, user: ProbeUser) -> None:
         """Report the node of a user's last session, unless the judge of this function knows it."""
         key = (self.function.name, user.name)
         if self._reporter.sessions.get(key) is not user.attached:
@@ -216,10 +216,10 @@ class Probe:
 
     # --- the receivers ---------------------------------------------------------------------------------------------
 
-    async def observe(self, see: Callable[[User], Awaitable[Seen]]) -> None:
+    async def observe(self, see: Callable[[ProbeUser], Awaitable[Seen]]) -> None:
         """Run `see` for all receivers side by side, and report its results. It raises DriverError or NotJudged if there is none."""
 
-        async def observe_at(user: User) -> None:
+        async def observe_at(user: ProbeUser) -> None:
             try:
                 self.receive(user, await see(user))
             except NotJudged as excuse:
@@ -234,15 +234,15 @@ class Probe:
                 nursery.start_soon(observe_at, user)
             await observe_at(self.receivers[0])
 
-    def receive(self, user: User, seen: Seen) -> None:
+    def receive(self, user: ProbeUser, seen: Seen) -> None:
         if self.conclude(user):
             self.report(Received(self.id, user.name, max(seen.at, self.sent_at), Stamp.USER, seen.intact))
 
-    def excuse(self, user: User, reason: str, cause: Excuse | None) -> None:
+    def excuse(self, user: ProbeUser, reason: str, cause: Excuse | None) -> None:
         if self.conclude(user):
             self.report(Excused(self.id, user.name, trio.current_time(), reason, cause=cause))
 
-    def conclude(self, user: User) -> bool:
+    def conclude(self, user: ProbeUser) -> bool:
         """Expect no more of a receiver. Return False if it has a result already."""
         if not self._awaited or user not in self._awaited:
             return False
@@ -251,7 +251,7 @@ class Probe:
 
     async def expect(
         self,
-        user: User,
+        user: ProbeUser,
         notice: Notice,
         key: str,
         since: float = inf,
@@ -270,7 +270,7 @@ class Probe:
         inbox = user.hooks if is_hook else user.inbox
         # A missing push or webhook does not show that the user's session gets no events.
         silent_since = -inf if is_hook else since
-        pinged = source if isinstance(source, User) else user
+        pinged = source if isinstance(source, ProbeUser) else user
 
         def matches(signal: Signal) -> bool:
             return signal.notice is notice and signal.key == key and (fits is None or fits(signal))

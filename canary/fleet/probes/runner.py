@@ -23,7 +23,7 @@ from canary.fleet.probes.chat import NotJudged
 from canary.fleet.probes.listener import Listener
 from canary.fleet.probes.probe import Probe, Reporter
 from canary.fleet.probes.rounds import INTERRUPTED, batches_of, give_up, report_obstacle, run_batch
-from canary.fleet.probes.users import BACKOFF_FIRST_S, Inbox, ListenerSource, User
+from canary.fleet.probes.users import BACKOFF_FIRST_S, Inbox, ListenerSource, ProbeUser
 from canary.functions import Function, Reach, Role, Trait
 from canary.probe_plan import ProbeGroup, Team, addressed_place, changes_membership, roles_of
 from canary.supervision import keep_running
@@ -119,7 +119,7 @@ class ShardProbes:
         users = {}
         for role in roles_of(self._functions):
             canary = team.users[role][place]
-            users[role] = User(canary, team.channels_of(canary), self._chat, self._hooks)
+            users[role] = ProbeUser(canary, team.channels_of(canary), self._chat, self._hooks)
         is_brief = self._run.rounds is not None
         return TeamEntry(team, users, self._chat, self._part, self._shard.driver.deletes_probes, is_brief)
 
@@ -149,7 +149,7 @@ class ShardProbes:
         finally:
             self._ready.set()  # so that the probes are reported as not judged if each start meets a bug
 
-    async def _open_probing(self, connected: Sequence[User]) -> None:
+    async def _open_probing(self, connected: Sequence[ProbeUser]) -> None:
         with trio.move_on_after(START_S):
             for user in connected:
                 await user.tried.wait()
@@ -158,13 +158,13 @@ class ShardProbes:
         self._obstacle = None
         self._ready.set()
 
-    async def _keep_sweeping(self, connected: Sequence[User]) -> None:
+    async def _keep_sweeping(self, connected: Sequence[ProbeUser]) -> None:
         while True:
             await trio.sleep(SWEEP_EVERY_S)
             await self._sweep(SWEEP_AGE_S)
             self._report_unconnected(connected)
 
-    def _report_unconnected(self, users: Sequence[User]) -> None:
+    def _report_unconnected(self, users: Sequence[ProbeUser]) -> None:
         lost_before_at = trio.current_time() - SWEEP_EVERY_S / 2
         for user in users:
             if user.trouble and user.lost_at < lost_before_at and self._is_up():

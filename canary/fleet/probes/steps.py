@@ -19,7 +19,7 @@ from canary.events import Alive
 from canary.fleet.probes.batch import ProbeBatch
 from canary.fleet.probes.chat import NotJudged
 from canary.fleet.probes.probe import Missed, Probe, Seen, step
-from canary.fleet.probes.users import User
+from canary.fleet.probes.users import ProbeUser
 from canary.functions import Function, Role, SharedStep
 from canary.probe_plan import channel_for
 
@@ -116,7 +116,7 @@ def _post(batch: ProbeBatch, channel: str = "") -> do.Post:
     return do.Post(action_id, channel, traceparent, _text(action_id))
 
 
-def _post_to(batch: ProbeBatch, user: User) -> do.Post:
+def _post_to(batch: ProbeBatch, user: ProbeUser) -> do.Post:
     return replace(_post(batch, batch.entry.team.own_channel(user.canary)), to=user.canary)
 
 
@@ -133,7 +133,7 @@ async def _send_message(probe: Probe, batch: ProbeBatch, post: do.Post | do.Post
 async def _await_at_receivers(
     probe: Probe, batch: ProbeBatch, notice: Notice, key: str, text: str | None = None
 ) -> None:
-    async def see(user: User) -> Seen:
+    async def see(user: ProbeUser) -> Seen:
         _check_target(batch, user)
         signal = await probe.expect(user, notice, key)
         return Seen(signal.at, signal.intact) if text is None else _seen_with_text(signal, text)
@@ -142,7 +142,7 @@ async def _await_at_receivers(
 
 
 @asynccontextmanager
-async def _session(probe: Probe, user: User, position: object = None) -> AsyncIterator[ProbeSession]:
+async def _session(probe: Probe, user: ProbeUser, position: object = None) -> AsyncIterator[ProbeSession]:
     # The session ends with the block. Raises DriverError if it cannot be opened by the probe's deadline.
     with trio.CancelScope(deadline=probe.until) as opening:
         async with AsyncExitStack() as stack:
@@ -157,7 +157,7 @@ async def _session(probe: Probe, user: User, position: object = None) -> AsyncIt
 
 
 @asynccontextmanager
-async def _needed_session(probe: Probe, user: User) -> AsyncIterator[ProbeSession]:
+async def _needed_session(probe: Probe, user: ProbeUser) -> AsyncIterator[ProbeSession]:
     # For a function that needs a session and does not test connecting.
     async with AsyncExitStack() as stack:
         try:
@@ -218,7 +218,9 @@ async def send_target(batch: ProbeBatch) -> None:
             batch.without_target.add(user)
 
 
-async def _await_signal(user: User, notice: Notice, key: str, since: float, until: float) -> Signal | None:
+async def _await_signal(
+    user: ProbeUser, notice: Notice, key: str, since: float, until: float
+) -> Signal | None:
     # Waits for a signal that is not the result of a probe.
     def matches(signal: Signal) -> bool:
         return signal.notice is notice and signal.key == key
@@ -230,7 +232,7 @@ async def _await_signal(user: User, notice: Notice, key: str, since: float, unti
     return signal
 
 
-def _check_target(batch: ProbeBatch, user: User) -> None:
+def _check_target(batch: ProbeBatch, user: ProbeUser) -> None:
     if user in batch.without_target:
         why = f": it has no session: {user.trouble}" if user.trouble else ""
         raise NotJudged(f"the message that this probe refers to did not reach {user.name}{why}")
@@ -243,7 +245,7 @@ def check_target(probe: Probe, batch: ProbeBatch) -> None:
         _check_target(batch, probe.receivers[0])
 
 
-async def _poll(probe: Probe, batch: ProbeBatch, user: User, ask: Callable[[], do.Action]) -> Performed:
+async def _poll(probe: Probe, batch: ProbeBatch, user: ProbeUser, ask: Callable[[], do.Action]) -> Performed:
     # Asks until the answer has the target. An error is not repeated.
     _check_target(batch, user)
     pause_s = POLL_FIRST_S
@@ -262,7 +264,7 @@ async def _poll(probe: Probe, batch: ProbeBatch, user: User, ask: Callable[[], d
 
 @steps_of("history", actions=[do.ReadHistory], notices=[])
 async def history(probe: Probe, batch: ProbeBatch) -> None:
-    async def see(user: User) -> Seen:
+    async def see(user: ProbeUser) -> Seen:
         page = await _poll(probe, batch, user, lambda: do.ReadHistory(*batch.action_fields()))
         return Seen(page.at)
 
@@ -273,7 +275,7 @@ async def history(probe: Probe, batch: ProbeBatch) -> None:
 
 @steps_of("search", actions=[do.Search], notices=[])
 async def search(probe: Probe, batch: ProbeBatch) -> None:
-    async def see(user: User) -> Seen:
+    async def see(user: ProbeUser) -> Seen:
         hits = await _poll(
             probe, batch, user, lambda: do.Search(*batch.action_fields(), _word(batch.target_id))
         )
@@ -343,7 +345,7 @@ async def read_marker(probe: Probe, batch: ProbeBatch) -> None:
 
 @steps_of("unread_count", actions=[do.Post, do.MarkRead], notices=[Notice.UNREAD])
 async def unread_count(probe: Probe, batch: ProbeBatch) -> None:
-    async def see(user: User) -> Seen:
+    async def see(user: ProbeUser) -> Seen:
         await probe.expect(user, Notice.UNREAD, post.channel, fits=lambda signal: signal.count > 0)
         marked_at = trio.current_time()
         await probe.call(user, do.MarkRead(*batch.action_fields(post.channel), posted.ref))
@@ -389,7 +391,7 @@ async def _admit_guest(batch: ProbeBatch, action: do.CreateChannel | do.AddMembe
 
 
 async def _await_at_guest(probe: Probe, batch: ProbeBatch, post: do.Post, posted: Performed) -> None:
-    async def see(user: User) -> Seen:
+    async def see(user: ProbeUser) -> Seen:
         message = await probe.expect(user, Notice.MESSAGE, posted.key, batch.began_at)
         probe.released.set()
         added = await probe.expect(user, Notice.ADDED, batch.added_key, batch.began_at)
@@ -472,7 +474,7 @@ async def member_removed(probe: Probe, batch: ProbeBatch) -> None:
 
 @steps_of("attachment", actions=[do.Upload, do.Post, do.Download, do.DeleteFile], notices=[Notice.MESSAGE])
 async def attachment(probe: Probe, batch: ProbeBatch) -> None:
-    async def see(user: User) -> Seen:
+    async def see(user: ProbeUser) -> Seen:
         message = await probe.expect(user, Notice.MESSAGE, posted.key)
         if not message.file:
             return Seen(message.at, intact=False)
@@ -491,7 +493,7 @@ async def attachment(probe: Probe, batch: ProbeBatch) -> None:
 
 @steps_of("catch_up", actions=[do.Post], notices=[Notice.MESSAGE])
 async def catch_up(probe: Probe, batch: ProbeBatch) -> None:
-    async def see(user: User) -> Seen:
+    async def see(user: ProbeUser) -> Seen:
         async with _session(probe, user, position):
             message = await probe.expect(user, Notice.MESSAGE, posted.key)
             return _seen_with_text(message, post.text)
@@ -515,7 +517,7 @@ async def catch_up(probe: Probe, batch: ProbeBatch) -> None:
 async def idle_session(probe: Probe, batch: ProbeBatch) -> None:
     """Send to a session that was idle for `IDLE_S`, and also to a second one if that has been idle for its much longer time."""
 
-    async def see(user: User) -> Seen:
+    async def see(user: ProbeUser) -> Seen:
         try:
             message = await probe.expect(user, Notice.MESSAGE, keys[user], since)
             return _seen_with_text(message, posts[user].text)
@@ -530,7 +532,7 @@ async def idle_session(probe: Probe, batch: ProbeBatch) -> None:
     idle.sign_of_life(batch.began_at)
     since = trio.current_time()
     posts = {user: _post_to(batch, user) for user in (idle, long_idle)}
-    keys: dict[User, str] = {}
+    keys: dict[ProbeUser, str] = {}
     long_idle_s = LONG_IDLE_S[long_idle.idle_probes % len(LONG_IDLE_S)]  # the times alternate
     if not long_idle.trouble and since >= long_idle.idle_since + long_idle_s:
         probe.receivers = [idle, long_idle]
@@ -546,7 +548,7 @@ async def idle_session(probe: Probe, batch: ProbeBatch) -> None:
 
 
 async def _await_hook(probe: Probe, batch: ProbeBatch, notice: Notice, post: do.Post) -> None:
-    async def see(user: User) -> Seen:
+    async def see(user: ProbeUser) -> Seen:
         signal = await probe.expect(user, notice, post.id, source=batch.listener or probe.actor)
         return Seen(signal.at, signal.intact)
 

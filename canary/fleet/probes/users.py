@@ -15,7 +15,7 @@ from canary.backoff import backoff_s
 from canary.drivers import DriverError, SessionEnded
 from canary.drivers.probes import Notice, ProbeSession, QuietSession, Signal
 from canary.events import UNKNOWN, Attached, Canary
-from canary.fleet.probes.chat import Chat, NotJudged
+from canary.fleet.probes.chat import NotJudged, ProbedChat
 from canary.fleet.probes.listener import Listener
 
 SIGNALS_MAX = 256
@@ -82,13 +82,13 @@ class ListenerSource:
         return self.listener.alive_at
 
 
-class User:
+class ProbeUser:
     """One user of the probes. Run `keep_session` if it is always connected, and use `session` otherwise.
 
     Push notifications and webhooks that arrive on its session go to `hooks`, and all other signals to `inbox`.
     """
 
-    def __init__(self, canary: Canary, channels: Sequence[str], chat: Chat, hooks: Inbox) -> None:
+    def __init__(self, canary: Canary, channels: Sequence[str], chat: ProbedChat, hooks: Inbox) -> None:
         self.canary = canary
         self.name = canary.name
         self.inbox = Inbox()
@@ -186,7 +186,7 @@ class User:
             raise NotJudged(f"the session of {self.name} was replaced")
         return self._session.alive_at
 
-    def adopt_node(self, neighbour: "User") -> None:
+    def adopt_node(self, neighbour: "ProbeUser") -> None:
         """Take the node's own name and build from a user with a session at the same address, unless that is a load balancer."""
         session = neighbour.attached
         is_known = (self.attached.node, self.attached.build) == (session.node, session.build)

@@ -12,7 +12,7 @@ from canary.journal.clock.history import CLOCK_NOTE, ClockHistory
 from canary.journal.reader import Follower
 from canary.journal.rows import SUMMED_NOTE, WINDOW_NOTE
 from canary.journal.sums import MINUTE
-from canary.journal.sums.stored import PROGRESS_NOTE, Progress
+from canary.journal.sums.stored import PROGRESS_NOTE, SumsProgress
 from canary.judge.availability import DeliveryPlan
 
 SET_ASIDE_NOTE = "set aside: "
@@ -47,7 +47,7 @@ def _is_any(_name: str, _note: object) -> bool:
 
 _CHECKS: tuple[tuple[str, Any, Callable[[str, Any], bool]], ...] = (
     (CLOCK_NOTE, ClockHistory, _is_any),
-    (PROGRESS_NOTE, Progress, _is_any),
+    (PROGRESS_NOTE, SumsProgress, _is_any),
     (SUMMED_NOTE, int, _is_any),
     (PLAN_NOTE, DeliveryPlan, is_usable_plan),
     (WINDOW_NOTE, MaintenanceWindow, _is_any),
@@ -60,5 +60,5 @@ def _replacement(journal: Follower, name: str) -> object:
     if name == SUMMED_NOTE:
         return journal.last_probe()
     if name == PROGRESS_NOTE and (minute_walls := journal.sum_walls(MINUTE, -inf, inf)):
-        return Progress(summed=minute_walls[-1] + MINUTE)
+        return SumsProgress(summed=minute_walls[-1] + MINUTE)
     return None

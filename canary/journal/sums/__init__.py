@@ -17,7 +17,7 @@ from canary.journal.clock.history import Stretch
 from canary.journal.sums.latencies import (
     LATENCY_MIN_S,
     LATENCY_STEP,
-    Latencies,
+    LatencyHistogram,
     LatencyQuantiles,
     latency_bucket,
 )
@@ -44,7 +44,7 @@ __all__ = [
     "LATENCY_STEP",
     "MINUTE",
     "SILENCE_S",
-    "Latencies",
+    "LatencyHistogram",
     "LatencyQuantiles",
     "Stretch",
     "Sum",

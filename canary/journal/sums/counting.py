@@ -326,7 +326,7 @@ class Summer:
     ) -> Iterator[Transition | Closed]:
         """Yield the rows to pass to `add`, up to a due time and to the `last` positions of heartbeats and transitions.
 
-        With `also_summed`, rows before `Progress.after` are included.
+        With `also_summed`, rows before `SumsProgress.after` are included.
         """
         begin_wall = self._begin_wall
         after_heartbeat, after_transition = (0, 0) if also_summed else progress_of(journal).after

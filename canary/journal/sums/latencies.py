@@ -31,7 +31,7 @@ class LatencyQuantiles(Struct, frozen=True):
 
 
 @dataclass(slots=True)
-class Latencies:
+class LatencyHistogram:
     """A histogram of latencies. Each bucket is 5 % wider than the one before."""
 
     counts: Counter[int] = field(default_factory=Counter)

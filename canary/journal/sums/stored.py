@@ -39,7 +39,7 @@ Positions = tuple[int, int]
 _DECODER = msgspec.msgpack.Decoder(list[Sum])
 
 
-class Progress(Struct, frozen=True):
+class SumsProgress(Struct, frozen=True):
     """How far the sums of a journal reach. It is written in the same transaction as they are.
 
     The times are Unix times. None stands for a time before all others, because JSON has no infinity.
@@ -67,18 +67,18 @@ class Progress(Struct, frozen=True):
         return -inf if self.pruned is None else self.pruned
 
 
-def progress_of(journal: Follower) -> Progress:
+def progress_of(journal: Follower) -> SumsProgress:
     """Return the progress of the sums. In a journal of a format before 7, they have not begun."""
-    progress = journal.note(PROGRESS_NOTE, Progress)
+    progress = journal.note(PROGRESS_NOTE, SumsProgress)
     if progress is not None:
         return progress
     if not journal.dropped().get("heartbeats"):
-        return Progress()
+        return SumsProgress()
     # Delivered heartbeats are deleted first, so nothing is missing after the oldest one that is left.
     oldest_delivered = journal.heartbeats_after(0, 1, failed=False)
     if oldest_delivered:
-        return Progress(incomplete=oldest_delivered[0].closed.heartbeat.due_wall)
-    return Progress(incomplete=max(_last_due_walls(journal, (0, 0)), default=None))
+        return SumsProgress(incomplete=oldest_delivered[0].closed.heartbeat.due_wall)
+    return SumsProgress(incomplete=max(_last_due_walls(journal, (0, 0)), default=None))
 
 
 def last_due_of(journal: Follower) -> float | None:
@@ -179,7 +179,7 @@ def row_width_s(width_s: int) -> int:
     return MINUTE if width_s == EXACT else width_s
 
 
-def store_progress(database: sqlite3.Connection, progress: Progress) -> None:
+def store_progress(database: sqlite3.Connection, progress: SumsProgress) -> None:
     store_note(database, PROGRESS_NOTE, progress)
 
 

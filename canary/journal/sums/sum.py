@@ -47,7 +47,7 @@ class Sum(Struct, array_like=True, gc=False):
     """The times in which watched deliveries were due, without a pause of more than SILENCE_S. In order."""
     verdicts: dict[str, int] = field(default_factory=dict)
     latency: dict[int, int] = field(default_factory=dict)
-    """A histogram; see `Latencies`."""
+    """A histogram; see `LatencyHistogram`."""
     details: dict[tuple[str, ...], int] = field(default_factory=dict)
     """Deliveries by pair of nodes, route and feature. `counting.py` lists the keys."""
     heartbeats: dict[tuple[str, ...], int] = field(default_factory=dict)

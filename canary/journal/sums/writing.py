@@ -1,6 +1,6 @@
 """Keeps the sums of a journal up to date, in the transactions that write its heartbeats.
 
-The sums of a minute are stored one to two minutes after its end, when its deliveries are decided, together with the `Progress`.
+The sums of a minute are stored one to two minutes after its end, when its deliveries are decided, together with the `SumsProgress`.
 Until then readers count its rows. So after a kill or a refused transaction, counting continues from the stored progress. A journal
 of an older format has no progress. It is summed in the same way, a slice of its rows in each transaction.
 """
@@ -19,7 +19,7 @@ from canary.journal.sums import EXACT, HOUR, MINUTE, Stretch, Sum, joined, slot_
 from canary.journal.sums.counting import SLICE_ROWS, Stored, Summer, slice_end, sums_of_rows
 from canary.journal.sums.stored import (
     Positions,
-    Progress,
+    SumsProgress,
     exact_times,
     expire_sums,
     last_due_of,
@@ -41,7 +41,7 @@ class SumWriter:
         self._journal, self._offset_s, self._slice_rows = journal, wall_offset_s, slice_rows
         self._summer: Summer | None = None
         """Has counted all rows that are not in the stored sums. None until they are few enough for that."""
-        self._progress = Progress()
+        self._progress = SumsProgress()
         self._is_clock_checked = False
         self._expired_wall = -inf
         """When old sums were last deleted."""
@@ -189,7 +189,7 @@ class SumWriter:
         self._size_bytes = None
         self._set_progress(database, replace(self._progress, summed=summed_wall))
 
-    def _set_progress(self, database: sqlite3.Connection, progress: Progress) -> None:
+    def _set_progress(self, database: sqlite3.Connection, progress: SumsProgress) -> None:
         self._progress = progress
         store_progress(database, progress)
 

@@ -41,11 +41,7 @@ from canary.judge.gate.evidence import (
     Stratum,
 )
 from canary.judge.gate.functions import ComparedFunction, Comparison, FunctionComparison, comparison_text
-from canary.judge.gate.latency import (
-    TOLERANCE_S,
-    Delivery,
-    LatencyComparison,
-)
+from canary.judge.gate.latency import TOLERANCE_S, LatencyComparison, TimedDelivery
 from canary.probe_plan import ProbeGroup
 
 BASELINE_DOUBT = 10.0
@@ -307,14 +303,14 @@ class Gate:
             (own if self.candidate in builds else beside).add(at, error, remedy)
 
     def _observe_latencies(self, message: OpenMessage) -> None:
-        paths, baseline = dict[Stratum, list[Delivery]](), list[Delivery]()
+        paths, baseline = dict[Stratum, list[TimedDelivery]](), list[TimedDelivery]()
         for route, latency_s in message.latencies.items():
             _, labels = message.routes[route]
             path = self._path(labels)
             if path.stratum is not None:
-                paths.setdefault(path.stratum, []).append(Delivery(labels, latency_s))
+                paths.setdefault(path.stratum, []).append(TimedDelivery(labels, latency_s))
             elif path.tests:
-                baseline.append(Delivery(labels, latency_s))
+                baseline.append(TimedDelivery(labels, latency_s))
         self._latencies.add(message.due_at, paths, baseline)
 
     def _observe_active_slot(self, message: OpenMessage) -> None:

@@ -40,7 +40,7 @@ STAKES_AGAINST, STAKES_FOR = (0.3, 0.9), (0.3, 0.7, 1.2)
 """Each e-value is the mean over these stakes. The worst score leaves a positive factor with each of them."""
 
 
-class Delivery(NamedTuple):
+class TimedDelivery(NamedTuple):
     """The arrival of a message at one receiver."""
 
     labels: Labels
@@ -114,13 +114,16 @@ class LatencyComparison:
         self.tests: dict[Stratum, LatencyTest] = {}
         self._tolerance_s = tolerance_s
         self._period_s = period_s
-        self._baseline: dict[str, deque[tuple[Sequence[Delivery], set[Stratum]]]] = {}
+        self._baseline: dict[str, deque[tuple[Sequence[TimedDelivery], set[Stratum]]]] = {}
         """By shard, the latest messages between baseline nodes, newest first, each with the paths that have used it."""
         self._first_seen_at: dict[tuple[str, str], float] = {}
         """By node and build."""
 
     def add(
-        self, due_at: float, paths: Mapping[Stratum, Sequence[Delivery]], baseline: Sequence[Delivery]
+        self,
+        due_at: float,
+        paths: Mapping[Stratum, Sequence[TimedDelivery]],
+        baseline: Sequence[TimedDelivery],
     ) -> None:
         """Add the deliveries of one message: those on each path, and those between baseline nodes."""
         if baseline:
@@ -136,13 +139,15 @@ class LatencyComparison:
                     self.tests[path].add(pairs, floor(due_at / self._period_s), is_warm)
                     break
 
-    def _is_warm(self, deliveries: Sequence[Delivery], due_at: float) -> bool:
+    def _is_warm(self, deliveries: Sequence[TimedDelivery], due_at: float) -> bool:
         ends = [end for labels, _ in deliveries for end in (labels.sender, labels.receiver)]
         newest_at = max([self._first_seen_at.setdefault((end.node, end.build), due_at) for end in ends])
         return due_at >= newest_at + WARM_UP_S
 
 
-def _pairs(deliveries: Sequence[Delivery], baseline: Sequence[Delivery]) -> list[tuple[float, float]]:
+def _pairs(
+    deliveries: Sequence[TimedDelivery], baseline: Sequence[TimedDelivery]
+) -> list[tuple[float, float]]:
     # A delivery between nodes has one hop more than a delivery within a node. But a single baseline node has none between nodes.
     pairs = []
     for labels, latency_s in deliveries:

@@ -63,7 +63,7 @@ class _Series:
     failed_at: float = -inf
 
 
-class Calls:
+class CallJudge:
     """Judges the calls of all canaries. `observe` and `advance` return the trials that have become certain.
 
     `presences` are the sessions, which the caller keeps up to date. `down_s` is the setting `session_down`. Call `advance` once

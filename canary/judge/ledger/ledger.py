@@ -44,7 +44,7 @@ from canary.events import (
     Verdict,
 )
 from canary.judge.batches import NO_FLAGS, Arrivals, Batch, Completed, Deliveries, Expected, Successes, flat
-from canary.judge.ledger.calls import Calls
+from canary.judge.ledger.calls import CallJudge
 from canary.judge.ledger.entry import WAITING, LedgerEntry, RouteState
 from canary.judge.ledger.lookups import AUDIT_AFTER_S, Lookups, choose_asker, is_sampled
 from canary.judge.ledger.senders import LabelledRoutes, SenderRoutes, senders_of
@@ -99,7 +99,7 @@ class Ledger:
         self._oracles = oracles
         self._sessions = Sessions(canaries, heartbeats.period_s, session_down_s)
         self._presences = self._sessions.presences
-        self._calls = Calls(self._presences, session_down_s)
+        self._calls = CallJudge(self._presences, session_down_s)
         self._senders = senders_of(routes, self._presences, remote_senders)
         self._timing = heartbeats
         self._open: dict[HeartbeatId, LedgerEntry] = {}

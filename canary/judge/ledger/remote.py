@@ -78,14 +78,14 @@ NODES_PER_RECEIVER = 16
 """Nodes whose build is remembered, for each receiver. Each deploy may bring new names."""
 
 
-class Acceptance(NamedTuple):
+class RemoteAcceptance(NamedTuple):
     """The shard accepted another agent's heartbeat at the time `at` or earlier."""
 
     heartbeat: HeartbeatId
     at: float
 
 
-RemoteFinding = SentElsewhere | Acked | Received | Acceptance | SearchDue | Skipped
+RemoteFinding = SentElsewhere | Acked | Received | RemoteAcceptance | SearchDue | Skipped
 """The events that `RemoteSenders` returns. The ledger must process them in the same order."""
 
 
@@ -399,7 +399,7 @@ class RemoteSenders:
                 heartbeat = self._heartbeat(sender, name, seq, due_at, due_wall)
                 sent = SentElsewhere(heartbeat, later.at, latest_at + earlier.lag_s, later.error_s)
                 yield from self._expect(sender, sent, earlier.node, earlier.build, is_certain=True)
-                yield Acceptance(name, latest_at + earlier.answered_s)
+                yield RemoteAcceptance(name, latest_at + earlier.answered_s)
             case SendAnswer.WAITING | SendAnswer.UNANSWERED:
                 self._search(sender, name, due_at)
             case SendAnswer.REFUSED | SendAnswer.SKIPPED:

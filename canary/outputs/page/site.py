@@ -19,7 +19,7 @@ from canary.http.server import HttpResponse, HttpStream
 from canary.outputs.page.process import PageProcess, PeerSettings
 from canary.outputs.status.agent_status import AgentStatus
 from canary.outputs.text import json_text
-from canary.outputs.web.http_server import HttpRequest
+from canary.outputs.web.http_server import PageRequest
 from canary.supervision import isolated, keep_running
 
 PART = "live page"
@@ -79,7 +79,7 @@ class PageSite:
             for updates in self._updates.values():
                 nursery.start_soon(keep_running, PART, updates.run)
 
-    async def answer(self, request: HttpRequest) -> HttpResponse | HttpStream | None:
+    async def answer(self, request: PageRequest) -> HttpResponse | HttpStream | None:
         """Return the HTTP response to a request, or None if there is no page at its path."""
         match request.path:
             case "/api/status":

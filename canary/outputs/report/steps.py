@@ -8,7 +8,7 @@ from math import ceil
 from msgspec import Struct
 
 from canary.events import Availability, Verdict
-from canary.journal.sums import SILENCE_S, Latencies, LatencyQuantiles, Stretch, Sum, joined, watched_s
+from canary.journal.sums import SILENCE_S, LatencyHistogram, LatencyQuantiles, Stretch, Sum, joined, watched_s
 from canary.judge.spotcheck import UNJUDGED
 from canary.outputs.report.timeline import TimeSpan
 
@@ -46,8 +46,8 @@ class StepCounts:
     """The number of deliveries by result, and their latencies, in one time step of a chart."""
 
     verdicts: Counter[str] = field(default_factory=Counter)
-    same_region: Latencies = field(default_factory=Latencies)
-    cross_region: Latencies = field(default_factory=Latencies)
+    same_region: LatencyHistogram = field(default_factory=LatencyHistogram)
+    cross_region: LatencyHistogram = field(default_factory=LatencyHistogram)
     deliveries: Availability = field(default_factory=Availability)
 
     def add(self, verdict: str, latency_s: float | None, is_near: bool, times: int = 1) -> None:

@@ -20,7 +20,7 @@ from canary.journal.group import JournalGroup, JournalRecords
 from canary.journal.sums import (
     LATENCY_STEP,
     MINUTE,
-    Latencies,
+    LatencyHistogram,
     Stretch,
     Sum,
     SumKey,
@@ -105,7 +105,7 @@ class _Deliveries:
     """Deliveries and their latencies."""
 
     deliveries: Availability = field(default_factory=Availability)
-    latencies: Latencies = field(default_factory=Latencies)
+    latencies: LatencyHistogram = field(default_factory=LatencyHistogram)
 
     def add(self, slot_sum: Sum) -> None:
         self.deliveries += slot_sum.deliveries
@@ -212,7 +212,7 @@ def _read_sums(
     return by_level
 
 
-def _uptimes(sums: _LevelSums, number: int, span: TimeSpan) -> tuple[Uptime, Uptime, Latencies]:
+def _uptimes(sums: _LevelSums, number: int, span: TimeSpan) -> tuple[Uptime, Uptime, LatencyHistogram]:
     """Return the regular time of a day, its planned work, and the latencies of the regular time."""
     span = TimeSpan(max(span.begin_wall, number * DAY_S), min(span.end_wall, (number + 1) * DAY_S))
     regular_day = sums.regular.get(number, _DaySums())
@@ -255,7 +255,7 @@ def _level(
     first_day = max(int(span.begin_wall // DAY_S), end_day - DAYS_MAX)
     days = []
     planned_days = []
-    latencies = Latencies()
+    latencies = LatencyHistogram()
     for number in sorted({*range(first_day, end_day), *sums.regular, *sums.planned}):
         regular, planned, day_latencies = _uptimes(sums, number, span)
         is_known = _is_watched(regular, objective) and number * DAY_S >= complete_wall
@@ -295,7 +295,7 @@ def _is_watched(uptime: Uptime, objective: Objectives) -> bool:
 
 
 def _budgets(
-    objective: Objectives, uptime: Uptime, latencies: Latencies, is_known: bool
+    objective: Objectives, uptime: Uptime, latencies: LatencyHistogram, is_known: bool
 ) -> tuple[ErrorBudget | None, ErrorBudget | None]:
     """Return the budgets of availability and latency. Without `is_known`, an objective that was reached is not `kept`."""
     availability_budget = None
@@ -330,7 +330,7 @@ def _reaches(share: float, goal: float) -> bool:
     return round(share, 12) >= goal  # the sums are floats
 
 
-def _within(latencies: Latencies, limit_s: float) -> float | None:
+def _within(latencies: LatencyHistogram, limit_s: float) -> float | None:
     """Return the share of the latencies up to a limit. The bucket that contains the limit is split in proportion."""
     if not (count := latencies.counts.total()):
         return None

@@ -33,7 +33,7 @@ class EndpointError(UserError):
     exit_code = 2
 
 
-class HttpRequest(NamedTuple):
+class PageRequest(NamedTuple):
     """A GET request to an HTTP server: its path, its query, and its `Accept` header."""
 
     path: str
@@ -46,7 +46,7 @@ class HttpRequest(NamedTuple):
 Page = Callable[[str], HttpResponse]
 """Function that returns the response of one path. Its argument is the `Accept` header of the request."""
 
-Site = Callable[[HttpRequest], Awaitable[HttpResponse | HttpStream | None]]
+Site = Callable[[PageRequest], Awaitable[HttpResponse | HttpStream | None]]
 """Async function that returns the response of any other path, or None if there is no such page."""
 
 
@@ -110,7 +110,7 @@ class _PageServer:
         accept = request.headers.get("accept", "")
         if (page := self._pages.get(path)) is not None:
             return page(accept)
-        response = await self._site(HttpRequest(path, request.query, accept)) if self._site else None
+        response = await self._site(PageRequest(path, request.query, accept)) if self._site else None
         if isinstance(response, HttpStream) and self.http.streams >= STREAMS_MAX:
             text = f"{STREAMS_MAX} viewers are connected, which is the limit; try again later\n"
             return HttpResponse(503, "text/plain", text.encode())

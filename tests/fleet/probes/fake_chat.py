@@ -17,7 +17,7 @@ from canary.drivers.probes import Notice, Performed, Signal
 from canary.events import Canary, Change, IncidentChanged, IncidentId, Probed, ProbeFact
 from canary.fleet.bugs import BugReporter
 from canary.fleet.probes import Probing
-from canary.fleet.probes.chat import Chat
+from canary.fleet.probes.chat import ProbedChat
 from canary.fleet.probes.probe import Reporter
 from canary.fleet.probes.runner import ProbeRun
 from canary.functions import FUNCTIONS
@@ -300,7 +300,7 @@ def run(
 
     async def main() -> None:
         bugs = BugReporter(result.said.append)
-        reporter = Reporter(Chat(chat, admit, bugs), result.facts.append, 0.0)
+        reporter = Reporter(ProbedChat(chat, admit, bugs), result.facts.append, 0.0)
         probes = ProbeRun("e1", of.probe_rounds, Random(1), result.said.append, is_up)
         async with trio.open_nursery() as nursery:
             async with Probing(of, {"east": reporter}, probes, None, bugs).running(nursery, trio.Event()):

@@ -3,7 +3,7 @@
 import pytest
 
 from canary.events import Aspect, Attached, Canary, CanaryName, Detached, Kind, Oracle, Stalled, Trial, Tried
-from canary.judge.ledger.calls import Calls
+from canary.judge.ledger.calls import CallJudge
 from canary.judge.ledger.sessions import Presence
 
 ONE, TWO = CanaryName("one"), CanaryName("two")
@@ -18,7 +18,7 @@ class Rig:
         }
         for name, presence in self.presences.items():
             presence.attach(Attached(name, 0.0, "n1", "b1", name))
-        self.calls = Calls(self.presences, down_s=10.0)
+        self.calls = CallJudge(self.presences, down_s=10.0)
 
     def read(self, at: float, error: str = "HTTP 503", canary: CanaryName = ONE, **more) -> list[Trial]:
         return self.calls.observe(

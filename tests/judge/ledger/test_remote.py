@@ -28,7 +28,7 @@ from canary.judge.ledger.remote import (
     NODE_WITHIN_S,
     SEARCH_AFTER_S,
     SEARCH_IDLE_S,
-    Acceptance,
+    RemoteAcceptance,
     RemoteClock,
     RemoteSenders,
 )
@@ -202,7 +202,7 @@ def test_the_build_of_an_agent_that_reports_nothing_is_that_of_the_session_with_
 def test_the_acceptance_of_a_heartbeat_is_dated_by_the_next_one():
     rig = Rig()
     rig.discover(3)
-    assert Acceptance(HeartbeatId(f"a1.{SENDER}.3"), pytest.approx(3.05)) in rig.discover(
+    assert RemoteAcceptance(HeartbeatId(f"a1.{SENDER}.3"), pytest.approx(3.05)) in rig.discover(
         4, SendAnswer.ACCEPTED
     )
 
