@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Install the chat servers that the driver tests run: Centrifugo, ejabberd, prosody, Synapse, and the libraries of the presets.
+"""Install the chat servers that the driver tests run: Centrifugo, Dendrite, ejabberd, prosody, Synapse, and the libraries of the presets.
 
 `install NAME ...` or `install all` installs each server with what it needs, unless it is installed already. Debian packages go
 into the system, which needs root or sudo without a password; everything else goes into `.servers/`. This file holds versions and
@@ -28,9 +28,18 @@ CENTRIFUGO = GoProgram(
     checksum="h1:JyYAxuwBvf5ox+3EW2agQJTxNG5axoRSOdvoA6qPAuo=",
     version_setting="github.com/centrifugal/centrifugo/v6/internal/build.Version=6.9.1",
 )
+DENDRITE = GoProgram(
+    binary=PLACE / "bin" / "dendrite",
+    module="github.com/matrix-org/dendrite",  # the last release under the Apache licence
+    version="v0.13.8",
+    checksum="h1:8smeveNeUlstTY3lnfKquIsFapU1lAF1Kv9Djs5K1Z4=",
+    package="./cmd/dendrite",
+    tags="libsqlite3",  # spares the compilation of SQLite
+)
 
 SERVERS: dict[str, tuple[CondaPackages | DebianPackage | GoProgram | NodePackages | PythonProgram, ...]] = {
     "centrifugo": (REDIS, CENTRIFUGO),
+    "dendrite": (DebianPackage("libsqlite3-dev", provides="/usr/include/sqlite3.h"), DENDRITE),
     "ejabberd": (
         POSTGRES,
         DebianPackage("ejabberd", provides="ejabberdctl"),
@@ -58,8 +67,8 @@ SERVERS: dict[str, tuple[CondaPackages | DebianPackage | GoProgram | NodePackage
     "rabbitmq": (DebianPackage("rabbitmq-server", provides="/usr/lib/rabbitmq/bin/rabbitmq-server"),),
     "dotnet": (CondaPackages(PLACE / "dotnet", ("dotnet-sdk=10.0.100", "dotnet-aspnetcore=10.0.0")),),
 }
-LARGE = ("rabbitmq", "dotnet")
-"""The servers that `all` includes only with `CANARY_SERVERS=full`, because only then tests use them."""
+LARGE = ("rabbitmq", "dotnet", "dendrite")
+"""The servers that `all` includes only with `CANARY_SERVERS=full`, because the usual tests do not use them."""
 
 
 def install(server: str) -> None:
