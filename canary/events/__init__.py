@@ -25,6 +25,7 @@ from canary.events.alarms import (
     Scope,
     Tier,
     Tolerated,
+    Topology,
 )
 from canary.events.availability import Availability, Counted, DeliveryGroup, Measured
 from canary.events.dispatch import EVENT_NAMES, Event, EventHandlers, FailureHandler, Finding
@@ -197,6 +198,7 @@ __all__ = [
     "Stamp",
     "Tier",
     "Tolerated",
+    "Topology",
     "Trial",
     "Tried",
     "Unanswered",

@@ -136,6 +136,15 @@ class Outage(Struct, frozen=True, gc=False):
     """True if no canary has a session on the shard."""
 
 
+class Topology(Struct, frozen=True, gc=False):
+    """How a shard depends on separate chat services. By default its nodes are one service, which needs no other."""
+
+    is_federated: bool = False
+    """True if each node is a service with its own users and store, such as a Matrix homeserver."""
+    rooms_server: str = ""
+    """The name of the other service that has the shard's rooms. Empty if the shard has them itself."""
+
+
 class Incident(Struct, frozen=True, gc=False):
     """A failure of the chat service that pages an operator: what fails, where, and when it began and ended.
 
@@ -181,6 +190,10 @@ class Incident(Struct, frozen=True, gc=False):
     """The function of the chat that fails: `text`, or the name of one that is probed."""
     is_ticket: bool = False
     """True if its function only makes a ticket, and wakes no one."""
+    topology: Topology = Topology()
+    """That of its shards, if they all have the same."""
+    stranded: int = 0
+    """Missing heartbeats that were stored on their sender's server, and not on their receiver's. `stored` counts them as found."""
 
     @property
     def alerted_wall(self) -> float | None:

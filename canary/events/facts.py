@@ -169,6 +169,8 @@ class Detached(Struct, frozen=True, gc=False):
     or had expired. That proves nothing about the shard."""
     refused: bool = False
     """True if a server was reached and did not let the canary in. So this machine's network works."""
+    is_remote: bool = False
+    """True if the canary's server works, and cannot reach the other server that has a room. So its node is not down."""
 
 
 class Alive(Struct, frozen=True, gc=False):
@@ -211,6 +213,8 @@ class Looked(Struct, frozen=True, gc=False):
     at: float
     node: str
     asker: CanaryName = CanaryName("")
+    is_stranded: bool = False
+    """True if it was found on its sender's server, and the asker's server, which has a store of its own, did not have it."""
 
 
 class Tried(Struct, frozen=True, gc=False):

@@ -5,6 +5,8 @@ The judge of the heartbeats has one `Pager`, and so has the judge of each functi
 
 from collections.abc import Mapping, Sequence
 
+from msgspec.structs import replace
+
 from canary.config import Detection, Heartbeats
 from canary.events import (
     Alarm,
@@ -24,6 +26,7 @@ from canary.events import (
     Route,
     Settled,
     Stalled,
+    Topology,
     Trial,
 )
 from canary.judge.batches import Batch, Completed, Deliveries, Expected, Successes
@@ -50,6 +53,7 @@ class Pager:
         region_of: maps each remote shard to the region from which this agent connects to it.
         weights: each kind's share of the budget of false alarms.
         kept: the number of recent trials that are kept, if not the default of `TrialHistory`.
+        topologies: that of each shard, for its incidents.
     """
 
     def __init__(
@@ -66,6 +70,7 @@ class Pager:
         region_of: Mapping[str, str] | None = None,
         weights: Mapping[Kind, float] = WEIGHTS,
         kept: int | None = None,
+        topologies: Mapping[str, Topology] | None = None,
     ) -> None:
         ids = DistinctIds(new_id, carried)
 
@@ -76,6 +81,7 @@ class Pager:
         self.incidents = GuardedIncidents(make_incidents, plain, carried, on_bug)
         self.detector = Detector(heartbeats, detection, routes, self.incidents.paging, weights)
         self._hold = AlertHold(carried, wall_offset_s)
+        self._topologies = topologies or {}
 
     def observe(self, fact: Fact) -> None:
         """Process a lookup, a change of a session, a delay of the agent, or maintenance. Other facts are ignored."""
@@ -112,11 +118,16 @@ class Pager:
             elif isinstance(finding, Alarm):
                 findings += incidents.observe_alarm(finding)
             elif isinstance(finding, IncidentChanged):
-                findings[position] = self._hold.mark(finding)
+                findings[position] = self._hold.mark(self._with_topology(finding))
                 if finding.change is Change.RESOLVED:
                     # Another incident on the same shard may still be open.
                     findings += detector.end_alarms(finding.incident.shards, incidents.paging, finding.at)
         return findings
+
+    def _with_topology(self, change: IncidentChanged) -> IncidentChanged:
+        topologies = {self._topologies.get(shard, Topology()) for shard in change.incident.shards}
+        topology = topologies.pop() if len(topologies) == 1 else Topology()
+        return replace(change, incident=replace(change.incident, topology=topology))
 
     def advance(self, now: float) -> list[Finding | Batch]:
         """Return the alarms and the changes of incidents that are due."""

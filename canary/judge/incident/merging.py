@@ -221,6 +221,7 @@ def _combined(incidents: Sequence[Incident]) -> Incident:
         paged_wall=min(alerted, default=None),
         deliveries=_sum(incident.deliveries for incident in incidents),
         unfound=max(incident.unfound for incident in alike),
+        stranded=max(incident.stranded for incident in alike),
         deploys=_first_deploys(incidents),
         outages=_common_outages(incidents),
     )

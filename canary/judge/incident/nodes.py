@@ -42,7 +42,9 @@ class Nodes:
         if canary is None:
             return
         if isinstance(fact, Detached):
-            if not fact.bug:
+            if fact.is_remote:
+                self._detached_at.pop(canary.name, None)
+            elif not fact.bug:
                 self._detached_at.setdefault(canary.name, fact.at)
             return
         self._detached_at.pop(canary.name, None)

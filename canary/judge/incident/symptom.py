@@ -116,6 +116,7 @@ class Symptom:
         self.scope, self.earlier = said.scope, said.earlier
         self.stored, self.replayed = said.stored, said.replayed
         self.unfound = 0
+        self.stranded = said.stranded
         self.affected = set(said.routes)
         """Routes that failed inside the scope. Their trials decide when the failure is over."""
         self._senders, self._receivers = set[CanaryName](), set[CanaryName]()
@@ -347,6 +348,7 @@ class Symptom:
         if self.alarm is Kind.UNDELIVERED:
             found, self.stored, self.replayed = audit.judge(self._missing, self._said, self.affected)
             self.unfound = audit.count_unfound(self._missing)
+            self.stranded = self._said.stranded + audit.count_stranded(self._missing)
             # The first results arrive one by one. So a new kind, like a new scope, must be found twice in a row.
             self.kind = found if found is self._kind_found else self.kind
             self._kind_found = found
@@ -511,6 +513,8 @@ class LookupResults:
     verdicts: dict[tuple[HeartbeatId, Route], Verdict] = field(default_factory=dict)
     unfound: dict[HeartbeatId, None] = field(default_factory=dict)
     """The heartbeats that a lookup did not find in the store. A store may lag, so that is no answer yet."""
+    stranded: dict[HeartbeatId, None] = field(default_factory=dict)
+    """The heartbeats that a lookup found only on their sender's server."""
     _noted_at: dict[HeartbeatId, float] = field(default_factory=dict)
     """The time of the last event about each heartbeat."""
 
@@ -520,9 +524,12 @@ class LookupResults:
         self.answers = {key: found for key, found in self.answers.items() if key[0] in kept}
         self.verdicts = {key: verdict for key, verdict in self.verdicts.items() if key[0] in kept}
         self.unfound = {name: None for name in self.unfound if name in kept}
+        self.stranded = {name: None for name in self.stranded if name in kept}
 
     def observe(self, event: Looked) -> None:
         _remember(self._noted_at, event.heartbeat, event.at)
+        if event.is_stranded:
+            _remember(self.stranded, event.heartbeat, None)
         if event.found:
             self.answer(event.heartbeat, event.oracle, True)
         elif event.found is False and event.oracle is Oracle.STORED:
@@ -530,6 +537,9 @@ class LookupResults:
 
     def count_unfound(self, missing: Iterable[HeartbeatId]) -> int:
         return sum(one in self.unfound and (one, Oracle.STORED) not in self.answers for one in missing)
+
+    def count_stranded(self, missing: Iterable[HeartbeatId]) -> int:
+        return sum(heartbeat in self.stranded for heartbeat in missing)
 
     def answer(self, heartbeat: HeartbeatId, oracle: Oracle, found: bool) -> None:
         """Record whether a lookup in `oracle` found the heartbeat."""

@@ -223,6 +223,13 @@ class LedgerEntry(Struct, eq=False, gc=False):
             return False
         return answer.found or answer.began_at >= self.answered_at + AUDIT_AFTER_S
 
+    def as_asker_sees(self, answer: Looked) -> Looked:
+        """Return the answer, as "not found" if only the sender's server has a heartbeat that the asker's server had delivered."""
+        state = self.routes.get(answer.asker) if answer.is_stranded else None
+        if state is None or state.receipt is None or state.receipt.at >= answer.began_at:
+            return answer
+        return replace(answer, found=False, is_stranded=False)
+
     def labels(self, receiver: Presence) -> Labels:
         return with_shape(receiver.labels(self.sender_end, self.sent_at), self.heartbeat.shape)
 

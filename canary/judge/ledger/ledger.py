@@ -445,6 +445,7 @@ class Ledger:
                 self._answer(entry, at, Kind.UNACKED, reason)
                 self._excuse_routes(entry, at, Verdict.VOID if bug else Verdict.UNACKED, reason)
             case Looked():
+                fact = entry.as_asker_sees(fact)
                 counts = entry.counts(fact) and fact.asker in self._presences
                 has_arrived = fact.asker not in entry.missing()
                 for answer, failed in entry.lookups.add(fact, counts, has_arrived):

@@ -83,6 +83,11 @@ class Lookups(Struct, eq=False, gc=False):
         """Whether the lookups are over. Valid only for a heartbeat that arrived everywhere."""
         return self.due_at == inf or self.expired or not self.pending()
 
+    @property
+    def is_stranded(self) -> bool:
+        """Whether the heartbeat was found only on its sender's server."""
+        return any(answer.is_stranded for answer in self.answers)
+
     def pending(self) -> tuple[Oracle, ...]:
         """Return the oracles in which this heartbeat must still be looked up."""
         if self.stored.found is None and self.replayed.found is None:

@@ -56,6 +56,8 @@ def _judge_silence(entry: LedgerEntry, state: RouteState) -> tuple[Verdict, str]
         return Verdict.UNACKED, f"{entry.answer}; {_why_unknown(entry, Oracle.STORED)}"
     if stored is None:
         return Verdict.UNDELIVERED, f"no receipt; {_why_unknown(entry, Oracle.STORED)}"
+    if entry.lookups.is_stranded:
+        return Verdict.UNDELIVERED, "no receipt; stored on the sender's server, not on the receiver's"
     if replayed is False:
         return Verdict.UNREPLAYED, "no receipt; stored, not in the replay"
     if replayed is None:

@@ -7,11 +7,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from canary.events import Deploy, Incident, Kind, Rate, Rule, Scope
+from canary.events import Deploy, Incident, Kind, Rate, Rule, Scope, Topology
 from canary.functions import DO_NOT_ARRIVE, TEXT
 from canary.lists import list_text
+from canary.outputs.briefing.federation import stranded_sentence
 from canary.outputs.briefing.functions import function_symptom
-from canary.outputs.briefing.next_step import incident_step, scope_step, step_sentence
+from canary.outputs.briefing.next_step import incident_step, scope_step, step_sentence, topology_step
 from canary.outputs.briefing.places import is_partial, place_sentences
 from canary.outputs.briefing.suspects import (
     deploys_in_scope,
@@ -26,6 +27,8 @@ from canary.outputs.text import DAY_S, duration_text, one_line, percent, quoted
 
 ERROR_MAX = 250
 """Most characters of an error text. Its cause often comes last, after an address and a status."""
+
+ONE_SERVICE = Topology()
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,17 +76,23 @@ def briefing(incident: Incident, shown_s: float = 0.0) -> Briefing:
     )
 
 
-def spot_briefing(kind: Kind, scope: Scope, stored: Rate) -> Briefing:
+def spot_briefing(
+    kind: Kind, scope: Scope, stored: Rate, topology: Topology = ONE_SERVICE, stranded: int = 0
+) -> Briefing:
     """Describe a failure that a spot check has found. It has no onset and no deploys, and the headline names no shard.
 
-    `stored` counts the missing heartbeats that were looked up in the store, and those that were not found.
+    `stored` counts the missing heartbeats that were looked up in the store, and those that were not found. `topology` and `stranded` are
+    as in an `Incident`.
     """
+    step = topology_step(scope, kind, topology, stored, stranded)
+    if not step and scope.rules:
+        step = scope_step(scope, kind)
     return Briefing(
         headline=symptom_text(kind),
-        where=place_sentences(scope, kind, is_over=False),
+        where=place_sentences(scope, kind, is_over=False, is_federated=topology.is_federated),
         changed=_builds_sentence(scope, is_over=False),
-        effect=_stored_sentence(kind, stored, is_over=False),
-        next_step=step_sentence(kind, scope_step(scope, kind)) if scope.rules else "",
+        effect=_stored_sentence(kind, stored, stranded, is_over=False),
+        next_step=step_sentence(kind, step) if step else "",
     )
 
 
@@ -113,11 +122,13 @@ def briefing_gist(incident: Incident, shown_s: float = 0.0) -> Gist:
     """Return a value that is equal for two states of an incident if their briefings differ only in counts."""
     # Each count is replaced by a fixed one for which a briefing chooses the same words.
     lookups = _store_lookups(incident)
+    is_partly_stranded = 0 < incident.stranded < lookups.total
     rules = tuple(_with_fixed_share(rule) for rule in incident.scope.rules)
     fixed = replace(
         incident,
         scope=replace(incident.scope, rules=rules),
-        stored=Rate(min(lookups.missed, 1), min(lookups.total, 1)),
+        stored=Rate(min(lookups.missed, 1), min(lookups.total, 2 if is_partly_stranded else 1)),
+        stranded=min(incident.stranded, 1),
         unfound=0,
         deliveries=Rate(0, 0),
     )
@@ -200,7 +211,8 @@ def _where(incident: Incident) -> str:
         clause = in_tense("No client [can|could] connect", is_over)
         return f"{clause} to {names_text(nodes_down, 'or')}." if nodes_down else f"{clause}."
 
-    places = place_sentences(incident.scope, incident.kind, is_over, incident.function)
+    is_federated = incident.topology.is_federated
+    places = place_sentences(incident.scope, incident.kind, is_over, incident.function, is_federated)
     if not nodes_down or is_on_a_link(incident.scope):
         return places or in_tense("The place [is not known yet|was not found].", is_over)
 
@@ -250,7 +262,9 @@ def _effect(incident: Incident) -> str:
     # In a shard that is down, all kinds of failure are consequences.
     if not is_down(incident):
         if incident.function == TEXT:
-            sentences.append(_stored_sentence(incident.kind, _store_lookups(incident), is_over))
+            sentences.append(
+                _stored_sentence(incident.kind, _store_lookups(incident), incident.stranded, is_over)
+            )
         if incident.also:
             symptoms = [symptom_text(kind, is_over, incident.function) for kind in incident.also]
             sentences.append(f"Also, {list_text(symptoms)}.")
@@ -268,13 +282,15 @@ def _store_lookups(incident: Incident) -> Rate:
     return Rate(incident.stored.missed + incident.unfound, incident.stored.total + incident.unfound)
 
 
-def _stored_sentence(kind: Kind, lookups: Rate, is_over: bool) -> str:
+def _stored_sentence(kind: Kind, lookups: Rate, stranded: int, is_over: bool) -> str:
     if effect := WORDINGS[kind].effect:
         return in_tense(effect, is_over)
     if kind is Kind.UNDELIVERED and not lookups.total:
         return "It is not known whether they are stored."
     if kind not in (Kind.UNDELIVERED, Kind.UNREPLAYED) or not lookups.total:
         return ""
+    if stranded and not lookups.missed:
+        return stranded_sentence(stranded, lookups, is_over)
     if not lookups.missed:
         return "They are stored: a reload shows them."
     return f"{lookups.missed} of {lookups.total} that were looked up were not found in the store."

@@ -1,8 +1,9 @@
 """Chooses and words the next step that a briefing recommends."""
 
-from canary.events import Incident, Kind, Scope
+from canary.events import Incident, Kind, Rate, Scope, Topology
 from canary.functions import TEXT
 from canary.lists import list_text
+from canary.outputs.briefing.federation import federation_step, rooms_step
 from canary.outputs.briefing.functions import function_wording
 from canary.outputs.briefing.suspects import (
     best_conjunctions,
@@ -28,14 +29,33 @@ def incident_step(incident: Incident) -> str:
     builds = suspected_builds(incident)
     if builds and not is_on_a_link(incident.scope):
         return f"roll back {names_text(builds)}"
+    is_federated = incident.topology.is_federated
+    if is_down(incident) and is_federated:
+        return "check that the homeservers run"
     if is_down(incident):
         return WORDINGS[Kind.DETACHED].everywhere
     nodes_down = [node for outage in incident.outages if not outage.is_total for node in outage.down]
+    if nodes_down and is_federated:
+        return f"read the logs of {names_text(nodes_down)}"
     if nodes_down:
         return f"{_drain(nodes_down)}, then read {agreeing('its', 'their', nodes_down)} logs"
     if incident.function == TEXT:
-        return scope_step(incident.scope, incident.kind)
+        step = topology_step(
+            incident.scope, incident.kind, incident.topology, incident.stored, incident.stranded
+        )
+        return step or scope_step(incident.scope, incident.kind)
     return _function_step(incident)
+
+
+def topology_step(scope: Scope, kind: Kind, topology: Topology, stored: Rate, stranded: int) -> str:
+    """Return the step for a shard that depends on separate chat services. Empty if that of `scope_step` applies."""
+    if is_on_a_link(scope):
+        return ""
+    if topology.is_federated:
+        return federation_step(
+            scope, kind, has_reached_receivers=stored.total > stored.missed and not stranded
+        )
+    return rooms_step(scope, kind, topology)
 
 
 def scope_step(scope: Scope, kind: Kind) -> str:

@@ -2,6 +2,7 @@
 
 from canary.events import ASPECTS, UNKNOWN, Aspect, Conjunction, Kind, Rate, Rule, Scope
 from canary.functions import TEXT
+from canary.outputs.briefing.federation import direction_words, has_only_remote_receivers, is_between_servers
 from canary.outputs.briefing.functions import function_symptom, is_local
 from canary.outputs.briefing.suspects import end_nodes, explanations, is_link
 from canary.outputs.briefing.wordings import WORDINGS, in_tense, names_text
@@ -17,13 +18,17 @@ _BEFORE_RECEIVERS = {Aspect.LOOK: "read from", Aspect.LEAK: "delivered by"}
 """The words before the nodes of the receivers, for the aspects in which they are not `to clients of`."""
 
 
-def place_sentences(scope: Scope, kind: Kind, is_over: bool, function: str = TEXT) -> str:
+def place_sentences(
+    scope: Scope, kind: Kind, is_over: bool, function: str = TEXT, is_federated: bool = False
+) -> str:
     """Return a sentence for each fault of the scope, such as `Messages sent through us-2 do not arrive`."""
     sentences = []
     for rule in scope.rules:
         if not rule.conjunctions:
             continue
-        if function == TEXT:
+        if function == TEXT and is_federated and is_between_servers(rule, kind):
+            sentences.append(_federation_sentence(rule, kind, is_over))
+        elif function == TEXT:
             sentences.append(_message_sentence(rule, kind, is_over))
         elif kind is not Kind.UNMEASURED:
             sentences.append(_probe_sentence(rule, kind, is_over, function))
@@ -63,6 +68,14 @@ def _end_text(rule: Rule, conjunction: Conjunction, end: str, with_noun: bool = 
 
 
 # --- text messages -------------------------------------------------------------------------------------------------
+
+
+def _federation_sentence(rule: Rule, kind: Kind, is_over: bool) -> str:
+    best = rule.conjunctions[0]
+    words = ["messages", *property_words(best), direction_words(rule, kind, is_over)]
+    if is_partial(rule.inside) and has_only_remote_receivers(best):
+        words.insert(0, f"{percent(rule.inside.share)} of")
+    return _sentence(" ".join(words))
 
 
 def _message_sentence(rule: Rule, kind: Kind, is_over: bool) -> str:
