@@ -347,6 +347,7 @@ def test_permitted_imports_have_no_cycle_and_pure_packages_import_only_pure_ones
 
 
 def test_no_modules_import_each_other_in_a_circle():
+    """The tables of `_released/names.py` do not count: only other programs cause the imports that they name."""
     assert circle(ROOT) == []
 
 

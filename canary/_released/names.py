@@ -548,6 +548,7 @@ NAMES: dict[str, str] = {
     "canary.outputs.report.page.TICKS_MAX": "canary.outputs.report.charts.TICKS_MAX",
     "canary.outputs.report.postmortem.HEAVY": "canary.outputs.report.timeline.MAJOR_MARKS",
     "canary.outputs.report.steps.LATENCY_STEP": "canary.journal.sums.LATENCY_STEP",
+    "canary.outputs.report.steps.Latencies": "canary.journal.sums.LatencyHistogram",
     "canary.outputs.report.tally.Cell": "canary.outputs.report.report.ReportCell",
     "canary.outputs.report.tally.Example": "canary.outputs.report.report.ExampleHeartbeat",
     "canary.outputs.report.tally.FEATURES": "canary._released.outputs.FEATURES",
