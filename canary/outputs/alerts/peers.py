@@ -4,6 +4,9 @@ Each agent lists in `/api/status` the key that it uses for each of its incidents
 the key of a peer's incident with the same cause. Without such a peer it computes the key from fleet, shard and day, so
 agents that cannot reach each other mostly agree too.
 
+PagerDuty keeps equal keys of two integrations apart, and each needs its own end. So a key ends with a digest of the
+routing key, and an agent takes only a key with its own digest.
+
 The alert is ended when no agent has an open incident with its key. The agents that wait for this are ordered by their
 ids. The first one sends the end and lists for whom, so that the others send none. Each of the others takes over in its
 turn, and a peer that does not answer is not waited for long. So no agent that dies leaves the alert open.
@@ -109,22 +112,23 @@ class Peers:
             if incident not in incidents:
                 self.release(destination, incident, ())
 
-    async def choose_key(self, destination: str, incident: Incident) -> str:
+    async def choose_key(self, destination: str, incident: Incident, routing_key: str = "") -> str:
         """Return the key of the alert for an incident of this agent, and hold it."""
+        suffix = _suffix(routing_key)
         taken = {alert.key for alert in self._others(destination, incident.id)}
         # Listed before the peers are asked, so that of two agents that open together at least one finds the other.
-        self.hold(destination, incident.id, self._free_key(incident, taken), is_final=False)
+        self.hold(destination, incident.id, self._free_key(incident, suffix, taken), is_final=False)
         with_same_cause = []
         with isolated(PART):  # after a bug, the alert is sent with a key of this agent
             survey = await self._survey(destination, OPENING_S)
             for alert, peer_incident in survey.alerts:
-                if peer_incident is None or alert.key in taken:
+                if peer_incident is None or alert.key in taken or _is_routed_elsewhere(alert.key, suffix):
                     continue
                 if are_one_incident(incident, peer_incident):
                     with_same_cause.append(alert)
                 elif (peer_incident.kind, peer_incident.function) != (incident.kind, incident.function):
                     taken.add(alert.key)
-        own = replace(self._own[destination, incident.id], key=self._free_key(incident, taken))
+        own = replace(self._own[destination, incident.id], key=self._free_key(incident, suffix, taken))
         key = min([own, *with_same_cause], key=_precedence).key
         self._own[destination, incident.id] = replace(own, key=key, is_final=True)
         return key
@@ -169,8 +173,9 @@ class Peers:
         alerts = (alert for alert in self._own.values() if alert.destination == destination)
         return [alert for alert in alerts if alert.is_open and alert.incident != incident]
 
-    def _free_key(self, incident: Incident, taken: Collection[str]) -> str:
-        return next(key for key in self._keys(incident) if key not in taken)
+    def _free_key(self, incident: Incident, suffix: str, taken: Collection[str]) -> str:
+        keys = (key + suffix for key in self._keys(incident))
+        return next(key for key in keys if key not in taken)
 
     def _keys(self, incident: Incident) -> Iterator[str]:
         # Yields keys without end, in an order that is the same in every agent. With the day in them, an alert that no
@@ -214,6 +219,16 @@ class Peers:
             # An agent has one alert for each incident. Without `pop`, one incident could be compared any number of times.
             incident = incidents.pop(alert.incident, None) if alert.is_open else None
             yield _PeerAlert(alert, incident)
+
+
+def _suffix(routing_key: str) -> str:
+    # The status shows the keys. A routing key has 32 random characters, which so short a digest does not reveal.
+    return f".{blake2b(routing_key.encode(), digest_size=4).hexdigest()}" if routing_key else ""
+
+
+def _is_routed_elsewhere(key: str, suffix: str) -> bool:
+    # The key of an earlier version has no suffix. Most fleets have one routing key, so it is shared.
+    return "." in key and not key.endswith(suffix)
 
 
 def _precedence(alert: AlertStatus) -> tuple[bool, float, str]:

@@ -1,5 +1,6 @@
 """Three agents keep one PagerDuty alert for one fault. Time is virtual."""
 
+import dataclasses
 import json
 from dataclasses import dataclass, field
 from random import Random
@@ -158,6 +159,20 @@ async def test_a_second_fault_on_the_same_shard_has_an_alert_of_its_own(autojump
     await agents[seen_by].sees_the_end("i2")
     first, second = world.keys("trigger")
     assert (first != second, world.keys("resolve")) == (True, [second])
+
+
+async def test_agents_with_different_routing_keys_each_end_their_own_alert(autojump_clock):
+    world = World()
+    agents = [Agent(world, name) for name in NAMES]
+    agents[2].pager.destination = dataclasses.replace(PAGER, secret=Secret("z" * 32))
+    for agent in agents:
+        await agent.sees(incident())
+    async with trio.open_nursery() as nursery:
+        for agent in agents:
+            nursery.start_soon(agent.sees_the_end)
+    first, second, third = world.keys("trigger")
+    assert first == second != third
+    assert sorted(world.keys("resolve")) == sorted([first, third])
 
 
 async def test_an_incident_that_an_earlier_version_triggered_keeps_its_key(autojump_clock):

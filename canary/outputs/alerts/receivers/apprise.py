@@ -1,14 +1,15 @@
 """Sends text through Apprise (https://github.com/caronc/apprise) to Teams, Google Chat, Discord, Telegram, ntfy and others.
 
-Apprise is an optional extra, so it is imported on use. Its log and its errors may contain the URL, which is a secret, so
-only the HTTP status is taken from them.
+Each URL, and each recipient in a URL, is an address with a queue of its own. So one that refuses neither delays nor repeats
+what the others get. Apprise is an optional extra, so it is imported on use.
 """
 
-import logging
 import re
+import sys
+from collections import Counter
+from dataclasses import dataclass, field
 from importlib.util import find_spec
-from pathlib import Path
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
 import trio
 
@@ -19,16 +20,23 @@ from canary.outputs.alerts.notifications import Notification, headline_of
 from canary.outputs.alerts.peers import alert_key
 from canary.outputs.alerts.queue import DueNotification
 from canary.outputs.alerts.receiver import REPEAT_KEY, Receiver, Surroundings, read_repeat, secret_keys
+from canary.outputs.alerts.receivers.apprise_failures import failure_text
+from canary.outputs.alerts.receivers.apprise_services import (
+    Target,
+    UnusableUrl,
+    service_for,
+    skip_delivered,
+    targets_in,
+    urls_in,
+)
 
 if TYPE_CHECKING:
     from apprise import NotifyBase
 
-ATTEMPT_S = 60.0
+ATTEMPT_S = 90.0
 """Time limit of one attempt, which may be several requests."""
 
 MISSING = "needs the package Apprise; install canary with its extra: pip install 'canary-fleet[apprise]'"
-
-UNUSABLE = "Apprise cannot use the URL; see https://github.com/caronc/apprise#supported-notifications"
 
 TYPES = {"opened": "failure", "updated": "info", "reminder": "info", "resolved": "success"}
 """Stage -> Apprise's type of message. Chats show it as a colour; Opsgenie opens an alert, adds a note, or closes it.
@@ -36,87 +44,142 @@ TYPES = {"opened": "failure", "updated": "info", "reminder": "info", "resolved":
 A ticket opens as a `warning`.
 """
 
-WITH_ALERTS = ("opsgenie", "jira")
-"""The services at which Apprise closes an alert. It finds the alert by its `alias` in a store of its own."""
+
+@dataclass(slots=True)
+class _Delivery:
+    """The attempts to send one notification to one target."""
+
+    due: DueNotification
+    delivered: set[Any] = field(default_factory=set)
+    """Apprise's record of the requests that were accepted. A later attempt leaves them out."""
+
+    def is_of(self, due: DueNotification) -> bool:
+        """Return True if `due` is this notification, perhaps with newer failure rates."""
+        return due.stage == self.due.stage and due.notice.reads_like(self.due.notice)
 
 
 class Apprise(Receiver):
-    about = "A service that Apprise supports. It needs the extra `apprise`."
-    keys: ClassVar = {**secret_keys("url", "one URL of Apprise, such as `ntfys://HOST/TOPIC`"), **REPEAT_KEY}
+    about = "Services that Apprise supports. It needs the extra `apprise`."
+    keys: ClassVar = {
+        **secret_keys("url", "one or more URLs of Apprise, such as `ntfys://HOST/TOPIC`"),
+        **REPEAT_KEY,
+    }
 
     def __init__(self, destination: Destination, around: Surroundings) -> None:
         super().__init__(destination, around)
-        self._services: dict[tuple[str, str], NotifyBase] = {}
-        """By URL and subject, while that is open. Each has its store in memory too, in case the disk is full."""
+        (urls,) = destination.urls
+        targets = targets_in(urls.reveal())
+        self._first_targets = {Secret(f"{target.url} {target.recipient}"): target for target in targets}
+        """Address -> its target when the agent started."""
+        if len(targets) == 1:
+            self._first_targets = {urls: targets[0]}
+        self._services: dict[tuple[Target, str], NotifyBase] = {}
+        """By target and subject, while that is open. Some log in for their first message."""
+        self._deliveries: dict[tuple[Target, str], _Delivery] = {}
+        """By target and subject, until all targets of the address have accepted the notification."""
 
     @staticmethod
     def read(table: Table) -> Destination:
-        url = table.secret("url")
+        urls = table.secret("url")
         if find_spec("apprise") is None:
             table.problem("kind", MISSING)
-        elif url.reveal() and _service(url.reveal()) is None:
-            table.problem("url_env" if table.has("url_env") else "url_file", UNUSABLE)
-        return Destination(table.key, "apprise", (url,), repeat_s=read_repeat(table))
+        elif urls.reveal() and (problem := _problem_in(urls.reveal())):
+            table.problem("url_env" if table.has("url_env") else "url_file", problem)
+        return Destination(table.key, "apprise", (urls,), repeat_s=read_repeat(table))
+
+    def addresses(self) -> dict[str, Secret]:
+        if len(self._first_targets) == 1:
+            return super().addresses()
+        # A key omits the rest of the URL, so that an address continues with a renewed token.
+        addresses, numbers = {}, Counter[str]()
+        for address, target in self._first_targets.items():
+            name = f"{target.url.partition(':')[0]} {target.recipient}"
+            numbers[name] += 1
+            addresses[f"{name} {numbers[name]}"] = address
+        return addresses
 
     async def send(self, address: Secret, due: DueNotification) -> AttemptResult:
         # A limiter of its own: DNS lookups that hang may occupy all threads of the shared one.
         thread = trio.CapacityLimiter(1)
         with trio.move_on_after(ATTEMPT_S):
             return await trio.to_thread.run_sync(
-                self._send, address.reveal(), due, limiter=thread, abandon_on_cancel=True
+                self._send, address, due, limiter=thread, abandon_on_cancel=True
             )
         return AttemptResult("retry", f"not sent within {ATTEMPT_S:.0f} s")
 
-    def _send(self, url: str, due: DueNotification) -> AttemptResult:
-        import apprise
-
-        notice = due.notice
-        name = url, notice.subject
-        if name not in self._services:
-            service = self._service_for(url, notice)
-            if service is None:
-                return AttemptResult("retry", UNUSABLE)  # its file may be corrected
-            self._services[name] = service
-        title = _inert(f"{headline_of(notice, due.stage)} {notice.summary}")
-        sender = apprise.Apprise(self._services[name])
-        kind = "warning" if notice.is_ticket and due.stage == "opened" else TYPES[due.stage]
-        with sender.notify(_text(notice), title, kind, apprise.NotifyFormat.TEXT) as result:
-            if not result:
-                return AttemptResult("retry", _why(" ".join(entry.message for entry in result.logs())))
-        if notice.over:
-            del self._services[name]
+    def _send(self, address: Secret, due: DueNotification) -> AttemptResult:
+        targets = self._targets_of(address)
+        failures = [why for target in targets if (why := self._deliver(target, due))]
+        if failures:
+            return AttemptResult("retry", failures[0])
+        for target in targets:
+            self._deliveries.pop((target, due.notice.subject), None)
+            if due.notice.over:
+                self._services.pop((target, due.notice.subject), None)
         return AttemptResult()
 
-    def _service_for(self, url: str, notice: Notification) -> "NotifyBase | None":
-        if not url.lower().startswith(WITH_ALERTS):
-            return _service(url)
-        separator = "&" if "?" in url else "?"
-        journal = self.around.journal
-        store = journal.with_name(f"{journal.name}-apprise") if journal else None
-        return _service(f"{url}{separator}alias={alert_key(notice.thread)}", store)
+    def _targets_of(self, address: Secret) -> list[Target]:
+        """Return the targets that an address has now. It has one, unless the file of the URLs has changed.
+
+        New targets replace the removed ones in their order, and the last address also gets those that are left over.
+        """
+        present = targets_in(self.destination.urls[0].reveal())
+        added = [target for target in present if target not in self._first_targets.values()]
+        targets: list[Target] = []
+        for first_address, first_target in self._first_targets.items():
+            if first_target in present:
+                targets = [first_target]
+            else:
+                targets, added = added[:1], added[1:]
+            if first_address == address:
+                break
+        *_, last_address = self._first_targets
+        return targets + added if address == last_address else targets
+
+    def _deliver(self, target: Target, due: DueNotification) -> str:
+        """Make one attempt. Return why it failed, or an empty string."""
+        name = target, due.notice.subject
+        if name not in self._services:
+            try:
+                self._services[name] = service_for(target, alert_key(due.notice.thread))
+            except UnusableUrl as error:
+                return str(error)  # its file may be corrected
+        if name not in self._deliveries or not self._deliveries[name].is_of(due):
+            self._deliveries[name] = _Delivery(due)
+        skip_delivered(self._deliveries[name].delivered)
+        return _notify(self._services[name], due)
 
 
-def _service(url: str, store: Path | None = None) -> "NotifyBase | None":
+def _problem_in(text: str) -> str:
+    urls = urls_in(text)
+    for number, url in enumerate(urls, 1):
+        try:
+            service_for(Target(url))
+        except UnusableUrl as error:
+            return f"URL {number} of {len(urls)}: {error}" if len(urls) > 1 else str(error)
+    return ""
+
+
+def _notify(service: "NotifyBase", due: DueNotification) -> str:
+    """Send a notification. Return why that failed, or an empty string."""
     import apprise
 
-    for library in ("apprise", "urllib3"):  # both log URLs
-        logging.getLogger(library).propagate = False
-    asset = apprise.AppriseAsset(
-        app_id="canary",
-        app_desc="canary",
-        image_url_mask="",  # else chats load Apprise's pictures
-        image_url_logo="",
-        http_redirects=False,
-        async_mode=False,
-        storage_path=str(store) if store else None,
-        storage_mode=apprise.PersistentStoreMode.FLUSH,
-    )
-    if len(url.split()) != 1:
-        return None
-    try:
-        return apprise.Apprise.instantiate(url, asset)
-    except Exception:  # noqa: BLE001 - each service parses its own URLs, and the error may contain the URL
-        return None
+    notice = due.notice
+    title = _inert(f"{headline_of(notice, due.stage)} {notice.summary}")
+    kind = "warning" if notice.is_ticket and due.stage == "opened" else TYPES[due.stage]
+    errors: list[BaseException] = []
+
+    def keep_error(*_: object) -> None:
+        # A service returns only False, but it logs while it handles the exception.
+        if error := sys.exception():
+            errors.append(error)
+
+    with apprise.Apprise(service).notify(
+        _text(notice), title, kind, apprise.NotifyFormat.TEXT, log_callback=keep_error
+    ) as result:
+        if result:
+            return ""
+        return failure_text(" ".join(entry.message for entry in result.logs()), errors)
 
 
 def _text(notice: Notification) -> str:
@@ -126,9 +189,3 @@ def _text(notice: Notification) -> str:
 def _inert(text: str) -> str:
     # Some of the text comes from the shard, and must not become a mention such as @everyone or <users/all>, or a link.
     return re.sub(r"[@<\]]", "\\g<0>\u200b", text)
-
-
-def _why(log: str) -> str:
-    if status := re.search(r"error=(\d{3})\b", log):
-        return f"HTTP {status[1]}"
-    return "the connection failed" if "connection error" in log.lower() else "Apprise could not send it"

@@ -81,7 +81,9 @@ class PagerDuty(Receiver):
         shared_keys = around.memory.subjects[notice.subject].keys if notice.incident else {}
         # An incident that was triggered without peers, or by an earlier version, keeps the key of this agent.
         if notice.incident and around.peers.urls and due.stage == "opened" and name not in shared_keys:
-            shared_keys[name] = await around.peers.choose_key(name, notice.incident)
+            assert self.destination.secret is not None
+            routing_key = self.destination.secret.reveal()
+            shared_keys[name] = await around.peers.choose_key(name, notice.incident, routing_key)
         shared_key = shared_keys.get(name, "")
         # After a start, an incident may be open only because its end has not been measured yet.
         has_just_started = trio.current_time() < self._started_at + REFRESH_S

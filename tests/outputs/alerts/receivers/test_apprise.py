@@ -5,24 +5,26 @@ import json
 import logging
 import ssl
 import sys
+from dataclasses import replace
 from random import Random
 
 import pytest
 import trio
 import trustme
-from apprise.plugins import discord, google_chat, opsgenie, telegram
+from apprise.plugins import discord, google_chat, opsgenie, splunk, telegram
 
 from canary.cli.configuration import load_config
-from canary.config import Alerts, ConfigError, Destination
+from canary.config import Alerts, ConfigError, Destination, Secret
 from canary.events import Change
 from canary.outputs.alerts.attempt import HttpSender
 from canary.outputs.alerts.notifier import alert_notifier, send_tests
 from canary.outputs.alerts.queue import DueNotification
 from canary.outputs.alerts.receiver import Surroundings
 from canary.outputs.alerts.receivers import apprise
+from canary.outputs.alerts.receivers.apprise_services import BY_DEDUP, Target, service_for
 from tests.journal.journals import opened
 from tests.outputs.alerts.notices import HERE, QUICK, configured, told
-from tests.outputs.receiver import Receiver
+from tests.outputs.receiver import HANG, Receiver
 from tests.outputs.records import incident_changed
 
 pytestmark = pytest.mark.filterwarnings("ignore:.imghdr. is deprecated")  # Apprise imports it
@@ -91,11 +93,139 @@ async def test_an_alert_in_opsgenie_is_retried_and_closed_after_a_restart(server
                     server.wait, lambda one, count=count: len(one.accepted) == count
                 )
     paths = [request.path for request in server.requests]
-    assert paths == ["/v2/alerts", "/v2/alerts", "/v2/alerts/r1/close?identifierType=id"]
-    assert server.requests[0].json["alias"] == server.requests[1].json["alias"]
+    alias = server.requests[0].json["alias"]
+    assert paths == ["/v2/alerts", "/v2/alerts", f"/v2/alerts/{alias}/close?identifierType=alias"]
+    assert server.requests[1].json["alias"] == alias
 
 
-@pytest.mark.parametrize("url", ["hush://a", "tgram://hush", "ntfy://[hush", "ntfy://a/hush ntfy://b/c"])
+def ntfy(server: Receiver, topics: str) -> str:
+    return f"ntfys://{server.url.removeprefix('https://')}/{topics}?mode=private"
+
+
+def receiver_of(urls: str | Secret) -> apprise.Apprise:
+    secret = Secret(urls) if isinstance(urls, str) else urls
+    return apprise.Apprise(
+        Destination("it", "apprise", (secret,)), Surroundings(HttpSender(), Random(1), print)
+    )
+
+
+async def send_to_all(receiver: apprise.Apprise, due: DueNotification) -> list[str]:
+    return [(await receiver.send(address, due)).why for address in receiver.addresses().values()]
+
+
+OPENED = DueNotification(told(), "opened", None, 1)
+
+
+@pytest.mark.parametrize("separator", [None, ",", "\n"])
+async def test_a_recipient_that_refuses_repeats_nothing_to_the_others_even_after_a_restart(
+    server: Receiver, tmp_path, separator: str | None
+):
+    def count(topic: str) -> int:
+        return sum(request.json["topic"] == topic for request in server.requests)
+
+    urls = ntfy(server, "open/shut")
+    if separator:
+        urls = ntfy(server, "open") + separator + ntfy(server, "shut")
+    path, alerts = tmp_path / "journal", Alerts((configured("apprise", {"URL": urls}, url_env="URL"),))
+    server.answer = lambda _: 403 if server.arriving.json["topic"] == "shut" else 200
+    said: list[str] = []
+    with opened(path) as journal:
+        for run, change in enumerate((Change.OPENED, Change.RESOLVED), 1):
+            async with alert_notifier(path, alerts, HERE, Random(1), said.append, times=QUICK):
+                journal.append([incident_changed(change)])
+                refusals = count("shut") + 2
+                await trio.to_thread.run_sync(
+                    server.wait,
+                    lambda _, run=run, least=refusals: count("open") >= run and count("shut") >= least,
+                )
+    assert [request.json["title"].split()[0] for request in server.accepted] == ["PAGE", "RESOLVED"]
+    assert all("it/2 did not accept a notification (HTTP 403)" in line for line in said)
+
+
+@pytest.mark.parametrize(
+    ("text", "count"),
+    [
+        ("ntfy://a/b?mode=private; tgram://123456789:hush/42/43,\n# a comment\njson://c", 4),
+        ("ntfy://a/b?mode=private&actions=view,Open,https://example.com", 1),
+        ("json://a?x=1,https://hooks.slack.com/services/T1/B2/hush", 2),
+        ("mailto://u:p@example.com/a@example.com/b@example.com", 2),
+        ("opsgenie://hush/@ann/@bob", 1),
+        ("json://a json://a", 1),
+    ],
+)
+def test_each_url_and_each_recipient_with_a_request_of_its_own_is_an_address(text: str, count: int):
+    assert len(receiver_of(text).addresses()) == count
+
+
+async def test_a_changed_file_replaces_and_adds_recipients_and_a_refusal_repeats_nothing(server: Receiver):
+    file = [ntfy(server, "old/kept")]
+    receiver = receiver_of(Secret(file[0], lambda: file[0]))
+    file[0] = ntfy(server, "kept/new/shut")
+    server.answer = lambda _: 403 if server.arriving.json["topic"] == "shut" else 200
+    assert await send_to_all(receiver, OPENED) == ["", "HTTP 403"]
+    *_, last = receiver.addresses().values()
+    await receiver.send(last, OPENED)
+    assert [request.json["topic"] for request in server.requests] == ["kept", "new", "shut", "shut"]
+
+
+async def test_a_failure_names_its_cause(server: Receiver, monkeypatch):
+    async def why(url: str) -> str:
+        (text,) = await send_to_all(receiver_of(url), OPENED)
+        assert "hush" not in text
+        return text
+
+    url = ntfy(server, "hush")
+    server.answer, server.body = lambda _: 403, b'{"code": 40301, "error": "forbidden"}'
+    assert await why(url) == "HTTP 403"
+    server.answer = lambda _: HANG
+    assert "no answer in time" in await why(f"{url}&rto=0.05")
+    with Receiver() as plain:
+        assert "TLS failed" in await why(ntfy(plain, "hush").replace("http://", ""))
+    assert (
+        await why(f"json://{plain.url.removeprefix('http://')}/hush") == "cannot connect: Connection refused"
+    )
+    monkeypatch.delenv("REQUESTS_CA_BUNDLE")
+    assert "certificate is not accepted" in await why(url)
+
+
+async def test_a_long_text_is_shortened_and_a_slow_service_is_awaited(server: Receiver):
+    due = replace(OPENED, notice=replace(OPENED.notice, description="long " * 1000))
+    assert await send_to_all(receiver_of(URLS["Discord"]), due) == [""]
+    assert len(server.requests[0].json["content"]) <= 2000
+    assert service_for(Target("json://a")).request_timeout == (10, 30)
+    assert service_for(Target("json://a?rto=2")).request_timeout == (10, 2)
+
+
+async def test_each_incident_has_an_id_of_its_own_in_splunk(server: Receiver, monkeypatch):
+    monkeypatch.setattr(splunk.NotifySplunk, "notify_url", server.url)
+    receiver = receiver_of("splunk://route@hush")
+    other = replace(OPENED, notice=replace(OPENED.notice, subject="other"))
+    for due in (OPENED, other, replace(OPENED, stage="resolved")):
+        await send_to_all(receiver, due)
+    first, second, end = (request.json for request in server.requests)
+    assert first["entity_id"] == end["entity_id"] != second["entity_id"]
+    assert end["message_type"] == "RECOVERY"
+
+
+@pytest.mark.parametrize("scheme", BY_DEDUP)
+def test_a_service_with_alerts_gets_their_id_and_closes_them(scheme: str):
+    places = {
+        "goalert": "host/hush",
+        "opsimate": "hush@host",
+        "incidentio": "source/hush",
+        "pagertree": "int_hushhush000",
+    }
+    url = f"{scheme}://{places.get(scheme.removesuffix('s'), 'hush')}"
+    service = service_for(Target(url), "alert7")
+    assert ("=alert7" in service.url(), service.action) == (True, "map")
+
+
+def test_pagerduty_is_refused_with_the_kind_to_use():
+    with pytest.raises(ConfigError, match='URL 2 of 2: use `kind = "pagerduty"`'):
+        configured("apprise", {"URL": "json://a pagerduty://hush@hush"}, url_env="URL")
+
+
+@pytest.mark.parametrize("url", ["hush://a", "tgram://hush", "ntfy://[hush", "# hush"])
 def test_a_url_that_apprise_cannot_use_is_an_error_that_does_not_show_it(url: str):
     with pytest.raises(ConfigError, match="url_env: Apprise cannot use the URL") as error:
         configured("apprise", {"URL": url}, url_env="URL")

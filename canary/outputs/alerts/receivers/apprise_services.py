@@ -1,0 +1,186 @@
+"""Turns the URLs of Apprise into its service objects: one for each recipient, with the settings that alerts need.
+
+Apprise's log and its errors may contain the URL, which is a secret, so neither is passed on.
+"""
+
+import logging
+import re
+from functools import lru_cache
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+if TYPE_CHECKING:
+    from apprise import NotifyBase
+
+UNUSABLE = "Apprise cannot use the URL; see https://github.com/caronc/apprise#supported-notifications"
+
+NO_PAGERDUTY = 'use `kind = "pagerduty"` for PagerDuty, which keeps one alert for a failure and resolves it'
+
+DEFAULTS = {"overflow": "truncate", "cto": "10", "rto": "30"}
+"""Parameters for a URL that lacks them.
+
+A service refuses a text that is too long in every attempt. Apprise's own timeouts are 4 s, for the connection (`cto`) and for
+the answer (`rto`), after which a slow service would get the message again.
+"""
+
+BY_ALIAS = ("opsgenie", "jira")
+BY_DEDUP = (
+    "firehydrant",
+    "goalert",
+    "goalerts",
+    "ilert",
+    "incidentio",
+    "opsimate",
+    "opsimates",
+    "pagertree",
+    "signl4",
+    "squadcast",
+)
+"""These open an alert for each message, unless the URL has `action=map`."""
+
+ID_PARAMETERS = {
+    **dict.fromkeys(BY_ALIAS, "alias"),
+    **dict.fromkeys(BY_DEDUP, "dedup"),
+    **dict.fromkeys(("splunk", "victorops"), "entity_id"),
+}
+"""The scheme of a service that opens and closes alerts -> the parameter that identifies an alert."""
+
+ALIAS_PATHS = {"note": "/notes", "close": "/close", "acknowledge": "/acknowledge", "delete": ""}
+"""Apprise's action -> the end of its path in the Alert API of Opsgenie and Jira."""
+
+
+class UnusableUrl(Exception):
+    """Raised for a URL to which nothing can be sent. The text does not contain it."""
+
+
+class Target(NamedTuple):
+    """A URL, or one of the recipients in it, such as a topic or a telephone number."""
+
+    url: str
+    recipient: str = ""
+    """Empty for the whole URL."""
+
+    def __repr__(self) -> str:
+        return "Target(********)"
+
+
+def urls_in(text: str) -> list[str]:
+    """Return the URLs in a text, at least one. White space, commas or semicolons separate them, and `#` begins a comment line."""
+    urls: list[str] = []
+    for word in re.sub(r"(?m)^\s*#.*", "", text).split():
+        first, *others = re.split(r"([,;]+)(?=\w+://)", word.strip(",;"))
+        urls.append(first)
+        for separator, url in zip(others[::2], others[1::2], strict=True):
+            is_link = "?" in urls[-1] and url.lower().startswith(("http:", "https:")) and not _settings(url)
+            if is_link:  # in a parameter, as in ntfy's `actions=view,Open,https://example.com`
+                urls[-1] += separator + url
+            else:
+                urls.append(url)
+    return list(dict.fromkeys(filter(None, urls))) or [""]
+
+
+@lru_cache(maxsize=16)
+def targets_in(text: str) -> tuple[Target, ...]:
+    """Return the targets of all URLs in a text, at least one. A URL that cannot be used is one target."""
+    return tuple(target for url in urls_in(text) for target in _targets_of(url))
+
+
+def _targets_of(url: str) -> list[Target]:
+    whole = Target(url)
+    recipients = _settings(url).get("targets")
+    if not isinstance(recipients, list) or len(recipients) < 2:
+        return [whole]
+    parts = [Target(url, str(recipient)) for recipient in dict.fromkeys(recipients)]
+    try:
+        service = service_for(whole)
+        part_services = [service_for(part) for part in parts]
+    except UnusableUrl:
+        return [whole]
+    # The length of a service is its number of requests. Some send one for all recipients, or read other settings from the path.
+    has_same_requests = sum(len(part) for part in part_services) == len(service)
+    has_same_account = all(part.url_identifier == service.url_identifier for part in part_services)
+    return parts if has_same_requests and has_same_account else [whole]
+
+
+def service_for(target: Target, alert_id: str = "canary") -> "NotifyBase":
+    """Return the service that sends to a target. One that keeps alerts uses `alert_id`. Raises UnusableUrl."""
+    url = target.url
+    scheme = _settings(url).get("schema")
+    if scheme == "pagerduty":
+        raise UnusableUrl(NO_PAGERDUTY)
+    if scheme in ID_PARAMETERS:
+        url += f"{'&' if '?' in url else '?'}{ID_PARAMETERS[scheme]}={alert_id}"
+    if scheme in BY_DEDUP and "action=" not in url:
+        url += "&action=map"
+    if scheme in BY_ALIAS and "batch=" not in url:
+        url += "&batch=yes"  # else each responder is a request, and those after the first are dropped as duplicates
+    settings = DEFAULTS | _settings(url)
+    if target.recipient:
+        settings["targets"] = [target.recipient]
+    service = _instantiate(settings) if scheme else None
+    if service is None:
+        raise UnusableUrl(UNUSABLE)
+    if scheme in BY_ALIAS:
+        _address_by_alias(service, scheme)
+    return service
+
+
+def skip_delivered(delivered: set[Any]) -> None:
+    """Let the services in this context note each accepted request in `delivered`, and skip those that it has."""
+    # Apprise keeps this record only for the retries of one call, and has no public way to keep it longer.
+    tracker = getattr(import_module("apprise.plugins.base"), "_delivery_tracker", None)
+    if tracker is not None:
+        tracker.set(delivered)
+
+
+def _settings(url: str) -> dict[str, Any]:
+    """Return the arguments of the service of a URL. Empty if Apprise cannot read it."""
+    from apprise.plugins import url_to_dict
+
+    for library in ("apprise", "urllib3"):  # both log URLs
+        logging.getLogger(library).propagate = False
+    try:
+        return url_to_dict(url) or {}
+    except Exception:  # noqa: BLE001 - each service parses its own URLs
+        return {}
+
+
+def _instantiate(settings: dict[str, Any]) -> "NotifyBase | None":
+    import apprise
+
+    asset = apprise.AppriseAsset(
+        app_id="canary",
+        app_desc="canary",
+        image_url_mask="",  # else chats load Apprise's pictures
+        image_url_logo="",
+        http_redirects=False,
+        async_mode=False,
+    )
+    try:
+        return apprise.Apprise.instantiate(settings, asset)
+    except Exception:  # noqa: BLE001 - each service checks its own arguments
+        return None
+
+
+def _address_by_alias(service: Any, scheme: str) -> None:
+    """Make a service of Opsgenie or Jira find an open alert by its alias.
+
+    Apprise uses the id of the request that created the alert, which is not the alert's. The service confirms such a call
+    before it looks for the alert, so the alert would stay open without an error.
+    """
+    import requests
+
+    alerts_urls = getattr(import_module(f"apprise.plugins.{scheme}"), f"{scheme.upper()}_API_LOOKUP")
+    create = service.send
+
+    def send(body: str, title: str, notify_type: str, **options: Any) -> bool:
+        action = service.mapping[notify_type] if service.action == "map" else service.action
+        if action not in ALIAS_PATHS:
+            return bool(create(body, title, notify_type, **options))
+        url = f"{alerts_urls[service.region_name]}/{service.alias}{ALIAS_PATHS[action]}"
+        method = requests.delete if action == "delete" else requests.post
+        note = {"source": service.app_desc, "note": body} | ({"user": service.user} if service.user else {})
+        is_accepted, _ = service._fetch(method, url, note, {"identifierType": "alias"})
+        return bool(is_accepted)
+
+    service.send = send
