@@ -23,7 +23,7 @@ from canary.config.table import is_url
 from canary.drivers import AttachError, Unreachable, WrongProtocol
 from canary.drivers.net.dates import ServerDates
 from canary.drivers.net.tls import SystemTls
-from canary.drivers.net.transport import Dial, DialledTransport
+from canary.drivers.net.transport import Dial, DialledTransport, IdleTimeouts
 from canary.drivers.net.tunnel import open_tunnel
 from canary.drivers.own_fault import own_fault
 from canary.drivers.text import client_rejection, error_text, speaks_no_tls, tls_cause
@@ -40,8 +40,8 @@ RESOLVE_S = 1.0
 DIAL_S = 5.0
 """Timeout of both together, with a margin."""
 IDLE_S = 2.5
-"""How long an idle HTTP connection is kept for reuse. Servers close idle connections after 5 s or more. A heartbeat
-written at that moment would end as SendUnanswered although the chat is healthy."""
+"""How long an idle HTTP connection is kept for reuse. Most servers close idle connections after 5 s or more, and
+`IdleTimeouts` learns a shorter time. A heartbeat written at that moment would end as SendUnanswered although the chat is healthy."""
 BROKEN_OFF = ("disconnected", "closed connection")
 """What the transport of canary and that of httpx report if the connection ended before the answer did. It is the only RemoteProtocolError that the
 network can cause."""
@@ -99,6 +99,7 @@ class Sockets:
         self._ports = PORTS if shard is None else {**PORTS, **shard.driver.ports}
         files = (shard.ca_file, shard.certificate_file, shard.key_file) if shard is not None else ()
         self._tls = tls or SystemTls(*files)
+        self._idle_timeouts = IdleTimeouts()
         self.dates = ServerDates()
         """The `Date` of each chat server, also of those that `for_shard` leads to."""
 
@@ -157,7 +158,9 @@ class Sockets:
         return self.proxy_to(next(known, _url_at("http" if port == 80 else "https", host, port)))
 
     def transport(self) -> httpx.AsyncBaseTransport:
-        return DialledTransport(self.dial, self._tls, lambda: self.headers, IDLE_S, self.dates)
+        return DialledTransport(
+            self.dial, self._tls, lambda: self.headers, IDLE_S, self.dates, self._idle_timeouts
+        )
 
     def tls(self) -> ssl.SSLContext:
         return self._tls

@@ -3,6 +3,7 @@
 import gzip
 import zlib
 from collections.abc import AsyncIterator
+from functools import partial
 from random import Random
 
 import httpx
@@ -41,7 +42,16 @@ async def read(body: Body, packing: str | None = None) -> bytes:
 
 @pytest.mark.parametrize(
     ("packing", "pack"),
-    [(None, bytes), ("identity", bytes), ("GZIP", gzip.compress), ("deflate", zlib.compress)],
+    [
+        (None, bytes),
+        ("identity", bytes),
+        ("GZIP", gzip.compress),
+        ("deflate", zlib.compress),
+        ("deflate", partial(zlib.compress, wbits=-15)),
+        ("", bytes),
+        ("UTF-8", bytes),
+        ("identity, x-gzip", gzip.compress),
+    ],
 )
 async def test_a_body_of_the_maximum_size_is_complete_and_a_larger_one_is_recognised(packing, pack):
     largest = b"ab" * (BYTES_MAX // 2)

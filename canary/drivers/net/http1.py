@@ -18,6 +18,8 @@ _LAST_CHUNK = b"0\r\n\r\n"
 _TOKEN = rb"[-!#$%&'*+.^_`|~0-9A-Za-z]+"
 _VALUE = rb"(?:(?![ \t])[^\0\n-\r]+(?<![ \t]))?"
 _REQUEST_HEAD = re.compile(rb"%b [!-~]+ HTTP/1\.1\r\n(?:%b: %b\r\n)*\r\n" % (_TOKEN, _TOKEN, _VALUE))
+_FINAL_HEAD = re.compile(rb"(?s)(?:HTTP/\S+ 1\d\d.*?\n\r?\n)*+(.*?\n\r?\n)")
+_LENGTH_LINE = re.compile(rb"(?im)^content-length:(.*)\n")
 
 
 def request_bytes(request: httpx.Request, body: bytes) -> bytes:
@@ -66,8 +68,10 @@ class AnswerReader:
 
     __slots__ = (
         "_has_body",
+        "_head_parts",
         "_overhead_bytes",
         "_parser",
+        "_repeats_length",
         "_unfinished_head",
         "body",
         "head",
@@ -76,6 +80,10 @@ class AnswerReader:
     )
 
     def __init__(self) -> None:
+        self._new_parser()
+        self.expect("GET")
+
+    def _new_parser(self) -> None:
         self._parser = httptools.HttpResponseParser(self)
         # The dangers concern a proxy, which passes on what it reads. Browsers accept these errors of a server too.
         self._parser.set_dangerous_leniencies(
@@ -84,7 +92,6 @@ class AnswerReader:
             lenient_optional_cr_before_lf=True,
             lenient_spaces_after_chunk_size=True,
         )
-        self.expect("GET")
 
     def expect(self, method: str) -> None:
         """Prepare for the answer to a request with this method."""
@@ -97,6 +104,10 @@ class AnswerReader:
         """True if the answer is complete, and the connection can carry another request."""
         self._has_body = method != "HEAD"
         self._unfinished_head = Head()
+        self._head_parts = b""
+        """What has arrived while `head` is None."""
+        self._repeats_length = False
+        """True if the parser has refused `Content-Length`. The head is then parsed again when it is complete."""
         self._overhead_bytes = 0
         """The bytes since the request, or since the last part of the head or body that the caller can read."""
 
@@ -110,8 +121,10 @@ class AnswerReader:
             return
         is_first = self.head is None and not self._overhead_bytes
         self._overhead_bytes += len(data)
+        if self.head is None:
+            self._head_parts += data
         try:
-            self._parser.feed_data(data)
+            self._parse(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
             self.keeps_alive = False
             if self.is_complete:
@@ -122,6 +135,21 @@ class AnswerReader:
             raise httpx.RemoteProtocolError(f"its answer is not valid HTTP: {problem}") from error
         if self._overhead_bytes > HEAD_BYTES_MAX and not self.is_complete:
             raise httpx.RemoteProtocolError(f"its headers are larger than {HEAD_BYTES_MAX >> 10} KiB")
+
+    def _parse(self, data: bytes) -> None:
+        if not self._repeats_length:
+            try:
+                self._parser.feed_data(data)
+                return
+            except httptools.HttpParserError as error:
+                if self.head is not None or "Content-Length" not in str(error):
+                    raise
+            self._repeats_length = True
+        if b"\n" in self._head_parts[-len(data) :] and (head := _FINAL_HEAD.match(self._head_parts)):
+            self._repeats_length = False
+            self._unfinished_head = Head()
+            self._new_parser()
+            self._parser.feed_data(_with_one_length(head[1]) + self._head_parts[head.end() :])
 
     def _end(self) -> None:
         if self.head is None:
@@ -155,6 +183,7 @@ class AnswerReader:
         if head.status >= 200:
             head.version = b"HTTP/" + self._parser.get_http_version().encode()
             self.head, self._overhead_bytes = head, 0
+            self._head_parts = b""
             # The parser would wait for the body that the answer to HEAD announces, so this connection is not used again.
             self.is_complete = not self._has_body
 
@@ -166,3 +195,12 @@ class AnswerReader:
     def on_message_complete(self) -> None:
         if self.head is not None and not self.is_complete:
             self.is_complete, self.keeps_alive = True, self._parser.should_keep_alive()
+
+
+def _with_one_length(head: bytes) -> bytes:
+    """Return a head with one `Content-Length` if all its values are equal, which RFC 9110, section 8.6, allows."""
+    lengths = {value.strip() for line in _LENGTH_LINE.findall(head) for value in line.split(b",")}
+    if len(lengths) != 1:
+        return head
+    status_line, _, headers = _LENGTH_LINE.sub(b"", head).partition(b"\n")
+    return b"%b\nContent-Length: %b\r\n%b" % (status_line, lengths.pop(), headers)

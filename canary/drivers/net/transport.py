@@ -39,12 +39,43 @@ PORTS = {"http": 80, "https": 443}
 Origin = tuple[str, str, int]
 """Scheme, host and port."""
 
+SERVER_IDLE_MIN_S = 0.9
+"""No server has a shorter idle timeout. An earlier end of a connection has another cause, such as a restart."""
+SERVER_IDLE_SHARE = 0.7
+"""The part of a server's idle timeout during which a connection is used again. The rest is a margin."""
+SERVER_IDLE_KEPT_S = 3600.0
+"""How long an idle timeout is remembered if it is not seen again. A restart may have been mistaken for one."""
+
+
+class IdleTimeouts:
+    """Learns after what time each server closes idle connections. A request that is written at that moment gets no answer."""
+
+    def __init__(self) -> None:
+        self._shortest: dict[Origin, tuple[float, float]] = {}
+        """The timeout of each server, and the monotonic time at which it is forgotten."""
+
+    def note(self, origin: Origin, idle_s: float) -> None:
+        """Record that a server has closed a connection that was idle for so long."""
+        known_s = self._timeout_s(origin)
+        # gunicorn looks for idle connections once a second, so a slightly longer time confirms the known one.
+        if SERVER_IDLE_MIN_S <= idle_s < known_s + 1:
+            self._shortest[origin] = min(idle_s, known_s), trio.current_time() + SERVER_IDLE_KEPT_S
+
+    def safe_s(self, origin: Origin) -> float:
+        """Return how long a connection may have been idle when it is used again. Infinite if nothing is known."""
+        return self._timeout_s(origin) * SERVER_IDLE_SHARE if self._shortest else inf
+
+    def _timeout_s(self, origin: Origin) -> float:
+        timeout_s, forgotten_at = self._shortest.get(origin, (inf, inf))
+        return timeout_s if trio.current_time() < forgotten_at else inf
+
 
 class DialledTransport(httpx.AsyncBaseTransport):
     """An HTTP/1.1 transport for httpx that opens its connections with the function `dial`.
 
     `dial(host, port)` opens a TCP connection and returns its byte stream. `headers()` returns headers that are added to
-    each request. An idle connection is kept for `idle_s` seconds. `dates` records the `Date` of each answer.
+    each request. An idle connection is kept for `idle_s` seconds, or less if `timeouts` has seen the server close one
+    sooner. `dates` records the `Date` of each answer.
 
     A request that is marked REPEATABLE also uses older connections. If the server closes one instead of answering, the
     request is sent again over a new one.
@@ -57,12 +88,14 @@ class DialledTransport(httpx.AsyncBaseTransport):
         headers: Callable[[], dict[str, str]],
         idle_s: float,
         dates: ServerDates | None = None,
+        timeouts: IdleTimeouts | None = None,
     ) -> None:
         self._dial = dial
         self._tls = tls
         self._headers = headers
         self._idle_s = idle_s
         self._dates = dates or ServerDates()
+        self._timeouts = timeouts or IdleTimeouts()
         self._idle: dict[Origin, list[_Connection]] = {}
 
     async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
@@ -70,13 +103,14 @@ class DialledTransport(httpx.AsyncBaseTransport):
             request.headers.update(headers)
         origin, timeouts = _origin_of(request.url), request.extensions.get("timeout", {})
         is_repeatable = request.extensions.get(REPEATABLE, False)
-        idle_max_s = REPEATABLE_IDLE_S if is_repeatable else self._idle_s
-        if idle := await self._take_idle(origin, idle_max_s):
-            # Only after `idle_s` is it normal for a server to close a connection. An earlier failure counts.
-            may_repeat = is_repeatable and idle.idle_since + self._idle_s <= trio.current_time()
+        if idle := await self._take_idle(origin, is_repeatable=is_repeatable):
+            idle_s = trio.current_time() - idle.idle_since
+            # Only after this time is it normal for a server to close a connection. An earlier failure counts.
+            may_repeat = is_repeatable and idle_s >= self._safe_s(origin, idle)
             try:
                 return await self._ask(idle, origin, request)
             except (httpx.ReadError, httpx.RemoteProtocolError):
+                self._note_end(origin, idle)
                 if not may_repeat:
                     raise
         connection = await self._connect(origin, timeouts.get("connect"))
@@ -110,7 +144,7 @@ class DialledTransport(httpx.AsyncBaseTransport):
         origin = _origin_of(url)
         with trio.move_on_at(needed_at):
             wait_s = needed_at + LATE_S - trio.current_time()
-            idle = await self._take_idle(origin, self._idle_s - wait_s)
+            idle = await self._take_idle(origin, wait_s)
             connection = idle or await self._connect(origin, None)
             self._idle.setdefault(origin, []).append(connection)
 
@@ -139,15 +173,27 @@ class DialledTransport(httpx.AsyncBaseTransport):
             connection.closing = closing.pop_all()
             return connection
 
-    async def _take_idle(self, origin: Origin, idle_s: float) -> "_Connection | None":
-        """Return an open connection that has been idle for less than `idle_s` seconds. Older ones are closed."""
+    async def _take_idle(
+        self, origin: Origin, wait_s: float = 0.0, is_repeatable: bool = False
+    ) -> "_Connection | None":
+        """Return an open connection that can carry a request in `wait_s` seconds. Older ones are closed."""
         idle = self._idle.get(origin, [])
         while idle:
             connection = idle.pop()
-            if connection.idle_since + idle_s > trio.current_time() and connection.is_quiet():
+            idle_max_s = REPEATABLE_IDLE_S if is_repeatable else self._safe_s(origin, connection)
+            if connection.idle_since + idle_max_s > trio.current_time() + wait_s and connection.is_quiet():
                 return connection
+            self._note_end(origin, connection)
             await connection.aclose()
         return None
+
+    def _safe_s(self, origin: Origin, connection: "_Connection") -> float:
+        # Servers wait longer for the first request of a connection than for the next one.
+        return min(self._idle_s, self._timeouts.safe_s(origin)) if connection.was_used else self._idle_s
+
+    def _note_end(self, origin: Origin, connection: "_Connection") -> None:
+        if connection.was_used and connection.ended_at is not None:
+            self._timeouts.note(origin, connection.ended_at - connection.idle_since)
 
     async def put_back(self, origin: Origin, connection: "_Connection") -> None:
         """Keep a connection for the next request to `origin`, or close it if it cannot be used again."""
@@ -168,6 +214,9 @@ class _Connection:
 
     def __init__(self, link: Link, descriptor: int | None) -> None:
         self.idle_since = -inf
+        self.was_used = False
+        self.ended_at: float | None = None
+        """When the server closed the connection, if it has."""
         self.closing = AsyncExitStack()
         """Closes the link, and ends its use of the reactor."""
         self._link = link
@@ -181,6 +230,8 @@ class _Connection:
     def _receive(self, data: bytes, _: Arrival) -> None:
         self._unread += data
         self._has_ended = not data
+        if not data:
+            self.ended_at = trio.current_time()
         if len(self._unread) > READ_BYTES:
             self._link.pause()
         self._changed.wake()
@@ -230,6 +281,7 @@ class _Connection:
     def is_reusable(self) -> bool:
         """Return whether the connection can carry another request. If so, it is idle from now on."""
         self.idle_since = trio.current_time()
+        self.was_used = True
         return self._answer.keeps_alive and not self._answer.body
 
     def is_quiet(self) -> bool:

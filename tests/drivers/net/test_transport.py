@@ -382,3 +382,35 @@ async def test_only_a_repeatable_request_risks_an_old_connection(
         with pytest.raises(httpx.RemoteProtocolError) if asked[-1] == 0 else nullcontext():
             await client.get("http://chat.example", extensions={REPEATABLE: is_repeatable})
     assert seen == asked
+
+
+@pytest.mark.parametrize(("first_pause_s", "failures"), [(2.4, 0), (1.99, 1)])
+async def test_the_idle_timeout_of_a_server_is_learnt(first_pause_s, failures, nursery, autojump_clock):
+    """The server closes a connection after 2 s, and a request needs 0.02 s to reach it."""
+
+    async def answer(stream: trio.abc.Stream) -> None:
+        async with stream:
+            while True:
+                with trio.move_on_after(2.0) as idle:
+                    if not await stream.receive_some():
+                        return
+                    await trio.sleep(0.02)
+                if idle.cancelled_caught:
+                    return
+                await stream.send_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+
+    async def dial(host: str, port: int) -> trio.abc.HalfCloseableStream:
+        ours, theirs = memory_stream_pair()
+        dialled.append(ours)
+        nursery.start_soon(answer, theirs)
+        return ours
+
+    dialled, failed = [], 0
+    async with client_of(dial, idle_s=2.5) as client:
+        for pause_s in (first_pause_s, *[1.99] * 9, 1.0, 0.0):
+            try:
+                await client.get("http://chat.example")
+            except httpx.TransportError:
+                failed += 1
+            await trio.sleep(pause_s)
+    assert (failed, len(dialled)) == (failures, 11 - failures)
