@@ -13,6 +13,7 @@ import re
 from base64 import b32decode, b32encode
 from collections.abc import Iterator
 from hashlib import blake2b
+from html import unescape
 from typing import Any
 
 import msgspec
@@ -68,16 +69,18 @@ def encode_text(heartbeat: Heartbeat, fleet: str, period_s: float, chars_max: in
 def recognise_text(message: Any, fleet: str, verbatim: bool = True) -> list[wire.Recognised]:
     """Return the heartbeats of `fleet` in a text or in a decoded JSON document, each once however many strings repeat it.
 
-    A heartbeat is intact if one string is exactly the text that was sent. Without `verbatim` only the tag must be unchanged,
-    for chats that render the text, for example as Markdown.
+    A heartbeat is intact if one string contains the text that was sent, also in HTML. The chat may add a name, markup or other
+    messages around it. Without `verbatim` only the tag must be unchanged, for chats that render the text, for example as Markdown.
     """
     heartbeats: dict[HeartbeatId, wire.Recognised] = {}
-    for text in _tagged_strings(message):
+    for text in tagged_strings(message):
+        previous_end = 0
         for tag in TAG.finditer(text):
             name, tag_fleet = HeartbeatId(tag[1]), tag[3]
             has_intact_copy = name in heartbeats and heartbeats[name].intact
             if tag_fleet == fleet and not has_intact_copy:
-                heartbeats[name] = _read(tag, verbatim)
+                heartbeats[name] = _read(tag, text[previous_end : tag.start()], verbatim)
+            previous_end = tag.end()
     return list(heartbeats.values())
 
 
@@ -97,7 +100,8 @@ def _tag(name: str, fleet: str, text: str, fields: list[str]) -> str:
     return f" {WORD} {name} {fleet} {data.rstrip('=').lower()}0"
 
 
-def _read(tag: re.Match[str], verbatim: bool) -> wire.Recognised:
+def _read(tag: re.Match[str], before: str, verbatim: bool) -> wire.Recognised:
+    """Return the heartbeat of a tag. `before` is what precedes the tag, back to the previous one."""
     name, seq, fleet, data = HeartbeatId(tag[1]), tag[2], tag[3], tag[4]
     try:
         decoded = b32decode(data + "=" * (-len(data) % 8), casefold=True).decode()
@@ -109,16 +113,27 @@ def _read(tag: re.Match[str], verbatim: bool) -> wire.Recognised:
     text_checksum, *fields = lines.split("\n")
     body = {"fleet": fleet, "seq": seq}
     body |= {key: value for key, value in zip(FIELDS, fields, strict=False) if value}
-    ends_text = tag.end() == len(tag.string)
-    is_unchanged = ends_text and text_checksum == _checksum(tag.string[: tag.start()])
-    return wire.Recognised(name, is_unchanged or not verbatim, body)
+    is_intact = not verbatim or any(_checksum(text) == text_checksum for text in _possible_texts(before, seq))
+    return wire.Recognised(name, is_intact, body)
+
+
+def _possible_texts(before: str, seq: str) -> Iterator[str]:
+    """Yield the ends of `before` that may be the text of the heartbeat with this sequence number, the most likely first."""
+    yield before
+    beginning = f"heartbeat {seq}"
+    if (start := before.rfind(beginning)) >= 0:
+        yield before[start:]
+        yield unescape(before[start:])
+    for length in range(len(beginning)):  # a low limit may have cut the text within these words
+        if before.endswith(beginning[:length]):
+            yield beginning[:length]
 
 
 def _checksum(*parts: str) -> str:
     return blake2b("\0".join(parts).encode(errors="replace"), digest_size=CHECKSUM_CHARS // 2).hexdigest()
 
 
-def _tagged_strings(document: Any) -> Iterator[str]:
+def tagged_strings(document: Any) -> Iterator[str]:
     """Yield the strings of a document that may have a tag, in order. A string that is JSON is searched as a document."""
     # No recursion, because the chat decides how deep a document is.
     unread = [(document, 0)]

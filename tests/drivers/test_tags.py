@@ -38,9 +38,19 @@ def test_a_heartbeat_is_found_once_wherever_a_document_has_its_text():
     assert seen([None, 7, {"text": "cnry1 is no tag"}, encode_text(SMALL, "other", 1.0)]) == []
 
 
+@pytest.mark.parametrize("chars_max", [None, 255, 125, 1])
+def test_a_text_that_is_wrapped_or_joined_with_others_is_intact(chars_max):
+    text = encode_text(LARGE, "demo", 1.0, chars_max)
+    in_entities = text.encode("ascii", "xmlcharrefreplace").decode()
+    for wrapped in (f"here-at-n1: {text}", f"<p>{in_entities}</p>", f"heartbeat 99?\n{text}\nhello"):
+        assert seen(wrapped) == [(NAME, True)]
+    other = replace(SMALL, id=f"{NAME}0", seq=990)
+    assert seen(f"{encode_text(other, 'demo', 1.0)}\n{text}") == [(other.id, True), (NAME, True)]
+
+
 def test_an_altered_text_is_not_intact_unless_only_the_tag_counts():
     text = encode_text(SMALL, "demo", 1.0)
-    for changed in (f"<p>{text}</p>", text + "?", text.replace("heartbeat", "Heartbeat")):
+    for changed in (text.replace(" of ", " <b>of</b> "), text[1:], text.replace("heartbeat", "Heartbeat")):
         assert (seen(changed), seen(changed, verbatim=False)) == ([(NAME, False)], [(NAME, True)])
     for changed in (text[:-1], text[:-9] + "0", text[:-12] + "a" * 11 + "0"):
         assert seen(changed, verbatim=False) == [(NAME, False)]
