@@ -73,6 +73,10 @@ class Unreachable(AttachError):
     """Raised when the chat server does not answer: connection refused, timeout, or name not found."""
 
 
+class RemoteRoomError(AttachError):
+    """Raised when the canary's server works, and cannot reach the other server that has one of its rooms."""
+
+
 class Unauthorized(AttachError):
     """Raised when the chat rejects a canary, for example because of a wrong secret.
 
@@ -306,6 +310,8 @@ class Found:
     unknown: frozenset[HeartbeatId] = frozenset()
     """The heartbeats about which the answer proves nothing: they are too new for this node, or too old for what it
     keeps."""
+    stranded: frozenset[HeartbeatId] = frozenset()
+    """If each server has a store of its own: those of `ids` that the sender's server has, and the asker's server does not."""
 
 
 @runtime_checkable
@@ -443,6 +449,7 @@ __all__ = [
     "Part",
     "QuickLookup",
     "Receipt",
+    "RemoteRoomError",
     "SendRefused",
     "SendUnanswered",
     "SenderRefused",

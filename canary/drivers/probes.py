@@ -86,6 +86,8 @@ class Signal:
     """The number of unread messages."""
     intact: bool = True
     """False if the signature or secret of a push or webhook is wrong."""
+    ref: str = ""
+    """If a push does not contain `key` itself: the `Performed.ref` of the message that it is about."""
 
 
 @dataclass(frozen=True, slots=True)
