@@ -4,7 +4,8 @@
     framings/        what each realtime library adds around the application's messages
     accounts.py      the login, and other HTTP steps
     attaching.py     opens a `session.py`, which has one or more `connections.py`
-    clients.py       keeps the sessions, and runs the steps that send
+    clients.py       keeps the sessions
+    steps/           sends over them, and reads answers and deliveries
     history.py       lookups
     probes.py        the functions besides new messages
     guide.py         the questions of `canary init`
@@ -37,7 +38,8 @@ def _of_shard(table: Table) -> Capabilities:
     # An outsider is a user that does not subscribe. That shows a leak only if subscribing is what admits a user.
     has_outsiders = (
         "{canary}" in description.user
-        and bool(description.subscribe)
+        and (description.subscribes_by_room or description.framing.needs_subscription)
+        and not description.of_recipient
         and not description.connect.is_for_one_room
     )
     has_outsiders = table.flag("outsiders", has_outsiders)
@@ -50,6 +52,11 @@ def _of_shard(table: Table) -> Capabilities:
         ),
         (not has_outsiders, "it has no outsiders, so messages that reach other users are not noticed"),
         (not description.verbatim, "only the end of each text is compared"),
+        (bool(description.receive_id), "its deliveries have only an id, so no text is compared"),
+        (
+            bool(description.of_recipient or description.receive_id),
+            "canaries of other agents do not get this agent's messages",
+        ),
     ]
     return replace(
         CAPABILITIES,
@@ -59,7 +66,7 @@ def _of_shard(table: Table) -> Capabilities:
         needs_secret=uses_secret,
         has_outsiders=has_outsiders,
         has_acknowledgement=description.ack != "echo",
-        compares_text=description.verbatim,
+        compares_text=description.verbatim and not description.receive_id,
         not_judged=tuple(text for applies, text in limits if applies),
         description=description,
         functions=functions_of(description),
@@ -94,7 +101,8 @@ CAPABILITIES = Capabilities(
 async def open_driver(
     shard: Shard, fleet: str, period_s: float, network: Network | None = None
 ) -> AsyncIterator[CustomDriver]:
-    kind = CustomDriver if shard.driver.description.history is None else SearchingDriver
+    description = shard.driver.description
+    kind = CustomDriver if description.history is None or description.of_recipient else SearchingDriver
     driver = kind(shard, fleet, period_s, network or Sockets(shard=shard))
     try:
         yield driver

@@ -1,7 +1,7 @@
 """The HTTP steps of a description, and the logins that they give."""
 
-from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import urlencode, urlsplit
@@ -12,21 +12,36 @@ import trio
 from msgspec.structs import replace
 
 from canary.config import Shard
-from canary.drivers import AttachError, LoginHeld, Unauthorized, WrongProtocol
-from canary.drivers.calls import Calls
+from canary.drivers import AttachError, LoginHeld, Unauthorized, Unreachable, WrongProtocol
 from canary.drivers.custom.description import DescribedStep, Description
-from canary.drivers.custom.framings.framing import from_json_or_text, to_json
+from canary.drivers.custom.framings.framing import Meaning, from_json_or_text, to_json
 from canary.drivers.custom.messages import failure_text, log
-from canary.drivers.custom.templates import Values, fill, fill_text, fill_url, matches, pick, placeholders
-from canary.drivers.logins import LoginPolicy, Renewal, limit_in
+from canary.drivers.custom.steps.answers import NotTaken, is_form_again, meaning_of, taken
+from canary.drivers.custom.steps.cookies import NodeCalls
+from canary.drivers.custom.templates import (
+    Values,
+    fill,
+    fill_text,
+    fill_texts,
+    fill_url,
+    matches,
+    placeholders,
+)
+from canary.drivers.logins import LoginPolicy, Renewal, TooManyLogins, limit_in
 from canary.drivers.network import Network
 from canary.drivers.tokens import IssuedTokens, sign_token
-from canary.events import Canary
+from canary.events import Canary, CanaryName
 
 CHAT = "the described chat"
 """Its name in errors of the network."""
 
 JWT_LIFE_S = 3600
+
+OUTSIDE = "canary-outside"
+"""The room of an outsider, if a login or a connection needs one."""
+
+SENDER_SUFFIX = "-out"
+"""Follows `{canary}` in the name of the account that sends, if that is a second one."""
 
 LOGIN_NUMBER = "number of the login"
 """The key under which the placeholders of a call name its login for `Renewal`. No description can use a name with spaces."""
@@ -38,12 +53,12 @@ CONTENT_TYPES = {
 }
 
 
-class NotTaken(ValueError):
-    """An answer lacks what `take` names. The message completes the sentence "step X ..."."""
-
-
 class SubscriptionRefused(Unauthorized):
     """Raised when the chat has let a user in, and refuses it a room. So the password is right."""
+
+
+class _ServerFailure(AttachError):
+    """Raised when an HTTP step gets an error of the server."""
 
 
 class _UnexpectedAnswer(AttachError):
@@ -68,25 +83,6 @@ class _Login:
     """Whether the chat has opened a session with this login."""
 
 
-def taken(take: Mapping[str, str], document: Any, headers: httpx.Headers) -> dict[str, Any]:
-    """Return the values that `take` names in an answer. Raises NotTaken, unless the missing value is the node or the build."""
-    values = {}
-    for name, source in take.items():
-        kind, _, key = source.partition(":")
-        if kind == "header":
-            value = headers.get(key)
-        elif kind == "cookie":
-            pairs = (cookie.partition(";")[0].partition("=") for cookie in headers.get_list("set-cookie"))
-            value = {cookie.strip(): text for cookie, _, text in pairs}.get(key)
-        else:
-            value = pick(document, source)
-        if isinstance(value, str | int | float):
-            values[name] = value
-        elif name not in ("node", "build"):
-            raise NotTaken(f"got an answer without `{source}`, which `take.{name}` needs")
-    return values
-
-
 class Accounts:
     """Logs the users of one shard in, and makes the HTTP requests of the description as them.
 
@@ -94,7 +90,7 @@ class Accounts:
     """
 
     def __init__(self, shard: Shard, description: Description, network: Network) -> None:
-        self.calls = Calls(network, CHAT)
+        self.calls = NodeCalls(network, CHAT)
         self._shard = shard
         self._description = description
         self._network = network
@@ -102,6 +98,10 @@ class Accounts:
         self._policy = LoginPolicy(shard, (description.login, description.connect, description.values))
         self._logins: dict[tuple[str, str], _Login] = {}
         self._registered: set[str] = set()
+        self._registration_errors: dict[str, str] = {}
+        """By user, until a login has shown that the user exists."""
+        self._login_names_room = description.login_names_room
+        self._has_second_account = description.has_second_account
         self.can_expire = bool(description.login or description.jwt is not None or self._issued)
         """Whether sessions and calls present something else than the secret itself."""
         password_steps = [step for step in description.login if _has_secret(step)]
@@ -111,6 +111,12 @@ class Accounts:
 
     def user(self, canary: Canary) -> str:
         return fill_text(self._description.user, {"canary": canary.name})
+
+    def sender(self, canary: Canary) -> Canary:
+        """Return the canary under whose login this one sends: itself, or its second account."""
+        if not self._has_second_account:
+            return canary
+        return replace(canary, name=CanaryName(canary.name + SENDER_SUFFIX))
 
     async def values(self, canary: Canary) -> dict[str, Any]:
         """Return the placeholders of a canary that is logged in. Raises AttachError if the login fails, LoginHeld and OwnFault."""
@@ -202,15 +208,26 @@ class Accounts:
     async def register(self, canary: Canary) -> None:
         """Run the step `register`, once for each user. Raises AttachError, LoginHeld and OwnFault.
 
-        A refusal is ignored, because the user may exist; the login then shows whether it does.
+        A failure is followed by the login, because chats answer in many ways if the user exists.
         """
         values = self._constants(canary)
-        if values["user"] in self._registered:
+        user = values["user"]
+        if user in self._registered:
             return
-        with suppress(Unauthorized), self._policy.limited("registration", canary.url):
-            for step in self._description.register:
-                values |= await self.attach(canary, step, values)
-        self._registered.add(values["user"])
+        try:
+            with self._policy.limited("registration", canary.url):
+                for step in self._description.register:
+                    values |= await self.attach(canary, step, values)
+        except (Unreachable, TooManyLogins):
+            raise
+        except AttachError as error:
+            self._registration_errors[user] = str(error)
+            # After a failure of the server the registration must be repeated, unless the user exists.
+            if isinstance(error, _ServerFailure):
+                if not self._description.login:
+                    raise
+                await self.values(canary)
+        self._registered.add(user)
 
     async def attach(self, canary: Canary, step: DescribedStep, values: Values) -> dict[str, Any]:
         """Run an HTTP step that prepares a session, and return what it takes. Raises AttachError and OwnFault."""
@@ -224,10 +241,13 @@ class Accounts:
 
         if status in (404, 405):
             raise WrongProtocol(text("has no such address"))
-        if status >= 500 or status in (408, 429):
-            raise limit_in(status, response.headers, text("failed")) or AttachError(text("failed"))
-        if status >= 400 or (step.refused is not None and matches(step.refused, document, values)):
-            raise refusal_of(step, text("was refused"))
+        meaning = meaning_of_http(step, document, values)
+        if status >= 500 or status in (408, 429) or meaning is Meaning.FAILURE:
+            raise limit_in(status, response.headers, text("failed")) or _ServerFailure(text("failed"))
+        if status >= 400 or meaning is Meaning.REFUSAL:
+            raise refusal_of(step, text("was refused") + self.withheld_cookies(canary, request))
+        if step.name == "login" and step.expect is None and is_form_again(step, response, document):
+            raise refusal_of(step, text("was answered with the form again"))
         if step.expect is not None and not matches(step.expect, document, values):
             raise _UnexpectedAnswer(text("got another answer"))
         try:
@@ -269,10 +289,17 @@ class Accounts:
     ) -> str:
         return failure_text(step, problem, [_answer_text(response)], values, self._description.private)
 
-    def cookies(self, canary: Canary, path: str) -> dict[str, str]:
-        """Return the header with the cookies that a browser would send to this path, if there are any."""
-        cookie = self.calls.request(self._client(canary), "GET", path).headers.get("cookie")
-        return {"Cookie": cookie} if cookie else {}
+    def handshake(self, canary: Canary, path: str) -> httpx.Request:
+        """Return a request to this path of the canary's node, with the cookies that it gets."""
+        return self.calls.request(self._client(canary), "GET", path)
+
+    def withheld_cookies(self, canary: Canary, request: httpx.Request) -> str:
+        """Return the end of an error message if the login has set cookies and the request has none, and else an empty text."""
+        names = self.calls.cookie_names(self._client(canary))
+        if not names or "cookie" in request.headers:
+            return ""
+        listed = ", ".join(sorted(names)[:3])
+        return f"; the cookie {listed} was not sent, because its `Secure`, `Domain` or `Path` excludes this address"
 
     async def _log_in(self, canary: Canary, values: Values) -> dict[str, Any]:
         if not self._description.login:
@@ -286,8 +313,14 @@ class Accounts:
 
     async def _run_login_steps(self, canary: Canary, values: Values) -> dict[str, Any]:
         results: dict[str, Any] = {}
-        for step in self._description.login:
-            results |= await self.attach(canary, step, {**values, **results})
+        try:
+            for step in self._description.login:
+                results |= await self.attach(canary, step, {**values, **results})
+        except Unauthorized as refusal:
+            if registration := self._registration_errors.get(values["user"]):
+                refusal.args = (f"{refusal}. Before that, {registration}",)
+            raise
+        self._registration_errors.pop(values["user"], None)
         return results
 
     def _login_url(self, canary: Canary) -> str:
@@ -301,7 +334,14 @@ class Accounts:
         return self._logins[key]
 
     def _constants(self, canary: Canary) -> dict[str, Any]:
-        return {**self._description.values, "user": self.user(canary), "secret": self._shard.secret.reveal()}
+        values = {
+            **self._description.values,
+            "user": self.user(canary),
+            "secret": self._shard.secret.reveal(),
+        }
+        if self._login_names_room:
+            values["room"] = self._description.room_of(self._shard.channels[0]) if canary.member else OUTSIDE
+        return values
 
     def _key(self, canary: Canary) -> tuple[str, str]:
         return self.user(canary), canary.url
@@ -315,9 +355,17 @@ class Accounts:
         return replace(canary, name=" at ".join(self._key(canary)), url=url)
 
 
+def meaning_of_http(step: DescribedStep, document: Any, values: Values) -> Meaning:
+    """Return whether the body of an answer reports an error: by `refused`, or in a usual form that `expect` does not match."""
+    if step.refused is not None and matches(step.refused, document, values):
+        return Meaning.REFUSAL
+    is_expected = step.expect is not None and matches(step.expect, document, values)
+    return meaning_of(document, values) if isinstance(document, dict) and not is_expected else Meaning.ANSWER
+
+
 def refusal_of(step: DescribedStep, reason: str) -> Unauthorized:
     """Return the error for a step before the first heartbeat that the chat has refused."""
-    kind = SubscriptionRefused if step.name == "subscribe" else Unauthorized
+    kind = SubscriptionRefused if step.name in ("create", "subscribe") else Unauthorized
     return kind(reason, f"check the secret, the user and the table `{step.name}`")
 
 
@@ -352,7 +400,7 @@ def _body(step: DescribedStep, values: Values) -> str:
         case "json":
             return to_json(fill(step.body, values))
         case "form":
-            return urlencode({name: fill_text(value, values) for name, value in step.body.items()})
+            return urlencode(fill_texts(step.body, values))
         case "body":
             return fill_text(step.body, values)
     return ""

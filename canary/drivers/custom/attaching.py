@@ -12,13 +12,17 @@ import trio
 from websockets.exceptions import ConnectionClosed
 
 from canary.drivers import AttachError, DriverError, SessionEnded, Unauthorized, Unreachable, WrongProtocol
-from canary.drivers.custom.accounts import CHAT, Accounts, NotTaken, refusal_of, taken, with_uuid
+from canary.drivers.custom.accounts import CHAT, OUTSIDE, Accounts, refusal_of, with_uuid
 from canary.drivers.custom.connections import Connection, Room
 from canary.drivers.custom.description import DescribedStep, Description
-from canary.drivers.custom.framings.framing import IncomingPart, Meaning, OutgoingFrame
+from canary.drivers.custom.framings.framing import IncomingPart, Meaning, OutgoingFrame, to_json
 from canary.drivers.custom.messages import failure_text, log
 from canary.drivers.custom.session import MARK, Awaited, CustomSession
-from canary.drivers.custom.templates import Values, fill, fill_text, fill_url
+from canary.drivers.custom.steps.answers import FROM_HEADERS, NotTaken, taken
+from canary.drivers.custom.steps.deliveries import Deliveries
+from canary.drivers.custom.steps.rooms import CreatedRooms
+from canary.drivers.custom.steps.transports import unsupported_transport
+from canary.drivers.custom.templates import Values, fill, fill_text, fill_texts, fill_url
 from canary.drivers.live import RecentHeartbeats
 from canary.drivers.network import Network
 from canary.drivers.websocket import HELLO_S, open_websocket
@@ -27,11 +31,16 @@ from canary.events import Canary
 FIRST_MARK_S = 0.1
 """How long the first mark may take to return. Each further mark gets twice as long."""
 
-OUTSIDE = "canary-outside"
-"""The room of an outsider, if a connection cannot be opened without one."""
-
 PostText = Callable[[CustomSession, Room, str], Awaitable[None]]
 """Sends a text to a room with the step `send`, without waiting for its acknowledgement."""
+
+
+class StepUnanswered(AttachError):
+    """Raised when a step that opens a session gets no answer in time. `step` is its name."""
+
+    def __init__(self, reason: str, step: str) -> None:
+        super().__init__(reason, violation=True)
+        self.step = step
 
 
 @dataclass(slots=True)
@@ -45,34 +54,55 @@ class Attacher:
     accounts: Accounts
     post_text: PostText
     recent: RecentHeartbeats
+    created: CreatedRooms
+    deliveries: Deliveries
+
+    def accounts_of(self, canary: Canary) -> list[Canary]:
+        """Return the canaries whose logins a session of this one needs: itself, and perhaps its second account."""
+        is_second_needed = self.description.has_second_account and self._has_sending_connections(canary)
+        return [canary, self.accounts.sender(canary)] if is_second_needed else [canary]
 
     @asynccontextmanager
-    async def open(self, canary: Canary, values: Values) -> AsyncIterator[CustomSession]:
-        """Yield a session whose subscriptions are confirmed. `values` are those of the login. Raises AttachError and OwnFault."""
+    async def open(self, canary: Canary, *logins: Values) -> AsyncIterator[CustomSession]:
+        """Yield a session whose subscriptions are confirmed. `logins` are those of `accounts_of`. Raises AttachError and OwnFault."""
+        roles = [(canary, logins[0], True)]
+        if self._has_sending_connections(canary):
+            roles.append((self.accounts.sender(canary), logins[-1], False))
         async with AsyncExitStack() as stack:
             connections = [
-                await self._connect(stack, canary, values, rooms, receives)
-                for receives in self._roles(canary)
+                await self._connect(stack, account, login, rooms, receives)
+                for account, login, receives in roles
                 for rooms in self._rooms_by_connection(canary)
             ]
-            session = CustomSession(connections, canary, self.description, self.fleet, self.recent)
+            session = CustomSession(
+                connections, canary, self.description, self.fleet, self.recent, self.deliveries
+            )
             await self._greet(session)
-            for connection in connections:
-                for step in self.description.connect.hello:
-                    await self._run(session, connection, step, "", step.expect is not None)
-                for room in connection.rooms:
-                    await self._subscribe(session, connection, room)
-            if self.description.confirm == "probe" and canary.member:
-                for room in self.rooms:
-                    await self._probe(session, room)
+            await self._join(session)
+            session.finish_opening()
             session.node, session.build = session.identity(connections[0].framing.values)
             yield session
 
-    def _roles(self, canary: Canary) -> list[bool]:
-        # Whether each set of connections receives. Without an echo, a second set sends, so that the first gets every message.
+    def _has_sending_connections(self, canary: Canary) -> bool:
+        # Without an echo, a second set of connections sends, so that the first gets every message.
         description = self.description
-        sends_frames = (canary.sends or description.confirm == "probe") and not description.send.method
-        return [True, False] if canary.member and sends_frames and not description.echo else [True]
+        may_send = canary.member and (canary.sends or description.confirm == "probe")
+        return may_send and (
+            description.has_second_account or (description.sends_frames and not description.echo)
+        )
+
+    async def _join(self, session: CustomSession) -> None:
+        """Run the steps `hello` and `subscribe`, and confirm the subscriptions."""
+        with ExitStack() as stack:
+            unawaited = _UnawaitedSteps(session, stack)
+            for connection in session.connections:
+                for step in self.description.connect.hello:
+                    await self._run(session, connection, step, "", unawaited)
+                await self._subscribe(session, connection, unawaited)
+            await unawaited.wait_for_refusals()
+            if self.description.confirm == "probe" and session.canary.member:
+                for room in self.rooms:
+                    await self._probe(session, room, unawaited)
 
     def _rooms_by_connection(self, canary: Canary) -> list[Sequence[Room]]:
         if not canary.member:
@@ -83,26 +113,32 @@ class Attacher:
         self, stack: AsyncExitStack, canary: Canary, login: Values, rooms: Sequence[Room], receives: bool
     ) -> Connection:
         connect, private = self.description.connect, self.description.private
-        values = {**with_uuid(login), "room": rooms[0] if rooms else OUTSIDE}
-        query = urlencode(
-            {name: fill_text(value, values) for name, value in connect.query.items()}, quote_via=quote
+        room_values = {room: await self.created.values(canary, login, room) for room in rooms}
+        values = with_uuid(login) | (
+            room_values[rooms[0]] if rooms else dict.fromkeys(connect.room_names, OUTSIDE)
         )
+        values |= fill_texts(connect.options, values)
+        query = urlencode(fill_texts(connect.query, values), quote_via=quote)
         path = fill_url(connect.path, values)
         if query:
             path += ("&" if "?" in path else "?") + query
-        headers = self.accounts.cookies(canary, path)
+        request = self.accounts.handshake(canary, path)
+        headers = {"Cookie": request.headers["cookie"]} if "cookie" in request.headers else {}
+        withheld = self.accounts.withheld_cookies(canary, request)
         headers |= {name: fill_text(template, values) for name, template in connect.headers.items()}
         if "origin" not in map(str.lower, headers):
             address = urlsplit(canary.url)
-            headers["Origin"] = connect.origin or f"{address.scheme}://{address.netloc}"
+            headers["Origin"] = fill_text(connect.origin, values) or f"{address.scheme}://{address.netloc}"
         step = DescribedStep("connect", method="GET", url=connect.path)
 
         def refusal(status: int, body: bytes) -> AttachError:
             text = failure_text(step, "was refused", [b"HTTP %d %s" % (status, body)], values, private)
-            return _handshake_error(status, text)
+            if cause := unsupported_transport(body):
+                return WrongProtocol(f"{cause}: {text}")
+            return _handshake_error(status, text + withheld)
 
         log(canary.name, ">", f"GET {canary.url}{path}", values, private)
-        offered = [connect.subprotocol] if connect.subprotocol else []
+        offered = [name.strip() for name in fill_text(connect.subprotocol, values).split(",") if name.strip()]
         websocket = await stack.enter_async_context(
             open_websocket(self.network, canary.url, path, CHAT, refusal, offered, headers)
         )
@@ -114,7 +150,9 @@ class Attacher:
             values |= taken(from_headers, None, answered)
         except NotTaken as missing:
             raise WrongProtocol(failure_text(step, str(missing), ["HTTP 101"], values, private)) from None
-        return Connection(websocket, self.description.framing(values), rooms, receives)
+        return Connection(
+            websocket, self.description.framing(values), rooms, receives, canary, room_values=room_values
+        )
 
     async def _greet(self, session: CustomSession) -> None:
         connect = self.description.connect
@@ -125,66 +163,89 @@ class Attacher:
             values = connection.framing.values
             for request in connection.framing.greeting(fill(connect.auth, values)):
                 exchanges.append((request, Awaited(connection, step, values, request.key)))
-        # The application may greet first, and its frame may have arrived with the handshake.
-        if connect.hello and connect.hello[0].frame is None:
-            for connection in session.connections:
-                exchanges.append(
-                    (OutgoingFrame(None), Awaited(connection, connect.hello[0], connection.framing.values))
-                )
         with ExitStack() as stack:
             for _, awaited in exchanges:
                 stack.enter_context(session.awaiting(awaited))
             session.start()
             last: dict[Connection, Awaited] = {}
             for request, awaited in exchanges:
-                session.post(awaited.connection, request)
+                if awaited.answer is None:  # Socket.IO 2 admits a client that has not asked
+                    session.post(awaited.connection, request)
                 await _confirmed(session, awaited)
-                if awaited.step is step:
-                    last[awaited.connection] = awaited
-                else:
-                    _take(session, awaited, awaited.step)
+                last[awaited.connection] = awaited
             for awaited in last.values():
                 _take(session, awaited, replace(step, take=from_frames))
 
-    async def _subscribe(self, session: CustomSession, connection: Connection, room: Room) -> None:
-        steps, values = self.description.subscribe, connection.framing.values
-        for step in steps:
-            if step.method:
-                values |= await self.accounts.attach(
-                    session.canary, step, {**values, "room": room, "ref": uuid4().hex}
+    async def _subscribe(
+        self, session: CustomSession, connection: Connection, unawaited: "_UnawaitedSteps"
+    ) -> None:
+        """Run the steps of `subscribe` for each room of a connection, except those that would repeat what an earlier room sent."""
+        first_rooms: dict[str, Room] = {}
+        for room in connection.rooms:
+            of_room = connection.room_values[room]
+            for number, step in enumerate(self.description.subscribe):
+                values = connection.values_in(room)
+                content = fill(
+                    [step.frame, step.url, step.body, dict(step.headers), step.expect],
+                    values | {"uuid": "", "ref": ""},
                 )
-            else:
-                waits = self.description.confirm == "reply" if step is steps[-1] else step.expect is not None
-                await self._run(session, connection, step, room, waits)
+                first_room = first_rooms.setdefault(to_json([number, content]), room)
+                if first_room != room:
+                    earlier = connection.room_values[first_room]
+                    of_room |= {name: earlier[name] for name in step.take if name in earlier}
+                    if step.frame is not None:
+                        connection.joined_as[room] = first_room
+                    continue
+                if step.frame is not None:
+                    connection.joined_as.pop(room, None)
+                if step.method:
+                    results = await self.accounts.attach(
+                        connection.account, step, {**values, "ref": uuid4().hex}
+                    )
+                else:
+                    results = await self._run(session, connection, step, room, unawaited)
+                of_room |= results
+                connection.framing.values |= results  # so that messages mask them
 
     async def _run(
-        self, session: CustomSession, connection: Connection, step: DescribedStep, room: Room, waits: bool
-    ) -> None:
+        self,
+        session: CustomSession,
+        connection: Connection,
+        step: DescribedStep,
+        room: Room,
+        unawaited: "_UnawaitedSteps",
+    ) -> dict[str, Any]:
+        """Send the frame of a step, if it has one, and return what the step takes. `room` is empty for a hello."""
         framing, number = connection.framing, session.next_number()
-        values = {**with_uuid(framing.values), "ref": str(number)} | ({"room": room} if room != "" else {})
+        values = {
+            **with_uuid(framing.values if room == "" else connection.values_in(room)),
+            "ref": str(number),
+        }
+        request = OutgoingFrame(None)
         if step.frame is not None:
             wrap = framing.subscribe if room != "" else framing.send
-            request = wrap(fill(step.frame, values), str(room), number, waits)
-        elif step is self.description.connect.hello[0]:
-            return  # `_greet` has waited for it
-        else:
-            request = OutgoingFrame(None)
-        with session.awaiting(Awaited(connection, step, values, request.key)) as awaited:
+            request = wrap(fill(step.frame, values), str(room), number, step.is_awaited)
+        awaited = Awaited(connection, step, values, request.key)
+        if not step.is_awaited:
+            unawaited.watch(awaited)
             session.post(connection, request)
-            if waits:
-                await _confirmed(session, awaited)
-                _take(session, awaited, step)
+            return {}
+        with session.awaiting(awaited):
+            session.post(connection, request)
+            await _confirmed(session, awaited)
+            return _take(session, awaited, step)
 
-    async def _probe(self, session: CustomSession, room: Room) -> None:
+    async def _probe(self, session: CustomSession, room: Room, unawaited: "_UnawaitedSteps") -> None:
         """Send marks to a room until one of them arrives, which proves the subscription."""
         mark = f"{MARK}{uuid4().hex}"
         connection = next(candidate for candidate in session.connections if room in candidate.rooms)
         step = replace(self.description.subscribe[-1], expect=None, refused=None, is_answered_by_event=False)
-        values = {**connection.framing.values, "room": room}
+        values = connection.values_in(room)
 
         async def send_marks() -> None:
             wait_s = FIRST_MARK_S
             while True:
+                unawaited.raise_if_refused()
                 await self.post_text(session, room, mark)
                 with trio.move_on_after(wait_s):
                     await session.answer(awaited)
@@ -197,6 +258,30 @@ class Attacher:
             hint = "; if the chat skips the sender, write `echo = false` in `send`"
         with session.awaiting(Awaited(connection, step, values, echo=mark)) as awaited:
             await _in_time(session, awaited, send_marks, silence, hint)
+
+
+class _UnawaitedSteps:
+    """Looks for refusals of the steps whose answers are not awaited, until `stack` closes."""
+
+    def __init__(self, session: CustomSession, stack: ExitStack) -> None:
+        self._session = session
+        self._stack = stack
+        self._watched: list[Awaited] = []
+
+    def watch(self, awaited: Awaited) -> None:
+        if awaited.key or awaited.step.refused is not None:
+            awaited.step = replace(awaited.step, expect=None, is_answered_by_event=False)
+            self._watched.append(self._stack.enter_context(self._session.awaiting(awaited)))
+
+    async def wait_for_refusals(self) -> None:
+        if self._watched:
+            await trio.sleep(FIRST_MARK_S)
+        self.raise_if_refused()
+
+    def raise_if_refused(self) -> None:
+        for awaited in self._watched:
+            if awaited.answer is not None and awaited.answer.meaning is Meaning.REFUSAL:
+                raise refusal_of(awaited.step, self._session.failure_text(awaited, "was refused"))
 
 
 async def _confirmed(session: CustomSession, awaited: Awaited) -> None:
@@ -224,7 +309,7 @@ async def _in_time(
             await wait()
     except trio.TooSlowError:
         text = session.failure_text(awaited, f"{silence} within {HELLO_S:g} s")
-        raise AttachError(text + hint, violation=True) from None
+        raise StepUnanswered(text + hint, awaited.step.name) from None
     except SessionEnded as ending:
         raise _ended_error(session, awaited, ending) from ending
 
@@ -246,15 +331,18 @@ def _ended_error(session: CustomSession, awaited: Awaited, ending: SessionEnded)
 
 
 def _is_header(source: str) -> bool:
-    return source.startswith(("header:", "cookie:"))
+    return source.startswith(FROM_HEADERS)
 
 
-def _take(session: CustomSession, awaited: Awaited, step: DescribedStep) -> None:
+def _take(session: CustomSession, awaited: Awaited, step: DescribedStep) -> dict[str, Any]:
+    """Add what a step takes from its answer to the placeholders of the connection, and return it."""
     content: Any = awaited.answer.content if awaited.answer else None
     try:
-        awaited.connection.framing.values |= taken(step.take, content, httpx.Headers())
+        results = taken(step.take, content, httpx.Headers())
     except NotTaken as missing:
         raise WrongProtocol(session.failure_text(awaited, str(missing))) from None
+    awaited.connection.framing.values |= results
+    return results
 
 
 def _handshake_error(status: int, text: str) -> AttachError:

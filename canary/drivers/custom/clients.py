@@ -1,42 +1,37 @@
-"""The clients of one shard of a described chat: keeps their sessions, and runs the steps that send something to a room."""
+"""The clients of one shard of a described chat: keeps their sessions, and chooses the one over which a step is sent."""
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
-from dataclasses import dataclass, replace
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from dataclasses import replace
 from functools import partial
 from math import inf
 from typing import Any
 
-import httpx
 import trio
 from msgspec import structs
 from websockets.exceptions import ConnectionClosed
 
-from canary.backoff import retry_after_s
 from canary.config import Shard
 from canary.drivers import (
-    Accepted,
     AttachError,
     DriverError,
     LoginExpired,
-    LoginHeld,
-    SenderRefused,
-    SendRefused,
     SendUnanswered,
     SessionEnded,
     Unauthorized,
     Unreachable,
     WrongProtocol,
 )
-from canary.drivers.calls import CALL_S, Redirected
-from canary.drivers.custom.accounts import Accounts, NotTaken, taken, with_uuid
+from canary.drivers.custom.accounts import Accounts
 from canary.drivers.custom.attaching import Attacher
-from canary.drivers.custom.connections import Connection, Room
-from canary.drivers.custom.description import DescribedStep, Description
-from canary.drivers.custom.framings.framing import Meaning, OutgoingFrame
+from canary.drivers.custom.connections import Room
+from canary.drivers.custom.description import Description
 from canary.drivers.custom.messages import masked
-from canary.drivers.custom.session import Awaited, CustomSession
-from canary.drivers.custom.templates import Values, fill, matches
+from canary.drivers.custom.session import CustomSession
+from canary.drivers.custom.steps.deliveries import Deliveries
+from canary.drivers.custom.steps.rooms import CreatedRooms
+from canary.drivers.custom.steps.sending import Result, StepSender, Submission, recipient_of
+from canary.drivers.custom.templates import Values
 from canary.drivers.exchanges import sending
 from canary.drivers.live import RecentHeartbeats
 from canary.drivers.logins import TooManyLogins
@@ -46,38 +41,18 @@ from canary.events import Canary
 
 ATTACH_S = 25.0
 """The time for all steps of an attach together. Each has its own limit too, but a description may have any number of them."""
-ANSWER_S = CALL_S - 0.1
-"""The time for a send. It ends just before that of `sending`, whose error would not describe the step."""
+SEND_S = 14.0
+"""The same for all steps of a send."""
 EXPIRY_CHECK_S = 1.0
 """The time for finding out whether a session ended because its login has expired. The report of its end waits for that."""
+TRIAL_S = 3.0
+"""The time for finding out whether a user may have a second session."""
+HANDOVER_S, HANDOVER_CHECK_S = 2.0, 0.02
+"""Before a renewal without overlap: the longest wait for the old session's answers and for its end, and the pause between two checks."""
+LEAVING_S = 0.1
+"""The time that the chat gets to remove a closed session, before the same user opens the next one."""
 
-
-@dataclass(frozen=True, slots=True)
-class Submission:
-    """A step that sends something to a room, and how the chat acknowledges it."""
-
-    step: DescribedStep
-    room: Room
-    values: Values
-    """The placeholders that only this submission has, such as `text`."""
-    ack: str
-    """As `Description.ack`. Empty: nothing is awaited."""
-    echo: str = ""
-    """The id of the heartbeat, or the mark, in the text."""
-    announce: Callable[[Values], None] | None = None
-    """Called with all placeholders, just before the step runs."""
-
-
-class _Suspicious(Exception):
-    """Raised when the answer to a submission is a failure that an expired login can cause.
-
-    `failure` is the error if the login is not the cause, and `login` has the placeholders of the login that was used.
-    """
-
-    def __init__(self, failure: SendRefused | SendUnanswered, login: Values) -> None:
-        super().__init__()
-        self.failure = failure
-        self.login = login
+RENEWING = "the session is renewed, and the chat allows a user only one"
 
 
 class Clients:
@@ -88,56 +63,125 @@ class Clients:
         self._description: Description = shard.driver.description
         self.accounts = Accounts(shard, self._description, network)
         self.rooms = rooms
+        self.deliveries = Deliveries()
+        self.overlap = self._description.connect.overlap
+        """As `Connect.overlap`, or what `try_overlap` has found."""
+        self._sender = StepSender(self._description, self.accounts, self.deliveries.ids)
+        self._created = CreatedRooms(self._description, self.accounts)
         self._attacher = Attacher(
-            self._description, fleet, rooms, network, self.accounts, self._post_mark, RecentHeartbeats()
+            self._description,
+            fleet,
+            rooms,
+            network,
+            self.accounts,
+            self._sender.post_mark,
+            RecentHeartbeats(),
+            self._created,
+            self.deliveries,
         )
         self._sessions: dict[str, list[CustomSession]] = {}
         """The open sessions of each canary, the newest last."""
+        self._opening: list[str] = []
+        """The canaries for which `attach` is opening a session."""
+        self._recipients: dict[str, Values] = {}
+        """If messages go to a person: the placeholders that address each canary which has had a session."""
+        self._known: dict[tuple[str, Room], Values] = {}
+        """If the history needs them: the placeholders of each canary's latest session, by room."""
 
     async def register(self, canaries: Sequence[Canary], url: str) -> None:
         """Run the step `register` for each of their users, through the node at `url`."""
         with self.without_secrets():
             for canary in canaries:
-                await self.accounts.register(structs.replace(canary, url=url))
+                for account in self._attacher.accounts_of(canary):
+                    await self.accounts.register(structs.replace(account, url=url))
 
     @asynccontextmanager
     async def attach(self, canary: Canary, rooms: Sequence[Room]) -> AsyncIterator[CustomSession]:
-        """Yield a session that is subscribed to these rooms. Raises AttachError, LoginHeld and OwnFault."""
+        """Yield a session that is subscribed to these rooms. Raises AttachError, LoginHeld and OwnFault.
+
+        If the chat allows a user only one session, the canary's earlier one ends first, with LoginExpired.
+        """
         with trio.move_on_after(ATTACH_S) as opening:
             async with AsyncExitStack() as stack:
-                with self.without_secrets():
-                    session = await self._open(stack, canary, rooms)
+                sessions = self._sessions.setdefault(canary.name, [])
+                self._opening.append(canary.name)
+                try:
+                    if self.overlap is False and sessions:
+                        await _end(sessions)
+                    with self.without_secrets():
+                        session = await self._open(stack, canary, rooms)
+                finally:
+                    self._opening.remove(canary.name)
                 opening.deadline = inf
                 await trio.lowlevel.checkpoint_if_cancelled()
-                sessions = self._sessions.setdefault(canary.name, [])
                 sessions.append(session)
                 stack.callback(sessions.remove, session)
                 yield session
         if opening.cancelled_caught:
             raise AttachError(f"login, connection and subscriptions took more than {ATTACH_S:g} s together")
 
+    async def try_overlap(self, first: CustomSession) -> None:
+        """Set `overlap` to False if the chat refuses a second session of a user, or ends the first one for it."""
+        if self.overlap is not None or "{canary}" not in self._description.user:
+            return
+        try:
+            with trio.move_on_after(TRIAL_S):
+                async with self._attacher.open(first.canary, await self.accounts.values(first.canary)):
+                    pass
+        except (Unauthorized, WrongProtocol):
+            self.overlap = False
+        except DriverError:
+            return  # a failure of the chat proves nothing
+        if not first.is_open:
+            self.overlap = False
+
     async def _open(self, stack: AsyncExitStack, canary: Canary, rooms: Sequence[Room]) -> CustomSession:
         accounts, attacher = self.accounts, replace(self._attacher, rooms=rooms)
-        login = await accounts.values(canary)
+        users = attacher.accounts_of(canary)
+        logins = [await accounts.values(user) for user in users]
         async with accounts.opening_session(canary):
             began_at = trio.current_time()
             for is_last in (False, True):
                 try:
-                    session = await stack.enter_async_context(attacher.open(canary, login))
+                    session = await stack.enter_async_context(attacher.open(canary, *logins))
                     break
                 except (Unreachable, TooManyLogins):
                     raise
                 except AttachError as error:
-                    may_have_expired = accounts.session_refused(canary, login, error)
+                    if not any(self._sessions.values()):
+                        self._created.forget()
+                    may_have_expired = [
+                        accounts.session_refused(user, login, error)
+                        for user, login in zip(users, logins, strict=True)
+                    ]
                     # A second timeout would delay the report of an outage. The next attach has the new login.
                     is_timeout = trio.current_time() >= began_at + HELLO_S
-                    if is_last or is_timeout or not may_have_expired:
+                    if is_last or is_timeout or not any(may_have_expired):
                         raise
-                login = await accounts.values(canary)
-        accounts.session_opened(canary)
+                logins = [await accounts.values(user) for user in users]
+        for user in users:
+            accounts.session_opened(user)
         if accounts.can_expire:
-            session.has_login_expired = partial(self._has_login_expired, canary, login)
+            session.has_login_expired = partial(self._has_login_expired, canary, logins[0])
+        self._remember(session)
         return session
+
+    def _remember(self, session: CustomSession) -> None:
+        name = session.canary.name
+        if self._description.of_recipient and session.canary.member:
+            self._recipients[name] = recipient_of(self._description, session)
+        if self._description.history is not None:
+            for connection in session.connections:  # those that send come last
+                self._known |= {(name, room): connection.values_in(room) for room in connection.rooms}
+
+    def known_values(self, canary: Canary, room: Room) -> dict[str, Any]:
+        """Return what the steps of a canary have taken for a room, and the placeholders that address the canary."""
+        of_session = self._known.get((canary.name, room), {})
+        return {
+            **of_session,
+            **self._recipients.get(canary.name, {}),
+            **self._sender.taken_once(canary, room),
+        }
 
     async def _has_login_expired(self, canary: Canary, login: Values, ending: SessionEnded) -> bool:
         """Return whether a session ended because its login has expired. If so, the next one has a new login."""
@@ -167,152 +211,53 @@ class Clients:
             error.args = (masked(str(error), {"secret": self._shard.secret.reveal()}, ["secret"]),)
             raise
 
-    async def submit(self, canary: Canary, submission: Submission) -> tuple[Accepted, Values]:
-        """Run a step once. Return its acknowledgement, and its placeholders with those that it took. Raises as `Driver.send`."""
-        deadline_at = trio.current_time() + ANSWER_S
+    async def submit(self, canary: Canary, submission: Submission) -> Result:
+        """Run a step once. Raises as `Driver.send`."""
         with self.without_secrets(), sending():
-            async with self._any_session(canary, submission) as session:
-                try:
-                    result = await self._run(session, submission, deadline_at)
-                except _Suspicious as suspicious:
-                    raise await self._renew_or_blame(session, submission.step, suspicious) from None
-        self.accounts.accepted(canary, submission.step.name)
-        return result
+            async with self._any_session(canary, submission.room, not submission.step.method) as session:
+                return await self._sender.submit(session, submission)
 
-    async def _run(
-        self, session: CustomSession, submission: Submission, deadline_at: float
-    ) -> tuple[Accepted, Values]:
-        step = submission.step
-        connection, request, values = _prepared(session, submission)
-        if submission.announce is not None:
-            submission.announce(values)
-        if submission.ack == "echo":
-            awaited = Awaited(connection, step, values, echo=submission.echo)
-        else:
-            awaited = Awaited(connection, step, values, key=request.key)
-        with session.awaiting(awaited):
-            if step.method:
-                result = await self._post(session, step, values)
-                if not awaited.echo:
-                    return result
-            session.post(connection, request)
-            if not submission.ack:
-                return Accepted(trio.current_time(), *session.identity(values)), values
-            return await _acknowledgement(session, awaited, deadline_at)
-
-    async def _renew_or_blame(
-        self, session: CustomSession, step: DescribedStep, suspicious: _Suspicious
-    ) -> DriverError:
-        """Renew the login if it may have expired, and return the error of the submission, which is not repeated. Raises LoginHeld."""
-        canary, failure = session.canary, suspicious.failure
-        names_login = isinstance(failure, SenderRefused)
-        if not self.accounts.refused(canary, step.name, suspicious.login, hides_failure=not names_login):
-            return failure
-        try:
-            await self.accounts.values(canary)
-        except AttachError:
-            return failure  # the chat gives no new login either
-        reason = f"{failure}; the login may have expired, and was renewed"
-        if not step.method:
-            session.expire(reason)  # its frames would still be sent under the old login
-        return SenderRefused(reason) if isinstance(failure, SendRefused) else LoginExpired(reason)
+    async def send_text(self, canary: Canary, room: Room, text: str, echo: str) -> Result:
+        """Run the steps of `send` once for a room, or for each person. `echo` is as in `Submission`. Raises as `Driver.send`."""
+        description = self._description
+        last = Submission(description.send, room, {"text": text}, description.ack, echo)
+        needs_sender = description.sends_frames or description.has_second_account
+        with self.without_secrets(), sending():
+            async with self._any_session(canary, room, needs_sender) as session:
+                others = [values for name, values in self._recipients.items() if name != canary.name]
+                with trio.move_on_after(SEND_S):
+                    return await self._sender.send_text(session, last, others)
+                raise SendUnanswered(f"the steps of `send` took more than {SEND_S:g} s together")
 
     @asynccontextmanager
-    async def _any_session(self, canary: Canary, submission: Submission) -> AsyncIterator[CustomSession]:
-        """Yield the newest open session of a canary that can make the submission, or a new one."""
-        room, needs_none = submission.room, bool(submission.step.method)
+    async def _any_session(
+        self, canary: Canary, room: Room, needs_sender: bool
+    ) -> AsyncIterator[CustomSession]:
+        """Yield the newest open session of a canary in a room, or a new one. With `needs_sender`, it has a connection that can send."""
         for session in reversed(self._sessions.get(canary.name, ())):
-            if session.is_open and (needs_none or session.can_send) and session.connection_to(room):
+            if session.is_open and (session.can_send or not needs_sender) and session.connection_to(room):
                 yield session
                 return
+        if self.overlap is False and canary.name in self._opening:
+            raise LoginExpired(RENEWING)
         async with AsyncExitStack() as stack:
             rooms = self.rooms if room in self.rooms else [room]
             session = await self._open(stack, structs.replace(canary, sends=True, member=True), rooms)
             session.keeps_receipts = False
             yield session
 
-    async def _post_mark(self, session: CustomSession, room: Room, mark: str) -> None:
-        step = self._description.send
-        connection, request, values = _prepared(session, Submission(step, room, {"text": mark}, ack=""))
-        session.post(connection, request)
-        if step.method:
-            try:
-                await self._post(session, step, values)
-            except _Suspicious as suspicious:
-                raise AttachError(str(suspicious.failure)) from None
-            except LoginHeld:
-                raise
-            except (SendRefused, SendUnanswered) as error:
-                raise AttachError(str(error)) from error
 
-    async def _post(
-        self, session: CustomSession, step: DescribedStep, of_message: Values
-    ) -> tuple[Accepted, Values]:
-        """Run a step that is an HTTP request, once. Raises _Suspicious, and as `Driver.send`."""
-        accounts, canary = self.accounts, session.canary
-        accounts.before(canary, step.name)
-        login = await accounts.values(canary)
-        values = {**of_message, **login}
-        try:
-            response, at = await accounts.calls.send(*accounts.request(canary, step, values))
-        except Redirected as redirect:  # it may lead to the login page
-            raise _Suspicious(redirect, login) from None
-        document, status = accounts.read(canary, response, values), response.status_code
-
-        def text(problem: str) -> str:
-            return accounts.failure_text(step, problem, response, values)
-
-        if status == 429:
-            raise SenderRefused(text("was refused"), retry_after_s(response.headers.get("retry-after", "")))
-        if status == 401:
-            raise _Suspicious(SenderRefused(text("was refused")), login)
-        is_refused = step.refused is not None and matches(step.refused, document, values)
-        if is_refused or (response.is_client_error and status != 408):
-            raise _Suspicious(SendRefused(text("was refused")), login)
-        if not response.is_success:
-            raise SendUnanswered(text("got another answer"))
-        if step.expect is not None and not matches(step.expect, document, values):
-            raise _Suspicious(SendUnanswered(text("got another answer")), login)
-        return _accepted(session, step, values, at, document, response.headers)
+async def _end(sessions: list[CustomSession]) -> None:
+    """End the sessions of a canary, and wait until their owners have closed them."""
+    await _wait_while(lambda: any(session.awaits_answer for session in sessions))
+    websockets = [connection.websocket for session in sessions for connection in session.connections]
+    for session in sessions:
+        session.expire(RENEWING)
+    await _wait_while(lambda: any(websocket.is_open for websocket in websockets))
+    await trio.sleep(LEAVING_S)
 
 
-def _prepared(session: CustomSession, submission: Submission) -> tuple[Connection, OutgoingFrame, Values]:
-    """Return the connection that sends to the room, the frame of the step if it has one, and all placeholders."""
-    step, room, number = submission.step, submission.room, session.next_number()
-    connection = session.connection_to(room)
-    assert connection is not None
-    values = {**with_uuid(connection.framing.values), "room": room, "ref": str(number), **submission.values}
-    if step.frame is None:
-        return connection, OutgoingFrame(None), values
-    request = connection.framing.send(fill(step.frame, values), str(room), number, submission.ack == "reply")
-    return connection, request, values
-
-
-async def _acknowledgement(
-    session: CustomSession, awaited: Awaited, deadline_at: float
-) -> tuple[Accepted, Values]:
-    with trio.move_on_at(deadline_at):
-        await session.answer(awaited)
-    if (answer := awaited.answer) is None:
-        problem = "was not delivered to its sender" if awaited.echo else "got no answer"
-        raise SendUnanswered(session.failure_text(awaited, f"{problem} within {CALL_S:g} s"))
-    if answer.meaning is Meaning.REFUSAL:
-        raise _Suspicious(SendRefused(session.answer_text(awaited, "was refused")), awaited.values)
-    if answer.meaning is Meaning.FAILURE:
-        raise _Suspicious(SendUnanswered(session.answer_text(awaited, "got another answer")), awaited.values)
-    return _accepted(session, awaited.step, awaited.values, awaited.at, answer.content, httpx.Headers())
-
-
-def _accepted(
-    session: CustomSession,
-    step: DescribedStep,
-    values: Values,
-    at: float,
-    answer: Any,
-    headers: httpx.Headers,
-) -> tuple[Accepted, Values]:
-    known = dict(values)
-    for name, source in step.take.items():
-        with suppress(NotTaken):  # the message is accepted all the same
-            known |= taken({name: source}, answer, headers)
-    return Accepted(at, *session.identity(known)), known
+async def _wait_while(condition: Callable[[], bool]) -> None:
+    deadline_at = trio.current_time() + HANDOVER_S
+    while condition() and trio.current_time() < deadline_at:  # noqa: ASYNC110 - other tasks own the sessions
+        await trio.sleep(HANDOVER_CHECK_S)

@@ -13,6 +13,7 @@ from websockets.exceptions import ConnectionClosed
 from canary.drivers.custom.framings.framing import Framing
 from canary.drivers.net.arrival import Arrival
 from canary.drivers.websocket import DatedConnection
+from canary.events import Canary
 
 Room = str | int
 
@@ -25,10 +26,20 @@ class Connection:
     """The rooms to which it subscribes."""
     receives: bool
     """False for a connection that only sends."""
+    account: Canary
+    """The canary whose login it uses."""
     last: list[bytes] = field(default_factory=list)
     """The last messages that arrived while an answer was awaited."""
     silent_checks: int = 0
     """The checks since the last message."""
+    room_values: dict[Room, dict[str, Any]] = field(default_factory=dict)
+    """For each room, `room` and what the steps `create` and `subscribe` took."""
+    joined_as: dict[Room, Room] = field(default_factory=dict)
+    """For a room whose subscription equals that of an earlier room, that room. The framing knows only the earlier one."""
+
+    def values_in(self, room: Room) -> dict[str, Any]:
+        """Return the placeholders of a step in a room."""
+        return {**self.framing.values, "room": room, **self.room_values.get(room, {})}
 
 
 class Connections:

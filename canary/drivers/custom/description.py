@@ -29,9 +29,18 @@ class DescribedStep:
     expect: Any = None
     refused: Any = None
     take: Mapping[str, str] = field(default_factory=dict)
-    """Name of a new placeholder -> a dotted path into the answer, `header:NAME` or `cookie:NAME`."""
+    """Name of a new placeholder -> a dotted path into the answer, or a source such as `header:NAME`."""
     is_answered_by_event: bool = False
     """Whether the answer is a message of the application that matches `expect`, and not one that the framing pairs."""
+    is_awaited: bool = True
+    """False for a frame whose answer canary does not wait for."""
+    once: bool = False
+    """For an early step of `send`: whether it runs only before the first message to a room or person."""
+
+    @property
+    def placeholders(self) -> set[str]:
+        """The names of the placeholders in what the step sends."""
+        return {*placeholders([self.frame, self.url, self.body, dict(self.headers)])}
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,11 +55,18 @@ class Connect:
     hello: tuple[DescribedStep, ...]
     """The application's own exchanges after the greeting of the framing."""
     take: Mapping[str, str]
+    options: Mapping[str, str] = field(default_factory=dict)
+    """The values of `Framing.options`."""
+    room_names: frozenset[str] = frozenset({"room"})
+    """The placeholders that identify a room: `room`, and what the step `create` takes."""
+    overlap: bool | None = None
+    """Whether a user may have a second session beside the first. None: the driver tries it at its start."""
 
     @property
     def is_for_one_room(self) -> bool:
         """Whether the address or the login names the room, so that each room needs a connection."""
-        return "room" in placeholders([self.path, dict(self.query), dict(self.headers), self.auth])
+        tables = [dict(table) for table in (self.query, self.headers, self.options)]
+        return not self.room_names.isdisjoint(placeholders([self.path, self.auth, *tables]))
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +119,7 @@ class Description:
     confirm: str
     """`reply`, `open` or `probe`."""
     send: DescribedStep
+    """The last step of `send`, which `ack` refers to."""
     ack: str
     """`reply`, `status` or `echo`."""
     stores: bool
@@ -117,6 +134,45 @@ class Description:
     """By the name of the function."""
     private: frozenset[str]
     """What no message may show: see `messages.masked`."""
+    create: tuple[DescribedStep, ...] = ()
+    before_send: tuple[DescribedStep, ...] = ()
+    """The steps of `send` before its last one."""
+    of_recipient: frozenset[str] = frozenset()
+    """The placeholders of the recipient that the steps use, without `to_`. Empty if messages go to a room."""
+    receive_id: str = ""
+    """The dotted path of the message's id in a delivery that lacks the text."""
+
+    @property
+    def send_steps(self) -> tuple[DescribedStep, ...]:
+        return (*self.before_send, self.send)
+
+    @property
+    def sends_frames(self) -> bool:
+        return any(not step.method for step in self.send_steps)
+
+    @property
+    def has_second_account(self) -> bool:
+        """Whether each canary sends as another user than it receives, because it could not get its own messages otherwise."""
+        needs_second_connection = self.sends_frames and not self.echo
+        return bool(self.of_recipient) or (needs_second_connection and self.connect.overlap is False)
+
+    @property
+    def login_names_room(self) -> bool:
+        return any("room" in step.placeholders for step in self.login) or "room" in placeholders(self.jwt)
+
+    @property
+    def subscribes_by_room(self) -> bool:
+        return any(step.placeholders & self.connect.room_names for step in self.subscribe)
+
+    @property
+    def has_one_room(self) -> bool:
+        """Whether a user is in one room at a time: the login names it, or a message goes to the room that was joined last."""
+        if self.login_names_room:
+            return True
+        if self.connect.is_for_one_room or self.framing.needs_subscription:
+            return False
+        room_names = self.connect.room_names.union(*(step.take for step in self.subscribe))
+        return not any(step.placeholders & room_names for step in self.send_steps)
 
     def room_of(self, channel: str, number: int = 0) -> str | int:
         """Return the room for a channel. `number` is its position among the shard's channels, which take the existing rooms in turn."""

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from contextlib import (
     AbstractAsyncContextManager,
 )
+from dataclasses import replace
 
 from msgspec import structs
 
@@ -20,7 +21,7 @@ from canary.drivers import (
     WrongProtocol,
 )
 from canary.drivers.channels import by_channel, channel_of
-from canary.drivers.custom.clients import Clients, Submission
+from canary.drivers.custom.clients import Clients
 from canary.drivers.custom.connections import Room
 from canary.drivers.custom.description import Description
 from canary.drivers.custom.history import Page, read_page
@@ -42,6 +43,10 @@ class CustomDriver(CustomProbes):
         self._rooms = {
             channel: self._description.room_of(channel, at) for at, channel in enumerate(shard.channels)
         }
+        if self._description.has_one_room:
+            self._rooms = dict.fromkeys(shard.channels, self._rooms[shard.channels[0]])
+        if self._description.of_recipient:
+            self.speedup_max = 1  # each heartbeat is several messages already
         super().__init__(
             self._description, Clients(shard, fleet, network, [*dict.fromkeys(self._rooms.values())])
         )
@@ -61,8 +66,8 @@ class CustomDriver(CustomProbes):
 
     async def _try_session(self, canary: Canary) -> None:
         try:
-            async with self.attach(canary):
-                return
+            async with self.attach(canary) as session:
+                await self._clients.try_overlap(session)
         except (Unauthorized, WrongProtocol, Unreachable):
             raise
         except (AttachError, LoginHeld):
@@ -72,30 +77,41 @@ class CustomDriver(CustomProbes):
         return self._clients.attach(canary, self._clients.rooms)
 
     async def connect_ahead(self, canary: Canary, needed_at: float) -> None:
-        if self._description.send.method:
-            await self._accounts.connect_ahead(canary, self._description.send, needed_at)
+        for step in self._description.send_steps:
+            if step.method and not step.once:
+                await self._accounts.connect_ahead(self._accounts.sender(canary), step, needed_at)
+                return
 
     async def send(self, canary: Canary, heartbeat: Heartbeat) -> Accepted:
-        description, room = self._description, self._rooms[channel_of(heartbeat, self._shard)]
-        text = encode_text(heartbeat, self._fleet, self._period_s, description.text_max)
-        submission = Submission(description.send, room, {"text": text}, description.ack, heartbeat.id)
-        accepted, _ = await self._clients.submit(canary, submission)
-        return accepted
+        return await self.send_within(canary, heartbeat, self._description.text_max)
+
+    async def send_within(self, canary: Canary, heartbeat: Heartbeat, text_max: int | None) -> Accepted:
+        """Send a heartbeat as `send` does, with another limit than the description's `text_max`."""
+        room, changes = self._rooms[channel_of(heartbeat, self._shard)], self._clients.deliveries.changes
+        text = encode_text(heartbeat, self._fleet, self._period_s, text_max)
+        changes.add_sent(heartbeat.id, text)
+        accepted, _ = await self._clients.send_text(canary, room, text, heartbeat.id)
+        remark = changes.take_remark()
+        return replace(accepted, remark=remark) if remark else accepted
 
     async def stored(self, asker: Canary, heartbeats: Sequence[Heartbeat]) -> Found:
-        found, unknown, pages = set(), set(), dict[Room, Page]()
+        found, unknown, pages = set(), set(), dict[tuple[str, Room], Page]()
         with self._clients.without_secrets(), looking(asker):
             for channel, asked in by_channel(heartbeats, self._shard):
-                if (room := self._rooms[channel]) not in pages:
-                    pages[room] = await self._page(asker, room)
-                page = pages[room]
-                stored = {heartbeat.id for heartbeat in page.heartbeats}
                 for heartbeat in asked:
-                    if heartbeat.id in stored:
+                    reader, room = self._reader(asker, heartbeat), self._rooms[channel]
+                    if (reader.name, room) not in pages:
+                        pages[reader.name, room] = await self._page(reader, room)
+                    page = pages[reader.name, room]
+                    if any(seen.id == heartbeat.id for seen in page.heartbeats):
                         found.add(heartbeat.id)
                     elif heartbeat.due_wall <= page.since_wall:
                         unknown.add(heartbeat.id)
         return Found(frozenset(found), clean_name(asker.node) or UNKNOWN, frozenset(unknown))
+
+    def _reader(self, asker: Canary, heartbeat: Heartbeat) -> Canary:
+        # Only the sender is certainly a part of a conversation that has a message to a person.
+        return structs.replace(asker, name=heartbeat.sender) if self._description.of_recipient else asker
 
     async def replayed(self, asker: Canary, heartbeats: Sequence[Heartbeat], since_wall: float) -> Found:
         raise LookImpossible("a described chat has no replay")
@@ -103,7 +119,9 @@ class CustomDriver(CustomProbes):
     async def _page(self, asker: Canary, room: Room) -> Page:
         if self._description.history is None:
             raise LookImpossible("the description has no `history`")
-        return await read_page(self._accounts, self._description.history, asker, room, self._fleet)
+        known = self._clients.known_values(asker, room)
+        account = self._accounts.sender(asker) if self._description.of_recipient else asker
+        return await read_page(self._accounts, self._description.history, account, room, self._fleet, known)
 
 
 class SearchingDriver(CustomDriver):

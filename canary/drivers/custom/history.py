@@ -1,5 +1,6 @@
 """Looks heartbeats up with the step `history`."""
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf
@@ -11,12 +12,15 @@ from canary.drivers.calls import Redirected, refused_lookup
 from canary.drivers.custom.accounts import Accounts, with_uuid
 from canary.drivers.custom.connections import Room
 from canary.drivers.custom.description import DescribedHistory
-from canary.drivers.custom.templates import Values, matches, pick
+from canary.drivers.custom.templates import Values, matches, pick, placeholders
 from canary.drivers.tags import recognise_text
 from canary.events import Canary
 
 PAGE_MIN = 10
 """No chat limits a page to fewer messages. A longer page that is not full may have been cut by a limit of the chat's own."""
+
+LIKE_AN_ID = re.compile(r"\d|.{16}")
+"""A key with a digit, or a long one."""
 
 EDGE = 3
 """Heartbeats of several senders are not stored in the order in which they were due, so the oldest few of a page prove nothing."""
@@ -32,14 +36,17 @@ class Page:
 
 
 async def read_messages(
-    accounts: Accounts, history: DescribedHistory, asker: Canary, room: Room
+    accounts: Accounts, history: DescribedHistory, asker: Canary, room: Room, known: Values | None = None
 ) -> list[Any]:
-    """Read the newest messages of a room, after a new login if the old one is refused. Raises LookFailed."""
-    call = history.step.name
-    login = await _login(accounts, asker)
+    """Read the newest messages of a room, after a new login if the old one is refused. Raises LookFailed.
+
+    `known` are the placeholders that the steps after the login have taken.
+    """
+    call, known = history.step.name, known or {}
+    login = {**known, **await _login(accounts, asker)}
     answer = await _ask(accounts, history, asker, room, login)
     if isinstance(answer, LookFailed) and accounts.refused(asker, call, login):
-        answer = await _ask(accounts, history, asker, room, await _login(accounts, asker))
+        answer = await _ask(accounts, history, asker, room, {**known, **await _login(accounts, asker)})
     if isinstance(answer, LookFailed):
         raise answer
     accounts.accepted(asker, call)
@@ -61,6 +68,8 @@ async def _ask(
     """Return the messages, or the error if an expired login can explain it. Raises any other LookFailed."""
     step = history.step
     values = {**with_uuid(login), "room": room, "limit": history.limit}
+    if missing := {*step.placeholders, *placeholders(step.expect)} - values.keys():
+        raise LookImpossible(f"step `history` needs `{{{min(missing)}}}`, which no step has taken yet")
     try:
         response = await accounts.calls.look(*accounts.request(asker, step, values))
     except Redirected as redirect:
@@ -73,6 +82,8 @@ async def _ask(
             raise error
         return error
     messages = pick(document, history.list)
+    if _is_keyed_by_id(messages, history):
+        messages = list(messages.values())
     if not isinstance(messages, list):
         problem = f"got no list at `{history.list}`"
     elif step.expect is not None and not matches(step.expect, document, values):
@@ -82,11 +93,23 @@ async def _ask(
     return LookFailed(accounts.failure_text(step, problem, response, values), violation=True)
 
 
+def _is_keyed_by_id(messages: Any, history: DescribedHistory) -> bool:
+    # Any other object, such as an error, must not be taken for a page without the heartbeats.
+    if not isinstance(messages, dict) or (not messages and history.list == "."):
+        return False
+    return all(isinstance(message, dict) and LIKE_AN_ID.search(key) for key, message in messages.items())
+
+
 async def read_page(
-    accounts: Accounts, history: DescribedHistory, asker: Canary, room: Room, fleet: str
+    accounts: Accounts,
+    history: DescribedHistory,
+    asker: Canary,
+    room: Room,
+    fleet: str,
+    known: Values | None = None,
 ) -> Page:
     """Return the heartbeats among the newest messages of a room. Raises LookFailed."""
-    messages = await read_messages(accounts, history, asker, room)
+    messages = await read_messages(accounts, history, asker, room, known)
     heartbeats = recognise_text(messages, fleet, verbatim=False)
     if history.limit is not None and len(messages) < min(history.limit, PAGE_MIN):
         return Page(heartbeats, -inf)

@@ -16,13 +16,14 @@ import trio
 
 from canary.capabilities import Support
 from canary.drivers import Accepted, AttachError, LookFailed, SendRefused, SendUnanswered
-from canary.drivers.custom.clients import Clients, Submission
+from canary.drivers.custom.clients import Clients
 from canary.drivers.custom.connections import Room
 from canary.drivers.custom.description import DescribedStep, Description
 from canary.drivers.custom.framings.framing import to_json
 from canary.drivers.custom.history import read_messages
 from canary.drivers.custom.reading import EVENTS
 from canary.drivers.custom.session import MARK, CustomSession, text_of
+from canary.drivers.custom.steps.sending import Submission
 from canary.drivers.custom.templates import Values, matches
 from canary.drivers.exchanges import looking, sending
 from canary.drivers.network import through_first
@@ -100,6 +101,11 @@ def gaps_of(description: Description | None) -> dict[str, str]:
         gaps["history"] = "the description has no table `history`"
     if description.rooms:
         gaps["idle_session"] = "no session is idle in the existing `rooms`, which carry the heartbeats"
+    elif description.login_names_room:
+        gaps["idle_session"] = "no session is idle in the one room, which carries the heartbeats"
+    if description.of_recipient or description.receive_id:
+        needs_room = "its probe needs a room whose deliveries have the text"
+        gaps |= {name: needs_room for name in DESCRIBABLE if name != "login"}
     return gaps
 
 
@@ -130,7 +136,7 @@ class CustomProbes:
     async def attach_probe(
         self, user: Canary, channels: Sequence[str], position: object = None
     ) -> AsyncIterator["CustomProbeSession"]:
-        rooms = list(dict.fromkeys(self._description.room_of(channel) for channel in channels))
+        rooms = list(dict.fromkeys(self._room_of(channel) for channel in channels))
         async with self._clients.attach(msgspec.structs.replace(user, sends=True), rooms) as session:
             yield CustomProbeSession(session, lambda event, at: self._signals(rooms, event, at))
 
@@ -153,6 +159,13 @@ class CustomProbes:
     async def sweep(self, users: Sequence[Canary], channels: Sequence[str], before_wall: float) -> None:
         """Do nothing, because a description does not state where the history has the id of a message."""
 
+    def _room_of(self, channel: str) -> Room:
+        return (
+            self._clients.rooms[0]
+            if self._description.login_names_room
+            else self._description.room_of(channel)
+        )
+
     async def _post(self, user: Canary, action: Post) -> Performed:
         description = self._description
         mark = _mark(action)
@@ -160,15 +173,15 @@ class CustomProbes:
         if len(self._posts) > POSTS_MAX:
             oldest = next(iter(self._posts))
             del self._posts[oldest]
-        room = description.room_of(action.channel)
-        submission = Submission(description.send, room, _own_values(action), description.ack, mark)
-        accepted, values = await self._clients.submit(user, submission)
+        room = self._room_of(action.channel)
+        accepted, values = await self._clients.send_text(user, room, _own_values(action)["text"], mark)
         # Later steps refer to the message by the chat's id of it, or else by the id that the client has chosen.
-        if "target" not in description.send.take:
+        sources = [step.take["target"] for step in description.send_steps if "target" in step.take]
+        if not sources:
             return _performed(accepted, action, to_json(values["uuid"]))
         if "target" not in values:
             raise SendUnanswered(
-                f"step `send` got an answer without `{description.send.take['target']}`, which `take.target` needs"
+                f"step `send` got an answer without `{sources[-1]}`, which `take.target` needs"
             )
         return _performed(accepted, action, to_json(values["target"]))
 
@@ -176,7 +189,7 @@ class CustomProbes:
         """Run the step of an event in `events`, and from then on recognise that event in the action's room."""
         name, notice = CAUSES[type(action)]
         event = self._description.events[name]
-        room = self._description.room_of(action.channel)
+        room = self._room_of(action.channel)
         expected = self._expected.setdefault(room, {})
 
         def expect(values: Values) -> None:
@@ -195,7 +208,7 @@ class CustomProbes:
     ) -> Performed:
         # Most chats do not answer events such as typing, so an answer is awaited only if the step describes it.
         ack = "reply" if step.frame is not None and step.expect is not None else ""
-        room = self._description.room_of(action.channel)
+        room = self._room_of(action.channel)
         submission = Submission(step, room, _own_values(action), ack, announce=announce)
         accepted, _ = await self._clients.submit(user, submission)
         return _performed(accepted, action)
@@ -215,11 +228,11 @@ class CustomProbes:
     async def _read_history(self, user: Canary, action: ReadHistory) -> Performed:
         history = self._description.history
         assert history is not None, "the function is not offered without it"
+        room = self._room_of(action.channel)
         try:
             with self._clients.without_secrets(), looking(user):
-                messages = await read_messages(
-                    self._clients.accounts, history, user, self._description.room_of(action.channel)
-                )
+                known = self._clients.known_values(user, room)
+                messages = await read_messages(self._clients.accounts, history, user, room, known)
         except LookFailed as error:
             raise SendRefused(str(error)) from error
         return _answered_now(user, frozenset(self._posts_in(messages)))

@@ -1,7 +1,7 @@
 """Reads the description of a chat from the tables of a shard, and reports each problem with its line and a remedy."""
 
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from math import isfinite
 from typing import Any, NamedTuple
@@ -19,8 +19,8 @@ from canary.drivers.custom.framings import PRESETS
 from canary.drivers.custom.framings.framing import Framing
 from canary.drivers.custom.framings.names import usual_toml
 from canary.drivers.custom.messages import FIELD_PREFIX
+from canary.drivers.custom.steps.answers import BETWEEN, FROM_HEADERS
 from canary.drivers.custom.templates import PLACEHOLDER, placeholders, strings
-from canary.drivers.tags import TEXT_CHARS_MIN
 
 ALWAYS = frozenset({"user", "secret", "uuid"})
 """The placeholders of every step."""
@@ -31,7 +31,9 @@ PUBLIC = frozenset({"node", "build"})
 METHODS, ENCODINGS = ("get", "post", "put", "patch", "delete"), ("json", "form", "body")
 USUAL_WAYS = ("frame", "get", "post")
 HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
-FROM_HEADERS = ("header:", "cookie:")
+LIKE_A_PLACEHOLDER = re.compile(r"\{([A-Za-z_][\w.-]*)\}")
+OF_RECIPIENT = "to_"
+"""Begins the placeholders of the person who gets a message."""
 VARIABLE = re.compile(r"\$\{(\w+)")
 
 
@@ -56,6 +58,9 @@ EVENTS = {
     "presence": EventRules(("text",), has_stop=True, may_be_connecting=True),
 }
 """The functions that `events` can describe."""
+
+TEXT_MAX_MIN = 200
+"""The lowest `text_max`: the tag of a heartbeat with usual names, and a few words before it."""
 
 LIMIT = 50
 """The default number of messages that a lookup asks for."""
@@ -90,22 +95,35 @@ class _DescriptionReader:
     """Becomes `Description.private`."""
     variables: dict[str, str] = field(default_factory=dict)
     """The values of the environment variables in the steps. They may be secrets."""
+    of_recipient: set[str] = field(default_factory=set)
+    """The placeholders that exist for the person who gets a message, with their prefix."""
 
     def read(self) -> Description:
         shard = self.shard
         values = self._values()
         register = self._register()
         login, jwt = self._login()
-        history = self._history() if shard.has("history") else None
-        connect = self._connect(values)
+        of_user = {*self.available}
+        create = tuple(self._step(table, is_http=True, extra={"room"}) for table in _tables(shard, "create"))
+        room_names = frozenset({"room", *self.available - of_user})
+        connect = self._connect(values, room_names)
         self.available |= {"room"}
         subscribe, confirm = self._subscribe()
-        send, ack, stores, echo = self._send()
-        receive = shard.section("receive")
-        match = self._template(receive, "match", only=set())
-        receive.close()
-        ping, events = self._ping(), self._events(send)
-        return Description(
+        self._offer_recipient(self.available - room_names - {*values, "secret", "uuid"})
+        of_session = {*self.available}
+        send_steps, ack, stores, echo = self._send()
+        # Only the answer to one message has what the other steps take.
+        self.available = of_session.union(*(step.take.keys() - PUBLIC for step in send_steps if step.once))
+        history = self._history() if shard.has("history") else None
+        self.available = of_session - self.of_recipient
+        match, receive_id = self._receive(send_steps, ack, confirm)
+        ping, events = self._ping(), self._events(send_steps)
+        of_recipient = {name.removeprefix(OF_RECIPIENT) for name in self.used & self.of_recipient}
+        if of_recipient:
+            of_recipient.add("user")
+            echo = False
+            connect = replace(connect, overlap=bool(connect.overlap))
+        description = Description(
             framing=self.framing,
             values=values | self.variables,
             user=self._template_text(shard, "user", "{canary}", only={"canary"}),
@@ -118,7 +136,7 @@ class _DescriptionReader:
             connect=connect,
             subscribe=subscribe,
             confirm=confirm,
-            send=send,
+            send=send_steps[-1],
             ack=ack,
             stores=stores,
             echo=echo,
@@ -127,7 +145,35 @@ class _DescriptionReader:
             history=history,
             events=events,
             private=frozenset({*self.private, *self.variables}),
+            create=create,
+            before_send=send_steps[:-1],
+            of_recipient=frozenset(of_recipient),
+            receive_id=receive_id,
         )
+        _check_together(shard, description)
+        return description
+
+    def _offer_recipient(self, names: Collection[str]) -> None:
+        """Make the placeholders of another canary's session available, as `to_NAME`."""
+        self.of_recipient = {OF_RECIPIENT + name for name in names} - self.available
+        self.available |= self.of_recipient
+        self.private |= {OF_RECIPIENT + name for name in names if name in self.private}
+
+    def _receive(self, send_steps: Sequence[DescribedStep], ack: str, confirm: str) -> tuple[Any, str]:
+        """Return `receive` and `receive_id` of the description."""
+        table = self.shard.section("receive")
+        match = self._template(table, "match", only=set())
+        id_path = self._template_text(table, "id", "", only=set())
+        if id_path and not any("target" in step.take for step in send_steps):
+            table.problem(
+                "id", 'needs the id of each sent message: add `take = { target = "PATH" }` to `send`'
+            )
+        elif id_path and ack == "echo":
+            table.problem("id", 'needs the answer to `send`; remove `ack = "echo"`, or add `expect`')
+        elif id_path and confirm == "probe":
+            table.problem("id", 'cannot confirm a subscription; write `confirm = "open"` in `subscribe`')
+        table.close()
+        return match, id_path
 
     def _example(self, step: str) -> str:
         return usual_toml(self.framing.usual_frames[step])
@@ -160,8 +206,8 @@ class _DescriptionReader:
             self.available.add("token")
         tables = _tables(self.shard, "login")
         if len(tables) != 1 or not tables[0].has("jwt"):
-            return tuple(self._step(table, is_http=True) for table in tables), None
-        claims = self._template(tables[0], "jwt")
+            return tuple(self._step(table, is_http=True, extra={"room"}) for table in tables), None
+        claims = self._template(tables[0], "jwt", {"room"})
         if not isinstance(claims, dict):
             tables[0].problem("jwt", 'must be a table of claims, such as { sub = "{user}" }')
         tables[0].close()
@@ -169,7 +215,7 @@ class _DescriptionReader:
         self.used.add("secret")
         return (), claims
 
-    def _connect(self, values: dict[str, Any]) -> Connect:
+    def _connect(self, values: dict[str, Any], room_names: frozenset[str]) -> Connect:
         """Read the table `connect`, and add the settings that the framing needs to `values`."""
         table, framing = self.shard.section("connect"), self.framing
         extra = {"room"}
@@ -185,7 +231,12 @@ class _DescriptionReader:
             )
         elif auth is not None and not isinstance(auth, dict):
             table.problem("auth", 'must be a table, such as { token = "{token}" }')
-        values |= {name: table.text(name) for name in framing.options if table.has(name)}
+        options = {
+            name: self._template_text(table, name, None, extra) for name in framing.options if table.has(name)
+        }
+        origin = self._template_text(table, "origin", "")
+        subprotocol = self._template_text(table, "subprotocol", framing.subprotocol)
+        overlap = table.flag("overlap", True)
         values |= {f"query.{name}": query[name] for name in framing.query}
         table.known |= {*framing.options}
         take = self._take(table)
@@ -195,8 +246,7 @@ class _DescriptionReader:
             table.problem("take", f"the preset `{framing.name}` has no greeting to take from; {remedy}")
         self.available |= {*framing.provides}
         hello = tuple(
-            self._step(hello_table, is_http=False, extra={"ref"}, is_awaited=hello_table.has("expect"))
-            for hello_table in _tables(table, "hello")
+            self._early_step(hello_table, False, {"ref"}) for hello_table in _tables(table, "hello")
         )
         if hello and framing.needs_subscription:
             table.problem(
@@ -206,14 +256,26 @@ class _DescriptionReader:
             path=framing.whole_path(path),
             query=query,
             headers=headers,
-            origin=table.text("origin", ""),
-            subprotocol=table.text("subprotocol", framing.subprotocol),
+            origin=origin,
+            subprotocol=subprotocol,
             auth=auth,
-            hello=tuple(_answered(step, framing.acknowledges) for step in hello),
+            hello=hello,
             take=take,
+            options=options,
+            room_names=room_names,
+            overlap=overlap if table.has("overlap") else None,
         )
         table.close()
         return connect
+
+    def _early_step(self, table: Table, is_http: bool | None, extra: Collection[str]) -> DescribedStep:
+        """Read a hello, or a step of `send` before its last one. The answer to its frame is awaited with `expect` or `confirm`."""
+        has_expect = table.has("expect")
+        confirm = table.choice("confirm", ("reply", "open"), "reply" if has_expect else "open")
+        if confirm == "reply" and not (has_expect or self.framing.acknowledges):
+            table.problem("confirm", "needs `expect`, by which the reply is recognised")
+        step = self._step(table, is_http, extra, is_awaited=confirm == "reply")
+        return _answered(step, self.framing.acknowledges)
 
     def _subscribe(self) -> tuple[tuple[DescribedStep, ...], str]:
         """Return `subscribe` and `confirm` of the description."""
@@ -237,12 +299,20 @@ class _DescriptionReader:
             last.problem("frame", f"missing: write `frame = {self._example('subscribe')}`")
         return tuple(_answered(step, framing.confirms) for step in steps), confirm
 
-    def _send(self) -> tuple[DescribedStep, str, bool, bool]:
-        """Return `send`, `ack`, `stores` and `echo` of the description."""
-        table, framing = self.shard.section("send"), self.framing
-        if not self.shard.has("send"):
+    def _send(self) -> tuple[tuple[DescribedStep, ...], str, bool, bool]:
+        """Return the steps of `send`, and `ack`, `stores` and `echo` of the description."""
+        tables, framing = _tables(self.shard, "send"), self.framing
+        if not tables:
             self.shard.problem("send", f"missing: add this table with `frame = {self._example('send')}`")
-            return DescribedStep("send"), "echo", False, True
+            return (DescribedStep("send"),), "echo", False, True
+        steps: list[DescribedStep] = []
+        for table in tables[:-1]:
+            once = table.flag("once", False)
+            if once and not all(step.once for step in steps):
+                table.problem("once", "must stand before the steps that run for each message")
+            step = self._early_step(table, None, {"ref"} if once else {"text", "ref"})
+            steps.append(replace(step, once=once))
+        table = tables[-1]
         is_http = table.any_of(*METHODS)
         is_answered = framing.acknowledges or table.has("expect")
         choices = ("status", "echo") if is_http else ("reply", "echo")
@@ -255,18 +325,18 @@ class _DescriptionReader:
         step = self._step(table, extra={"text", "ref"}, form="send")
         if stores and not self.shard.has("history"):
             table.problem("stores", "has no effect without the table `history`; add that, or remove this key")
+        steps.append(_answered(step, framing.acknowledges))
         is_given = step.method or step.frame is not None
-        if is_given and "text" not in placeholders([step.frame, step.body, step.url]):
+        if is_given and not any("text" in step.placeholders for step in steps):
             self.shard.problem("send", "sends no heartbeat: put `{text}` where the text of a message belongs")
-        return _answered(step, framing.acknowledges), ack, stores, echo
+        return tuple(steps), ack, stores, echo
 
-    def _events(self, send: DescribedStep) -> dict[str, DescribedEvent]:
+    def _events(self, send_steps: Sequence[DescribedStep]) -> dict[str, DescribedEvent]:
         section = self.shard.section("events")
-        self.available -= send.take.keys()  # only the answer to one message has them
         section.known |= {*EVENTS}
         events = {name: self._event(section.section(name), name) for name in EVENTS if section.has(name)}
         section.close()
-        has_target = "target" in send.take or "uuid" in placeholders([send.frame, send.body, send.url])
+        has_target = any("target" in step.take or "uuid" in step.placeholders for step in send_steps)
         for name, event in events.items():
             step = event.step
             uses_target = "target" in placeholders([step.frame, step.body, step.url, event.arrives])
@@ -299,7 +369,7 @@ class _DescriptionReader:
 
     def _history(self) -> DescribedHistory:
         table = self.shard.section("history")
-        path = table.text("list", ".")
+        path = self._template_text(table, "list", ".", only=set())
         limit = table.count("limit", LIMIT, 1000)
         step = self._step(table, is_http=True, extra={"limit", "room"})
         if step.take:
@@ -345,8 +415,8 @@ class _DescriptionReader:
         given = [way for way in ways if table.has(way)]
         table.known |= {*ways}
         _shards, _shard, name = table.path.split(".", 2)
-        step = DescribedStep(name)
-        only_waits = is_http is False and table.has("expect")  # as a hello may
+        step = DescribedStep(name, is_awaited=is_awaited)
+        only_waits = name in ("connect.hello", "subscribe") and table.has("expect")
         if len(given) > 1:
             table.problem(given[1], f"give only one of `{given[0]}` and `{given[1]}`")
         elif not given and not only_waits:
@@ -405,7 +475,13 @@ class _DescriptionReader:
         take = {
             name: names.text(name, words="a dotted path, `header:NAME` or `cookie:NAME`") for name in names
         }
-        for name in take:
+        for name, source in take.items():
+            if PLACEHOLDER.search(source):
+                table.problem(f"take.{name}", "cannot have a placeholder; give a fixed path")
+            elif source.startswith(BETWEEN) and source.count("*") != 1:
+                table.problem(
+                    f"take.{name}", 'needs one `*` in place of the value, as in "location:/rooms/*/"'
+                )
             _check_new_placeholder(table, f"take.{name}", name)
         for name in take.keys() - PUBLIC:
             self.available.add(name)
@@ -423,6 +499,7 @@ class _DescriptionReader:
     def _texts(self, table: Table, key: str, extra: Collection[str]) -> dict[str, str]:
         section = table.section(key)
         values = {name: self._template(section, name, extra) for name in section}
+        self._check_placeholders(table, key, list(values), {*self.available, *extra})
         for name, value in values.items():
             if isinstance(value, dict | list):
                 section.problem(name, "must be a text or a number")
@@ -454,20 +531,51 @@ class _DescriptionReader:
         value = table.values.get(key)
         if not _is_json(value):
             table.problem(key, "JSON has no dates, times, `nan` or `inf`; put such a value in quotes")
-        allowed = {*self.available, *extra} if only is None else only
+        self._check_placeholders(table, key, value, {*self.available, *extra} if only is None else only)
+        self._note_variables(table, value)
+        return value
+
+    def _check_placeholders(self, table: Table, key: str, value: Any, allowed: set[str]) -> None:
         for name in sorted({*placeholders(value)} - allowed):
             listed = ", ".join(f"{{{other}}}" for other in sorted(allowed)) or "none"
             hint = f"; if it is no placeholder, write `{{ {name} }}` with spaces{suggestion(name, allowed)}"
             table.problem(key, f"unknown placeholder `{{{name}}}`; here there are {listed}{hint}")
+        # GraphQL has words such as `{messageId}`, so only another spelling of a placeholder is a mistake.
+        for written in sorted({word for text in strings(value) for word in LIKE_A_PLACEHOLDER.findall(text)}):
+            name = re.sub("[.-]", "_", written).lower()
+            if name != written and (name in allowed or "." in written):
+                remedy = (
+                    f"write `{{{name}}}`" if name in allowed else "`take` the value under a name of its own"
+                )
+                table.problem(
+                    key, f"`{{{written}}}` is no placeholder; {remedy}, or `{{ {written} }}` with spaces"
+                )
         self.used |= {*placeholders(value)}
-        self._note_variables(table, value)
-        return value
 
     def _note_variables(self, table: Table, value: Any) -> None:
         # The variables are replaced already. `written` has each string as it is in the file.
         written, environ = table.reader.written, table.reader.environ
         names = [name for text in strings(value) for name in VARIABLE.findall(written.get(text, ""))]
         self.variables |= {f"${name}": environ[name] for name in names if name in environ}
+
+
+def _check_together(shard: Table, description: Description) -> None:
+    """Report the keys that are each valid, and contradict each other."""
+    has_own_accounts = "{canary}" in description.user
+    if description.of_recipient and not has_own_accounts:
+        shard.problem("user", "messages to a person need an account for each canary; put `{canary}` into it")
+    elif description.connect.overlap is False and not has_own_accounts:
+        shard.problem("user", "with `overlap = false`, each canary needs an account; put `{canary}` into it")
+    if description.events and (description.of_recipient or description.receive_id):
+        shard.problem("events", "probes need a room whose deliveries have the text; remove this table")
+    if description.of_recipient and not any(
+        name.startswith(OF_RECIPIENT) for step in description.send_steps for name in step.placeholders
+    ):
+        shard.problem(
+            "history", "names a recipient, and `send` does not; put `{to_user}` or the like into both"
+        )
+    if name := next(placeholders(list(description.rooms)), ""):
+        shard.problem("rooms", f"cannot have the placeholder `{{{name}}}`; give the names of existing rooms")
 
 
 def _ways(is_http: bool | None) -> tuple[str, ...]:
@@ -481,7 +589,7 @@ def _answered(step: DescribedStep, is_paired: bool) -> DescribedStep:
     """Return the step with `is_answered_by_event` set. `is_paired` is True if the framing pairs an answer with its frame."""
     expects_frame = not step.method and step.expect is not None
     # Events of Socket.IO and SignalR are lists, so a list in `expect` may describe an event that answers.
-    is_event = expects_frame and (not is_paired or isinstance(step.expect, list))
+    is_event = expects_frame and (not is_paired or step.frame is None or isinstance(step.expect, list))
     return replace(step, is_answered_by_event=is_event)
 
 
@@ -525,10 +633,10 @@ def _rooms(shard: Table) -> tuple[str | int, ...]:
 
 
 def _text_max(shard: Table) -> int | None:
-    limit = shard.count("text_max", TEXT_CHARS_MIN)
-    if limit < TEXT_CHARS_MIN:
+    limit = shard.count("text_max", TEXT_MAX_MIN)
+    if limit < TEXT_MAX_MIN:
         shard.problem(
-            "text_max", f"a heartbeat needs {TEXT_CHARS_MIN} characters; allow the canaries longer messages"
+            "text_max", f"a heartbeat needs {TEXT_MAX_MIN} characters; allow the canaries longer messages"
         )
     return limit if shard.has("text_max") else None
 

@@ -3,11 +3,14 @@
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from itertools import count
 from typing import Any
 from uuid import uuid4
 
 import trio
+from websockets.exceptions import ConnectionClosed
+from websockets.frames import CloseCode
 
 from canary import wire
 from canary.drivers import LoginExpired, Receipt, SessionEnded
@@ -15,21 +18,27 @@ from canary.drivers.calls import JUNK
 from canary.drivers.custom.accounts import with_uuid
 from canary.drivers.custom.connections import Connection, Connections, Room
 from canary.drivers.custom.description import DescribedStep, Description
-from canary.drivers.custom.framings.framing import IncomingPart, Meaning, OutgoingFrame, to_json
+from canary.drivers.custom.framings.framing import OLDEST, IncomingPart, Meaning, OutgoingFrame, to_json
 from canary.drivers.custom.messages import failure_text, log, masked
-from canary.drivers.custom.templates import Values, fill, matches
+from canary.drivers.custom.steps.answers import meaning_of
+from canary.drivers.custom.steps.deliveries import Deliveries
+from canary.drivers.custom.templates import Values, fill, matches, pick
 from canary.drivers.live import LiveSession, RecentHeartbeats
 from canary.drivers.net.arrival import Arrival
+from canary.drivers.net.frames import Binary
 from canary.drivers.tags import recognise_text
 from canary.drivers.text import clean_name
 from canary.drivers.websocket import ASK_CHECKS, CHECK_EVERY_S
-from canary.events import UNKNOWN, Canary
+from canary.events import UNKNOWN, Canary, HeartbeatId
 
 MARK = "cnry0 "
 """Begins the word that identifies a message which is no heartbeat: the test of a subscription, or a probe."""
 
 LAST_MAX = 3
 """How many received frames the error of a step quotes."""
+
+EARLY_MAX = 200
+"""How many events are kept while a session opens, for the steps that only wait for one."""
 
 
 @dataclass(eq=False, slots=True)
@@ -55,6 +64,7 @@ class CustomSession(LiveSession):
         description: Description,
         fleet: str,
         recent: RecentHeartbeats,
+        deliveries: Deliveries | None = None,
     ) -> None:
         super().__init__(Connections(connections), recent)
         self.connections = connections
@@ -62,7 +72,10 @@ class CustomSession(LiveSession):
         self.node, self.build, self.connection = canary.node or UNKNOWN, UNKNOWN, uuid4().hex
         self._description = description
         self._fleet = fleet
+        self._deliveries = deliveries or Deliveries()
         self._awaited: list[Awaited] = []
+        self._early: list[tuple[Connection, Any, Arrival]] | None = []
+        """The events that no step has taken as its answer. None when the session is open."""
         self._numbers = count(1)
         self._checks = 0
         self._pinged_at = trio.current_time()
@@ -99,6 +112,20 @@ class CustomSession(LiveSession):
         """Process what has arrived, and all later messages. Await the answers of the greeting before, because they may be there."""
         self._start()
 
+    def finish_opening(self) -> None:
+        self._early = None
+
+    @property
+    def awaits_answer(self) -> bool:
+        return bool(self._awaited)
+
+    def _ended(self, error: ConnectionClosed) -> SessionEnded:
+        ending = super()._ended(error)
+        if error.rcvd is None or error.rcvd.code != CloseCode.MESSAGE_TOO_BIG:
+            return ending
+        remedy = "write the chat's limit on the length of a text as `text_max`"
+        return SessionEnded(f"{ending}; {remedy}", violation=ending.violation)
+
     @property
     def can_send(self) -> bool:
         """Whether a frame that this session sends is also delivered to it."""
@@ -131,12 +158,19 @@ class CustomSession(LiveSession):
         """Look for an answer during a `with` block."""
         self._awaited.append(awaited)
         try:
+            if awaited.step.frame is None and awaited.step.is_answered_by_event:
+                self._answer_with_early_event(awaited)
             yield awaited
         finally:
             self._awaited.remove(awaited)
             if not self._awaited:
                 for connection in self.connections:
                     connection.last.clear()
+
+    def _answer_with_early_event(self, awaited: Awaited) -> None:
+        for connection, event, arrival in self._early or ():
+            if awaited.answer is None and connection is awaited.connection:
+                self._try_as_answer(awaited, event, arrival)
 
     async def answer(self, awaited: Awaited) -> IncomingPart:
         """Wait for an answer, a refusal or a failure. Raises SessionEnded."""
@@ -166,7 +200,7 @@ class CustomSession(LiveSession):
         framing = connection.framing
         connection.silent_checks = 0
         log(self.canary.name, "<", data, framing.values, self._description.private)
-        if self._awaited:
+        if self._awaited or self._early is not None:
             connection.last[:] = [*connection.last[1 - LAST_MAX :], data]
         if (seen := self._recent.find(data)) is not None:
             self._deliver(connection, seen, arrival)
@@ -182,6 +216,8 @@ class CustomSession(LiveSession):
         except JUNK:
             step = DescribedStep("receive")
             problem = f"got a frame that is not valid for the preset `{connection.framing.name}`"
+            if isinstance(data, Binary):
+                problem += " (it is binary, as with MessagePack, which canary does not support)"
             text = failure_text(step, problem, [data], connection.framing.values, self._description.private)
             raise SessionEnded(text, violation=True) from None
 
@@ -197,14 +233,18 @@ class CustomSession(LiveSession):
                 raise SessionEnded(masked(part.content, connection.framing.values, self._description.private))
             case _:
                 for awaited in self._awaited:
-                    if awaited.connection is connection and awaited.key and awaited.key == part.key:
+                    is_open = awaited.connection is connection and awaited.answer is None
+                    if is_open and part.key and part.key in (awaited.key, OLDEST):
                         self._answer(awaited, _judged(part, awaited), arrival)
+                        break
         return []
 
     def _handle_event(self, connection: Connection, event: Any, arrival: Arrival) -> list[wire.Recognised]:
         description, ping = self._description, self._description.ping
         if self._awaited and self._answers(connection, event, arrival):
             return []
+        if self._early is not None and len(self._early) < EARLY_MAX:
+            self._early.append((connection, event, arrival))
         if ping.answer_to is not None and matches(ping.answer_to, event):
             self._post_own(connection, ping.answer_with)
         if description.send.is_answered_by_event and matches(description.send.expect, event):
@@ -213,8 +253,13 @@ class CustomSession(LiveSession):
             self.on_event(event, arrival.at)
         if description.receive is not None and not matches(description.receive, event):
             return []
+        if description.receive_id:
+            self._handle_id(connection, pick(event, description.receive_id), arrival)
+            return []
         heartbeats = recognise_text(event, self._fleet, description.verbatim)
         for seen in heartbeats:
+            if not seen.intact:
+                self._deliveries.changes.add_changed(seen.id, event)
             self._deliver(connection, seen, arrival)
         if not heartbeats and connection.receives:
             for awaited in self._awaited:
@@ -222,22 +267,28 @@ class CustomSession(LiveSession):
                     self._answer(awaited, IncomingPart(Meaning.ANSWER, event), arrival)
         return heartbeats
 
+    def _handle_id(self, connection: Connection, message_id: Any, arrival: Arrival) -> None:
+        if connection.receives and isinstance(message_id, str | int):
+            self._deliveries.ids.add_arrived(str(message_id), arrival.at, partial(self._deliver_id, arrival))
+
+    def _deliver_id(self, arrival: Arrival, heartbeat: HeartbeatId) -> None:
+        self._add(Receipt(heartbeat, arrival.at, arrival.stamp, intact=True))
+
     def _answers(self, connection: Connection, event: Any, arrival: Arrival) -> bool:
         """Return True if an event is the answer to the oldest request that it fits, and pass it on."""
         for awaited in self._awaited:
-            step = awaited.step
-            if awaited.connection is connection and awaited.answer is None and not step.method:
-                if step.refused is not None and matches(step.refused, event, awaited.values):
-                    self._answer(awaited, IncomingPart(Meaning.REFUSAL, event), arrival)
-                elif (
-                    step.is_answered_by_event
-                    and not awaited.echo
-                    and matches(step.expect, event, awaited.values)
-                ):
-                    self._answer(awaited, IncomingPart(Meaning.ANSWER, event), arrival)
+            if awaited.connection is connection and awaited.answer is None and not awaited.step.method:
+                self._try_as_answer(awaited, event, arrival)
                 if awaited.answer is not None:
                     return True
         return False
+
+    def _try_as_answer(self, awaited: Awaited, event: Any, arrival: Arrival) -> None:
+        step = awaited.step
+        if step.refused is not None and matches(step.refused, event, awaited.values):
+            self._answer(awaited, IncomingPart(Meaning.REFUSAL, event), arrival)
+        elif step.is_answered_by_event and not awaited.echo and matches(step.expect, event, awaited.values):
+            self._answer(awaited, IncomingPart(Meaning.ANSWER, event), arrival)
 
     def _deliver(self, connection: Connection, seen: wire.Recognised, arrival: Arrival) -> None:
         if connection.receives:
@@ -288,10 +339,11 @@ def _judged(part: IncomingPart, awaited: Awaited) -> IncomingPart:
     step, values = awaited.step, awaited.values
     if step.refused is not None and matches(step.refused, part.content, values):
         return part._replace(meaning=Meaning.REFUSAL)
-    if (
-        part.meaning is Meaning.ANSWER
-        and step.expect is not None
-        and not matches(step.expect, part.content, values)
+    if part.meaning is not Meaning.ANSWER or (
+        step.expect is not None and matches(step.expect, part.content, values)
     ):
-        return part._replace(meaning=Meaning.FAILURE)
-    return part
+        return part
+    meaning = meaning_of(part.content, values)
+    if meaning is Meaning.ANSWER and step.expect is not None:
+        meaning = Meaning.FAILURE
+    return part._replace(meaning=meaning)

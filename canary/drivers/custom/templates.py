@@ -8,6 +8,8 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 from urllib.parse import quote
 
+import msgspec
+
 PLACEHOLDER = re.compile(r"\{([a-z_][a-z0-9_]*)\}")
 
 Values = Mapping[str, Any]
@@ -15,17 +17,17 @@ Values = Mapping[str, Any]
 
 
 def placeholders(template: Any) -> Iterator[str]:
-    """Yield the names of the placeholders in all strings of a value. Keys of tables have none."""
+    """Yield the names of the placeholders in all strings of a value."""
     for text in strings(template):
         yield from PLACEHOLDER.findall(text)
 
 
 def strings(template: Any) -> Iterator[str]:
-    """Yield all strings of a value, without the keys of tables."""
+    """Yield all strings of a value, with the keys of tables."""
     if isinstance(template, str):
         yield template
     elif isinstance(template, dict):
-        yield from strings(list(template.values()))
+        yield from strings([*template, *template.values()])
     elif isinstance(template, list):
         for part in template:
             yield from strings(part)
@@ -34,7 +36,10 @@ def strings(template: Any) -> Iterator[str]:
 def fill(template: Any, values: Values) -> Any:
     """Replace the placeholders in all strings of a value. A string that is one placeholder takes the type of its value."""
     if isinstance(template, dict):
-        return {key: fill(part, values) for key, part in template.items()}
+        return {
+            fill_text(key, values) if "{" in key else key: fill(part, values)
+            for key, part in template.items()
+        }
     if isinstance(template, list):
         return [fill(part, values) for part in template]
     if isinstance(template, str) and "{" in template:
@@ -44,12 +49,21 @@ def fill(template: Any, values: Values) -> Any:
 
 
 def fill_text(template: str, values: Values) -> str:
-    return PLACEHOLDER.sub(lambda placeholder: str(values[placeholder[1]]), template)
+    return PLACEHOLDER.sub(lambda placeholder: _as_text(values[placeholder[1]]), template)
+
+
+def fill_texts(table: Mapping[str, str], values: Values) -> dict[str, str]:
+    """Replace the placeholders in the names and values of a form or a query."""
+    return {fill_text(name, values): fill_text(text, values) for name, text in table.items()}
+
+
+def _as_text(value: Any) -> str:
+    return msgspec.json.encode(value).decode() if isinstance(value, dict | list) else str(value)
 
 
 def fill_url(template: str, values: Values) -> str:
     """Replace the placeholders in a path or URL by their percent-encoded values."""
-    return PLACEHOLDER.sub(lambda placeholder: quote(str(values[placeholder[1]]), safe=""), template)
+    return PLACEHOLDER.sub(lambda placeholder: quote(_as_text(values[placeholder[1]]), safe=""), template)
 
 
 def matches(pattern: Any, document: Any, values: Values | None = None) -> bool:
@@ -59,6 +73,8 @@ def matches(pattern: Any, document: Any, values: Values | None = None) -> bool:
     placeholders matches their values, also if the chat has turned a number into text or back. If `values` is None, it matches anything.
     """
     if isinstance(pattern, dict):
+        if values is not None:
+            pattern = {fill_text(key, values): part for key, part in pattern.items()}
         return isinstance(document, dict) and all(
             key in document and matches(part, document[key], values) for key, part in pattern.items()
         )

@@ -18,7 +18,7 @@ MISTAKES = [
     (JSON, 'values.Big = "r"', "values.Big", "a-z, 0-9"),
     (JSON, "values.day = 2020-12-09", "values.day", "in quotes"),
     (JSON, 'user = "{room}"', "user", "here there are {canary}"),
-    (JSON, "text_max = 100", "text_max", "needs 280 characters"),
+    (JSON, "text_max = 100", "text_max", "needs 200 characters"),
     (IO, 'events.edits.frame = ["e"]', "events.edits", "edit"),
     (IO, 'events.typing.frame = ["t"]', "events.typing.arrives", "the other clients get"),
     (IO, 'events.typing = { frame = ["t"], arrives = ["t", "{room}"] }', "events.typing.arrives", "`{user}`"),
@@ -47,7 +47,31 @@ MISTAKES = [
     (JSON, 'login = { post = "/a", headers = { "a b" = "c" } }', "login.headers.a b", "HTTP header"),
     (JSON, 'login = { post = "/a", take = { user = "id" } }', "login.take.user", "another name"),
     (JSON, 'login = { post = "/a", expcet = 1 }', "login.expcet", "expect"),
-    (JSON, 'login.post = "/{room}"', "login.post", "here there are {secret}, {user}, {uuid}"),
+    (JSON, 'register.post = "/{room}"', "register.post", "here there are {secret}, {user}, {uuid}"),
+    (JSON, 'login.post = "/{User}"', "login.post", "write `{user}`"),
+    (JSON, 'login.post = "/{user.id}"', "login.post", "is no placeholder"),
+    (
+        JSON,
+        'login = { post = "/a", form = { "{nick}" = "1" } }',
+        "login.form",
+        "unknown placeholder `{nick}`",
+    ),
+    (JSON, 'login = { post = "/a", take.id = "users.{user}" }', "login.take.id", "fixed path"),
+    (JSON, 'login = { post = "/a", take.id = "text:id=" }', "login.take.id", "one `*`"),
+    (JSON, 'connect.origin = "https://{host}"', "connect.origin", "unknown placeholder"),
+    (JSON, 'rooms = ["{user}"]', "rooms", "cannot have the placeholder"),
+    (JSON, 'history = { get = "/h", list = "{room}" }', "history.list", "unknown placeholder"),
+    (JSON, 'history.get = "/{to_user}"', "history", "names a recipient"),
+    (JSON, 'receive.id = "id"', "receive.id", "take = { target"),
+    (JSON + "connect.overlap = false\n", 'user = "bot"', "user", "each canary needs an account"),
+    (PATH + 'send.frame = "{to_user} {text}"\n', 'user = "bot"', "user", "messages to a person"),
+    (PATH, 'send.frame = "{to_id} {text}"', "send.frame", "{to_user}"),
+    (
+        PATH,
+        'send = [{ post = "/a" }, { post = "/b", once = true }, { frame = "{text}" }]',
+        "send.once",
+        "before",
+    ),
     (JSON + 'register = { post = "/a", take.id = "id" }\n', 'login.post = "/{id}"', "login.post", "`{id}`"),
     (
         JSON + 'login = { post = "/a", take.node = "n" }\n',
@@ -117,6 +141,6 @@ def test_an_error_in_a_list_of_steps_has_the_line_of_its_own_step():
 
 def test_the_capabilities_follow_from_the_description():
     bare = described(JSON).shards[0].driver
-    full = described(IO + 'subscribe.frame = ["j"]\nhistory.get = "/{secret}"').shards[0].driver
+    full = described(IO + 'subscribe.frame = ["j", "{room}"]\nhistory.get = "/{secret}"').shards[0].driver
     assert (bare.oracles, bare.has_outsiders, bare.needs_secret) == ((), False, False)
     assert (len(full.oracles), full.has_outsiders, full.needs_secret) == (1, True, True)

@@ -13,7 +13,7 @@ from canary.drivers.custom.templates import fill, fill_url, matches, pick, place
 @given(st.text() | st.sampled_from(["{secret}", '", "admin": true', "\\1"]))
 def test_a_value_stays_text(text):
     frame = to_json(fill(["say", {"{text}": "<{text}>"}], {"text": text, "secret": "hidden"}))
-    assert json.loads(frame) == ["say", {"{text}": f"<{text}>"}]
+    assert json.loads(frame) == ["say", {text: f"<{text}>"}]
 
 
 def test_a_string_that_is_one_placeholder_takes_the_type_of_its_value():
@@ -24,8 +24,8 @@ def test_a_value_cannot_change_the_structure_of_a_url():
     assert fill_url("/rooms/{room}?a=1", {"room": "a/b?c=ä #"}) == "/rooms/a%2Fb%3Fc%3D%C3%A4%20%23?a=1"
 
 
-def test_placeholders_are_found_in_all_values_and_in_no_key():
-    assert list(placeholders({"{key}": ["{a}{b}", {"c": "{ c } {D}"}], "n": 1})) == ["a", "b"]
+def test_placeholders_are_found_in_all_values_and_keys():
+    assert list(placeholders({"{key}": ["{a}{b}", {"c": "{ c } {D}"}], "n": 1})) == ["key", "a", "b"]
 
 
 @pytest.mark.parametrize(

@@ -17,6 +17,9 @@ from canary.drivers.custom.templates import Values
 HELLO, LOGIN = "hello", "login"
 """The keys of the answers in a greeting. All other keys are the numbers of requests, as text."""
 
+OLDEST = "oldest"
+"""The key of a refusal that does not name its request. It belongs to the oldest one without an answer."""
+
 KIND = Name("type", "Field that has the kind of a frame")
 
 OBJECTS = msgspec.json.Decoder()

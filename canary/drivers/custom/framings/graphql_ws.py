@@ -27,7 +27,8 @@ MUTATION = Name(
 
 class _Message(msgspec.Struct):
     type: str
-    id: str = ""
+    id: str | None = None
+    """Spring for GraphQL sends null where other servers leave it out."""
     payload: Any = None
 
 
@@ -70,7 +71,8 @@ class GraphqlWs(Framing):
 
     def read(self, message: bytes) -> Iterator[IncomingPart]:
         received = msgspec.json.decode(message, type=_Message)
-        is_subscription = received.id in self._subscriptions
+        key = received.id or ""
+        is_subscription = key in self._subscriptions
         match received.type:
             case "connection_ack":
                 yield IncomingPart(Meaning.ANSWER, received.payload, LOGIN)
@@ -85,8 +87,6 @@ class GraphqlWs(Framing):
                 )
             case "next":  # a resolver that fails may have stored the message
                 has_failed = not isinstance(received.payload, dict) or bool(received.payload.get("errors"))
-                yield IncomingPart(
-                    Meaning.FAILURE if has_failed else Meaning.ANSWER, received.payload, received.id
-                )
+                yield IncomingPart(Meaning.FAILURE if has_failed else Meaning.ANSWER, received.payload, key)
             case "error":  # before the execution
-                yield IncomingPart(Meaning.REFUSAL, received.payload, received.id)
+                yield IncomingPart(Meaning.REFUSAL, received.payload, key)

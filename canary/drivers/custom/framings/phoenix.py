@@ -11,8 +11,12 @@ import msgspec
 from canary.drivers.custom.framings.framing import Framing, IncomingPart, Meaning, OutgoingFrame, to_json
 from canary.drivers.custom.framings.names import ASK_SEND, TEXT, Name
 
-BINARY_KINDS = (b"\0", b"\1", b"\2")
+BINARY_KINDS = (b"\0", b"\1", b"\2", b"\3")
 """The first byte of a push, reply or broadcast with a binary payload. Other users of a room may send those."""
+
+USER_BROADCAST = b"\4"
+"""The first byte of a broadcast of Supabase Realtime with `vsn=2.0.0`. Source: `serializer.ts` of realtime-js."""
+JSON_ENCODING = 1
 
 
 class _Message(msgspec.Struct):
@@ -26,6 +30,18 @@ class _Message(msgspec.Struct):
 
 _Listed = tuple[str | int | None, str | int | None, str, str, Any]
 """A message of the serializer 2.0.0: the ref of the join, its own ref, topic, event and payload."""
+
+
+def _read_user_broadcast(message: bytes) -> Iterator[IncomingPart]:
+    """Yield the event in the form that it has with `vsn=1.0.0`, unless its payload is binary."""
+    topic_bytes, event_bytes, metadata_bytes, encoding = message[1:5]
+    if encoding == JSON_ENCODING:
+        event_at = 5 + topic_bytes
+        metadata_at = event_at + event_bytes
+        topic, event = message[5:event_at].decode(), message[event_at:metadata_at].decode()
+        content = msgspec.json.decode(message[metadata_at + metadata_bytes :])
+        payload = {"type": "broadcast", "event": event, "payload": content}
+        yield IncomingPart(Meaning.EVENT, {"topic": topic, "event": "broadcast", "payload": payload})
 
 
 class Phoenix(Framing):
@@ -73,6 +89,9 @@ class Phoenix(Framing):
 
     def read(self, message: bytes) -> Iterator[IncomingPart]:
         if message[:1] in BINARY_KINDS:
+            return
+        if message.startswith(USER_BROADCAST):
+            yield from _read_user_broadcast(message)
             return
         if message.startswith(b"["):
             _, ref, topic, event, payload = msgspec.json.decode(message, type=_Listed)

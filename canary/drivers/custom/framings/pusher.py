@@ -13,6 +13,7 @@ import msgspec
 
 from canary.drivers.custom.framings.framing import (
     HELLO,
+    OLDEST,
     Framing,
     IncomingPart,
     Meaning,
@@ -25,6 +26,9 @@ from canary.drivers.custom.templates import Values
 
 EVENTS_PATH = re.compile(r"/apps/[^/]+/events$")
 """The call of Pusher's HTTP API that publishes. Other paths are the application's own, and get no signature."""
+
+REFUSED_EVENT_CODES = (4009, 4301)
+"""The errors by which a server refuses a client event: no member of the channel; such events are off or over their rate."""
 
 
 class _Message(msgspec.Struct):
@@ -99,6 +103,8 @@ class Pusher(Framing):
                 code = data.get("code") if isinstance(data, dict) else None
                 is_busy = isinstance(code, int) and 4100 <= code < 4300  # the client is to connect again
                 yield IncomingPart(Meaning.FAILURE if is_busy else Meaning.REFUSAL, data, self._awaited)
+            case "pusher:error" if isinstance(data, dict) and data.get("code") in REFUSED_EVENT_CODES:
+                yield IncomingPart(Meaning.REFUSAL, data, OLDEST)
             case "pusher:ping":
                 yield IncomingPart(Meaning.PING, '{"event":"pusher:pong","data":{}}')
             case _ if received.event != "pusher:pong":

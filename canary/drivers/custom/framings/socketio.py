@@ -1,4 +1,6 @@
-"""Socket.IO 3 and later, over a websocket: protocol 5 inside Engine.IO 4.
+"""Socket.IO over a websocket: protocol 5 inside Engine.IO 4, and for Socket.IO 2 protocol 4 inside Engine.IO 3.
+
+A server of version 2 also serves a client that asks for Engine.IO 4. It admits the client at once, without an id, and expects its pings.
 
 Source: https://github.com/socketio/socket.io-protocol, and docs/engine.io-protocol/v4-current.md in https://github.com/socketio/socket.io
 """
@@ -25,7 +27,7 @@ PACKET = re.compile(rb"4([0-6])(?:([0-9]{1,9})-)?(?:(/[^,]*),?)?([0-9]{0,18})(.*
 """Type, number of attachments, namespace, number of the answer, and JSON."""
 CONNECT, DISCONNECT, EVENT, CONNECT_ERROR, BINARY_EVENT = b"0", b"1", b"2", b"4", b"5"
 """Types of packets of Socket.IO. The other two are answers."""
-ENGINE_OPEN, ENGINE_CLOSE, ENGINE_PING, ENGINE_NOOP = b"0", b"1", b"2", b"6"
+ENGINE_OPEN, ENGINE_CLOSE, ENGINE_PING, ENGINE_PONG, ENGINE_NOOP = b"0", b"1", b"2", b"3", b"6"
 """Types of packets of Engine.IO. The type 4 contains a packet of Socket.IO."""
 
 
@@ -40,6 +42,9 @@ class SocketIo(Framing):
     query: ClassVar[Mapping[str, str]] = {"EIO": "4", "transport": "websocket"}
     options = ("namespace",)
     has_auth = confirms = acknowledges = True
+    protocol_refusals: ClassVar[Mapping[int, str]] = {
+        1005: "the server could not read the greeting; it may use MessagePack or another parser, which this preset does not",
+    }
     usual_frames: ClassVar[Mapping[str, Any]] = {
         "subscribe": [Name("join", ASK_JOIN), "{room}"],
         "send": [Name("message", ASK_SEND), {ROOM: "{room}", TEXT: "{text}"}],
@@ -49,6 +54,7 @@ class SocketIo(Framing):
         super().__init__(values)
         self._namespace = "/" + str(values.get("namespace", "")).removeprefix("/")
         self._prefix = "" if self._namespace == "/" else f"{self._namespace},"
+        self._is_version_2 = values.get("query.EIO") == "3"
         self._attachments = 0
         """How many of the next websocket messages are binary parts of the last packet, such as an image."""
 
@@ -62,12 +68,17 @@ class SocketIo(Framing):
         return path if "?" in path or path.endswith("/") else f"{path}/"
 
     def greeting(self, auth: Any) -> list[OutgoingFrame]:
+        if self._is_version_2 and not self._prefix:
+            return [OutgoingFrame(None, HELLO), OutgoingFrame(None, LOGIN)]
         payload = "" if auth is None else to_json(auth)
         return [OutgoingFrame(None, HELLO), OutgoingFrame(f"40{self._prefix}{payload}", LOGIN)]
 
     def send(self, frame: Any, room: str, number: int, wants_answer: bool) -> OutgoingFrame:
         key = str(number) if wants_answer else ""
         return OutgoingFrame(f"42{self._prefix}{key}{to_json(frame)}", key)
+
+    def ping(self) -> str | None:
+        return ENGINE_PING.decode() if self._is_version_2 else None
 
     def read(self, message: bytes) -> Iterator[IncomingPart]:
         if self._attachments and isinstance(message, Binary):
@@ -82,13 +93,15 @@ class SocketIo(Framing):
             yield IncomingPart(Meaning.PING, "3")
         elif message == ENGINE_CLOSE:
             yield IncomingPart(Meaning.END, "the server closed the Engine.IO session")
-        elif message != ENGINE_NOOP:
+        elif message not in (ENGINE_PONG, ENGINE_NOOP):
             raise ValueError("no Socket.IO packet")
 
     def _read_packet(self, packet: re.Match[bytes]) -> Iterator[IncomingPart]:
         kind, attachments, namespace, number, payload = packet.groups()
         self._attachments = int(attachments or 0)
         self.spans_messages = self._attachments > 0
+        if kind == CONNECT and not payload:
+            self._is_version_2 = True
         if (namespace or b"/").decode() != self._namespace:
             return
         key = number.decode()

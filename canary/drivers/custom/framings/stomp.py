@@ -36,6 +36,7 @@ COMMAND_START = re.compile(rb"[A-Z]{0,11}(\r?\n|\r?\Z)")
 """A command, or as much of it as has arrived."""
 HEAD_END = re.compile(rb"\r?\n\r?\n")
 ESCAPES = str.maketrans({"\\": r"\\", "\r": r"\r", "\n": r"\n", ":": r"\c"})
+UNESCAPED = {escape: chr(letter) for letter, escape in ESCAPES.items()}
 LINE_ENDS = str.maketrans("", "", "\r\n")
 
 
@@ -148,6 +149,8 @@ class _FrameReader:
         headers: dict[str, str] = {}
         for line in lines:
             name, _, value = line.partition(":")
+            if "\\" in line and command != "CONNECTED":  # that frame has no escapes
+                name, value = _unescaped(name), _unescaped(value)
             headers.setdefault(name, value)  # of a repeated header the first counts
         return _Head(command, headers)
 
@@ -170,6 +173,10 @@ class _FrameReader:
         del self._unread[:count]
         self._searched = 0
         return taken
+
+
+def _unescaped(text: str) -> str:
+    return re.sub(r"\\[\\rnc]", lambda escape: UNESCAPED[escape[0]], text)
 
 
 def _with_feasible_offer(heart_beat: str) -> str:

@@ -1,0 +1,86 @@
+"""Relates what the sessions of a shard receive to what its canaries have sent."""
+
+from collections import deque
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from canary.drivers.tags import tagged_strings
+from canary.drivers.text import clean_text
+from canary.events import HeartbeatId
+
+IDS_MAX = 2000
+"""The number of ids that are remembered, of sent and of received messages."""
+TEXTS_MAX = 16
+"""The number of sent texts that are remembered."""
+QUOTED_CHARS = 60
+
+
+class _Arrived(NamedTuple):
+    id: str
+    at: float
+    deliver: Callable[[HeartbeatId], None]
+
+
+class MessageIds:
+    """Finds the heartbeat of a delivery that has only the chat's id of the message. It may arrive before the sender has the id."""
+
+    def __init__(self) -> None:
+        self._heartbeats: dict[str, HeartbeatId] = {}
+        self._arrived: deque[_Arrived] = deque(maxlen=IDS_MAX)
+        """The newest first."""
+
+    def add_sent(self, message_id: str, heartbeat: HeartbeatId, sent_at: float) -> None:
+        """Record the id of a heartbeat, and deliver what has arrived with that id since it was sent."""
+        self._heartbeats[message_id] = heartbeat
+        if len(self._heartbeats) > IDS_MAX:
+            del self._heartbeats[next(iter(self._heartbeats))]
+        for arrived in self._arrived:
+            if arrived.at < sent_at:
+                break
+            if arrived.id == message_id:
+                arrived.deliver(heartbeat)
+
+    def add_arrived(self, message_id: str, at: float, deliver: Callable[[HeartbeatId], None]) -> None:
+        """Call `deliver` with the heartbeat that has this id, as soon as that is known."""
+        # Also if the id is known, because a chat that has restarted may use it again.
+        self._arrived.appendleft(_Arrived(message_id, at, deliver))
+        if message_id in self._heartbeats:
+            deliver(self._heartbeats[message_id])
+
+
+class ChangedTexts:
+    """Describes the first text that the chat has changed, beside the text that was sent."""
+
+    def __init__(self) -> None:
+        self._sent: deque[tuple[HeartbeatId, str]] = deque(maxlen=TEXTS_MAX)
+        self._remark = ""
+        self._is_described = False
+
+    def add_sent(self, heartbeat: HeartbeatId, text: str) -> None:
+        self._sent.append((heartbeat, text))
+
+    def add_changed(self, heartbeat: HeartbeatId, event: Any) -> None:
+        """Record that an event has delivered a heartbeat that is not intact."""
+        if self._is_described or (sent := dict(self._sent).get(heartbeat)) is None:
+            return
+        received = next((text for text in tagged_strings(event) if heartbeat in text), "")
+        received = received[max(received.find(sent[:12]), 0) :]  # without what the chat puts before a text
+        differences = (at for at, letter in enumerate(sent) if received[at : at + 1] != letter)
+        start = max(next(differences, 0) - QUOTED_CHARS // 2, 0)
+        sent_part, received_part = (clean_text(text[start:], QUOTED_CHARS) for text in (sent, received))
+        remedy = "if it does so by design, write `verbatim = false`"
+        if sent.startswith(received):
+            remedy = f"write `text_max = {len(received)}`"
+        self._remark = f'the chat changed a text: sent "{sent_part}", received "{received_part}"; {remedy}'
+        self._is_described = True
+
+    def take_remark(self) -> str:
+        """Return the description once. Empty before there is one, and afterwards."""
+        remark, self._remark = self._remark, ""
+        return remark
+
+
+class Deliveries:
+    def __init__(self) -> None:
+        self.ids = MessageIds()
+        self.changes = ChangedTexts()

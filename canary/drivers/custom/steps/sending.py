@@ -1,0 +1,320 @@
+"""Runs the steps that send something over an open session: those of `send`, and those of `events`."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Any
+
+import httpx
+import trio
+
+from canary.backoff import retry_after_s
+from canary.drivers import (
+    Accepted,
+    AttachError,
+    DriverError,
+    LoginExpired,
+    LoginHeld,
+    SenderRefused,
+    SendRefused,
+    SendUnanswered,
+)
+from canary.drivers.calls import CALL_S, Redirected
+from canary.drivers.custom.accounts import Accounts, meaning_of_http, with_uuid
+from canary.drivers.custom.connections import Connection, Room
+from canary.drivers.custom.description import DescribedStep, Description
+from canary.drivers.custom.framings.framing import Meaning, OutgoingFrame
+from canary.drivers.custom.session import Awaited, CustomSession
+from canary.drivers.custom.steps.answers import NotTaken, taken
+from canary.drivers.custom.steps.deliveries import MessageIds
+from canary.drivers.custom.templates import Values, fill, matches
+from canary.events import Canary, HeartbeatId
+
+ANSWER_S = CALL_S - 0.1
+"""The time for a send. It ends just before that of `sending`, whose error would not describe the step."""
+
+Result = tuple[Accepted, Values]
+"""The acknowledgement of a step, and its placeholders with those that it took."""
+
+
+@dataclass(frozen=True, slots=True)
+class Submission:
+    """A step that sends something to a room, and how the chat acknowledges it."""
+
+    step: DescribedStep
+    room: Room
+    values: Values
+    """The placeholders that only this submission has, such as `text`."""
+    ack: str
+    """As `Description.ack`. Empty: nothing is awaited."""
+    echo: str = ""
+    """The id of the heartbeat, or the mark, in the text."""
+    announce: Callable[[Values], None] | None = None
+    """Called with all placeholders, just before the step runs."""
+
+
+class _Suspicious(Exception):
+    """Raised when the answer to a submission is a failure that an expired login can cause.
+
+    `failure` is the error if the login is not the cause, and `login` has the placeholders of the login that was used.
+    """
+
+    def __init__(self, failure: SendRefused | SendUnanswered, login: Values) -> None:
+        super().__init__()
+        self.failure = failure
+        self.login = login
+
+
+@dataclass(slots=True)
+class _Conversation:
+    """What the steps with `once` took for the messages of one canary to one room or person."""
+
+    recipient: Values
+    taken: Values
+    is_doubtful: bool = False
+    """Whether a message was refused since. The steps then run again."""
+
+
+def recipient_of(description: Description, session: CustomSession) -> dict[str, Any]:
+    """Return the placeholders that address a message to the user of a session. Empty if messages go to a room."""
+    values = session.connections[0].framing.values
+    return {f"to_{name}": values[name] for name in description.of_recipient}
+
+
+class StepSender:
+    """Its methods raise as `Driver.send` does. None of them repeats a step."""
+
+    def __init__(self, description: Description, accounts: Accounts, ids: MessageIds) -> None:
+        self._description = description
+        self._accounts = accounts
+        self._ids = ids
+        self._conversations: dict[tuple[str, Room, str], _Conversation] = {}
+        """By the name of the sender, the room and the recipient's user."""
+
+    def taken_once(self, canary: Canary, room: Room) -> Values:
+        """Return what the steps with `once` took for the messages that a canary sends to itself or to a room."""
+        user = self._accounts.user(canary) if self._description.of_recipient else ""
+        conversation = self._conversations.get((canary.name, room, user))
+        return conversation.taken if conversation else {}
+
+    async def submit(self, session: CustomSession, submission: Submission) -> Result:
+        """Run one step."""
+        try:
+            result = await self._run(session, submission)
+        except _Suspicious as suspicious:
+            raise await self._renew_or_blame(session, submission.step, suspicious) from None
+        self._accounts.accepted(self._accounts.sender(session.canary), submission.step.name)
+        return result
+
+    async def send_text(self, session: CustomSession, last: Submission, others: Sequence[Values]) -> Result:
+        """Run all steps of `send`, of which `last` is the last one.
+
+        If messages go to a person, one copy goes to the session's own user, and one to each of `others`.
+        """
+        own = recipient_of(self._description, session)
+        if not others:
+            return await self._send_copy(session, last, own, self.submit)
+        results: list[Result] = []
+        errors: list[DriverError] = []
+
+        async def send_to(recipient: Values, submission: Submission) -> None:
+            try:
+                results.append(await self._send_copy(session, submission, recipient, self.submit))
+            except DriverError as error:
+                errors.append(error)
+
+        async with trio.open_nursery() as copies:
+            copies.start_soon(send_to, own, last)
+            for recipient in others:  # only the own copy returns as an echo
+                copies.start_soon(send_to, recipient, replace(last, ack="") if last.ack == "echo" else last)
+        if errors:
+            raise _error_of_copies(errors, is_partly_sent=bool(results))
+        return results[-1]
+
+    async def post_mark(self, session: CustomSession, room: Room, mark: str) -> None:
+        """Send a text without waiting for its acknowledgement, while the session opens. Raises AttachError, LoginHeld and OwnFault."""
+        last = Submission(self._description.send, room, {"text": mark}, ack="")
+        try:
+            await self._send_copy(session, last, recipient_of(self._description, session), self._run)
+        except _Suspicious as suspicious:
+            raise AttachError(str(suspicious.failure)) from None
+        except LoginHeld:
+            raise
+        except (SendRefused, SendUnanswered) as error:
+            raise AttachError(str(error)) from error
+
+    async def _send_copy(
+        self,
+        session: CustomSession,
+        last: Submission,
+        recipient: Values,
+        run: Callable[[CustomSession, Submission], Awaitable[Result]],
+    ) -> Result:
+        key = session.canary.name, last.room, recipient.get("to_user", "")
+        conversation = self._conversations.get(key)
+        if conversation is not None and (conversation.is_doubtful or conversation.recipient != recipient):
+            conversation = None
+        known = dict(conversation.taken) if conversation else {}
+        sent_at, has_sent_text = trio.current_time(), False
+        try:
+            for step in self._description.send_steps:
+                if step.once and conversation is not None:
+                    continue
+                is_last, has_text = step is self._description.send, "text" in step.placeholders
+                submission = replace(last, values={**last.values, **recipient, **known})
+                if not is_last:
+                    submission = Submission(
+                        step, last.room, submission.values, "reply" if step.is_awaited else ""
+                    )
+                accepted, values = await run(session, submission)
+                has_sent_text = has_sent_text or has_text
+                known |= {name: values[name] for name in (*step.take, "uuid") if name in values}
+                if step.once and step.take.keys() <= values.keys():
+                    self._conversations[key] = _Conversation(
+                        recipient, {name: known[name] for name in known.keys() - {"uuid"}}
+                    )
+                if not is_last:
+                    _require_taken(step, values)
+        except SendRefused as error:
+            if key in self._conversations:
+                self._conversations[key].is_doubtful = True
+            if has_sent_text and not isinstance(error, SenderRefused):
+                raise SendUnanswered(str(error)) from error
+            raise
+        if self._description.receive_id:
+            self._add_id(known, HeartbeatId(last.echo), sent_at)
+        return accepted, values
+
+    def _add_id(self, taken_values: Values, heartbeat: HeartbeatId, sent_at: float) -> None:
+        if "target" not in taken_values:
+            raise SendUnanswered("step `send` got an answer without the id that `take.target` names")
+        self._ids.add_sent(str(taken_values["target"]), heartbeat, sent_at)
+
+    async def _run(self, session: CustomSession, submission: Submission) -> Result:
+        step, deadline_at = submission.step, trio.current_time() + ANSWER_S
+        connection, request, values = _prepared(session, submission)
+        if submission.announce is not None:
+            submission.announce(values)
+        if submission.ack == "echo":
+            awaited = Awaited(connection, step, values, echo=submission.echo)
+        else:
+            awaited = Awaited(connection, step, values, key=request.key)
+        with session.awaiting(awaited):
+            if step.method:
+                result = await self._post(session, step, values)
+                if not awaited.echo:
+                    return result
+                values |= result[1]
+            session.post(connection, request)
+            if not submission.ack:
+                return Accepted(trio.current_time(), *session.identity(values)), values
+            return await _acknowledgement(session, awaited, deadline_at)
+
+    async def _renew_or_blame(
+        self, session: CustomSession, step: DescribedStep, suspicious: _Suspicious
+    ) -> DriverError:
+        """Renew the login if it may have expired, and return the error of the submission, which is not repeated. Raises LoginHeld."""
+        canary, failure = self._accounts.sender(session.canary), suspicious.failure
+        names_login = isinstance(failure, SenderRefused)
+        if not self._accounts.refused(canary, step.name, suspicious.login, hides_failure=not names_login):
+            return failure
+        try:
+            await self._accounts.values(canary)
+        except AttachError:
+            return failure  # the chat gives no new login either
+        reason = f"{failure}; the login may have expired, and was renewed"
+        if not step.method:
+            session.expire(reason)  # its frames would still be sent under the old login
+        return SenderRefused(reason) if isinstance(failure, SendRefused) else LoginExpired(reason)
+
+    async def _post(self, session: CustomSession, step: DescribedStep, of_message: Values) -> Result:
+        """Run a step that is an HTTP request, once. Raises _Suspicious, and as `Driver.send`."""
+        accounts, canary = self._accounts, self._accounts.sender(session.canary)
+        accounts.before(canary, step.name)
+        login = await accounts.values(canary)
+        values = {**of_message, **login}
+        try:
+            response, at = await accounts.calls.send(*accounts.request(canary, step, values))
+        except Redirected as redirect:  # it may lead to the login page
+            raise _Suspicious(redirect, login) from None
+        document, status = accounts.read(canary, response, values), response.status_code
+
+        def text(problem: str) -> str:
+            return accounts.failure_text(step, problem, response, values)
+
+        if status == 429:
+            raise SenderRefused(text("was refused"), retry_after_s(response.headers.get("retry-after", "")))
+        if status == 401:
+            raise _Suspicious(SenderRefused(text("was refused")), login)
+        meaning = meaning_of_http(step, document, values)
+        is_described = step.refused is not None and matches(step.refused, document, values)
+        is_refused = is_described or (response.is_success and meaning is Meaning.REFUSAL)
+        if is_refused or (response.is_client_error and status != 408):
+            raise _Suspicious(SendRefused(text("was refused")), login)
+        if not response.is_success or meaning is Meaning.FAILURE:
+            raise SendUnanswered(text("got another answer"))
+        if step.expect is not None and not matches(step.expect, document, values):
+            raise _Suspicious(SendUnanswered(text("got another answer")), login)
+        return _accepted(session, step, values, at, document, response.headers)
+
+
+def _prepared(
+    session: CustomSession, submission: Submission
+) -> tuple[Connection, OutgoingFrame, dict[str, Any]]:
+    """Return the connection that sends to the room, the frame of the step if it has one, and all placeholders."""
+    step, room, number = submission.step, submission.room, session.next_number()
+    connection = session.connection_to(room)
+    assert connection is not None
+    values = {**with_uuid(connection.values_in(room)), "ref": str(number), **submission.values}
+    if step.frame is None:
+        return connection, OutgoingFrame(None), values
+    joined = connection.joined_as.get(room, room)
+    request = connection.framing.send(
+        fill(step.frame, values), str(joined), number, submission.ack == "reply"
+    )
+    return connection, request, values
+
+
+async def _acknowledgement(session: CustomSession, awaited: Awaited, deadline_at: float) -> Result:
+    with trio.move_on_at(deadline_at):
+        await session.answer(awaited)
+    if (answer := awaited.answer) is None:
+        problem = "was not delivered to its sender" if awaited.echo else "got no answer"
+        raise SendUnanswered(session.failure_text(awaited, f"{problem} within {CALL_S:g} s"))
+    if answer.meaning is Meaning.REFUSAL:
+        raise _Suspicious(SendRefused(session.answer_text(awaited, "was refused")), awaited.values)
+    if answer.meaning is Meaning.FAILURE:
+        raise _Suspicious(SendUnanswered(session.answer_text(awaited, "got another answer")), awaited.values)
+    return _accepted(session, awaited.step, awaited.values, awaited.at, answer.content, httpx.Headers())
+
+
+def _accepted(
+    session: CustomSession,
+    step: DescribedStep,
+    values: Values,
+    at: float,
+    answer: Any,
+    headers: httpx.Headers,
+) -> Result:
+    known = dict(values)
+    for name, source in step.take.items():
+        with suppress(NotTaken):  # the message is accepted all the same
+            known |= taken({name: source}, answer, headers)
+    return Accepted(at, *session.identity(known)), known
+
+
+def _require_taken(step: DescribedStep, values: Values) -> None:
+    for name in step.take.keys() - values.keys() - {"node", "build"}:
+        raise SendUnanswered(
+            f"step `{step.name}` got an answer without `{step.take[name]}`, which `take.{name}` needs"
+        )
+
+
+def _error_of_copies(errors: Sequence[DriverError], is_partly_sent: bool) -> DriverError:
+    """Return the error of a message of which these copies have failed. It is a refusal only if no copy may have been sent."""
+    for error in errors:
+        if not isinstance(error, SendRefused):
+            return error
+    if is_partly_sent and not isinstance(errors[0], SenderRefused):
+        return SendUnanswered(f"for some recipients, {errors[0]}")
+    return errors[0]
