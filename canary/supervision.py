@@ -54,11 +54,15 @@ class Supervisor:
         since_at = trio.current_time() - RECOVERED_AFTER_S
         return sorted(part for part, failed_at in self._failed_at.items() if failed_at > since_at)
 
+    def count(self, part: str) -> None:
+        """Count a bug in a part that the caller reports itself."""
+        self.bugs[part] += 1
+        self._failed_at[part] = trio.current_time()
+
     def record(self, part: str, error: BaseException) -> None:
         """Count a bug in a part, and report it unless the same one was reported within `REPEAT_AFTER_S`."""
+        self.count(part)
         now = trio.current_time()
-        self.bugs[part] += 1
-        self._failed_at[part] = now
         line = f"canary: {bug_text(error)}: a bug interrupted one part ({part}); the agent continues"
         if now >= self._reported_at.get(line, -inf) + REPEAT_AFTER_S:
             self._reported_at[line] = now

@@ -12,6 +12,7 @@ import trio
 from canary.agent import View
 from canary.cli.console import can_redraw, say, trace_command, write
 from canary.cli.default_files import DEFAULT_JOURNAL
+from canary.errors import UserError
 from canary.events import EVENT_NAMES, Event
 from canary.outputs.console.changes import CHANGES, write_changes
 from canary.outputs.console.screen import run_screen
@@ -106,11 +107,11 @@ async def _keep_showing(view: View, events: AsyncIterable[Event], after_bug: Vie
     The next event starts the view again, not a timer. During a backoff the events would pile up, and delay the end of the agent.
     """
     remaining = aiter(events)
-    with isolated("console"):
+    with isolated("console", fatal=(UserError,)):
         await _while_open(view, remaining)
         return
     async for event in remaining:
-        with isolated("console"):
+        with isolated("console", fatal=(UserError,)):
             await _while_open(after_bug or view, _Resumed(event, remaining))
             return
 

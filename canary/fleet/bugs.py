@@ -6,21 +6,22 @@ continues as if the call had failed. The facts about that failure are marked as 
 """
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from math import inf
-from traceback import walk_tb
 
 import trio
 
 from canary.drivers import DriverError, OwnFault, Part
+from canary.errors import innermost_errors
+from canary.supervision import REPEAT_AFTER_S, bug_text, current_supervisor
 
 NO_THREAD = "can't start new thread"
 """The text of the RuntimeError that `threading.Thread.start` raises at the operating system's limit of threads or processes.
 
 Each lookup of a host name runs in a thread."""
 
-REPEAT_AFTER_S = 60.0
-"""The same bug in the same task is reported at most once in this time. A canary may meet it every two seconds."""
+PART = "calls of drivers"
+"""The part under which the supervisor counts these bugs."""
 
 
 def print_to_stderr(line: str) -> None:
@@ -45,15 +46,17 @@ class BugReporter:
         is an OwnFault. Any other exception is a bug and becomes a DriverBug. `task` names what failed, for example `the
         session of canary us-east-1`.
         """
-        causes = list(_leaves(error))
+        causes = innermost_errors(error)
         bug = next((cause for cause in causes if not isinstance(cause, DriverError)), None)
         if bug is None:
             assert isinstance(causes[0], DriverError)
             return causes[0]
         if isinstance(bug, RuntimeError) and str(bug) == NO_THREAD:
             return OwnFault("this machine cannot connect: no thread is left to look up names", Part.MACHINE)
-        self.report(f"{task} failed because of a bug, and the agent continues: {_place(bug)}")
-        return DriverBug(f"a bug in canary or its driver: {_place(bug)}")
+        if (supervisor := current_supervisor()) is not None:
+            supervisor.count(PART)
+        self.report(f"{task} failed because of a bug, and the agent continues: {bug_text(bug)}")
+        return DriverBug(f"a bug in canary or its driver: {bug_text(bug)}")
 
     def report(self, line: str) -> None:
         """Pass on a line about a bug, unless it was passed on in the last minute."""
@@ -61,23 +64,3 @@ class BugReporter:
         if now >= self._reported_at.get(line, -inf) + REPEAT_AFTER_S:
             self._reported_at[line] = now
             self._say(line)
-
-
-def _leaves(error: Exception) -> Iterator[Exception]:
-    if isinstance(error, ExceptionGroup):
-        for inner in error.exceptions:
-            yield from _leaves(inner)
-    else:
-        yield error
-
-
-def _place(bug: Exception) -> str:
-    """Return the type of an exception and where it was raised, such as `KeyError in canary.wire:88`.
-
-    For an exception of a library, the last line of canary that called it is added. The exception's own text is left out,
-    since it may contain a token or another secret.
-    """
-    lines = [f"{frame.f_globals.get('__name__')}:{line}" for frame, line in walk_tb(bug.__traceback__)]
-    ours = [line for line in lines if line.startswith("canary.")]
-    places = dict.fromkeys([*lines[-1:], *ours[-1:]])
-    return f"{type(bug).__name__} in {', called from '.join(places)}"

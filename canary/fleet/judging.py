@@ -33,6 +33,7 @@ from canary.events import (
     Resumed,
     SearchDue,
     Sent,
+    StallCause,
     Stalled,
     Stamp,
     Tier,
@@ -44,6 +45,7 @@ from canary.judge.batches import BATCHES, Batch, Expected
 from canary.judge.own_health.pace import Pace
 from canary.judge.own_health.selfcheck import SelfCheck
 from canary.judge.watch import JOINED, Watch
+from canary.supervision import isolated
 
 FACTS_MAX = 10_000
 """The most facts that wait for the judge, half a second of its work. When there are more, the canaries wait."""
@@ -142,6 +144,9 @@ class JudgeTask:
     """Passes the queued facts to the judge, and both facts and findings to the outputs. No other task uses `Watch`.
 
     The higher `tolerated_latency_s` is, the less often this task wakes while nothing is wrong: see `Pace`.
+
+    A bug in an output costs that output one event. A bug in one of the `essential` outputs ends the run instead, because they compute
+    its result.
     """
 
     def __init__(
@@ -154,6 +159,7 @@ class JudgeTask:
         clocks: Clocks,
         machine_clock: MachineClock | None = None,
         tolerated_latency_s: float = 0.0,
+        essential: Sequence[Output] = (),
     ) -> None:
         self._watch = watch
         by_name = {client.canary.name: client for client in clients}
@@ -165,10 +171,13 @@ class JudgeTask:
                 Alarm: self._follow_alarm,
             }
         )
-        self._handlers = {
-            event: tuple(_handlers(event, [own, *outputs])) for event in (*EVENT_NAMES, *BATCHES)
-        }
+        self._handlers: dict[type[Any], list[Callable[[Any], None]]] = {}
         """The functions that get the events of each type."""
+        self._essential_handlers: list[Callable[[Any], None]] = []
+        for event in (*EVENT_NAMES, *BATCHES):
+            essential_handlers = list(_handlers(event, essential))
+            self._handlers[event] = [*_handlers(event, [own, *outputs]), *essential_handlers]
+            self._essential_handlers += essential_handlers
         self._facts = facts
         self._auditors = auditors
         self._clients = clients
@@ -279,7 +288,7 @@ class JudgeTask:
         if since and now >= self._overload_reported_at + OVERLOAD_EVERY_S:
             self._behind_since = self._facts.discarded_at = None
             self._overload_reported_at = now
-            self._observe([Stalled(now, now - min(since), OVERLOADED)])
+            self._observe([Stalled(now, now - min(since), OVERLOADED, StallCause.OVERLOAD)])
 
     def _advance(self, now: float) -> None:
         self._measure_delay(trio.current_time())
@@ -303,7 +312,13 @@ class JudgeTask:
         handlers = self._handlers
         for event in events:
             for handler in handlers[type(event)]:
-                handler(event)
+                try:
+                    handler(event)
+                except Exception:
+                    if handler in self._essential_handlers:
+                        raise
+                    with isolated("outputs"):  # only after a bug, because entering it takes time
+                        raise
 
     def _follow_alarm(self, alarm: Alarm) -> None:
         # While a shard is suspected, its senders send extra heartbeats.

@@ -32,6 +32,7 @@ from canary.fleet.sender import InFlight, RemoteInFlight, keep_sending
 from canary.judge.watch import Watch
 from canary.memory import rare_garbage_collection
 from canary.plan import Plan
+from canary.supervision import keep_running
 
 AUDITS_MAX = 1_000
 """The most lookup requests that wait for one shard. Further ones are dropped, since the ledger repeats them."""
@@ -72,6 +73,8 @@ class Fleet:
     the argument `task_status` of `trio.Nursery.start`. The facts that it reports before it calls `task_status.started()` are judged first."""
     clock_corrected: Callable[[float], None] | None = None
     """Called each second after the wall clock has been corrected, with the error of `wall_offset_s`."""
+    essential_outputs: Sequence[Output] = ()
+    """Further outputs, which compute the result of the run. A bug in one of them ends it, so that the result cannot be wrong."""
 
 
 async def run_fleet(fleet: Fleet) -> dict[CanaryName, str]:
@@ -103,7 +106,7 @@ async def _run(fleet: Fleet, nursery: trio.Nursery) -> dict[CanaryName, str]:
     reported = {canary.shard for canary in fleet.plan.remote_receivers}
 
     def pass_on(event: Event) -> None:
-        for output in fleet.outputs:
+        for output in (*fleet.outputs, *fleet.essential_outputs):
             output(event)
 
     notices = FailureNotices(fleet.plan, pass_on, fleet.failed) if readers or reported else None
@@ -141,11 +144,13 @@ async def _run(fleet: Fleet, nursery: trio.Nursery) -> dict[CanaryName, str]:
     probes = _probes_of(fleet, clients, facts, control, bugs)
     nursery.start_soon(probes.listen)
     clocks, tolerated_s = Clocks(fleet.network), config.detection.tolerated_latency_s
-    judging = JudgeTask(fleet.watch, outputs, facts, auditors, clients, clocks, clock, tolerated_s)
+    judging = JudgeTask(
+        fleet.watch, outputs, facts, auditors, clients, clocks, clock, tolerated_s, fleet.essential_outputs
+    )
     for source in fleet.sources:
         await nursery.start(source, facts.put)
     nursery.start_soon(judging.run)
-    nursery.start_soon(control.keep_asking, judging.check)
+    nursery.start_soon(keep_running, "control targets", control.keep_asking, judging.check)
     for heartbeat in fleet.resumed:
         await facts.put(Resumed(heartbeat, trio.current_time()))
     await _wait_attached(clients)
@@ -188,11 +193,24 @@ async def _prepare_and_start_shard(
     bugs: BugReporter,
     nursery: trio.Nursery,
 ) -> None:
+    part = f"preparation of shard {shard}"
+    await keep_running(
+        part, _prepare_shard, fleet, shard, clients, control, bugs, fatal=(Unauthorized, WrongProtocol)
+    )
+    if senders := [client.canary for client in clients if client.canary.sends]:
+        driver, settings = fleet.drivers[shard], fleet.plan.config.shard(shard)
+        nursery.start_soon(keep_removing, driver, settings, senders[0], fleet.network.wall, fleet.say)
+    await keep_sessions(clients, nursery)
+
+
+async def _prepare_shard(
+    fleet: Fleet, shard: str, clients: Sequence[Client], control: ControlTargets, bugs: BugReporter
+) -> None:
     canaries = fleet.plan.to_prepare(shard)
     for failures in count(1):
         try:
             await fleet.drivers[shard].prepare(canaries)
-            break
+            return
         except Exception as error:  # noqa: BLE001 - a bug that one shard triggers must not end the monitoring of the others
             failure = bugs.driver_error(error, f"the preparation of shard {shard}")
             if isinstance(failure, Unauthorized | WrongProtocol) and not fleet.patient:
@@ -202,10 +220,6 @@ async def _prepare_and_start_shard(
             for client in clients:
                 await client.leave(failure)
         await trio.sleep(backoff_s(failures, BACKOFF_FIRST_S, BACKOFF_MAX_S, fleet.random))
-    if senders := [client.canary for client in clients if client.canary.sends]:
-        driver, settings = fleet.drivers[shard], fleet.plan.config.shard(shard)
-        nursery.start_soon(keep_removing, driver, settings, senders[0], fleet.network.wall, fleet.say)
-    await keep_sessions(clients, nursery)
 
 
 async def _wait_attached(clients: Iterable[Client]) -> None:

@@ -29,6 +29,7 @@ from canary.events import (
     Sent,
     Settled,
     Shape,
+    StallCause,
     Stalled,
     Stamp,
     Trial,
@@ -87,10 +88,12 @@ class Rig:
     def detach(self, name: CanaryName, reason: str = "the node went away", violation: bool = False) -> None:
         self.observe(Detached(name, self.now, reason, violation))
 
-    def stall(self, lasted_s: float, reason: str = "the agent stalled") -> None:
+    def stall(
+        self, lasted_s: float, reason: str = "the agent stalled", cause: StallCause | None = None
+    ) -> None:
         """Stop the agent for this long. The stall is the first fact after it."""
         self.now += lasted_s
-        self.observe(Stalled(self.now, lasted_s, reason))
+        self.observe(Stalled(self.now, lasted_s, reason, cause))
         self.take(self.ledger.advance(self.now))
 
     def send(self, answered: bool = True, shape: Shape = PLAIN) -> Heartbeat:

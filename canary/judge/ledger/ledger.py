@@ -8,7 +8,6 @@ from math import inf
 from canary.config import Heartbeats
 from canary.events import (
     ACCEPTED,
-    OVERLOADED,
     UNKNOWN,
     Acked,
     Alive,
@@ -37,6 +36,7 @@ from canary.events import (
     Sent,
     SentElsewhere,
     Settled,
+    StallCause,
     Stalled,
     Trial,
     Tried,
@@ -221,11 +221,12 @@ class Ledger:
                 self._sessions.observe(fact)
                 self._calls.excuse(fact)
                 self._excuse_receiver(canary, at, Verdict.VOID if bug else Verdict.DETACHED, reason)
-            case Stalled(at, _, reason):
+            case Stalled(at, _, reason, cause):
                 self._sessions.observe(fact)
                 self._calls.excuse(fact)
                 self._excuse_all(at, reason)
-                self._overloaded_at = at if reason == OVERLOADED else self._overloaded_at
+                if cause is StallCause.OVERLOAD:
+                    self._overloaded_at = at
             case Resumed(heartbeat, at):
                 self._open_resumed(heartbeat, at)
 

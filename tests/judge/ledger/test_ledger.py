@@ -3,7 +3,6 @@
 import pytest
 
 from canary.events import (
-    OVERLOADED,
     Acked,
     Alive,
     Aspect,
@@ -20,6 +19,7 @@ from canary.events import (
     Resumed,
     Sent,
     Skipped,
+    StallCause,
     Stamp,
     Trial,
     Verdict,
@@ -328,7 +328,7 @@ def test_a_second_arrival_is_no_duplicate_while_the_agent_is_overloaded():
     rig = Rig()
     beat = rig.send()
     rig.receive(beat, SENDER, FAR)
-    rig.stall(1.0, OVERLOADED)
+    rig.stall(1.0, cause=StallCause.OVERLOAD)
     for at, found in ((11.0, set()), (11.1, {Flag.DUPLICATED})):
         rig.until(at)
         rig.receive(beat, FAR)
