@@ -178,7 +178,11 @@ class OpenSums:
 
     def __init__(self, exact_before: float) -> None:
         self.exact_before = exact_before
+        self.summed_wall = -inf
+        """The `Progress` of the stored sums, which may lie within a minute. That minute then has two open sums, so that `take` can
+        leave the deliveries from this time on. If they were stored without a new progress, they would be counted again."""
         self._open: dict[tuple[float, int, SumKey], _OpenSum] = {}
+        """By the earliest due time that a sum can have, its width and its key."""
         self._windows: dict[tuple[str, float], MaintenanceWindow] = {}
         """The maintenance windows by id and begin, with the times in which they were in effect."""
         self._regions: dict[str, tuple[tuple[Route, ...], dict[str, list[bool]]]] = {}
@@ -277,10 +281,12 @@ class OpenSums:
         """Return the sum for deliveries with this due time and these labels. Create it if it is new."""
         key = SumKey(shard, sender_region, receiver_region, build, planned=self._is_planned(wall, shard))
         width_s = EXACT if wall < self.exact_before else MINUTE
-        place = slot_of(wall, width_s), width_s, key
+        begin_wall = slot_of(wall, width_s)
+        is_cut = begin_wall < self.summed_wall <= wall
+        place = self.summed_wall if is_cut else begin_wall, width_s, key
         open_sum = self._open.get(place)
         if open_sum is None:
-            open_sum = self._open[place] = _OpenSum(Sum(*place))
+            open_sum = self._open[place] = _OpenSum(Sum(begin_wall, width_s, key))
         return open_sum
 
     def _is_planned(self, wall: float, shard: str) -> bool:

@@ -162,6 +162,7 @@ class SumWriter:
             self._store(database, list(sums), end_wall)
             return None
         self._summer = Summer(journal, progress.summed_wall, progress.pruned_wall)
+        self._summer.sums.summed_wall = progress.summed_wall
         for row in self._summer.stored(journal, inf, before):
             self._summer.add(row)
         return self._summer
@@ -191,6 +192,8 @@ class SumWriter:
 
     def _set_progress(self, database: sqlite3.Connection, progress: SumsProgress) -> None:
         self._progress = progress
+        if self._summer is not None:
+            self._summer.sums.summed_wall = progress.summed_wall
         store_progress(database, progress)
 
     def _exact_times(self) -> list[Stretch]:
