@@ -16,7 +16,7 @@ from canary.cli.default_files import DEFAULT_CONFIG, DEFAULT_JOURNAL
 from canary.config.variables import expand
 from canary.loading.encoding import read_text
 
-SIDE_FILES = ("-wal", "-shm", "-journal", ".sent", ".lock")
+SIDE_FILES = ("-wal", "-shm", "-journal", ".sent", ".reserve", ".lock")
 """The endings of the files that SQLite and the agent keep beside a journal."""
 
 SQLITE_HEADER = b"SQLite format 3\0"

@@ -293,6 +293,7 @@ class _WriterThread:
             if self._refused:
                 self._say("the journal is written again")
             self._refused = False
+        self._journal.reserve(self._waiting)
         for report in self._journal.take_reports():
             self._say(report)
         for part, bug in self._journal.take_bugs():

@@ -7,6 +7,7 @@ import sqlite3
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import partial
+from itertools import chain
 from math import inf
 from operator import attrgetter
 from pathlib import Path
@@ -38,6 +39,8 @@ from canary.journal.database import JournalDamaged, JournalUnwritable
 from canary.journal.file import FILE_INTERVALS, Damage, FileIntervals, JournalFile
 from canary.journal.reader import Follower, count, store_note
 from canary.journal.resuming.notes import SET_ASIDE_NOTE, set_aside_unusable_notes
+from canary.journal.resuming.reserve import allocate_reserve
+from canary.journal.resuming.unwritten import UnwrittenEvents
 from canary.journal.rows import (
     FOLLOWED,
     PROBES,
@@ -118,7 +121,8 @@ class Journal(Follower):
         self._positions: dict[str, int] = {}
         """Table -> position of the last row that was written."""
         self._replace_again_at = 0.0
-        self._postponed: list[Event] = []
+        self._unwritten = UnwrittenEvents(database.path, wall_offset_s)
+        self._postponed: list[Event] = [*self._unwritten.read()]
         self._log = database.sent_log
         self._last_logged: HeartbeatId | None = None
         """The newest heartbeat in the log of sent heartbeats that no transaction has written yet."""
@@ -256,6 +260,19 @@ class Journal(Follower):
             self.append(events)
         except JournalUnwritable:
             self._postponed += events
+        self.reserve(())
+
+    @property
+    def postponed(self) -> Sequence[Event]:
+        """The events that the disk has refused so far, also those of the run before. Queries do not return them."""
+        return self._postponed
+
+    def reserve(self, waiting: Iterable[Event | Completed]) -> None:
+        """Let the next run know of the alerts among the events that are not written: the postponed ones, and those `waiting`.
+
+        Call this after each attempt to write.
+        """
+        self._unwritten.replace(chain(self._postponed, waiting))
 
     def _append(self, events: Sequence[Event | Completed], lost: int) -> None:
         # All rows are encoded before the transaction begins, and each table is written in one call. That costs half of writing
@@ -578,7 +595,8 @@ def open_journal(
 
     A damaged file is renamed and its readable rows are copied into a new one; `Journal.take_reports` returns a line about that.
     `wall_offset_s` is Unix time minus the agent's monotonic time. With `wait_for_disk`, a disk that cannot be written yet is
-    accepted: until it can, an existing journal is read as far as possible, and `append` raises JournalUnwritable.
+    accepted: until it can, an existing journal is read as far as possible, and `append` raises JournalUnwritable. The
+    journal then also gets a reserve, see `canary.journal.resuming.reserve`.
     `intervals` sets how often the file is checked, and `slice_rows` how many rows of an older format one transaction sums.
 
     The other arguments are stored for readers: `agent` is the host name, `trace_view` a URL with the placeholder `{trace_id}`,
@@ -592,6 +610,8 @@ def open_journal(
     meta |= {name: msgspec.json.encode(note).decode() for name, note in (notes or {}).items()}
     with closing(JournalFile(path, meta, intervals)) as file:
         file.open(wait_for_disk)
+        if wait_for_disk:
+            allocate_reserve(path)
         journal = Journal(file, wall_offset_s, slice_rows)
         try:
             yield journal

@@ -28,6 +28,7 @@ from canary.events import (
 )
 from canary.journal.availability import record_plan
 from canary.journal.maintenance import read_windows
+from canary.journal.rows import transition_on_wall
 from canary.journal.writer import Journal
 from canary.judge.availability import DeliveryPlan
 from canary.judge.incident.maintenance import AlertHold
@@ -41,6 +42,8 @@ FAILED_BACK_S, FAILED_BACK_MAX = 60.0, 100
 
 NOT_RESUMED = "the agent could not continue it after a restart; if the failure lasts, a new incident opens"
 """Why an incident that is set aside is resolved."""
+
+SHARD_GONE = "their shard is no longer in the configuration"
 
 TRIAL_STEPS = 4
 """How often the judge of a trial is advanced until the resumed heartbeats are settled."""
@@ -140,9 +143,11 @@ class _TakeoverReader:
     def end_own_fault(self, kind: type[Blind] | type[ClockWrong]) -> None:
         """Record the end of a fault with which the run before has stopped. This run measures anew, and records a fault of its own."""
         last = self._journal.last_transition(kind, self._journal.newest_transition())
-        if last is None or not isinstance(last.event, Blind | ClockWrong) or last.event.over:
+        stored = [] if last is None else [transition_on_wall(last.event, -self._offset_s)]
+        faults = [event for event in (*stored, *self._journal.postponed) if isinstance(event, kind)]
+        if not faults or faults[-1].over:
             return
-        since_at = last.event.since_at - self._offset_s + self._correction.step_s
+        since_at = faults[-1].since_at + self._correction.step_s
         self._journal.append_or_postpone(
             [kind(self._now, since_at, "the agent was started again", over=True)]
         )
@@ -151,7 +156,7 @@ class _TakeoverReader:
 
     def incidents(self) -> Sequence[Incident]:
         """Return the open incidents that this run continues, and resolve all others."""
-        stored = [self._on_corrected_clock(incident) for incident in self._journal.incidents(open_only=True)]
+        stored = [self._on_corrected_clock(incident) for incident in self._open_incidents()]
         usable, failing = _separate_failing(stored, self._try_incidents)
         for incident, cause in failing:
             self._set_aside(incident, cause)
@@ -164,6 +169,13 @@ class _TakeoverReader:
             else:
                 self._resolve(incident, NOT_PLANNED)
         return continued
+
+    def _open_incidents(self) -> list[Incident]:
+        latest = {incident.id: incident for incident in self._journal.incidents(open_only=True)}
+        for event in self._journal.postponed:
+            if isinstance(event, IncidentChanged):
+                latest[event.incident.id] = event.incident
+        return [incident for incident in latest.values() if incident.resolved_wall is None]
 
     def _try_incidents(self, incidents: Sequence[Incident]) -> None:
         self._try_judge([incident for incident in incidents if can_continue(incident, self._plan)], ())
@@ -219,7 +231,10 @@ class _TakeoverReader:
     def heartbeats(self, incidents: Sequence[Incident]) -> Sequence[Heartbeat]:
         """Return the unsettled heartbeats that this run settles, and set aside all others."""
         stored = [self._not_in_future(unsettled.heartbeat) for unsettled in self._journal.unsettled()]
-        usable, failing = _separate_failing(stored, partial(self._try_judge, incidents))
+        shards = {load.shard for load in self._plan.loads}
+        planned = [heartbeat for heartbeat in stored if heartbeat.shard in shards]
+        usable, failing = _separate_failing(planned, partial(self._try_judge, incidents))
+        failing += [(heartbeat, SHARD_GONE) for heartbeat in stored if heartbeat.shard not in shards]
         if failing:
             self._journal.set_aside_unsettled([heartbeat.id for heartbeat, _ in failing])
             _, cause = failing[0]

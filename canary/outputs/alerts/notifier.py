@@ -27,6 +27,7 @@ from pathlib import Path
 from random import Random
 from typing import TypeVar
 
+import msgspec
 import trio
 
 from canary.backoff import backoff_s
@@ -41,6 +42,7 @@ from canary.events import (
     MaintenanceChanged,
 )
 from canary.journal import Follower, JournalDamaged, JournalError, JournalUnwritable, follow
+from canary.journal.resuming.reserve import Reserve
 from canary.journal.rows import TransitionRow, transition_on_wall
 from canary.judge.incident.maintenance import CurrentMaintenance
 from canary.outputs.alerts.attempt import AttemptResult, HttpSender
@@ -120,12 +122,16 @@ async def alert_notifier(
         JournalError: if the journal cannot be opened.
     """
     with follow(journal, must_exist=False) as follower:
-        stored = await trio.to_thread.run_sync(StoredAlerts, follower, limiter=trio.CapacityLimiter(1))
+        stored = await trio.to_thread.run_sync(
+            StoredAlerts, follower, journal, limiter=trio.CapacityLimiter(1)
+        )
         around = Surroundings(
             HttpSender(), random, say, stored.memory, peers or Peers(), journal, times or AlertTimes()
         )
         receivers = _receivers(alerts, around)
-        notifier = _Notifier(follower, receivers, around, origin, wall_offset_s, has_collector)
+        notifier = _Notifier(
+            follower, receivers, around, origin, wall_offset_s, has_collector, stored.reserve
+        )
         await notifier.resume(stored)
         await around.sender.prepare()
         async with trio.open_nursery() as background:
@@ -204,10 +210,12 @@ class _Notifier:
         origin: NotificationOrigin,
         wall_offset_s: float,
         has_collector: Callable[[], bool],
+        reserve: Reserve,
     ) -> None:
         self.stopping = trio.Event()
         self.recipients: list[_Recipient] = []
         self._follower = follower
+        self._reserve = reserve
         self._origin = origin
         self._receivers = receivers
         self._observers = [receiver for receiver in receivers if receiver.events]
@@ -466,13 +474,16 @@ class _Notifier:
     async def save(self) -> bool:
         """Store the progress of the recipients. Return False if the disk refused; the journal's writer reports that."""
         all_saved = True
-        if self._memory != self._saved_memory:
+        if self._memory != self._saved_memory or self._reserve.content:
             memory = deepcopy(self._memory)
             try:
                 await self._blocking(self._follower.write_notes, {NOTE: memory})
                 self._saved_memory = memory
             except JournalUnwritable:
                 all_saved = False
+        unsaved_memory = b"" if all_saved else msgspec.json.encode(self._memory)
+        if unsaved_memory != self._reserve.content:
+            await self._blocking(self._reserve.write, unsaved_memory)
         for recipient in self.recipients:
             cursor, given_up = recipient.queue.cursor, recipient.given_up
             if cursor > recipient.saved or given_up:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
+from pathlib import Path
 from typing import TypeVar
 
 import msgspec
@@ -16,6 +17,7 @@ import msgspec
 from canary.config import Destination
 from canary.events import Blind, ClockWrong, IncidentChanged
 from canary.journal import Follower, JournalDamaged, JournalError, JournalUnwritable
+from canary.journal.resuming.reserve import Reserve, Slot
 from canary.journal.rows import TransitionRow
 from canary.outputs.alerts.memory import NOTE, AlertMemory, numbered
 from canary.outputs.alerts.notifications import AlertEvent, resolved_wall_of
@@ -29,8 +31,10 @@ OWN_FAULTS: tuple[type[Blind] | type[ClockWrong], ...] = (Blind, ClockWrong)
 class StoredAlerts:
     """The state of the alerts that an earlier run has left in a journal."""
 
-    def __init__(self, follower: Follower) -> None:
+    def __init__(self, follower: Follower, journal: Path) -> None:
         self._follower = follower
+        self.reserve = Reserve(journal, Slot.ALERT_MEMORY)
+        """Has the memory instead of the journal while the disk is full."""
         self._set_aside: dict[str, str] = {}
         """What could not be read -> why."""
         self.newest: int = self._read("the newest event", follower.newest_transition, 0)
@@ -88,6 +92,8 @@ class StoredAlerts:
 
     def _read_memory(self) -> AlertMemory:
         # `notes` leaves out a note of the wrong form without an error, so the form is checked here.
+        if self.reserve.content:
+            return msgspec.json.decode(self.reserve.content, type=AlertMemory)
         note = self._follower.notes(NOTE, object).get("", {})
         return msgspec.convert(note, AlertMemory)
 
