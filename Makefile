@@ -12,7 +12,7 @@ without = $(addprefix --ignore=tests/,$(1))
 marked = -m "($(1))$(if $(MARKS), and ($(MARKS)))"
 COMPILE := $(BIN)/uv pip compile -q --generate-hashes --no-header --no-emit-index-url
 
-.PHONY: help demo demo-socketio test golden long endurance lowest slow properties sim mutants check style types e2e e2e-shared e2e-quiet servers catalogue catalogue-short sdk slow-and-sdk bench bench-short certify tools tools-e2e tools-servers tools-long docs pictures reference jaeger wheel release lock clean
+.PHONY: help demo demo-socketio test golden long endurance lowest slow properties sim sim-agents sim-week mutants check style types e2e e2e-shared e2e-quiet servers catalogue catalogue-short sdk slow-and-sdk bench bench-short certify tools tools-e2e tools-servers tools-long docs pictures reference jaeger wheel release lock clean
 
 help:            ## print this list
 	@grep -E '^[a-z0-9-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 17
@@ -38,7 +38,7 @@ golden: .venv/ready ## renew the texts in tests/golden/ after a change of wordin
 	@CANARY_RENEW_GOLDEN=1 $(QUICK_TESTS) $$(grep -rl --include='test_*.py' 'tests.golden' tests)
 
 long: tools .venv/ready ## run what .ci/run leaves out, before a release
-	@$(MAKE) -s lowest endurance catalogue
+	@$(MAKE) -s lowest endurance catalogue sim-week
 	@$(MAKE) -s slow-and-sdk e2e-shared servers e2e-quiet bench-short MARKS=long
 
 COUNTS ?= 100,50,20
@@ -69,6 +69,12 @@ properties: .venv/ready ## run the property tests with three times as many examp
 
 sim: .venv/ready ## simulate the whole fleet in virtual time: a thousand hours; SEEDS=n sets the number of runs, SEED=n repeats one
 	@$(BIN)/python -m tests.simulation $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),34))
+
+sim-agents: .venv/ready ## simulate whole agents for three minutes; SEEDS=n plays so many seeds instead, SEED=n repeats one
+	@$(BIN)/python -m tests.simulation.whole $(if $(SEED),--seed $(SEED),$(if $(SEEDS),--seeds $(SEEDS),--seconds 180))
+
+sim-week: .venv/ready ## simulate whole agents for a week with a deploy every hour, and check that they do not grow
+	@$(BIN)/python -m tests.simulation.whole --days 7
 
 mutants: .venv/ready ## plant thirty bugs, one at a time, and check that the tests find each
 	@$(BIN)/python tools/mutants.py

@@ -8,7 +8,7 @@ deterministic scheduling a seed always gives the same history.
 
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
 from math import floor, inf
@@ -160,6 +160,9 @@ class Node:
     sessions: list["DirectSession"] = field(default_factory=list)
     held: dict[CanaryName, Message] = field(default_factory=dict)
     """By sender, the message that is held until the next one has overtaken it."""
+    refused_calls: set[str] = field(default_factory=set)
+    broken_functions: set[str] = field(default_factory=set)
+    """These two concern only whole agents: see `whole/driver.py`."""
 
 
 class World:
@@ -215,7 +218,11 @@ class World:
     # The methods of `canary.drivers.Network`, the machine's network for the fleet.
 
     def wall(self) -> float:
-        return BORN_WALL + trio.current_time() - self.born_at + self.wall_steps_s
+        return self.wall_at(trio.current_time()) + self.wall_steps_s
+
+    def wall_at(self, at: float) -> float:
+        """Return the true Unix time at a monotonic time."""
+        return BORN_WALL + at - self.born_at
 
     async def dial(self, host: str, port: int) -> trio.abc.HalfCloseableStream:
         """Connect to a control target. This works as long as the machine has a network."""
@@ -234,6 +241,20 @@ class World:
         self._present[canary] -= 1
         if not self._present[canary]:
             self.truth.dark[canary].append(Spell(trio.current_time()))
+
+    def forget_before(self, at: float) -> None:
+        """Delete the records of what happened before this time."""
+        truth = self.truth
+        truth.messages = {
+            name: message for name, message in truth.messages.items() if message.heartbeat.due_at >= at
+        }
+        truth.deliveries = {
+            key: delivery for key, delivery in truth.deliveries.items() if key[0] in truth.messages
+        }
+        truth.dark = {canary: spells[-2:] for canary, spells in truth.dark.items()}
+        truth.restarts.clear()
+        for chat in self.chats.values():
+            chat.messages[:] = [message for message in chat.messages if message.heartbeat.due_at >= at]
 
     def nodes_of(self, shard: str) -> list[Node]:
         return [node for node in self.nodes.values() if node.shard == shard]
@@ -393,7 +414,7 @@ class Chat:
         self._world = world
         self._shard = shard.name
         self._instance = instance
-        self._messages: list[Message] = []
+        self.messages: list[Message] = []
         """In the order of sending."""
         self._fleet = world.config.fleet
         self._period_s = world.config.heartbeat.period_s
@@ -411,7 +432,7 @@ class Chat:
         doors = {canary.url: canary for canary in canaries}
         for door in doors.values():
             try:
-                await self._reach(door, DIAL_S)
+                await self.reach(door, DIAL_S)
                 return
             except Unreachable:
                 continue
@@ -419,9 +440,20 @@ class Chat:
 
     @asynccontextmanager
     async def attach(self, canary: Canary) -> AsyncIterator[DirectSession]:
-        node = await self._reach(canary, DIAL_S, upgrade=True)
-        build = node.build
-        if build.helloless:
+        node = await self.admit(canary)
+        self._connections += 1
+        session = DirectSession(self, self._world, node, canary, f"{node.name}-{self._connections}")
+        self._world.enter(canary.name)
+        try:
+            with self.connected(node, session):
+                yield session
+        finally:
+            self._world.leave(canary.name)
+
+    async def admit(self, canary: Canary) -> Node:
+        """Open a websocket and log in. Return the node, or raise AttachError."""
+        node = await self.reach(canary, DIAL_S, upgrade=True)
+        if node.build.helloless:
             await trio.sleep(HELLO_S)
             raise AttachError(
                 f"{canary.url} opened a websocket, but did not complete the login", violation=True
@@ -430,18 +462,18 @@ class Chat:
             raise Unauthorized(
                 f"{canary.url} refused the canary: HTTP 401, code 40: Token is expired", "set the clock"
             )
-        self._connections += 1
-        session = DirectSession(self, self._world, node, canary, f"{node.name}-{self._connections}")
+        return node
+
+    @contextmanager
+    def connected(self, node: Node, session: DirectSession) -> Iterator[None]:
         node.sessions.append(session)
-        self._world.enter(canary.name)
-        if build.checkless:
+        if node.build.checkless:
             self._world.clock.call_at(trio.current_time() + self._world.checks_missed_s, session.miss_checks)
         try:
-            yield session
+            yield
         finally:
             node.sessions.remove(session)
             session.brighten()
-            self._world.leave(canary.name)
 
     async def send(self, canary: Canary, heartbeat: Heartbeat) -> Accepted:
         body = wire.encode(heartbeat, self._fleet, self._period_s)
@@ -449,9 +481,9 @@ class Chat:
             heartbeat.id, Message(heartbeat, body, wire.recognise(body, self._fleet))
         )
         message.posts += 1
-        self._messages.append(message)
+        self.messages.append(message)
         try:
-            node = await self._reach(canary, CALL_S)
+            node = await self.reach(canary, CALL_S)
         except Unreachable as error:
             message.refused = True
             raise SendRefused(str(error)) from error
@@ -479,7 +511,7 @@ class Chat:
     async def recent(self, asker: Canary, since_wall: float) -> Sequence[wire.Recognised]:
         await self._ask(asker)
         now, found = trio.current_time(), list[wire.Recognised]()
-        for message in reversed(self._messages):
+        for message in reversed(self.messages):
             if message.heartbeat.due_wall < since_wall:
                 break
             if message.stored and message.readable_at <= now and message.recognised is not None:
@@ -498,7 +530,7 @@ class Chat:
     async def _ask(self, asker: Canary) -> Node:
         assert asker.member, "an outsider may not read the channel"
         try:
-            node = await self._reach(asker, CALL_S)
+            node = await self.reach(asker, CALL_S)
         except Unreachable as error:
             raise LookFailed(str(error)) from error
         if self._shard in self._world.blind:
@@ -507,7 +539,7 @@ class Chat:
 
     # --- what the shard does
 
-    async def _reach(self, canary: Canary, within_s: float, upgrade: bool = False) -> Node:
+    async def reach(self, canary: Canary, within_s: float, upgrade: bool = False) -> Node:
         """Send a request to the canary's address and return the node there.
 
         With `upgrade` the request opens a websocket, and the node's first message must arrive too. Raises Unreachable."""

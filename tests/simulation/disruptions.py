@@ -34,6 +34,8 @@ class Disruption:
     """Share of all steps at some place that surely fail while it lasts."""
     from_at: float = inf
     until_at: float = inf
+    functions: frozenset[str] = frozenset()
+    """The functions besides text that surely fail while it lasts."""
 
     @property
     def grave(self) -> bool:

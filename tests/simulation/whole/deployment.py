@@ -1,0 +1,162 @@
+"""The configuration file of a simulated fleet, and the changes that an operator makes to it."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from functools import cache
+from itertools import count
+from random import Random
+
+from canary.capabilities import Support
+from canary.config import Config, parse
+from canary.drivers.stream import CAPABILITIES
+from canary.functions import FUNCTIONS
+
+SHARDS, NODES = ("s0", "s1"), (1, 2, 3, 4)
+"""What exists in the chat. The configuration lists a part of it, under names of its own."""
+
+DRIVER = replace(CAPABILITIES, functions=dict.fromkeys(FUNCTIONS, Support()), gaps={})
+PROBE_PERIOD_S = 20.0
+"""The period of all functions that have no long wait of their own. It is shorter than by default, so that a run can be short."""
+RENEW_MIN_S = 60.0
+CHANNEL = "canary:heartbeats"
+KEEP_HEARTBEATS = "200s"
+ENVIRONMENT = {"SECRET": "s" * 32, "HOOK_KEY": "whsec_" + "a" * 44, "ROUTING_KEY": "r" * 32}
+
+
+@dataclass
+class ShardEntry:
+    name: str
+    home: int
+    """The number of the machine whose first region sends to it."""
+    nodes: dict[str, str]
+    """The name in the chat -> the name in the configuration."""
+    functions: set[str]
+
+
+@dataclass
+class Deployment:
+    """What the configuration says at present. All agents read the same file."""
+
+    period_s: float
+    renew_s: float
+    regions: list[list[str]]
+    """The regions of the agent on each machine."""
+    shards: dict[str, ShardEntry]
+    """By the name in the chat."""
+    probe_period_s: float = PROBE_PERIOD_S
+    _numbers: count = field(default_factory=lambda: count(1))
+
+    def config(self) -> Config:
+        return _parsed(self._text())
+
+    def new_name(self, stem: str) -> str:
+        return f"{stem}n{next(self._numbers)}"
+
+    def _text(self) -> str:
+        peers = [f"http://m{number}:9464" for number in range(len(self.regions))]
+        lines = [
+            'fleet = "simulated"',
+            f'heartbeat = {{ period = "{self.period_s}s", renew = "{self.renew_s}s" }}',
+            'detection = { resolve_hold = "10s" }',
+            f'agent = {{ control = ["http://control.example"], peers = {peers} }}',
+            'alerts.hook = { kind = "webhook", url = "https://hook.example", secret_env = "HOOK_KEY" }',
+            'alerts.pager = { kind = "pagerduty", url = "https://pager.example", routing_key_env = "ROUTING_KEY" }',
+        ]
+        for name in FUNCTIONS:
+            if name not in ("catch_up", "idle_session"):
+                lines.append(f'probes.{name} = {{ period = "{self.probe_period_s}s" }}')
+        watched = [shard.name for shard in self.shards.values()]
+        for regions in self.regions:
+            lines += [f"regions.{region} = {{ watches = {watched} }}" for region in regions]
+        for shard in self.shards.values():
+            lines += [
+                f"[shards.{shard.name}]",
+                f'driver = "stream"\napi_key = "key"\nsecret_env = "SECRET"\nregion = "{self.regions[shard.home][0]}"',
+                f'channel = "{CHANNEL}"\nkeep_heartbeats = "{KEEP_HEARTBEATS}"',
+                f"functions = {sorted(shard.functions)}",
+                *(f'nodes.{name} = "http://{node}"' for node, name in shard.nodes.items()),
+            ]
+        return "\n".join(lines)
+
+
+@cache
+def _parsed(text: str) -> Config:
+    return parse(text, ENVIRONMENT, str, {DRIVER.name: DRIVER})
+
+
+def nodes_of(shard: str, number: int = len(NODES)) -> dict[str, str]:
+    return {f"{shard}-{node}": f"{shard}-{node}" for node in NODES[:number]}
+
+
+def whole_chat() -> Config:
+    """Return a configuration with all that exists in the chat."""
+    shards = {shard: ShardEntry(shard, 0, nodes_of(shard), set()) for shard in SHARDS}
+    return Deployment(1.0, 180.0, [["r0"]], shards).config()
+
+
+def some_functions(random: Random) -> set[str]:
+    return set(random.sample(sorted(FUNCTIONS), random.choice([1, 2, 3, 3, 6])))
+
+
+# --- changes ---------------------------------------------------------------------------------------------------------
+
+
+def _add_or_remove_shard(deployment: Deployment, random: Random) -> None:
+    if absent := [shard for shard in SHARDS if shard not in deployment.shards]:
+        home = random.randrange(len(deployment.regions))
+        deployment.shards[absent[0]] = ShardEntry(
+            absent[0], home, nodes_of(absent[0], 2), some_functions(random)
+        )
+    else:
+        del deployment.shards[random.choice(SHARDS)]
+
+
+def _rename_shard(deployment: Deployment, random: Random) -> None:
+    shard = random.choice(sorted(deployment.shards))
+    deployment.shards[shard].name = deployment.new_name(shard)
+
+
+def _add_or_remove_node(deployment: Deployment, random: Random) -> None:
+    shard = random.choice(sorted(deployment.shards))
+    node, nodes = random.choice(sorted(nodes_of(shard))), deployment.shards[shard].nodes
+    if node not in nodes:
+        nodes[node] = node
+    elif len(nodes) > 2:
+        del nodes[node]
+
+
+def _rename_node(deployment: Deployment, random: Random) -> None:
+    nodes = deployment.shards[random.choice(sorted(deployment.shards))].nodes
+    node = random.choice(sorted(nodes))
+    nodes[node] = deployment.new_name(node)
+
+
+def _add_or_remove_region(deployment: Deployment, random: Random) -> None:
+    regions = random.choice(deployment.regions)
+    if len(regions) > 1:
+        regions.pop(random.randrange(len(regions)))
+    else:
+        regions.append(deployment.new_name("r"))
+
+
+def _rename_region(deployment: Deployment, random: Random) -> None:
+    regions = random.choice(deployment.regions)
+    regions[random.randrange(len(regions))] = deployment.new_name("r")
+
+
+def _change_functions(deployment: Deployment, random: Random) -> None:
+    shard = deployment.shards[random.choice(sorted(deployment.shards))]
+    kept = {name for name in sorted(shard.functions) if random.random() < 0.5}
+    shard.functions = kept | (some_functions(random) if random.random() < 0.7 else set())
+
+
+CHANGES: dict[str, Callable[[Deployment, Random], None]] = {
+    "reload": lambda deployment, random: None,
+    "shard added or removed": _add_or_remove_shard,
+    "shard renamed": _rename_shard,
+    "node added or removed": _add_or_remove_node,
+    "node renamed": _rename_node,
+    "region added or removed": _add_or_remove_region,
+    "region renamed": _rename_region,
+    "functions changed": _change_functions,
+}

@@ -1,0 +1,143 @@
+"""Runs `canary run` on a simulated machine, again and again, as a service manager would, and records what its agents report."""
+
+import shutil
+from dataclasses import dataclass, field
+from math import inf
+from random import Random
+from traceback import format_exception
+
+import trio
+
+from canary.agent import Agent, wall_offset_s
+from canary.cli.reload import AgentRunner
+from canary.cli.systemd import SystemdNotifier
+from canary.errors import innermost_errors
+from canary.events import Change, EventHandlers, IncidentChanged
+from canary.plan import Plan, make_plan
+from canary.supervision import Supervisor, supervising
+from tests.simulation.chat import Gate
+from tests.simulation.whole.deployment import Deployment
+from tests.simulation.whole.machine import PROCESS, Machine, Process
+
+
+@dataclass
+class Life:
+    """One agent, from a start or a reload to its end."""
+
+    plan: Plan
+    clock_error_s: float
+    """At its start. The agent keeps that time."""
+    from_at: float
+    until_at: float = inf
+    changes: list[tuple[float, IncidentChanged]] = field(default_factory=list)
+
+
+class Host:
+    """The agents on one machine. `number` is their place in `Deployment.regions`."""
+
+    def __init__(self, number: int, machine: Machine, deployment: Deployment) -> None:
+        self.machine = machine
+        self.journal = machine.folder / "0" / "canary.sqlite"
+        self.lives: list[Life] = []
+        self.said: list[tuple[float, str]] = []
+        self.crashes: list[str] = []
+        """Why a process ended unasked."""
+        self.supervisor: Supervisor | None = None
+        self.task: trio.lowlevel.Task | None = None
+        """The root of the tasks of the running process."""
+        self._number, self._deployment = number, deployment
+        self._runner: AgentRunner | None = None
+        self._process = Process(machine)
+        self._running = trio.CancelScope()
+        self._is_asked_to_end = False
+        self._ended = trio.Event()
+
+    async def run(self) -> None:
+        """Run one process until it ends."""
+        self._process, self._ended, self._is_asked_to_end = Process(self.machine), trio.Event(), False
+        self.task = trio.lowlevel.current_task()
+        PROCESS.set(self._process)
+        random = Random(self.machine.random.random())
+        systemd = SystemdNotifier("", inf, self._say)
+        self._runner = AgentRunner(
+            self._make_agent, self._read_plan, systemd, say=self._say, random=random, reads_in_thread=False
+        )
+        try:
+            with trio.CancelScope() as self._running, supervising(self._say, random) as self.supervisor:
+                await self._runner.run_without_signals(self._read_plan())
+            if not self._is_asked_to_end:
+                self.crashes.append(f"at {trio.current_time():.0f} s without an error")
+        except Exception as error:  # noqa: BLE001 - a check reports it
+            traceback = "".join(format_exception(innermost_errors(error)[0], limit=-4, chain=False))
+            self.crashes.append(f"at {trio.current_time():.0f} s: {traceback}")
+        self._end_life()
+        self._runner = None
+        self._ended.set()
+
+    @property
+    def is_running(self) -> bool:
+        return self._runner is not None
+
+    def reload(self) -> None:
+        if self._runner is not None:
+            self._runner.request_reload()
+
+    def stop(self) -> None:
+        """Send SIGTERM. The second one ends the process at once."""
+        self._is_asked_to_end = True
+        if self._runner is not None:
+            self._runner.request_stop()
+
+    def kill(self) -> None:
+        """Send SIGKILL: the next process finds the files as they are now."""
+        self._is_asked_to_end = self._process.is_killed = True
+        self._end_life()
+        self.machine.site = None
+        folder = self.machine.folder / str(int(self.journal.parent.name) + 1)
+        shutil.copytree(self.journal.parent, folder, ignore=shutil.ignore_patterns("*-shm"))
+        self.journal = folder / self.journal.name
+        self._running.cancel()
+
+    async def wait_ended(self) -> None:
+        await self._ended.wait()
+
+    def open_incidents(self) -> list[str]:
+        """Return the ids of the incidents that the present agent has reported as open."""
+        last = {event.incident.id: event.change for _, event in self.lives[-1].changes}
+        return [name for name, change in last.items() if change is not Change.RESOLVED]
+
+    def _say(self, line: str) -> None:
+        self.said.append((self.machine.world.clock.current_time(), line))
+
+    def _read_plan(self) -> Plan:
+        config, regions = self._deployment.config(), tuple(self._deployment.regions[self._number])
+        world = self.machine.world
+        for region in config.regions:
+            for shard in world.chats:
+                world.links.setdefault((region.name, shard), Gate())
+        return make_plan(config, Random(self.machine.random.random()), regions)
+
+    def _end_life(self) -> None:
+        if self.lives:
+            self.lives[-1].until_at = min(self.lives[-1].until_at, trio.current_time())
+
+    def _make_agent(self, plan: Plan, stop: trio.Event) -> Agent:
+        self._end_life()
+        life, runner = Life(plan, self.machine.clock_error_s, trio.current_time()), self._runner
+        self.lives.append(life)
+        record = {IncidentChanged: lambda event: life.changes.append((trio.current_time(), event))}
+        return Agent(
+            plan,
+            Random(self.machine.random.random()),
+            wall_offset_s(),
+            self._say,
+            journal=self.journal,
+            listen=":9464",
+            outputs=[EventHandlers(record)],
+            stop=stop,
+            patient=True,
+            network=self.machine,
+            reload_problem=lambda: runner.problem,
+            clock_corrected=runner.follow_clock,
+            correction=runner.correction,
+        )

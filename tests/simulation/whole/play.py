@@ -1,0 +1,179 @@
+"""Simulates two or three whole agents, as `canary run` runs them, on one chat. Everything that happens follows from one seed.
+
+In it are heartbeats, probes, clean-up, journal and sums, metrics and status, alerts, peers, and reloads. The export of traces and the
+rendering of the live page are not: each has a process of its own. A run has a phase with disruptions, and then one without, in which
+everything must recover.
+"""
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from math import inf
+from pathlib import Path
+from random import Random
+from tempfile import TemporaryDirectory
+
+import trio
+
+from tests.simulation.chat import World
+from tests.simulation.clock import VirtualClock
+from tests.simulation.disruptions import Disruption, Stage
+from tests.simulation.play import run_seeded, sped_up, unit_of_time
+from tests.simulation.whole.deployment import (
+    PROBE_PERIOD_S,
+    RENEW_MIN_S,
+    Deployment,
+    ShardEntry,
+    nodes_of,
+    some_functions,
+    whole_chat,
+)
+from tests.simulation.whole.destinations import Internet
+from tests.simulation.whole.disruptions import OF_AGENTS, OF_CHAT, OF_FUNCTIONS, Site, WholeDisruptions
+from tests.simulation.whole.driver import Service
+from tests.simulation.whole.host import Host
+from tests.simulation.whole.machine import Machine, simulated_system
+from tests.simulation.whole.stores import Stores
+
+WARM_UP_S = 15.0
+EVIDENCE_S = 45.0
+"""How long after a disruption its last evidence may come: a deadline of a probe or the audit window, and the wait for a session."""
+RECOVERY_MAX_S = 3600.0
+"""The limit from the last disruption to the end of the last alert. It allows for the proof that a small loss is over."""
+STOP_MAX_S = 60.0
+
+
+@dataclass(frozen=True)
+class Options:
+    seed: int
+    agents: int
+    period_s: float
+    renew_s: float
+    speedup: int
+    nodes: int
+    disrupted_s: float
+    """The length of the phase in which disruptions begin."""
+    gap_s: float
+    """The mean time between two of them."""
+    kinds: tuple[str, ...]
+    """Each disruption is one of these. A kind that is listed twice is twice as frequent."""
+    functions: frozenset[str] | None = None
+    """Those at the start. None: they are drawn."""
+    probe_period_s: float = PROBE_PERIOD_S
+
+
+def draw(seed: int) -> Options:
+    random = Random(f"whole {seed}")
+    # Each run has few kinds, because it then reaches rarer states than a run with all.
+    kinds = (
+        *random.sample(OF_CHAT, random.randint(0, 2)),
+        *random.choices(OF_FUNCTIONS, weights=(3, 2, 2, 1), k=random.randint(1, 2)),
+        *random.sample(OF_AGENTS, random.choice([0, 2, 3, 4, 5])),
+    )
+    return Options(
+        seed=seed,
+        agents=random.choice([2, 2, 2, 3]),
+        period_s=random.choice([2.0, 5.0, 5.0]),
+        renew_s=random.choice([RENEW_MIN_S, RENEW_MIN_S, 180.0]),
+        speedup=random.choice([1, 1, 2]),
+        nodes=random.choice([2, 3, 3]),
+        disrupted_s=120.0,
+        gap_s=random.choice([8.0, 15.0, 50.0]),
+        kinds=kinds,
+    )
+
+
+@dataclass
+class Run:
+    """A simulation of whole agents: what they reported, and what truly happened."""
+
+    options: Options
+    site: Site
+    source: WholeDisruptions
+    healed_at: float = inf
+    """When the last disruption ended."""
+    stopped_at: float = inf
+    hanging: list[str] = field(default_factory=list)
+    """The machines whose agent did not end in time."""
+
+    @property
+    def disruptions(self) -> list[Disruption]:
+        return self.source.drawn
+
+    @property
+    def hosts(self) -> list[Host]:
+        return self.site.hosts
+
+
+Script = Callable[[Run], Awaitable[None]]
+
+
+async def disrupt_at_random(run: Run) -> None:
+    options, random = run.options, run.site.stage.random
+    ends_at = trio.current_time() + options.disrupted_s
+    async with trio.open_nursery() as together:
+        while trio.current_time() < ends_at:
+            lasting_s = random.choice([5, 30, 80]) * random.uniform(0.5, 1.5)
+            together.start_soon(run.source.play_kind, random.choice(options.kinds), lasting_s)
+            await trio.sleep(min(random.expovariate(1 / options.gap_s), ends_at - trio.current_time() + 1))
+
+
+@contextmanager
+def simulated(options: Options, script: Script = disrupt_at_random) -> Iterator[Run]:
+    """Play a run to its end, and yield it. The journals exist until the block ends."""
+    clock, runs = VirtualClock(), list[Run]()
+    memory = "/dev/shm" if Path("/dev/shm").is_dir() else None
+    with TemporaryDirectory(prefix="canary-simulation-", dir=memory) as folder:
+        with simulated_system(clock.current_time), unit_of_time(1.0), sped_up(options.speedup):
+            run_seeded(options.seed, clock, _simulate, options, script, clock, Path(folder), runs)
+        yield runs[0]
+
+
+async def _simulate(
+    options: Options, script: Script, clock: VirtualClock, folder: Path, runs: list[Run]
+) -> None:
+    async with trio.open_nursery() as nursery:
+        site = _site(options, clock, folder, nursery)
+        runs.append(run := Run(options, site, WholeDisruptions(site)))
+        for host in site.hosts:
+            nursery.start_soon(host.run)
+        await trio.sleep(WARM_UP_S)
+        await script(run)
+        run.healed_at = trio.current_time()
+        await _recover(run)
+        run.stopped_at = trio.current_time()
+        for host in site.hosts:
+            host.stop()
+        with trio.move_on_after(STOP_MAX_S):
+            for host in site.hosts:
+                await host.wait_ended()
+        run.hanging = [host.machine.machine for host in site.hosts if host.is_running]
+        nursery.cancel_scope.cancel()
+
+
+def _site(options: Options, clock: VirtualClock, folder: Path, nursery: trio.Nursery) -> Site:
+    random = Random(f"world {options.seed}")
+    world = World(whole_chat(), Random(random.random()), clock)
+    shard = ShardEntry("s0", 0, nodes_of("s0", options.nodes), some_functions(random))
+    if options.functions is not None:
+        shard.functions = set(options.functions)
+    regions = [[f"r{number}"] for number in range(options.agents)]
+    deployment = Deployment(options.period_s, options.renew_s, regions, {"s0": shard}, options.probe_period_s)
+    service, internet, hosts = Service(world, Stores(world, random, nursery)), Internet(world), list[Host]()
+    for number in range(options.agents):
+        name = f"m{number}"
+        machine = Machine(name, world, Random(random.random()), folder / name, internet, service)
+        internet.machines[name] = machine
+        hosts.append(Host(number, machine, deployment))
+    stage = Stage(world, random, options.period_s, 1.0, False, clock.jump, None)
+    return Site(stage, service, internet, deployment, hosts, nursery)
+
+
+async def _recover(run: Run) -> None:
+    """Wait until no incident and no alert is open. A check after the run decides whether that took too long."""
+    await trio.sleep(EVIDENCE_S)
+    with trio.move_on_after(RECOVERY_MAX_S):
+        while all(host.is_running for host in run.hosts) and (  # noqa: ASYNC110 - there is no event to wait for
+            run.site.internet.open_alerts() or any(host.open_incidents() for host in run.hosts)
+        ):
+            await trio.sleep(5.0)

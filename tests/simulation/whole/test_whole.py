@@ -1,0 +1,141 @@
+"""Whole agents in virtual time: the stories that failing seeds have shown, and that the checks detect what is wrong."""
+
+from dataclasses import replace
+from functools import partial
+
+import pytest
+import trio
+
+from canary.testing.memory import GOOD, LOCAL_FANOUT
+from tests.simulation.disruptions import LIVE, Disruption
+from tests.simulation.whole import disruptions, promises
+from tests.simulation.whole.injection import inject_everywhere
+from tests.simulation.whole.play import Options, Run, Script, draw, simulated
+
+
+def options(functions: set[str] = frozenset(), **changes: object) -> Options:
+    small = replace(draw(1), agents=2, nodes=2, period_s=5.0, renew_s=60.0, functions=frozenset(functions))
+    return replace(small, **changes)
+
+
+async def lose_messages(run: Run, lasting_s: float) -> None:
+    fault = Disruption("local fan-out", "s0-1", "s0", LIVE, 1.0, from_at=trio.current_time())
+    run.disruptions.append(fault)
+    run.site.stage.world.nodes["s0-1"].build = LOCAL_FANOUT
+    await trio.sleep(lasting_s)
+    run.site.stage.world.nodes["s0-1"].build, fault.until_at = GOOD, trio.current_time()
+
+
+async def during_a_loss(*kinds: tuple[float, str, float], run: Run) -> None:
+    """Play disruptions, each with its delay, kind and length, while messages are lost for a minute."""
+
+    async def play(after_s: float, kind: str, lasting_s: float) -> None:
+        await trio.sleep(after_s)
+        await run.source.play_kind(kind, lasting_s)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(lose_messages, run, 60.0)
+        for kind in kinds:
+            nursery.start_soon(play, *kind)
+
+
+def failures_of(chosen: Options, script: Script) -> list[str]:
+    with simulated(chosen, script) as run:
+        return promises.failures(run)
+
+
+@pytest.mark.slow
+def test_sessions_of_probe_users_end_while_the_agent_reloads():
+    async def script(run: Run) -> None:
+        for _ in range(8):
+            await run.source.play_kind("reload", 0.0)
+            await trio.sleep(20.0)
+
+    assert failures_of(options({"edit"}, agents=1), script) == []
+
+
+def test_a_shard_is_renamed_while_messages_are_lost():
+    assert failures_of(options(), lambda run: during_a_loss((32.0, "shard renamed", 0.0), run=run)) == []
+
+
+@pytest.mark.slow
+def test_sends_fail_on_one_node_and_then_new_sessions_on_the_others():
+    async def script(run: Run) -> None:
+        nodes = run.site.stage.world.nodes_of("s0")
+        await disruptions.spread_outage(run.site, "send", nodes, 60.0)
+
+    with simulated(options(agents=1, nodes=4), script) as run:
+        assert [*promises.stayed_up(run), *promises.had_no_bug(run), *promises.alerts_closed(run)] == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("ending", ["kill", "stop", "rename"])
+def test_an_alert_that_was_sent_from_a_full_disk_is_ended_by_the_next_run(ending):
+    async def script(run: Run) -> None:
+        for host in run.hosts:
+            host.machine.is_disk_full = True
+        await lose_messages(run, 45.0)
+        assert len(run.site.internet.open_alerts()) == 3
+        if ending == "rename":
+            await run.source.play_kind("region renamed", 0.0)
+        for host in run.hosts if ending != "rename" else ():
+            await getattr(disruptions, ending)(run.site, host, 3.0)
+        await trio.sleep(20.0)
+        for host in run.hosts:
+            host.machine.is_disk_full = False
+
+    with simulated(options(), script) as run:
+        assert [*promises.stayed_up(run), *promises.alerts_closed(run), *promises.journals_open(run)] == []
+
+
+def test_a_minute_with_a_reload_and_a_kill_counts_once_in_the_sums():
+    async def script(run: Run) -> None:
+        run.hosts[0].reload()
+        await trio.sleep(30.0)
+        await disruptions.kill(run.site, run.hosts[0], 3.0)
+
+    with simulated(options(agents=1), script) as run:
+        assert list(promises.sums_true(run)) == []
+
+
+@pytest.mark.slow
+def test_a_bug_in_any_long_lived_task_ends_only_that_part():
+    injections = inject_everywhere(1, {"edit", "idle_session"})
+    assert injections.failures == []
+    assert len(injections.places) > 20
+
+
+@pytest.mark.slow
+def test_a_seed_gives_the_same_alerts_each_time():
+    def alerts() -> list[object]:
+        with simulated(options(), partial(lose_messages, lasting_s=30.0)) as run:
+            return run.site.internet.alerts
+
+    assert alerts() == alerts() != []
+
+
+@pytest.mark.slow
+def test_the_checks_detect_what_is_wrong():
+    async def script(run: Run) -> None:
+        await lose_messages(run, 100.0)
+        await trio.sleep(150.0)
+
+    with simulated(options({"history"}, agents=1), script) as run:
+        assert promises.failures(run) == []
+        alerts, store = run.site.internet.alerts, run.site.service.stores.shards["s0"]
+        assert store.removed_heartbeats > 0, "the clean-up has had nothing to do"
+        alerts.pop()
+        assert list(promises.alerts_closed(run))
+        alerts.clear()
+        assert list(promises.faults_reported(run))
+        assert list(promises.incidents_alerted(run))
+        run.disruptions.clear()
+        assert list(promises.paged_with_cause(run))
+        deliveries = run.site.stage.world.truth.deliveries
+        del deliveries[
+            next(key for key in list(deliveries)[len(deliveries) // 2 :] if deliveries[key].heard_at)
+        ]
+        assert list(promises.sums_true(run))
+        for channel in store._channels.values():
+            channel.messages.clear()
+        assert list(promises.harmed_nothing(run))
