@@ -72,6 +72,8 @@ class Support:
     """Whether the shard's configuration describes the function. It is then probed without being listed in `functions`."""
     needs_key: str = ""
     """The name of one of the driver's `options` or `secrets` that the shard must give. Without it the driver raises FunctionOff."""
+    caveat: str = ""
+    """What a probe that succeeds has not tested on this chat, as a clause for people."""
 
 
 @dataclass(frozen=True, slots=True)

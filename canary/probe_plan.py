@@ -77,6 +77,8 @@ class ProbeGroup:
     """How many of these calls send a message."""
     teams: tuple[Team, ...] = ()
     """The same for all functions of the shard."""
+    caveat: str = ""
+    """As `Support.caveat`."""
 
 
 def addressed_place(place: int, number: int, size: int) -> int:
@@ -157,8 +159,9 @@ def _group(shard: Shard, function: Function, teams: tuple[Team, ...]) -> ProbeGr
     calls, messages = _cost(shard, function)
     reads = function.cost.reads * sum(team.size**2 for team in teams)
     probers = len(shard.entries)
+    caveat = shard.driver.functions[function.name].caveat
     return ProbeGroup(
-        function, shard.name, canaries, routes, probers * calls + reads, probers * messages, teams
+        function, shard.name, canaries, routes, probers * calls + reads, probers * messages, teams, caveat
     )
 
 

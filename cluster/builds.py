@@ -13,6 +13,7 @@ import asyncio
 import re
 import time
 from abc import ABC, abstractmethod
+from collections import Counter
 from dataclasses import replace
 from functools import reduce
 from hashlib import blake2b
@@ -23,6 +24,13 @@ from weakref import WeakKeyDictionary
 from cluster.defects import DEFECTS
 from cluster.hub import CLOSE_DRAIN, Frame, LiveEvent, Socket, frame
 from cluster.protocol import ApiError
+
+APPLICATION_CALLS_PER_MINUTE = {
+    **dict.fromkeys(("DeleteChannel", "DeleteFile", "TruncateChannel"), 60),
+    **dict.fromkeys(("Search", "UpdateChannel", "UpdateUsers", "UpdateUsersPartial"), 300),
+    **dict.fromkeys(("DeleteMessage", "QueryUsers", "SendMessage", "SendReaction", "UploadFile"), 1000),
+}
+"""Stream's default limits by endpoint. A second allows a thirtieth of each."""
 
 
 class UnknownBuild(ValueError):
@@ -490,6 +498,25 @@ class TooMany(Build):
             raise ApiError(429, 9, "Too many requests")
 
 
+class ApplicationLimits(Build):
+    """Has no fault, but enforces Stream's limits per second for a whole application, which each node counts by itself."""
+
+    name = "application-limits"
+
+    def __init__(self) -> None:
+        self._second = 0
+        self._calls: Counter[tuple[str, bool]] = Counter()
+
+    async def before_call(self, endpoint: str, user: str | None, now_s: float) -> None:
+        if int(now_s) != self._second:
+            self._second = int(now_s)
+            self._calls.clear()
+        counter = endpoint, user is None  # the server is a platform with limits of its own
+        self._calls[counter] += 1
+        if self._calls[counter] > APPLICATION_CALLS_PER_MINUTE.get(endpoint, inf) / 30:
+            raise ApiError(429, 9, "Too many requests")
+
+
 class TokenExpired(Build):
     """Refuses valid tokens as expired, because the node's clock is two hours ahead."""
 
@@ -594,7 +621,7 @@ BUILDS: dict[str, type[Build]] = {
         *(Deaf, HalfOpen, NoHello, NoHealthCheck, Close1000, NoNewSessions),
         *(Unstored, Lost, Unreplayed, LaggingReplica, NoHistory),
         *(LostAck, TooMany, TokenExpired, ClockSkew, Slow),
-        *(Broken, VersionTwo),
+        *(Broken, VersionTwo, ApplicationLimits),
     )
 }
 

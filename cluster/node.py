@@ -218,13 +218,17 @@ class Node:
             async with asyncio.timeout(ANSWER_TIMEOUT_S):
                 await self.view.wait_for(sequence)
 
-    async def upsert_user(self, user: str, details: dict[str, Any]) -> dict[str, Any]:
-        """Create or update a user, and return the user's document. Nothing is stored if nothing has changed."""
-        known = self.view.users.get(user)
-        if known is None or any(known.get(key) != value for key, value in details.items()):
+    async def upsert_user(self, user: str, details: dict[str, Any], replaces: bool = False) -> dict[str, Any]:
+        """Create or update a user, and return the user's document. Nothing is stored if nothing has changed.
+
+        With `replaces`, the user loses all fields that are not in `details`.
+        """
+        known = self.view.users.get(user, {})
+        kept = {key: value for key, value in known.items() if not replaces or key.endswith("_at")}
+        document = {"role": "user", **kept, **details, "id": user}
+        if document != known:
             at, event_at = self.timestamps()
-            document = {"role": "user", "created_at": at, **(known or {}), **details, "id": user}
-            document["updated_at"] = at
+            document = {"created_at": at, **document, "updated_at": at}
             await self.store_change({"type": "user.updated", "user": document, "created_at": event_at})
         return self.view.user_document(user)
 

@@ -32,6 +32,10 @@ class FunctionOff(SendRefused):
         self.remedy = remedy
 
 
+class StaleSetting(FunctionOff):
+    """The chat works, but canary's configuration no longer fits it. That is a configuration error also if the function has worked."""
+
+
 class Rationed(SenderRefused):
     """Raised by `RatedProbes.wait_turn` if a rate limit allows an action only rarely. A spot check does without such a probe."""
 
@@ -88,6 +92,8 @@ class Signal:
     """False if the signature or secret of a push or webhook is wrong."""
     ref: str = ""
     """If a push does not contain `key` itself: the `Performed.ref` of the message that it is about."""
+    unverifiable: StaleSetting | None = None
+    """Why the signature of a webhook cannot be checked."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -351,6 +351,8 @@ class ProbeStep(Struct, frozen=True, gc=False):
     """What the operator must change, if the chat has answered that the function is switched off."""
     span_id: str = ""
     """The id of the span that the call named to the chat as its parent, 16 hex digits."""
+    is_stale_setting: bool = False
+    """True if `remedy` concerns canary's configuration, so that the error is none of the chat even if the function has worked."""
 
 
 class Excused(Struct, frozen=True, gc=False):

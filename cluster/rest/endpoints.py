@@ -29,7 +29,7 @@ from cluster.rest.messages import (
 from cluster.rest.reactions import delete_reaction, get_reactions, send_reaction
 from cluster.rest.reads import mark_delivered, mark_read, unread_counts
 from cluster.rest.replay import sync
-from cluster.rest.users import query_users, update_users
+from cluster.rest.users import query_users, update_users, update_users_partly
 
 
 async def rate_limits(call: Call) -> Document:
@@ -52,6 +52,7 @@ async def get_app(call: Call) -> Document:
 
 ENDPOINTS: tuple[EndpointSpec, ...] = (
     ("UpdateUsers", "POST", "/users", update_users),
+    ("UpdateUsersPartial", "PATCH", "/users", update_users_partly),
     ("QueryUsers", "GET", "/users", query_users),
     ("QueryChannels", "POST", "/channels", query_channels),
     ("MarkDelivered", "POST", "/channels/delivered", mark_delivered),

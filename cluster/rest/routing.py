@@ -85,7 +85,7 @@ async def _content(request: Request) -> tuple[Document, Upload | None]:
     if content_type.startswith("multipart/form-data"):
         return parse_form(content_type, await _read(request, FILE_BYTES_MAX))
     raw = await _read(request, BODY_BYTES_MAX)
-    has_body = request.method in ("POST", "PUT")
+    has_body = request.method in ("POST", "PUT", "PATCH")
     return json_object(raw if has_body else request.query_params.get("payload", "")), None
 
 

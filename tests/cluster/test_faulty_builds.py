@@ -11,6 +11,7 @@ import pytest
 
 from cluster.builds import BUILDS, UnknownBuild, build_named, chance
 from cluster.hub import Socket, frame
+from cluster.protocol import ApiError
 
 pytestmark = pytest.mark.slow
 
@@ -394,3 +395,16 @@ def test_every_build_is_found_by_its_name_and_has_a_one_line_description():
         summary = build.__doc__.splitlines()[0]
         assert summary.endswith("."), name
         assert len(summary) < 110, name
+
+
+def test_the_limits_of_an_application_allow_a_thirtieth_of_a_minute_in_each_second():
+    async def is_allowed(endpoint: str, user: str | None, now_s: float) -> bool:
+        try:
+            await build.before_call(endpoint, user, now_s)
+        except ApiError:
+            return False
+        return True
+
+    build = build_named("application-limits")
+    calls = [("DeleteFile", user, 7.5) for user in ("ann", "bob", "eve", None)] + [("DeleteFile", "ann", 8.0)]
+    assert [asyncio.run(is_allowed(*call)) for call in calls] == [True, True, False, True, True]

@@ -15,6 +15,7 @@ from canary.drivers.probes import FIELD, Action, FunctionOff
 from canary.drivers.stream.answers import ChannelState, ChannelStates, Message, Sent, messages_in
 from canary.drivers.stream.api import CHAT, INVALID_INPUT, Version, channel_path, message_path, problem_of
 from canary.drivers.stream.client import as_members
+from canary.drivers.stream.pacing import Endpoint
 from canary.drivers.stream.signals import EDIT_FIELD, member_key
 
 NOT_ALLOWED = (17, 70)
@@ -23,6 +24,9 @@ NOT_SUPPORTED = (18, 19)
 """The error codes of an event or a feature that the channel type has switched off."""
 SWITCHED_OFF = re.compile(r"\bdisabled\b|\bnot (enabled|supported|allowed)\b", re.IGNORECASE)
 """The same in the message of an input error."""
+FILE_TYPE = re.compile(r"\b(file type|content.type|mime|extensions?)\b", re.IGNORECASE)
+"""What the message of an input error names if the application does not allow the type of an uploaded file."""
+FILE_TYPE_REMEDY = "allow `.bin` and `application/octet-stream` in the application's `file_upload_config`"
 PAGE = 25
 """The number of messages that Stream's clients read when they open a channel."""
 
@@ -66,18 +70,27 @@ class RestAction:
     """The setting of the channel type that must be on."""
     by_server: bool = False
     """Whether it only cleans up, so that the server's token is used if there is one."""
+    endpoint: Endpoint | None = None
+    """The limit against which its calls are counted, if probes can reach it."""
 
-    def refusal(self, channel: str, response: httpx.Response) -> FunctionOff | None:
+    def refusal(self, action: Action, response: httpx.Response) -> FunctionOff | None:
         """Return the error if an answer says that the function is switched off or not permitted."""
         problem = problem_of(response)
+        if (
+            isinstance(action, probes.Upload)
+            and problem.code == INVALID_INPUT
+            and FILE_TYPE.search(problem.message)
+        ):
+            return FunctionOff(problem.text, FILE_TYPE_REMEDY)
         is_off = problem.code == INVALID_INPUT and self.switch and SWITCHED_OFF.search(problem.message)
         if is_off or problem.code in NOT_SUPPORTED:
-            return switched_off(self.switch, channel, problem.text)
+            return switched_off(self.switch, action.channel, problem.text)
         if problem.code in NOT_ALLOWED:
-            kind = channel.partition(":")[0]
-            remedy = (
-                f"give the canaries' role the permission `{self.permission}` for the channel type `{kind}`"
-            )
+            kind = action.channel.partition(":")[0]
+            permissions = f"the permission `{self.permission}`"
+            if isinstance(action, probes.Post) and action.file:
+                permissions = f"the permissions `{self.permission}` and `create-attachment`"
+            remedy = f"give the canaries' role {permissions} for the channel type `{kind}`"
             return FunctionOff(problem.text, remedy)
         return None
 
@@ -276,7 +289,7 @@ def _delete_file(action: probes.DeleteFile, _: Actor) -> StreamRequest:
 REST_ACTIONS: Mapping[type[Action], RestAction] = {
     probes.ListChannels: RestAction(_list_channels, "read-channel"),
     probes.ReadHistory: RestAction(_read_history, "read-channel"),
-    probes.Search: RestAction(_search, "read-channel", "search"),
+    probes.Search: RestAction(_search, "read-channel", "search", endpoint=Endpoint.SEARCH),
     probes.Post: RestAction(_post, "create-message"),
     probes.PostDirect: RestAction(_open_direct, "create-channel"),
     probes.Edit: RestAction(_edit, "update-message-owner"),
@@ -287,12 +300,20 @@ REST_ACTIONS: Mapping[type[Action], RestAction] = {
     probes.StartTyping: RestAction(_typing("typing.start"), "create-message", "typing_events"),
     probes.StopTyping: RestAction(_typing("typing.stop"), "create-message", "typing_events"),
     probes.CreateChannel: RestAction(_create_channel, "create-channel"),
-    probes.DeleteChannel: RestAction(_delete_channel, "delete-channel-owner", by_server=True),
-    probes.AddMember: RestAction(_add_member, "update-channel-members-owner"),
-    probes.RemoveMember: RestAction(_remove_member, "update-channel-members-owner"),
+    probes.DeleteChannel: RestAction(
+        _delete_channel, "delete-channel-owner", by_server=True, endpoint=Endpoint.DELETE_CHANNEL
+    ),
+    probes.AddMember: RestAction(
+        _add_member, "update-channel-members-owner", endpoint=Endpoint.UPDATE_CHANNEL
+    ),
+    probes.RemoveMember: RestAction(
+        _remove_member, "update-channel-members-owner", endpoint=Endpoint.UPDATE_CHANNEL
+    ),
     probes.Join: RestAction(_join, "read-channel"),
     StopWatching: RestAction(_stop_watching, "read-channel"),
     probes.Upload: RestAction(_upload, "upload-attachment", "uploads"),
-    probes.DeleteFile: RestAction(_delete_file, "delete-attachment-owner", by_server=True),
+    probes.DeleteFile: RestAction(
+        _delete_file, "delete-attachment-owner", by_server=True, endpoint=Endpoint.DELETE_FILE
+    ),
 }
 """The actions that are calls of the REST API."""

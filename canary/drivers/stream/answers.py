@@ -45,6 +45,7 @@ class Message(Customised):
     created_at: Any = None
     attachments: list[Attachment] | None = None
     reply_count: Any = None
+    parent_id: Any = None
 
     @property
     def files(self) -> list[str]:

@@ -19,12 +19,14 @@ import msgspec
 import trio
 from msgspec import structs
 
+from canary.backoff import retry_after_s
 from canary.config import Secret, Shard
-from canary.drivers import AttachError, LookFailed, SendRefused, Unauthorized, WrongProtocol
+from canary.drivers import AttachError, LoginExpired, LookFailed, SendRefused, Unauthorized, WrongProtocol
 from canary.drivers.calls import JUNK, Calls, refused_lookup
 from canary.drivers.logins import LoginPolicy, TooManyLogins, limit_in
 from canary.drivers.net.transport import FOREIGN
 from canary.drivers.network import AGENT, Network
+from canary.drivers.stream.pacing import Pacer
 from canary.drivers.text import clean_name
 from canary.drivers.tokens import IssuedTokens, sign_token
 from canary.events import UNKNOWN, Canary
@@ -48,6 +50,11 @@ SCARCE_EVERY_S = 3600.0
 
 NO_SUCH_CALL = (404, 405, 410, 501)
 """HTTP statuses that mean that the path does not exist or does not support the method."""
+
+PROXY_REFUSALS = (401, 403)
+"""The HTTP statuses with which a proxy in front of the chat may refuse an expired token."""
+HELPED_PAUSE_S, USELESS_PAUSE_S = 5.0, 60.0
+"""How long a proxy's refusals of a user count against the chat after a new token has helped, and after it has not."""
 
 T = TypeVar("T")
 
@@ -138,12 +145,17 @@ class Api:
     def __init__(self, shard: Shard, network: Network) -> None:
         self.tokens = StreamTokenSigner(shard.secret, network)
         self.logins = LoginPolicy(shard)
+        self.pacer = Pacer()
         self._issued = IssuedTokens(shard, network) if shard.token_command else None
         self._shard = shard
         self._network = network
         self._calls = Calls(network, CHAT, {"X-Stream-Client": AGENT, "stream-auth-type": "jwt"})
         self._version = Version.V1
         self._scarce_at = 0.0
+        self._renewable_at: dict[str, float] = {}
+        """From when a proxy's refusal renews the token of each user again. The server has the empty name."""
+        self._unproven: set[str] = set()
+        """The users whose token was renewed for a proxy, and has not been accepted since."""
 
     async def aclose(self) -> None:
         """Close all HTTP connections."""
@@ -170,12 +182,31 @@ class Api:
         else:
             self._issued.renew(refused)
 
+    async def renew_for_proxy(self, user: str, refused: str) -> bool:
+        """Renew the token of a user that a proxy has refused. Return True if there is another one to try.
+
+        The answer does not show whether the token has expired. Call `note_accepted` if a token is accepted.
+        """
+        now = trio.current_time()
+        if now >= self._renewable_at.get(user, -inf):
+            self._renewable_at[user] = now + USELESS_PAUSE_S
+            self._unproven.add(user)
+            self.renew_token(refused, TOKEN_EXPIRED)
+        return await self._token(user, may_wait=False) != refused
+
+    def note_accepted(self, user: str) -> None:
+        if user in self._unproven:
+            self._unproven.remove(user)
+            self._renewable_at[user] = trio.current_time() + HELPED_PAUSE_S
+
     async def attach(self, canary: Canary, call: ApiCall) -> httpx.Response:
         """Make a call to `canary.url` that prepares a session, for example one that creates a channel. Return the answer.
 
         Raises AttachError if the call does not succeed, and OwnFault if this machine could not connect.
         """
-        response = await self._exchange(self._calls.attach, canary, call)
+        return self._accepted(canary, await self._exchange(self._calls.attach, canary, call))
+
+    def _accepted(self, canary: Canary, response: httpx.Response) -> httpx.Response:
         if not response.is_success or not _is_object(response.content):
             where = urljoin(canary.url, response.request.url.path)
             error = refused_attach(problem_of(response), where, self._shard)
@@ -187,11 +218,14 @@ class Api:
 
     async def attach_reading(self, canary: Canary, call: ApiCall, kind: type[T]) -> T:
         """Make a call as `attach` does, and return its answer as `kind`."""
-        response = await self.attach(canary, call)
-        try:
-            return msgspec.json.decode(response.content, type=kind)
-        except JUNK as error:
-            raise AttachError(f"the answer to {call.path} is not {CHAT}'s: {error}", violation=True) from None
+        return _read(await self.attach(canary, call), call, kind)
+
+    async def attach_reading_if_offered(self, canary: Canary, call: ApiCall, kind: type[T]) -> T | None:
+        """Make a call as `attach_reading` does. Return None if the chat does not have the call, or a proxy forbids it."""
+        response = await self._exchange(self._calls.attach, canary, call)
+        if response.status_code in (*NO_SUCH_CALL, 403):
+            return None
+        return _read(self._accepted(canary, response), call, kind)
 
     async def connect_ahead(self, canary: Canary, needed_at: float) -> None:
         """Open the connection for a heartbeat that is due at the monotonic time `needed_at`."""
@@ -200,8 +234,8 @@ class Api:
     async def send(self, canary: Canary, call: ApiCall) -> tuple[httpx.Response, float]:
         """Make the call that sends a heartbeat. Return the response, whatever its status, and its monotonic arrival time.
 
-        Raises SendRefused if the server could not be reached, SendUnanswered if the request was sent but not answered, and
-        OwnFault if this machine could not connect.
+        Raises SendRefused if the server could not be reached, SendUnanswered if the request was sent but not answered,
+        LoginExpired if a proxy has refused a token that was then renewed, and OwnFault if this machine could not connect.
         """
         answered_at = 0.0
 
@@ -210,8 +244,7 @@ class Api:
             response, answered_at = await self._calls.send(canary, request)
             return response
 
-        # A heartbeat does not wait for the renewal of a token that is still valid: the delay would count as the chat's.
-        return await self._exchange(send, canary, call, may_wait=False), answered_at
+        return await self._exchange(send, canary, call, is_send=True), answered_at
 
     async def download(self, canary: Canary, url: str) -> tuple[httpx.Response, float]:
         """Get an uploaded file, without a token. Returns and raises as `send` does.
@@ -232,10 +265,12 @@ class Api:
 
     def wait_s(self, response: httpx.Response) -> float:
         """Return the seconds until the rate limit is renewed that caused this answer with status 429."""
+        # Stream's budget for the time of queries reports its end in `Retry-After`.
+        wait_s = max(retry_after_s(response.headers.get("retry-after", "").strip()), 1.0)
         allowance = _rate_limit_in(response.headers)
         if allowance is None or allowance.remaining:
-            return 1.0
-        return min(max(allowance.reset - self._network.wall(), 1.0), 60.0)
+            return wait_s
+        return max(wait_s, min(allowance.reset - self._network.wall(), 60.0))
 
     async def look(self, asker: Canary, call: ApiCall) -> httpx.Response:
         """Make the call of a lookup and return its successful response. Raises LookFailed otherwise."""
@@ -253,10 +288,12 @@ class Api:
         ask: Callable[[Canary, httpx.Request], Awaitable[httpx.Response]],
         canary: Canary,
         call: ApiCall,
-        may_wait: bool = True,
+        is_send: bool = False,
     ) -> httpx.Response:
         # A call that was rejected because of its path or token is repeated once: the chat has not read it yet.
         version = self._version
+        # A send does not wait for the renewal of a token that is still valid: the delay would count as the chat's.
+        may_wait = not is_send
         response = await ask(canary, await self._request(canary, call, version, may_wait))
         if response.status_code in NO_SUCH_CALL:
             other = Version.V1 if version is Version.V2 else Version.V2
@@ -264,11 +301,22 @@ class Api:
             if second.is_success:
                 self._version = other
             return response if second.status_code in NO_SUCH_CALL else second
-        code = problem_of(response).code if response.status_code == 401 else None
-        if code not in REFUSED_TOKENS:
+        user = self._caller(canary, call)
+        if response.status_code not in PROXY_REFUSALS:
+            self.note_accepted(user)
             return response
-        self.renew_token(response.request.headers["Authorization"], code)
-        return await ask(canary, await self._request(canary, call, version, may_wait))
+        code, refused = problem_of(response).code, response.request.headers["Authorization"]
+        if code in REFUSED_TOKENS:
+            self.renew_token(refused, code)
+            return await ask(canary, await self._request(canary, call, version, may_wait))
+        if code is not None or not await self.renew_for_proxy(user, refused):
+            return response
+        if is_send:  # the proxy may have passed it on before it refused
+            raise LoginExpired(f"a proxy refused the token: {problem_of(response).text}")
+        response = await ask(canary, await self._request(canary, call, version, may_wait))
+        if response.is_success:
+            self.note_accepted(user)
+        return response
 
     def remark(self, response: httpx.Response) -> str:
         """Return a warning if this answer shows that at most a tenth of a rate limit is left, else an empty string.
@@ -286,11 +334,17 @@ class Api:
             "and refuses heartbeats beyond that"
         )
 
+    def _caller(self, canary: Canary, call: ApiCall) -> str:
+        return call.user or ("" if self.is_server else canary.name)
+
+    async def _token(self, user: str, may_wait: bool) -> str:
+        return await self.user_token(user, may_wait=may_wait) if user else self.tokens.server()
+
     async def _request(
         self, canary: Canary, call: ApiCall, version: Version, may_wait: bool
     ) -> httpx.Request:
-        user = call.user or ("" if self.is_server else canary.name)
-        token = await self.user_token(user, may_wait=may_wait) if user else self.tokens.server()
+        user = self._caller(canary, call)
+        token = await self._token(user, may_wait)
         named = {"user_id": user} if user else {}
         return self._calls.request(
             canary,
@@ -300,6 +354,13 @@ class Api:
             {"Authorization": token, **call.headers},
             call.body(version) if call.body else None,
         )
+
+
+def _read(response: httpx.Response, call: ApiCall, kind: type[T]) -> T:
+    try:
+        return msgspec.json.decode(response.content, type=kind)
+    except JUNK as error:
+        raise AttachError(f"the answer to {call.path} is not {CHAT}'s: {error}", violation=True) from None
 
 
 def _is_object(content: bytes) -> bool:
@@ -426,6 +487,10 @@ class TokenRefused(Unauthorized):
         self.code = code
 
 
+class ProxyRefused(WrongProtocol):
+    """Raised for a status of `PROXY_REFUSALS` from a server that is not Stream Chat. It may accept a new token."""
+
+
 def refusal(problem: StreamErrorResponse, where: str, shard: Shard) -> AttachError:
     """Return the error to raise if the server at `where` rejects a canary.
 
@@ -452,7 +517,8 @@ def refused_attach(problem: StreamErrorResponse, where: str, shard: Shard) -> At
     It is WrongProtocol if the answer does not come from Stream Chat, and else that of `refusal`.
     """
     if problem.code is None and problem.status < 500 and problem.status != 429:
-        return WrongProtocol(f"{where} does not speak Stream Chat's protocol: HTTP {problem.status}")
+        error = ProxyRefused if problem.status in PROXY_REFUSALS else WrongProtocol
+        return error(f"{where} does not speak Stream Chat's protocol: HTTP {problem.status}")
     return refusal(problem, where, shard)
 
 

@@ -19,7 +19,9 @@ from canary.drivers.stream.answers import ChannelState, ChannelStates
 from canary.drivers.stream.api import (
     CHAT,
     Api,
+    ApiCall,
     Error,
+    ProxyRefused,
     StreamErrorResponse,
     TokenRefused,
     batches,
@@ -29,11 +31,14 @@ from canary.drivers.stream.api import (
     refusal,
     refused_attach,
 )
+from canary.drivers.stream.pacing import Endpoint
 from canary.drivers.websocket import DatedConnection, ended_at_login, logging_in, open_websocket
 from canary.events import Canary
 
 NAMES_MAX = 100
 """The maximum number of users in one upsert, and of members added to a channel at once, as documented by Stream."""
+QUERIED_USERS_MAX = 30
+"""So many users are asked for at once. Their names are a part of the URL, which proxies limit to 8 kB."""
 CHANNELS_MAX = 30
 """The maximum number of channels in one query of channels, as documented by Stream."""
 FEW_CHANNELS = 2
@@ -54,6 +59,15 @@ class Hello(msgspec.Struct):
     connection_id: str = ""
     created_at: Any = None
     error: _LoginError | None = None
+
+
+class _KnownUser(msgspec.Struct):
+    id: str
+    teams: list[str] | None = None
+
+
+class _KnownUsers(msgspec.Struct):
+    users: list[_KnownUser] = []
 
 
 class StreamClient:
@@ -119,6 +133,7 @@ class StreamClient:
 
     async def _add(self, door: Canary, owner: str, channel: str, members: Sequence[str]) -> None:
         for batch in batches(members, NAMES_MAX):
+            await self._api.pacer.wait_turn(Endpoint.UPDATE_CHANNEL)
             await self._api.attach(
                 door, post(channel_path(channel), {"add_members": as_members(batch)}, owner)
             )
@@ -147,10 +162,33 @@ class StreamClient:
             return
         team = self._shard.options.get("team")
         teams = {"teams": [team]} if team else {}
-        for batch in batches([user.name for user in users], NAMES_MAX):
+        # An upsert replaces a user, with the role that the operator may have given it.
+        names = [user.name for user in users]
+        known = await self._known_users(names, door)
+        for batch in batches([name for name in names if name not in known], NAMES_MAX):
             await self._api.attach(
                 door, post("/users", {"users": {name: {"id": name, **teams} for name in batch}})
             )
+        outside_team = [name for name in known if team and team not in known[name]]
+        for batch in batches(outside_team, NAMES_MAX):
+            await self._update_users(
+                door, [{"id": name, "set": {"teams": [*known[name], team]}} for name in batch]
+            )
+
+    async def _known_users(self, names: Sequence[str], door: Canary) -> dict[str, list[str]]:
+        """Return the teams of those users that exist."""
+        known: dict[str, list[str]] = {}
+        for batch in batches(names, QUERIED_USERS_MAX):
+            query = {"filter_conditions": {"id": {"$in": batch}}, "limit": len(batch)}
+            call = ApiCall("GET", "/users", {"payload": msgspec.json.encode(query).decode()}, None)
+            answer = await self._api.attach_reading_if_offered(door, call, _KnownUsers)
+            if answer is None:
+                break
+            known |= {user.id: user.teams or [] for user in answer.users if user.id in batch}
+        return known
+
+    async def _update_users(self, door: Canary, updates: Sequence[Mapping[str, Any]]) -> None:
+        await self._api.attach(door, ApiCall("PATCH", "/users", {}, lambda _: {"users": updates}))
 
     async def _connect_all(self, users: Sequence[Canary], door: Canary) -> None:
         # The chat creates a user who connects for the first time.
@@ -190,6 +228,11 @@ class StreamClient:
                 except TokenRefused as refused:
                     self._api.renew_token(token, refused.code)
                     websocket, hello = await opening(await self._api.user_token(canary.name))
+                except ProxyRefused:
+                    if not await self._api.renew_for_proxy(canary.name, token):
+                        raise
+                    websocket, hello = await opening(await self._api.user_token(canary.name))
+                    self._api.note_accepted(canary.name)
             yield make_session(websocket, hello)
 
     async def _open(

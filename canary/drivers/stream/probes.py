@@ -18,7 +18,7 @@ from canary.drivers.stream.answers import ChannelState
 from canary.drivers.stream.api import Api, ApiCall, Version, build_of, channel_path, node_of, problem_of
 from canary.drivers.stream.cleanup import sweep
 from canary.drivers.stream.client import Hello, StreamClient, team_of
-from canary.drivers.stream.signals import SignalSession, event_in, read_webhook
+from canary.drivers.stream.signals import ForeignMessages, SignalSession, event_in, read_webhook
 from canary.drivers.websocket import DatedConnection
 from canary.events import Canary
 
@@ -42,7 +42,9 @@ SUPPORT = {
     "new_channel": Support(),
     "direct_message": Support(),
     "member_added": Support(),
-    "member_removed": Support(),
+    "member_removed": Support(
+        caveat="the removed user stops watching first, and Stream may go on sending to a client that does not"
+    ),
     "attachment": _needs("uploads"),
     "search": _needs("search"),
     "catch_up": Support(),
@@ -57,6 +59,8 @@ GAPS = {
     "login": "Stream has no login: the application signs the tokens, and `connect` presents one",
     "push": "Stream sends push notifications only to Apple, Google, Huawei and Xiaomi, where the agent cannot receive them",
 }
+WAIT_MAX_S = 5.0
+"""A call waits this long at most for its turn, because the deadline of a search is running meanwhile."""
 ACTIONS = frozenset({*REST_ACTIONS, probes.Appear, probes.Disappear, probes.Download}) - {StopWatching}
 """The actions of the fleet that `StreamProbes.perform` implements."""
 
@@ -69,6 +73,8 @@ class _Hook(msgspec.Struct):
     enabled: Any = None
     webhook_url: Any = None
     event_types: list[str] | None = None
+    product: Any = None
+    """`chat`, `all` or missing for a hook that gets the chat's events. Stream also has video and feeds."""
 
 
 class _Application(msgspec.Struct):
@@ -80,7 +86,8 @@ class _Application(msgspec.Struct):
     def reports_new_messages(self) -> bool:
         # A hook without `event_types` gets all events.
         hooks = [hook for hook in self.event_hooks or () if hook.enabled and hook.webhook_url]
-        has_hook = any(not hook.event_types or "message.new" in hook.event_types for hook in hooks)
+        of_chat = [hook for hook in hooks if not hook.product or hook.product in ("chat", "all")]
+        has_hook = any(not hook.event_types or "message.new" in hook.event_types for hook in of_chat)
         return has_hook or bool(self.webhook_url)
 
 
@@ -89,7 +96,7 @@ class _Settings(msgspec.Struct):
 
 
 class StreamProbes:
-    """The base class of `StreamDriver`, which implements `ProbeDriver`."""
+    """The base class of `StreamDriver`, which implements `ProbeDriver` and `RatedProbes`."""
 
     def __init__(self, shard: Shard, network: Network) -> None:
         self._shard = shard
@@ -103,6 +110,9 @@ class StreamProbes:
         self._switched_on: set[tuple[str, str]] = set()
         """Channel type and switch. A switch that was once on is not read again."""
         self._has_webhook = False
+        self._foreign = ForeignMessages()
+        self._with_turn: set[str] = set()
+        """The ids of the actions between `wait_turn` and `perform`."""
 
     async def aclose(self) -> None:
         """Close all connections that the driver has opened for itself."""
@@ -113,6 +123,7 @@ class StreamProbes:
                 stack.push_async_exit(connection)
 
     async def prepare_probes(self, users: Sequence[Canary], channels: Mapping[str, Sequence[Canary]]) -> None:
+        self._foreign.own_users.update(user.name for user in users)
         await self._client.prepare(users, channels)
 
     @asynccontextmanager
@@ -120,7 +131,7 @@ class StreamProbes:
         self, user: Canary, channels: Sequence[str], position: object = None
     ) -> AsyncIterator[SignalSession]:
         def make_session(websocket: DatedConnection, hello: Hello) -> SignalSession:
-            return SignalSession(websocket, user, hello, self._network.wall())
+            return SignalSession(websocket, user, hello, self._network.wall(), self._foreign)
 
         async with self._client.connect(user, channels, make_session, presence=True) as session:
             if isinstance(position, float) and channels:
@@ -142,8 +153,22 @@ class StreamProbes:
         replay = await self._api.attach_reading(user, call, _Replay)
         session.put_first([event_in(event) for event in replay.events], trio.current_time())
 
+    async def wait_turn(self, user: Canary, action: Action) -> None:
+        rest = REST_ACTIONS.get(type(action))
+        if rest is not None and rest.endpoint is not None:
+            await self._api.pacer.wait_turn(rest.endpoint, WAIT_MAX_S)
+            self._with_turn.add(action.id)
+
     async def perform(self, user: Canary, action: Action) -> Performed:
+        if action.id not in self._with_turn:
+            await self.wait_turn(user, action)
+        self._with_turn.discard(action.id)
         match action:
+            # These deletions would take the other user's message too. The sweep reads what is there before it deletes.
+            case probes.Delete() if self._foreign.are_in(action.target):
+                raise SenderRefused("another user has replied to the message, so canary does not delete it")
+            case probes.DeleteChannel() if self._foreign.are_in(action.channel):
+                raise SenderRefused("another user has written in the channel, so canary does not delete it")
             case probes.Appear():
                 return await self._appear(user, action)
             case probes.Disappear():
@@ -173,7 +198,7 @@ class StreamProbes:
         caller = "" if rest.by_server else user.name
         call = ApiCall(request.method, request.path, request.query or {}, request.body, caller, headers)
         response, at = await self._send(user, call)
-        if not response.is_success and (off := rest.refusal(action.channel, response)):
+        if not response.is_success and (off := rest.refusal(action, response)):
             raise off
         decode(response, dict)  # raises for any other refusal
         fields = request.read(response) if request.read else {}

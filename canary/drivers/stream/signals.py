@@ -3,6 +3,7 @@
 import hmac
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 import msgspec
@@ -10,18 +11,21 @@ import msgspec
 from canary.config import Shard
 from canary.drivers.calls import JUNK
 from canary.drivers.net.arrival import Arrival
-from canary.drivers.probes import FIELD, HookAnswer, HookRequest, Notice, Signal
+from canary.drivers.probes import FIELD, HookAnswer, HookRequest, Notice, Signal, StaleSetting
 from canary.drivers.signals import Signals
 from canary.drivers.stream.answers import Channel, Customised, Message, User, wall_of
 from canary.drivers.stream.api import Error
 from canary.drivers.stream.client import Hello
 from canary.drivers.stream.session import CheckedSession
+from canary.drivers.text import clean_name
 from canary.drivers.websocket import DatedConnection
 from canary.events import Canary
 from canary.http.body import text_fields
 
 EDIT_FIELD = "canary_probe_edit"
 """The custom field with the id of an `Edit`. Stream also sends `message.updated` for other reasons, such as a reply."""
+WRITTEN_MAX = 1000
+"""So many channels and threads are remembered in which other people have written."""
 SKEW_S = 5.0
 """A position lies this long before the last event, because the clocks of the chat's nodes differ."""
 WEBHOOK_BYTES_MAX = 2**17
@@ -81,7 +85,6 @@ def _acting_member(event: StreamEvent) -> str:
 
 
 def _counted_channel(event: StreamEvent) -> str:
-    # The count is the sum of all channels. A user whose count is probed has only one.
     return "" if event.total_unread_count is None else event.where
 
 
@@ -127,6 +130,32 @@ def signals_in(event: StreamEvent, at: float) -> Iterator[Signal]:
             yield Signal(notice, key, at, text, file, event.total_unread_count or 0)
 
 
+class ForeignMessages:
+    """Remembers the channels and threads in which events have shown a message that no user of the probes has written."""
+
+    def __init__(self) -> None:
+        self.own_users: set[str] = set()
+        self._places: dict[str, None] = {}
+        """The ids of the channels and of the first messages of the threads, the latest last."""
+
+    def note(self, event: StreamEvent) -> None:
+        message = event.message
+        if event.type not in (*_NEW_MESSAGE, "notification.thread_message_new") or message is None:
+            return
+        if message.user is None or message.user.id in self.own_users:
+            return
+        for place in (event.where, message.parent_id):
+            if place and isinstance(place, str):
+                self._places.pop(place, None)
+                self._places[place] = None
+        while len(self._places) > WRITTEN_MAX:
+            del self._places[next(iter(self._places))]
+
+    def are_in(self, place: str) -> bool:
+        """Return True if another user has written in a channel, or has replied to a message."""
+        return place in self._places
+
+
 class SignalSession(CheckedSession):
     """The open websocket of a user of the probes. Implements `ProbeSession` and `QuietSession`.
 
@@ -136,10 +165,20 @@ class SignalSession(CheckedSession):
     _check_every_s = 8.0
     _ask_checks = 3  # every 24 s, as often as Stream's own clients
 
-    def __init__(self, websocket: DatedConnection, user: Canary, hello: Hello, wall: float) -> None:
+    def __init__(
+        self,
+        websocket: DatedConnection,
+        user: Canary,
+        hello: Hello,
+        wall: float,
+        foreign: ForeignMessages | None = None,
+    ) -> None:
         super().__init__(websocket, user, hello.connection_id)
         self.connection_id = hello.connection_id
         self._last_wall = wall_of(hello.created_at) or wall
+        self._foreign = foreign or ForeignMessages()
+        self._unread_total = 0
+        """The user's unread messages in all channels, as last reported."""
         self._signals = Signals()
         self._missed: list[Signal] = []
         self._start()
@@ -161,8 +200,16 @@ class SignalSession(CheckedSession):
         event = event_in(message)
         self._note(event.type, event.error)
         self._last_wall = wall_of(event.created_at) or self._last_wall
+        self._foreign.note(event)
         for signal in signals_in(event, arrival.at):
-            self._signals.add(signal)
+            self._signals.add(self._for_channel(signal, event) if signal.notice is Notice.UNREAD else signal)
+
+    def _for_channel(self, unread: Signal, event: StreamEvent) -> Signal:
+        # Events have only the sum of all channels, and an announcement to all users stays unread in one of them. So a
+        # channel counts as read if marking it has lowered the sum.
+        is_read = event.type == "notification.mark_read" and unread.count < self._unread_total
+        self._unread_total = unread.count
+        return replace(unread, count=0) if is_read else unread
 
     async def pass_signals(self, take: Callable[[Signal], None]) -> None:
         while self._missed:
@@ -172,17 +219,19 @@ class SignalSession(CheckedSession):
 
 
 def read_webhook(request: HookRequest, shard: Shard) -> HookAnswer | None:
-    """Implement `ProbeDriver.read_hook`. A webhook of another application is not one of this shard.
+    """Implement `ProbeDriver.read_hook`.
 
     Only a body with the right signature is parsed. A probe must report a wrong one, so its id is then only searched for.
     """
     headers, api_key = request.headers, shard.options["api_key"]
     is_webhook = request.method == "POST" and ("x-signature" in headers or "x-webhook-id" in headers)
-    if not is_webhook or headers.get("x-api-key", api_key) != api_key:
+    if not is_webhook:
         return None
     body = _unpacked(request.body)
     if len(body) > WEBHOOK_BYTES_MAX:
         return HookAnswer(())
+    if (signing_key := headers.get("x-api-key", api_key)) != api_key:
+        return _of_another_key(body, clean_name(signing_key), shard, request.at)
     expected = hmac.new(shard.secret.reveal().encode(), body, "sha256").hexdigest()
     if not hmac.compare_digest(expected.encode(), headers.get("x-signature", "").encode(errors="replace")):
         keys = text_fields(body, FIELD, count_max=1)
@@ -191,6 +240,17 @@ def read_webhook(request: HookRequest, shard: Shard) -> HookAnswer | None:
     if event.type == "message.new" and (key := _message_key(event)):
         return HookAnswer((Signal(Notice.WEBHOOK, key, request.at),))
     return HookAnswer(())
+
+
+def _of_another_key(body: bytes, signing_key: str, shard: Shard, at: float) -> HookAnswer | None:
+    # If it is about a probe of this shard, the application has a newer key. A webhook of another application matches no probe.
+    error = StaleSetting(
+        f"the webhook is signed with the secret of the API key `{signing_key}`, so it cannot be verified",
+        f"give shard `{shard.name}` that `api_key` and its secret, because Stream signs with the newest key",
+    )
+    keys = text_fields(body, FIELD, count_max=1)
+    signals = tuple(Signal(Notice.WEBHOOK, key, at, intact=False, unverifiable=error) for key in keys)
+    return HookAnswer(signals) if signals else None
 
 
 def _unpacked(body: bytes) -> bytes:

@@ -2,7 +2,6 @@
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from itertools import count
@@ -10,7 +9,7 @@ from itertools import count
 import trio
 
 from canary.drivers import DriverError
-from canary.drivers.probes import Action, Delete, Performed
+from canary.drivers.probes import Action, Delete, DeleteFile, FunctionOff, Performed, Post
 from canary.events import UNKNOWN, HeartbeatId, trace_id
 from canary.fleet.probes.chat import NotJudged, ProbedChat
 from canary.fleet.probes.probe import Probe, perform
@@ -20,6 +19,9 @@ from canary.probe_plan import Team
 
 EXCUSED_ROUNDS = 2
 """For so many rounds in a row, a failed step that belongs to no function only keeps probes from being judged. Then it counts."""
+
+CLEAN_UP_ATTEMPTS = 3
+"""How often an action of the clean-up is tried while a rate limit refuses it. Other agents use the same limits."""
 
 
 def action_fields(action_id: str, channel: str) -> tuple[str, str, str]:
@@ -99,21 +101,41 @@ class ProbeBatch:
         self._undo.append((user, action))
 
     def delete_later(self, user: ProbeUser, post: Action, posted: Performed) -> None:
+        """Add the deletion of a message to the clean-up. It follows that of its file, which only the message names."""
         if self.entry.deletes:
-            self.undo(user, Delete(*self.action_fields(post.channel), posted.ref))
+            has_file = isinstance(post, Post) and post.file
+            deletion = Delete(*self.action_fields(post.channel), posted.ref)
+            self._undo.insert(0 if has_file else len(self._undo), (user, deletion))
 
     def forget(self, is_done: Callable[[Action], bool]) -> None:
         """Remove actions from the clean-up, because a probe has made them."""
         self._undo = [(user, action) for user, action in self._undo if not is_done(action)]
 
     async def clean_up(self) -> None:
-        """Make each action of the clean-up once. What a failed one leaves behind is for `ProbeDriver.sweep`.
+        """Make the actions of the clean-up. What a failed one leaves behind is for `ProbeDriver.sweep`.
 
         If this is cancelled, another call goes on with the action that was under way.
         """
         while self._undo:
             user, action = self._undo[-1]
-            with suppress(DriverError, NotJudged):
-                await self.entry.chat.wait_turn(user.canary, action)
-                await self.entry.chat.perform(user.canary, action)
+            is_left_to_sweep = not await self._perform_undo(user, action)
             self._undo.pop()
+            if is_left_to_sweep and isinstance(
+                action, DeleteFile
+            ):  # the sweep finds a file through its message
+                self.forget(lambda later: isinstance(later, Delete))
+
+    async def _perform_undo(self, user: ProbeUser, action: Action) -> bool:
+        """Return False if the action has failed, and may succeed later."""
+        chat = self.entry.chat
+        for _ in range(CLEAN_UP_ATTEMPTS):
+            try:
+                await chat.wait_turn(user.canary, action)
+                await chat.perform(user.canary, action)
+                return True
+            except FunctionOff:
+                return True
+            except (DriverError, NotJudged):
+                if not chat.is_held(user.canary, action):
+                    break
+        return False

@@ -58,6 +58,11 @@ class ProbedChat:
             async with self.calling(f"a probe of {user.name}"):
                 await self._rated.wait_turn(user, action)
 
+    def is_held(self, user: Canary, action: Action) -> bool:
+        """Return True if the chat has asked the user to wait with this type of action."""
+        hold = self._holds.get((user.name, type(action)))
+        return hold is not None and hold[0] > trio.current_time()
+
     async def perform(self, user: Canary, action: Action) -> Performed:
         async with self.calling(f"a probe of {user.name}"):
             try:

@@ -13,7 +13,7 @@ from re import findall
 import trio
 
 from canary.drivers import AttachError, DriverError, OwnFault, SendRefused, SendUnanswered
-from canary.drivers.probes import Action, FunctionOff, Notice, Performed, Signal
+from canary.drivers.probes import Action, FunctionOff, Notice, Performed, Signal, StaleSetting
 from canary.events import (
     Acked,
     Alive,
@@ -70,15 +70,18 @@ def step(name: str, user: ProbeUser, probes: Sequence["Probe"], span_id: str = "
     """Report the block as a `ProbeStep` of each of these probes, unless it is cancelled."""
     began_at = trio.current_time()
 
-    def report(error: str = "", remedy: str = "") -> None:
-        done = ProbeStep(name, user.name, began_at, trio.current_time(), error, remedy, span_id)
+    def report(error: str = "", remedy: str = "", is_stale_setting: bool = False) -> None:
+        done = ProbeStep(
+            name, user.name, began_at, trio.current_time(), error, remedy, span_id, is_stale_setting
+        )
         for probe in probes:
             probe.report(done)
 
     try:
         yield
     except (DriverError, NotJudged) as error:
-        report(str(error), error.remedy if isinstance(error, FunctionOff) else "")
+        remedy = error.remedy if isinstance(error, FunctionOff) else ""
+        report(str(error), remedy, isinstance(error, StaleSetting))
         raise
     report()
 
@@ -290,4 +293,6 @@ class Probe:
                 if now >= until:
                     raise Missed(f"no {notice.noun} within {self.function.deadline_s:g} s")
                 await inbox.wait(report_at, matches)
+            if signal.unverifiable is not None:
+                raise signal.unverifiable
             return signal

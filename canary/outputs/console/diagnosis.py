@@ -145,6 +145,10 @@ def _diagnose_working_text(result: SpotCheckResult, follow_up: FollowUp) -> Diag
     text = f"Every delivery was in time{everywhere} ({total} of {total})."
     if working := having(result.functions, FunctionState.OK):
         text += f" All checked functions work ({len(working)})."
+        caveats = dict.fromkeys(
+            f" For {checked.function}, {checked.reason}." for checked in working if checked.reason
+        )
+        text += "".join(caveats)
     return Diagnosis(text)
 
 

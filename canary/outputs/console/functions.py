@@ -43,7 +43,7 @@ def function_text(checked: CheckedFunction) -> str:
     name = f"{checked.shard}: {checked.function}"
     match checked.state:
         case FunctionState.OK:
-            return f"{name} works."
+            return f"{name} works, but {checked.reason}." if checked.reason else f"{name} works."
         case FunctionState.UNCHECKED:
             if checked.reason:
                 return one_line(f"{name} is not checked: {checked.reason}.")

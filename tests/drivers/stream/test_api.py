@@ -10,7 +10,7 @@ import trio
 
 from canary import wire
 from canary.config import Secret
-from canary.drivers import SendRefused, SendUnanswered, SessionEnded, Unauthorized
+from canary.drivers import LoginExpired, SendRefused, SendUnanswered, SessionEnded, Unauthorized
 from canary.drivers.stream import open_driver
 from canary.drivers.stream.api import StreamTokenSigner
 from canary.outputs.text import quoted
@@ -163,8 +163,9 @@ async def test_without_version_1_of_the_api_version_2_is_used(odd, odd_driver, c
     answer = {"message": {"id": heartbeat.id}, "messages": [{"id": heartbeat.id}], "events": []}
     odd.rest = shard_without(("/users", "/channels", "/sync"), answer)
     await odd_driver.prepare([canary])
-    assert [request.url.path for request in odd.requests[:3]] == [
+    assert [request.url.path for request in odd.requests[:4]] == [
         "/users",
+        "/api/v2/users",
         "/api/v2/users",
         "/api/v2/chat/channels/canary/heartbeats/query",
     ]
@@ -193,7 +194,7 @@ async def test_version_2_is_also_used_if_version_1_is_reported_as_removed(
     assert len(odd.requests) == 2
 
 
-@pytest.mark.parametrize("status", [400, 403, 408, 409, 413, 429, 500, 502, 503, 504])
+@pytest.mark.parametrize("status", [400, 408, 409, 413, 429, 500, 502, 503, 504])
 async def test_a_heartbeat_that_the_chat_may_have_read_is_not_sent_again(
     odd, odd_driver, canary, beat, status, autojump_clock
 ):
@@ -346,3 +347,42 @@ async def test_node_names_are_cleaned_wherever_the_chat_gives_them(
     odd.websocket = says(hello=json.dumps({"connection_id": "odd\x07-1"}))
     async with odd_driver.attach(canary) as session:
         assert session.connection == "odd -1"
+
+
+def proxy(answer: dict, expired: set[str] | None):
+    """Return a chat behind a proxy that refuses the tokens in `expired`, or all."""
+
+    def rest(request: httpx.Request) -> httpx.Response:
+        is_refused = expired is None or request.headers["authorization"] in expired
+        return httpx.Response(403, text="Forbidden") if is_refused else httpx.Response(201, json=answer)
+
+    return rest
+
+
+async def test_a_token_that_a_proxy_refuses_is_renewed_each_time_and_only_a_lookup_is_repeated(
+    odd, odd_driver, canary, beat, autojump_clock
+):
+    heartbeat, expired = beat(canary), set()
+    odd.rest = proxy({"message": {"id": heartbeat.id}, "events": []}, expired)
+    for _ in range(2):
+        await odd_driver.send(canary, heartbeat)
+        await trio.sleep(10)
+        expired.add(odd.requests[-1].headers["authorization"])
+        with pytest.raises(LoginExpired):
+            await odd_driver.send(canary, heartbeat)
+    await odd_driver.send(canary, heartbeat)
+    assert len(odd.requests) == 5
+    await trio.sleep(10)
+    expired.add(odd.requests[-1].headers["authorization"])
+    assert (await odd_driver.replayed(canary, [heartbeat], 0.0)).ids == frozenset()
+
+
+async def test_a_proxy_that_refuses_the_new_token_too_counts_against_the_chat(
+    odd, odd_driver, canary, beat, autojump_clock
+):
+    odd.rest = proxy({}, None)
+    for expected in (LoginExpired, *[SendRefused] * 20):
+        with pytest.raises(expected, match="HTTP 403"):
+            await odd_driver.send(canary, beat(canary))
+        await trio.sleep(1)
+    assert len({request.headers["authorization"] for request in odd.requests}) == 2

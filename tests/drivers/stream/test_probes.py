@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import httpx
 import pytest
+import trio
 
 from canary.drivers import SenderRefused, SendRefused, probes
 from canary.drivers.net.transport import FOREIGN
@@ -63,6 +64,50 @@ async def test_a_refusal_says_whether_the_operator_can_mend_it(odd, odd_driver, 
     assert remedy in getattr(refused.value, "remedy", "")
 
 
+@pytest.mark.parametrize(
+    ("action", "answer", "remedy"),
+    [
+        (probes.Upload(*HEAD, b"data"), (400, 4, "File type is not supported"), "`file_upload_config`"),
+        (probes.Upload(*HEAD, b"data"), (400, 4, "uploads are disabled"), "switch `uploads` on"),
+        (probes.Post(*HEAD, "text", "https://a/file"), (403, 17), "`create-attachment`"),
+    ],
+)
+async def test_a_refused_attachment_has_the_remedy_of_its_cause(
+    odd, odd_driver, canary, action, answer, remedy
+):
+    odd.rest = lambda request: httpx.Response(201, json={}) if "query" in request.url.path else error(*answer)
+    with pytest.raises(FunctionOff) as refused:
+        await odd_driver.perform(canary, action)
+    assert remedy in refused.value.remedy
+
+
+async def test_a_call_waits_as_long_as_retry_after_asks(odd, odd_driver, canary):
+    odd.rest = lambda _: httpx.Response(429, headers={"Retry-After": "42"})
+    with pytest.raises(SenderRefused) as refused:
+        await odd_driver.perform(canary, probes.ListChannels(*HEAD))
+    assert refused.value.again_s == 42
+
+
+async def test_calls_keep_the_limit_per_second_and_wait_only_briefly(odd, odd_driver, canary, autojump_clock):
+    times, refused = [], []
+    odd.rest = lambda _: times.append(trio.current_time()) or httpx.Response(200, json={})
+
+    async def delete(number: int) -> None:
+        action = probes.DeleteFile(f"p.{number}", "messaging:team", "", "file")
+        try:
+            if number % 2:
+                await odd_driver.wait_turn(canary, action)
+            await odd_driver.perform(canary, action)
+        except SenderRefused:
+            refused.append(number)
+
+    async with trio.open_nursery() as nursery:
+        for number in range(12):
+            nursery.start_soon(delete, number)
+    assert (len(times), len(refused)) == (10, 2)
+    assert all(third - first > 1 for first, third in zip(times, times[2:], strict=False))
+
+
 async def test_no_message_causes_a_push_and_a_new_channel_has_the_team(odd, shard, canary):
     odd.rest = lambda _: httpx.Response(
         201, json={"message": {"id": "p.1"}, "channel": {"cid": "messaging:!members-x"}}
@@ -87,8 +132,9 @@ async def test_a_file_at_another_host_is_fetched_with_its_signature_and_no_secre
         await odd_driver.perform(canary, probes.Download(*HEAD, "file:///a"))
 
 
-async def test_an_application_without_a_webhook_is_only_read(odd, odd_driver, canary):
-    hook = {"enabled": True, "webhook_url": "https://a.example", "event_types": ["user.banned"]}
+@pytest.mark.parametrize("other", [{"event_types": ["user.banned"]}, {"product": "video"}])
+async def test_an_application_without_a_webhook_is_only_read(odd, odd_driver, canary, other):
+    hook = {"enabled": True, "webhook_url": "https://a.example", **other}
     odd.rest = lambda _: httpx.Response(200, json={"app": {"event_hooks": [hook]}})
     with pytest.raises(FunctionOff, match="no webhook"):
         await odd_driver.perform(canary, probes.Post(*HEAD, "text", hooked=True))
@@ -108,7 +154,9 @@ async def test_a_webhook_is_intact_only_with_the_signature_of_its_unpacked_body(
     assert [one.intact for one in read(pack(body + b" "), signature=signature).signals] == [False]
     assert [one.intact for one in read(pack(body), signature="é").signals] == [False]
     assert read(pack(body)[:12], signature=signature).signals == ()
-    assert read(pack(body)) is read(pack(body), signature=signature, api_key="another") is None
+    assert read(pack(body)) is read(pack(b"{}"), signature=signature, api_key="newer") is None
+    (rotated,) = read(pack(body), signature="other", api_key="newer").signals
+    assert "the API key `newer`" in str(rotated.unverifiable)
 
 
 @pytest.mark.parametrize("pack", [bytes, gzip.compress])

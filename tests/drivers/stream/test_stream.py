@@ -290,7 +290,7 @@ async def test_prepare_creates_both_channels_without_outsiders(odd, odd_driver, 
     sender, receiver, third = canaries
     outsider = structs.replace(third, member=False)
     await odd_driver.prepare([outsider, sender, receiver])
-    users, *channels = odd.requests
+    _, users, *channels = odd.requests
     assert json.loads(users.content)["users"].keys() == {sender.name, receiver.name, outsider.name}
     assert [channel.url.path for channel in channels] == [
         "/channels/canary/heartbeats/query",
@@ -311,7 +311,7 @@ async def test_canaries_and_channels_belong_to_the_team_of_a_multi_tenant_app(
     of_blue = replace(shard, options={**shard.options, "team": "blue"})
     async with open_driver(of_blue, "drill", 1.0, odd) as driver:
         await driver.prepare(canaries)
-    users, query, *_ = (json.loads(request.content) for request in odd.requests)
+    users, query, *_ = (json.loads(request.content) for request in odd.requests[1:])
     assert {user["id"]: user["teams"] for user in users["users"].values()} == {
         canary.name: ["blue"] for canary in canaries
     }
@@ -321,7 +321,7 @@ async def test_canaries_and_channels_belong_to_the_team_of_a_multi_tenant_app(
 async def test_users_and_members_are_added_in_batches_of_a_hundred(odd, odd_driver, canary, autojump_clock):
     many = [structs.replace(canary, name=CanaryName(f"c{n}")) for n in range(250)]
     await odd_driver.prepare(many)
-    bodies = [json.loads(request.content) for request in odd.requests]
+    bodies = [json.loads(request.content) for request in odd.requests if request.content]
     users = [list(body["users"]) for body in bodies if "users" in body]
     members = [[one["user_id"] for one in body["add_members"]] for body in bodies if "add_members" in body]
     assert [len(some) for some in (*users, *members)] == [100, 100, 50] * 3

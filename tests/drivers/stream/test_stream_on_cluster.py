@@ -8,13 +8,14 @@ from dataclasses import replace
 from itertools import count
 from pathlib import Path
 
+import httpx
 import jwt
 import pytest
 import trio
 from msgspec import structs
 
 from canary.config import Secret, parse
-from canary.drivers import DriverError, SendRefused, SessionEnded, Unauthorized, probes
+from canary.drivers import DriverError, SenderRefused, SendRefused, SessionEnded, Unauthorized, probes
 from canary.drivers.plugins import Drivers
 from canary.drivers.probes import Notice
 from canary.drivers.stream import cleanup, open_driver
@@ -367,6 +368,56 @@ async def test_every_action_causes_its_signal(shard, canaries, has_secret, tmp_p
         prober = Prober(driver, f"messaging:{users[0].name}")
         await driver.prepare_probes(users, {prober.channel: users})
         await use_every_function(prober, *users)
+
+
+async def test_an_unread_announcement_does_not_keep_a_channel_unread(shard, canaries):
+    owner, peer, _ = renamed(canaries, "announced")
+    async with open_driver(shard, FLEET, PERIOD_S) as driver:
+        do = (prober := Prober(driver, "messaging:announced")).do
+        await driver.prepare_probes(
+            [owner, peer], dict.fromkeys((prober.channel, "messaging:news"), (owner, peer))
+        )
+        await do(owner, probes.Post, "to all", channel="messaging:news")
+        async with prober.listening(peer) as (_, wait):
+            post = await do(owner, probes.Post, "text")
+            assert (await wait(Notice.UNREAD, prober.channel)).count == 2
+            await do(peer, probes.MarkRead, post.ref)
+            assert (await wait(Notice.UNREAD, prober.channel)).count == 0
+            await do(peer, probes.MarkRead, post.ref)  # it lowers nothing, as on a broken chat
+            assert (await wait(Notice.UNREAD, prober.channel)).count == 1
+
+
+async def test_a_probe_deletes_no_message_or_channel_in_which_a_person_has_written(shard, canaries):
+    owner, person, _ = renamed(canaries, "visited")
+    async with open_driver(shard, FLEET, PERIOD_S) as driver, open_driver(shard, FLEET, PERIOD_S) as app:
+        prober, visitor = Prober(driver, "messaging:visited"), Prober(app, "messaging:visited")
+        await app.prepare_probes([owner, person], {prober.channel: [owner, person]})
+        await driver.prepare_probes([owner], {})
+        async with prober.listening(owner) as (_, wait):
+            answered, alone = [await prober.do(owner, probes.Post, "text") for _ in range(2)]
+            await prober.do(owner, probes.Reply, alone.ref, "own")
+            await wait(Notice.MESSAGE, (await visitor.do(person, probes.Reply, answered.ref, "hello")).key)
+        await prober.do(owner, probes.Delete, alone.ref)
+        for deletion in ((probes.Delete, answered.ref), (probes.DeleteChannel,)):
+            with pytest.raises(SenderRefused, match="another user"):
+                await prober.do(owner, *deletion)
+        assert answered.key in (await prober.do(owner, probes.ReadHistory)).found
+
+
+async def test_a_user_keeps_the_role_and_teams_that_the_operator_gave(shard, canaries):
+    user, *_ = renamed(canaries, "promoted")
+    server = {"Authorization": jwt.encode({"server": True}, shard.secret.reveal())}
+    key = {"api_key": shard.options["api_key"]}
+    async with httpx.AsyncClient(base_url=user.url, headers=server, params=key, trust_env=False) as client:
+        given = {"id": user.name, "role": "monitor", "teams": ["ops"]}
+        await client.post("/users", json={"users": {user.name: given}})
+        async with open_driver(
+            replace(shard, options={**shard.options, "team": "birds"}), FLEET, PERIOD_S
+        ) as driver:
+            await driver.prepare_probes([user], {})
+        payload = f'{{"filter_conditions": {{"id": "{user.name}"}}}}'
+        (stored,) = (await client.get("/users", params={"payload": payload})).json()["users"]
+    assert (stored["role"], stored["teams"]) == ("monitor", ["ops", "birds"])
 
 
 async def test_a_sweep_deletes_the_old_leftovers_of_its_users_and_nothing_else(shard, canaries):

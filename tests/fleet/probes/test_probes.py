@@ -278,3 +278,13 @@ def test_what_a_killed_run_has_left_is_removed_and_fails_no_probe():
 
 def test_leftovers_are_swept_every_ten_minutes():
     assert run(plan_of("login", nodes=1), FakeChat(), 1300).chat.sweeps == 3
+
+
+@pytest.mark.parametrize(("refusals", "left"), [(2, 0), (3, 2)])
+def test_a_file_is_deleted_after_a_rate_limit_or_else_keeps_the_message_that_names_it(refusals, left):
+    errors = [SenderRefused("429", 1.0)] * refusals
+    chat = FakeChat(
+        errors=lambda _, action: errors.pop() if errors and isinstance(action, do.DeleteFile) else None
+    )
+    result = run(plan_of("attachment", nodes=1, rounds=1), chat)
+    assert (len(chat.leftovers()), result.functions(failed=True, unjudged=True)) == (left, set())
