@@ -140,7 +140,7 @@ def _settings(url: str) -> dict[str, Any]:
     for library in ("apprise", "urllib3"):  # both log URLs
         logging.getLogger(library).propagate = False
     try:
-        return url_to_dict(url) or {}
+        return url_to_dict(url) or {}  # type: ignore[no-untyped-call]
     except Exception:  # noqa: BLE001 - each service parses its own URLs
         return {}
 
