@@ -8,7 +8,7 @@ Time has another unit here: one second in the constants of the program and in th
 """
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from hashlib import blake2b
@@ -161,8 +161,8 @@ def config_of(options: Options) -> Config:
 
 
 @contextmanager
-def unit_of_time(unit_s: float) -> Iterator[None]:
-    """Scale all constants named `..._S` by `unit_s` while the context is active."""
+def unit_of_time(unit_s: float, unhurried: Mapping[str, float] = UNHURRIED) -> Iterator[None]:
+    """Scale all constants named `..._S` by `unit_s`, and those in `unhurried` further, while the context is active."""
     kept = [
         (module, name, value)
         for path, module in sorted(sys.modules.items())
@@ -172,7 +172,7 @@ def unit_of_time(unit_s: float) -> Iterator[None]:
     ]
     assert {"TICK_S", "ALIVE_EVERY_S", "AUDIT_EVERY_S", "POLL_S", "CALL_S"} <= {name for _, name, _ in kept}
     for module, name, value in kept:
-        setattr(module, name, _scaled(value, unit_s * UNHURRIED.get(name, 1.0)))
+        setattr(module, name, _scaled(value, unit_s * unhurried.get(name, 1.0)))
     try:
         yield
     finally:

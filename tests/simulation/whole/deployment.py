@@ -19,7 +19,6 @@ PROBE_PERIOD_S = 20.0
 """The period of all functions that have no long wait of their own. It is shorter than by default, so that a run can be short."""
 RENEW_MIN_S = 60.0
 CHANNEL = "canary:heartbeats"
-KEEP_HEARTBEATS = "200s"
 ENVIRONMENT = {"SECRET": "s" * 32, "HOOK_KEY": "whsec_" + "a" * 44, "ROUTING_KEY": "r" * 32}
 
 
@@ -53,6 +52,7 @@ class Deployment:
         return f"{stem}n{next(self._numbers)}"
 
     def _text(self) -> str:
+        keep_s = max(200, 10 * (self.period_s + 15))  # about the least that the configuration allows
         peers = [f"http://m{number}:9464" for number in range(len(self.regions))]
         lines = [
             'fleet = "simulated"',
@@ -72,7 +72,7 @@ class Deployment:
             lines += [
                 f"[shards.{shard.name}]",
                 f'driver = "stream"\napi_key = "key"\nsecret_env = "SECRET"\nregion = "{self.regions[shard.home][0]}"',
-                f'channel = "{CHANNEL}"\nkeep_heartbeats = "{KEEP_HEARTBEATS}"',
+                f'channel = "{CHANNEL}"\nkeep_heartbeats = "{keep_s}s"',
                 f"functions = {sorted(shard.functions)}",
                 *(f'nodes.{name} = "http://{node}"' for node, name in shard.nodes.items()),
             ]

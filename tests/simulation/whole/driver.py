@@ -42,7 +42,7 @@ class Functions(FakeChat):
     """The functions of one shard, with the faults of the builds that its nodes run."""
 
     def __init__(self, world: World, chat: Chat) -> None:
-        super().__init__()
+        super().__init__(broken={"member_removed"})  # `_fails` decides on which nodes
         self._world, self.link = world, chat.link
         self._origins: dict[trio.lowlevel.Task, Node] = {}
         """The node at which each call that is under way has arrived."""

@@ -25,14 +25,12 @@ import pytest
 import trio
 from greenlet import getcurrent, greenlet
 
+from canary.journal.thread import WriterLimits, write_journal
 from canary.outputs.alerts.notifier import alert_notifier
 from canary.outputs.alerts.times import AlertTimes
 from canary.outputs.web.http_server import Page, Site
 from tests.simulation.agents import NodeDates
 from tests.simulation.chat import World
-
-POLL_S = 2.0
-"""The notifier reads the journal less often than by default, because these reads would take a tenth of the time."""
 
 Internet = Callable[[httpx.Request], Awaitable[httpx.Response]]
 """Answers the HTTP requests to alert destinations and to peers."""
@@ -88,8 +86,11 @@ def this_machine() -> Machine:
 
 
 @contextmanager
-def simulated_system(now: Callable[[], float]) -> Iterator[None]:
-    """Replace the operating system for the agents. `now` returns the virtual time, also in a thread."""
+def simulated_system(now: Callable[[], float], poll_s: float) -> Iterator[None]:
+    """Replace the operating system for the agents. `now` returns the virtual time.
+
+    The notifier reads the journal every `poll_s`, and the writer wakes twice as often.
+    """
     real_time, real_monotonic = time.time, time.monotonic
 
     def wall() -> float:
@@ -108,7 +109,8 @@ def simulated_system(now: Callable[[], float]) -> Iterator[None]:
         patch.setattr(ssl, "create_default_context", _tls_settings)
         patch.setattr("canary.agent.Drivers", lambda: this_machine().drivers)
         patch.setattr("canary.agent.gethostname", lambda: this_machine().machine)
-        patch.setattr("canary.agent.alert_notifier", partial(alert_notifier, times=AlertTimes(poll_s=POLL_S)))
+        patch.setattr("canary.agent.alert_notifier", partial(alert_notifier, times=AlertTimes(poll_s=poll_s)))
+        patch.setattr("canary.agent.write_journal", partial(write_journal, limits=WriterLimits(poll_s / 2)))
         patch.setattr("canary.agent.frozen_heap", nullcontext)
         patch.setattr("canary.journal.database.monotonic", monotonic)
         patch.setattr("canary.journal.thread.monotonic", monotonic)

@@ -18,7 +18,7 @@ import trio
 from tests.simulation.chat import World
 from tests.simulation.clock import VirtualClock
 from tests.simulation.disruptions import Disruption, Stage
-from tests.simulation.play import run_seeded, sped_up, unit_of_time
+from tests.simulation.play import UNHURRIED, run_seeded, sped_up, unit_of_time
 from tests.simulation.whole.deployment import (
     PROBE_PERIOD_S,
     RENEW_MIN_S,
@@ -60,6 +60,8 @@ class Options:
     functions: frozenset[str] | None = None
     """Those at the start. None: they are drawn."""
     probe_period_s: float = PROBE_PERIOD_S
+    poll_s: float = 2.0
+    """The agents look for work less often than by default, because that would take most of the time and show nothing here."""
 
 
 def draw(seed: int) -> Options:
@@ -124,9 +126,20 @@ def simulated(options: Options, script: Script = disrupt_at_random) -> Iterator[
     clock, runs = VirtualClock(), list[Run]()
     memory = "/dev/shm" if Path("/dev/shm").is_dir() else None
     with TemporaryDirectory(prefix="canary-simulation-", dir=memory) as folder:
-        with simulated_system(clock.current_time), unit_of_time(1.0), sped_up(options.speedup):
+        with (
+            simulated_system(clock.current_time, options.poll_s),
+            unit_of_time(1.0, _unhurried(options.poll_s)),
+            sped_up(options.speedup),
+        ):
             run_seeded(options.seed, clock, _simulate, options, script, clock, Path(folder), runs)
         yield runs[0]
+
+
+def _unhurried(poll_s: float) -> dict[str, float]:
+    factor = poll_s / Options.poll_s
+    polls = dict.fromkeys(("CHECK_S", "LOOP_CHECK_S", "JOURNAL_CHECK_S"), factor)
+    ticks = {"TICK_S": UNHURRIED["TICK_S"] * min(factor, 4), "BEHIND_S": min(factor, 4)}
+    return UNHURRIED | polls | ticks
 
 
 async def _simulate(

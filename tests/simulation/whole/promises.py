@@ -2,16 +2,17 @@
 
 import re
 import sqlite3
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import closing
 from math import inf
 
-from canary.events import Change, Incident, Kind
+from canary.events import Availability, Change, Incident, Kind
 from canary.functions import TEXT
 from canary.journal import follow
 from canary.journal.sums import MINUTE, slot_of
 from canary.journal.sums.reading import sums_between
+from canary.judge.ledger import UNKNOWN_ERROR_S
 from tests.simulation.disruptions import LIVE, Disruption
 from tests.simulation.whole.deployment import CHANGES, PROBE_PERIOD_S
 from tests.simulation.whole.host import Host, Life
@@ -202,19 +203,30 @@ def sums_true(run: Run) -> Iterator[str]:
     Where the agents were undisturbed they must be equal. Elsewhere a journal must not have more than truly arrived.
     """
     for host in run.hosts:
-        arrived = _arrived_by_minute(run, host)
-        summed = Counter[float]()
+        latencies = _arrived_by_minute(run, host)
+        delivered, availability = Counter[float](), defaultdict[float, Availability](Availability)
         with follow(host.journal) as journal:
-            for minute in sums_between(journal, 0.0, 4e9, MINUTE):
-                summed[slot_of(minute.begin_wall, MINUTE)] += minute.verdicts.get("delivered", 0)
-        if summed.total() > sum(len(latencies) for latencies in arrived.values()):
-            yield f"{host.machine.machine}: the sums have {summed.total()} deliveries, more than the chat made"
+            for summed in sums_between(journal, 0.0, 4e9, MINUTE):
+                delivered[slot_of(summed.begin_wall, MINUTE)] += summed.verdicts.get("delivered", 0)
+                availability[slot_of(summed.begin_wall, MINUTE)] += summed.deliveries
+        if delivered.total() > sum(map(len, latencies.values())):
+            yield f"{host.machine.machine}: the sums have {delivered.total()} deliveries, more than the chat made"
+        deadline_s = host.lives[0].plan.config.heartbeat.deadline_s
         for minute in _undisturbed_minutes(run):
-            deadline_s = host.lives[0].plan.config.heartbeat.deadline_s
-            in_time = sum(latency_s <= deadline_s for latency_s in arrived.get(minute, ()))
-            if summed[minute] != in_time:
-                at = minute - run.site.stage.world.wall_at(0.0)
-                yield f"{host.machine.machine}: minute from {at:.0f} s: {summed[minute]} in the sums, {in_time} in the chat"
+            at = minute - run.site.stage.world.wall_at(0.0)
+            place = f"{host.machine.machine}: minute from {at:.0f} s"
+            # Between two machines, an arrival just after the deadline may be an error of their clocks.
+            in_time, nearly = (
+                sum(latency_s <= limit_s for latency_s in latencies.get(minute, ()))
+                for limit_s in (deadline_s, deadline_s + UNKNOWN_ERROR_S)
+            )
+            if not in_time <= delivered[minute] <= nearly:
+                yield f"{place}: {delivered[minute]} in the sums, {in_time} in the chat"
+            is_healthy = not any(
+                fault.shard and fault.touches(at - EVIDENCE_S, at + MINUTE + 20) for fault in run.disruptions
+            )
+            if availability[minute].arrived > nearly + 1e-6 or (is_healthy and availability[minute].failed):
+                yield f"{place}: {availability[minute]} in the sums, {in_time} arrived in the chat"
 
 
 def _arrived_by_minute(run: Run, host: Host) -> dict[float, list[float]]:

@@ -64,7 +64,14 @@ def play_week(hours: int) -> Week:
     week = Week(hours)
     functions = frozenset({"edit", "new_channel", "attachment"})
     options = replace(
-        draw(1), agents=2, nodes=2, period_s=10.0, renew_s=180.0, functions=functions, probe_period_s=300.0
+        draw(1),
+        agents=2,
+        nodes=2,
+        period_s=30.0,
+        renew_s=900.0,
+        functions=functions,
+        probe_period_s=600.0,
+        poll_s=40.0,
     )
     with simulated(options, week.play) as run:
         week.failures += [*promises.stayed_up(run), *promises.journals_open(run), *week.growth()]
