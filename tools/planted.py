@@ -209,6 +209,24 @@ BUGS = (
         "max(STUCK_AFTER_S, STUCK_AFTER_PERIODS * self.period_s)",
         "min(STUCK_AFTER_S, STUCK_AFTER_PERIODS * self.period_s)",
     ),
+    Bug(
+        "a session that ends during a cancellation ends the probes",
+        "fleet/probes/chat",
+        "raise cancellation from None",
+        "raise group from None",
+    ),
+    Bug(
+        "the heartbeats of a renamed shard are resumed",
+        "journal/resuming/takeover",
+        "for heartbeat in stored if heartbeat.shard in shards]",
+        "for heartbeat in stored]",
+    ),
+    Bug(
+        "a second fault is separated from a kind that the first one has removed",
+        "judge/incident/open_incident",
+        "symptom = self.symptoms.get(fault.kind)",
+        "symptom = self.symptoms[fault.kind]",
+    ),
 )
 
 PROPERTIES = "tests/properties/test_ledger_against_judge.py"
@@ -231,6 +249,9 @@ TESTS = {
         "tests/fleet/test_run.py",
         "tests/fleet/test_bugs.py",
     ),
+    "fleet/probes/chat": ("tests/fleet/probes/test_bugs.py",),
+    "journal/resuming/takeover": ("tests/simulation/whole/test_whole.py",),
+    "judge/incident/open_incident": ("tests/judge/incident/test_cause.py",),
     "judge/detector/shard": (
         "tests/judge/detector/test_evidence.py",
         "tests/judge/detector/test_detector.py",
