@@ -188,6 +188,8 @@ class FunctionWatch:
             return
         # The chat answers that the function is switched off. That is an error in the configuration if the function has never
         # worked, and so no reason for `unmeasured`. If it has worked, it is a failure.
+        if step.is_stale_setting:
+            self._results.has_worked = False  # it has worked with settings that no longer apply
         if not self._results.has_worked:
             self._pager.detector.restart_measurement(self._group.shard)
         probe = self._results.open.get(probe_id)

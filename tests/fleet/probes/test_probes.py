@@ -288,3 +288,17 @@ def test_a_file_is_deleted_after_a_rate_limit_or_else_keeps_the_message_that_nam
     )
     result = run(plan_of("attachment", nodes=1, rounds=1), chat)
     assert (len(chat.leftovers()), result.functions(failed=True, unjudged=True)) == (left, set())
+
+
+def test_a_setting_that_goes_stale_is_a_configuration_error_although_the_function_has_worked():
+    period_s = FUNCTIONS["webhook"].period_s
+
+    class Rotating(FakeChat):
+        def _emit(self, function, users, notice, key, **more) -> None:
+            if notice is do.Notice.WEBHOOK and trio.current_time() > 3 * period_s:
+                more["unverifiable"] = do.StaleSetting("another key", "use it")
+            super()._emit(function, users, notice, key, **more)
+
+    result = run(plan_of("webhook"), Rotating(), 30 * period_s)
+    assert (result.functions(failed=True), result.pages) == (set(), {})
+    assert {probe.remedy for probe in result.probed} == {"", "use it"}
