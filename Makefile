@@ -97,6 +97,7 @@ e2e-quiet: .venv/ready ## run the rehearsals that measure, three at a time on a 
 	@$(BIN)/pytest -q -n 3 --dist loadfile tests/e2e $(call marked,quiet)
 
 servers: tools-servers .venv/ready ## test fleets on real chat servers, with every driver and four presets; CANARY_SERVERS=full runs for an hour
+	@$(if $(findstring not long,$(MARKS)),,$(PYTHON) tools/servers.py install dendrite)
 	@$(BIN)/pytest -q -n 3 --dist loadfile tests/servers $(call marked,servers)
 
 tools: tools-e2e tools-servers tools-long ## install the programs that the longer suites use; Jaeger and Prometheus take minutes to build

@@ -11,7 +11,7 @@ from enum import Enum
 from math import inf
 from typing import Any
 
-from canary.events import Oracle
+from canary.events import Oracle, Topology
 
 DEFAULT_DRIVER = "stream"
 """The driver of a shard that names none."""
@@ -232,6 +232,8 @@ class Capabilities:
     compares them and `notices` with what `functions` need."""
     notices: frozenset[Enum] = frozenset()
     """The members of `canary.drivers.probes.Notice` that the driver can report."""
+    topology: Topology = field(default_factory=Topology)
+    """Set by `of_shard` if the shard depends on separate chat services. Alerts then give other advice."""
 
     def gap(self, function: str) -> str:
         """Return why the driver cannot probe a function that is not in `functions`, as a clause for people."""

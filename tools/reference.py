@@ -49,7 +49,7 @@ MADE = "Made by `make reference`"
 
 SHIPPED = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["entry-points"][GROUP]
 DRIVERS = {name: driver for name, driver in Drivers().items() if name in SHIPPED}
-FIXED = {name: driver for name, driver in DRIVERS.items() if driver.of_shard is None}
+FIXED = {name: driver for name, driver in DRIVERS.items() if driver.guide is None}
 """The others have a page of their own for their keys, named after them."""
 OPTIONS = {option.name for driver in DRIVERS.values() for option in driver.options}
 
@@ -512,7 +512,7 @@ def functions() -> str:
 def _support_word(driver: Capabilities, name: str) -> str:
     if name in driver.functions:
         return "yes"
-    return "if described" if driver.of_shard and name not in driver.gaps else "no"
+    return "if described" if driver.guide and name not in driver.gaps else "no"
 
 
 def _function_notes(driver: Capabilities) -> str:
@@ -558,7 +558,7 @@ def _driver_text(driver: Capabilities) -> str:
     ]
     place = f"configuration.md#keys-of-{driver.name}"
     keys = f" The driver has [keys of its own]({place})." if driver.options else ""
-    keys += f" The rest depends on [the shard's own keys]({driver.name}.md)." if driver.of_shard else ""
+    keys += f" The rest depends on [the shard's own keys]({driver.name}.md)." if driver.guide else ""
     return "\n\n".join(
         [f"## {driver.name}", f"{driver.title}.{keys}", table(("", ""), [(a, prose(b)) for a, b in rows])]
     )

@@ -39,7 +39,7 @@ DENDRITE = GoProgram(
 
 SERVERS: dict[str, tuple[CondaPackages | DebianPackage | GoProgram | NodePackages | PythonProgram, ...]] = {
     "centrifugo": (REDIS, CENTRIFUGO),
-    "dendrite": (DebianPackage("libsqlite3-dev", provides="/usr/include/sqlite3.h"), DENDRITE),
+    "dendrite": (POSTGRES, DebianPackage("libsqlite3-dev", provides="/usr/include/sqlite3.h"), DENDRITE),
     "ejabberd": (
         POSTGRES,
         DebianPackage("ejabberd", provides="ejabberdctl"),

@@ -203,8 +203,8 @@ async def _facts_from_driver(
         found = await driver.replayed(asker, heartbeats, since_wall)
     at = trio.current_time()
     # The answer proves nothing about the heartbeats in `found.unknown`.
+    answered = [heartbeat.id for heartbeat in heartbeats if heartbeat.id not in found.unknown]
     return [
-        Looked(heartbeat.id, oracle, heartbeat.id in found.ids, began_at, at, found.node, asker.name)
-        for heartbeat in heartbeats
-        if heartbeat.id not in found.unknown
+        Looked(name, oracle, name in found.ids, began_at, at, found.node, asker.name, name in found.stranded)
+        for name in answered
     ]

@@ -23,6 +23,7 @@ from canary.drivers import (
     OwnFault,
     Part,
     Receipt,
+    RemoteRoomError,
     SessionEnded,
     Unauthorized,
     Unreachable,
@@ -266,9 +267,9 @@ class Client:
         is_own = isinstance(ending, OWN_MATTERS)
         has_other_cause = isinstance(ending, Unreachable | Unauthorized | WrongProtocol)
         is_refused = isinstance(ending, AttachError) and not has_other_cause
-        return Detached(
-            self.canary.name, trio.current_time(), str(ending), ending.violation, is_own, is_refused
-        )
+        is_remote = isinstance(ending, RemoteRoomError)
+        at = trio.current_time()
+        return Detached(self.canary.name, at, str(ending), ending.violation, is_own, is_refused, is_remote)
 
     # --- one session -----------------------------------------------------------------------------------------------
 

@@ -100,6 +100,7 @@ class Watch:
             carried=carried,
             on_bug=on_bug,
             region_of=_regions_of_remote_shards(canaries, remote_senders),
+            topologies={shard.name: shard.driver.topology for shard in config.shards},
         )
         self._detector = self._pager.detector
         self._renewals = EarlyRenewals(

@@ -22,7 +22,7 @@ CHAT = replace(SHARD, driver=CAPABILITIES, options=OPTIONS)
 
 
 METHODS = {
-    "GET": r"/account/whoami|/sync|/rooms/[^/]+/(messages|event/.+)",
+    "GET": r"/account/whoami|/sync|/joined_rooms|/directory/room/.+|/rooms/[^/]+/(messages|event/.+|state/m.room.canonical_alias)",
     "POST": r"/login|/refresh|/account/password|/createRoom|/join/.+",
     "PUT": r"/rooms/[^/]+/send/.+",
 }
@@ -102,6 +102,18 @@ class Homeserver:
                 return refused(404, "M_NOT_FOUND")
             self.rooms[alias].add(user)
             return httpx.Response(200, json={"room_id": alias})
+        if path == "/joined_rooms":
+            joined = [alias for alias, members in self.rooms.items() if user in members]
+            return httpx.Response(200, json={"joined_rooms": joined})
+        if path.startswith("/directory/room/"):
+            alias = path.removeprefix("/directory/room/")
+            return (
+                httpx.Response(200, json={"room_id": alias})
+                if alias in self.rooms
+                else refused(404, "M_NOT_FOUND")
+            )
+        if path.endswith("/state/m.room.canonical_alias"):
+            return httpx.Response(200, json={"alias": path.split("/")[2]})
         if path == "/sync":
             return httpx.Response(200, json=await self.sync(request, user))
         room = re.fullmatch(r"/rooms/([^/]+)/(send|messages|event)/?(.*)", path)

@@ -5,7 +5,7 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from canary.events import Deploy, Incident, Kind, Outage, Rate, Rule, Scope
+from canary.events import Deploy, Incident, Kind, Outage, Rate, Rule, Scope, Topology
 from canary.functions import FUNCTIONS
 from canary.outputs.briefing import (
     Briefing,
@@ -54,8 +54,21 @@ ALL_DOWN = (Outage("us", NODES, 3, True),)
 FIVE_NODES = tuple(f"us-{number}" for number in range(1, 6))
 ROLLOUT = deploy("us-1", 200), deploy("us-2", 100), deploy("us-3", 50)
 LONG_ERROR = 'http://127.2.0.2:8800/connect refused the canary: HTTP 401, code 40: Connect failed with error: "token is expired"'
+FEDERATED, REMOTE_ROOMS = Topology(is_federated=True), Topology(rooms_server="rooms.example")
+A_TO_B = scope("sender.node=a same_node=no", senders=("a",), receivers=("b",))
+BOTH_WAYS = scope("same_node=no", senders=("a", "b"), receivers=("a", "b"))
+FOUND = Rate(0, 4)
 
 INCIDENTS = {
+    "federation: one direction": failure(A_TO_B, topology=FEDERATED, stored=FOUND, stranded=4),
+    "federation: resolved": failure(A_TO_B, topology=FEDERATED, stored=FOUND, stranded=3, resolved_wall=ONSET + 75),
+    "federation: both directions, late": failure(BOTH_WAYS, Kind.LATE, topology=FEDERATED),
+    "federation: the receiver's homeserver has them": failure(A_TO_B, topology=FEDERATED, stored=FOUND),
+    "federation: no place yet": failure(Scope((), NOTHING), topology=FEDERATED, stored=NOTHING),
+    "federation: a homeserver is down": failure(ONE_NODE, Kind.DETACHED, topology=FEDERATED, outages=(Outage("us", ("us-2",), 3, False),)),
+    "remote rooms: nothing arrives": failure(EVERYWHERE, topology=REMOTE_ROOMS, stored=NOTHING),
+    "remote rooms: refused": failure(EVERYWHERE, Kind.REJECTED, topology=REMOTE_ROOMS),
+    "remote rooms: the own server is down": failure(EVERYWHERE, Kind.DETACHED, topology=REMOTE_ROOMS, outages=ALL_DOWN),
     "build: after a deploy": failure(FAN_OUT, deliveries=Rate(8, 36), deploys=(deploy("us-2", 1),)),
     "build: resolved": failure(FAN_OUT, deliveries=Rate(8, 36), resolved_wall=ONSET + 75),
     "build: on all nodes": failure(EVERYWHERE, deploys=ROLLOUT),

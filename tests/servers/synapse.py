@@ -1,16 +1,17 @@
-"""Real Synapse servers and the faults that tests cause on them: one as it is installed, one of four processes, two that federate.
+"""Real Synapse servers and the faults that tests cause on them: one as it is installed, one of four processes, some that federate.
 
 Every process has its own loopback address. Clients connect to the gateways. Each gateway reaches Redis through its
 own relay (`tests.servers.relay`), so that one can be cut off while the other works. The homeservers reach each other
 through relays with a delay.
 """
 
+import hmac
 import json
 import secrets
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -34,9 +35,9 @@ REDIS, POSTGRES = "127.0.24.8", "127.0.24.9"
 RELAYS = {"gw1": "127.0.24.13", "gw2": "127.0.24.14"}
 """Gateway -> the address at which it finds Redis."""
 
-HOMES = {"eu": "127.0.25.1", "us": "127.0.25.2"}
-ADVERTISED = {"eu": "127.0.25.11", "us": "127.0.25.12"}
-"""Homeserver -> the address of the relay at which the other one finds it."""
+HOMES = {"eu": "127.0.25.1", "us": "127.0.25.2", "asia": "127.0.25.3"}
+ADVERTISED = {"eu": "127.0.25.11", "us": "127.0.25.12", "asia": "127.0.25.13"}
+"""Homeserver -> the address of the relay at which the others find it."""
 ONE_WAY_S = 0.08
 
 INSTALLED = "127.0.26.1"
@@ -235,15 +236,16 @@ def homeserver_running(place: Path) -> Iterator[Homeserver]:
 
 @dataclass(slots=True)
 class Federation:
-    """Two homeservers with a long distance between them."""
+    """Homeservers with a long distance between them."""
 
     place: Path
     processes: Processes
-    secret: str = field(default_factory=lambda: secrets.token_hex(32), repr=False)
+    secrets: dict[str, str] = field(repr=False)
+    """The registration secret of each homeserver."""
 
     @property
     def urls(self) -> dict[str, str]:
-        return {name: client_url(host) for name, host in HOMES.items()}
+        return {name: client_url(HOMES[name]) for name in self.secrets}
 
     @property
     def names(self) -> dict[str, str]:
@@ -255,9 +257,10 @@ class Federation:
         certificate = trustme.CA().issue_cert(*ADVERTISED.values())
         certificate.private_key_pem.write_to_path(self.place / "tls.key")
         certificate.cert_chain_pems[0].write_to_path(self.place / "tls.crt")
-        for name, host in HOMES.items():
-            pair = f"{ADVERTISED[name]}={host}"
-            self.processes.run_relay(f"to-{name}", FEDERATION_PORT, pair, f"delay_s={ONE_WAY_S}")
+        for name in self.secrets:
+            (self.place / name).mkdir()
+            make_signing_key(self.place / name / "signing.key")
+            self._open_relay(name)
             self._run(name)
         for name, url in self.urls.items():
             self.processes.wait_answering(name, f"{url}/health")
@@ -271,15 +274,41 @@ class Federation:
         finally:
             self._signal(signal.SIGCONT)
 
+    @contextmanager
+    def unreachable(self, name: str) -> Iterator[None]:
+        """Refuse the connections of other homeservers to this one for the length of the block. Its own to them work."""
+        self.processes.kill(f"to-{name}")
+        try:
+            yield
+        finally:
+            self._open_relay(name)
+
+    def restart(self, name: str, cannot_reach: str) -> None:
+        """Start a homeserver again, with a setting that forbids its connections to one other."""
+        self.processes.kill(name)
+        self._run(name, blocked=[ADVERTISED[cannot_reach]])
+        self.processes.wait_answering(name, f"{self.urls[name]}/health")
+
+    def new_token(self, name: str, user: str) -> str:
+        """Create a user on a homeserver, as its operator would, and return the access token."""
+        url = f"{self.urls[name]}/_synapse/admin/v1/register"
+        nonce, password = httpx.get(url, trust_env=False).json()["nonce"], secrets.token_hex(8)
+        vouched = "\0".join([nonce, user, password, "notadmin"]).encode()
+        mac = hmac.digest(self.secrets[name].encode(), vouched, "sha1").hex()
+        body = {"nonce": nonce, "username": user, "password": password, "mac": mac}
+        return httpx.post(url, json=body, trust_env=False, timeout=30).json()["access_token"]
+
+    def _open_relay(self, name: str) -> None:
+        pair = f"{ADVERTISED[name]}={HOMES[name]}"
+        self.processes.run_relay(f"to-{name}", FEDERATION_PORT, pair, f"delay_s={ONE_WAY_S}")
+
     def _signal(self, signum: signal.Signals) -> None:
-        for name in HOMES:
+        for name in self.secrets:
             self.processes.running[f"to-{name}"].send_signal(signum)
 
-    def _run(self, name: str) -> None:
+    def _run(self, name: str, blocked: Sequence[str] = ()) -> None:
         place = self.place / name
-        place.mkdir()
-        make_signing_key(place / "signing.key")
-        settings = base_settings(self.names[name], place, self.secret) | {
+        settings = base_settings(self.names[name], place, self.secrets[name]) | {
             "database": {"name": "sqlite3", "args": {"database": str(place / "homeserver.db")}},
             "listeners": [
                 http_listener(HOMES[name], CLIENT_PORT, "client"),
@@ -288,8 +317,8 @@ class Federation:
             "tls_certificate_path": str(self.place / "tls.crt"),
             "tls_private_key_path": str(self.place / "tls.key"),
             "federation_verify_certificates": False,
-            "ip_range_blacklist": [],
-            "federation_ip_range_blacklist": [],
+            "ip_range_blacklist": blocked,
+            "federation_ip_range_blacklist": blocked,
             "federation": FEDERATION,
             "log_config": str(self.place / "log.yaml"),
         }
@@ -299,12 +328,14 @@ class Federation:
 
 
 @contextmanager
-def federation_running(place: Path) -> Iterator[Federation]:
-    """Start two homeservers, and stop them after the block."""
+def federation_running(
+    place: Path, names: Sequence[str] = ("eu", "us"), secret: str = ""
+) -> Iterator[Federation]:
+    """Start these homeservers, and stop them after the block. Without a common `secret`, each has its own."""
     with ExitStack() as stack:
         processes = processes_in(stack, place)
         stack.callback(processes.close)
-        federation = Federation(place, processes)
+        federation = Federation(place, processes, {name: secret or secrets.token_hex(32) for name in names})
         federation.open()
         yield federation
 

@@ -68,7 +68,7 @@ def fleet(
 
 def test_the_configuration_of_the_how_to_passes_a_check(homeserver: Homeserver, tmp_path: Path):
     page = (ROOT / "docs" / "howto" / "matrix.md").read_text()
-    (settings,), (_, config) = (
+    (settings,), (_, config, _) = (
         re.findall(rf"```{kind}\n(.*?)```", page, re.DOTALL) for kind in ("yaml", "toml")
     )
     assert yaml.safe_load(settings) == LIMITS

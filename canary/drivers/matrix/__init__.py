@@ -13,14 +13,16 @@ from canary.config import Shard
 from canary.drivers.calls import Calls
 from canary.drivers.matrix.driver import MatrixDriver
 from canary.drivers.matrix.errors import CHAT
+from canary.drivers.matrix.federation.keys import PAIRS, SHARED, with_federation
 from canary.drivers.matrix.functions import SECRETS, SUPPORT
+from canary.drivers.matrix.login import Devices
 from canary.drivers.matrix.probes import ACTIONS
 from canary.drivers.matrix.signals import NOTICES
 from canary.drivers.network import Network, Sockets
 from canary.drivers.tokens import IssuedTokens
 from canary.events import Oracle
 
-CAPABILITIES = Capabilities(
+CAPABILITIES: Capabilities = Capabilities(
     name="matrix",
     title="Matrix's client-server API, with Synapse's registration of users",
     oracles=(Oracle.STORED, Oracle.REPLAYED),
@@ -43,6 +45,13 @@ CAPABILITIES = Capabilities(
             "home", "If there are several homeservers: the server name of the one that has the rooms.", ""
         ),
         Option(
+            "rooms",
+            "`pairs` if each node is a homeserver of its own: each pair of them then has its own rooms, and `home` is not needed. "
+            "`shared`: all canaries are in the same rooms.",
+            SHARED,
+            choices=(SHARED, PAIRS),
+        ),
+        Option(
             "login",
             "What the secret is: `secret` for the `registration_shared_secret`, or `tokens` for a list of access tokens.",
             "secret",
@@ -60,6 +69,7 @@ CAPABILITIES = Capabilities(
     opaque_tokens=True,
     initial_period_s=5,  # Synapse's `rc_message`: docs/howto/matrix.md
     initial_channels=8,  # a user may join ten rooms at once, and each join counts as a message
+    of_shard=lambda table: with_federation(CAPABILITIES, table),
     functions=SUPPORT,
     actions=ACTIONS,
     notices=NOTICES,
@@ -75,7 +85,9 @@ async def open_driver(
     network = network or Sockets(shard=shard)
     calls = Calls(network, CHAT)
     issued = IssuedTokens(shard, network) if shard.token_command else None
+    devices = Devices()
     try:
-        yield MatrixDriver(shard, fleet, period_s, calls, issued, network.wall)
+        yield MatrixDriver(shard, fleet, period_s, calls, issued, network.wall, devices=devices)
     finally:
+        devices.release()
         await calls.aclose()

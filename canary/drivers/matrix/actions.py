@@ -16,7 +16,7 @@ from canary.drivers.matrix.errors import problem_of
 from canary.drivers.matrix.homeserver import RETENTION, JoinedRooms, MatrixEvent
 from canary.drivers.matrix.hooks import PUSH_PATH, SECRET
 from canary.drivers.matrix.login import CLIENT
-from canary.drivers.matrix.signals import invitation_key, probe_id, user_key
+from canary.drivers.matrix.signals import invitation_key, probe_id, redaction_key, user_key
 from canary.drivers.probes import FIELD, FunctionOff
 from canary.events import Canary
 
@@ -60,6 +60,8 @@ class MatrixRequest:
     """The remedy for status 400, if that status means that the function is switched off."""
     token: str = field(default="", repr=False)
     """The access token, if it is not the user's."""
+    may_redirect: bool = False
+    """Whether the answer may name another address, which is then asked once, without the access token."""
 
 
 def in_room(room: str, *parts: str) -> str:
@@ -99,7 +101,9 @@ def _post_direct(action: probes.PostDirect, context: ActionContext) -> MatrixReq
 
 
 def _delete(action: probes.Delete, context: ActionContext) -> MatrixRequest:
-    return MatrixRequest("PUT", in_room(context.room, "redact", action.target, action.id), {FIELD: action.id})
+    # Only Synapse would pass on a field with the action's id.
+    path = in_room(context.room, "redact", action.target, action.id)
+    return MatrixRequest("PUT", path, {}, key=redaction_key(action.target))
 
 
 def _react(action: probes.React, context: ActionContext) -> MatrixRequest:
@@ -184,9 +188,8 @@ def _upload(action: probes.Upload, _: ActionContext) -> MatrixRequest:
 
 
 def _download(action: probes.Download, _: ActionContext) -> MatrixRequest:
-    return MatrixRequest(
-        "GET", f"/_matrix/client/v1/media/download/{media_path(action.file)}", is_routed=True
-    )
+    path = f"/_matrix/client/v1/media/download/{media_path(action.file)}"
+    return MatrixRequest("GET", path, is_routed=True, may_redirect=True)
 
 
 REQUESTS: Mapping[type[probes.Action], Callable[[Any, ActionContext], MatrixRequest]] = {
@@ -286,6 +289,8 @@ def switched_off(response: httpx.Response, request: MatrixRequest) -> FunctionOf
     problem = problem_of(response)
     if problem.status == 400 and request.off_remedy:
         return FunctionOff(problem.text, request.off_remedy)
+    if problem.status == 501 and problem.code:  # Dendrite's search
+        return FunctionOff(problem.text, "switch the function on in the homeserver")
     if problem.status in (404, 405) and problem.code in ("", "M_UNRECOGNIZED"):
         remedy = (
             "switch the function on, or set `router_url` to an address that routes this call to its worker"

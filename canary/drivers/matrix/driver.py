@@ -17,20 +17,26 @@ from canary import wire
 from canary.config import Shard
 from canary.drivers import (
     Accepted,
+    AttachError,
     Found,
     LookFailed,
     LookImpossible,
     Receipt,
+    RemoteRoomError,
     SendRefused,
     Unauthorized,
+    WrongProtocol,
 )
 from canary.drivers.calls import Calls, decode_acknowledgement
-from canary.drivers.channels import channel_of
-from canary.drivers.logins import LoginPolicy
+from canary.drivers.channels import ask_each, channel_of
+from canary.drivers.logins import LoginPolicy, TooManyLogins
 from canary.drivers.matrix.address import find_homeserver
 from canary.drivers.matrix.errors import CHAT, problem_of
+from canary.drivers.matrix.federation.keys import PAIRS
+from canary.drivers.matrix.federation.pairs import COPY_OF, node_of_sender, room_between, rooms_of_node
 from canary.drivers.matrix.homeserver import Account, MatrixEvent, NewEvents, build_of, unique_ms
 from canary.drivers.matrix.limits import EVENTS, Allowance
+from canary.drivers.matrix.login import DEVICE, Devices
 from canary.drivers.matrix.probes import MatrixProbes
 from canary.drivers.matrix.rooms import RoomPlan, at_once, in_turn
 from canary.drivers.text import clean_name
@@ -60,6 +66,7 @@ class MatrixDriver(MatrixProbes):
         issued: IssuedTokens | None = None,
         wall: Callable[[], float] = time.time,
         accepted_max: int = ACCEPTED_MAX,
+        devices: Devices | None = None,
     ) -> None:
         # Heartbeats at a shorter period show that the operator has raised the limits.
         allowance = Allowance(shard.options["sessions"], wall, is_raised=period_s < EVENTS.interval_s)
@@ -67,7 +74,9 @@ class MatrixDriver(MatrixProbes):
         self._has_few_calls = len(shard.channels) <= FEW_ROOMS and not shard.functions
         # Logins that an earlier command has used up are missing to the probes of a later one.
         self._counts_logins = bool(shard.functions or (shard.options["sessions"] and not allowance.is_raised))
+        self._has_pairs = shard.options.get("rooms") == PAIRS
         self._issued = issued
+        self._devices = devices
         self._policy = LoginPolicy(shard)
         self._fleet = fleet
         self._period_s = period_s
@@ -76,8 +85,8 @@ class MatrixDriver(MatrixProbes):
         self._accounts: dict[CanaryName, Account] = {}
         self._addresses: dict[str, str] = {}
         """Configured address -> address of the homeserver there."""
-        self._accepted: dict[HeartbeatId, str] = {}
-        """Heartbeat -> the event id that the homeserver gave it."""
+        self._accepted: dict[tuple[HeartbeatId, str], str] = {}
+        """Heartbeat and room -> the event id that the homeserver gave it."""
 
     async def prepare(self, canaries: Sequence[Canary]) -> None:
         """Create the users and rooms. Canaries whose server does not answer are skipped: `attach` prepares them later.
@@ -85,7 +94,11 @@ class MatrixDriver(MatrixProbes):
         Raises AttachError if no server answers, OwnFault if this machine could not connect, and Unauthorized or
         WrongProtocol if a server rejects a canary or is no homeserver.
         """
-        if self._has_few_calls:
+        if self._has_pairs:
+            # In the order of the nodes, because the first node of a pair creates its rooms.
+            logged_in = await in_turn(canaries, self._logged_in)
+            await in_turn(sorted(logged_in, key=lambda canary: canary.node), self._log_in_and_join)
+        elif self._has_few_calls:
             await in_turn(canaries, self._log_in_and_join)
         else:
             await at_once(await in_turn(canaries, self._logged_in), self._log_in_and_join)
@@ -107,17 +120,30 @@ class MatrixDriver(MatrixProbes):
     async def send(self, canary: Canary, heartbeat: Heartbeat) -> Accepted:
         try:
             account = self._account(canary)
-            room = self._room_id(account, heartbeat)
+            rooms = self._rooms_to_send_in(account, heartbeat)
         except LookFailed as error:
             raise SendRefused(str(error)) from None
+        content = _event_content(heartbeat, self._fleet, self._period_s)
+        if len(rooms) == 1:
+            return await self._send_in(account, rooms[0], heartbeat, content)
+
+        async def send_copy(room: str) -> Accepted:
+            marked = content if room == rooms[0] else {**content, COPY_OF: canary.node}
+            return await self._send_in(account, room, heartbeat, marked)
+
+        return max(await ask_each(rooms, send_copy), key=lambda accepted: accepted.at)
+
+    async def _send_in(
+        self, account: Account, room: str, heartbeat: Heartbeat, content: Mapping[str, Any]
+    ) -> Accepted:
         path = f"/rooms/{quote(room)}/send/m.room.message/{quote(heartbeat.id)}"
-        request = account.request("PUT", path, body=_event_content(heartbeat, self._fleet, self._period_s))
+        request = account.request("PUT", path, body=content)
         request.headers["traceparent"] = heartbeat.traceparent
         token = account.token
-        response, at = await self._calls.send(canary, request)
+        response, at = await self._calls.send(account.canary, request)
         if not response.is_success and (refused := await account.refused_sender(response, token)):
             raise refused
-        self._accepted[heartbeat.id] = _accepted_event_id(response)
+        self._accepted[heartbeat.id, room] = _accepted_event_id(response)
         if len(self._accepted) > self._accepted_max:
             del self._accepted[next(iter(self._accepted))]
         return Accepted(at, account.node_of(response), build_of(response))
@@ -126,21 +152,38 @@ class MatrixDriver(MatrixProbes):
         """Return which of these heartbeats the homeservers have stored. Raises LookFailed if there is no usable answer.
 
         A heartbeat is requested by the event id that it got when it was accepted. Without one, it is searched for among the
-        messages of its sender. One that another homeserver accepted is looked up there, because it is not lost while it is
-        on its way between the servers.
+        messages of its sender. The asker's homeserver is asked first. If it lacks one that another homeserver accepted,
+        that one is asked too: a heartbeat that it has is not lost, but stranded.
         """
+        account = self._account(asker)
         states: States = {}
+        at_origin: States = {}
         try:
-            for account, room, asked in self._by_sender_and_room(asker, heartbeats):
-                for heartbeat in asked:
-                    if (event_id := self._accepted.get(heartbeat.id)) is not None:
-                        states[heartbeat.id] = _is_there(await account.event(room, event_id))
-                if others := [heartbeat for heartbeat in asked if heartbeat.id not in states]:
-                    states |= await self._search(account, room, others)
+            for room, asked in self._by_sender_and_room(account, heartbeats):
+                if (origin := self._origin(account, asked[0])) is None:
+                    await self._look_up(account, room, asked, states)
+                    continue
+                at_asker: States = {}
+                await self._look_up(account, room, asked, at_asker)
+                states |= {name: True for name, is_there in at_asker.items() if is_there}
+                with suppress(LookFailed):  # that is no failure of the asker's homeserver
+                    missing = [heartbeat for heartbeat in asked if heartbeat.id not in states]
+                    await self._look_up(origin, room, missing, at_origin)
         except LookFailed:
-            if not states:
+            if not states and not at_origin:
                 raise
-        return _found(heartbeats, states, self._account(asker).node)
+        stranded = frozenset(name for name, is_there in at_origin.items() if is_there)
+        return _found(heartbeats, states | at_origin, account.node, stranded)
+
+    async def _look_up(
+        self, account: Account, room: str, heartbeats: Sequence[Heartbeat], states: States
+    ) -> None:
+        # Adds each answer to `states` at once, so that a later failure does not lose it.
+        for heartbeat in heartbeats:
+            if (event_id := self._accepted.get((heartbeat.id, room))) is not None:
+                states[heartbeat.id] = _is_there(await account.event(room, event_id))
+        if others := [heartbeat for heartbeat in heartbeats if heartbeat.id not in states]:
+            states |= await self._search(account, room, others)
 
     async def replayed(self, asker: Canary, heartbeats: Sequence[Heartbeat], since_wall: float) -> Found:
         """Return which of these heartbeats a client gets when it reconnects. Raises LookFailed if there is no usable answer.
@@ -172,7 +215,8 @@ class MatrixDriver(MatrixProbes):
         ]
         messages = [message for event in events if (message := _message_in(event)) is not None]
         seen = [wire.recognise(message, self._fleet) for message in messages]
-        return [heartbeat for heartbeat in seen if heartbeat is not None]
+        by_id = {heartbeat.id: heartbeat for heartbeat in seen if heartbeat is not None}  # one of its copies
+        return list(by_id.values())
 
     async def _search(self, account: Account, room: str, heartbeats: Sequence[Heartbeat]) -> States:
         oldest_ns = min(map(_due_ns, heartbeats))  # the search goes back from now to the oldest heartbeat
@@ -193,19 +237,51 @@ class MatrixDriver(MatrixProbes):
 
     async def _log_in_and_join(self, canary: Canary) -> Account:
         account = await self._logged_in(canary)
-        channels = [channel for channel in self._shard.channels if channel not in account.rooms]
-        if canary.member and channels:
-            await self._join(account, channels)
+        if canary.member and self._has_pairs:
+            await self._join_pairs(account)
+        elif canary.member:
+            await self._join_shared(account)
         return account
 
-    async def _join(self, account: Account, channels: Sequence[str]) -> None:
+    async def _join_shared(self, account: Account) -> None:
+        channels = [channel for channel in self._shard.channels if channel not in account.rooms]
+        if not channels:
+            return
         home = self._server_of_rooms(account)
         with self._policy.limited(f"join of {account.canary.name}", account.canary.url):
-            if self._has_few_calls:
-                for channel in channels:
-                    await account.join(channel, home)
-            else:
-                await self._rooms.enter(account, [RoomPlan(channel, account, home) for channel in channels])
+            async with _joining_on(home, account, channels):
+                if self._has_few_calls:
+                    for channel in channels:
+                        await account.join(channel, home)
+                else:
+                    await self._rooms.enter(
+                        account, [RoomPlan(channel, account, home) for channel in channels]
+                    )
+
+    async def _join_pairs(self, account: Account) -> None:
+        node = account.canary.node
+        creators = {
+            room.name: room.creator
+            for channel in self._shard.channels
+            for room in rooms_of_node(self._shard, channel, node)
+        }
+        if creators.keys() <= account.rooms.keys():
+            return
+        with self._policy.limited(f"join of {account.canary.name}", account.canary.url):
+            await account.recall_rooms(creators)
+            # Its own rooms come first: the other nodes need them, also if this one cannot join the rest.
+            for name in sorted(
+                creators.keys() - account.rooms.keys(), key=lambda name: creators[name] != node
+            ):
+                home = account.server if creators[name] == node else self._server_at(creators[name])
+                async with _joining_on(home, account, [name]):
+                    await account.join(name, home)
+
+    def _server_at(self, node: str) -> str:
+        for account in self._accounts.values():
+            if account.canary.node == node and account.server:
+                return account.server
+        raise RemoteRoomError(f"the rooms with {node} cannot be joined until a canary has logged in there")
 
     def _require_outside(self, outsider: Account, first: NewEvents) -> None:
         # Possible if the tokens come from the operator. Every heartbeat would look like a leak.
@@ -228,6 +304,7 @@ class MatrixDriver(MatrixProbes):
             issued=self._issued,
             policy=self._policy,
             allowance=self._allowance if self._counts_logins else None,
+            device=self._devices.of(canary.name) if self._devices else DEVICE,
         )
         return self._accounts.setdefault(canary.name, account)
 
@@ -246,27 +323,70 @@ class MatrixDriver(MatrixProbes):
         return self._accounts[canary.name]
 
     def _room_id(self, account: Account, heartbeat: Heartbeat) -> str:
+        """Return the room in which this account gets the heartbeat."""
         channel = channel_of(heartbeat, self._shard)
-        if channel not in account.rooms:
-            raise LookImpossible(f"{account.canary.name} is not in the room of {channel}")
-        return account.rooms[channel]
+        if self._has_pairs:
+            sender = node_of_sender(self._shard, heartbeat.sender)
+            channel = room_between(self._shard, channel, sender, account.canary.node).name
+        return _joined_room(account, channel)
+
+    def _rooms_to_send_in(self, account: Account, heartbeat: Heartbeat) -> list[str]:
+        channel = channel_of(heartbeat, self._shard)
+        if not self._has_pairs:
+            return [_joined_room(account, channel)]
+        rooms = rooms_of_node(self._shard, channel, account.canary.node)
+        return [_joined_room(account, room.name) for room in rooms]
+
+    def _origin(self, asker: Account, heartbeat: Heartbeat) -> Account | None:
+        """Return a member's account on the homeserver that accepted the heartbeat. None if that is the asker's, or is not known."""
+        origin = self._accounts.get(heartbeat.sender)
+        if origin is None and (node := node_of_sender(self._shard, heartbeat.sender)):
+            # The sender runs in another agent.
+            members = (
+                account for account in self._accounts.values() if account.rooms and account.canary.member
+            )
+            origin = next((account for account in members if account.canary.node == node), None)
+        return origin if origin is not None and origin.server != asker.server else None
 
     def _by_sender_and_room(
-        self, asker: Canary, heartbeats: Sequence[Heartbeat]
-    ) -> Iterator[tuple[Account, str, list[Heartbeat]]]:
+        self, asker: Account, heartbeats: Sequence[Heartbeat]
+    ) -> Iterator[tuple[str, list[Heartbeat]]]:
         groups: dict[tuple[str, str], list[Heartbeat]] = {}
         for heartbeat in heartbeats:
             groups.setdefault((heartbeat.sender, heartbeat.shape.channel), []).append(heartbeat)
         for asked in groups.values():
-            account, sender = self._account(asker), self._accounts.get(asked[0].sender)
-            witness = account if sender is None or sender.server == account.server else sender
-            yield witness, self._room_id(witness, asked[0]), asked
+            yield self._room_id(asker, asked[0]), asked
 
     def _user_ids(self, heartbeats: Iterable[Heartbeat]) -> list[str]:
         senders = {heartbeat.sender for heartbeat in heartbeats}
         known = [self._accounts[sender].name for sender in senders if sender in self._accounts]
         # An empty filter selects all users. It is needed if a sender is not one of this driver's.
         return known if len(known) == len(senders) else []
+
+
+@asynccontextmanager
+async def _joining_on(home: str, account: Account, channels: Sequence[str]) -> AsyncIterator[None]:
+    """Handle the failure of a block that joins rooms on the homeserver `home`, if that is not the account's own.
+
+    Such a join needs federation, even if the user is in the room already. In that case the failure is ignored, so that an agent can start
+    while federation is broken. Otherwise RemoteRoomError is raised, or AttachError if the account's own homeserver fails too.
+    """
+    try:
+        yield
+    except AttachError as error:
+        if home == account.server or isinstance(error, Unauthorized | WrongProtocol | TooManyLogins):
+            raise
+        await account.recall_rooms(channels)
+        if not account.rooms.keys() >= set(channels):
+            raise RemoteRoomError(
+                f"{account.server} answers, but cannot join a room on {home}: {error}"
+            ) from error
+
+
+def _joined_room(account: Account, channel: str) -> str:
+    if channel not in account.rooms:
+        raise LookImpossible(f"{account.canary.name} is not in the room of {channel}")
+    return account.rooms[channel]
 
 
 class MatrixSession:
@@ -299,8 +419,14 @@ class MatrixSession:
         self._position, self.alive_at = news.position, news.at
         for event in chain.from_iterable(news.events.values()):
             message = _message_in(event)
-            if message is not None and (seen := wire.recognise(message, self._fleet)) is not None:
+            if message is None or self._is_further_copy(event):
+                continue
+            if (seen := wire.recognise(message, self._fleet)) is not None:
                 self._receipts.append(Receipt(seen.id, news.at, Stamp.USER, seen.intact, "", seen.body))
+
+    def _is_further_copy(self, event: MatrixEvent) -> bool:
+        canary = self._account.canary
+        return bool(canary.member and event.content.get(COPY_OF) == canary.node)
 
 
 class _Sent(msgspec.Struct):
@@ -374,9 +500,12 @@ def _is_there(event: MatrixEvent | None) -> bool:
     return event is not None
 
 
-def _found(heartbeats: Iterable[Heartbeat], states: States, node: str) -> Found:
+def _found(
+    heartbeats: Iterable[Heartbeat], states: States, node: str, stranded: frozenset[HeartbeatId] = frozenset()
+) -> Found:
     return Found(
         ids=frozenset(heartbeat.id for heartbeat in heartbeats if states.get(heartbeat.id)),
         node=node,
         unknown=frozenset(heartbeat.id for heartbeat in heartbeats if states.get(heartbeat.id) is None),
+        stranded=stranded,
     )

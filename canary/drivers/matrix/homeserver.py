@@ -39,6 +39,8 @@ NEWS_MAX = 50
 """The maximum number of messages of a room in one `/sync` answer. The rest is read page by page."""
 PAGE, PAGES_MAX = 100, 100
 """Messages in one page, and the maximum number of pages: together the traffic of a busy room in one hour."""
+PAGE_WAIT_MAX_S = 1.0
+"""A page is requested once more if a rate limit asks for no longer a wait. Dendrite allows a user 20 pages in 0.5 s."""
 READ_BYTES_MAX = 32 * 2**20
 """The maximum size of all pages of one search. A heartbeat has some 2 kB."""
 POSITION_EVERY_S, POSITIONS_MAX = 1.0, 900
@@ -52,6 +54,8 @@ NO_ROOMS = '{"room":{"rooms":[]},"presence":{"types":[]},"account_data":{"types"
 """The filter with which Synapse answers `/sync` without reading any room."""
 JOIN_S = 15.0
 """How long to wait for a room that others are joining: Synapse lets ten users join at once, then one a second."""
+LISTED_S, LISTED_EVERY_S = 5.0, 0.5
+"""How long and how often to ask for a room that `/sync` omits. Synapse lists a room of another homeserver only when it has all its state."""
 
 
 class MatrixEvent(msgspec.Struct, frozen=True, gc=False):
@@ -62,6 +66,8 @@ class MatrixEvent(msgspec.Struct, frozen=True, gc=False):
 
     content: Any = None
     type: Any = ""
+    redacts: Any = None
+    """Of a redaction in a room before version 11: the id of the redacted event. Later versions have it in `content`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +132,7 @@ class Account(MatrixLogin):
         """
         alias = f"/join/{quote(f'#{_alias_name(channel)}:{home}')}"
         response = await self._join(alias)
-        if response.status_code == 404 and self.server == home:
+        if self.server == home and await self._is_unknown_room(response, channel):
             room = {
                 "room_alias_name": _alias_name(channel),
                 "name": f"Heartbeats of canaries: {channel}",
@@ -139,6 +145,22 @@ class Account(MatrixLogin):
             if problem_of(response).code == "M_ROOM_IN_USE":  # another agent has created it meanwhile
                 response = await self._join(alias)
         self.rooms[channel] = decode_success(response, _Room, self.shard).room_id
+
+    async def _is_unknown_room(self, joined: httpx.Response, channel: str) -> bool:
+        if joined.status_code == 500:  # Dendrite's answer to an unknown alias
+            return not await self.find_room(channel, self.server)
+        return joined.status_code == 404
+
+    async def recall_rooms(self, channels: Collection[str]) -> None:
+        """Store in `rooms` those rooms of these channels that the user is in already. This needs no other homeserver."""
+        by_alias = {f"#{_alias_name(channel)}": channel for channel in channels}
+        for room in await self.joined_rooms():
+            response = await self._attach("GET", f"/rooms/{quote(room)}/state/m.room.canonical_alias")
+            if response.status_code == 404:
+                continue
+            alias = decode_success(response, _Alias, self.shard).alias or ""
+            if channel := by_alias.get(alias.partition(":")[0]):
+                self.rooms.setdefault(channel, room)
 
     async def find_room(self, channel: str, home: str) -> str:
         """Return the id of the room that `join` would join. Empty if it does not exist."""
@@ -167,21 +189,34 @@ class Account(MatrixLogin):
         Raises AttachError if the homeserver refuses or does not answer, or if the account is no longer in its rooms, and
         OwnFault if this machine could not connect.
         """
-        query = {
-            "timeout": unique_ms(),
-            "filter": NO_ROOMS if is_brief else _sync_filter(1),
-            "set_presence": "offline",
-        }
         expected = dict(self.rooms)  # it may join another one meanwhile
-        response = await self._attach("GET", "/sync", query)
-        at, answer = trio.current_time(), decode_success(response, _Sync, self.shard)
-        joined = await self.joined_rooms() if is_brief else answer.rooms.join
-        if lost := [channel for channel, room in expected.items() if room not in joined]:
-            self.rooms.clear()  # the next session joins them again
-            raise AttachError(f"{self.name} is no longer in the room of {lost[0]}")
+        give_up_at = trio.current_time() + LISTED_S
+        while True:
+            sync_filter = NO_ROOMS if is_brief else _sync_filter(1)
+            query = {"timeout": unique_ms(), "filter": sync_filter, "set_presence": "offline"}
+            response = await self._attach("GET", "/sync", query)
+            at, answer = trio.current_time(), decode_success(response, _Sync, self.shard)
+            joined = await self.joined_rooms() if is_brief else answer.rooms.join
+            unlisted = {room: channel for channel, room in expected.items() if room not in joined}
+            if not unlisted:
+                break
+            await self._require_member(unlisted, give_up_at)
+            await trio.sleep(LISTED_EVERY_S)
         self.node = self.node_of(response)
         self._positions.append((at, answer.next_batch))
         return NewEvents(answer.next_batch, dict.fromkeys(joined, ()), at, build_of(response))
+
+    async def _require_member(self, unlisted: Mapping[str, str], give_up_at: float) -> None:
+        """Raise AttachError unless `/sync` may still list these rooms, which are given with their channels."""
+        joined = await self.joined_rooms()
+        for room, channel in unlisted.items():
+            if room not in joined:
+                self.rooms.clear()  # the next session joins them again
+                raise AttachError(f"{self.name} is no longer in the room of {channel}")
+            if trio.current_time() >= give_up_at:
+                raise AttachError(
+                    f"{self.name} has joined the room of {channel}, but `/sync` does not list it"
+                )
 
     async def _attach(
         self,
@@ -228,11 +263,11 @@ class Account(MatrixLogin):
             events[room] = [*reversed(gap), *timeline.events]
         return NewEvents(answer.next_batch, events, at, build_of(response), response.content)
 
-    async def poll(self, since: str, sync_filter: str = "") -> NewEvents | None:
-        """Return the `news` for an open session, within `POLL_S`. None after a short rate limit. Raises SessionEnded."""
+    async def poll(self, since: str, sync_filter: str = "", wait_s: float = POLL_S) -> NewEvents | None:
+        """Return the `news` for an open session, within `wait_s`. None after a short rate limit. Raises SessionEnded."""
         await self.renew_in_time()
         try:
-            return await self.news(since, f"{POLL_S * 1000:.0f}", sync_filter=sync_filter)
+            return await self.news(since, f"{wait_s * 1000:.0f}", sync_filter=sync_filter)
         except RateLimited as error:
             if error.again_s > POLL_S:
                 raise SessionEnded(str(error)) from error
@@ -242,6 +277,16 @@ class Account(MatrixLogin):
             raise LoginExpired(str(error)) from error
         except LookFailed as error:
             raise SessionEnded(str(error), violation=error.violation) from error
+
+    async def whole_rooms(self, since: str, sync_filter: str) -> httpx.Response:
+        """Return an answer to `/sync` that has every room, also those without events after `since`. Raises LookFailed."""
+        query = {"since": since, "full_state": "true", "filter": sync_filter, "set_presence": "offline"}
+        return await self._ask("/sync", query)
+
+    @property
+    def is_on_synapse(self) -> bool:
+        """Whether the access token is one of Synapse or its authentication service. A proxy may hide the header `Server`."""
+        return self.token.startswith(("syt_", "mct_", "mat_", "mpt_"))
 
     def position_before(self, at: float) -> str:
         """Return the last recorded position that was reached before the monotonic time `at`. Raises LookFailed if there is none.
@@ -287,7 +332,7 @@ class Account(MatrixLogin):
         events: list[MatrixEvent] = []
         read_bytes = 0
         for _ in range(PAGES_MAX):
-            response = await self._ask(f"/rooms/{quote(room)}/messages", query)
+            response = await self._ask_for_page(room, query)
             read_bytes += len(response.content)
             if read_bytes > READ_BYTES_MAX:
                 raise LookImpossible(f"there are more than {READ_BYTES_MAX >> 20} MiB of messages to search")
@@ -297,6 +342,16 @@ class Account(MatrixLogin):
                 return events
             query["from"] = answer.end
         raise LookImpossible(f"there are more than {PAGES_MAX * page} messages to search")
+
+    async def _ask_for_page(self, room: str, query: Mapping[str, str]) -> httpx.Response:
+        path = f"/rooms/{quote(room)}/messages"
+        try:
+            return await self._ask(path, query)
+        except RateLimited as limited:
+            if limited.again_s > PAGE_WAIT_MAX_S:
+                raise
+            await trio.sleep(limited.again_s)
+        return await self._ask(path, query)
 
     async def _ask(self, path: str, query: Mapping[str, str], allowed_status: int = 0) -> httpx.Response:
         token = self.token
@@ -405,6 +460,10 @@ class _Page(msgspec.Struct):
 
 class _Room(msgspec.Struct):
     room_id: str
+
+
+class _Alias(msgspec.Struct):
+    alias: str | None = None
 
 
 class JoinedRooms(msgspec.Struct):

@@ -24,6 +24,7 @@ UNVERIFIED_MAX = 100
 
 
 class _Notification(msgspec.Struct):
+    event_id: Any = None
     content: Any = None
     devices: list[Any] = []
 
@@ -35,14 +36,16 @@ class _Push(msgspec.Struct):
 def read_push(request: HookRequest, secret: str) -> HookAnswer:
     """Return the signals of a push notification. `secret` is what the driver has put into its pushers."""
     notification = _notification_in(request.body)
-    post = probe_id(notification.content)
+    event_id = notification.event_id if isinstance(notification.event_id, str) else ""
     signals = []
     for device in notification.devices:
         pusher_data = at_path(device, "data")
-        # A pusher of an earlier probe may still exist. It names another post.
-        if post and probe_id(pusher_data) == post:
+        post = probe_id(pusher_data)
+        # A pusher gets every message to its user. A homeserver may leave out the content, and the probe then compares the event id.
+        is_about_post = probe_id(notification.content) == post if notification.content else bool(event_id)
+        if post and is_about_post:
             is_intact = _equal(pusher_data.get(SECRET), secret)
-            signals.append(Signal(Notice.PUSH, post, request.at, intact=is_intact))
+            signals.append(Signal(Notice.PUSH, post, request.at, intact=is_intact, ref=event_id))
     return HookAnswer(tuple(signals), b'{"rejected":[]}')
 
 

@@ -14,9 +14,10 @@ import hmac
 import os
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import chain, count
 from math import inf
 from pathlib import Path
-from typing import Any, cast
+from typing import Any, ClassVar, cast
 
 import httpx
 import msgspec
@@ -31,21 +32,24 @@ from canary.drivers.matrix.errors import REMEDIES, decode_success, problem_of
 from canary.drivers.matrix.limits import LOGINS, Allowance, Use, write_private
 from canary.drivers.network import AGENT
 from canary.drivers.tokens import IssuedTokens
-from canary.events import Canary
+from canary.events import Canary, CanaryName
 
 CLIENT = "/_matrix/client/v3"
 REGISTER = "/_synapse/admin/v1/register"
 """Synapse's API for the registration of users with a shared secret."""
 AUTHENTICATION_SERVICE = "/_matrix/client/v1/auth_metadata"
 """Only a homeserver that leaves logins to an authentication service answers this call with success."""
-THIS_DEVICE = {"device_id": "canary", "initial_device_display_name": AGENT}
-"""Every login uses the same device. It ends the previous login, so no old ones remain on the server."""
+DEVICE = "canary"
+"""Each login uses this device again, so that no old ones pile up on the server. `Devices` has the exception."""
+THIS_DEVICE = {"device_id": DEVICE, "initial_device_display_name": AGENT}
 PROBING_DEVICE = {"device_id": "canary-probe"}
 REFRESHABLE = {"refresh_token": True}
 """Asks a login for a refresh token. A registration must not: Synapse fails if its tokens do not expire."""
 
 SECRET, TOKENS = "secret", "tokens"
 """The values of the option `login`: the shard's secret is the registration secret, or a list of access tokens."""
+CHECK_SUFFIX = "-check"
+"""Ends the name of a canary of `canary check`. Without a listed token, it uses that of the agent's canary, in rooms of its own."""
 ANY_CALL = "call"
 """For `Renewal`. A homeserver names an invalid token as the cause, so the kinds of calls need not be judged apart."""
 RENEW_EVERY_S = 10.0
@@ -66,6 +70,31 @@ class MatrixTokens(msgspec.Struct):
     expires_in_ms: float | None = None
     url: str = ""
     """The homeserver that issued the token. It is sent to no other."""
+
+
+class Devices:
+    """The devices on which the users of one driver log in.
+
+    On Dendrite a login ends the previous one of its device. So drivers of this process that have the same user at the same time,
+    as in `canary driver-check`, get different devices: `canary`, `canary-2` and so on.
+    """
+
+    _in_use: ClassVar[set[tuple[str, str]]] = set()
+    """User and device, of all drivers."""
+
+    def __init__(self) -> None:
+        self._own: dict[str, str] = {}
+
+    def of(self, user: str) -> str:
+        if user not in self._own:
+            names = chain([DEVICE], (f"{DEVICE}-{number}" for number in count(2)))
+            self._own[user] = next(name for name in names if (user, name) not in self._in_use)
+            self._in_use.add((user, self._own[user]))
+        return self._own[user]
+
+    def release(self) -> None:
+        self._in_use.difference_update(self._own.items())
+        self._own.clear()
 
 
 class _Nonce(msgspec.Struct):
@@ -93,6 +122,7 @@ class MatrixLogin:
     """The tokens of the shard's `token_command`, if it has one."""
     allowance: Allowance | None = field(default=None, kw_only=True, repr=False)
     """Counts the logins. With it, a user is registered first, and logs in only if it exists."""
+    device: str = field(default=DEVICE, kw_only=True)
     _refresh_token: str = field(default="", repr=False)
     _renew_at: float = inf
     """When half of the token's life is over, in monotonic seconds."""
@@ -154,7 +184,11 @@ class MatrixLogin:
 
     def probing_login(self) -> dict[str, Any]:
         """Return the body of a login with the password on another device, which leaves the present token valid."""
-        return {**self._proof(self.password or self._derived_password), **THIS_DEVICE, **PROBING_DEVICE}
+        return {
+            **self._proof(self.password or self._derived_password),
+            **self._device_fields,
+            **PROBING_DEVICE,
+        }
 
     async def reissue(self) -> None:
         """Take a new token from the `token_command`, if there is one. Raises InvalidRequest or OwnFault if it gives none."""
@@ -197,6 +231,8 @@ class MatrixLogin:
         lines = (line.split() for line in self.shard.secret.reveal().splitlines())
         tokens = {words[0]: words[1] for words in lines if len(words) == 2}
         name, shard = self.canary.name, self.shard.name
+        if name not in tokens and name.removesuffix(CHECK_SUFFIX) in tokens:
+            name = CanaryName(name.removesuffix(CHECK_SUFFIX))
         if name not in tokens:
             raise Unauthorized(
                 f"there is no access token for the canary {name}",
@@ -334,7 +370,7 @@ class MatrixLogin:
     async def _post_login(self, password: str) -> httpx.Response:
         if self.allowance:
             self.allowance.count(login_at(self.shard))
-        body = {**self._proof(password), **THIS_DEVICE, **REFRESHABLE}
+        body = {**self._proof(password), **self._device_fields, **REFRESHABLE}
         request = self.calls.request(self.canary, "POST", f"{CLIENT}/login", body=body)
         return await self.calls.attach(self.canary, request)
 
@@ -352,6 +388,10 @@ class MatrixLogin:
             return None
         self.password = password
         return decode_success(response, MatrixTokens, self.shard)
+
+    @property
+    def _device_fields(self) -> dict[str, str]:
+        return {**THIS_DEVICE, "device_id": self.device}
 
     def _proof(self, password: str) -> dict[str, Any]:
         return {
@@ -380,7 +420,7 @@ class MatrixLogin:
         nonce = decode_success(response, _Nonce, self.shard).nonce
         vouched = "\0".join([nonce, self.canary.name, password, "notadmin"]).encode()
         user = {"nonce": nonce, "username": self.canary.name, "password": password, "admin": False}
-        body = {**user, "mac": hmac.digest(self._secret, vouched, "sha1").hex(), **THIS_DEVICE}
+        body = {**user, "mac": hmac.digest(self._secret, vouched, "sha1").hex(), **self._device_fields}
         # The answer is that of a login.
         return await self.calls.attach(door, self.calls.request(door, "POST", REGISTER, body=body))
 

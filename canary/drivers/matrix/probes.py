@@ -62,6 +62,10 @@ from canary.events import UNKNOWN, Canary
 WAIT_MAX_S = 60.0
 """The longest that an action waits for a rate limit."""
 
+NO_PRESENCE = ("", "unknown")
+PRESENCE_LAG_S = 1.0
+"""The time in which Dendrite stores a change of presence."""
+
 LASTING_STATE = [
     RETENTION,
     {"type": "m.room.join_rules", "content": {"join_rule": "public"}},
@@ -372,11 +376,20 @@ async def _log_in(account: Account, action: Action) -> Performed:
 
 async def _require_presence(account: Account) -> None:
     # With presence switched off, Synapse confirms a change and drops it.
+    problem = "the homeserver ignores changes of presence"
+    presence = await _read_presence(account)
+    if presence == {"presence": "offline"}:
+        raise FunctionOff(problem, "set `presence.enabled: true` in Synapse")
+    # So does Dendrite, where the user then has none. It also has none for a moment after the first change.
+    if presence.get("presence") in NO_PRESENCE:
+        await trio.sleep(PRESENCE_LAG_S)
+        if (await _read_presence(account)).get("presence") in NO_PRESENCE:
+            raise FunctionOff(problem, "set `presence.enable_inbound` and `enable_outbound` in Dendrite")
+
+
+async def _read_presence(account: Account) -> dict[str, Any]:
     answer = await send(account, MatrixRequest("GET", presence_path(account.name), is_routed=True))
-    if answer.decoded(dict) == {"presence": "offline"}:
-        raise FunctionOff(
-            "the homeserver ignores changes of presence", "set `presence.enabled: true` in Synapse"
-        )
+    return answer.decoded(dict[str, Any])
 
 
 async def _wake_application_service(account: Account) -> None:

@@ -1,15 +1,19 @@
 """The session of a user of the probes, and the signal that each event of `/sync` stands for."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import msgspec
+import trio
 
-from canary.drivers import SessionEnded
-from canary.drivers.calls import JUNK
-from canary.drivers.matrix.homeserver import NEWS_MAX, Account, MatrixEvent, NewEvents
+from canary.drivers import LookFailed, SessionEnded
+from canary.drivers.calls import JUNK, decode_found
+from canary.drivers.matrix.errors import CHAT
+from canary.drivers.matrix.homeserver import NEWS_MAX, POLL_S, Account, MatrixEvent, NewEvents
 from canary.drivers.probes import FIELD, Notice, Signal
 from canary.drivers.signals import Signals
+from canary.events import UNKNOWN
 
 
 def probe_id(content: Any) -> str:
@@ -24,6 +28,10 @@ def user_key(subject: str, user: str) -> str:
 
 def invitation_key(room: str) -> str:
     return f"invitation to {room}"
+
+
+def redaction_key(event_id: str) -> str:
+    return f"redaction of {event_id}"
 
 
 def at_path(value: Any, *path: str) -> Any:
@@ -72,6 +80,11 @@ def _edit_keys(content: Any, room: str) -> list[str]:
     return [probe_id(content)] if _is_edit(content) else []
 
 
+def _redaction_keys(content: Any, room: str) -> list[str]:
+    redacted = _text_at(content, "redacts")
+    return [redaction_key(redacted)] if redacted else []
+
+
 def _receipt_keys(content: Any, room: str) -> list[str]:
     # The content is {EVENT: {"m.read": {USER: ...}}}.
     return [
@@ -92,7 +105,7 @@ def _presence_keys(content: Any, room: str) -> list[str]:
 MATCHERS: Mapping[Notice, Matcher] = {
     Notice.MESSAGE: Matcher("m.room.message", _message_keys),
     Notice.EDITED: Matcher("m.room.message", _edit_keys),
-    Notice.DELETED: Matcher("m.room.redaction", _action_keys),
+    Notice.DELETED: Matcher("m.room.redaction", _redaction_keys),
     Notice.REACTED: Matcher("m.reaction", _action_keys),
     Notice.READ: Matcher("m.receipt", _receipt_keys),
     Notice.TYPING: Matcher("m.typing", _typing_keys),
@@ -115,6 +128,18 @@ FILTER = msgspec.json.encode(
     }
 ).decode()
 
+RECOUNTS, RECOUNT_EVERY_S = 3, 0.5
+"""Dendrite counts unread messages after it has delivered them, and sends a count only with another event of the room. So on a
+homeserver other than Synapse, a count that may lag is read again."""
+COUNTS_FILTER = msgspec.json.encode(
+    {
+        # Dendrite leaves out the count of a room that has nothing else.
+        "room": {"timeline": _NOTHING, "state": {"types": ["m.room.create"]}, "account_data": _NOTHING},
+        "account_data": _NOTHING,
+        "presence": _NOTHING,
+    }
+).decode()
+
 
 class Events(msgspec.Struct, frozen=True, gc=False):
     events: list[MatrixEvent] = []
@@ -128,6 +153,13 @@ class _Room(msgspec.Struct, frozen=True, gc=False):
     timeline: Events = Events()
     ephemeral: Events = Events()
     unread_notifications: _Unread = _Unread()
+
+    @property
+    def may_lag(self) -> bool:
+        """Whether the unread count may be that from before these events: 0 with a message, or more with a receipt."""
+        if self.unread_notifications.notification_count:
+            return any(event.type == "m.receipt" for event in self.ephemeral.events)
+        return bool(self.timeline.events)
 
 
 class _Rooms(msgspec.Struct, frozen=True, gc=False):
@@ -152,13 +184,27 @@ class MatrixProbeSession:
         self.connection = connection
         self._account = account
         self._signals = Signals()
+        self._recounts = 0
+        """How many more times the unread counts are read."""
+        self._recount_at = 0.0
         self._read(first)
 
     async def pass_signals(self, take: Callable[[Signal], None]) -> None:
         with self._signals.passed_to(take):
             while True:
-                if (news := await self._account.poll(self.position, FILTER)) is not None:
+                wait_s = RECOUNT_EVERY_S if self._recounts else POLL_S
+                if (news := await self._account.poll(self.position, FILTER, wait_s)) is not None:
                     self._read(news)
+                if self._recounts and trio.current_time() >= self._recount_at:
+                    await self._recount()
+
+    async def _recount(self) -> None:
+        self._recounts -= 1
+        with suppress(LookFailed):  # the next poll shows whether the session works
+            response = await self._account.whole_rooms(self.position, COUNTS_FILTER)
+            for signal in self._unread_counts(decode_found(response, _Synced, CHAT), trio.current_time()):
+                self._signals.add(signal)
+        self._recount_at = trio.current_time() + RECOUNT_EVERY_S
 
     def _read(self, news: NewEvents) -> None:
         self.position, self.alive_at = news.position, news.at
@@ -169,6 +215,9 @@ class MatrixProbeSession:
         for signal in self._signals_in(news, synced):
             if signal.key:
                 self._signals.add(signal)
+        is_synapse = self._account.is_on_synapse or news.build != UNKNOWN
+        if not is_synapse and any(room.may_lag for room in synced.rooms.join.values()):
+            self._recounts, self._recount_at = RECOUNTS, news.at + RECOUNT_EVERY_S
 
     def _signals_in(self, news: NewEvents, synced: _Synced) -> Iterator[Signal]:
         for room, events in _events_by_room(news, synced):
@@ -176,10 +225,13 @@ class MatrixProbeSession:
                 yield from _matching_signals(event, room, news.at)
         for room in synced.rooms.invite:
             yield Signal(Notice.ADDED, invitation_key(room), news.at)
+        yield from self._unread_counts(synced, news.at)
+
+    def _unread_counts(self, synced: _Synced, at: float) -> Iterator[Signal]:
         for channel, room in self._account.rooms.items():
             joined = synced.rooms.join.get(room)
             if joined and (count := joined.unread_notifications.notification_count) is not None:
-                yield Signal(Notice.UNREAD, channel, news.at, count=count)
+                yield Signal(Notice.UNREAD, channel, at, count=count)
 
 
 def _events_by_room(news: NewEvents, synced: _Synced) -> Iterator[tuple[str, Sequence[MatrixEvent]]]:
@@ -192,7 +244,10 @@ def _events_by_room(news: NewEvents, synced: _Synced) -> Iterator[tuple[str, Seq
 
 
 def _matching_signals(event: MatrixEvent, room: str, at: float) -> Iterator[Signal]:
+    content = (
+        {"redacts": event.redacts} if event.type == "m.room.redaction" and event.redacts else event.content
+    )
     for notice, matcher in MATCHERS.items():
         if event.type == matcher.event_type:
-            for key in matcher.keys(event.content, room):
+            for key in matcher.keys(content, room):
                 yield Signal(notice, key, at, _text_of(event.content), _text_at(event.content, "url") or "")

@@ -16,17 +16,28 @@ messages that it held back: they are late, not lost.
 """
 
 from contextlib import AbstractAsyncContextManager, aclosing
+from dataclasses import replace
 
 from canary.capabilities import Acceptance, Capabilities, Limits, Option, Repeat
 from canary.config import Shard
+from canary.config.table import Table
 from canary.drivers.network import Network, Sockets
 from canary.drivers.xmpp.driver import XmppDriver
+from canary.drivers.xmpp.extensions import is_on_other_server
 from canary.drivers.xmpp.probe_session import MATCHERS
 from canary.drivers.xmpp.probes import GAPS, HANDLERS, SUPPORT
 from canary.drivers.xmpp.tcp import PORTS, SCHEMES
-from canary.events import Oracle
+from canary.events import Oracle, Topology
 
-CAPABILITIES = Capabilities(
+
+def _of_shard(table: Table) -> Capabilities:
+    domain, rooms = table.values.get("domain"), table.values.get("rooms")
+    if isinstance(domain, str) and isinstance(rooms, str) and is_on_other_server(rooms, domain):
+        return replace(CAPABILITIES, topology=Topology(rooms_server=rooms))
+    return CAPABILITIES
+
+
+CAPABILITIES: Capabilities = Capabilities(
     name="xmpp",
     title="XMPP over TCP or websockets (RFC 6120, RFC 7395), with stream management and an archive",
     schemes=("https", "http", *SCHEMES),
@@ -47,6 +58,7 @@ CAPABILITIES = Capabilities(
         Option("rooms", "The domain of the server's group chats. Without it canaries talk one to one.", ""),
     ),
     initial_period_s=5,  # ejabberd and prosody limit the bytes of a client: docs/howto/xmpp.md
+    of_shard=_of_shard,
     functions=SUPPORT,
     actions=frozenset(HANDLERS),
     notices=frozenset(MATCHERS),

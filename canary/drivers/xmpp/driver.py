@@ -24,6 +24,7 @@ from canary.drivers import (
     LookForbidden,
     LookImpossible,
     Receipt,
+    RemoteRoomError,
     SendRefused,
     SessionEnded,
     Unauthorized,
@@ -34,7 +35,7 @@ from canary.drivers.exchanges import looking, sending
 from canary.drivers.net.arrival import Arrival
 from canary.drivers.network import Network, through_first
 from canary.drivers.text import clean_name
-from canary.drivers.websocket import CLOSE_WITHIN_S, logging_in
+from canary.drivers.websocket import CLOSE_WITHIN_S, HELLO_S, logging_in
 from canary.drivers.xmpp.extensions import (
     ARCHIVE,
     FORWARD,
@@ -42,6 +43,7 @@ from canary.drivers.xmpp.extensions import (
     NOT_THERE,
     ORIGIN,
     PAGES,
+    REMOTE_FAILURES,
     configure_rooms,
     data_form,
     is_archiving,
@@ -214,11 +216,26 @@ class XmppDriver(XmppProbes):
             rooms = tuple(only or self._rooms.values()) if canary.member else ()
             session = XmppSession(stream, canary, self._fleet, rooms)
             async with session.listening():
-                with logging_in(canary.url):
-                    if is_new:
-                        await session.enter(receives)
-                    session.build = await session.version(self._domain)
+                await self._start(session, canary.url, is_new, receives)
                 yield session
+
+    async def _start(self, session: "XmppSession", url: str, is_new: bool, receives: bool) -> None:
+        rooms_server = self._shard.driver.topology.rooms_server
+        if not (is_new and rooms_server):
+            with logging_in(url):
+                if is_new:
+                    await session.enter(receives)
+                session.build = await session.version(self._domain)
+            return
+        # The own server is asked separately, so that the silence of the other one is not taken for its failure.
+        with trio.move_on_after(HELLO_S) as joining:
+            await session.enter(receives, is_remote=True)
+        with logging_in(url):
+            session.build = await session.version(self._domain)
+        if joining.cancelled_caught:
+            raise RemoteRoomError(
+                f"{self._domain} works, but {rooms_server}, the server of the rooms, did not answer within {HELLO_S:g} s"
+            )
 
     async def _log_in(
         self, connection: XmlConnection, canary: Canary, receives: bool
@@ -394,11 +411,11 @@ class XmppSession:
                 with trio.move_on_after(CLOSE_WITHIN_S, shield=True):
                     await self._stream.close()
 
-    async def enter(self, is_heard: bool) -> None:
+    async def enter(self, is_heard: bool, is_remote: bool = False) -> None:
         """Join all rooms. Raises AttachError if a step fails.
 
         Set `is_heard` if this session receives heartbeats: it is then first announced as available, so that the server
-        delivers to it.
+        delivers to it. Set `is_remote` if another server has the rooms: their errors then raise RemoteRoomError.
         """
         try:
             if is_heard:
@@ -411,6 +428,11 @@ class XmppSession:
             if isinstance(error, StanzaError) and error.condition == "resource-constraint":
                 remedy = "a canary joins each room with up to two sessions: lower `channels`, or raise `max_user_conferences` of ejabberd"
                 raise Unauthorized(problem, remedy) from error
+            if isinstance(error, StanzaError) and (is_remote or error.condition in REMOTE_FAILURES):
+                server = self._rooms[0].partition("@")[2]
+                raise RemoteRoomError(
+                    f"the login succeeded, but {server}, the server of the rooms, fails: {error}"
+                ) from error
             raise AttachError(problem) from error
 
     async def version(self, domain: str) -> str:
@@ -505,7 +527,13 @@ class XmppSession:
         if place in self._rooms and problem.condition in NOT_THERE:
             raise SessionEnded(f"this canary is no longer in {place}: {problem}")
         if (refusals := self._refusals.get(stanza.get("id", ""))) is not None:
-            refusals.append(str(problem))
+            is_unreachable = place in self._rooms and problem.condition in REMOTE_FAILURES
+            cause = (
+                f"{place.partition('@')[2]}, the server of the rooms, cannot be reached: "
+                if is_unreachable
+                else ""
+            )
+            refusals.append(f"{cause}{problem}")
 
 
 def _recognise(message: Element, fleet: str) -> wire.Recognised | None:

@@ -30,6 +30,8 @@ NOT_THERE = ("not-acceptable", "item-not-found", "gone")
 """The error conditions with which a room answers a user who is not, or no longer, in it."""
 NO_MODULE = ("service-unavailable", "feature-not-implemented")
 """The error conditions with which a server answers a request for which it has no module, such as a search without an archive."""
+REMOTE_FAILURES = ("remote-server-not-found", "remote-server-timeout")
+"""The error conditions with which a server reports that it cannot reach another one."""
 CREATED = "201"
 """The status with which a room reports that joining has created it."""
 VERSION_CHARS_MAX = 40
@@ -77,6 +79,17 @@ async def is_archiving(stream: XmlStream, archive: str, is_room: bool) -> bool:
 def room_of(channel: str, domain: str) -> str:
     """Return the address of the room for a channel `type:id`."""
     return f"{channel.partition(':')[2].lower()}@{domain}"
+
+
+def is_on_other_server(rooms: str, domain: str) -> bool:
+    """Return True if the domain `rooms` seems to belong to another server than the accounts' `domain`.
+
+    The rooms of `chat.example.org` count as its own if they are below that name, or beside it as `conference.example.org` is.
+    """
+    rooms, domain = rooms.lower(), domain.lower()
+    parent = domain.partition(".")[2]
+    is_beside = "." in parent and rooms.partition(".")[2] == parent
+    return bool(rooms) and not f".{rooms}".endswith(f".{domain}") and not is_beside
 
 
 def nick_of(canary: Canary, stream: XmlStream) -> str:

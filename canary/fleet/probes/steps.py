@@ -548,11 +548,15 @@ async def idle_session(probe: Probe, batch: ProbeBatch) -> None:
 
 
 async def _await_hook(probe: Probe, batch: ProbeBatch, notice: Notice, post: do.Post) -> None:
+    def is_about_post(signal: Signal) -> bool:
+        return signal.ref in ("", posted.ref)
+
     async def see(user: ProbeUser) -> Seen:
-        signal = await probe.expect(user, notice, post.id, source=batch.listener or probe.actor)
+        source = batch.listener or probe.actor
+        signal = await probe.expect(user, notice, post.id, fits=is_about_post, source=source)
         return Seen(signal.at, signal.intact)
 
-    await _send_message(probe, batch, post)
+    posted = await _send_message(probe, batch, post)
     await probe.observe(see)
 
 

@@ -15,9 +15,6 @@ VERBS = {
 }
 """What happens to messages on their way to other homeservers, for the kinds of failure that federation can cause."""
 
-OF_OWN_SERVER = (Kind.REJECTED, Kind.UNACKED)
-"""The kinds of failure that a server of the rooms cannot cause, because the sender's own server answers a send."""
-
 
 def is_between_servers(rule: Rule, kind: Kind) -> bool:
     """Return True if the rule's failures are those of messages from some homeservers to others."""
@@ -86,7 +83,10 @@ def _direction(rule: Rule) -> str:
 
 def rooms_step(scope: Scope, kind: Kind, topology: Topology) -> str:
     """Return the step for a failure that the other server with the rooms can cause. Empty for any other."""
-    if not topology.rooms_server or kind in OF_OWN_SERVER or scope_nodes(scope):
+    # The sender's own server acknowledges a send.
+    if not topology.rooms_server or kind is Kind.UNACKED or scope_nodes(scope):
         return ""
     server = names_text([topology.rooms_server])
+    if kind is Kind.REJECTED:
+        return f"check what the error names: it may come from {server}, the other server that has the rooms"
     return f"check {server} first, the other server that has the rooms, and the connection to it"

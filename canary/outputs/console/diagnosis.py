@@ -16,6 +16,7 @@ from canary.events import (
     Kind,
     Rate,
     Scope,
+    Topology,
     trace_url,
 )
 from canary.judge.probe_results import FunctionState
@@ -215,7 +216,9 @@ def _diagnose_missing_sessions(result: SpotCheckResult, follow_up: FollowUp) -> 
     name, reason = next(iter(result.troubles.items()))
     if _described_shard(name, follow_up):
         next_step = f"See all that was sent and received: {follow_up.again} --frames"
-    elif name in follow_up.addresses:
+    elif rooms_server := _topology(follow_up).rooms_server:
+        next_step = f"Check the server that the error names; the rooms are on {rooms_server}. Then check again: {follow_up.again}"
+    elif follow_up.addresses.get(name, "").startswith("http"):
         next_step = f"Does the shard answer there? curl -v {follow_up.addresses[name]}"
     else:
         next_step = f"Check the address and that the shard is up, then check again: {follow_up.again}"
@@ -225,7 +228,7 @@ def _diagnose_missing_sessions(result: SpotCheckResult, follow_up: FollowUp) -> 
 def _diagnose_failures(result: SpotCheckResult, scope: Scope | None, follow_up: FollowUp) -> Diagnosis:
     """Describe the most frequent kind of failure with its share, and list the other kinds."""
     example = result.main_failures[0]
-    brief = _failure_briefing(result, example.kind, scope)
+    brief = _failure_briefing(result, example.kind, scope, _topology(follow_up))
     if shard := _described_shard(example.route.sender, follow_up):
         brief = _naming_the_step(brief, result, shard, follow_up)
     headline = f"{example.kind.value.upper()}: {brief.headline} ({_share_text(result)})"
@@ -282,12 +285,27 @@ def _naming_the_step(brief: Briefing, result: SpotCheckResult, shard: str, follo
     return replace(brief, where=one_line(f"{brief.where} {finding}").strip(), next_step=next_step)
 
 
-def _failure_briefing(result: SpotCheckResult, kind: Kind, scope: Scope | None) -> Briefing:
+def _topology(follow_up: FollowUp) -> Topology:
+    """Return the topology of the checked shards, if they all have the same."""
+    topologies = {shard.driver.topology for shard in follow_up.shards}
+    return topologies.pop() if len(topologies) == 1 else Topology()
+
+
+def _count_stranded(result: SpotCheckResult) -> int:
+    """Return how many heartbeats a lookup has found only on their sender's server."""
+    return sum(any(look.is_stranded for look in closed.looks) for closed in result.closed)
+
+
+def _failure_briefing(
+    result: SpotCheckResult, kind: Kind, scope: Scope | None, topology: Topology
+) -> Briefing:
     # The scope was computed from the failed verdicts, so it does not apply to other kinds of failure.
     is_failed_verdict = any(verdict.value == kind.value for verdict in FAILED)
     if scope is None or not is_failed_verdict:
         scope = Scope((), Rate(0, 0))
-    brief = spot_briefing(kind, scope, _store_lookups(result))
+    brief = spot_briefing(kind, scope, _store_lookups(result), topology, _count_stranded(result))
+    if topology.is_federated:
+        return brief
     if kind is Kind.UNDELIVERED and (node := result.cut_off_node):
         return replace(
             brief,

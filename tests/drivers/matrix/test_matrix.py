@@ -660,20 +660,6 @@ async def test_a_room_is_created_only_on_its_own_homeserver(opened, homeserver, 
     assert [len(members) for members in homeserver.rooms.values()] == [2, 2]
 
 
-async def test_a_heartbeat_is_looked_up_on_the_homeserver_that_accepted_it(
-    opened, homeserver, canaries, beat, autojump_clock
-):
-    sender, receiver, _ = canaries
-    far = Homeserver("far.test", rooms=homeserver.rooms)
-    async with opened({httpx.URL(receiver.url).host: far}, home="canary.test") as driver:
-        await driver.prepare([sender, receiver])
-        async with driver.attach(receiver):
-            heartbeat = beat(sender)
-            await driver.send(sender, heartbeat)
-            assert (await driver.stored(receiver, [heartbeat])).ids == {heartbeat.id}
-            assert (await driver.replayed(receiver, [heartbeat], 0.0)).unknown == {heartbeat.id}
-
-
 # --- strange answers -----------------------------------------------------------------------------------------------------------
 
 STRANGE = [

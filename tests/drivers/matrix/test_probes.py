@@ -5,11 +5,14 @@ from dataclasses import replace
 
 import httpx
 import pytest
+import trio
 
 from canary.config import Secret
-from canary.drivers import SenderRefused, SendUnanswered, probes
+from canary.drivers import SenderRefused, SendRefused, SendUnanswered, probes
 from canary.drivers.matrix import open_driver
 from canary.drivers.matrix.hooks import PUSH_PATH, SECRET, read_push
+from canary.drivers.matrix.signals import redaction_key
+from canary.drivers.net.transport import FOREIGN
 from canary.drivers.probes import FIELD, FunctionOff, HookRequest, Notice
 from canary.functions import FUNCTIONS
 from tests.drivers.conftest import CANARIES, FLEET
@@ -111,3 +114,65 @@ def test_a_push_counts_only_from_the_pusher_of_its_probe(data, intact):
     )
     assert [signal.intact for signal in answer.signals] == intact
     assert json.loads(answer.body) == {"rejected": []}
+
+
+@pytest.mark.parametrize(
+    ("notification", "refs"), [({"event_id": "$1"}, ["$1"]), ({"counts": {"unread": 0}}, [])]
+)
+def test_a_push_without_content_names_its_event(notification, refs):
+    devices = [{"data": {FIELD: "p1", SECRET: "s1"}}]
+    answer = read_push(hook(PUSH_PATH, {"notification": {**notification, "devices": devices}}), "s1")
+    assert [(signal.key, signal.ref) for signal in answer.signals] == [("p1", ref) for ref in refs]
+
+
+@pytest.mark.parametrize(
+    "event",
+    [{"content": {}, "redacts": "$1"}, {"content": {"redacts": "$1"}}],
+    ids=["before room version 11", "from room version 11"],
+)
+async def test_a_redaction_is_recognised_by_its_target(event, autojump_clock):
+    def answer(request):
+        if request.url.params.get("since") != "1":
+            return None
+        rooms = {"join": {"!room": {"timeline": {"events": [{"type": "m.room.redaction", **event}]}}}}
+        return httpx.Response(200, json={"next_batch": "2", "rooms": rooms})
+
+    signals = []
+    async with opened(Homeserver(odd=answer)) as driver, driver.attach_probe(USER, (), "1") as session:
+        with trio.move_on_after(1):
+            await session.pass_signals(signals.append)
+    assert [(signal.notice, signal.key) for signal in signals] == [(Notice.DELETED, redaction_key("$1"))]
+
+
+def redirecting(*locations: str) -> Homeserver:
+    """Return a homeserver that redirects a download to each location in turn, and then gives the file."""
+    answers = [httpx.Response(307, headers={"Location": location}) for location in locations]
+    answers.append(httpx.Response(200, content=b"file"))
+    return Homeserver(odd=lambda request: answers.pop(0) if "/download/" in request.url.path else None)
+
+
+async def test_a_download_follows_a_redirect_without_the_token(autojump_clock):
+    homeserver = redirecting("https://cdn.test/download/1?signature=s")
+    async with opened(homeserver) as driver:
+        assert (await driver.perform(USER, probes.Download(*HEAD, "mxc://canary.test/1"))).data == b"file"
+    followed = homeserver.requests[-1]
+    assert followed.url == "https://cdn.test/download/1?signature=s"
+    assert "authorization" not in followed.headers
+    assert followed.extensions[FOREIGN]
+
+
+@pytest.mark.parametrize(
+    ("locations", "problem"),
+    [
+        (["https://cdn.test/download/1?signature=s", "https://cdn.test/download/2"], "answers HTTP 307"),
+        (["http://cdn.test/download/1?signature=s"], "has no TLS"),
+        (["ftp://cdn.test/download/1"], "no http or https URL"),
+    ],
+)
+async def test_a_download_follows_no_second_or_unsafe_redirect(locations, problem, autojump_clock):
+    async with opened(
+        redirecting(*locations), options=OPTIONS | {"router_url": "https://router.test"}
+    ) as driver:
+        with pytest.raises(SendRefused, match=problem) as raised:
+            await driver.perform(USER, probes.Download(*HEAD, "mxc://canary.test/1"))
+    assert "signature" not in str(raised.value)
