@@ -101,7 +101,8 @@ class Accounts:
         self._registration_errors: dict[str, str] = {}
         """By user, until a login has shown that the user exists."""
         self._login_names_room = description.login_names_room
-        self._has_second_account = description.has_second_account
+        self.has_second_account = description.has_second_account
+        """As in the description, unless the driver has found at its start that a second account is needed."""
         self.can_expire = bool(description.login or description.jwt is not None or self._issued)
         """Whether sessions and calls present something else than the secret itself."""
         password_steps = [step for step in description.login if _has_secret(step)]
@@ -114,7 +115,7 @@ class Accounts:
 
     def sender(self, canary: Canary) -> Canary:
         """Return the canary under whose login this one sends: itself, or its second account."""
-        if not self._has_second_account:
+        if not self.has_second_account:
             return canary
         return replace(canary, name=CanaryName(canary.name + SENDER_SUFFIX))
 

@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 from uuid import uuid4
@@ -21,7 +21,7 @@ from canary.drivers.custom.session import MARK, Awaited, CustomSession
 from canary.drivers.custom.steps.answers import FROM_HEADERS, NotTaken, taken
 from canary.drivers.custom.steps.deliveries import Deliveries
 from canary.drivers.custom.steps.rooms import CreatedRooms
-from canary.drivers.custom.steps.transports import unsupported_transport
+from canary.drivers.custom.steps.transports import EVENT_STREAM, is_event_stream, unsupported_transport
 from canary.drivers.custom.templates import Values, fill, fill_text, fill_texts, fill_url
 from canary.drivers.live import RecentHeartbeats
 from canary.drivers.network import Network
@@ -56,10 +56,12 @@ class Attacher:
     recent: RecentHeartbeats
     created: CreatedRooms
     deliveries: Deliveries
+    tried_urls: set[str] = field(default_factory=set)
+    """The addresses that have opened a websocket, or were asked whether they send Server-Sent Events."""
 
     def accounts_of(self, canary: Canary) -> list[Canary]:
         """Return the canaries whose logins a session of this one needs: itself, and perhaps its second account."""
-        is_second_needed = self.description.has_second_account and self._has_sending_connections(canary)
+        is_second_needed = self.accounts.has_second_account and self._has_sending_connections(canary)
         return [canary, self.accounts.sender(canary)] if is_second_needed else [canary]
 
     @asynccontextmanager
@@ -88,7 +90,7 @@ class Attacher:
         description = self.description
         may_send = canary.member and (canary.sends or description.confirm == "probe")
         return may_send and (
-            description.has_second_account or (description.sends_frames and not description.echo)
+            self.accounts.has_second_account or (description.sends_frames and not description.echo)
         )
 
     async def _join(self, session: CustomSession) -> None:
@@ -139,9 +141,20 @@ class Attacher:
 
         log(canary.name, ">", f"GET {canary.url}{path}", values, private)
         offered = [name.strip() for name in fill_text(connect.subprotocol, values).split(",") if name.strip()]
-        websocket = await stack.enter_async_context(
-            open_websocket(self.network, canary.url, path, CHAT, refusal, offered, headers)
-        )
+        began_at = trio.current_time()
+        try:
+            websocket = await stack.enter_async_context(
+                open_websocket(self.network, canary.url, path, CHAT, refusal, offered, headers)
+            )
+        except Unreachable:
+            if trio.current_time() >= began_at + HELLO_S and canary.url not in self.tried_urls:
+                self.tried_urls.add(canary.url)
+                request.headers.update(headers)
+                if await is_event_stream(self.network, request):
+                    self.tried_urls.remove(canary.url)
+                    raise WrongProtocol(f"step `connect`: {EVENT_STREAM}") from None
+            raise
+        self.tried_urls.add(canary.url)
         answered = httpx.Headers(
             list(websocket.response.headers.raw_items()) if websocket.response else [], "utf-8"
         )
@@ -182,15 +195,11 @@ class Attacher:
         """Run the steps of `subscribe` for each room of a connection, except those that would repeat what an earlier room sent."""
         first_rooms: dict[str, Room] = {}
         for room in connection.rooms:
-            of_room = connection.room_values[room]
+            of_room, may_skip = connection.room_values[room], True
             for number, step in enumerate(self.description.subscribe):
                 values = connection.values_in(room)
-                content = fill(
-                    [step.frame, step.url, step.body, dict(step.headers), step.expect],
-                    values | {"uuid": "", "ref": ""},
-                )
-                first_room = first_rooms.setdefault(to_json([number, content]), room)
-                if first_room != room:
+                first_room = first_rooms.setdefault(_content(number, step, values), room)
+                if first_room != room and may_skip:
                     earlier = connection.room_values[first_room]
                     of_room |= {name: earlier[name] for name in step.take if name in earlier}
                     if step.frame is not None:
@@ -198,6 +207,8 @@ class Attacher:
                     continue
                 if step.frame is not None:
                     connection.joined_as.pop(room, None)
+                    # An application's later frames may refer to the room that this one has named.
+                    may_skip = connection.framing.needs_subscription
                 if step.method:
                     results = await self.accounts.attach(
                         connection.account, step, {**values, "ref": uuid4().hex}
@@ -328,6 +339,12 @@ def _ended_error(session: CustomSession, awaited: Awaited, ending: SessionEnded)
     elif closed is None and ending.violation and awaited.step.name == "connect":
         return WrongProtocol(f"{ending}; check `preset` and `connect.path`")
     return AttachError(text, violation=ending.violation)
+
+
+def _content(number: int, step: DescribedStep, values: Values) -> str:
+    """Return a text that is equal for two rooms if the step with this number would do the same for both."""
+    templates = [step.frame, step.url, step.body, dict(step.headers), step.expect]
+    return to_json([number, fill(templates, {**values, "uuid": "", "ref": ""})])
 
 
 def _is_header(source: str) -> bool:

@@ -122,18 +122,23 @@ class Clients:
 
     async def try_overlap(self, first: CustomSession) -> None:
         """Set `overlap` to False if the chat refuses a second session of a user, or ends the first one for it."""
-        if self.overlap is not None or "{canary}" not in self._description.user:
+        description = self._description
+        if self.overlap is not None or "{canary}" not in description.user:
             return
         try:
             with trio.move_on_after(TRIAL_S):
                 async with self._attacher.open(first.canary, await self.accounts.values(first.canary)):
                     pass
+            is_allowed = first.is_open
         except (Unauthorized, WrongProtocol):
-            self.overlap = False
+            is_allowed = False
         except DriverError:
             return  # a failure of the chat proves nothing
-        if not first.is_open:
+        if not is_allowed:
             self.overlap = False
+            has_free_accounts = bool(description.register) or not self._shard.driver.needs_secret
+            if description.sends_frames and not description.echo and has_free_accounts:
+                self.accounts.has_second_account = True
 
     async def _open(self, stack: AsyncExitStack, canary: Canary, rooms: Sequence[Room]) -> CustomSession:
         accounts, attacher = self.accounts, replace(self._attacher, rooms=rooms)
@@ -221,7 +226,7 @@ class Clients:
         """Run the steps of `send` once for a room, or for each person. `echo` is as in `Submission`. Raises as `Driver.send`."""
         description = self._description
         last = Submission(description.send, room, {"text": text}, description.ack, echo)
-        needs_sender = description.sends_frames or description.has_second_account
+        needs_sender = description.sends_frames or self.accounts.has_second_account
         with self.without_secrets(), sending():
             async with self._any_session(canary, room, needs_sender) as session:
                 others = [values for name, values in self._recipients.items() if name != canary.name]

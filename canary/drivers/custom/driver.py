@@ -52,6 +52,11 @@ class CustomDriver(CustomProbes):
         )
         self._accounts = self._clients.accounts
 
+    @property
+    def overlap(self) -> bool | None:
+        """Whether a user may have two sessions: `connect.overlap`, or False if `prepare` has found that it may not."""
+        return self._clients.overlap
+
     async def aclose(self) -> None:
         await self._accounts.calls.aclose()
 
@@ -61,6 +66,7 @@ class CustomDriver(CustomProbes):
         async def prepare_through(door: Canary) -> None:
             await self._clients.register(canaries, door.url)
             await self._try_session(structs.replace(canaries[0], url=door.url, sends=False))
+            await self._clients.register(canaries, door.url)  # the trial may have called for second accounts
 
         await through_first(canaries, prepare_through)
 

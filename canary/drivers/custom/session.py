@@ -113,7 +113,10 @@ class CustomSession(LiveSession):
         self._start()
 
     def finish_opening(self) -> None:
+        """Stop keeping events for the steps that open the session."""
         self._early = None
+        for connection in self.connections:
+            connection.last.clear()
 
     @property
     def awaits_answer(self) -> bool:

@@ -116,9 +116,12 @@ class ChatServer:
                 protocol.send_response(protocol.reject(status, "") if status else protocol.accept(event))
                 self.greet(client)
             elif event.opcode is Opcode.TEXT:
-                self.heard.append(json.loads(event.data))
+                self.heard.append(self.decode(event.data))
                 self.handle(client, self.heard[-1])
         client.flush()
+
+    def decode(self, data: bytes) -> Any:
+        return json.loads(data)
 
     def members(self, topic: str) -> list[Client]:
         return [client for client in self.clients if topic in client.topics]

@@ -166,3 +166,19 @@ def test_a_socketio_packet_with_attachments_must_be_read_by_each_session():
 @pytest.mark.parametrize(("written", "requested"), [("/rt", "/rt/"), ("/rt/", "/rt/"), ("/rt?", "/rt?")])
 def test_socketio_ends_its_path_with_a_slash(written, requested):
     assert SocketIo.whole_path(written) == requested
+
+
+def test_graphql_accepts_null_as_a_missing_id():
+    (part,) = PRESETS["graphql-ws"]({}).read(b'{"id":null,"type":"connection_ack","payload":{}}')
+    assert part.meaning is Meaning.ANSWER
+
+
+def test_stomp_unescapes_received_headers():
+    (part,) = Stomp({}).read(b"MESSAGE\ndestination:a\\cb\\\\n\n\n\0")
+    assert part.content["destination"] == "a:b\\n"
+
+
+def test_a_binary_broadcast_of_supabase_is_an_event():
+    message = bytes([4, 4, 3, 2, 1]) + b'roomsay{}{"text":"HB"}'
+    (part,) = PRESETS["phoenix"]({}).read(Binary(message))
+    assert part.content["payload"] == {"type": "broadcast", "event": "say", "payload": {"text": "HB"}}

@@ -126,7 +126,7 @@ def _http_code(error: Any) -> int:
 
 
 def _is_error_text(text: str, values: Values) -> bool:
-    if len(text) > ERROR_CHARS_MAX:
+    if len(text) > ERROR_CHARS_MAX or not ERROR_WORDS.search(text):
         return False
     for name in ("text", "user", "room"):  # the answer may repeat them, and a room may be called `errors`
         text = re.sub(rf"(?<!\w){re.escape(str(values.get(name, '')))}(?!\w)", "", text)

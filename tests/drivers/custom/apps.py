@@ -1,0 +1,142 @@
+"""Small applications with the traits of chats that others wrote. They are served like those of `chats.py`."""
+
+import json
+import re
+from typing import Any
+from urllib.parse import parse_qsl
+
+import httpx
+
+from tests.drivers.custom.chats import SECRET, ChatServer, Client
+
+
+class RoomsApp(ChatServer):
+    """Socket.IO 2. A name may be in a room once, and a message goes to the room that its sender joined last."""
+
+    path = "/socket.io/"
+    echoes = True
+
+    def decode(self, data: bytes) -> Any:
+        return bytes(data).decode()
+
+    def write(self, client: Client, packet: str) -> None:
+        client.protocol.send_text(packet.encode())
+        client.flush()
+
+    def greet(self, client: Client) -> None:
+        self.write(client, '0{"sid":"s","pingInterval":25000,"pingTimeout":5000}')
+        self.write(client, "40")
+
+    def handle(self, client: Client, frame: str) -> None:
+        if frame == "2":
+            self.write(client, "3")
+        elif packet := re.fullmatch(r"42(\d*)(.*)", frame):
+            event, argument = json.loads(packet[2])
+            errors = self.join(client, argument) if event == "join" else self.say(client, argument)
+            self.write(client, f"43{packet[1]}{json.dumps(errors)}")
+
+    def join(self, client: Client, wish: dict[str, str]) -> list[str]:
+        if any(member.topics[wish["room"]] == wish["name"] for member in self.members(wish["room"])):
+            return ["That name is taken."]
+        client.topics = {wish["room"]: wish["name"]}
+        return []
+
+    def say(self, client: Client, text: str) -> list[str]:
+        ((room, name),) = client.topics.items()
+        for member in self.members(room):
+            if self.echoes or member is not client:
+                self.write(member, "42" + json.dumps(["said", self.render(name, text)]))
+        return []
+
+    def render(self, name: str, text: str) -> str:
+        return f"<li><b>{name}</b> {text}</li>"
+
+
+class PeopleApp(ChatServer):
+    """Messages go to a user's id, and to the sender. Only the socket that a user opened last gets them.
+
+    `POST /messages` stores and delivers. `POST /drafts` only stores, and the client then passes the answer on in a frame.
+    """
+
+    path = "/ws"
+    delivers_only_ids = False
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.users: list[str] = []
+        self.sockets: dict[int, Client] = {}
+        self.stored: list[dict[str, Any]] = []
+        self.blocked = -1
+
+    def greet(self, client: Client) -> None:
+        user = int(client.query["id"])
+        self.sockets[user] = client
+        client.send({"motd": "hello"})
+        client.send({"you": {"address": user}})
+
+    def handle(self, client: Client, frame: Any) -> None:
+        self.deliver(frame["pass_on"])
+
+    def deliver(self, message: dict[str, Any]) -> None:
+        for user in (message["from"], message["to"]):
+            if user in self.sockets:
+                self.sockets[user].send({"new": message["id"] if self.delivers_only_ids else message})
+
+    def rest(self, request: httpx.Request) -> httpx.Response:
+        body, (_, resource, *more) = json.loads(request.content or "{}"), request.url.path.split("/")
+        if resource == "users":
+            if body["name"] in self.users:
+                return httpx.Response(500, text="UNIQUE constraint failed")
+            self.users.append(body["name"])
+            return httpx.Response(201)
+        if resource == "login":
+            if body["name"] not in self.users or body["password"] != SECRET:
+                return httpx.Response(200, json={"success": False})
+            user = self.users.index(body["name"])
+            cookie = f"user={user}; Path=/; Secure; Domain=chat.example"
+            return httpx.Response(200, json={"id": user}, headers={"Set-Cookie": cookie})
+        user, other = int(request.headers["cookie"].removeprefix("user=")), int(more[0])
+        if resource == "chats":
+            return httpx.Response(200, json={"chat": other})
+        if request.method == "GET":
+            page = {f"m{m['id']}": m for m in self.stored if {m["from"], m["to"]} == {user, other}}
+            return httpx.Response(200, json={"posts": page})
+        if other == self.blocked:
+            return httpx.Response(403)
+        self.stored.append({"id": len(self.stored), "from": user, "to": other, "text": body["text"]})
+        if resource == "messages":
+            self.deliver(self.stored[-1])
+        return httpx.Response(201, json=self.stored[-1])
+
+
+class FormsApp(ChatServer):
+    """HTML forms with a hidden token. The server chooses the id of a room, and a subscription that is sent twice delivers twice."""
+
+    path = "/ws"
+    PAGE = '<form><INPUT value=\'a&amp;b\' type=hidden name=token><input name="name"><input name="password"></form>'
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.rooms: list[str] = []
+        self.logins: list[dict[str, str]] = []
+        self.subscriptions: list[tuple[Client, str]] = []
+
+    def handle(self, client: Client, frame: Any) -> None:
+        if "join" in frame and frame["join"] == "closed":
+            client.send({"denied": frame["join"]})
+        elif "join" in frame:
+            self.subscriptions.append((client, frame["join"]))
+        else:
+            for member, topic in self.subscriptions:
+                if topic == frame["to"]:
+                    member.send({"text": frame["text"]})
+
+    def rest(self, request: httpx.Request) -> httpx.Response:
+        form = dict(parse_qsl(request.content.decode()))
+        if request.url.path == "/rooms":
+            self.rooms.append(form["title"])
+            return httpx.Response(302, headers={"Location": f"/rooms/r{len(self.rooms)}/"})
+        if form.get("token") == "a&b" and form["password"] == SECRET:
+            self.logins.append(form)
+            return httpx.Response(302, headers={"Location": "/chat"})
+        return httpx.Response(200, html=self.PAGE)

@@ -1,0 +1,276 @@
+"""Whole sessions with the applications of `apps.py`, in virtual time."""
+
+from collections import Counter
+from contextlib import asynccontextmanager
+
+import httpx
+import pytest
+import trio
+from msgspec.structs import replace
+
+from canary.drivers import (
+    LoginExpired,
+    SendRefused,
+    SendUnanswered,
+    SessionEnded,
+    Unauthorized,
+    WrongProtocol,
+)
+from canary.drivers.custom import open_driver
+from canary.events import Shape
+from tests.drivers.custom.apps import FormsApp, PeopleApp, RoomsApp
+from tests.drivers.custom.chats import ONE, PUSHER, TWO, PusherServer, described
+
+ROOMS = """\
+preset = "socket.io"
+subscribe.frame = ["join", { name = "{user}", room = "{room}" }]
+send.frame = ["say", "{text}"]
+"""
+PEOPLE = """\
+register = { post = "/users", json.name = "{user}" }
+login = { post = "/login", json = { name = "{user}", password = "{secret}" }, take.id = "id" }
+connect = { path = "/ws", query.id = "{id}" }
+"""
+BY_REST = PEOPLE + 'send = { post = "/messages/{to_id}", json.text = "{text}", take.target = "id" }\n'
+BY_PUSHED_ID = BY_REST.replace("{to_id}", "{to_address}").replace(
+    '"{id}" }',
+    '"{id}", hello = [{ expect.motd = "hello" }, { expect.you = {}, take.address = "you.address" }] }',
+)
+IN_STEPS = (
+    PEOPLE
+    + """send = [
+  { post = "/chats/{to_id}", take.chat = "chat", once = true },
+  { post = "/drafts/{chat}", json.text = "{text}", take.message = "." },
+  { frame.pass_on = "{message}" },
+]
+"""
+)
+FORMS = """\
+login = [
+  { get = "/", take.token = "html:token" },
+  { post = "/", form = { token = "{token}", name = "{user}", password = "{secret}" } },
+]
+connect.path = "/ws"
+"""
+LOBBY = (
+    FORMS
+    + 'subscribe.frame.join = "lobby"\nsend.frame = { to = "lobby", text = "{text}", topic = "{room}" }\n'
+)
+
+
+@pytest.fixture
+def prepared(odd):
+    @asynccontextmanager
+    async def prepare(app, description, **environ):
+        odd.websocket, odd.rest = app.serve, getattr(app, "rest", None)
+        async with open_driver(described(description, **environ).shards[0], "drill", 1.0, odd) as driver:
+            await driver.prepare([ONE, TWO])
+            yield driver
+
+    return prepare
+
+
+async def received(session, seconds=1.0):
+    receipts = []
+    with trio.move_on_after(seconds):
+        async for receipt in session.receipts():
+            receipts.append((receipt.heartbeat, receipt.intact))
+    return receipts
+
+
+async def require_one_delivery_each(driver, beat):
+    """Send a heartbeat to each of two channels, and check that both canaries get both, once and intact."""
+    channels = described(ROOMS).shards[0].channels[:2]
+    heartbeats = [replace(beat(ONE, seq), shape=Shape(channel)) for seq, channel in enumerate(channels)]
+    async with driver.attach(ONE) as first, driver.attach(TWO) as second:
+        for heartbeat in heartbeats:
+            await driver.send(ONE, heartbeat)
+        expected = [(heartbeat.id, True) for heartbeat in heartbeats]
+        assert [await received(first), await received(second)] == [expected, expected]
+
+
+@pytest.mark.parametrize("echoes", [True, False])
+async def test_a_chat_with_one_name_and_one_room_for_each_connection_works(
+    prepared, autojump_clock, beat, echoes
+):
+    app = RoomsApp()
+    app.echoes = echoes
+    async with prepared(app, ROOMS + f"send.echo = {str(echoes).lower()}") as driver:
+        await require_one_delivery_each(driver, beat)
+
+
+async def test_a_user_with_one_connection_is_renewed_without_overlap(prepared, autojump_clock, beat, nursery):
+    async def read_until_renewal(task_status):
+        async with driver.attach(ONE) as session:
+            task_status.started()
+            with pytest.raises(LoginExpired, match="only one"):
+                await session.pass_receipts(print)
+
+    async with prepared(RoomsApp(), ROOMS) as driver:
+        await nursery.start(read_until_renewal)
+        async with driver.attach(ONE) as renewed:
+            await driver.send(ONE, heartbeat := beat(ONE))
+            assert await received(renewed) == [(heartbeat.id, True)]
+
+
+async def test_an_error_in_the_answer_to_a_join_is_a_refusal(prepared, autojump_clock):
+    async with prepared(app := RoomsApp(), ROOMS + "connect.overlap = true") as driver, driver.attach(ONE):
+        with pytest.raises(Unauthorized, match=r"`subscribe` was refused.*name is taken"):
+            async with driver.attach(ONE):
+                pass
+    assert not any("say" in frame for frame in app.heard)
+
+
+async def test_no_mark_is_sent_after_the_refusal_of_a_join_that_has_no_confirmation(prepared, autojump_clock):
+    description = LOBBY.replace('join = "lobby"', 'join = "closed"\nsubscribe.refused.denied = "closed"')
+    with pytest.raises(Unauthorized, match="`subscribe` was refused"):
+        async with prepared(app := FormsApp(), description):
+            pass
+    assert all("join" in frame for frame in app.heard)
+
+
+@pytest.mark.parametrize("query", ["", 'connect.query.EIO = "3"'])
+async def test_a_server_of_socketio_2_gets_pings(prepared, autojump_clock, query):
+    async with prepared(app := RoomsApp(), ROOMS + query) as driver, driver.attach(ONE) as session:
+        assert await received(session, 40) == []
+    assert "2" in app.heard
+
+
+async def test_a_changed_text_is_shown_once_beside_the_sent_one(prepared, autojump_clock, beat):
+    app = RoomsApp()
+    app.render = lambda name, text: text.replace(" of ", " OF ")
+    async with prepared(app, ROOMS) as driver, driver.attach(ONE) as session:
+        remarks = [(await driver.send(ONE, beat(ONE, seq))).remark for seq in range(3)]
+        assert [intact for _, intact in await received(session)] == [False] * 3
+    (remark,) = filter(None, remarks)
+    assert 'sent "heartbeat 0 of here' in remark
+    assert 'received "heartbeat 0 OF here' in remark
+
+
+async def test_a_close_for_a_long_message_names_the_key(prepared, autojump_clock):
+    async with prepared(app := RoomsApp(), ROOMS) as driver, driver.attach(ONE) as session:
+        app.clients[-1].protocol.send_close(1009)
+        app.clients[-1].flush()
+        with pytest.raises(SessionEnded, match="`text_max`"):
+            await received(session, 20)
+
+
+@pytest.mark.parametrize("description", [BY_REST, BY_PUSHED_ID, IN_STEPS], ids=["login", "event", "steps"])
+async def test_a_message_to_a_person_reaches_each_canary_once(
+    prepared, autojump_clock, beat, odd, description
+):
+    async with prepared(PeopleApp(), description) as driver:
+        await require_one_delivery_each(driver, beat)
+    chats = Counter(request.url.path for request in odd.requests if "chats" in request.url.path)
+    assert set(chats.values()) <= {1}
+
+
+async def test_a_delivery_with_only_an_id_counts_also_before_the_answer(prepared, autojump_clock, beat, odd):
+    async def answer_late(request):
+        response = app.rest(request)
+        await trio.sleep(0.2)
+        return response
+
+    app = PeopleApp()
+    app.delivers_only_ids = True
+    async with prepared(app, BY_REST + 'receive.id = "new"') as driver:
+        odd.rest = answer_late
+        await require_one_delivery_each(driver, beat)
+
+
+async def test_a_message_is_refused_only_if_all_its_copies_are(prepared, autojump_clock, beat):
+    async with prepared(app := PeopleApp(), BY_REST) as driver, driver.attach(ONE):
+        app.blocked = app.users.index(ONE.name)
+        with pytest.raises(SendRefused):
+            await driver.send(ONE, beat(ONE, 1))
+        async with driver.attach(TWO):
+            with pytest.raises(SendUnanswered, match="for some recipients"):
+                await driver.send(ONE, beat(ONE, 2))
+
+
+@pytest.mark.parametrize(("description", "address"), [(BY_REST, "{to_id}"), (IN_STEPS, "{chat}")])
+async def test_a_history_may_be_an_object_by_id(prepared, autojump_clock, beat, description, address):
+    history = f'history = {{ get = "/messages/{address}", list = "posts", limit = 50 }}'
+    async with prepared(PeopleApp(), description + history) as driver, driver.attach(ONE):
+        sent, unsent = beat(ONE, 1), beat(ONE, 2)
+        await driver.send(ONE, sent)
+        found = await driver.stored(TWO, [sent, unsent])
+    assert (found.ids, found.unknown) == ({sent.id}, set())
+
+
+async def test_a_registration_that_fails_is_followed_by_the_login(prepared, autojump_clock, beat):
+    app = PeopleApp()
+    for _ in range(2):
+        async with prepared(app, BY_REST) as driver:
+            await require_one_delivery_each(driver, beat)
+    with pytest.raises(Unauthorized, match=r"`login` was refused.*`register` failed.*UNIQUE"):
+        async with prepared(app, BY_REST, SECRET="another"):
+            pass
+
+
+async def test_a_subscription_without_a_room_is_sent_once(prepared, autojump_clock, beat):
+    async with prepared(FormsApp(), LOBBY) as driver:
+        await require_one_delivery_each(driver, beat)
+
+
+async def test_a_form_that_returns_is_a_refused_login(prepared, autojump_clock):
+    with pytest.raises(Unauthorized, match="with the form again"):
+        async with prepared(FormsApp(), LOBBY, SECRET="another"):
+            pass
+
+
+async def test_a_login_may_name_the_one_room(prepared, autojump_clock, beat):
+    description = LOBBY.replace("name =", 'room = "{room}", name =').replace('"lobby"', '"{room}"')
+    async with prepared(app := FormsApp(), description) as driver:
+        await require_one_delivery_each(driver, beat)
+    assert {login["room"] for login in app.logins} == {topic for _, topic in app.subscriptions}
+
+
+async def test_all_canaries_use_the_id_of_a_room_that_one_has_created(prepared, autojump_clock, beat):
+    description = FORMS + (
+        'create = { post = "/rooms", form.title = "{room}", take.id = "location:/rooms/*/" }\n'
+        'subscribe.frame.join = "{id}"\nsend.frame = { to = "{id}", text = "{text}" }'
+    )
+    async with prepared(app := FormsApp(), description) as driver:
+        await require_one_delivery_each(driver, beat)
+    assert len(app.rooms) == len(set(app.rooms)) == len({topic for _, topic in app.subscriptions}) > 1
+
+
+async def test_a_cookie_of_another_address_is_withheld_and_named(prepared, autojump_clock, odd):
+    app = FormsApp()
+    app.refusal = lambda client: 401
+    app.rest = lambda request: httpx.Response(200, headers={"Set-Cookie": "sid=1; Secure"})
+    description = 'login.post = "https://127.0.0.1/"\nconnect.path = "/ws"\nsend.frame = "{text}"'
+    with pytest.raises(Unauthorized, match="the cookie sid was not sent"):
+        async with prepared(app, description):
+            pass
+
+
+async def test_a_client_event_that_pusher_rejects_is_refused(prepared, autojump_clock, beat):
+    async with prepared(server := PusherServer(), PUSHER) as driver, driver.attach(ONE):
+        server.handle = lambda client, _: client.send({"event": "pusher:error", "data": {"code": 4301}})
+        with pytest.raises(SendRefused, match="4301"):
+            await driver.send(ONE, beat(ONE))
+
+
+@pytest.mark.parametrize(
+    ("answer", "cause"),
+    [
+        (b'400 Bad\r\nContent-Length: 31\r\n\r\n{"message":"Transport unknown"}', "polling"),
+        (b"200 OK\r\nContent-Length: 18\r\n\r\nWelcome to SockJS!", "add `/websocket`"),
+        (b"200 OK\r\nContent-Type: text/event-stream\r\n\r\n", "Server-Sent Events"),
+    ],
+)
+async def test_another_transport_is_named_and_is_no_outage(prepared, autojump_clock, answer, cause):
+    class OtherServer:
+        async def serve(self, stream):
+            await stream.send_all(b"HTTP/1.1 " + answer)
+            async for _ in stream:
+                pass
+
+        def rest(self, request):
+            return httpx.Response(200, headers={"Content-Type": "text/event-stream"})
+
+    with pytest.raises(WrongProtocol, match=cause):
+        async with prepared(OtherServer(), ROOMS):
+            pass
