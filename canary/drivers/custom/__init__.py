@@ -102,7 +102,9 @@ async def open_driver(
     shard: Shard, fleet: str, period_s: float, network: Network | None = None
 ) -> AsyncIterator[CustomDriver]:
     description = shard.driver.description
-    kind = CustomDriver if description.history is None or description.of_recipient else SearchingDriver
+    # The heartbeats of other agents cannot arrive in these two cases, so a search must not find them.
+    can_search = description.history is not None and not (description.of_recipient or description.receive_id)
+    kind = SearchingDriver if can_search else CustomDriver
     driver = kind(shard, fleet, period_s, network or Sockets(shard=shard))
     try:
         yield driver

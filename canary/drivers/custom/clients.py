@@ -115,6 +115,7 @@ class Clients:
                 opening.deadline = inf
                 await trio.lowlevel.checkpoint_if_cancelled()
                 sessions.append(session)
+                self._remember(session)
                 stack.callback(sessions.remove, session)
                 yield session
         if opening.cancelled_caught:
@@ -168,7 +169,6 @@ class Clients:
             accounts.session_opened(user)
         if accounts.can_expire:
             session.has_login_expired = partial(self._has_login_expired, canary, logins[0])
-        self._remember(session)
         return session
 
     def _remember(self, session: CustomSession) -> None:
@@ -249,6 +249,8 @@ class Clients:
             rooms = self.rooms if room in self.rooms else [room]
             session = await self._open(stack, structs.replace(canary, sends=True, member=True), rooms)
             session.keeps_receipts = False
+            if not self._sessions.get(canary.name):  # messages must go to the session that is read
+                self._remember(session)
             yield session
 
 
