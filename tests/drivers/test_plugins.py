@@ -7,7 +7,8 @@ import pytest
 from click.shell_completion import BashComplete
 from click.testing import CliRunner
 
-from canary.cli import cli, released
+from canary._released import cli as released
+from canary.cli import cli
 from canary.cli.chat import Chat, ask
 from canary.config import ConfigError, parse
 from canary.drivers.net.tls import warn_once

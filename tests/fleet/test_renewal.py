@@ -28,7 +28,8 @@ from canary.events import (
     Verdict,
 )
 from canary.fleet.bugs import BugReporter
-from canary.fleet.client import Client, Timetable
+from canary.fleet.client import Client
+from canary.fleet.schedule import Timetable
 from canary.fleet.sender import InFlight
 from canary.testing.memory import Build, MemoryNetwork
 from tests.simulated import Simulation, one_shard, simulate

@@ -2,7 +2,8 @@
 
 import pytest
 
-from canary.outputs.report.steps import STEPS_MAX, Latencies, StepCounts, WatchedTime, silences, step_width
+from canary.journal.sums import LatencyHistogram
+from canary.outputs.report.steps import STEPS_MAX, StepCounts, WatchedTime, silences, step_width
 from canary.outputs.report.timeline import TimeSpan
 
 
@@ -59,7 +60,7 @@ def test_only_a_longer_time_without_heartbeats_is_a_silence():
 
 
 def test_the_quantiles_are_the_median_and_those_of_one_in_twenty_and_one_in_a_hundred():
-    latencies = Latencies()
+    latencies = LatencyHistogram()
     for number in range(1, 1001):
         latencies.put(number / 1000)
     found = latencies.summary()

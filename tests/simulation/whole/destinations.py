@@ -7,7 +7,7 @@ from typing import Any
 import httpx
 import trio
 
-from canary.outputs.web.http_server import HttpRequest
+from canary.outputs.web.http_server import PageRequest
 from tests.simulation.chat import World
 from tests.simulation.whole.machine import PROCESS, Machine
 
@@ -74,7 +74,7 @@ class Internet:
             await trio.sleep_forever()
         if peer.site is None:
             raise httpx.ConnectError("connection refused", request=request)
-        answer = await peer.site(HttpRequest(request.url.path, "", "application/json"))
+        answer = await peer.site(PageRequest(request.url.path, "", "application/json"))
         return _response(answer.status, answer.body)
 
 
