@@ -18,7 +18,7 @@ from canary.drivers.matrix.functions import SUPPORT
 from canary.functions import FUNCTIONS
 from tests.proving import Done, Json, canary
 from tests.servers.fleet import FULL, fleet_on, is_page
-from tests.servers.synapse import installed_running, log_settings, write_config
+from tests.servers.synapse import LIMITS, installed_running, log_settings, write_config
 from tests.servers.synapse_workers import (
     HOOKS,
     PUSHER,
@@ -122,6 +122,14 @@ def test_a_receipts_writer_without_redis_and_a_dead_pusher_are_named(
         "read_marker": "undelivered",
         "push": "undelivered",
     }
+
+
+@pytest.mark.long
+def test_a_push_without_content_is_recognised(tmp_path: Path):
+    settings = LIMITS | agent_settings(tmp_path, LISTEN) | {"push": {"include_content": False}}
+    with installed_running(tmp_path / "homeserver", "127.0.27.30", **settings) as installed:
+        (tmp_path / "regions.toml").write_text(configuration(installed.url, tmp_path, "1s", 2))
+        assert Checker(tmp_path, installed.secret).check("--only", "push") == (0, {})
 
 
 FAULTS = {

@@ -54,3 +54,10 @@ def test_a_shard_without_node_names_is_down_only_as_a_whole():
         assert nodes.outages(["us-east"], 20.0) == ()
         nodes.observe(Detached(name, 10.0, "closed"))
     assert nodes.outages(["us-east"], 20.0) == (Outage("us-east", (), 0, is_total=True),)
+
+
+def test_a_node_that_cannot_reach_the_server_of_a_room_is_not_down():
+    nodes = attached()
+    nodes.observe(Detached("a", 10.0, "closed"))
+    nodes.observe(Detached("a", 11.0, "the server of the rooms fails", is_remote=True))
+    assert nodes.outages(["us-east"], 60.0) == ()

@@ -1,5 +1,7 @@
 """Missing heartbeats and a sample of the others are looked up, and each answer is a trial."""
 
+import pytest
+
 from canary.events import (
     Aspect,
     CanaryName,
@@ -332,3 +334,32 @@ def test_look_ups_that_are_observed_just_before_the_deadline_do_not_hide_the_mis
     rig.until(60)
     assert rig.lives(beat) == [Live.EXPECTED, Live.OVERDUE, Live.MISSED]
     assert rig.verdicts(beat) == [Verdict.UNDELIVERED]
+
+
+# --- servers with stores of their own --------------------------------------------------------------------------------
+
+
+def find_stranded(rig: Rig, beat: Heartbeat, began_at: float) -> None:
+    rig.observe(Looked(beat.id, Oracle.STORED, True, began_at, rig.now, NODES[FAR], FAR, is_stranded=True))
+
+
+def test_a_heartbeat_that_only_the_sender_s_server_has_is_undelivered_and_not_lost():
+    rig = Rig(store=None, replay=False)
+    beat = rig.send()
+    rig.receive(beat, SENDER)
+    rig.until(3)
+    find_stranded(rig, beat, began_at=3)
+    rig.until(60)
+    assert rig.verdicts(beat) == [Verdict.UNDELIVERED]
+    assert_golden("judge", "verdict: only on the sender's server", rig.settled(beat)[-1].reason)
+
+
+@pytest.mark.parametrize(("began_at", "failure"), [(2.0, None), (4.0, Kind.STALE)])
+def test_a_server_that_has_delivered_a_heartbeat_must_have_it_from_then_on(began_at, failure):
+    rig = Rig(store=None, replay=None)
+    beat = rig.send()
+    rig.until(3)
+    rig.receive(beat, FAR)
+    rig.until(4)
+    find_stranded(rig, beat, began_at)
+    assert rig.failed(Aspect.LOOK) == [failure]
