@@ -146,6 +146,10 @@ class Guide:
     """The advice if every heartbeat arrived more than once."""
     if_not_echoed: str
     """The advice if heartbeats reached all receivers except their senders."""
+    complete: Callable[[Draft, Any, Any, Callable[[str], None]], Awaitable[Draft]] | None = None
+    """Tries the chat, and returns the draft with what the operator cannot know. Raises DriverError.
+
+    It gets the draft, a function that returns the `Shard` and the canaries of a draft, a `Network`, and a function that prints a finding."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -333,7 +333,11 @@ def _drafted_keys(chat: Chat, driver: Capabilities) -> dict[str, list[DraftKey]]
 
 
 def _key_lines(key: DraftKey) -> list[str]:
-    return [f"# {key.means}", f"{'' if key.is_used else '# '}{key.name} = {_value(key.value)}"]
+    comment = [f"# {key.means}"] if key.means else []
+    lines = [f"{key.name} = {_value(key.value)}"]
+    if isinstance(key.value, list) and len(lines[0]) > LINE_CHARS:
+        lines = [f"{key.name} = [", *(f"    {_value(item)}," for item in key.value), "]"]
+    return comment + [line if key.is_used else f"# {line}" for line in lines]
 
 
 def _value(value: Any) -> str:

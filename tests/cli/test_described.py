@@ -104,6 +104,16 @@ async def test_damaged_messages_are_not_called_available(nursery, autojump_clock
     assert "100%" not in text
 
 
+async def test_a_changed_text_is_shown_as_sent_and_as_received(nursery, autojump_clock):
+    class Shouting(PhoenixServer):
+        def publish(self, sender, topic, event, payload):
+            body = payload["body"].replace("heartbeat", "HEARTBEAT")
+            return super().publish(sender, topic, event, {"body": body})
+
+    text = await checked(nursery, Shouting())
+    assert re.match('FAILING  CORRUPTED.*sent "heartbeat.*received "HEARTBEAT', text, re.DOTALL), text
+
+
 def test_with_one_region_no_shard_needs_to_name_it():
     text = HEAD.replace('region = "here"\n', "") + PHOENIX
     assert parse(text, {"SECRET": SECRET}, str, Drivers()).shards[0].region == "here"
@@ -151,11 +161,10 @@ def test_the_template_of_a_preset_is_valid_also_with_every_commented_key(preset)
 
 def test_the_answers_become_the_description():
     answers = {
-        "its password": "/session",
+        "its login": "/session",
         "has the user": "e-mail address",
         "has the token": "data.jwt",
-        "post a message": 'say "${it}"',
-        "its own message": "no",
+        "post a message": 'say "${IT}"',
     }
 
     def ask(question, usual, choices):
@@ -171,7 +180,7 @@ def test_the_answers_become_the_description():
         "take": {"token": "data.jwt"},
     }
     assert shard["connect"] == {"path": "/socket.io/", "auth": {"token": "{token}"}}
-    assert shard["send"] == {"frame": ['say "$${it}"', {"room": "{room}", "text": "{text}"}], "echo": False}
+    assert shard["send"] == {"frame": ['say "$${IT}"', {"room": "{room}", "text": "{text}"}]}
 
 
 @pytest.fixture
@@ -204,17 +213,17 @@ def test_without_a_terminal_init_writes_the_template_of_the_recognised_preset(se
     assert not re.search("in the (store|replay)", said)
 
 
-def test_on_a_terminal_init_asks_for_the_names_and_again_after_a_failed_step(served, tmp_path):
+@pytest.mark.parametrize("topic", ["other:{room}", pytest.param("room:{room}", marks=pytest.mark.long)])
+def test_on_a_terminal_init_asks_for_the_names_and_again_after_a_failed_step(served, tmp_path, topic):
     server, url = served
     server.token = None
     usual = [
         "websocket",
-        "password, or none",
+        "login, or none",
         "Topic",
         "post a message",
         "the text",
-        "acknowledge",
-        "own message",
+        "Existing room",
         "newest",
     ]
     answers = [
@@ -224,19 +233,21 @@ def test_on_a_terminal_init_asks_for_the_names_and_again_after_a_failed_step(ser
         ("Try again?", ""),
         ("as clients use it", ""),
         ("[custom]", ""),
-        *((question, "room:{room}" if question == "Topic" else "") for question in usual),
+        *((question, topic if question == "Topic" else "") for question in usual),
     ]
-    with terminal("init", url, "--config", tmp_path / "c.toml") as shown:
+    with terminal("init", url, "--functions", "text", "--config", tmp_path / "c.toml") as shown:
         read = 0
         for question, answer in answers:
             wait_until(lambda question=question, read=read: question in shown.text[read:])
             read = shown.text.index(question, read) + len(question)
             os.write(shown.master, f"{answer}\n".encode())
-        os.write(shown.master, b"y\n")  # on a busy machine the check may be inconclusive
+        os.write(
+            shown.master, b"y\n"
+        )  # write it anyway; on a busy machine also a right one may be inconclusive
         assert shown.wait_ended() == 0, shown.text
     assert "step `subscribe` was refused" in shown.text
-    assert "Login and subscription work" in shown.text
-    assert 'topic = "room:{room}"' in (tmp_path / "c.toml").read_text()
+    assert ("The chat confirms a join" in shown.text) == (topic == "room:{room}")
+    assert f'topic = "{topic}"' in (tmp_path / "c.toml").read_text()
     assert [path.name for path in tmp_path.iterdir()] == ["c.toml"]
 
 

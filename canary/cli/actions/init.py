@@ -14,7 +14,7 @@ import click
 import trio
 
 from canary.api.spot_check import SpotCheck
-from canary.capabilities import Capabilities
+from canary.capabilities import Capabilities, Draft
 from canary.cli.actions.costs import budget_lines, millions, periods_text
 from canary.cli.actions.init_functions import Choice, trial_suffix, try_functions, untried
 from canary.cli.chat import (
@@ -29,15 +29,15 @@ from canary.cli.chat import (
 )
 from canary.cli.console import exit_on_error, exit_with, say
 from canary.cli.preflight import try_shard
-from canary.config import Config
+from canary.config import Config, Shard
 from canary.config.table import is_url
 from canary.drivers import DriverError
 from canary.drivers.network import Network, Sockets
 from canary.drivers.plugins import Drivers
-from canary.events import Event
+from canary.events import Canary, Event
 from canary.judge.spotcheck import Health
 from canary.outputs.console.summary import diagnosis_text
-from canary.plan import make_plan, spot_check
+from canary.plan import Plan, make_plan, spot_check
 from canary.usage import periods_within
 
 CONNECT_S = 60.0
@@ -129,8 +129,11 @@ def _tried(chat: Chat, folder: Path, offline: bool, functions: Sequence[str]) ->
             say(f"Connecting to {', '.join(config.shards[0].urls)} ...")
             if chat.draft is None:
                 trio.run(partial(connect, config, Sockets()))
-            elif not _try_steps(config) and not click.confirm("Write it anyway, to edit it?", err=True):
-                sys.exit(2)
+            else:
+                chat, works = _try_description(chat, folder)
+                if not works and not click.confirm("Write it anyway, to edit it?", err=True):
+                    sys.exit(2)
+                config = parse_chat(chat, configuration_text(chat, function_lines(functions)), folder)
     return chat, config
 
 
@@ -186,20 +189,36 @@ def _is_template(chat: Chat) -> bool:
     return chat.draft is None and capabilities(chat.driver).guide is not None
 
 
-def _try_steps(config: Config) -> bool:
-    """Run all steps of a description in a spot check, print the result, and return True if the chat is healthy."""
-    check, events = SpotCheck(make_plan(spot_check(config), Random()), "canary check"), list[Event]()
+def _try_description(chat: Chat, folder: Path) -> tuple[Chat, bool]:
+    """Let the driver complete a description, and run a spot check with it. Print the findings and the result.
+
+    Returns the chat with the completed description, and whether it is healthy.
+    """
+    guide, events = capabilities(chat.driver).guide, list[Event]()
+
+    def plan_of(draft: Draft | None) -> Plan:
+        config = parse_chat(chat, configuration_text(replace(chat, draft=draft)), folder)
+        return make_plan(spot_check(config), Random())
+
+    def read(draft: Draft) -> tuple[Shard, Sequence[Canary]]:
+        plan = plan_of(draft)
+        return plan.config.shards[0], plan.canaries
+
     try:
         with exit_on_error():
-            trio.run(connect, config, Sockets())
+            if chat.draft and guide and guide.complete:
+                network = Sockets(shard=read(chat.draft)[0])
+                draft = trio.run(guide.complete, chat.draft, read, network, lambda text: say(f"  {text}"))
+                chat = replace(chat, draft=draft)
             say("Login and subscription work. Sending heartbeats ...")
+            check = SpotCheck(plan_of(chat.draft), "canary check")
             summary = check.summary(events, trio.run(check.send, events, None, say), None)
     except SystemExit as end:
         if end.code == 130:
             raise
-        return False
+        return chat, False
     say(diagnosis_text(summary))
-    return summary.health is Health.HEALTHY
+    return chat, summary.health is Health.HEALTHY
 
 
 async def connect(config: Config, network: Network) -> None:

@@ -8,7 +8,7 @@
     steps/           sends over them, and reads answers and deliveries
     history.py       lookups
     probes.py        the functions besides new messages
-    guide.py         the questions of `canary init`
+    guide/           the questions and the trial of `canary init`
 
 A heartbeat is only text here: `canary.drivers.tags`. So the description need not state where a received message has its text.
 """

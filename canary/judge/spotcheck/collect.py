@@ -6,6 +6,7 @@ from math import inf
 
 from canary.events import (
     FAILED,
+    Acked,
     Alive,
     Attached,
     CanaryName,
@@ -68,6 +69,7 @@ def judge_spot_check(
         has_contact=not stalls and any(_is_contact(event, last_sent_at) for event in events),
         availability=total(counts_of_run(events)),
         functions=check_functions(probes, (event for event in events if isinstance(event, Probed))),
+        remarks=[event.remark for event in events if isinstance(event, Acked) and event.remark],
     )
 
 

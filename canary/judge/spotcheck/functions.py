@@ -41,7 +41,7 @@ class CheckedFunction(Struct, frozen=True):
     step: str = ""
     """The step in which that probe failed."""
     reason: str = ""
-    """Why it failed, or why the function was not judged."""
+    """Why it failed, why the function was not judged, or what its success does not show."""
     remedy: str = ""
     """What the operator must change, if the chat has answered that the function is switched off."""
 
@@ -133,7 +133,7 @@ def _check(group: ProbeGroup, probes: Sequence[Probed], user_nodes: Mapping[str,
         return replace(
             checked, state=FunctionState.UNJUDGED, reason=next(reasons, "not every probe has a result")
         )
-    return checked
+    return replace(checked, reason=group.caveat)
 
 
 def _results(probes: Sequence[Probed], user_nodes: Mapping[str, str]) -> list[_Result]:

@@ -107,6 +107,8 @@ class SpotCheckResult:
     """True if the chat refused a session, or a session received data after the last heartbeat was sent, and the agent had no fault."""
     availability: Availability = field(default_factory=Availability)
     functions: Sequence[CheckedFunction] = ()
+    remarks: Sequence[str] = ()
+    """What the drivers noted with acknowledgements, such as the two versions of a changed text."""
 
     @cached_property
     def settled(self) -> list[Settled]:

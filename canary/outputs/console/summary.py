@@ -177,6 +177,8 @@ def not_judged_lines(shards: Iterable[Shard]) -> list[str]:
 
 
 def _warnings(result: SpotCheckResult) -> Iterator[str]:
+    if result.remarks and result.text_health is not Health.HEALTHY:
+        yield f"Noted at a send: {result.remarks[0]}"
     for shard, node in result.single_nodes.items():
         yield one_node_text(shard, node)
     if result.endings and result.text_health is not Health.FAILING:

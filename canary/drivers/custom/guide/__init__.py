@@ -1,0 +1,25 @@
+"""Helps an operator to a first description.
+
+recognition.py   the preset, from the server's greeting
+questions.py     what the operator sees in a browser: paths, names and frames
+answers.py       reads a frame or a request that the operator has copied
+trial.py         what the operator cannot know, by trying it
+"""
+
+from canary.capabilities import Guide
+from canary.drivers.custom.guide.questions import NONE, describe
+from canary.drivers.custom.guide.recognition import GREETING_S, recognise
+from canary.drivers.custom.guide.trial import complete
+
+__all__ = ["GREETING_S", "GUIDE", "NONE", "describe", "recognise"]
+
+GUIDE = Guide(
+    recognise=recognise,
+    describe=describe,
+    if_repeated=(
+        "Every message arrived more than once. If previews or notifications repeat the text, "
+        "add `receive.match` with a pattern that only the message itself contains; `canary check --frames` shows both."
+    ),
+    if_not_echoed="Only senders miss their own messages. If the chat is meant to skip them, write `echo = false` in the table `send`.",
+    complete=complete,
+)
