@@ -7,9 +7,10 @@ Each read is reported as `Tried`, and the ledger requests a failed lookup again.
 requests for longer and longer, so that it reads less from a failing store than from a healthy one.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
+from operator import attrgetter
 from typing import NamedTuple
 
 import trio
@@ -40,6 +41,8 @@ REPLAY_MARGIN_S = 5.0
 
 It is not known whether the chat includes the start time itself, nor how far the clocks of agent and shard differ."""
 
+DueWall = Callable[[Heartbeat], float]
+
 
 class _Pause(NamedTuple):
     lasts_s: float
@@ -54,15 +57,18 @@ async def keep_auditing(
     bugs: BugReporter | None = None,
     search: StoreSearch | None = None,
     sample_s: float = PAUSE_MAX_S,
+    due_wall: DueWall = attrgetter("due_wall"),
 ) -> None:
     """Make the lookups that `due` requests, through `clients`, and pass the results to `tell`. Return when `due` is closed.
 
     Outsiders look up nothing. `search` finds the heartbeats of other agents; it is None if only this agent sends.
     `sample_s` is the mean time between two lookups while the shard is healthy, and limits the pauses after failed reads.
+    `due_wall` dates a heartbeat for the replay. If a clock that is ahead did that, the replay would begin after it, and lack it.
     """
     members = {client.canary.name: client for client in clients if client.canary.member}
     # The members take turns. Twice their usual interval, because a healthy shard may answer for both oracles in one request.
-    reads = _Reads(driver, tell, bugs or BugReporter(), min(2 * sample_s * len(members), PAUSE_MAX_S))
+    pause_max_s = min(2 * sample_s * len(members), PAUSE_MAX_S)
+    reads = _Reads(driver, tell, bugs or BugReporter(), pause_max_s, due_wall)
     waiting: dict[CanaryName, list[AuditDue]] = {}
 
     async def distribute(nursery: trio.Nursery) -> None:
@@ -108,8 +114,11 @@ def _choose_asker(members: Mapping[CanaryName, Client], request: AuditDue) -> Ca
 class _Reads:
     """The reads of one shard: sends them, reports their results, and pauses those that fail."""
 
-    def __init__(self, driver: Driver, tell: ReportFact, bugs: BugReporter, pause_max_s: float) -> None:
+    def __init__(
+        self, driver: Driver, tell: ReportFact, bugs: BugReporter, pause_max_s: float, due_wall: DueWall
+    ) -> None:
         self._driver = driver
+        self._due_wall = due_wall
         self._tell = tell
         self._bugs = bugs
         self._pause_max_s = pause_max_s
@@ -166,7 +175,7 @@ class _Reads:
     async def _look_up(self, asker: Canary, oracle: Oracle, heartbeats: list[Heartbeat]) -> None:
         began_at, failure = trio.current_time(), None
         try:
-            answers = await _facts_from_driver(self._driver, asker, oracle, heartbeats)
+            answers = await _facts_from_driver(self._driver, asker, oracle, heartbeats, self._due_wall)
         except* Exception as errors:  # noqa: BLE001 - a bug in one lookup must not end the agent; the ledger repeats the request
             failure = self._bugs.driver_error(errors, f"a lookup in shard {asker.shard}")
         if failure is not None:
@@ -193,13 +202,13 @@ class _Reads:
 
 
 async def _facts_from_driver(
-    driver: Driver, asker: Canary, oracle: Oracle, heartbeats: list[Heartbeat]
+    driver: Driver, asker: Canary, oracle: Oracle, heartbeats: list[Heartbeat], due_wall: DueWall
 ) -> list[Looked]:
     began_at = trio.current_time()
     if oracle is Oracle.STORED:
         found = await driver.stored(asker, heartbeats)
     else:
-        since_wall = min(heartbeat.due_wall for heartbeat in heartbeats) - REPLAY_MARGIN_S
+        since_wall = min(map(due_wall, heartbeats)) - REPLAY_MARGIN_S
         found = await driver.replayed(asker, heartbeats, since_wall)
     at = trio.current_time()
     # The answer proves nothing about the heartbeats in `found.unknown`.

@@ -13,13 +13,14 @@ from contextlib import contextmanager
 from hashlib import blake2b
 from math import inf
 from pathlib import Path
+from statistics import median_low
 
 import trio
 
 from canary.drivers.net.dates import ServerDates
 from canary.drivers.net.libc import c_library
 from canary.drivers.network import Network, Sockets
-from canary.events import CanaryName, ClockWrong, Discovered
+from canary.events import CanaryName, ClockWrong, Discovered, Heartbeat
 from canary.judge.own_health.clock import ClockCheck
 from canary.judge.own_health.selfcheck import Reading
 
@@ -34,6 +35,9 @@ SIMULATED = "0"
 
 CLOCK_READ_S = 1.0
 """The kernel's estimate of its clock is read, and the clock is compared with others, this often at most."""
+
+DATE_ERROR_S = 2.0
+"""A `Date` may be this much earlier than the arrival of its answer: it has whole seconds, and servers cache it."""
 
 STA_UNSYNC = 0x40
 """The status bit of `adjtimex` that says that no program keeps the clock right (<sys/timex.h>)."""
@@ -169,6 +173,8 @@ class MachineClock:
         self._check = ClockCheck(alarm_after_s, self.machine, regions)
         self._checked_at = -inf
         self._dates: ServerDates = getattr(network, "dates", None) or ServerDates()
+        self._server_offsets_s: dict[str, float] = {}
+        """By server: its latest `Date` minus the monotonic time of that answer."""
 
     @property
     def step_s(self) -> float:
@@ -198,6 +204,13 @@ class MachineClock:
         """
         return wall - self._offset_s
 
+    def due_wall_at_chat(self, heartbeat: Heartbeat) -> float:
+        """Return the Unix time at which a heartbeat was due: by its sender's clock, or by that of the chat's servers if that is earlier."""
+        if not self._server_offsets_s:
+            return heartbeat.due_wall
+        by_servers = heartbeat.due_at + median_low(self._server_offsets_s.values())
+        return min(heartbeat.due_wall, by_servers + DATE_ERROR_S)
+
     @property
     def early(self) -> tuple[tuple[str, float], ...]:
         """The machines whose heartbeats arrive here before they were sent, and how many seconds before."""
@@ -221,6 +234,7 @@ class MachineClock:
                 self.wall(date.asked_at) - date.wall,
                 self.wall(date.answered_at) - date.wall,
             )
+            self._server_offsets_s[server] = date.wall - date.answered_at
             self._check.compare(server, now, asked_s, answered_s)
         step_s = self.step_s
         if self._corrected is not None and self._check.is_corrected(now, step_s):

@@ -137,8 +137,9 @@ async def _run(fleet: Fleet, nursery: trio.Nursery) -> dict[CanaryName, str]:
         here.sort(key=lambda client: not client.canary.sends)
         auditors[shard], due = trio.open_memory_channel[AuditDue | SearchDue](AUDITS_MAX)
         search = StoreSearch(driver, readers[shard], bugs) if shard in readers else None
+        sample_s = _sample_s(fleet.plan, shard)
         nursery.start_soon(
-            keep_auditing, driver, here, due, facts.put, bugs, search, _sample_s(fleet.plan, shard)
+            keep_auditing, driver, here, due, put, bugs, search, sample_s, clock.due_wall_at_chat
         )
         nursery.start_soon(_prepare_and_start_shard, fleet, shard, here, control, bugs, nursery)
     probes = _probes_of(fleet, clients, facts, control, bugs)

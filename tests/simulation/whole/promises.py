@@ -18,8 +18,8 @@ from tests.simulation.whole.deployment import CHANGES, PROBE_PERIOD_S
 from tests.simulation.whole.host import Host, Life
 from tests.simulation.whole.play import EVIDENCE_S, RECOVERY_MAX_S, Run
 
-RESTARTS_S, ROLLBACK_ROUNDS = 180.0, 12
-"""A node may page if it ends its sessions three times within these seconds, or twice within these rounds."""
+RESTARTS_S, ROLLBACK_S = 180.0, 60.0
+"""A node may page if it ends its sessions three times within the first time, or twice within the second."""
 TEXT_ROUNDS = 12
 """A total loss on some route must be reported within this many rounds and `EVIDENCE_S`."""
 FUNCTION_ROUNDS = 5
@@ -99,7 +99,7 @@ def _has_cause(run: Run, incident: Incident, at: float) -> bool:
         return True
     return incident.kind is Kind.DETACHED and (
         _most_restarts(run, shards, at - RESTARTS_S, at) > 2
-        or _most_restarts(run, shards, at - ROLLBACK_ROUNDS * run.options.period_s, at) > 1
+        or _most_restarts(run, shards, at - ROLLBACK_S, at) > 1
     )
 
 

@@ -99,6 +99,18 @@ def test_a_minute_with_a_reload_and_a_kill_counts_once_in_the_sums():
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("ahead_s", [90.0, 366 * 86400.0])
+def test_a_sender_whose_clock_is_ahead_does_not_blame_the_replay(ahead_s):
+    async def script(run: Run) -> None:
+        run.hosts[0].machine.clock_error_s = ahead_s
+        run.hosts[0].reload()
+        await trio.sleep(150.0)
+        run.hosts[0].machine.clock_error_s = 0.0
+
+    assert failures_of(options(period_s=2.0), script) == []
+
+
+@pytest.mark.slow
 def test_a_bug_in_any_long_lived_task_ends_only_that_part():
     injections = inject_everywhere(1, {"edit", "idle_session"})
     assert injections.failures == []

@@ -101,7 +101,7 @@ def _forget_records(run: Run) -> None:
 def _size(run: Run, hour: int) -> Size:
     gc.collect()
     objects = gc.get_objects()
-    of_canary = [item for item in objects if type(item).__module__.startswith("canary.")]
+    of_canary = [item for item in objects if str(type(item).__module__).startswith("canary.")]
     metrics = [host.machine.pages["/metrics"]("").body for host in run.hosts]
     series = sum(not line.startswith(b"#") for text in metrics for line in text.splitlines())
     return Size(hour, len(objects) + entries(of_canary), series, len(os.listdir("/proc/self/fd")))
