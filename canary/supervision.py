@@ -18,13 +18,12 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from math import inf
 from random import Random
-from traceback import walk_tb
 from typing import TypeVarTuple
 
 import trio
 
 from canary.backoff import backoff_s
-from canary.errors import innermost_errors
+from canary.errors import bug_text, innermost_errors
 
 RESTART_FIRST_S, RESTART_MAX_S = 1.0, 30.0
 """The first and the longest wait before a part that has failed starts again."""
@@ -146,16 +145,3 @@ async def keep_running(
         supervisor = current_supervisor()
         assert supervisor is not None, "without a supervisor, the bug has passed"
         await trio.sleep(backoff_s(failures, RESTART_FIRST_S, RESTART_MAX_S, supervisor.random))
-
-
-def bug_text(error: BaseException) -> str:
-    """Return the type of the innermost error and where it was raised, such as `KeyError in canary.wire:88`.
-
-    For an exception of a library, the last line of canary that called it is added. The exception's own text is left out,
-    since it may contain a token or another secret.
-    """
-    bug = innermost_errors(error)[0]
-    lines = [f"{frame.f_globals.get('__name__')}:{line}" for frame, line in walk_tb(bug.__traceback__)]
-    ours = [line for line in lines if line.startswith("canary.")]
-    places = dict.fromkeys([*lines[-1:], *ours[-1:]])
-    return f"{type(bug).__name__} in {', called from '.join(places)}"

@@ -176,8 +176,8 @@ BUGS = (
     Bug(
         "a lookup without a result counts as absent",
         "fleet/auditor",
-        "        if heartbeat.id not in found.unknown\n",
-        "        if heartbeat.id\n",
+        " if heartbeat.id not in found.unknown]",
+        "]",
     ),
     Bug(
         "a late save moves a cursor back, and alerts are repeated",

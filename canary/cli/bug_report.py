@@ -12,8 +12,7 @@ from contextlib import suppress
 from traceback import format_exception, walk_tb
 
 import canary
-from canary.errors import UserError, innermost_errors
-from canary.supervision import bug_text
+from canary.errors import UserError, bug_text, innermost_errors
 
 BUG_EXIT_CODE = 70
 """EX_SOFTWARE of sysexits.h. Python's own code for an exception is 1, which means here that the chat or a new build fails."""

@@ -24,11 +24,11 @@ from canary.cli.held_signals import HANDLED, take_held
 from canary.cli.new_secrets import CHECK_S, CheckPlan, try_new_secrets
 from canary.cli.systemd import SystemdNotifier
 from canary.config import ConfigError
-from canary.errors import UserError, innermost_errors
+from canary.errors import UserError, bug_text, innermost_errors
 from canary.journal.resuming.takeover import ClockCorrection
 from canary.outputs.text import one_line
 from canary.plan import Plan
-from canary.supervision import bug_text, isolated, keep_running, supervising
+from canary.supervision import isolated, keep_running, supervising
 
 CORRECTION_EVERY_S = 300.0
 """A clock that is set again and again replaces the agent at most this often, because each start loses the recent evidence."""

@@ -12,8 +12,8 @@ from math import inf
 import trio
 
 from canary.drivers import DriverError, OwnFault, Part
-from canary.errors import innermost_errors
-from canary.supervision import REPEAT_AFTER_S, bug_text, current_supervisor
+from canary.errors import bug_text, innermost_errors
+from canary.supervision import REPEAT_AFTER_S, current_supervisor
 
 NO_THREAD = "can't start new thread"
 """The text of the RuntimeError that `threading.Thread.start` raises at the operating system's limit of threads or processes.

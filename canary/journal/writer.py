@@ -18,6 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from canary.config.capacity import SUMS_SHARE_MAX
+from canary.errors import bug_text
 from canary.events import (
     EVENT_NAMES,
     Closed,
@@ -63,7 +64,6 @@ from canary.journal.sums.writing import SumWriter
 from canary.judge.batches import Completed
 from canary.judge.failures import failures
 from canary.judge.incident.maintenance import CurrentMaintenance
-from canary.supervision import bug_text
 
 REPLACE_DAMAGED_EVERY_S = 600.0
 """Shortest time between two replacements of a damaged file.

@@ -49,6 +49,7 @@ def test_the_catalogue_has_every_fault_of_the_cluster():
     played = {step.build.partition(":")[0] or step.kind for step in steps}
     # These need `functions` or `channels` in the configuration. tests/e2e/test_functions.py deploys them.
     played |= {"broken", "tenth-of-channels"}
+    played.add("application-limits")  # has no fault
     assert played | {fault.cluster.build for fault in SHIPPED.faults} == set(NAMED.findall(page))
 
 

@@ -11,6 +11,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
+from canary.errors import bug_text
 from canary.events import (
     Attached,
     Blind,
@@ -35,7 +36,6 @@ from canary.judge.incident.maintenance import AlertHold
 from canary.judge.incident.restart import NOT_PLANNED, can_continue
 from canary.judge.probes import watch_of
 from canary.plan import Plan
-from canary.supervision import bug_text
 
 FAILED_BACK_S, FAILED_BACK_MAX = 60.0, 100
 """A restarted agent reports again the heartbeats that failed in this time before its start, and at most so many."""

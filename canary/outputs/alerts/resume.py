@@ -15,13 +15,13 @@ from typing import TypeVar
 import msgspec
 
 from canary.config import Destination
+from canary.errors import bug_text
 from canary.events import Blind, ClockWrong, IncidentChanged
 from canary.journal import Follower, JournalDamaged, JournalError, JournalUnwritable
 from canary.journal.resuming.reserve import Reserve, Slot
 from canary.journal.rows import TransitionRow
 from canary.outputs.alerts.memory import NOTE, AlertMemory, numbered
 from canary.outputs.alerts.notifications import AlertEvent, resolved_wall_of
-from canary.supervision import bug_text
 
 T = TypeVar("T")
 

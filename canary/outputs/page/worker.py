@@ -20,11 +20,12 @@ from threading import Lock, Thread
 import msgspec
 import trio
 
+from canary.errors import bug_text
 from canary.outputs.page.history import History
 from canary.outputs.page.process import SEARCHES, AnswerHead, PeerSettings, Question
 from canary.outputs.page.views import RenderedPage, Views
 from canary.outputs.status.fleet_status import FleetAgent
-from canary.supervision import RESTART_MAX_S, bug_text, supervising
+from canary.supervision import RESTART_MAX_S, supervising
 
 NICE = 10
 """The priority of the process is lower by this, because an agent that gets too little CPU time cannot judge the chat."""

@@ -31,6 +31,7 @@ from typing import NamedTuple, Protocol, TextIO
 from opentelemetry.sdk.trace import ReadableSpan
 
 from canary.backoff import backoff_s
+from canary.errors import bug_text
 from canary.journal import Author, ClosedRow, Follower, JournalError, JournalUnwritable, follow
 from canary.journal.rows import ProbeRow
 from canary.memory import skip_collection_at_exit
@@ -53,7 +54,6 @@ from canary.outputs.traces.sampling import (
     is_exported,
     is_round_exported,
 )
-from canary.supervision import bug_text
 
 BATCH_MAX = 100
 """Heartbeats in one request: about 1,000 spans, half a megabyte."""
