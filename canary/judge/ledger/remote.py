@@ -315,7 +315,7 @@ class RemoteSenders:
             return  # today's plan does not have the sender, or the heartbeat has arrived at another receiver before
         clock = self._clock(epoch)
         due_at, latest_at, error_s = clock.convert(found)
-        if error_s is None and not clock.has_arrival and self._may_be_old(sender, epoch, found.at):
+        if error_s is None and not clock.has_arrival and self._may_be_old(sender, epoch, found):
             self._remember(found.heartbeat)
             return
         report = found.report or SenderReport()
@@ -334,13 +334,20 @@ class RemoteSenders:
             sender.newest, sender.newest_due_at, sender.period_s = found.heartbeat, due_at, found.period_s
             sender.next_due_at, sender.is_away = due_at + found.period_s, False
 
-    def _may_be_old(self, sender: _RemoteSender, epoch: str, at: float) -> bool:
-        # It is unknown how much the clocks differ. What the first search finds may have been sent before this agent started. What
-        # only a later search finds is new.
+    def _may_be_old(self, sender: _RemoteSender, epoch: str, found: Discovered) -> bool:
+        """Return True if a heartbeat from the store may have been sent before this agent started. Its run's clock is not known."""
         if sender.first_found[0] != epoch:
-            sender.first_found = (epoch, at)
-        is_new_agent = at < self._shards[sender.canary.shard].since_at + self._patience_s
-        return is_new_agent and at == sender.first_found[1]
+            sender.first_found = (epoch, found.at)
+        if found.at != sender.first_found[1]:
+            return False  # what only a later search finds is new
+        since_at = self._shards[sender.canary.shard].since_at
+        if found.at < since_at + self._patience_s:
+            return True
+        # A later search may reach further back, to an earlier run. Most runs of a sender have the same clock.
+        last_clock = self._clocks.get(sender.newest.partition(".")[0])
+        if last_clock is None or not last_clock.has_arrival:
+            return False
+        return not since_at <= found.due_at + last_clock.fastest_s <= found.at + CLOCK_DOUBT_S
 
     def _clock(self, epoch: str) -> RemoteClock:
         # The run that was heard least recently is forgotten. It has ended, because there are fewer running agents than senders.

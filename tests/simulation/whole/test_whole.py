@@ -111,6 +111,22 @@ def test_a_sender_whose_clock_is_ahead_does_not_blame_the_replay(ahead_s):
 
 
 @pytest.mark.slow
+def test_heartbeats_of_a_run_that_ended_before_this_agent_began_are_not_missing():
+    async def script(run: Run) -> None:
+        sender, receiver = run.hosts
+        sender.machine.clock_error_s = 3600.0
+        sender.reload()
+        await trio.sleep(15.0)
+        sender.reload()
+        receiver.reload()
+        await trio.sleep(30.0)
+        await disruptions.stop(run.site, sender, 10.0)
+        sender.machine.clock_error_s = 0.0
+
+    assert failures_of(options(period_s=2.0), script) == []
+
+
+@pytest.mark.slow
 def test_a_bug_in_any_long_lived_task_ends_only_that_part():
     injections = inject_everywhere(1, {"edit", "idle_session"})
     assert injections.failures == []
