@@ -47,7 +47,7 @@ def test_sighup_reads_the_configuration_again(cluster, tmp_path, systemd):
     words = ["run", "--config", east, "--journal", tmp_path / "j.sqlite"]
     with canary_running(*words, out=tmp_path / "out", environ=environ) as agent:
         assert reported(systemd) == "READY=1"
-        wait_until(lambda: "attached to" in agent.out.read_text(), HANG_S)
+        wait_until(lambda: "attached to east-1" in agent.out.read_text(), HANG_S)
         east.write_text(both)
         agent.process.send_signal(signal.SIGHUP)
         wait_until(lambda: "west-1" in agent.out.read_text(), HANG_S)
@@ -116,7 +116,7 @@ def test_no_signal_ends_an_agent_silently_while_it_starts(cluster, tmp_path, num
 def test_an_agent_for_some_shards_keeps_to_them_when_it_reads_the_configuration_again(cluster, tmp_path):
     words = ["run", "--shard", "east", "--config", cluster.config(), "--journal", tmp_path / "j.sqlite"]
     with canary_running(*words, out=tmp_path / "out") as agent:
-        wait_until(lambda: "attached to" in agent.out.read_text(), HANG_S)
+        wait_until(lambda: "attached to east-1" in agent.out.read_text(), HANG_S)
         agent.process.send_signal(signal.SIGHUP)
         wait_until(lambda: "read again; 3 clients on east\n" in agent.err.read_text(), HANG_S)
         assert "west-1" not in agent.out.read_text()
