@@ -64,7 +64,7 @@ class Clients:
         self.accounts = Accounts(shard, self._description, network)
         self.rooms = rooms
         self.deliveries = Deliveries()
-        self.overlap = self._description.connect.overlap
+        self.overlap: bool | None = self._description.connect.overlap
         """As `Connect.overlap`, or what `try_overlap` has found."""
         self._sender = StepSender(self._description, self.accounts, self.deliveries.ids)
         self._created = CreatedRooms(self._description, self.accounts)

@@ -123,7 +123,7 @@ class CustomProbes:
 
     def __init__(self, description: Description, clients: Clients) -> None:
         self._description = description
-        self._clients = clients
+        self._clients: Clients = clients
         self._posts: dict[str, str] = {}
         """The id of each message by its mark, the oldest first."""
         self._expected: dict[Room, dict[tuple[Notice, str], _Expected]] = {}
