@@ -32,6 +32,7 @@ from canary.events import (
     Route,
     Sent,
     Skipped,
+    Stalled,
     Trial,
     Unanswered,
 )
@@ -47,6 +48,11 @@ from canary.probe_plan import ProbeGroup
 
 PAUSE_S = 1.0
 """The shortest time between two evaluations. The detector would ask for ten a second while a probe is under way."""
+
+AFTER_STALL_S = 5.0
+"""A call that fails so soon after a fault of the agent may have been under way during it, and is not judged.
+
+The ledger cannot know that: a probe whose preparing call fails is reported as sent only then."""
 
 KEPT = 300
 """The number of finished probes and of recent trials that are kept: about half an hour of nine routes."""
@@ -106,13 +112,16 @@ class FunctionWatch:
             kept=KEPT,
         )
         self._advanced_at: float | None = None
+        self._last_stall = Stalled(-inf, 0.0)
 
     def observe(self, fact: Fact) -> None:
         """Process a `ProbeFact` of this group, or a fact about the agent. What follows from it comes with `advance`."""
         if isinstance(fact, ProbeFact):
             self._observe_probe(fact)
-        else:
-            self._record(fact)
+            return
+        if isinstance(fact, Stalled):
+            self._last_stall = fact
+        self._record(fact)
 
     def advance(self, now: float) -> list[Probed | IncidentChanged]:
         """Return the results and the changes of incidents that are due."""
@@ -152,6 +161,8 @@ class FunctionWatch:
                 self._observe_excuse(probe_id, fact)
             case Refused() if fact.excused or self._results.remedy(probe_id):
                 self._void(probe_id, fact.at, fact.reason, fact.cause)
+            case Refused() | Unanswered() if fact.at < self._last_stall.at + AFTER_STALL_S:
+                self._void(probe_id, fact.at, self._last_stall.reason)
             # A bug in a probe does not make the agent `blind`. It leaves the probe without a result, and a lasting bug ends as
             # the alarm `unmeasured`. For that, the ledger must go on counting the periods of a user without a session.
             case Unanswered(bug=True):

@@ -127,6 +127,14 @@ def test_heartbeats_of_a_run_that_ended_before_this_agent_began_are_not_missing(
 
 
 @pytest.mark.slow
+def test_functions_are_not_blamed_while_the_own_network_is_down():
+    async def script(run: Run) -> None:
+        await run.source.play_kind("unplugged", 200.0)
+
+    assert failures_of(options({"thread", "member_added", "attachment"}, agents=1, nodes=3), script) == []
+
+
+@pytest.mark.slow
 def test_a_bug_in_any_long_lived_task_ends_only_that_part():
     injections = inject_everywhere(1, {"edit", "idle_session"})
     assert injections.failures == []
