@@ -128,9 +128,9 @@ FILTER = msgspec.json.encode(
     }
 ).decode()
 
-RECOUNTS, RECOUNT_EVERY_S = 3, 0.5
+RECOUNT_AFTER_S = (0.5, 1.5, 4.0, 8.0)
 """Dendrite counts unread messages after it has delivered them, and sends a count only with another event of the room. So on a
-homeserver other than Synapse, a count that may lag is read again."""
+homeserver other than Synapse, a count that may lag is read again after these times."""
 COUNTS_FILTER = msgspec.json.encode(
     {
         # Dendrite leaves out the count of a room that has nothing else.
@@ -184,27 +184,25 @@ class MatrixProbeSession:
         self.connection = connection
         self._account = account
         self._signals = Signals()
-        self._recounts = 0
-        """How many more times the unread counts are read."""
-        self._recount_at = 0.0
+        self._recounts_at: list[float] = []
+        """When the unread counts are read again, the next time first."""
         self._read(first)
 
     async def pass_signals(self, take: Callable[[Signal], None]) -> None:
         with self._signals.passed_to(take):
             while True:
-                wait_s = RECOUNT_EVERY_S if self._recounts else POLL_S
+                wait_s = RECOUNT_AFTER_S[0] if self._recounts_at else POLL_S
                 if (news := await self._account.poll(self.position, FILTER, wait_s)) is not None:
                     self._read(news)
-                if self._recounts and trio.current_time() >= self._recount_at:
+                if self._recounts_at and trio.current_time() >= self._recounts_at[0]:
                     await self._recount()
 
     async def _recount(self) -> None:
-        self._recounts -= 1
+        self._recounts_at = [at for at in self._recounts_at if at > trio.current_time()]
         with suppress(LookFailed):  # the next poll shows whether the session works
             response = await self._account.whole_rooms(self.position, COUNTS_FILTER)
             for signal in self._unread_counts(decode_found(response, _Synced, CHAT), trio.current_time()):
                 self._signals.add(signal)
-        self._recount_at = trio.current_time() + RECOUNT_EVERY_S
 
     def _read(self, news: NewEvents) -> None:
         self.position, self.alive_at = news.position, news.at
@@ -217,7 +215,7 @@ class MatrixProbeSession:
                 self._signals.add(signal)
         is_synapse = self._account.is_on_synapse or news.build != UNKNOWN
         if not is_synapse and any(room.may_lag for room in synced.rooms.join.values()):
-            self._recounts, self._recount_at = RECOUNTS, news.at + RECOUNT_EVERY_S
+            self._recounts_at = [news.at + after_s for after_s in RECOUNT_AFTER_S]
 
     def _signals_in(self, news: NewEvents, synced: _Synced) -> Iterator[Signal]:
         for room, events in _events_by_room(news, synced):
