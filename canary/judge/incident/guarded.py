@@ -28,7 +28,7 @@ from canary.judge.bugs import RETRY_AFTER_S, OnBug
 from canary.judge.incident.incidents import EVALUATE_S, Incidents
 from canary.judge.incident.open_incident import alarm_kind_of
 from canary.judge.incident.plain import Extent, Paged, PlainIncidents
-from canary.judge.incident.scope import loss_of
+from canary.judge.incident.scope import carried_loss
 
 PART = "incidents"
 """The name under which bugs are reported."""
@@ -154,5 +154,5 @@ class GuardedIncidents:
 
 
 def _as_paged(carried: Incident) -> Paged:
-    extent = Extent(frozenset(carried.shards), frozenset(carried.routes), loss_of(carried.scope))
+    extent = Extent(frozenset(carried.shards), frozenset(carried.routes), carried_loss(carried.scope))
     return Paged(carried, {alarm_kind_of(carried): extent})

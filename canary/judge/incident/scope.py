@@ -406,6 +406,15 @@ def loss_of(scope: Scope) -> float:
     return max((rule.inside.share for rule in scope.rules), default=0.0)
 
 
+def carried_loss(scope: Scope) -> float:
+    """Return the failure rate whose end the next run must prove for an incident with this scope.
+
+    The scope has no rate if the run before ended soon after its own start. A total failure is assumed then, because ruling out a
+    rate of nearly 0 would keep the incident open for hours. A smaller failure that goes on raises a new alarm.
+    """
+    return loss_of(scope) or 1.0
+
+
 def spell(conjunction: Conjunction) -> str:
     """Return the conditions as text, such as `sender.node=us-1 & size=large`, or `everywhere`."""
     return " & ".join(f"{name}={value}" for name, value in conjunction) or "everywhere"

@@ -44,7 +44,16 @@ from canary.judge.incident.history import (
     source_of,
 )
 from canary.judge.incident.recovery import ODDS_TO_RESOLVE, Recovery, tolerated_share
-from canary.judge.incident.scope import RuleSet, covers, explain, loss_of, matches, rated, rule_set
+from canary.judge.incident.scope import (
+    RuleSet,
+    carried_loss,
+    covers,
+    explain,
+    loss_of,
+    matches,
+    rated,
+    rule_set,
+)
 
 CELLS_MAX = 4000
 """Upper limit of combinations of route and labels. It protects the memory from a shard that reports new node names without end.
@@ -142,7 +151,8 @@ class Symptom:
         self._candidate: RuleSet | None = None
         self._kind_found: Kind | None = None
         self._messages: dict[HeartbeatId, _AffectedMessage] = {}
-        self._recovery = Recovery(self.tolerated, loss_of(said.scope), strict=alarm is not Kind.LATE)
+        loss = carried_loss(said.scope) if since == -inf else loss_of(said.scope)
+        self._recovery = Recovery(self.tolerated, loss, strict=alarm is not Kind.LATE)
         self._measured_s = detection.resolve_hold_s
         self._measured_at = -inf
 

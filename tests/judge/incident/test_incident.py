@@ -568,6 +568,13 @@ def test_an_incident_that_ended_during_a_restart_is_resolved_by_clean_messages()
     assert resolved.incident.kind is first.incident.kind
 
 
+def test_a_continued_incident_without_a_failure_rate_is_resolved_as_soon_as_others() -> None:
+    incident = a_rollout_begun().incident
+    rules = tuple(replace(rule, inside=Rate(0, 0)) for rule in incident.scope.rules)
+    story = Story(carried=(replace(incident, scope=replace(incident.scope, rules=rules)),), now=500)
+    assert resolution(story.play(140)).at == pytest.approx(500 + 121, abs=1)
+
+
 @pytest.mark.parametrize(("missing_s", "kind"), [(2, Kind.UNACKED), (35, Kind.UNDELIVERED)])
 def test_a_graver_kind_renames_an_incident_only_if_it_lasts(missing_s: int, kind: Kind) -> None:
     """While a store recovers, a few messages do not arrive."""
