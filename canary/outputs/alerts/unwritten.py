@@ -49,14 +49,16 @@ class UnwrittenNotifications:
     def was_taken(self, notice: Notification) -> bool:
         """Return True if `take_overdue` has already returned this notification, so that it is not sent a second time.
 
-        Call this when its event appears in the journal.
+        Call this when its event appears in the journal. The result is also True for an event of an earlier run that the journal
+        stores only now, if a later state of its subject was sent from memory.
         """
         identity = _identity(notice)
-        self._waiting.pop(identity, None)
-        if identity not in self._taken:
+        if self._waiting.pop(identity, None) is not None:
             return False
-        del self._taken[identity]
-        return True
+        if identity in self._taken:
+            del self._taken[identity]
+            return True
+        return any(subject == notice.subject for subject, *_ in self._taken)
 
 
 def _identity(notice: Notification) -> _Identity:

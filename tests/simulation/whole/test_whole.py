@@ -88,6 +88,20 @@ def test_an_alert_that_was_sent_from_a_full_disk_is_ended_by_the_next_run(ending
         assert [*promises.stayed_up(run), *promises.alerts_closed(run), *promises.journals_open(run)] == []
 
 
+@pytest.mark.slow
+def test_an_alert_that_ends_after_a_reload_on_a_full_disk_is_not_opened_again():
+    async def script(run: Run) -> None:
+        (host,) = run.hosts
+        host.machine.is_disk_full = True
+        await lose_messages(run, 45.0)
+        host.reload()
+        await trio.sleep(200.0)
+        assert run.site.internet.alerts[-1].closes
+        host.machine.is_disk_full = False
+
+    assert failures_of(options(agents=1), script) == []
+
+
 def test_a_minute_with_a_reload_and_a_kill_counts_once_in_the_sums():
     async def script(run: Run) -> None:
         run.hosts[0].reload()
