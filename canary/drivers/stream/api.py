@@ -21,7 +21,7 @@ from msgspec import structs
 
 from canary.backoff import retry_after_s
 from canary.config import Secret, Shard
-from canary.drivers import AttachError, LoginExpired, LookFailed, SendRefused, Unauthorized, WrongProtocol
+from canary.drivers import AttachError, LookFailed, SenderRefused, SendRefused, Unauthorized, WrongProtocol
 from canary.drivers.calls import JUNK, Calls, refused_lookup
 from canary.drivers.logins import LoginPolicy, TooManyLogins, limit_in
 from canary.drivers.net.transport import FOREIGN
@@ -235,7 +235,7 @@ class Api:
         """Make the call that sends a heartbeat. Return the response, whatever its status, and its monotonic arrival time.
 
         Raises SendRefused if the server could not be reached, SendUnanswered if the request was sent but not answered,
-        LoginExpired if a proxy has refused a token that was then renewed, and OwnFault if this machine could not connect.
+        SenderRefused if a proxy has refused a token that was then renewed, and OwnFault if this machine could not connect.
         """
         answered_at = 0.0
 
@@ -311,8 +311,8 @@ class Api:
             return await ask(canary, await self._request(canary, call, version, may_wait))
         if code is not None or not await self.renew_for_proxy(user, refused):
             return response
-        if is_send:  # the proxy may have passed it on before it refused
-            raise LoginExpired(f"a proxy refused the token: {problem_of(response).text}")
+        if is_send:  # a heartbeat is never sent twice
+            raise SenderRefused(f"a proxy refused the token: {problem_of(response).text}")
         response = await ask(canary, await self._request(canary, call, version, may_wait))
         if response.is_success:
             self.note_accepted(user)

@@ -10,7 +10,7 @@ import trio
 
 from canary import wire
 from canary.config import Secret
-from canary.drivers import LoginExpired, SendRefused, SendUnanswered, SessionEnded, Unauthorized
+from canary.drivers import SenderRefused, SendRefused, SendUnanswered, SessionEnded, Unauthorized
 from canary.drivers.stream import open_driver
 from canary.drivers.stream.api import StreamTokenSigner
 from canary.outputs.text import quoted
@@ -368,7 +368,7 @@ async def test_a_token_that_a_proxy_refuses_is_renewed_each_time_and_only_a_look
         await odd_driver.send(canary, heartbeat)
         await trio.sleep(10)
         expired.add(odd.requests[-1].headers["authorization"])
-        with pytest.raises(LoginExpired):
+        with pytest.raises(SenderRefused):
             await odd_driver.send(canary, heartbeat)
     await odd_driver.send(canary, heartbeat)
     assert len(odd.requests) == 5
@@ -381,7 +381,7 @@ async def test_a_proxy_that_refuses_the_new_token_too_counts_against_the_chat(
     odd, odd_driver, canary, beat, autojump_clock
 ):
     odd.rest = proxy({}, None)
-    for expected in (LoginExpired, *[SendRefused] * 20):
+    for expected in (SenderRefused, *[SendRefused] * 20):
         with pytest.raises(expected, match="HTTP 403"):
             await odd_driver.send(canary, beat(canary))
         await trio.sleep(1)
