@@ -123,11 +123,10 @@ def faults_reported(run: Run) -> Iterator[str]:
             due |= dict.fromkeys(fault.functions - UNSURE, FUNCTION_ROUNDS * PROBE_PERIOD_S + EVIDENCE_S)
         for function, within_s in sorted(due.items()):
             due_at = fault.from_at + within_s
-            if (
-                fault.until_at > due_at
-                and _is_undisturbed(run, fault, due_at)
-                and not _was_reported(run, fault, function, due_at)
-            ):
+            if fault.until_at <= due_at or not _is_undisturbed(run, fault, due_at):
+                continue
+            # While an incident of text is open, it stands for the functions of its shard.
+            if not (_was_reported(run, fault, function, due_at) or _was_reported(run, fault, TEXT, due_at)):
                 yield f"{fault.kind} on {fault.place} at {fault.from_at:.0f} s: no alert about {function} by {due_at:.0f} s"
 
 
