@@ -16,7 +16,7 @@ from canary.drivers import AttachError, LoginHeld, Unauthorized, Unreachable, Wr
 from canary.drivers.custom.description import DescribedStep, Description
 from canary.drivers.custom.framings.framing import Meaning, from_json_or_text, to_json
 from canary.drivers.custom.messages import failure_text, log
-from canary.drivers.custom.steps.answers import NotTaken, is_form_again, meaning_of, taken
+from canary.drivers.custom.steps.answers import NotTaken, is_form_again, is_readable, meaning_of, taken
 from canary.drivers.custom.steps.cookies import NodeCalls
 from canary.drivers.custom.templates import (
     Values,
@@ -250,11 +250,13 @@ class Accounts:
         if step.name == "login" and step.expect is None and is_form_again(step, response, document):
             raise refusal_of(step, text("was answered with the form again"))
         if step.expect is not None and not matches(step.expect, document, values):
-            raise _UnexpectedAnswer(text("got another answer"))
+            raise (_UnexpectedAnswer if is_readable(document) else AttachError)(text("got another answer"))
         try:
             return taken(step.take, document, response.headers)
         except NotTaken as missing:
-            raise _IncompleteAnswer(text(str(missing))) from None
+            raise (_IncompleteAnswer if is_readable(document) else WrongProtocol)(
+                text(str(missing))
+            ) from None
 
     def request(self, canary: Canary, step: DescribedStep, values: Values) -> tuple[Canary, httpx.Request]:
         """Return the request of an HTTP step, and the client that `calls` must use for it. Raises InvalidRequest."""
@@ -360,6 +362,8 @@ def meaning_of_http(step: DescribedStep, document: Any, values: Values) -> Meani
     """Return whether the body of an answer reports an error: by `refused`, or in a usual form that `expect` does not match."""
     if step.refused is not None and matches(step.refused, document, values):
         return Meaning.REFUSAL
+    if step.expect is not None and not step.opens_session:
+        return Meaning.ANSWER  # `expect` decides
     is_expected = step.expect is not None and matches(step.expect, document, values)
     return meaning_of(document, values) if isinstance(document, dict) and not is_expected else Meaning.ANSWER
 

@@ -38,6 +38,11 @@ class DescribedStep:
     """For an early step of `send`: whether it runs only before the first message to a room or person."""
 
     @property
+    def opens_session(self) -> bool:
+        """False for a step that sends to other users. An error in place of its `expect` may follow the storing of a message."""
+        return not self.name.startswith(("send", "events."))
+
+    @property
     def placeholders(self) -> set[str]:
         """The names of the placeholders in what the step sends."""
         return {*placeholders([self.frame, self.url, self.body, dict(self.headers)])}

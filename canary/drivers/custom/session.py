@@ -347,6 +347,6 @@ def _judged(part: IncomingPart, awaited: Awaited) -> IncomingPart:
     ):
         return part
     meaning = meaning_of(part.content, values)
-    if meaning is Meaning.ANSWER and step.expect is not None:
+    if step.expect is not None and (meaning is Meaning.ANSWER or not step.opens_session):
         meaning = Meaning.FAILURE
     return part._replace(meaning=meaning)

@@ -4,7 +4,7 @@ import httpx
 import pytest
 
 from canary.drivers.custom.framings.framing import Meaning
-from canary.drivers.custom.steps.answers import NotTaken, meaning_of, taken
+from canary.drivers.custom.steps.answers import NotTaken, is_readable, meaning_of, taken
 
 VALUES = {"user": "failed-node", "room": "errors", "text": "heartbeat 1 of invalid"}
 
@@ -21,6 +21,11 @@ VALUES = {"user": "failed-node", "room": "errors", "text": "heartbeat 1 of inval
 )
 def test_the_usual_forms_of_an_error_are_recognised(meaning, answers):
     assert [meaning_of(answer, VALUES) for answer in answers] == [meaning] * len(answers)
+
+
+def test_only_an_answer_of_the_application_can_show_a_wrong_password():
+    assert all(map(is_readable, [{}, "wrong password\n", "<html><FORM>", ""]))
+    assert not any(map(is_readable, [None, '{"tok', "<h1>502 Bad Gateway</h1>", "\0\ufffd"]))
 
 
 def test_values_are_taken_from_a_page():

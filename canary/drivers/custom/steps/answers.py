@@ -97,6 +97,19 @@ def is_form_again(step: DescribedStep, response: httpx.Response, document: Any) 
     return bool(own_fields) and isinstance(document, str) and own_fields <= dict(_fields(document)).keys()
 
 
+def is_readable(document: Any) -> bool:
+    """Return whether an answer may be one of the application: JSON, a page with a form, or plain words.
+
+    Other answers, such as broken JSON or the error page of a proxy, show nothing about a password.
+    """
+    if not isinstance(document, str):
+        return document is not None
+    if "<form" in document.lower():
+        return True
+    words = document.strip()
+    return words.isprintable() and "\ufffd" not in words and not words.startswith(("{", "[", "<"))
+
+
 def meaning_of(answer: Any, values: Values) -> Meaning:
     """Return REFUSAL if an answer contains an error, FAILURE if that is one of the server (a code from 500 on), and else ANSWER.
 

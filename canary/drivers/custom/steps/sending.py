@@ -53,6 +53,10 @@ class Submission:
     """Called with all placeholders, just before the step runs."""
 
 
+class _RefusedAndRenewed(SenderRefused):
+    """Raised when a step was refused, and the login was renewed because it may have expired."""
+
+
 class _Suspicious(Exception):
     """Raised when the answer to a submission is a failure that an expired login can cause.
 
@@ -225,7 +229,7 @@ class StepSender:
         reason = f"{failure}; the login may have expired, and was renewed"
         if not step.method:
             session.expire(reason)  # its frames would still be sent under the old login
-        return SenderRefused(reason) if isinstance(failure, SendRefused) else LoginExpired(reason)
+        return _RefusedAndRenewed(reason) if isinstance(failure, SendRefused) else LoginExpired(reason)
 
     async def _post(self, session: CustomSession, step: DescribedStep, of_message: Values) -> Result:
         """Run a step that is an HTTP request, once. Raises _Suspicious, and as `Driver.send`."""
@@ -315,6 +319,8 @@ def _error_of_copies(errors: Sequence[DriverError], is_partly_sent: bool) -> Dri
     for error in errors:
         if not isinstance(error, SendRefused):
             return error
-    if is_partly_sent and not isinstance(errors[0], SenderRefused):
+    # A login under which another copy was accepted has not expired.
+    is_limit = isinstance(errors[0], SenderRefused) and not isinstance(errors[0], _RefusedAndRenewed)
+    if is_partly_sent and not is_limit:
         return SendUnanswered(f"for some recipients, {errors[0]}")
     return errors[0]
