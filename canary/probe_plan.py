@@ -159,7 +159,8 @@ def _group(shard: Shard, function: Function, teams: tuple[Team, ...]) -> ProbeGr
     calls, messages = _cost(shard, function)
     reads = function.cost.reads * sum(team.size**2 for team in teams)
     probers = len(shard.entries)
-    caveat = shard.driver.functions[function.name].caveat
+    support = shard.driver.functions.get(function.name)
+    caveat = support.caveat if support else ""
     return ProbeGroup(
         function, shard.name, canaries, routes, probers * calls + reads, probers * messages, teams, caveat
     )
