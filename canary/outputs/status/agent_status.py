@@ -25,6 +25,7 @@ from canary.judge.coverage import one_node_text, single_nodes
 from canary.judge.spotcheck import MatrixPlace
 from canary.outputs.availability import FAILED_MAX, RECENT_S, UNWATCHED_MAX, share_text
 from canary.outputs.briefing import briefing, short_headline
+from canary.outputs.briefing.suspects import is_down
 from canary.outputs.functions import (
     OK,
     PAGE,
@@ -97,6 +98,8 @@ class ShardStatus(Struct, frozen=True):
     """The share of the last heartbeats that reached clients outside the channel."""
     availability: float | None = None
     """The availability of the last seconds, 0 to 1. None if no delivery was due and watched."""
+    is_down: bool = False
+    """True if no canary has a session, so that `text` begins with the name of the shard."""
 
 
 class AlertStatus(Struct, frozen=True):
@@ -329,6 +332,7 @@ def _shard(
 ) -> ShardStatus:
     recent = deliveries.get(name, Availability())
     word, text = shard_state(name, state, rates, recent, silent)
+    incidents = state.text_incidents(name)
     return ShardStatus(
         name,
         region,
@@ -339,6 +343,7 @@ def _shard(
         state.tolerated.get(name),
         state.leaked(name),
         recent.share,
+        is_down=bool(incidents) and incidents[0].shards == (name,) and is_down(incidents[0]),
     )
 
 
