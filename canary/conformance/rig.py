@@ -37,8 +37,8 @@ from canary.drivers import (
     Session,
     SessionEnded,
 )
+from canary.drivers.driver import as_direct
 from canary.drivers.network import Network
-from canary.drivers.receiving import as_direct
 from canary.errors import innermost_errors
 from canary.events import Canary, CanaryName, Heartbeat, HeartbeatId, Oracle, Shape
 

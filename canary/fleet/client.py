@@ -29,7 +29,7 @@ from canary.drivers import (
     Unreachable,
     WrongProtocol,
 )
-from canary.drivers.receiving import as_direct
+from canary.drivers.driver import as_direct
 from canary.events import Alive, Aspect, Attached, Canary, Detached, Discovered, HeartbeatId, Received, Tried
 from canary.fleet.bugs import BugReporter, DriverBug
 from canary.fleet.copies import CopyFilter, remembered_s

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from canary.drivers import Receipt, SessionEnded
-from canary.drivers.receiving import as_direct
+from canary.drivers.driver import as_direct
 from canary.events import HeartbeatId, Stamp
 
 RECEIPTS = [Receipt(HeartbeatId(f"e.c.{seq}"), 1.0, Stamp.USER, True) for seq in range(3)]
