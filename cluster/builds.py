@@ -499,7 +499,7 @@ class TooMany(Build):
 
 
 class ApplicationLimits(Build):
-    """Has no fault, but enforces Stream's limits per second for a whole application, which each node counts by itself."""
+    """Has no fault, but enforces Stream's limits per second for a whole application; each node counts alone."""
 
     name = "application-limits"
 
