@@ -257,7 +257,7 @@ async def die(stage: Stage, lasting_s: float) -> None:
 async def unplug(stage: Stage, lasting_s: float) -> None:
     """Disconnect the machine of the agent, so that it reaches neither a shard nor the control target."""
     stage.world.unplugged = True
-    await stage.world.hold(list(stage.world.links.values()), lasting_s)
+    await stage.world.hold(list(dict.fromkeys(stage.world.links.values())), lasting_s)
     stage.world.unplugged = False
 
 

@@ -112,9 +112,11 @@ class Host:
     def _read_plan(self) -> Plan:
         config, regions = self._deployment.config(), tuple(self._deployment.regions[self._number])
         world = self.machine.world
-        for region in config.regions:
-            for shard in world.chats:
-                world.links.setdefault((region.name, shard), Gate())
+        for (
+            shard
+        ) in world.chats:  # all regions of a machine have its link, also one that is added while that is cut
+            link = world.links.setdefault((f"r{self._number}", shard), Gate())
+            world.links |= {(region, shard): link for region in regions}
         return make_plan(config, Random(self.machine.random.random()), regions)
 
     def _end_life(self) -> None:
