@@ -38,7 +38,7 @@ golden: .venv/ready ## renew the texts in tests/golden/ after a change of wordin
 	@CANARY_RENEW_GOLDEN=1 $(QUICK_TESTS) $$(grep -rl --include='test_*.py' 'tests.golden' tests)
 
 long: tools .venv/ready ## run what .ci/run leaves out, before a release
-	@$(MAKE) -s lowest endurance catalogue sim-week
+	@$(MAKE) -s lowest endurance catalogue sim sim-week
 	@$(MAKE) -s slow-and-sdk e2e-shared servers e2e-quiet bench-short MARKS=long
 
 COUNTS ?= 100,50,20
