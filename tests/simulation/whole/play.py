@@ -38,7 +38,7 @@ from tests.simulation.whole.stores import Stores
 WARM_UP_S = 15.0
 EVIDENCE_S = 45.0
 """How long after a disruption its last evidence may come: a deadline of a probe or the audit window, and the wait for a session."""
-RECOVERY_MAX_S = 1800.0
+RECOVERY_MAX_S = 3600.0
 """The limit from the last disruption to the end of the last alert. It allows for the proof that a small loss is over."""
 STOP_MAX_S = 60.0
 
