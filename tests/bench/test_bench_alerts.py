@@ -34,7 +34,7 @@ class Busy(trio.abc.Instrument):
         self._began_at = time.perf_counter()
 
     def after_task_step(self, task: trio.lowlevel.Task) -> None:
-        if task.name.startswith("canary.outputs.alerts.notifier"):
+        if task.name.startswith("canary."):
             step_s = time.perf_counter() - self._began_at
             self.total_s += step_s
             self.longest_s = max(self.longest_s, step_s)
@@ -64,6 +64,7 @@ async def test_alerting_uses_little_time_of_the_event_loop(tmp_path: Path):
             await trio.to_thread.run_sync(receiver.wait, lambda one: len(one.requests) == 3 * MESSAGES)
             await trio.sleep(0.1)
             trio.lowlevel.remove_instrument(busy)
+    assert idle_s > 0, "no task of the notifier was measured"
     peer = parse_s()
     case = f"a second of alerting to three destinations, idle; a step {idle_step_s * 1e3:.2f} ms at most"
     show_ratios(case, [idle_s / IDLE_S / peer], 1000, idle_s / IDLE_S)
