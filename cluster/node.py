@@ -314,10 +314,9 @@ class Node:
     def _deliver_presence(self, event: dict[str, Any]) -> None:
         user = event["user"]["id"]
         (self.online.add if event["user"]["online"] else self.online.discard)(user)
+        joined = self.view.channels_of(user).keys()
         for socket in self.hub.followers():
-            if any(
-                user in channel.members for channel in map(self.view.channel, socket.following) if channel
-            ):
+            if not joined.isdisjoint(socket.following):
                 self.build.send(socket, frame(event))
 
     def _end_watches(self, event: dict[str, Any]) -> None:

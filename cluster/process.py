@@ -103,7 +103,7 @@ def _server_config(node: Node) -> uvicorn.Config:
     settings, is_answering = node.settings, node.build.answers_pings
     return uvicorn.Config(
         rest.application(node, (*rest.ENDPOINTS, *version2.ENDPOINTS), WebSocketRoute("/connect", connect)),
-        http="h11",
+        http="httptools",
         ws=WebSocketsSansIOProtocol if is_answering else NoPongProtocol,
         ws_ping_interval=PING_EVERY_S if is_answering else None,
         timeout_keep_alive=IDLE_S,

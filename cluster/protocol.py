@@ -1,13 +1,15 @@
 """The rules of Stream Chat's protocol that need no network: times, errors, tokens, limits, channel types.
 
-All functions are pure; the current time is an argument. The rules follow the public behaviour of Stream's
+Only the check of tokens reads the clock; all other functions are pure. The rules follow the public behaviour of Stream's
 API, version 1. Where that behaviour is not documented, a comment says so.
 """
 
 import json
+import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -24,6 +26,7 @@ EVENTS_PER_SYNC_MAX = 1000
 SYNC_AGE_MAX_S = 30 * 24 * 3600
 CHANNELS_PER_QUERY_MAX = 30
 MESSAGES_PER_QUERY_MAX = 300
+MEMBERS_PER_QUERY_MAX = 100
 MESSAGES_PER_READ_MAX = 50
 MEMBERS_PER_CALL_MAX = 100
 MESSAGE_ID_CHARS_MAX = 255
@@ -153,6 +156,8 @@ def authenticate(api_key: str | None, token: str | None, secret: str, clock_ahea
     if not token:
         raise ApiError(401, 5, "no token: neither the Authorization header nor ?authorization= is set")
     claims = _claims(token, secret, clock_ahead_s)
+    if "exp" in claims and clock_ahead_s >= 0 and int(claims["exp"]) <= time.time() + clock_ahead_s:
+        raise ApiError(401, 40, "token is expired")
     user = claims.get("user_id")
     if isinstance(user, str) and user:
         return Caller(user)
@@ -161,7 +166,9 @@ def authenticate(api_key: str | None, token: str | None, secret: str, clock_ahea
     raise ApiError(401, 5, "the token names neither a user_id nor the server")
 
 
+@lru_cache(maxsize=4096)
 def _claims(token: str, secret: str, clock_ahead_s: float) -> Mapping[str, Any]:
+    # Cached, because decoding took a seventh of a node's time. So the caller must check whether the token has expired since.
     # PyJWT takes a third of the time that a command needs to start, and only nodes use it.
     import jwt
 

@@ -30,7 +30,7 @@ from cluster.process import run
 
 EXIT_FAILED = 1
 
-IMPORTED_LATER = ("jwt", "uvicorn.protocols.http.h11_impl", "uvicorn.lifespan.off", "encodings.idna")
+IMPORTED_LATER = ("jwt", "uvicorn.protocols.http.httptools_impl", "uvicorn.lifespan.off", "encodings.idna")
 """Modules that every node would import when it first uses them."""
 
 

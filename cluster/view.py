@@ -106,6 +106,8 @@ class View:
         self.users: dict[str, Document] = {}
         self.channels: dict[str, Channel] = {}
         self.messages: dict[str, Document] = {}
+        self._joined: dict[str, dict[str, Channel]] = {}
+        """The channels of which a user is a member, by user id and cid."""
         self._kept: deque[str] = deque()
         self._messages_kept = messages_kept
         self._waiting: list[tuple[int, asyncio.Future[None]]] = []
@@ -141,6 +143,12 @@ class View:
     def _join(self, channel: Channel, event: Document) -> None:
         for user in event["members"]:
             channel.members.setdefault(user, event["created_at"])
+            self._joined.setdefault(user, {})[channel.cid] = channel
+
+    def _leave(self, channel: Channel, user: str) -> None:
+        for by_user in (channel.members, channel.reads, channel.unread):
+            by_user.pop(user, None)
+        self._joined.get(user, {}).pop(channel.cid, None)
 
     def _change(self, channel: Channel, event: Document) -> None:
         match event["type"]:
@@ -158,8 +166,7 @@ class View:
             case "member.added":
                 self._join(channel, event)
             case "member.removed":
-                for by_user in (channel.members, channel.reads, channel.unread):
-                    by_user.pop(event["user"]["id"], None)
+                self._leave(channel, event["user"]["id"])
             case "file.uploaded":
                 channel.files[event["file_id"]] = base64.b64decode(event["data"])
             case "file.deleted":
@@ -235,6 +242,8 @@ class View:
         channel.is_deleted = True
         channel.files.clear()
         self._remove(channel, set(channel.messages))
+        for user in channel.members:
+            self._joined[user].pop(channel.cid, None)
         if event.get("hard_delete"):
             del self.channels[channel.cid]
 
@@ -273,6 +282,10 @@ class View:
         channel = self.channels.get(cid)
         return None if channel is None or channel.is_deleted else channel
 
+    def channels_of(self, user: str) -> Mapping[str, Channel]:
+        """Return the channels of which a user is a member, by cid, without deleted ones."""
+        return self._joined.get(user, {})
+
     def counts(self) -> dict[str, int]:
         """Return how many users, channels, messages and files are stored. What was only marked as deleted counts."""
         files = sum(len(channel.files) for channel in self.channels.values())
@@ -285,7 +298,8 @@ class View:
 
     def unread(self, user: str) -> dict[str, int]:
         """Return the number of a user's unread messages by cid, for the channels that have some."""
-        return {cid: len(ids) for cid, channel in self.channels.items() if (ids := channel.unread.get(user))}
+        joined = self.channels_of(user)
+        return {cid: len(ids) for cid, channel in joined.items() if (ids := channel.unread.get(user))}
 
     def unread_fields(self, user: str) -> Document:
         """Return the fields by which an event reports a user's unread messages in all channels."""
@@ -317,18 +331,31 @@ class View:
         }
 
     def state_document(
-        self, channel: Channel, reader: str | None, messages: list[Document], watcher_count: int
+        self,
+        channel: Channel,
+        reader: str | None,
+        messages: list[Document],
+        watcher_count: int,
+        member_limit: int | None = None,
     ) -> Document:
-        """Return a channel with its members, reads and the given messages, as the query endpoints answer."""
-        members = [self.member_document(channel, user, joined) for user, joined in channel.members.items()]
-        mine = [member for member in members if member["user_id"] == reader]
+        """Return a channel with its members, reads and the given messages, as the query endpoints answer.
+
+        With `member_limit`, it has only so many members, and their reads.
+        """
+        listed = list(islice(channel.members, member_limit))
+        members = [self.member_document(channel, user, channel.members[user]) for user in listed]
+        mine = (
+            [self.member_document(channel, reader, channel.members[reader])]
+            if reader in channel.members
+            else []
+        )
         return {
             "channel": self.channel_document(channel, reader),
             "messages": messages,
             "pinned_messages": [],
             "threads": [],
             "members": members,
-            "read": [self._read_document(channel, user) for user in channel.members],
+            "read": [self._read_document(channel, user) for user in listed],
             "watcher_count": watcher_count,
             **({"membership": mine[0]} if mine else {}),
             **({"hidden": True} if reader in channel.hidden_from else {}),

@@ -7,6 +7,7 @@ from cluster.hub import LiveEvent
 from cluster.protocol import (
     CHANNEL_ID_CHARS_MAX,
     CHANNELS_PER_QUERY_MAX,
+    MEMBERS_PER_QUERY_MAX,
     MESSAGES_PER_QUERY_MAX,
     ApiError,
     bad_input,
@@ -99,13 +100,15 @@ def _connection_id(call: Call) -> str:
     return connection
 
 
-def _channel_state(call: Call, channel: Channel, paging: Document) -> Document:
+def _channel_state(
+    call: Call, channel: Channel, paging: Document, member_limit: int | None = None
+) -> Document:
     """Return the state of a channel with the page of messages that `paging` selects."""
     limit = whole_number(paging, "limit", 25, MESSAGES_PER_QUERY_MAX)
     messages = page(channel, paging, limit) if call.flag("state") or paging else []
     watchers = call.node.hub.watcher_count(channel.cid)
     readable = [message for message in messages if call.node.is_readable(message)]
-    return call.node.view.state_document(channel, call.reader(), readable, watchers)
+    return call.node.view.state_document(channel, call.reader(), readable, watchers, member_limit)
 
 
 async def query_channels(call: Call) -> Document:
@@ -121,7 +124,8 @@ async def query_channels(call: Call) -> Document:
     await watch_if_asked(call, [channel.cid for channel in chosen])
     await call.node.catch_up()
     paging = {"limit": whole_number(call.body, "message_limit", 25, MESSAGES_PER_QUERY_MAX)}
-    return {"channels": [_channel_state(call, channel, paging) for channel in chosen]}
+    member_limit = whole_number(call.body, "member_limit", MEMBERS_PER_QUERY_MAX, MEMBERS_PER_QUERY_MAX)
+    return {"channels": [_channel_state(call, channel, paging, member_limit) for channel in chosen]}
 
 
 def _last_message_at(channel: Channel) -> str:

@@ -3,6 +3,7 @@
 import time
 from collections.abc import Iterable
 
+import msgspec
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
@@ -50,7 +51,9 @@ class RouteBuilder:
                 body = error.body(name, duration_text(time.perf_counter() - started))
                 return JSONResponse(body, error.status, headers)
             answer["duration"] = duration_text(time.perf_counter() - started)
-            return JSONResponse(answer, 201 if method == "POST" else 200, headers)
+            # Starlette's own encoder takes ten times as long for a list of channels.
+            status = 201 if method == "POST" else 200
+            return Response(msgspec.json.encode(answer), status, headers, "application/json")
 
         return Route(path, serve, methods=[method], name=name)
 

@@ -1,5 +1,7 @@
 """The rules of the protocol that need no network: times, tokens, rate limits."""
 
+import time
+
 import jwt
 import pytest
 from hypothesis import given
@@ -79,6 +81,14 @@ def test_a_token_belongs_to_a_user_or_to_the_server():
 def test_each_defect_of_a_token_has_its_own_error_code(claims, code):
     given_claims = claims if {"user_id", "server"} & set(claims) else {"user_id": "alice", **claims}
     assert code_of(authenticate, API_KEY, token(**given_claims), SECRET) == code
+
+
+def test_a_token_that_was_accepted_is_refused_once_it_has_expired(monkeypatch):
+    expires = int(time.time()) + 3600
+    short_lived = token(user_id="alice", exp=expires)
+    assert authenticate(API_KEY, short_lived, SECRET) == Caller("alice")
+    monkeypatch.setattr(time, "time", lambda: expires)
+    assert code_of(authenticate, API_KEY, short_lived, SECRET) == 40
 
 
 def test_wrong_key_bad_signature_malformed_and_missing_token_have_their_documented_codes():

@@ -141,6 +141,22 @@ def test_the_oldest_messages_are_dropped_when_the_limit_is_reached():
     assert list(view.messages) == list(view.channels[CID].messages) == ["m3", "m4", "m5"]
 
 
+def test_unread_messages_count_only_in_the_channels_that_a_user_is_in_now():
+    other = "messaging:other"
+    before = (created(), created(other), message(1), message(2, other), message(3, other))
+    assert view_of(*before).unread("bob") == {CID: 1, other: 2}
+    for end in (change("member.removed", 4, user={"id": "bob"}), change("channel.deleted", 4)):
+        assert view_of(*before, end).unread("bob") == {other: 2}
+        assert view_of(*before, end, created(), message(5)).unread("bob") == {CID: 1, other: 2}
+
+
+def test_a_limit_of_members_leaves_out_the_others_but_not_the_reader_or_their_number():
+    view = view_of(created())
+    state = view.state_document(view.channel(CID), "bob", [], 0, member_limit=1)
+    assert [one["user"]["id"] for one in (*state["members"], *state["read"])] == ["alice", "alice"]
+    assert (state["membership"]["user_id"], state["channel"]["member_count"]) == ("bob", 2)
+
+
 def test_wait_for_returns_once_the_event_is_applied():
     async def check():
         view = view_of(created())
