@@ -45,6 +45,8 @@ FEW_CHANNELS = 2
 """So many channels are asked for one by one, and more in one query: a user may make only 60 calls of a kind in a minute."""
 UPDATE_EVERY_S = 0.2
 """The time between two changes of members when many channels are prepared. The whole application may make 10 in a second."""
+NO_MESSAGES, ONE_MEMBER = {"message_limit": 0}, {"member_limit": 1}
+"""Options of a query of channels. Without them, each channel in the answer has 25 messages and 100 members, as documented by Stream."""
 
 T = TypeVar("T")
 
@@ -117,9 +119,7 @@ class StreamClient:
         known: dict[str, ChannelState] = {}
         for owner in dict.fromkeys(self._owner(members) for members in channels.values()):
             owned = [channel for channel, members in channels.items() if self._owner(members) == owner]
-            known |= await self._query(
-                door, owner, owned, {"state": True, "watch": False, "message_limit": 0}
-            )
+            known |= await self._query(door, owner, owned, {"state": True, "watch": False} | NO_MESSAGES)
         for channel, members in channels.items():
             owner = self._owner(members)
             if channel not in known:
@@ -252,7 +252,9 @@ class StreamClient:
             hello = await _receive_hello(websocket, canary.url, self._shard)
             watch = {"watch": True, "state": False} | ({"presence": True} if presence else {})
             many = channels if len(channels) > FEW_CHANNELS else ()
-            watched = await self._query(canary, canary.name, many, watch, hello.connection_id)
+            # Presence may be followed only for the members in the answer.
+            limits = NO_MESSAGES if presence else NO_MESSAGES | ONE_MEMBER
+            watched = await self._query(canary, canary.name, many, watch | limits, hello.connection_id)
             for channel in channels:
                 if channel not in watched:  # a query of channels may not yet know a new one
                     path = f"{channel_path(channel)}/query"

@@ -280,6 +280,16 @@ async def test_a_watch_contains_the_connection_id_of_the_hello(odd, odd_driver, 
     assert all(json.loads(watch.content) == {"watch": True, "state": False} for watch in odd.requests)
 
 
+async def test_a_watch_of_many_channels_asks_for_no_messages_and_only_one_member(odd, canary, autojump_clock):
+    odd.rest = lambda _: httpx.Response(201, json={"channels": []})
+    async with (
+        open_driver(replace(SHARD, channel_count=24), "drill", 1.0, odd) as driver,
+        driver.attach(canary),
+    ):
+        query = json.loads(odd.requests[0].content)
+    assert (query["limit"], query["message_limit"], query["member_limit"]) == (24, 0, 1)
+
+
 async def test_an_outsider_gets_a_hello_and_watches_no_channel(odd, odd_driver, canary, autojump_clock):
     async with odd_driver.attach(structs.replace(canary, member=False)) as session:
         assert session.connection == "odd-1"
