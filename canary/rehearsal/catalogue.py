@@ -59,7 +59,8 @@ class _FaultText(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     page_within: str | None = None
     counts_from: Literal["start", "withheld"] = "start"
     until: Literal["said", "over"] = "over"
-    sporadic: bool = False
+    seen_every: str | None = None
+    ends_itself: bool = False
     well_for: str = "4s"
     regions: list[str] = []
     beside: list[ExpectedIncident] = []
@@ -139,8 +140,10 @@ class Fault:
     """Further incidents that are expected at the same time, because the steps make several faults."""
     users: int = 0
     """The key `users` of each shard. 0: none."""
-    is_sporadic: bool = False
-    """True if it shows only now and then, so that the cluster's log gives no shortest duration."""
+    seen_every_s: float | None = None
+    """The time between two chances to see it, if that is longer than the period of the heartbeats."""
+    ends_itself: bool = False
+    """True if it stops all messages and ends before it is healed."""
 
     @property
     def made_by(self) -> str:
@@ -243,7 +246,8 @@ def _fault(name: str, fault: _FaultText, cluster: ClusterShape) -> Fault:
         page_within_s=seconds(fault.page_within) if fault.page_within else None,
         counts_from=fault.counts_from,
         until=fault.until,
-        is_sporadic=fault.sporadic,
+        seen_every_s=seconds(fault.seen_every) if fault.seen_every else None,
+        ends_itself=fault.ends_itself,
         beside=tuple(fault.beside),
         users=fault.users,
     )

@@ -1,6 +1,7 @@
 """Compares the reported duration of a catalogued fault with the cluster's own log. This module is pure."""
 
 from collections.abc import Sequence
+from itertools import pairwise
 
 from canary.events import Incident
 from canary.rehearsal.catalogue import Fault
@@ -39,6 +40,9 @@ def true_duration_s(
     begin, end = min(begins), max(ends)
 
     accepted = [one for one in truth.deliveries if shard_of(one.node) in fault.shards]
+    if fault.ends_itself:
+        stored_at = sorted(one.accepted_wall for one in accepted if begin < one.accepted_wall < end)
+        begin, end = max(pairwise([begin, *stored_at, end]), key=lambda gap: gap[1] - gap[0])
     first_after: dict[str, float] = {}
     for one in accepted:
         if end <= one.accepted_wall <= ended:
@@ -49,18 +53,27 @@ def true_duration_s(
     else:
         walls = [one.accepted_wall for one in accepted if one.build in builds]
     met = [wall for wall in walls if begin <= wall <= end] or [begin, end]
-    shortest_s = 0.0 if fault.is_sporadic else max(met) - min(met)
-    return round(shortest_s, 2), round(works_again - begin, 2)
+    return round(max(met) - min(met), 2), round(works_again - begin, 2)
 
 
 def duration_failures(
-    reported_s: float | None, true_s: tuple[float, float] | None, period_s: float
+    reported_s: float | None,
+    true_s: tuple[float, float] | None,
+    period_s: float,
+    seen_every_s: float | None = None,
 ) -> list[str]:
-    """Return a sentence if the reported duration is more than `WITHIN_PERIODS` periods outside the true one."""
+    """Return a sentence if the reported duration is more than `WITHIN_PERIODS` periods outside the true one.
+
+    A fault that can be seen only every `seen_every_s` may be reported as shorter by that many of these times.
+    """
     if reported_s is None or true_s is None:
         return []
     shortest_s, longest_s = true_s
-    if shortest_s - WITHIN_PERIODS * period_s <= reported_s <= longest_s + WITHIN_PERIODS * period_s:
+    if (
+        shortest_s - WITHIN_PERIODS * (seen_every_s or period_s)
+        <= reported_s
+        <= longest_s + WITHIN_PERIODS * period_s
+    ):
         return []
     return [
         f"reported to last {reported_s:.1f} s; the cluster's log has {shortest_s:.1f} to {longest_s:.1f} s"

@@ -71,6 +71,7 @@ class Play:
     fault: str = "bad"
     counts_from: str = "start"
     until: str = "over"
+    more_keys: str = ""
     said: list[IncidentChanged] = field(default_factory=list)
     healed: float | None = 30.0
     trouble: str = ""
@@ -126,7 +127,9 @@ class Play:
 
     def score(self) -> FaultScore:
         text = TEXT.replace('page_within = "7s"', f'page_within = "7s"\ncounts_from = "{self.counts_from}"')
-        text = text.replace('page_within = "7s"', f'page_within = "7s"\nuntil = "{self.until}"')
+        text = text.replace(
+            'page_within = "7s"', f'page_within = "7s"\nuntil = "{self.until}"\n{self.more_keys}'
+        )
         (fault,) = parse_catalogue(text).only([self.fault]).faults
         heard = PlayRecord(fault, 0.0, 10.0, self.healed, 50.0, tuple(self.said), 99, self.trouble)
         return score_play(heard, self.truth() if self.effects else GroundTruth((), ()))
@@ -167,6 +170,17 @@ def test_the_duration_must_be_within_two_periods_of_the_log(last_failure, is_rig
     assert (score.duration_s, score.true_duration_s) == (last_failure - 15, (19.0, 19.0))
     wrong = f"reported to last {last_failure - 15:.1f} s; the cluster's log has 19.0 to 19.0 s"
     assert score.failures == ([] if is_right else [wrong])
+
+
+@pytest.mark.parametrize(("last_failure", "is_right"), [(23.0, False), (25.0, True), (37.0, False)])
+def test_a_fault_that_is_seldom_seen_may_be_shorter_by_two_such_times_but_not_longer(last_failure, is_right):
+    play = Play("cut", more_keys='seen_every = "5s"')
+    assert play.incident(kind=Kind.DETACHED, last_failure=last_failure).score().ok is is_right
+
+
+def test_a_fault_that_ends_itself_has_lasted_as_long_as_the_longest_gap_between_messages():
+    play = Play("cut", more_keys="ends_itself = true").incident(kind=Kind.DETACHED, last_failure=31.0)
+    assert play.score().true_duration_s == (16.0, 16.0)
 
 
 def test_a_slow_fault_counts_from_the_first_delivery_withheld_on_its_shard():
