@@ -61,7 +61,7 @@ class Route(Struct, frozen=True, gc=False, cache_hash=True):
     receiver: CanaryName
 
 
-class End(Struct, frozen=True, gc=False):
+class End(Struct, frozen=True, gc=False, cache_hash=True):
     """One end of a message's path: the region, chat server (node) and software build where it was sent or received.
 
     For the sender, the server is the one that accepted the message.
@@ -73,7 +73,7 @@ class End(Struct, frozen=True, gc=False):
     canary: str = ""
 
 
-class Shape(Struct, frozen=True, gc=False):
+class Shape(Struct, frozen=True, gc=False, cache_hash=True):
     """The properties in which heartbeats differ from each other: channel, size and alphabet.
 
     Some faults affect only some messages, so these properties change from one heartbeat to the next.
@@ -88,7 +88,7 @@ class Shape(Struct, frozen=True, gc=False):
     """`ascii`, or `unicode`: the text contains non-ASCII letters."""
 
 
-class Labels(Struct, frozen=True, gc=False):
+class Labels(Struct, frozen=True, gc=False, cache_hash=True):
     """The properties of one delivery from a sender to a receiver, such as the servers and builds at both ends.
 
     The properties that failed deliveries have in common show where the fault is.

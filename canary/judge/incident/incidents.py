@@ -231,8 +231,10 @@ class Incidents:
         return IncidentChanged(current.incident, change, reason, now)
 
     def _update(self, current: OpenIncident, now: float) -> list[str]:
-        reasons = current.evaluate(self._lookups, now + self._wall_offset_s)
-        reasons += current.follow_course(now, self._nodes.gone_builds(current.incident))
+        return current.evaluate(self._lookups, now + self._wall_offset_s) + self._follow(current, now)
+
+    def _follow(self, current: OpenIncident, now: float) -> list[str]:
+        reasons = current.follow_course(now, self._nodes.gone_builds(current.incident))
         current.incident = self._deliveries.with_shares(current.incident)
         share, reported = current.incident.current, current.reported.current
         if share.total and reported.total and abs(share.share - reported.share) >= SHARE_STEP:
@@ -240,8 +242,12 @@ class Incidents:
         return reasons + current.note_outages(self._nodes.outages(current.incident.shards, now))
 
     def _evaluate(self, current: OpenIncident, now: float) -> Iterator[IncidentChanged]:
-        reasons = self._update(current, now)
-        for fault in current.other_faults(self._history, now, self._proof):
+        if current.needs_evaluation(now + self._wall_offset_s):
+            reasons = self._update(current, now)
+            faults = current.other_faults(self._history, now, self._proof)
+        else:
+            reasons, faults = self._follow(current, now), []
+        for fault in faults:
             # An earlier fault of this list may have taken this kind on these shards with it. Its incident then follows this one too.
             if not current.paging_shards_of(fault):
                 continue

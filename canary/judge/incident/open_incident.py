@@ -43,6 +43,11 @@ from canary.judge.incident.symptom import LASTING_S, Claim, LookupResults, Sympt
 RECOUNT_S = (5.0, 60.0)
 """Shortest and longest time between two such updates. Between these limits it is a tenth of the incident's age."""
 
+CELLS_PER_S = 500
+PAUSE_MAX_S = 5.0
+"""An evaluation takes time in proportion to the cells, of which a shard with 24 channels has 1700. So once the findings are settled,
+the pause between two evaluations is a second for every `CELLS_PER_S` cells, up to this limit."""
+
 RECENT_S = 120.0
 """Other faults are searched among the trials of this time. In it a loss of 5 % on one node of three has shown some 30 times."""
 
@@ -203,6 +208,14 @@ class OpenIncident:
         """Return the reason to close this incident, or None if it must stay open. Call `follow_course` first."""
         reasons = [symptom.recovery(now, self._hold_s) for symptom in self.symptoms.values()]
         return None if None in reasons else "; ".join(reason for reason in reasons if reason)
+
+    def needs_evaluation(self, wall: float) -> bool:
+        """Return True if `evaluate` and `other_faults` are due at the Unix time `wall`."""
+        symptoms = self.symptoms.values()
+        if self.incident.recovering or self._others or not all(one.is_settled for one in symptoms):
+            return True
+        pause_s = min(sum(one.cells for one in symptoms) // CELLS_PER_S, PAUSE_MAX_S)
+        return pause_s <= 1 or wall - self.incident.counted_wall >= pause_s
 
     def evaluate(self, lookups: LookupResults, wall: float) -> list[str]:
         """Update this incident from the trials that it has received. Return a sentence for each change to report.

@@ -13,7 +13,7 @@ Of many channels, those that stand out form one condition, `channel=a,b,c`, howe
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from functools import reduce
 from heapq import nlargest
 from itertools import combinations
@@ -148,11 +148,10 @@ class _Table:
     # digit, the set of cells whose number has a one there.
 
     def __init__(self, cells: Cells, tolerated_loss: float, names: Sequence[str]) -> None:
-        misses = [rate.missed for rate in cells.values()]
-        self._missed = _planes(misses)
+        self._missed = _planes([rate.missed for rate in cells.values()])
         self._total = _planes([rate.total for rate in cells.values()])
         self._tolerated_loss = tolerated_loss
-        self._named = _literals(cells, misses, names)
+        self._named = _literals(cells, self._missed, names)
         self._keep_only((1 << len(cells)) - 1)
 
     def _keep_only(self, left: int) -> None:
@@ -240,18 +239,27 @@ class _Table:
         return []
 
 
-def _literals(cells: Cells, misses: Sequence[int], names: Iterable[str]) -> dict[Literal, int]:
-    places: dict[Literal, list[int]] = {}
+def _literals(cells: Cells, missed: list[int], names: Iterable[str]) -> dict[Literal, int]:
+    # There are about as many cells as paths times shapes, so each attribute is read once for each path or each shape.
+    by_shape = _groups(cells, attrgetter("shape"))
+    by_path = _groups(cells, attrgetter("shard", "sender", "receiver", "session"))
+    found: defaultdict[Literal, int] = defaultdict(int)
     for name in names:
         read = _channel_reader(cells) if name == "channel" else ATTRIBUTES[name]
-        by_value: defaultdict[str, list[int]] = defaultdict(list)
-        for place, value in enumerate(map(read, cells)):
-            by_value[value].append(place)
-        places |= {(name, value): found for value, found in by_value.items() if value}
-    most_missed = nlargest(
-        NAMES_MAX, places, key=lambda literal: sum(map(misses.__getitem__, places[literal]))
-    )
-    return {literal: _bits(places[literal], len(cells)) for literal in most_missed}
+        for labels, group in by_shape if name in _SHAPE else by_path:
+            if value := read(labels):
+                found[name, value] |= group
+    most_missed = nlargest(NAMES_MAX, found, key=lambda literal: _count(found[literal], missed))
+    return {literal: found[literal] for literal in most_missed}
+
+
+def _groups(cells: Cells, key: Callable[[Labels], Hashable]) -> list[tuple[Labels, int]]:
+    # Returns, for each value of `key`, the labels of one cell that has it and the set of all such cells.
+    groups: defaultdict[Hashable, int] = defaultdict(int)
+    for place, value in enumerate(map(key, cells)):
+        groups[value] |= 1 << place
+    listed = list(cells)
+    return [(listed[group.bit_length() - 1], group) for group in groups.values()]
 
 
 def _channel_reader(cells: Cells) -> Callable[[Labels], str]:

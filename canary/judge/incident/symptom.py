@@ -249,6 +249,17 @@ class Symptom:
         """The share of the trials that fail where the failure is, 0 to 1."""
         return self._recovery.loss
 
+    @property
+    def cells(self) -> int:
+        """The number of combinations of route and labels that are counted."""
+        return len(self._counts)
+
+    @property
+    def is_settled(self) -> bool:
+        """True if it has a scope, and the last evaluation found no other scope or kind that the next one must confirm."""
+        has_scope = bool(self.scope.rules) and self._candidate == rule_set(self.scope)
+        return has_scope and self._kind_found in (None, self.kind)
+
     def labels(self) -> Collection[Labels]:
         """Return the labels of all trials that count for this kind of failure, successful ones included."""
         return {labels for (_, labels), (_, total) in self._counts.items() if total}
