@@ -172,6 +172,9 @@ class Ending(NamedTuple):
     """True while a trial that may have failed waits for its deadline. It would look like a relapse."""
 
 
+RARE_S = 60.0
+"""Trials with a longer period would take a quarter of an hour to show that a failure has stopped. So after a rollback, one is enough."""
+
 ROLLBACK_S = 20.0
 """A failure may outlast its build by this long, while clients reconnect. If it lasts longer, the rollback has not helped."""
 
@@ -184,6 +187,7 @@ class Course:
 
     def __init__(self, wall_offset_s: float, carried: Incident | None = None, period_s: float = 0.0) -> None:
         self._is_sparse = period_s > SPARSE_WAIT_S
+        self._is_rare = period_s > RARE_S
         self._wall_offset_s = wall_offset_s
         self._earlier_wall = (carried.last_failure_wall or carried.counted_wall) if carried else -inf
         """The last failure of an earlier run."""
@@ -213,7 +217,8 @@ class Course:
 
         latest = [one.recovery for one in endings if one.last_failure_at >= last_at - END_TOGETHER_S]
         has_waited = now - self._seen_at >= self._wait_s() and not any(one.is_awaited for one in endings)
-        has_stopped = has_waited and any(recovery.has_stopped for recovery in latest)
+        needs_one = self._is_rare and bool(gone) and not cleared
+        has_stopped = has_waited and any(one.clean if needs_one else one.has_stopped for one in latest)
         if has_failed or not (has_stopped or incident.recovering):
             return replace(incident, last_failure_wall=last_wall, recovering=None)
         over_at = max(ending.recovery.over_at(now, hold_s) for ending in endings)

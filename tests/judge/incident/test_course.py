@@ -19,6 +19,7 @@ from canary.events import (
     Kind,
 )
 from canary.functions import TEXT
+from canary.judge.incident import open_incident
 from canary.outputs.briefing import briefing, has_other_advice
 from canary.outputs.log.entries import LogBuilder
 from tests.judge.incident.stories import OFFSET_S, Story
@@ -79,6 +80,22 @@ def test_within_20_s_of_a_rollback_it_is_recovering_and_gives_no_advice():
         "chat: no failure since 00:01:39 UTC; b7 is gone. Resolves at 00:03:39 UTC if it stays so"
     )
     assert "do not arrive" not in brief.text
+
+
+def recovering_of_idle_sessions(build_after_fix: str) -> IncidentChanged:
+    """Idle sessions on one node fail from its deploy at 200 s until 700 s."""
+    plan = plan_with(["idle_session"], period_s=50.0)
+    fleet = ProbedFleet(plan, fails("idle_session", "lost", 200, 700, "receiver.node=n2"), silent=[TEXT])
+    (prober,) = [one for one in plan.probes[0].canaries if one.node == "n2"]
+    for at, build in ((199.0, "b7"), (700.0, build_after_fix)):
+        fleet.put("idle_session", Attached(prober.name, at, "n2", build, "c"))
+    return next(change for change in fleet.run(1500).changes if change.incident.recovering)
+
+
+def test_rare_probes_need_fewer_successes_to_be_recovering_if_the_suspected_build_is_gone():
+    rolled_back, healed = recovering_of_idle_sessions("v1"), recovering_of_idle_sessions("b7")
+    assert rolled_back.incident.recovering.gone_builds == ("b7",)
+    assert 700 < rolled_back.at < healed.at
 
 
 def test_a_rollback_that_has_not_helped_is_no_longer_advised():
@@ -157,3 +174,21 @@ def test_the_log_has_the_growth_the_recovery_and_the_end_without_every_count():
     assert [entry.mark for entry in entries[-2:]] == ["recovery", "resolved"]
     assert re.match(r"now chat: 6\d% of messages", entries[-3].text)
     assert len(entries) < 10
+
+
+def test_a_settled_incident_with_many_cells_is_evaluated_less_often_and_still_recovers_at_once(monkeypatch):
+    def play() -> tuple[int, float]:
+        story, counted = Story(), set()
+        story.loss = lambda labels: float(labels.sender.node == "us-0" and story.now < 60)
+        story.play(6)
+        story.page("us", onset_at=0)
+        for _ in range(54):
+            story.play(1)
+            counted |= {one.incident.counted_wall for one in story.incidents._open}
+        return len(counted), next(change.at for change in story.play(30) if change.incident.recovering)
+
+    evaluations, recovering_at = play()
+    monkeypatch.setattr(open_incident, "CELLS_PER_S", 1)
+    fewer_evaluations, same_recovering_at = play()
+    assert fewer_evaluations < evaluations / 3
+    assert same_recovering_at == recovering_at
