@@ -72,13 +72,17 @@ class AccountTests:
         if not visit.has_failed:
             return visit
         controls = [[other.users[role] for other in self._entries if other is not entry]]
-        # The canaries show whether sessions work on its node. But a node may refuse messages only in some channels.
+        # The canaries show whether open sessions work on its node. But a node may refuse messages only in some channels.
         if visit.can_receive is not False or not controls[0]:
             controls.append([other for other in self._senders_of(entry) if other is not user])
         groups = [group for group in controls if group]
         for group in groups:
             if not await self._any_passes(group):
                 return _unjudged(user, visit.began_at)
+        # Its node may refuse new sessions, while the canaries there keep their old ones.
+        has_no_session = visit.can_send is False and visit.can_receive is False and bool(user.trouble)
+        if has_no_session and controls[0] and await user.can_connect_like(controls[0][0]):
+            return _unjudged(user, visit.began_at)
         return visit if groups else _unjudged(user, visit.began_at)
 
     async def _any_passes(self, users: Sequence[ProbeUser]) -> bool:

@@ -136,6 +136,18 @@ class ProbeUser:
                 self._lose("the agent has closed it")
             reading.cancel_scope.cancel()
 
+    async def can_connect_like(self, other: "ProbeUser") -> bool:
+        """Return True if this account can open a session at the address of `other`. The session is closed at once."""
+        guest = structs.replace(other.canary, name=self.name)
+        try:
+            async with (
+                self._chat.calling(f"the session of {self.name} on another node"),
+                self._chat.driver.attach_probe(guest, self._channels, None),
+            ):
+                return True
+        except (DriverError, NotJudged):
+            return False
+
     async def _read(self, session: ProbeSession) -> None:
         try:
             await session.pass_signals(self._take)

@@ -198,6 +198,12 @@ class SomeUsersFail(FakeChat):
         return await super().perform(user, action)
 
 
+def test_a_user_that_cannot_connect_only_through_its_own_node_does_not_fail_as_an_account():
+    result = play(FakeChat({"connect"}, broken_at="east-2"), "connect", broken_s=200, until=260)
+    (opened,) = (change.incident for change in result.changes if change.change is Change.OPENED)
+    assert (opened.function, opened.users) == ("connect", None)
+
+
 @pytest.mark.parametrize("is_down", [True, False])
 @pytest.mark.slow
 def test_users_that_fail_as_accounts_are_one_incident_that_names_them_and_no_node(is_down):
