@@ -133,6 +133,8 @@ class Client:
         self._admit = admit
         self._seed = random.random()
         self._renew_s = renew_s
+        self._violation_at = -inf
+        """When the shard last broke its protocol with this canary."""
         self._first_renewal_s = min(first_renewal_s, renew_s)
         self._in_flight = in_flight or InFlight(0.0, 0.0)
         self._bugs = bugs or BugReporter()
@@ -288,6 +290,8 @@ class Client:
         reason = str(ending)
         is_reported = self.trouble == reason
         self._current, self.trouble = None, reason
+        if ending.violation:
+            self._violation_at = trio.current_time()
         # A replaced session that is still read would report its heartbeats again.
         if not self._replaced_count:
             self._copies = None
@@ -459,9 +463,10 @@ class Client:
             )
         ):
             if self._is_silent(opened):
-                await self._report_broken_replaced_session(
-                    SessionEnded("no sign of life from the session before it was replaced")
-                )
+                # A few silent seconds can have ordinary causes, unless the shard has just broken its protocol.
+                is_violation = trio.current_time() < self._violation_at + self._renew_s
+                reason = "no sign of life from the session before it was replaced"
+                await self._report_broken_replaced_session(SessionEnded(reason, violation=is_violation))
                 break
             await trio.sleep(RELEASE_CHECK_S)
 

@@ -324,6 +324,23 @@ async def test_a_replaced_session_that_died_in_silence_is_reported_although_the_
     first, renewed, again = (fact for fact in told if isinstance(fact, Attached))
     assert (first.connection, renewed.connection) == ("s1", "s0")
     assert again == Attached(canary.name, again.at, "n", "b", "s0")
+    assert not told[3].violation
+
+
+async def test_that_silence_is_a_violation_if_the_session_before_was_half_open(nursery, autojump_clock):
+    told: list[Fact] = []
+
+    async def tell(fact: Fact) -> None:
+        told.append(fact)
+
+    driver, in_flight = ScriptedDriver(99.0, 99.0, silent="s1"), InFlight(RENEW_S, OVERLAP_S)
+    in_flight.add(BEAT, trio.current_time())
+    canary = Canary(CanaryName("c"), "here", "chat", "http://127.0.0.1", sends=False)
+    client = Client(canary, driver, tell, None, Random(1), RENEW_S, in_flight)
+    await client.leave(SessionEnded("half-open", violation=True))
+    nursery.start_soon(client.keep_session)
+    await trio.sleep(RENEW_S)
+    assert [fact.violation for fact in told if isinstance(fact, Detached)] == [True, True]
 
 
 async def test_a_heartbeat_that_is_sent_during_the_overlap_may_still_arrive_over_the_old_session(
