@@ -164,6 +164,8 @@ class Symptom:
         self._arrived_at = -inf
         """When the last heartbeat that has arrived on an affected route was due."""
         self._cut_short_at = -inf
+        self._rescoped_at = -inf
+        """When the last failed trial was due that has led to the present scope."""
         self._error_texts = ErrorTexts()
         self._stale = False
         self._candidate: RuleSet | None = None
@@ -382,8 +384,9 @@ class Symptom:
             if not self._recovery.clean:
                 self._unmeasured_at = now
             return Ending(self._unmeasured_at, self._recovery)
-        # A single late arrival also occurs in health. It is part of the failure only if it has restarted the recovery.
-        until_at = self._recovery.failed_at if self.alarm is Kind.LATE else inf
+        # A single late arrival also occurs in health. It is part of the failure only if it has restarted the recovery or
+        # changed the scope.
+        until_at = max(self._recovery.failed_at, self._rescoped_at) if self.alarm is Kind.LATE else inf
         last_at = max(self._last_failure_at(until_at), self._cut_short_at)
         is_awaited = any(one.due_at < self._arrived_at - OVERTAKEN_S for one in self._messages.values())
         return Ending(last_at, self._recovery, is_awaited)
@@ -420,7 +423,10 @@ class Symptom:
         `audit` has which of the missing heartbeats are in the store and in the replay.
         """
         self.has_news = self._stale
+        before = rule_set(self.scope)
         self.scope, self.earlier = self._scope()
+        if rule_set(self.scope) != before:
+            self._rescoped_at = max((one.due_at for one in self._failures.values()), default=-inf)
         self.affected.update(self._failing_routes())
         if self.alarm is Kind.UNDELIVERED:
             found, self.stored, self.replayed = audit.judge(self._missing, self._said, self.affected)

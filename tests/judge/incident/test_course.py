@@ -157,6 +157,21 @@ def test_a_much_graver_kind_pages_again_unless_it_began_with_the_milder_one(late
     assert story.incident.pages_again_after(mild) is pages_again
 
 
+def test_late_arrivals_count_for_the_duration_if_they_have_widened_the_scope_only_afterwards():
+    def is_late(labels) -> Kind | None:
+        from_node = labels.sender.node == "us-0" and story.now < 10
+        to_node = labels.receiver.node == "us-0" != labels.sender.node and 10 <= story.now < 16
+        return Kind.LATE if from_node or to_node else None
+
+    story = Story(tries={Aspect.ARRIVAL: is_late})
+    story.play(6)
+    story.page("us", onset_at=0, kind=Kind.LATE)
+    story.play(9, evaluate_every=9)
+    story.play(10)
+    assert len(story.incident.scope.rules) == 2
+    assert story.incident.last_failure_wall == OFFSET_S + 15
+
+
 def test_the_onset_of_lost_sessions_is_the_first_heartbeat_that_they_missed():
     story = Story(own_region_per_node())
     story.play(10)
