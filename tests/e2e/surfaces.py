@@ -218,8 +218,9 @@ class ClusterLog:
         self._restarts: dict[str, list[tuple[float, float]]] = defaultdict(list)
         """By user: from the drain of its node until it watches a channel again."""
         self._losses: dict[str, list[float]] = defaultdict(list)
-        """By user: when its newest connection was closed."""
+        """By user: when its newest connection was closed, or a replaced one that had never got a message."""
         nodes, drained, newest = {}, {}, {}
+        served = {line["connection"] for line in lines if line["what"] == "hand"}
         for line in lines:
             if line["what"] == "drain":
                 drained |= {
@@ -227,8 +228,9 @@ class ClusterLog:
                 }
             elif line["what"] == "connect":
                 newest[line["user"]] = line["connection"]
-            elif line["what"] == "close" and newest.get(line["user"]) == line["connection"]:
-                self._losses[line["user"]].append(line["t"])
+            elif line["what"] == "close":
+                if newest.get(line["user"]) == line["connection"] or line["connection"] not in served:
+                    self._losses[line["user"]].append(line["t"])
             elif line["what"] == "watch":
                 nodes[user := line["user"]] = line["node"]
                 if user in drained:
