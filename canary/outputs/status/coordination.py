@@ -33,6 +33,8 @@ class Thread(Struct, frozen=True):
     subject: str
     installation: str = ""
     """`AgentStatus.id` of that agent. Empty if an earlier version sent the first message."""
+    absence_wall: float | None = None
+    """For a silent agent, when the alert was opened. It tells the absences of one agent apart, which share a subject."""
 
 
 class LastMessage(Struct, frozen=True):

@@ -374,9 +374,9 @@ class SharedMessages:
 
     def _note_sent(self, view: _FleetView, message: DueNotification, is_refused: bool) -> None:
         notice, subject = message.notice, view.notice.subject
-        sent = after_message(
-            view.last, _thread_of(notice), message.stage, view.incident, notice.at_wall, self._answers.wall()
-        )
+        last = view.last
+        thread = _thread_of(notice) if last is None or last.is_over else last.thread
+        sent = after_message(last, thread, message.stage, view.incident, notice.at_wall, self._answers.wall())
         self._last.pop(subject, None)  # `forget_ended` needs the order of the messages
         self._last[subject] = structs.replace(sent, is_refused=is_refused)
         self._changed_since.pop(subject, None)
@@ -391,4 +391,6 @@ def _is_new_fault(due: DueNotification, end: LastMessage) -> bool:
 
 
 def _thread_of(notice: Notification) -> Thread:
-    return Thread(notice.origin.fleet, notice.origin.agent, notice.subject, notice.origin.installation)
+    origin = notice.origin
+    absence_wall = notice.opened_wall if notice.peer else None
+    return Thread(origin.fleet, origin.agent, notice.subject, origin.installation, absence_wall)

@@ -5,7 +5,7 @@ import trio
 
 from canary.events import Kind, MaintenanceWindow, Rate, Rule, Scope
 from canary.events.acknowledgements import Acknowledgement
-from canary.outputs.alerts.fleet.absence import ABSENT_S
+from canary.outputs.alerts.fleet.absence import ABSENT_S, absence_subject
 from canary.outputs.alerts.fleet.answers import GRACE_S, QUICK_S
 from canary.outputs.alerts.fleet.messages import TURN_S
 from tests.outputs.alerts.fleet.rig import fleet
@@ -288,6 +288,25 @@ async def test_a_dead_agent_is_one_alert_which_ends_when_it_is_back_and_opens_wh
             await trio.sleep(15)
     assert world.words() == ["PAGE", "RESOLVED"] * 2
     assert world.texts()[0].startswith("*PAGE* the agent in singapore has not answered since ")
+
+
+async def test_the_end_of_an_earlier_absence_that_a_peer_still_lists_does_not_end_a_new_one(autojump_clock):
+    async with fleet("a", "b", "singapore") as world:
+        for name in world.names:
+            world.start(name)
+        await trio.sleep(10)
+        world.agents["singapore"].kill()
+        await trio.sleep(ABSENT_S + 25)
+        world.start("singapore")
+        await trio.sleep(25)
+        assert world.words() == ["PAGE", "RESOLVED"]
+        first_sender = world.agents["a"].memory.messages["chat"][absence_subject("singapore")].thread.agent
+        world.agents["singapore"].kill()
+        await trio.sleep(ABSENT_S - 5)
+        # The last status of a killed agent counts for GRACE_S.
+        world.agents["b" if first_sender == "a" else "a"].kill()
+        await trio.sleep(GRACE_S + 30)
+    assert world.words() == ["PAGE", "RESOLVED", "PAGE"]
 
 
 async def test_maintenance_on_an_agent_holds_back_the_alert_about_its_silence_until_its_end(autojump_clock):
