@@ -136,7 +136,9 @@ def test_altered_changes_the_live_text_but_not_the_stored_one(start_conversation
     assert conversation.read(sent).json()["message"]["text"] == "hello"
 
 
-def test_leak_delivers_messages_to_a_client_outside_the_channel(start_conversation, broken, connected, name):
+def test_leak_delivers_messages_to_a_client_outside_the_channel(
+    start_conversation, broken, connected, name, until
+):
     conversation = start_conversation("leak")
     outsider, safe = connected(broken, name("eve"), FAULTY), connected(broken, name("mallory"), 1)
     sent = conversation.send()
@@ -144,7 +146,7 @@ def test_leak_delivers_messages_to_a_client_outside_the_channel(start_conversati
     assert conversation.received_ids(conversation.far) == [sent]
     with pytest.raises(TimeoutError):
         safe.next(SILENCE_S)
-    assert conversation.log_lines("hand", message=sent, connection=outsider.connection)
+    assert until(lambda: conversation.log_lines("hand", message=sent, connection=outsider.connection))
 
 
 def test_one_user_withholds_all_messages_from_that_user(start_conversation, broken, connected, name):
@@ -373,14 +375,15 @@ def test_a_node_with_a_wrong_clock_refuses_valid_tokens(broken, connected, name,
     assert client.hello["error"]["code"] == code
 
 
-def test_slow_delays_calls_and_events(start_conversation):
+def test_slow_delays_calls_and_events(start_conversation, until):
     conversation = start_conversation("slow")
     sent, started = conversation.send(), time.monotonic()
     conversation.read(sent)
     assert time.monotonic() - started > 1.4
     conversation.far.until(message=sent)
     (accepted,) = conversation.log_lines("accept", message=sent)
-    (handed,) = conversation.log_lines("hand", message=sent, connection=conversation.far.connection)
+    connection = conversation.far.connection
+    (handed,) = until(lambda: conversation.log_lines("hand", message=sent, connection=connection))
     assert handed["t"] - accepted["t"] > 1.4
 
 

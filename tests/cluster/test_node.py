@@ -419,11 +419,13 @@ def _is_closed(cluster, connection):
     return connection in closed
 
 
-def test_the_delivery_log_records_who_received_a_message(shared, pair):
+def test_the_delivery_log_records_who_received_a_message(shared, pair, until):
     alice, bob, channel = pair
     message = shared.send(alice.user, 3, channel, text="x").json()["message"]["id"]
     bob.until(message=message)
     alice.until(message=message)
+    # A node writes the line after the frame, so a client can have the frame first.
+    until(lambda: sum(line["message"] == message for line in shared.delivery_log("hand")) >= 2)
     log_lines = [line for line in shared.delivery_log() if line.get("message") == message]
     accepted = [line for line in log_lines if line["what"] == "accept"]
     assert [(line["node"], line["user"], line["cid"]) for line in accepted] == [
