@@ -11,11 +11,11 @@ the kernel kills its nodes.
 import gc
 import json
 import os
+import select
 import signal
 import sys
 from importlib import import_module
 from pathlib import Path
-from types import FrameType
 from typing import Any, NoReturn
 
 # If aiohttp is installed, `nats` imports it for a transport that the nodes do not use. That takes a third of the start.
@@ -29,6 +29,7 @@ from cluster.node import NodeSettings
 from cluster.process import run
 
 EXIT_FAILED = 1
+READ_BYTES = 65536
 
 IMPORTED_LATER = ("jwt", "uvicorn.protocols.http.httptools_impl", "uvicorn.lifespan.off", "encodings.idna")
 """Modules that every node would import when it first uses them."""
@@ -43,19 +44,36 @@ def main() -> None:
     # not copy their memory pages.
     gc.freeze()
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    signal.signal(signal.SIGCHLD, _reap)
-    for line in sys.stdin:
-        request = json.loads(line)
-        _start(NodeSettings(**request["settings"]), Path(request["stderr"]))
+    _serve()
+
+
+def _serve() -> None:
+    """Start the requested nodes and report their exits, until the input ends."""
+    # Python runs a signal's handler only between two instructions. If SIGCHLD came just before a blocking
+    # read, the handler would wait for the next request. So the signal writes to a pipe, which `select` sees.
+    signals, signal_writer = os.pipe2(os.O_NONBLOCK)
+    signal.set_wakeup_fd(signal_writer)
+    signal.signal(signal.SIGCHLD, lambda *_: None)
+    requests, incomplete_line = sys.stdin.fileno(), b""
+    while True:
+        readable, _, _ = select.select([signals, requests], [], [])
+        if signals in readable:
+            os.read(signals, READ_BYTES)
+            _reap()
+        if requests in readable:
+            if not (received := os.read(requests, READ_BYTES)):
+                return
+            *lines, incomplete_line = (incomplete_line + received).split(b"\n")
+            for request in map(json.loads, lines):
+                _start(NodeSettings(**request["settings"]), Path(request["stderr"]))
 
 
 def _report(**facts: object) -> None:
-    # Each line is one write, shorter than the size that a pipe writes atomically, so the signal handler
-    # cannot interrupt a line.
+    # A pipe writes a line of this length whole, also if a signal arrives.
     os.write(1, (json.dumps(facts) + "\n").encode())
 
 
-def _reap(signum: int, frame: FrameType | None) -> None:
+def _reap() -> None:
     """Report the exit code of every child process that has ended."""
     while True:
         try:
@@ -68,21 +86,18 @@ def _reap(signum: int, frame: FrameType | None) -> None:
 
 
 def _start(settings: NodeSettings, stderr: Path) -> None:
-    # SIGCHLD is blocked until the start is reported, so that an exit is never reported before it.
     """Fork a node process and report its id."""
-    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})
     parent = os.getpid()
     pid = os.fork()
     if pid == 0:
         _become_node(settings, stderr, parent)
     _report(name=settings.name, pid=pid)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGCHLD})
 
 
 def _become_node(settings: NodeSettings, stderr: Path, parent: int) -> NoReturn:
     """Turn the forked process into a node, run it, and exit."""
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGCHLD})
+    signal.set_wakeup_fd(-1)
     os.setsid()
     die_with_parent(parent, name=settings.name)
     output = os.open(stderr, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
