@@ -101,7 +101,10 @@ def _when(incident: Incident, shown_s: float) -> str:
     onset = _time_text(incident.onset_wall, max(shown_s, incident.duration_s))
     if incident.is_failing:
         return f"since {onset}"
-    return f"from {onset} for {duration_text(incident.duration_s)}"
+    period = f"from {onset} for {duration_text(incident.duration_s)}"
+    # Renewals and visits are minutes apart, so such a failure may have begun long before the first one met it.
+    is_seldom_tested = incident.kind is Kind.UNCONNECTABLE or incident.users is not None
+    return f"{period} or longer" if is_seldom_tested else period
 
 
 def _time_text(wall: float, shown_s: float) -> str:
