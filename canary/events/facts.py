@@ -408,6 +408,8 @@ class ProbeFact(Struct, frozen=True, gc=False):
     """The probe to which the fact belongs. Its second part names the prober of the round, which need not be its sender."""
     receivers: tuple[CanaryName, ...] = ()
     """With `Sent` and `Skipped`: the only users that this probe concerns, also those that must see nothing. Empty: all."""
+    is_short: bool = False
+    """Whether the probe leaves out the long wait that its function usually has."""
 
 
 Fact = (

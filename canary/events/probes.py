@@ -57,3 +57,5 @@ class ProbesDue(Struct, frozen=True, gc=False):
     senders: tuple[CanaryName, ...]
     """The users that must each make one now."""
     at: float
+    short_until_at: float | None = None
+    """Until this time the regular probes of all users are as short as the extra ones. `senders` may then be empty."""

@@ -56,6 +56,8 @@ class Trait(Flag):
     """It tests what a canary's renewal tests. After a failed probe the canaries renew their sessions, so that one fault pages once."""
     OCCUPIES_RECEIVER = auto()
     """A probe needs its receiver for most of a period. The probers of a team begin together, so that each finds its receiver free."""
+    HAS_SHORT_FORM = auto()
+    """Its extra probes leave out the long wait of a regular one. They count only if they show the failure too."""
     EXPECTS_NO_DELIVERY = auto()
     """The receivers must get nothing. The actor's own session proves that the message was delivered to members."""
     DELETES_TARGET = auto()

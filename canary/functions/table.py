@@ -370,7 +370,11 @@ _RECORDS = (
             missing="[do|did] not arrive after a reconnect",
             wrong=ARRIVE_ALTERED,
         ),
-        traits=Trait.NEEDS_NEW_SESSION | Trait.NEEDS_STORE | Trait.OCCUPIES_RECEIVER | Trait.EXCLUSIVE,
+        traits=Trait.NEEDS_NEW_SESSION
+        | Trait.NEEDS_STORE
+        | Trait.OCCUPIES_RECEIVER
+        | Trait.HAS_SHORT_FORM
+        | Trait.EXCLUSIVE,
     ),
     Function(
         name="idle_session",

@@ -46,6 +46,7 @@ from tests.clockwork import (
 )
 from tests.judge.gate.rollouts import heartbeats_to_answer
 from tests.judge.probed_fleet import ProbedFleet, fails, plan_with
+from tests.judge.probed_fleet import healthy as healthy_probes
 from tests.places import (
     NEW_BUILD_TO_OTHER_NODE,
     Place,
@@ -350,32 +351,58 @@ FUNCTION_FAULTS = (
 )
 
 
-def function_stops(names: Sequence[str], nodes: int = 3) -> Run:
-    """Return a run that measures the seconds until an incident names one of these functions and its place.
+def _with_broken_function(name: str, fate: str, where: str, begin: float, nodes: int = 3) -> ProbedFleet:
+    """Return a fleet with the budget of an agent that probes all functions on two shards. The function fails on the first."""
+    plan, silent = plan_with(FUNCTIONS, nodes, 2, period_s=DAY_S), {TEXT, *FUNCTIONS} - {name}
+    broken = fails(name, fate, begin, where=where)
 
-    The budget is that of an agent that probes all functions on two shards.
-    """
+    def fault(function: str, sender: str, receiver: str, at: float) -> str:
+        is_first_shard = int(sender[1:]) <= nodes
+        return broken(function, sender, receiver, at) if is_first_shard else ""
+
+    return ProbedFleet(plan, fault, silent=[*silent])
+
+
+def function_stops(names: Sequence[str], nodes: int = 3) -> Run:
+    """Return a run that measures the seconds until an incident names one of these functions and its place."""
 
     def play(random: Random) -> Figures:
         name, (fate, where) = random.choice(names), random.choice(FUNCTION_FAULTS)
         where, begin = where if nodes > 1 else "", (1 + 3 * random.random()) * FUNCTIONS[name].period_s
-        plan, silent = plan_with(FUNCTIONS, nodes, 2, period_s=DAY_S), {TEXT, *FUNCTIONS} - {name}
-
-        def fault(function: str, sender: str, receiver: str, at: float) -> str:
-            is_first_shard = int(sender[1:]) <= nodes
-            return (
-                fails(name, fate, begin, where=where)(function, sender, receiver, at)
-                if is_first_shard
-                else ""
-            )
-
-        fleet = ProbedFleet(plan, fault, silent=[*silent])
+        fleet = _with_broken_function(name, fate, where, begin, nodes)
         while fleet.now < begin + 900:
             for change in fleet.run(fleet.now + 30).changes:
                 rules = change.incident.scope.rules
                 if len(rules) == 1 and (where or "everywhere") in map(spell, rules[0].conjunctions):
                     return (change.at - begin,)
         return (inf,)
+
+    return play
+
+
+def function_is_fixed(names: Sequence[str], is_rollback: bool) -> Run:
+    """Return a run that measures the seconds from the fix of a function until its incident is recovering, and until it is resolved.
+
+    With `is_rollback`, a canary finds another build on its node at the time of the fix.
+    """
+
+    def play(random: Random) -> Figures:
+        name, (fate, where) = random.choice(names), random.choice(FUNCTION_FAULTS)
+        begin = (1 + 3 * random.random()) * FUNCTIONS[name].period_s
+        fleet = _with_broken_function(name, fate, where, begin)
+        fleet.run_until(Change.OPENED, begin + 900)
+        fixed_at = fleet.run(fleet.now + random.uniform(30, 300)).now
+        fleet.fault = healthy_probes
+        if is_rollback:
+            fleet.deploy("n2", "v0")
+        fleet.run_until(Change.RESOLVED, fixed_at + 1800)
+        # The other functions get no probes, and are reported as unmeasured after twenty minutes.
+        changes = [change for change in fleet.changes if change.incident.function == name]
+        *updates, last = changes
+        if last.change is not Change.RESOLVED:
+            return inf, inf
+        last_failing = max(place for place, change in enumerate(updates) if change.incident.is_failing)
+        return changes[last_failing + 1].at - fixed_at, last.at - fixed_at
 
     return play
 
@@ -453,6 +480,16 @@ def _function(text: str, names: Sequence[str], nodes: int, mean_s: float, most_s
     return Case(function_stops(names, nodes), runs=100, few=few, lines=(line,))
 
 
+def _fixed(
+    text: str, names: Sequence[str], is_rollback: bool, recovering_s: float = 60, resolved_s: float = 180
+) -> Case:
+    lines = (
+        Line(22, f"{text}: recovering", AtMost(recovering_s, recovering_s, SECONDS)),
+        Line(22, f"{text}: resolved", AtMost(resolved_s, resolved_s, SECONDS), figure=1),
+    )
+    return Case(function_is_fixed(names, is_rollback), runs=100, few=2, lines=lines)
+
+
 STALLS = Life(loss=3e-4, stalls_per_route_day=2, restarts_per_day=4)
 
 CASES = (
@@ -508,9 +545,10 @@ CASES = (
     _month(19, "4 undeclared restarts a day", Life(3e-4, restarts_per_day=4, declared=False), 5, 0, 10),
     _month(19, "0.1 % lost, the tolerated share", Life(1e-3), 5, 1.0, 10),
     _function("a function of 50 s stops", ("edit", "search"), 3, 60, 100),
-    _function("a function of 40 s stops", ("unread_count", "push"), 3, 65, 130),
+    _function("a function of 40 s stops", ("unread_count", "push"), 3, 60, 130),
     _function("a conversation", ("new_channel", "direct_message"), 3, 120, 240),
-    _function("catch-up or idle", ("catch_up", "idle_session"), 3, 600, 600),
+    _function("catch-up", ("catch_up",), 3, 600, 600),
+    _function("idle sessions", ("idle_session",), 3, 600, 600),
     _function("one node: a function of 50 s", ("edit", "login"), 1, 65, 100),
     Case(
         all_functions_healthy(BUDGET_S),
@@ -519,6 +557,11 @@ CASES = (
         lines=(Line(21, "text and 22 functions, 0.1 % lost, 0.1 % refused", OnAverage(1, "pages")),),
         briefly=all_functions_healthy(BUDGET_S / 10),
     ),
+    _fixed("a function of 50 s is fixed", ("edit", "search"), is_rollback=False),
+    _fixed("a function of 40 s is fixed", ("unread_count", "push"), is_rollback=False),
+    _fixed("a conversation is rolled back", ("new_channel", "direct_message"), is_rollback=True),
+    _fixed("catch-up is rolled back", ("catch_up",), is_rollback=True),
+    _fixed("idle sessions are fixed", ("idle_session",), is_rollback=False, recovering_s=300, resolved_s=900),
 )
 
 
@@ -618,11 +661,12 @@ the fault began, in total. Figures in heartbeats are of settled rounds, T = 1 s,
     extra tolerance is needed, and a live session that receives nothing still pages within three heartbeats.
     If a shard loses 0.1 % for days, its tolerated loss rises to three times that.
 20  Three nodes; at a random moment a function is lost, refused, unanswered or altered: at a node, between nodes or everywhere.
-21  Pages in one budget, which is shortened to 500 rounds. Functions fail twice as often as they may."""
+21  Pages in one budget, which is shortened to 500 rounds. Functions fail twice as often as they may.
+22  The faults of 20, from a fix at a random moment. A session must be idle for 90 s before it can show one."""
 
 
 @click.command()
-@click.option("--case", "number", type=click.IntRange(1, 21), help="Measure only this criterion.")
+@click.option("--case", "number", type=click.IntRange(1, 22), help="Measure only this criterion.")
 @click.option("--seed", default=1, show_default=True)
 def main(number: int | None, seed: int) -> None:
     """Measure the acceptance criteria and print them in one table. Exit codes: 0 all are met, 1 at least one is not."""

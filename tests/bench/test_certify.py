@@ -39,8 +39,8 @@ def test_the_criteria_of_a_case_are_met(case: int, certified: list[Certified]) -
 
 
 def test_every_criterion_has_a_line_in_the_table() -> None:
-    assert {line.number for case in CASES for line in case.lines} == set(range(1, 22))
-    assert all(numbered(number) for number in range(1, 22))
+    assert {line.number for case in CASES for line in case.lines} == set(range(1, 23))
+    assert all(numbered(number) for number in range(1, 23))
 
 
 def test_a_criterion_that_is_exceeded_fails() -> None:

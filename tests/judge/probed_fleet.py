@@ -36,6 +36,7 @@ from canary.events import (
     Unanswered,
 )
 from canary.fleet.probes.runner import GATHER_S
+from canary.fleet.probes.steps import BRIEF_S, OFFLINE_S
 from canary.functions import DEADLINE_S, FUNCTIONS, TEXT, Reach, Trait
 from canary.judge.batches import Batch
 from canary.judge.bugs import OnBug, raise_bug
@@ -111,8 +112,11 @@ class ProbedFleet:
         on_bug: OnBug = raise_bug,
     ) -> None:
         self.fault = fault
+        self.needs_long_wait = False
+        """Whether the fault spares the short form of a probe."""
         self.watch = watch_of(plan, 0.0, lambda wall: IncidentId(f"{wall:.0f}"), carried, on_bug)
         self.now = 0.0
+        self._canaries = plan.canaries
         self.findings: list[Finding] = []
         self._due: list[tuple[float, int, Fact | Callable[[], None]]] = []
         self._order = count()
@@ -124,19 +128,24 @@ class ProbedFleet:
         self._busy_until: dict[tuple[str, str, CanaryName], float] = {}
         """When the probe of an exclusive function ends that has a user as its sender or as its only receiver."""
         self._extra_rounds = Counter[tuple[str, CanaryName]]()
+        self._short_until: dict[tuple[str, str], float] = {}
         senders = [(TEXT, plan.config.heartbeat.period_s, plan.canaries)]
         senders += [(one.function.name, one.function.period_s, one.canaries) for one in plan.probes]
         for function, period_s, users in senders:
             for place, user in enumerate(() if function in silent else users):
                 self.put(function, Attached(user.name, 0.0, user.node, "v1", "c"))
                 others = [other for other in users if other.shard == user.shard]
-                self._repeat(function, user, others, 0, 1 + period_s * place / len(users), period_s)
+                begin_together = function != TEXT and Trait.OCCUPIES_RECEIVER in FUNCTIONS[function].traits
+                offset_s = 0.0 if begin_together else period_s * place / len(users)
+                self._repeat(function, user, others, 0, 1 + offset_s, period_s)
 
-    def put(self, function: str, fact: Fact, receivers: tuple[CanaryName, ...] = ()) -> None:
+    def put(
+        self, function: str, fact: Fact, receivers: tuple[CanaryName, ...] = (), is_short: bool = False
+    ) -> None:
         """Give the judge a fact of a function at its time."""
         if function != TEXT:
             name = fact.heartbeat.id if isinstance(fact, Sent) else getattr(fact, "heartbeat", "")
-            fact = ProbeFact(function, fact, fact.at, name, receivers)  # type: ignore[arg-type]
+            fact = ProbeFact(function, fact, fact.at, name, receivers, is_short)  # type: ignore[arg-type]
         heappush(self._due, (fact.at, next(self._order), fact))
 
     def run(self, until: float) -> "ProbedFleet":
@@ -155,6 +164,17 @@ class ProbedFleet:
                 due() if callable(due) else self._keep(self.watch.observe_all([due]))
         return self
 
+    def run_until(self, change: Change, until: float) -> None:
+        """Run until an incident has had this change, or else until this time."""
+        while self.now < until and not any(one.change is change for one in self.changes):
+            self.run(self.now + 10)
+
+    def deploy(self, node: str, build: str) -> None:
+        """Let the canary of a node find another build on it."""
+        (canary,) = [canary for canary in self._canaries if canary.node == node]
+        self.put(TEXT, Attached(canary.name, self.now, node, "v1", "c"))
+        self.put(TEXT, Attached(canary.name, self.now, node, build, "c"))
+
     @property
     def opened(self) -> list[Incident]:
         return [one.incident for one in self.changes if one.change is Change.OPENED]
@@ -172,20 +192,40 @@ class ProbedFleet:
         for due in findings:
             if isinstance(due, ProbesDue):
                 users = self._probers.get((due.function, due.shard), ())
+                if due.short_until_at is not None:
+                    self._short_until[due.function, due.shard] = due.short_until_at
                 for user in [user for user in users if user.name in due.senders]:
-                    self._extra_rounds[due.function, user.name] += 1
-                    number, at = self._extra_rounds[due.function, user.name], self.now + GATHER_S
-                    send = partial(self._send, due.function, user, users, number, at, "x")
-                    heappush(self._due, (at, next(self._order), send))
+                    self._later(self.now + GATHER_S, partial(self._send_extra, due.function, user, users))
+
+    def _later(self, at: float, action: Callable[[], None]) -> None:
+        heappush(self._due, (at, next(self._order), action))
 
     def _repeat(
         self, function: str, user: Canary, others: Sequence[Canary], seq: int, at: float, period_s: float
     ) -> None:
         def send() -> None:
-            self._send(function, user, others, seq, at)
+            wait_s = OFFLINE_S if _has_short_form(function) else 0.0
+            if at < self._short_until.get((function, user.shard), -inf):
+                wait_s = BRIEF_S
+            self._send(function, user, _receivers(function, user, others, seq), seq, wait_s)
             self._repeat(function, user, others, seq + 1, at + period_s, period_s)
 
-        heappush(self._due, (at, next(self._order), send))
+        self._later(at, send)
+
+    def _send_extra(self, function: str, user: Canary, others: Sequence[Canary]) -> None:
+        # As in the real fleet, a busy prober ignores the request, and a free receiver is preferred.
+        if self._busy_until.get((function, "from", user.name), -inf) > self.now:
+            return
+        first = self._extra_rounds[function, user.name] + 1
+
+        def is_free(number: int) -> bool:
+            receiver = _receivers(function, user, others, number)[0]
+            return self._busy_until.get((function, "to", receiver.name), -inf) <= self.now
+
+        number = next(filter(is_free, range(first, first + len(others))), first)
+        self._extra_rounds[function, user.name] = number
+        wait_s = BRIEF_S if _has_short_form(function) else 0.0
+        self._send(function, user, _receivers(function, user, others, number), number, wait_s, "x")
 
     def _turns(
         self, function: str, user: Canary, receivers: Sequence[Canary]
@@ -199,17 +239,16 @@ class ProbedFleet:
         ]
 
     def _send(
-        self, function: str, user: Canary, others: Sequence[Canary], seq: int, at: float, mark: str = ""
+        self, function: str, user: Canary, others: Sequence[Canary], seq: int, wait_s: float, mark: str = ""
     ) -> None:
+        """Make a probe when its users are free. It is sent `wait_s` after its begin."""
         name = HeartbeatId(f"e{mark}.{user.name}.{seq}" + ("" if function == TEXT else f".{function}"))
-        if function != TEXT and FUNCTIONS[function].users.reach is not Reach.ALL:
-            is_own = FUNCTIONS[function].users.reach is Reach.OWN
-            others = [user if is_own else others[addressed_place(others.index(user), seq, len(others))]]
         turns = self._turns(function, user, others)
-        at = max([at, *(self._busy_until.get(turn, at) for turn in turns)])
+        at = max([self.now, *(self._busy_until.get(turn, self.now) for turn in turns)]) + wait_s
         sent = Sent(Heartbeat(name, user.name, user.shard, seq, at, at), at)
-        self.put(function, sent, tuple(other.name for other in others))
-        fates = [self.fault(function, user.node, other.node, at) for other in others]
+        self.put(function, sent, tuple(other.name for other in others), is_short=wait_s == BRIEF_S)
+        is_spared = self.needs_long_wait and wait_s == BRIEF_S
+        fates = ["" if is_spared else self.fault(function, user.node, other.node, at) for other in others]
         waits = "lost" in fates or fates[0] == "unanswered"
         self._busy_until |= dict.fromkeys(turns, at + (DEADLINE_S if waits else 0.02))
         if fates[0] == "refused":
@@ -220,3 +259,15 @@ class ProbedFleet:
         for other, fate in zip(others, fates, strict=True):
             arrival = Received(name, other.name, at + 0.02, Stamp.KERNEL, intact=not fate)
             self.put(function, Alive(other.name, at + 0.02) if fate == "lost" else arrival)
+
+
+def _has_short_form(function: str) -> bool:
+    return function != TEXT and Trait.HAS_SHORT_FORM in FUNCTIONS[function].traits
+
+
+def _receivers(function: str, user: Canary, others: Sequence[Canary], number: int) -> Sequence[Canary]:
+    if function == TEXT or FUNCTIONS[function].users.reach is Reach.ALL:
+        return others
+    if FUNCTIONS[function].users.reach is Reach.OWN:
+        return [user]
+    return [others[addressed_place(others.index(user), number, len(others))]]

@@ -130,10 +130,10 @@ def test_a_plain_incident_about_a_shard_without_measurements_ends_when_it_is_mea
     plant(fleet, Incidents, "advance")
     real_put = fleet.put
 
-    def put(function, fact, receivers=()):
+    def put(function, fact, *more, **named):
         is_session = isinstance(fact, Attached)
         if is_session or fleet.now > 60:
-            real_put(function, fact, receivers)
+            real_put(function, fact, *more, **named)
 
     fleet.put = put
     assert [incident.kind for incident in fleet.run(60).opened] == [Kind.UNMEASURED]

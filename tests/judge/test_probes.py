@@ -46,7 +46,7 @@ from canary.judge.probes import watch_of
 from canary.judge.probes.budget import detection_of_function, detection_of_text
 from canary.judge.probes.delays import function_delays
 from canary.judge.watch import Watch
-from tests.judge.probed_fleet import Fault, ProbedFleet, fails, plan_with
+from tests.judge.probed_fleet import Fault, ProbedFleet, fails, healthy, plan_with
 
 PROBERS = [CanaryName(f"probe-n{node}") for node in (1, 2, 3)]
 PROBE = HeartbeatId("e.probe-n1.0.edit")
@@ -386,3 +386,41 @@ def test_the_promised_delay_of_a_function_is_the_mean_of_the_real_ones(function)
     real_s = fmean(fleet.changes[0].at - begin for fleet, begin in zip(fleets, begins, strict=True))
     (promised,) = function_delays(plan)
     assert promised.mean_s == pytest.approx(real_s, abs=6)
+
+
+def test_a_refused_function_gets_one_extra_probe_after_each_change_of_a_build():
+    fault = fails("direct_message", "refused", 10, where="sender.node=n2")
+    fleet = ProbedFleet(plan_with(["direct_message"], period_s=1e5), fault, silent=[TEXT]).run(200)
+    assert len(fleet.opened) == 1
+
+    def probes_of_n2(since):
+        return [one for one in fleet.results if one.sender.node == "n2" and one.due_at > since]
+
+    fleet.deploy("n2", "v2")
+    fleet.run(280)
+    assert len(probes_of_n2(200)) == 1
+    fleet.fault = healthy
+    fleet.deploy("n2", "v1")
+    assert fleet.run(310).changes[-1].incident.recovering
+
+
+def test_the_announced_end_of_a_rare_function_does_not_move_between_two_probes():
+    fault = fails("idle_session", "lost", 10, 500, "sender.node=n2")
+    fleet = ProbedFleet(plan_with(["idle_session"], period_s=1e5), fault, silent=[TEXT]).run(1400)
+    announced = {one.incident.recovering.resolves_wall for one in fleet.changes if one.incident.recovering}
+    assert fleet.changes[-1].change is Change.RESOLVED
+    assert [*announced] == [pytest.approx(fleet.changes[-1].at, abs=5)]
+
+
+@pytest.mark.parametrize(
+    ("function", "fate", "where"),
+    [("login", "altered", "sender.node=n2"), ("unread_count", "lost", "receiver.node=n2")],
+)
+def test_a_total_failure_at_one_node_is_recovering_within_a_minute_and_resolved_within_three(
+    function, fate, where
+):
+    fleet = ProbedFleet(
+        plan_with([function], period_s=1e5), fails(function, fate, 210, 330, where), silent=[TEXT]
+    )
+    assert fleet.run(330 + 45).changes[-1].incident.recovering
+    assert fleet.run(330 + 180).changes[-1].change is Change.RESOLVED

@@ -145,7 +145,10 @@ async def perform(
 
 
 class Probe:
-    """One use of one function by `actor`, whose result each of `receivers` must see. `seq` is the number of its round."""
+    """One use of one function by `actor`, whose result each of `receivers` must see. `seq` is the number of its round.
+
+    With `is_short`, it leaves out the long wait that its function usually has.
+    """
 
     def __init__(
         self,
@@ -155,8 +158,10 @@ class Probe:
         seq: int,
         actor: ProbeUser,
         receivers: Sequence[ProbeUser],
+        is_short: bool = False,
     ) -> None:
         self.function = function
+        self.is_short = is_short
         self.id = HeartbeatId(f"{round_id}.{function.name}")
         self.actor = actor
         self.receivers = receivers
@@ -223,7 +228,8 @@ class Probe:
         | ProbeStep,
     ) -> None:
         names = tuple(user.name for user in self.receivers) if isinstance(fact, Sent | Skipped) else ()
-        self._reporter.tell(ProbeFact(self.function.name, fact, trio.current_time(), self.id, names))
+        now = trio.current_time()
+        self._reporter.tell(ProbeFact(self.function.name, fact, now, self.id, names, self.is_short))
 
     # --- the actor -------------------------------------------------------------------------------------------------
 

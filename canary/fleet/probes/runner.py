@@ -10,6 +10,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
+from math import inf
 from random import Random
 
 import trio
@@ -140,6 +141,8 @@ class ShardProbes:
         self._regular_turns: set[_Turn] = set()
         """The turns that a batch of a regular round has, or waits for."""
         self._open_probes: list[Probe] = []
+        self._short_until: dict[str, float] = {}
+        """The last `ProbesDue.short_until_at` of each function."""
 
     def _entry(self, team: Team, place: int) -> TeamEntry:
         users = {}
@@ -251,6 +254,8 @@ class ShardProbes:
 
     def request(self, due: ProbesDue) -> None:
         """Make extra probes soon."""
+        if due.short_until_at is not None:
+            self._short_until[due.function] = due.short_until_at
         for schedule in self._schedules:
             users = schedule.entries[schedule.place].users
             for function in schedule.functions:
@@ -325,7 +330,7 @@ class ShardProbes:
             schedule.next_round += 1  # first, so that a bug does not repeat the round
             for team_entry in schedule.entries:
                 team_entry.name_nodes()
-            probes = self._new_probes(schedule, schedule.functions, number)
+            probes = self._new_probes(schedule, schedule.functions, number, is_regular=True)
             if trio.current_time() > due_at + schedule.period_s / 2:
                 give_up(probes, AGENT_LATE, Excuse.AGENT_LATE)
             elif self._obstacle is not None:
@@ -354,10 +359,13 @@ class ShardProbes:
             ]
             if functions and self._obstacle is None and not self._chat.is_limiting:
                 schedule.extra_rounds = _free_number(schedule, functions, self._open_probes)
-                for batch in batches_of(entry, self._new_probes(schedule, functions, schedule.extra_rounds)):
+                probes = self._new_probes(schedule, functions, schedule.extra_rounds, is_regular=False)
+                for batch in batches_of(entry, probes):
                     self._start(batch, nursery, is_regular=False)
 
-    def _new_probes(self, schedule: _Schedule, functions: Sequence[Function], number: int) -> list[Probe]:
+    def _new_probes(
+        self, schedule: _Schedule, functions: Sequence[Function], number: int, is_regular: bool
+    ) -> list[Probe]:
         """Return a probe of each function for the round of this number."""
         entries = schedule.entries
         entry = entries[schedule.place]
@@ -373,8 +381,14 @@ class ShardProbes:
             receivers = [other.users[role] for other in reached[roles.reach] for role in roles.receivers]
             if Trait.EXPECTS_NO_DELIVERY in function.traits:
                 receivers.append(actor)
-            probes.append(Probe(self._reporter, function, round_id, seq, actor, receivers))
+            is_short = self._is_short(function, is_regular)
+            probes.append(Probe(self._reporter, function, round_id, seq, actor, receivers, is_short))
         return probes
+
+    def _is_short(self, function: Function, is_regular: bool) -> bool:
+        if is_regular:
+            return trio.current_time() < self._short_until.get(function.name, -inf)
+        return Trait.HAS_SHORT_FORM in function.traits
 
     def _start(self, batch: ProbeBatch, nursery: trio.Nursery, is_regular: bool) -> None:
         function = batch.probes[0].function

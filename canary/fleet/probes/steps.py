@@ -45,7 +45,7 @@ REMOVAL_S = 1.0
 
 OFFLINE_S = 60.0
 BRIEF_S = 1.0
-"""How long a user is offline or idle in a spot check."""
+"""How long a user is offline or idle in a spot check, and offline in a short probe."""
 
 IDLE_S, LONG_IDLE_S = 90.0, (6 * 60.0, 35 * 60.0)
 """Longer than the usual idle timeouts of a reverse proxy (60 s), a cloud's load balancer or NAT (350 s), and a firewall (30 min)."""
@@ -532,7 +532,8 @@ async def catch_up(probe: Probe, batch: ProbeBatch) -> None:
     away = probe.receivers[0]
     async with _needed_session(probe, away) as session:
         position = session.position
-    back_at = trio.current_time() + (BRIEF_S if batch.entry.is_brief else OFFLINE_S)
+    offline_s = BRIEF_S if batch.entry.is_brief or probe.is_short else OFFLINE_S
+    back_at = trio.current_time() + offline_s
     await trio.sleep(BRIEF_S / 2)  # until all nodes know that it is offline
     post = _post_to(batch, away)
     posted = await probe.call(probe.actor, post)

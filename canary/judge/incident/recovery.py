@@ -49,6 +49,11 @@ def tolerated_share(alarm: Kind, detection: Detection) -> float:
     return LATE_TOLERATED if alarm is Kind.LATE else TRIALS_TOLERATED
 
 
+class _Count(NamedTuple):
+    trials: int
+    at: float
+
+
 class Recovery:
     """A sequential test of whether a failure is over.
 
@@ -69,6 +74,10 @@ class Recovery:
         self._failed_at: float | None = None
         self._clean_at: float | None = None
         """When the present row of clean trials began."""
+        self._last_clean = _Count(0, -inf)
+        """The length of that row, and when it last grew."""
+        self._assumed_loss = loss
+        """The failure rate as far as it is known without the results of `bet`."""
         self._failures = 0
         self._trials = 0
         """The number of trials up to the last failed one."""
@@ -101,13 +110,25 @@ class Recovery:
 
     @property
     def _observed_loss(self) -> float:
-        observed = (self._failures + ALARM_TRIALS * self._loss) / (self._trials + ALARM_TRIALS)
+        observed = (self._failures + ALARM_TRIALS * self._assumed_loss) / (self._trials + ALARM_TRIALS)
         return max(observed, self._tolerated)
 
     def begin(self, alarm: Alarm) -> None:
         """Start the test again, because the failure has raised an alarm on a further shard."""
         self._loss = max(self._loss, alarm.loss)
+        self._assumed_loss = self._loss
         self._odds, self.clean, self._failed_at = 1.0, 0, alarm.at
+
+    def locate(self, loss: float) -> None:
+        """Record the failure rate inside the scope. The rate in an alarm may be that of a wider place."""
+        self._assumed_loss = max(self._loss, loss)
+
+    def take_back_success(self) -> None:
+        """Remove a trial that was counted as clean, before its failure is counted."""
+        if self.clean:
+            self.clean -= 1
+        else:
+            self._trials = max(self._trials - 1, self._failures)
 
     def bet(self, failed: bool) -> None:
         if failed:
@@ -139,15 +160,21 @@ class Recovery:
         """Call this about once a second, so that `over_at` knows the pace of the clean trials."""
         if not self.clean or self._clean_at is None:
             self._clean_at = now
+        if self.clean != self._last_clean.trials:
+            self._last_clean = _Count(self.clean, now)
 
     def over_at(self, now: float, hold_s: float) -> float:
         """Estimate when the failure will be over, if clean trials keep coming at their pace so far."""
         if not self.clean or self._clean_at is None:
             return now + hold_s
-        trial_s = (now - self._clean_at) / max(self.clean - 1, 1)
+        # The estimate stays the same between two trials, unless the next one is overdue.
+        gaps, counted_at = max(self.clean - 1, 1), self._last_clean.at
+        if now - counted_at > (counted_at - self._clean_at) / gaps:
+            counted_at = now
+        trial_s = (counted_at - self._clean_at) / gaps
         quiet_at = min(self.failed_at, now)
         proofs = self._proofs(hold_s)
-        return min(max(quiet_at + wait_s, now + lacking * trial_s) for wait_s, lacking in proofs)
+        return min(max(now, quiet_at + wait_s, counted_at + lacking * trial_s) for wait_s, lacking in proofs)
 
     def _proofs(self, hold_s: float) -> list[tuple[float, int]]:
         # The two ways in which a failure ends: the time without a failure that each needs, and the clean trials that it still lacks.

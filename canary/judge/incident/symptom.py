@@ -214,7 +214,7 @@ class Symptom:
         if self.alarm is UNDELIVERED:
             self._add_heartbeat(after)
         elif failed is not None and failed is not was:
-            self._add_trial(after, failed)
+            self._add_trial(after, failed, was_clean=was is False)
 
     def exclude(self, other: IncidentId, claim: Claim, past: Iterable[TrialRecord]) -> None:
         """Stop counting the trials that `claim` assigns to the incident `other`, and compute the failure rate again from `past`."""
@@ -343,12 +343,14 @@ class Symptom:
         # If no single route is affected, all trials of the shard count.
         return not self.affected and trial.labels.shard in self.shards
 
-    def _add_trial(self, trial: TrialRecord, failed: bool) -> None:
+    def _add_trial(self, trial: TrialRecord, failed: bool, was_clean: bool) -> None:
         if self.alarm is Kind.UNMEASURED:
             if not failed and trial.labels.shard in self.shards:
                 self._measured_at = trial.due_at
                 self._recovery.bet(failed=False)
         elif self._is_affected(trial):
+            if was_clean:  # a message arrives first, and is then found to be altered
+                self._recovery.take_back_success()
             self._recovery.bet(failed)
             if failed:
                 self._recovery.fail(trial.due_at)
@@ -428,6 +430,8 @@ class Symptom:
         if rule_set(self.scope) != before:
             self._rescoped_at = max((one.due_at for one in self._failures.values()), default=-inf)
         self.affected.update(self._failing_routes())
+        if self.has_news:
+            self._recovery.locate(loss_of(self.scope))
         if self.alarm is Kind.UNDELIVERED:
             found, self.stored, self.replayed = audit.judge(self._missing, self._said, self.affected)
             self.unfound = audit.count_unfound(self._missing)

@@ -42,6 +42,8 @@ def _mean_s(group: ProbeGroup, detection: Detection) -> float:
     starts = len(group.teams) if Trait.OCCUPIES_RECEIVER in function.traits else probers
     first_s = function.period_s / max(starts, 1) / 2
     further = _rounds_to_page(group, detection) - 1
+    if group.has_extra_probes and Trait.HAS_SHORT_FORM in function.traits:
+        further += 1  # the first short round does not count
     gaps_s = sum(_gap_s(group, number) for number in range(further))
     return first_s + gaps_s + function.deadline_s + HANDLING_S
 

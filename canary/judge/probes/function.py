@@ -53,6 +53,7 @@ from canary.judge.probes.health import TextHealth
 from canary.judge.probes.lateness import Lateness
 from canary.judge.probes.pace import REFUSED_S, Pace, ProbeState
 from canary.judge.probes.results import Results
+from canary.judge.probes.short_form import ShortForm
 from canary.probe_plan import ProbeGroup
 
 PAUSE_S = 1.0
@@ -116,6 +117,8 @@ class FunctionWatch:
         self._results = Results(group, settings.wall_offset_s)
         self._excuses = Excuses(group, health, detection.session_down_s, settings.is_brief)
         self._pace = Pace(group) if group.has_extra_probes and not settings.is_brief else None
+        self._health = health
+        self._short_form = ShortForm()
         self._interrupted: set[HeartbeatId] = set()
         """The open probes whose receiver has lost its session while their result was overdue."""
         self._lateness = Lateness()
@@ -160,8 +163,9 @@ class FunctionWatch:
             self._pager.detector.restart_measurement(self._group.shard)
         self._pager.follow([*self._excuses.release(now)])
         self._follow(self._ledger.advance_all(now))
+        uncounted = set(self._short_form.uncounted)
         results = self._report_results(now)
-        self._pager.count_probes(results, now)
+        self._pager.count_probes([result for result in results if result.id not in uncounted], now)
         findings = self._pager.advance(now)
         changes = [self._with_function(change) for change in findings if isinstance(change, IncidentChanged)]
         return [*results, *changes, *self._extra_probes(now)]
@@ -179,11 +183,19 @@ class FunctionWatch:
         results = self._results.report(now)
         for result in results:
             if self._pace is not None:
-                self._pace.note_result(
-                    CanaryName(result.sender.canary), result.due_at, self._state_of(result), now
-                )
+                self._adjust_pace(self._pace, result, now)
             self._interrupted.discard(result.id)
         return self._excuses.settle(results, self._results.open)
+
+    def _adjust_pace(self, pace: Pace, result: Probed, now: float) -> None:
+        sender, state = CanaryName(result.sender.canary), self._state_of(result)
+        has_failed = state is not ProbeState.CLEAR
+        is_counted = result.id not in self._short_form.uncounted
+        if Trait.HAS_SHORT_FORM in self._group.function.traits:
+            self._short_form.end(result.id, sender, has_failed)
+            pace.can_prove = self._short_form.shows_failure
+        if is_counted or has_failed:
+            pace.note_result(result, state, now)
 
     def _state_of(self, result: Probed) -> ProbeState:
         # A failure during a restart counts here: further probes show whether it lasts.
@@ -205,8 +217,12 @@ class FunctionWatch:
         if self._pace is None:
             return []
         self._pace.has_incident = bool(self._pager.incidents.paging)
+        self._pace.new_build_at = self._health.new_build_at
         senders = self._pace.take_due(now, self._busy_probers())
-        return [ProbesDue(self._group.function.name, self._group.shard, senders, now)] if senders else []
+        short_until_at = self._short_form.shorten_regular(now) if self._pace.is_raised else None
+        if not senders and short_until_at is None:
+            return []
+        return [ProbesDue(self._group.function.name, self._group.shard, senders, now, short_until_at)]
 
     def _busy_probers(self) -> set[CanaryName]:
         if Trait.EXCLUSIVE not in self._group.function.traits:
@@ -251,6 +267,8 @@ class FunctionWatch:
         probe = self._results.begin(
             wrapped.probe, sent.heartbeat.sender, sent.heartbeat.due_at, wrapped.receivers
         )
+        if wrapped.is_short:
+            self._short_form.begin(wrapped.probe)
         self._record(sent)
         if self._pace is not None:
             self._pace.note_sent(sent.heartbeat.sender, sent.at)
@@ -314,11 +332,16 @@ class FunctionWatch:
         # The results get the findings first: they show a failure also if it is excused and does not page.
         # Only `Pager.advance` changes incidents, so nothing that `follow` returns is needed.
         addressed = self._results.observe(flat(findings))
-        counted = [*self._excuses.filter(addressed)]
+        counted = [*self._excuses.filter(filter(self._is_counted, addressed))]
         for finding in counted:
             if isinstance(finding, Outcome | Settled):
                 self._lateness.observe(finding)
         self._pager.follow([*counted])
+
+    def _is_counted(self, finding: Finding) -> bool:
+        if isinstance(finding, Outcome | Settled | Trial):
+            return finding.heartbeat not in self._short_form.uncounted
+        return True
 
     def _with_function(self, change: IncidentChanged) -> IncidentChanged:
         function = self._group.function

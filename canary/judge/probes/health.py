@@ -54,6 +54,8 @@ class TextHealth:
         """The users of the probes that fail as accounts. The caller keeps it up to date."""
         self.restart_max_s = 6 * down_s
         """A longer time without a session is no restart."""
+        self.new_build_at = -inf
+        """When a canary last found another build on its node."""
         self._aftermath_s = down_s / 2
         """For this long after a failure or a restart, a probe may still meet its effects."""
         self._suspicion_max_s = max(3 * down_s, SUSPICION_PERIODS * period_s)
@@ -118,6 +120,8 @@ class TextHealth:
         last = session.last
         has_moved = last is not None and not session.is_open and last.node != fact.node
         has_new_build = last is not None and last.node == fact.node and last.build != fact.build
+        if has_new_build:
+            self.new_build_at = fact.at
         if session.down_since < inf or has_moved or has_new_build:
             session.restarted_at = fact.at
         session.last, session.is_open, session.down_since = fact, True, inf

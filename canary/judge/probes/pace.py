@@ -2,15 +2,17 @@
 
 When it begins to fail, and when it works again, each prober makes a few quick probes, which prove or refute that. After them, it
 probes at a steady pace for as long as the function fails or its incident is open. A prober whose calls are refused makes only the
-probes that prove it, and none once the incident is open.
+probes that prove it. Once the incident is open, it makes one after each change of a build, which may be the fix.
 """
 
+from collections import defaultdict
 from collections.abc import Collection
 from dataclasses import dataclass
 from enum import Enum, auto
 from math import floor, inf
 
-from canary.events import CanaryName
+from canary.events import CanaryName, Probed
+from canary.functions import Trait
 from canary.probe_plan import ProbeGroup
 
 QUICK_PROBES, QUICK_S = 3, 5.0
@@ -52,36 +54,57 @@ class _Prober:
     quick_left: int = 0
 
 
+@dataclass(slots=True)
+class _Receiver:
+    decided_at: float = -inf
+    """When the newest probe to it that has a result was sent."""
+    has_failed: bool = False
+
+
 class Pace:
     """The pace of one function on one shard. Pass each probe and each result, and call `take_due` at `due_at`."""
 
     def __init__(self, group: ProbeGroup) -> None:
         self.has_incident = False
-        """The caller keeps this up to date."""
+        self.can_prove = Trait.HAS_SHORT_FORM not in group.function.traits
+        """False while extra probes do not count, so that only quick ones are made; see `ShortForm`."""
+        self.new_build_at = -inf
+        """When a node of the shard last got another build. The caller keeps these three up to date."""
         self._probers = {route.sender: _Prober() for route in group.routes}
+        self._receivers = defaultdict[str, _Receiver](_Receiver)
         self._gap_min_s = group.period_min_s
         self._quick_since = {True: -inf, False: -inf}
         """When quick probes last began after a failure (True), and after the end of the failures."""
         self._is_failing = False
 
+    @property
+    def is_raised(self) -> bool:
+        """True while the function is probed at the steady pace, at least by the probers whose calls are accepted."""
+        return self.can_prove and (self._is_failing or self.has_incident)
+
     def note_sent(self, sender: CanaryName, at: float) -> None:
         prober = self._probers[sender]
-        if (
-            at > prober.sent_at + QUICK_S
-        ):  # an extra probe counts from its request, which keeps the probers in step
+        # An extra probe counts from its request, which keeps the probers in step.
+        if at > prober.sent_at + QUICK_S:
             prober.sent_at = at
 
-    def note_result(self, sender: CanaryName, sent_at: float, state: ProbeState, now: float) -> None:
-        prober = self._probers[sender]
-        if sent_at < prober.decided_at:
-            return
-        prober.decided_at, prober.state = sent_at, state
-        prober.refusals = prober.refusals + 1 if state is ProbeState.REFUSED else 0
+    def note_result(self, result: Probed, state: ProbeState, now: float) -> None:
+        prober = self._probers[CanaryName(result.sender.canary)]
+        if result.due_at >= prober.decided_at:
+            prober.decided_at, prober.state = result.due_at, state
+            prober.refusals = prober.refusals + 1 if state is ProbeState.REFUSED else 0
+        # A prober may address another receiver each time. Its success there does not show the end of a failure at the last one.
+        for observation in result.observations:
+            receiver = self._receivers[observation.receiver.canary]
+            if result.due_at >= receiver.decided_at:
+                receiver.decided_at = result.due_at
+                receiver.has_failed = state is ProbeState.FAILED and observation.failed is not None
         is_failing = any(one.state is not ProbeState.CLEAR for one in self._probers.values())
+        is_failing = is_failing or any(one.has_failed for one in self._receivers.values())
         if is_failing is self._is_failing:
             return
         self._is_failing = is_failing
-        needs_proof = is_failing is not self.has_incident
+        needs_proof = (is_failing is not self.has_incident) if self.can_prove else is_failing
         if needs_proof and now >= self._quick_since[is_failing] + QUICK_AGAIN_S:
             self._quick_since[is_failing] = now
             for one in self._probers.values():
@@ -102,10 +125,10 @@ class Pace:
         return tuple(due)
 
     def _next_at(self, prober: _Prober) -> float:
-        if not (prober.quick_left or self._is_failing or self.has_incident):
+        if not (prober.quick_left or self.is_raised):
             return inf
         if prober.refusals and (self.has_incident or prober.refusals >= REFUSALS_MAX):
-            return inf
+            return self._after_new_build_at(prober)
         if prober.sent_at == -inf:
             return -inf
         # The next tick is half of `QUICK_S` away on average.
@@ -113,6 +136,12 @@ class Pace:
         if prober.refusals:
             gap_s = REFUSED_S
         return _tick_from(prober.sent_at + max(gap_s, self._gap_min_s))
+
+    def _after_new_build_at(self, prober: _Prober) -> float:
+        settled_at = self.new_build_at + QUICK_S  # the users of the probes must connect first
+        if prober.sent_at >= settled_at:
+            return inf
+        return _tick_from(max(settled_at, prober.sent_at + max(REFUSED_S, self._gap_min_s)))
 
 
 def _tick_from(at: float) -> float:

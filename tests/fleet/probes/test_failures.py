@@ -70,6 +70,41 @@ def test_a_function_pages_within_a_minute_and_resolves_within_three_and_then_has
     assert len([one for one in result.probed if one.due_at > 450 - 2 * period_s]) <= 6
 
 
+class ShortLog(FakeChat):
+    """While `catch_up` is in `broken`, only a user that was offline for more than ten seconds misses its messages."""
+
+    def _fails(self, function, user) -> bool:
+        if function != "catch_up":
+            return False
+        *_, left_at, back_at = [at for at, name, action in self.calls if name == user.name and action is None]
+        return bool(self.broken) and back_at > left_at + 10
+
+
+def recovering_at(result: Run) -> float:
+    return next(change.at for change in result.changes if change.incident.recovering)
+
+
+@pytest.mark.parametrize("node", ["", "east-2"])
+def test_short_probes_prove_a_broken_catch_up_and_its_end(node):
+    result = play(FakeChat({"catch_up"}, node), "catch_up", broken_s=250, until=750)
+    fixed_at = BEGIN_S + 250
+    assert result.pages["catch_up"].at < BEGIN_S + 180
+    assert fixed_at < recovering_at(result) < fixed_at + 60
+    assert result.changes[-1].change is Change.RESOLVED
+    assert result.changes[-1].at < fixed_at + 180
+    # Afterwards the users are offline for a minute again.
+    returned_at = max(one.due_at for one in result.probed if one.observations[0].is_judged)
+    posted_at = max(at for at in times_of(result, do.Post) if at < returned_at)
+    assert returned_at - posted_at == pytest.approx(60, abs=2)
+
+
+def test_short_probes_do_not_hide_or_end_a_failure_that_needs_a_long_absence():
+    result = play(ShortLog({"catch_up"}), "catch_up", until=900)
+    assert result.pages["catch_up"].at < BEGIN_S + 330
+    assert all(change.incident.is_failing for change in result.changes)
+    assert len([one for one in result.probed if not one.has_failed and one.due_at > BEGIN_S]) <= 9
+
+
 @pytest.mark.slow
 def test_all_broken_functions_together_keep_to_the_limit_of_a_user():
     names = ("history", "search", "edit", "delete", "reaction", "thread", "attachment", "direct_message")

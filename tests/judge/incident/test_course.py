@@ -11,7 +11,6 @@ from canary.events import (
     Acked,
     Aspect,
     Attached,
-    CanaryName,
     Change,
     Fact,
     Incident,
@@ -52,10 +51,10 @@ def rollout_and_rollback(ends_at: float = 100) -> list[IncidentChanged]:
     fleet = ProbedFleet(PLAN, any_of(between_nodes(10, ends_at, "n1"), between_nodes(40, ends_at)))
     put = fleet.put
 
-    def put_with_build(function: str, fact: Fact, receivers: tuple[CanaryName, ...] = ()) -> None:
+    def put_with_build(function: str, fact: Fact, *more, **named) -> None:
         if isinstance(fact, Acked) and (10 if fact.node == "n1" else 40) <= fact.at < 100:
             fact = replace(fact, build="b7")
-        put(function, fact, receivers)
+        put(function, fact, *more, **named)
 
     fleet.put = put_with_build
     for canary in PLAN.canaries:

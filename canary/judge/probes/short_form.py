@@ -1,0 +1,53 @@
+"""Decides whether the short extra probes of a function count.
+
+A regular probe of catch-up is offline for a minute, which is too slow to prove a failure or its end soon. An extra one is offline for
+a second. But a failure may need the long absence, and short probes would then report a recovery that has not happened. So they count
+only after one of them has failed too. That is decided before each probe begins, so the budget of false alarms holds.
+
+While they count and the failure is followed, the regular probes are short too. A long one would occupy its receiver for a minute.
+"""
+
+from math import inf
+
+from canary.events import CanaryName, HeartbeatId
+
+SHORTENED_S = 40.0
+"""A request for short regular probes applies this long, and is repeated after half of it. So none outlasts a judge that has a bug."""
+
+
+class ShortForm:
+    """The short probes of one function on one shard."""
+
+    def __init__(self) -> None:
+        self.shows_failure = False
+        """True from a failed short probe until a regular one fails while short ones work."""
+        self.uncounted: set[HeartbeatId] = set()
+        """The open short probes that only test whether the short form shows the failure."""
+        self._open: set[HeartbeatId] = set()
+        self._failing: set[CanaryName] = set()
+        """The probers whose last short probe has failed."""
+        self._short_until_at = -inf
+
+    def shorten_regular(self, now: float) -> float | None:
+        """Return the time until which the regular probes must be short, or None if the fleet needs no request now."""
+        if not self.shows_failure or now < self._short_until_at - SHORTENED_S / 2:
+            return None
+        self._short_until_at = now + SHORTENED_S
+        return self._short_until_at
+
+    def begin(self, probe_id: HeartbeatId) -> None:
+        """Record that a short probe is sent."""
+        self._open.add(probe_id)
+        if not self.shows_failure:
+            self.uncounted.add(probe_id)
+
+    def end(self, probe_id: HeartbeatId, sender: CanaryName, has_failed: bool) -> None:
+        """Record the result of a short or a regular probe."""
+        if probe_id in self._open:
+            self._open.remove(probe_id)
+            self.uncounted.discard(probe_id)
+            self._failing.discard(sender)
+            if has_failed:
+                self._failing.add(sender)
+        if has_failed:
+            self.shows_failure = bool(self._failing)
