@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 from cluster.builds import build_named
 from cluster.deliveries import DeliveryLog
@@ -246,16 +246,22 @@ class Node:
     def is_readable(self, message: dict[str, Any]) -> bool:
         """Return whether a read on this node returns this stored message.
 
-        The node's build decides this, and a faulty build may omit messages.
+        The node's build decides this, and a faulty build may omit messages. Each omission is logged.
         """
-        return self.build.is_readable(message, age_s(message))
+        is_readable = self.build.is_readable(message, age_s(message))
+        if not is_readable:
+            self.log_omission(message["id"], "read")
+        return is_readable
 
     def is_replayed(self, event: dict[str, Any]) -> bool:
         """Return whether a replay on this node returns this stored event.
 
-        The node's build decides this, and a faulty build may omit events.
+        The node's build decides this, and a faulty build may omit events. Each omitted new message is logged.
         """
-        return self.build.is_replayed(event, age_s(event))
+        is_replayed = self.build.is_replayed(event, age_s(event))
+        if not is_replayed and event["type"] == "message.new":
+            self.log_omission(event["message"]["id"], "replay")
+        return is_replayed
 
     # Live events --------------------------------------------------------------------------------------------
 
@@ -366,6 +372,19 @@ class Node:
     def log_socket(self, what: str, socket: Socket, **facts: str) -> None:
         """Write a line about a websocket to the delivery log."""
         self.log.write(what, connection=socket.connection, user=socket.user, **facts)
+
+    def log_omission(self, message_id: str, answer: Literal["read", "replay"]) -> None:
+        """Write to the delivery log that an answer lacks a message that belongs in it."""
+        self.log.write("omit", message=message_id, answer=answer)
+
+    def log_refusal(self, call: str, error: ApiError, began_wall: float) -> None:
+        """Write to the delivery log that a call, which arrived at the Unix time `began_wall`, has failed.
+
+        A client's own mistake is not logged, and neither is a refusal by a node that is not ready.
+        """
+        is_fault_of_node = error.status in (408, 429) or error.status >= 500
+        if is_fault_of_node and self.state is NodeState.READY:
+            self.log.write("refuse", call=call, status=error.status, began=began_wall)
 
     def timestamps(self) -> tuple[str, str]:
         """Return the current time as two texts: in microseconds for a document, in nanoseconds for its event."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import time
 from typing import Any
 
 from starlette.responses import JSONResponse
@@ -24,12 +25,14 @@ async def connect(websocket: WebSocket, node: Node) -> None:
         # The refusal is sent before the handshake, so that the client receives status 503 and reconnects.
         await websocket.send_denial_response(JSONResponse({"state": node.state}, 503))
         return
+    began_wall = time.time()
     await websocket.accept()
     try:
         user, details = _identify(websocket, node)
         node.build.before_connect()
         own = await node.upsert_user(user, details)
     except ApiError as error:
+        node.log_refusal("Connect", error, began_wall)
         await _refuse(websocket, node, error)
         return
     if node.state is not NodeState.READY:

@@ -23,7 +23,7 @@ from canary.rehearsal.scenario import (
     errors_as_config_error,
     read_step,
 )
-from canary.rehearsal.truth import shard_of
+from canary.rehearsal.truth import FailureKind, shard_of
 
 
 class _TimesText(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -60,7 +60,7 @@ class _FaultText(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     counts_from: Literal["start", "withheld"] = "start"
     until: Literal["said", "over"] = "over"
     seen_every: str | None = None
-    ends_itself: bool = False
+    causes: FailureKind | None = None
     well_for: str = "4s"
     regions: list[str] = []
     beside: list[ExpectedIncident] = []
@@ -142,8 +142,8 @@ class Fault:
     """The key `users` of each shard. 0: none."""
     seen_every_s: float | None = None
     """The time between two chances to see it, if that is longer than the period of the heartbeats."""
-    ends_itself: bool = False
-    """True if it stops all messages and ends before it is healed."""
+    causes: FailureKind | None = None
+    """The failures in the cluster's log from the first to the last of which it lasts. None: every message meets it."""
 
     @property
     def made_by(self) -> str:
@@ -247,7 +247,7 @@ def _fault(name: str, fault: _FaultText, cluster: ClusterShape) -> Fault:
         counts_from=fault.counts_from,
         until=fault.until,
         seen_every_s=seconds(fault.seen_every) if fault.seen_every else None,
-        ends_itself=fault.ends_itself,
+        causes=fault.causes,
         beside=tuple(fault.beside),
         users=fault.users,
     )

@@ -1,7 +1,6 @@
 """Compares the reported duration of a catalogued fault with the cluster's own log. This module is pure."""
 
 from collections.abc import Sequence
-from itertools import pairwise
 
 from canary.events import Incident
 from canary.rehearsal.catalogue import Fault
@@ -24,8 +23,9 @@ def true_duration_s(
     """Return the shortest and the longest time that a fault can have lasted. None if the log lacks its begin or its end.
 
     The longest is from the begin of the fault until each node has accepted a message after the healing, so it includes the wait of
-    a refused client. The shortest is between the first and the last message that certainly met the fault. `broken` and `ended` are the
-    Unix times between which it was played.
+    a refused client. The shortest is from the first to the last logged failure of the kind that the fault `causes`. If there is none,
+    it is between the first and the last message that certainly met the fault. `broken` and `ended` are the Unix times between which
+    it was played.
     """
     if broken is None:
         return None
@@ -40,20 +40,34 @@ def true_duration_s(
     begin, end = min(begins), max(ends)
 
     accepted = [one for one in truth.deliveries if shard_of(one.node) in fault.shards]
-    if fault.ends_itself:
-        stored_at = sorted(one.accepted_wall for one in accepted if begin < one.accepted_wall < end)
-        begin, end = max(pairwise([begin, *stored_at, end]), key=lambda gap: gap[1] - gap[0])
     first_after: dict[str, float] = {}
     for one in accepted:
         if end <= one.accepted_wall <= ended:
             first_after.setdefault(one.node, one.accepted_wall)
     works_again = max(first_after.values(), default=end)
+    longest_s = round(works_again - begin, 2)
+    if fault.causes is not None:
+        failed_walls = _failed_walls(fault, truth, begin, works_again)
+        if failed_walls:
+            return round(max(failed_walls) - min(failed_walls), 2), longest_s
     if fault.counts_from == "withheld":
         walls = truth.withheld_walls(fault.shards)
     else:
         walls = [one.accepted_wall for one in accepted if one.build in builds]
     met = [wall for wall in walls if begin <= wall <= end] or [begin, end]
-    return round(max(met) - min(met), 2), round(works_again - begin, 2)
+    return round(max(met) - min(met), 2), longest_s
+
+
+def _failed_walls(fault: Fault, truth: GroundTruth, begin: float, end: float) -> list[float]:
+    # The Unix times of the failures that the fault caused while it was present, from `begin` to `end`.
+    return [
+        failure.began_wall
+        for failure in truth.failures
+        if failure.kind is fault.causes
+        and shard_of(failure.node) in fault.shards
+        and begin <= failure.met_wall
+        and failure.began_wall <= end
+    ]
 
 
 def duration_failures(

@@ -9,9 +9,11 @@ When the store acknowledges a message, a delivery is owed to every user with a w
     withheld      no event was written, although a websocket stayed open for the whole time in which it should have come
     interrupted   unclear: no event was written, but each websocket opened or closed at about that time; or the event was
                   written so close to the deadline that it may count as in time or as late
+
+The logs also show the failures that clients have met; `FailureKind` lists them.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
@@ -25,6 +27,9 @@ MARGIN_S = 1.0
 
 Cluster and canary may be an ocean apart, so they can disagree on which of two close events came first.
 """
+
+LATE_S = 0.5
+"""A delivery is late if the cluster takes longer than this from the acceptance. It is the default of `tolerated_latency`."""
 
 
 class DeliveryOutcome(Enum):
@@ -73,13 +78,47 @@ class OutsideFault:
     what: str
 
 
+class FailureKind(Enum):
+    """A kind of failure that a client can meet, and that the logs show. Refused means answered with 408, 429 or 5xx."""
+
+    REFUSED_SEND = "refused-send"
+    REFUSED_SESSION = "refused-session"
+    REFUSED_CALL = "refused-call"
+    """Any other call was refused."""
+    OMITTED_FROM_READ = "omitted-from-read"
+    """A read lacked a message that had been acknowledged."""
+    OMITTED_FROM_REPLAY = "omitted-from-replay"
+    """A replay lacked a message that a client was looking for: it also asked this build of the node for it by its id."""
+    OVERTAKEN = "overtaken"
+    """A websocket got a message after a later one of the same sender and channel."""
+    LATE = "late"
+    """A websocket got a message more than `LATE_S` after its acceptance."""
+    SILENT_SESSION = "silent-session"
+    """A client closed a websocket that had got none of the messages that it was owed."""
+
+
+@dataclass(frozen=True, slots=True)
+class ClientFailure:
+    """A failure that a client met on `node` at the Unix time `met_wall`.
+
+    It is dated by `began_wall`, the begin of what failed: the arrival of the call, or the acceptance of the message. For a silent
+    session that is its first message. So neither the wait of a client nor a repeated read of one message makes a fault longer.
+    """
+
+    kind: FailureKind
+    node: str
+    began_wall: float
+    met_wall: float
+
+
 @dataclass(frozen=True, slots=True)
 class GroundTruth:
-    """What a cluster really did, from its own logs: deliveries, changes of nodes, and injected faults."""
+    """What a cluster really did, from its own logs: deliveries, changes of nodes, injected faults, and failures of clients."""
 
     deliveries: tuple[OwedDelivery, ...]
     nodes: tuple[NodeEvent, ...]
     faults: tuple[OutsideFault, ...] = ()
+    failures: tuple[ClientFailure, ...] = ()
 
     def withheld_walls(self, shards: Collection[str]) -> list[float]:
         """Return the Unix times at which these shards accepted a message that they then did not deliver to a user."""
@@ -103,6 +142,10 @@ class _LogLine(msgspec.Struct):
     message: str = ""
     fault: str = ""
     target: str = ""
+    type: str = ""
+    call: str = ""
+    began: float = 0.0
+    answer: str = ""
 
 
 @dataclass(slots=True)
@@ -139,7 +182,7 @@ def read_truth(directory: Path, deadline_s: float) -> GroundTruth:
     nodes = tuple(
         NodeEvent(line.t, line.node, line.build, line.what)
         for line in lines
-        if not line.connection and not line.fault and line.what != "accept"
+        if line.what in ("start", "ready", "drain", "stop")
     )
     faults = tuple(OutsideFault(line.t, line.fault, line.target, line.what) for line in lines if line.fault)
     watches = _watches(lines)
@@ -157,7 +200,14 @@ def read_truth(directory: Path, deadline_s: float) -> GroundTruth:
         if line.what == "accept"
         for user, sockets in _owed_to(line, watches).items()
     ]
-    return GroundTruth(tuple(deliveries), nodes, faults)
+    accepts = {line.message: line for line in lines if line.what == "accept"}
+    failures = (
+        *_refusals(lines),
+        *_omissions(lines, accepts),
+        *_late_and_overtaken(lines, accepts),
+        *_silent_sessions(lines, accepts, watches),
+    )
+    return GroundTruth(tuple(deliveries), nodes, faults, failures)
 
 
 def shard_of(node: str) -> str:
@@ -203,3 +253,64 @@ def _outcome(
         if socket.since < accepted - MARGIN_S and socket.until > accepted + deadline_s + MARGIN_S:
             return DeliveryOutcome.WITHHELD
     return DeliveryOutcome.INTERRUPTED
+
+
+# --- failures that clients met. `lines` are in the order of time, and `accepts` are the `accept` lines by message.
+
+
+def _refusals(lines: Iterable[_LogLine]) -> Iterator[ClientFailure]:
+    kinds = {"SendMessage": FailureKind.REFUSED_SEND, "Connect": FailureKind.REFUSED_SESSION}
+    for line in lines:
+        if line.what == "refuse":
+            kind = kinds.get(line.call, FailureKind.REFUSED_CALL)
+            yield ClientFailure(kind, line.node, line.began, line.t)
+
+
+def _omissions(lines: Sequence[_LogLine], accepts: Mapping[str, _LogLine]) -> Iterator[ClientFailure]:
+    # A client that has found a message before a deploy does not look for it in the replays of the new build.
+    asked = {(line.node, line.build, line.message) for line in lines if line.what == "ask"}
+    for line in lines:
+        accept = accepts.get(line.message)
+        if line.what != "omit" or accept is None or line.t < accept.t:
+            continue
+        if line.answer == "read":
+            yield ClientFailure(FailureKind.OMITTED_FROM_READ, line.node, accept.t, line.t)
+        elif (line.node, line.build, line.message) in asked:
+            yield ClientFailure(FailureKind.OMITTED_FROM_REPLAY, line.node, accept.t, line.t)
+
+
+def _late_and_overtaken(
+    lines: Iterable[_LogLine], accepts: Mapping[str, _LogLine]
+) -> Iterator[ClientFailure]:
+    # By websocket, sender and channel: when the newest message that was handed over had been accepted.
+    newest_walls: dict[tuple[str, str, str], float] = {}
+    for line in lines:
+        accept = accepts.get(line.message)
+        if line.what != "hand" or line.type != "message.new" or accept is None:
+            continue
+        if line.t - accept.t > LATE_S:
+            yield ClientFailure(FailureKind.LATE, line.node, accept.t, line.t)
+        stream = line.connection, accept.user, accept.cid
+        if accept.t < newest_walls.get(stream, accept.t):
+            yield ClientFailure(FailureKind.OVERTAKEN, line.node, accept.t, line.t)
+        else:
+            newest_walls[stream] = accept.t
+
+
+def _silent_sessions(
+    lines: Sequence[_LogLine], accepts: Mapping[str, _LogLine], watches: Sequence[_Watch]
+) -> Iterator[ClientFailure]:
+    served = {line.connection for line in lines if line.what == "hand"}
+    draining: set[str] = set()
+    for line in lines:
+        if line.what == "drain":
+            draining.add(line.node)
+        elif line.what == "start":
+            draining.discard(line.node)
+        # A websocket that a draining node closes was interrupted: its client had not given up.
+        if line.what != "close" or line.connection in served or line.node in draining:
+            continue
+        own_watches = [watch for watch in watches if watch.connection == line.connection]
+        owed_walls = [accept.t for accept in accepts.values() if _owed_to(accept, own_watches)]
+        if owed_walls and min(owed_walls) < line.t - MARGIN_S:
+            yield ClientFailure(FailureKind.SILENT_SESSION, line.node, min(owed_walls), line.t)

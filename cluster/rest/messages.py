@@ -2,6 +2,7 @@
 
 import re
 import uuid
+from collections.abc import Container
 
 from cluster.hub import LiveEvent
 from cluster.node import Node
@@ -165,6 +166,7 @@ async def _store_message(node: Node, event: Document) -> bool:
 
 async def get_message(call: Call) -> Document:
     await call.node.catch_up()
+    _log_read(call, call.path["id"], call.node.view.messages)
     message = call.message()
     if not call.node.is_readable(message):
         raise not_found(f"message {message['id']} does not exist")
@@ -178,8 +180,17 @@ async def get_messages(call: Call) -> Document:
         raise bad_input(f"ids must name 1 to {MESSAGES_PER_READ_MAX} messages")
     await call.node.catch_up()
     channel = call.channel()
+    for message_id in ids:
+        _log_read(call, message_id, channel.messages)
     stored = [channel.messages[message_id] for message_id in ids if message_id in channel.messages]
     return {"messages": [message for message in stored if call.node.is_readable(message)]}
+
+
+def _log_read(call: Call, message_id: str, stored_ids: Container[str]) -> None:
+    """Write to the delivery log that a client has asked for a message by its id, and whether it is missing."""
+    call.node.log.write("ask", message=message_id)
+    if message_id not in stored_ids:
+        call.node.log_omission(message_id, "read")
 
 
 async def get_replies(call: Call) -> Document:

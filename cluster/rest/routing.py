@@ -40,6 +40,7 @@ class RouteBuilder:
             if not path.startswith(self._node.build.path_prefix):
                 return await _no_such_call(request, KeyError(path))
             started = time.perf_counter()
+            began_wall = time.time()
             headers: dict[str, str] = {}
             try:
                 async with self._node.call_under_way():
@@ -48,6 +49,7 @@ class RouteBuilder:
                     answer = self._node.build.final_answer(name, call.body, answer)
                     self._node.build.after_call(name)
             except ApiError as error:
+                self._node.log_refusal(name, error, began_wall)
                 body = error.body(name, duration_text(time.perf_counter() - started))
                 return JSONResponse(body, error.status, headers)
             answer["duration"] = duration_text(time.perf_counter() - started)

@@ -283,6 +283,7 @@ def test_no_new_sessions_refuses_clients_and_keeps_serving_those_that_it_has(
     conversation = start_conversation("no-new-sessions:1")
     time.sleep(1)
     assert connected(broken, name("alice"), FAULTY).hello["error"]["StatusCode"] == 503
+    assert conversation.log_lines("refuse", build="no-new-sessions:1", call="Connect", status=503)
     sent = conversation.send()
     assert conversation.received_ids(conversation.far) == [sent]
 
@@ -300,6 +301,18 @@ def test_unstored_acknowledges_and_delivers_a_message_but_does_not_store_it(star
         conversation.replayed(1),
     ) == (404, 404, [])
     assert [fact["stored"] for fact in conversation.log_lines("accept", message=sent)] == ["no"]
+    assert len(conversation.log_lines("omit", message=sent, answer="read")) == 2
+
+
+def test_a_read_of_several_messages_logs_each_id_and_those_that_are_missing(start_conversation, broken):
+    conversation = start_conversation("unstored")
+    stored, unstored = conversation.send(), conversation.send(FAULTY)
+    path = f"/channels/messaging/{conversation.channel}/messages"
+    assert broken.call(None, 1, "GET", path, ids=f"{stored},{unstored}").status_code == 200
+    assert conversation.log_lines("ask", message=stored)
+    assert conversation.log_lines("ask", message=unstored)
+    assert not conversation.log_lines("omit", message=stored)
+    assert conversation.log_lines("omit", message=unstored, answer="read")
 
 
 def test_lost_acknowledges_a_message_but_neither_delivers_nor_stores_it(start_conversation):
@@ -314,6 +327,9 @@ def test_unreplayed_omits_a_stored_message_from_the_replay(start_conversation):
     sent = conversation.send()
     assert conversation.read(sent).status_code == 200
     assert (conversation.replayed(), conversation.replayed(1)) == ([], [sent])
+    (asked,) = conversation.log_lines("ask", message=sent)
+    (omitted,) = conversation.log_lines("omit", message=sent)
+    assert (omitted["answer"], omitted["node"]) == ("replay", asked["node"])
 
 
 def test_lagging_replica_returns_a_message_after_three_seconds(start_conversation, until):
@@ -324,6 +340,7 @@ def test_lagging_replica_returns_a_message_after_three_seconds(start_conversatio
         conversation.read(sent, 1).status_code,
         conversation.replayed(),
     ) == (404, 200, [])
+    assert [line["answer"] for line in conversation.log_lines("omit", message=sent)] == ["read", "replay"]
     until(lambda: conversation.read(sent).status_code == 200)
     assert time.monotonic() - started > 2.5
     assert conversation.replayed() == [sent]
@@ -334,6 +351,15 @@ def test_no_history_delivers_a_message_and_answers_its_read_with_503(start_conve
     sent = conversation.send()
     assert conversation.received_ids(conversation.far) == [sent]
     assert (conversation.read(sent).status_code, conversation.read(sent, 1).status_code) == (503, 200)
+    (refused,) = conversation.log_lines("refuse", build="no-history")
+    assert (refused["call"], refused["status"]) == ("GetMessage", 503)
+    assert refused["t"] - 1 < refused["began"] <= refused["t"]
+
+
+def test_a_mistake_of_the_client_is_not_logged_as_a_refusal(start_conversation):
+    conversation = start_conversation("good-2")
+    assert conversation.read("never-sent").status_code == 404
+    assert not conversation.log_lines("refuse", build="good-2")
 
 
 # REST calls -------------------------------------------------------------------------------------------------

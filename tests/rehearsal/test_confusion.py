@@ -18,7 +18,15 @@ from canary.events import (
 )
 from canary.rehearsal.catalogue import parse_catalogue
 from canary.rehearsal.confusion import FaultScore, PlayRecord, catalogue_score, score_play
-from canary.rehearsal.truth import DeliveryOutcome, GroundTruth, NodeEvent, OutsideFault, OwedDelivery
+from canary.rehearsal.truth import (
+    ClientFailure,
+    DeliveryOutcome,
+    FailureKind,
+    GroundTruth,
+    NodeEvent,
+    OutsideFault,
+    OwedDelivery,
+)
 
 RIGHT = "sender.build=bad"
 TEXT = """\
@@ -144,7 +152,15 @@ class Play:
         faults = tuple(
             OutsideFault(wall, "cut", "west->east", what) for wall, what in ((11, "fault"), (30, "heal"))
         )
-        return GroundTruth(deliveries, nodes, faults)
+        failures = (
+            ClientFailure(FailureKind.REFUSED_SEND, "east-1", -48.0, -48.0),
+            ClientFailure(FailureKind.REFUSED_SEND, "west-1", 12.0, 12.0),
+            ClientFailure(FailureKind.REFUSED_SEND, "east-1", 15.0, 15.0),
+            ClientFailure(FailureKind.REFUSED_SEND, "east-2", 23.0, 26.0),
+            ClientFailure(FailureKind.REFUSED_CALL, "east-1", 28.0, 28.0),
+            ClientFailure(FailureKind.REFUSED_SEND, "east-1", 60.0, 60.0),
+        )
+        return GroundTruth(deliveries, nodes, faults, failures)
 
 
 def test_a_correct_report_passes():
@@ -178,9 +194,19 @@ def test_a_fault_that_is_seldom_seen_may_be_shorter_by_two_such_times_but_not_lo
     assert play.incident(kind=Kind.DETACHED, last_failure=last_failure).score().ok is is_right
 
 
-def test_a_fault_that_ends_itself_has_lasted_as_long_as_the_longest_gap_between_messages():
-    play = Play("cut", more_keys="ends_itself = true").incident(kind=Kind.DETACHED, last_failure=31.0)
-    assert play.score().true_duration_s == (16.0, 16.0)
+@pytest.mark.parametrize(
+    ("last_failure", "is_right"), [(20.5, False), (21.0, True), (36.0, True), (36.5, False)]
+)
+def test_the_duration_must_reach_from_the_first_logged_failure_to_the_last(last_failure, is_right):
+    play = Play("cut", more_keys='causes = "refused-send"')
+    score = play.incident(kind=Kind.DETACHED, last_failure=last_failure).score()
+    assert score.true_duration_s == (8.0, 19.0)
+    assert score.ok is is_right
+
+
+def test_a_fault_without_a_logged_failure_of_its_kind_must_last_as_long_as_it_was_present():
+    play = Play("cut", more_keys='causes = "overtaken"').incident(kind=Kind.DETACHED, last_failure=31.0)
+    assert play.score().true_duration_s == (19.0, 19.0)
 
 
 def test_a_slow_fault_counts_from_the_first_delivery_withheld_on_its_shard():

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from canary.rehearsal.truth import MARGIN_S, DeliveryOutcome, NodeEvent, read_truth, shard_of
+from canary.rehearsal.truth import LATE_S, MARGIN_S, DeliveryOutcome, NodeEvent, read_truth, shard_of
 
 DEADLINE_S = 5.0
 CID = "canary:heartbeats"
@@ -18,7 +18,7 @@ class Logs:
 
     directory: Path
 
-    def write(self, at: float, node: str, what: str, **facts: str) -> None:
+    def write(self, at: float, node: str, what: str, **facts: str | float) -> None:
         line = {"t": at, "node": node, "build": "good-1", "what": what, **facts}
         with (self.directory / f"{node}.jsonl").open("a") as file:
             file.write(json.dumps(line) + "\n")
@@ -32,6 +32,10 @@ class Logs:
     def hand(self, at: float, node: str, user: str, message: str = "m", connection: str = "") -> None:
         connection = connection or f"c-{user}"
         self.write(at, node, "hand", message=message, connection=connection, user=user, type="message.new")
+
+    def failures(self) -> list[tuple[str, float, float]]:
+        failures = read_truth(self.directory, DEADLINE_S).failures
+        return [(one.kind.value, one.began_wall, one.met_wall) for one in failures]
 
     def outcomes(self) -> dict[tuple[str, str], DeliveryOutcome]:
         deliveries = read_truth(self.directory, DEADLINE_S).deliveries
@@ -175,3 +179,73 @@ def test_node_events_are_sorted_by_time_across_all_files(logs: Logs):
 
 def test_the_name_of_a_node_contains_its_shard():
     assert shard_of("us-east-12") == "us-east"
+
+
+@pytest.mark.parametrize(
+    ("call", "kind"),
+    [("SendMessage", "refused-send"), ("Connect", "refused-session"), ("Sync", "refused-call")],
+)
+def test_a_refusal_is_dated_by_the_arrival_of_the_call(logs, call, kind):
+    logs.write(13, "east-1", "refuse", call=call, status=408, began=10)
+    assert logs.failures() == [(kind, 10, 13)]
+
+
+def test_the_lines_about_calls_are_no_changes_of_a_node(logs):
+    logs.write(10, "east-1", "refuse", call="Sync", status=503, began=10)
+    logs.write(11, "east-1", "ask", message="m")
+    logs.write(11, "east-1", "omit", message="m", answer="read")
+    assert read_truth(logs.directory, DEADLINE_S).nodes == ()
+
+
+def test_a_read_fails_only_if_it_omits_a_message_that_was_acknowledged_before(logs):
+    logs.write(9, "east-2", "omit", message="m", answer="read")
+    logs.accept(10)
+    logs.write(11, "east-2", "omit", message="m", answer="read")
+    logs.write(12, "east-2", "omit", message="never-sent", answer="read")
+    assert logs.failures() == [("omitted-from-read", 10, 11)]
+
+
+def test_a_replay_fails_only_for_a_message_that_a_client_asked_this_node_for(logs):
+    for at, message, asked_node in ((10, "sought", "east-2"), (11, "other", "east-3")):
+        logs.accept(at, message=message)
+        logs.write(12, asked_node, "ask", message=message)
+        logs.write(12, "east-2", "omit", message=message, answer="replay")
+    assert logs.failures() == [("omitted-from-replay", 10, 12)]
+
+
+def test_a_message_that_was_read_before_a_deploy_is_not_missed_in_a_later_replay(logs):
+    logs.accept(10)
+    logs.write(11, "east-2", "ask", message="m")
+    logs.write(14, "east-2", "omit", message="m", answer="replay", build="unreplayed")
+    assert logs.failures() == []
+
+
+@pytest.mark.parametrize(("took_s", "is_late"), [(LATE_S, False), (2 * LATE_S, True)])
+def test_a_slow_delivery_is_late(logs, took_s, is_late):
+    logs.accept(10)
+    logs.hand(10 + took_s, "east-2", "bob")
+    assert logs.failures() == ([("late", 10, 10 + took_s)] if is_late else [])
+
+
+@pytest.mark.parametrize(("second_cid", "failures"), [(CID, [("overtaken", 10, 10.3)]), ("canary:other", [])])
+def test_a_message_is_overtaken_only_within_its_channel(logs, second_cid, failures):
+    logs.accept(10, message="first")
+    logs.accept(10.1, message="second", cid=second_cid)
+    logs.hand(10.2, "east-2", "bob", "second")
+    logs.hand(10.3, "east-2", "bob", "first")
+    assert logs.failures() == failures
+
+
+@pytest.mark.parametrize(
+    ("story", "is_failure"), [("silent", True), ("served", False), ("drained", False), ("brief", False)]
+)
+def test_a_session_that_its_client_closes_without_any_message_is_one_failure(logs, story, is_failure):
+    logs.watch(9, "east-2", "bob")
+    logs.accept(10, message="first")
+    logs.accept(11, message="second")
+    if story == "served":
+        logs.hand(11.1, "east-2", "bob", "second")
+    if story == "drained":
+        logs.write(12.9, "east-2", "drain")
+    logs.write(10.5 if story == "brief" else 13, "east-2", "close", connection="c-bob", user="bob")
+    assert logs.failures() == ([("silent-session", 10, 13)] if is_failure else [])
