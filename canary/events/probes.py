@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from canary.events.facts import Excuse, ProbeStep
-from canary.events.heartbeats import CanaryName, End, HeartbeatId
+from canary.events.heartbeats import CanaryName, End, HeartbeatId, Route
 from canary.events.verdicts import Kind
 
 
@@ -59,3 +59,5 @@ class ProbesDue(Struct, frozen=True, gc=False):
     at: float
     short_until_at: float | None = None
     """Until this time the regular probes of all users are as short as the extra ones. `senders` may then be empty."""
+    routes: tuple[Route, ...] = ()
+    """The routes that a probe with a single receiver prefers, because only they can show the end of the failure."""

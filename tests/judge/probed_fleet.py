@@ -195,7 +195,7 @@ class ProbedFleet:
                 if due.short_until_at is not None:
                     self._short_until[due.function, due.shard] = due.short_until_at
                 for user in [user for user in users if user.name in due.senders]:
-                    self._later(self.now + GATHER_S, partial(self._send_extra, due.function, user, users))
+                    self._later(self.now + GATHER_S, partial(self._send_extra, due, user, users))
 
     def _later(self, at: float, action: Callable[[], None]) -> None:
         heappush(self._due, (at, next(self._order), action))
@@ -212,17 +212,19 @@ class ProbedFleet:
 
         self._later(at, send)
 
-    def _send_extra(self, function: str, user: Canary, others: Sequence[Canary]) -> None:
+    def _send_extra(self, due: ProbesDue, user: Canary, others: Sequence[Canary]) -> None:
+        function = due.function
         # As in the real fleet, a busy prober ignores the request, and a free receiver is preferred.
         if self._busy_until.get((function, "from", user.name), -inf) > self.now:
             return
         first = self._extra_rounds[function, user.name] + 1
 
-        def is_free(number: int) -> bool:
+        def rank(number: int) -> tuple[bool, bool]:
             receiver = _receivers(function, user, others, number)[0]
-            return self._busy_until.get((function, "to", receiver.name), -inf) <= self.now
+            is_free = self._busy_until.get((function, "to", receiver.name), -inf) <= self.now
+            return is_free, Route(user.name, receiver.name) in due.routes
 
-        number = next(filter(is_free, range(first, first + len(others))), first)
+        number = max(range(first, first + len(others)), key=rank)
         self._extra_rounds[function, user.name] = number
         wait_s = BRIEF_S if _has_short_form(function) else 0.0
         self._send(function, user, _receivers(function, user, others, number), number, wait_s, "x")

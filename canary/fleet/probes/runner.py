@@ -19,7 +19,7 @@ from canary.backoff import backoff_s
 from canary.config import Shard
 from canary.drivers import DriverError
 from canary.drivers.probes import Post, RemoveMember
-from canary.events import AGENT_LATE, Excuse, ProbesDue
+from canary.events import AGENT_LATE, CanaryName, Excuse, ProbesDue
 from canary.fleet.probes.accounts import AccountTests
 from canary.fleet.probes.batch import ProbeBatch, TeamEntry, action_fields
 from canary.fleet.probes.chat import NotJudged
@@ -90,6 +90,8 @@ class _Schedule:
     """The number of the last extra round."""
     requested: set[str] = field(default_factory=set)
     """The functions of the next extra round."""
+    preferred: set[CanaryName] = field(default_factory=set)
+    """The receivers that it should address."""
     has_request: trio.Event = field(default_factory=trio.Event)
 
     @property
@@ -259,8 +261,12 @@ class ShardProbes:
         for schedule in self._schedules:
             users = schedule.entries[schedule.place].users
             for function in schedule.functions:
-                if function.name == due.function and users[function.users.actor].name in due.senders:
+                if function.name != due.function:
+                    continue
+                actor = users[function.users.actor].name
+                if actor in due.senders:
                     schedule.requested.add(function.name)
+                    schedule.preferred.update(route.receiver for route in due.routes if route.sender == actor)
                     schedule.has_request.set()
 
     async def probe(self) -> None:
@@ -362,6 +368,7 @@ class ShardProbes:
                 probes = self._new_probes(schedule, functions, schedule.extra_rounds, is_regular=False)
                 for batch in batches_of(entry, probes):
                     self._start(batch, nursery, is_regular=False)
+            schedule.preferred.clear()
 
     def _new_probes(
         self, schedule: _Schedule, functions: Sequence[Function], number: int, is_regular: bool
@@ -431,13 +438,18 @@ async def _wait_for_sessions(entries: Sequence[TeamEntry]) -> None:
 
 
 def _free_number(schedule: _Schedule, functions: Sequence[Function], probes: Sequence[Probe]) -> int:
-    """Return the number of the next extra round, if possible of one whose addressed users serve none of these probes."""
+    """Return the number of the next extra round.
+
+    If possible, its addressed users serve none of these probes. Among such rounds, one with a preferred receiver comes first.
+    """
     size = len(schedule.entries)
-    numbers = range(schedule.extra_rounds + 1, schedule.extra_rounds + 1 + size)
     roles = {role for function in functions for role in function.users.receivers}.intersection(ADDRESSED)
     busy = {user for probe in probes if not probe.has_ended for user in probe.receivers}
-    for number in numbers:
+
+    def rank(number: int) -> tuple[bool, bool]:
         users = schedule.entries[addressed_place(schedule.place, number, size)].users
-        if busy.isdisjoint(users[role] for role in roles):
-            return number
-    return numbers[0]
+        is_free = busy.isdisjoint(users[role] for role in roles)
+        is_preferred = any(user.name in schedule.preferred for user in users.values())
+        return is_free, is_preferred
+
+    return max(range(schedule.extra_rounds + 1, schedule.extra_rounds + 1 + size), key=rank)

@@ -40,7 +40,7 @@ from canary.events import (
     Trial,
     Unanswered,
 )
-from canary.functions import Trait
+from canary.functions import Reach, Trait
 from canary.judge.batches import Batch, flat
 from canary.judge.bugs import OnBug
 from canary.judge.incident_ids import NewId
@@ -222,7 +222,9 @@ class FunctionWatch:
         short_until_at = self._short_form.shorten_regular(now) if self._pace.is_raised else None
         if not senders and short_until_at is None:
             return []
-        return [ProbesDue(self._group.function.name, self._group.shard, senders, now, short_until_at)]
+        function = self._group.function
+        routes = self._pace.preferred_routes if function.users.reach is Reach.NEXT else ()
+        return [ProbesDue(function.name, self._group.shard, senders, now, short_until_at, routes)]
 
     def _busy_probers(self) -> set[CanaryName]:
         if Trait.EXCLUSIVE not in self._group.function.traits:

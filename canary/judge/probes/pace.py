@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from math import floor, inf
 
-from canary.events import CanaryName, Probed
+from canary.events import CanaryName, Probed, Route
 from canary.functions import Trait
 from canary.probe_plan import ProbeGroup
 
@@ -72,6 +72,8 @@ class Pace:
         """When a node of the shard last got another build. The caller keeps these three up to date."""
         self._probers = {route.sender: _Prober() for route in group.routes}
         self._receivers = defaultdict[str, _Receiver](_Receiver)
+        self._failed_routes: dict[Route, None] = {}
+        """The routes that have failed since the function was last healthy."""
         self._gap_min_s = group.period_min_s
         self._quick_since = {True: -inf, False: -inf}
         """When quick probes last began after a failure (True), and after the end of the failures."""
@@ -82,6 +84,11 @@ class Pace:
         """True while the function is probed at the steady pace, at least by the probers whose calls are accepted."""
         return self.can_prove and (self._is_failing or self.has_incident)
 
+    @property
+    def preferred_routes(self) -> tuple[Route, ...]:
+        """The routes that have failed, once the failure has stopped. Until then all routes are needed to locate it."""
+        return () if self._is_failing else tuple(self._failed_routes)
+
     def note_sent(self, sender: CanaryName, at: float) -> None:
         prober = self._probers[sender]
         # An extra probe counts from its request, which keeps the probers in step.
@@ -89,12 +96,17 @@ class Pace:
             prober.sent_at = at
 
     def note_result(self, result: Probed, state: ProbeState, now: float) -> None:
-        prober = self._probers[CanaryName(result.sender.canary)]
+        if not (self._is_failing or self.has_incident):
+            self._failed_routes.clear()
+        sender = CanaryName(result.sender.canary)
+        prober = self._probers[sender]
         if result.due_at >= prober.decided_at:
             prober.decided_at, prober.state = result.due_at, state
             prober.refusals = prober.refusals + 1 if state is ProbeState.REFUSED else 0
         # A prober may address another receiver each time. Its success there does not show the end of a failure at the last one.
         for observation in result.observations:
+            if observation.failed and state is not ProbeState.CLEAR:
+                self._failed_routes[Route(sender, CanaryName(observation.receiver.canary))] = None
             receiver = self._receivers[observation.receiver.canary]
             if result.due_at >= receiver.decided_at:
                 receiver.decided_at = result.due_at

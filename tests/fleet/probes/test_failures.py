@@ -70,6 +70,20 @@ def test_a_function_pages_within_a_minute_and_resolves_within_three_and_then_has
     assert len([one for one in result.probed if one.due_at > 450 - 2 * period_s]) <= 6
 
 
+class OneRoute(FakeChat):
+    """Direct messages fail only from one node to one other."""
+
+    def _on_message(self, user, action):
+        self.broken_at = "east-1" if user.node == "east-2" else "nowhere"
+        return super()._on_message(user, action)
+
+
+def test_after_the_fix_the_extra_probes_take_the_routes_that_have_failed():
+    result = play(OneRoute({"direct_message"}), "direct_message", broken_s=600, until=BEGIN_S + 600 + 200)
+    assert len(result.pages["direct_message"].incident.routes) == 1
+    assert result.changes[-1].change is Change.RESOLVED
+
+
 class ShortLog(FakeChat):
     """While `catch_up` is in `broken`, only a user that was offline for more than ten seconds misses its messages."""
 
