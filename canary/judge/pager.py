@@ -94,7 +94,7 @@ class Pager:
         """The latest one on each shard."""
 
     def observe(self, fact: Fact) -> None:
-        """Process a lookup, a slow read, a change of a session, a delay of the agent, or maintenance. Other facts are ignored."""
+        """Process a lookup, a renewal, a change of a session, a delay of the agent, or maintenance. Other facts are ignored."""
         if isinstance(fact, Looked):
             self.incidents.observe(fact)
         elif isinstance(fact, Attached | Detached):
@@ -103,8 +103,10 @@ class Pager:
             self.detector.delay(fact.at, fact.lasted_s)
         elif isinstance(fact, MaintenanceChanged):
             self._hold.observe(fact)
-        elif isinstance(fact, Tried) and fact.is_slow and fact.canary in self._shard_of:
-            self._slow_reads[self._shard_of[fact.canary]] = fact
+        elif isinstance(fact, Tried) and fact.canary in self._shard_of:
+            self.incidents.observe(fact)
+            if fact.is_slow:
+                self._slow_reads[self._shard_of[fact.canary]] = fact
 
     def count_probes(self, results: Sequence[Probed], now: float) -> None:
         """Count the results of a function's probes for the shares of its incidents. Call it before each `advance`."""

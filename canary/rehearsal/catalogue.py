@@ -59,7 +59,6 @@ class _FaultText(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     page_within: str | None = None
     counts_from: Literal["start", "withheld"] = "start"
     until: Literal["said", "over"] = "over"
-    seen_every: str | None = None
     causes: FailureKind | None = None
     well_for: str = "4s"
     regions: list[str] = []
@@ -140,8 +139,6 @@ class Fault:
     """Further incidents that are expected at the same time, because the steps make several faults."""
     users: int = 0
     """The key `users` of each shard. 0: none."""
-    seen_every_s: float | None = None
-    """The time between two chances to see it, if that is longer than the period of the heartbeats."""
     causes: FailureKind | None = None
     """The failures in the cluster's log from the first to the last of which it lasts. None: every message meets it."""
 
@@ -246,7 +243,6 @@ def _fault(name: str, fault: _FaultText, cluster: ClusterShape) -> Fault:
         page_within_s=seconds(fault.page_within) if fault.page_within else None,
         counts_from=fault.counts_from,
         until=fault.until,
-        seen_every_s=seconds(fault.seen_every) if fault.seen_every else None,
         causes=fault.causes,
         beside=tuple(fault.beside),
         users=fault.users,

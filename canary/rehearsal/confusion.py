@@ -302,9 +302,7 @@ def _failures(
         )
     if score.resolved_after_s is None and fault.until == "over":
         failures.append(f"the incident was not resolved within {RESOLVED_WITHIN_S:g} s after healing")
-    return failures + duration_failures(
-        score.duration_s, score.true_duration_s, record.period_s, fault.seen_every_s
-    )
+    return failures + duration_failures(score.duration_s, score.true_duration_s, record.period_s)
 
 
 def _differences(expected: ExpectedIncident, incident: Incident) -> list[str]:

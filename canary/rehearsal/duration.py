@@ -71,23 +71,14 @@ def _failed_walls(fault: Fault, truth: GroundTruth, begin: float, end: float) ->
 
 
 def duration_failures(
-    reported_s: float | None,
-    true_s: tuple[float, float] | None,
-    period_s: float,
-    seen_every_s: float | None = None,
+    reported_s: float | None, true_s: tuple[float, float] | None, period_s: float
 ) -> list[str]:
-    """Return a sentence if the reported duration is more than `WITHIN_PERIODS` periods outside the true one.
-
-    A fault that can be seen only every `seen_every_s` may be reported as shorter by that many of these times.
-    """
+    """Return a sentence if the reported duration is more than `WITHIN_PERIODS` periods outside the true one."""
     if reported_s is None or true_s is None:
         return []
     shortest_s, longest_s = true_s
-    if (
-        shortest_s - WITHIN_PERIODS * (seen_every_s or period_s)
-        <= reported_s
-        <= longest_s + WITHIN_PERIODS * period_s
-    ):
+    tolerance_s = WITHIN_PERIODS * period_s
+    if shortest_s - tolerance_s <= reported_s <= longest_s + tolerance_s:
         return []
     return [
         f"reported to last {reported_s:.1f} s; the cluster's log has {shortest_s:.1f} to {longest_s:.1f} s"

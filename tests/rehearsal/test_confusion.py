@@ -188,12 +188,6 @@ def test_the_duration_must_be_within_two_periods_of_the_log(last_failure, is_rig
     assert score.failures == ([] if is_right else [wrong])
 
 
-@pytest.mark.parametrize(("last_failure", "is_right"), [(23.0, False), (25.0, True), (37.0, False)])
-def test_a_fault_that_is_seldom_seen_may_be_shorter_by_two_such_times_but_not_longer(last_failure, is_right):
-    play = Play("cut", more_keys='seen_every = "5s"')
-    assert play.incident(kind=Kind.DETACHED, last_failure=last_failure).score().ok is is_right
-
-
 @pytest.mark.parametrize(
     ("last_failure", "is_right"), [(20.5, False), (21.0, True), (36.0, True), (36.5, False)]
 )

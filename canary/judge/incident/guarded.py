@@ -22,6 +22,7 @@ from canary.events import (
     Settled,
     Tier,
     Trial,
+    Tried,
 )
 from canary.judge.batches import Deliveries, Expected, Successes
 from canary.judge.bugs import RETRY_AFTER_S, OnBug
@@ -71,7 +72,7 @@ class GuardedIncidents:
             paging.setdefault(shard, set()).add(kind)
         return paging
 
-    def observe(self, event: Outcome | Trial | Looked | Settled) -> None:
+    def observe(self, event: Outcome | Trial | Looked | Settled | Tried) -> None:
         if self._incidents is not None:
             try:
                 self._incidents.observe(event)

@@ -26,6 +26,7 @@ from canary.events import (
     Settled,
     Tier,
     Trial,
+    Tried,
 )
 from canary.judge.batches import Deliveries, Expected, Successes
 from canary.judge.incident.cause import (
@@ -33,6 +34,7 @@ from canary.judge.incident.cause import (
     find_faults,
 )
 from canary.judge.incident.deliveries import IncidentDeliveries
+from canary.judge.incident.failed_calls import FailedCalls
 from canary.judge.incident.history import TrialChange, TrialHistory, source_of
 from canary.judge.incident.nodes import Nodes
 from canary.judge.incident.open_incident import (
@@ -105,6 +107,7 @@ class Incidents:
         self._new_id = DistinctIds(new_id, carried)
         self._history = TrialHistory(kept)
         self._lookups = LookupResults()
+        self._failed_calls = FailedCalls()
         self._deliveries = IncidentDeliveries(heartbeats, wall_offset_s, carried)
         self._nodes = Nodes(canaries, detection.session_down_s / 2, wall_offset_s)
         self._outsiders = {canary.name for canary in canaries if not canary.member}
@@ -121,7 +124,7 @@ class Incidents:
         """The open incidents, oldest first."""
         self._share_out()
 
-    def observe(self, event: Outcome | Trial | Looked | Settled | Alarm) -> list[IncidentChanged]:
+    def observe(self, event: Outcome | Trial | Looked | Settled | Tried | Alarm) -> list[IncidentChanged]:
         """Process one event, and return the changes of incidents. Only an alarm in the state PAGE opens or extends one."""
         if isinstance(event, (Outcome, Trial)):
             if isinstance(event, Trial) and self._proves_nothing(event):
@@ -136,6 +139,8 @@ class Incidents:
             self._lookups.settle(event)
         elif isinstance(event, Looked):
             self._lookups.observe(event)
+        elif isinstance(event, Tried):
+            self._failed_calls.observe(event)
         elif event.tier is Tier.PAGE:
             return [self._page(event)]
         return []
@@ -150,6 +155,7 @@ class Incidents:
 
     def observe_session(self, fact: Attached | Detached) -> None:
         self._nodes.observe(fact)
+        self._failed_calls.observe_session(fact)
 
     def observe_availability(self, event: Measured) -> None:
         self._deliveries.observe(event, [current.incident for current in self._open])
@@ -234,6 +240,7 @@ class Incidents:
         return current.evaluate(self._lookups, now + self._wall_offset_s) + self._follow(current, now)
 
     def _follow(self, current: OpenIncident, now: float) -> list[str]:
+        current.add_failed_calls(self._failed_calls)
         reasons = current.follow_course(now, self._nodes.gone_builds(current.incident))
         current.incident = self._deliveries.with_shares(current.incident)
         share, reported = current.incident.current, current.reported.current

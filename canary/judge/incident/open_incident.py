@@ -34,6 +34,7 @@ from canary.judge.incident.cause import (
     share_a_place,
     usual_reason,
 )
+from canary.judge.incident.failed_calls import FailedCalls
 from canary.judge.incident.history import ARRIVED, TrialChange, TrialHistory, TrialRecord
 from canary.judge.incident.plain import Extent, Paged, with_alarm
 from canary.judge.incident.recovery import RECOVERING, RELAPSE, Course
@@ -188,6 +189,12 @@ class OpenIncident:
             recovering=None,
             current=Rate(0, 0),
         )
+
+    def add_failed_calls(self, calls: FailedCalls) -> None:
+        """Extend the incident to the first and the last of the failed calls that belong to it."""
+        first_at = min(symptom.add_failed_calls(calls) for symptom in self.symptoms.values())
+        if first_at + self._wall_offset_s < self.incident.onset_wall:
+            self.incident = replace(self.incident, onset_wall=first_at + self._wall_offset_s)
 
     def follow_course(self, now: float, gone_builds: tuple[str, ...]) -> list[str]:
         """Update the last failure and the state `recovering`. Return a sentence if the state or its announcement has changed."""

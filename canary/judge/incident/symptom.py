@@ -6,7 +6,7 @@ what their failure is called.
 """
 
 import re
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from itertools import islice
@@ -35,6 +35,7 @@ from canary.events import (
     Settled,
     Verdict,
 )
+from canary.judge.incident.failed_calls import FailedCalls
 from canary.judge.incident.history import (
     ARRIVED,
     EXCUSED,
@@ -74,6 +75,9 @@ CUT_SHORT_S = 6.0
 """Heartbeats that were due up to this long after the last failure belong to it, if they were still missing when they were excused.
 
 A rollback ends the sessions of a node before the deadline of its last heartbeats. They count for the duration only."""
+
+UNSETTLED_MAX = 50
+"""Stale lookups that are kept. Those of one audit window are needed."""
 
 OVERTAKEN_S = 1.0
 """A heartbeat may be missing if one that was due this much later has arrived."""
@@ -164,6 +168,9 @@ class Symptom:
         self._arrived_at = -inf
         """When the last heartbeat that has arrived on an affected route was due."""
         self._cut_short_at = -inf
+        """When the last failure was due that counts only for the duration."""
+        self._unsettled = deque[TrialRecord](maxlen=UNSETTLED_MAX)
+        """Stale lookups during the failure. After a repair they find their messages, and so never get this kind."""
         self._rescoped_at = -inf
         """When the last failed trial was due that has led to the present scope."""
         self._error_texts = ErrorTexts()
@@ -201,6 +208,7 @@ class Symptom:
     def recall(self, past: Iterable[TrialRecord]) -> None:
         for trial in past:
             self._count(trial, +1)
+            self._note_if_stale(trial)
 
     def note(self, before: TrialRecord | None, after: TrialRecord) -> None:
         """Count the new record of a check. `before` is its previous record, or None if the check is new."""
@@ -215,6 +223,23 @@ class Symptom:
             self._add_heartbeat(after)
         elif failed is not None and failed is not was:
             self._add_trial(after, failed, was_clean=was is False)
+        elif not self._recovery.clean:
+            self._note_if_stale(after)
+
+    def _note_if_stale(self, trial: TrialRecord) -> None:
+        if self.source is Aspect.LOOK and Kind.STALE in trial.failed:
+            self._unsettled.append(trial)
+
+    def add_failed_calls(self, calls: FailedCalls) -> float:
+        """Count the calls that have failed in a row with its trials for the duration. Return the time of the first, or infinity."""
+        if self.source not in (Aspect.CONNECT, Aspect.READ):
+            return inf
+        canaries = {route.receiver for route in self.affected}
+        rows = calls.overlapping(self.source, canaries, self.onset_at, self._last_failure_at(inf))
+        for row in rows:
+            self._cut_short_at = max(self._cut_short_at, row.last_at)
+            self._recovery.fail(row.last_at)
+        return min((row.first_at for row in rows), default=inf)
 
     def exclude(self, other: IncidentId, claim: Claim, past: Iterable[TrialRecord]) -> None:
         """Stop counting the trials that `claim` assigns to the incident `other`, and compute the failure rate again from `past`."""
@@ -389,7 +414,8 @@ class Symptom:
         # A single late arrival also occurs in health. It is part of the failure only if it has restarted the recovery or
         # changed the scope.
         until_at = max(self._recovery.failed_at, self._rescoped_at) if self.alarm is Kind.LATE else inf
-        last_at = max(self._last_failure_at(until_at), self._cut_short_at)
+        stale_at = [trial.due_at for trial in self._unsettled if self._is_affected(trial)]
+        last_at = max(self._last_failure_at(until_at), self._cut_short_at, *stale_at)
         is_awaited = any(one.due_at < self._arrived_at - OVERTAKEN_S for one in self._messages.values())
         return Ending(last_at, self._recovery, is_awaited)
 

@@ -1,0 +1,65 @@
+"""Keeps the times of the renewals and reads that have failed in a row, for the duration of an incident.
+
+Not each of them becomes a trial. The ledger drops those that a restart may explain, and a rollback is a restart. So the trials lack the
+last half minute of the failure. That is right for a page, but an incident lasts from its first failure to its last.
+"""
+
+from collections.abc import Collection
+from dataclasses import dataclass
+
+from canary.events import Aspect, Attached, CanaryName, Detached, Oracle, Tried
+
+GAP_MAX_S = 90.0
+"""A failed call begins a new row after this time. A canary whose calls fail tries again within a minute."""
+
+
+@dataclass(slots=True)
+class FailedRow:
+    """Calls of one kind that have failed in a row, during one session of one canary."""
+
+    first_at: float
+    last_at: float
+    has_ended: bool = False
+
+
+class FailedCalls:
+    """The last row of each canary and each kind of call."""
+
+    def __init__(self) -> None:
+        self._rows: dict[tuple[CanaryName, Aspect, Oracle | None], FailedRow] = {}
+        self._detached: set[CanaryName] = set()
+
+    def observe(self, call: Tried) -> None:
+        if call.excused or call.remedy or call.canary in self._detached:
+            return
+        key = call.canary, call.aspect, call.oracle
+        row = self._rows.get(key)
+        if not call.error:
+            if row is not None:
+                row.has_ended = True
+        elif row is None or row.has_ended or call.at > row.last_at + GAP_MAX_S:
+            self._rows[key] = FailedRow(call.at, call.at)
+        else:
+            row.last_at = call.at
+
+    def observe_session(self, fact: Attached | Detached) -> None:
+        if isinstance(fact, Attached):
+            self._detached.discard(fact.canary)
+            return
+        self._detached.add(fact.canary)
+        for (canary, _, _), row in self._rows.items():
+            if canary == fact.canary:
+                row.has_ended = True
+
+    def overlapping(
+        self, aspect: Aspect, canaries: Collection[CanaryName], first_at: float, last_at: float
+    ) -> list[FailedRow]:
+        """Return the rows of these canaries that overlap the time from `first_at` to `last_at`."""
+        return [
+            row
+            for (canary, row_aspect, _), row in self._rows.items()
+            if row_aspect is aspect
+            and canary in canaries
+            and row.first_at <= last_at
+            and first_at <= row.last_at
+        ]
