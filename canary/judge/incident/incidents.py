@@ -29,12 +29,12 @@ from canary.events import (
     Tried,
 )
 from canary.judge.batches import Deliveries, Expected, Successes
+from canary.judge.failed_calls import FailedCalls
 from canary.judge.incident.cause import (
     Fault,
     find_faults,
 )
 from canary.judge.incident.deliveries import IncidentDeliveries
-from canary.judge.incident.failed_calls import FailedCalls
 from canary.judge.incident.history import TrialChange, TrialHistory, source_of
 from canary.judge.incident.nodes import Nodes
 from canary.judge.incident.open_incident import (

@@ -24,6 +24,7 @@ from canary.events import (
     Scope,
     severity_of,
 )
+from canary.judge.failed_calls import FailedCalls
 from canary.judge.incident.cause import (
     BY_ORACLES,
     Fault,
@@ -34,7 +35,6 @@ from canary.judge.incident.cause import (
     share_a_place,
     usual_reason,
 )
-from canary.judge.incident.failed_calls import FailedCalls
 from canary.judge.incident.history import ARRIVED, TrialChange, TrialHistory, TrialRecord
 from canary.judge.incident.plain import Extent, Paged, with_alarm
 from canary.judge.incident.recovery import RECOVERING, RELAPSE, Course

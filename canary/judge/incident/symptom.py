@@ -35,7 +35,7 @@ from canary.events import (
     Settled,
     Verdict,
 )
-from canary.judge.incident.failed_calls import FailedCalls
+from canary.judge.failed_calls import FailedCalls
 from canary.judge.incident.history import (
     ARRIVED,
     EXCUSED,
