@@ -6,7 +6,7 @@ from types import FunctionType, ModuleType
 import pytest
 from msgspec.structs import replace
 
-from canary.events import Acked, Attached, CanaryName, Change, Fact
+from canary.events import Acked, Attached, Change, Fact
 from canary.functions import TEXT
 from canary.judge.own_health.clock import ClockCheck
 from tests.judge.probed_fleet import ProbedFleet, plan_with
@@ -22,11 +22,11 @@ class DeployingFleet(ProbedFleet):
         self._plan = plan_with([], period_s=PERIOD_S)
         super().__init__(self._plan, self._fault)
 
-    def put(self, function: str, fact: Fact, receivers: tuple[CanaryName, ...] = ()) -> None:
+    def put(self, function: str, fact: Fact, *more, **named) -> None:
         if isinstance(fact, Attached | Acked):
             hour = int(fact.at // HOUR_S)
             fact = replace(fact, node=f"{fact.node}-{hour // 2}", build=f"v{hour}")
-        super().put(function, fact, receivers)
+        super().put(function, fact, *more, **named)
 
     def run_until_hour(self, last_hour: int) -> None:
         while self.now < last_hour * HOUR_S:
