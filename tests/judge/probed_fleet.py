@@ -145,7 +145,7 @@ class ProbedFleet:
         """Give the judge a fact of a function at its time."""
         if function != TEXT:
             name = fact.heartbeat.id if isinstance(fact, Sent) else getattr(fact, "heartbeat", "")
-            fact = ProbeFact(function, fact, fact.at, name, receivers, is_short)  # type: ignore[arg-type]
+            fact = ProbeFact(function, fact, fact.at, name, receivers, is_short)
         heappush(self._due, (fact.at, next(self._order), fact))
 
     def run(self, until: float) -> "ProbedFleet":
