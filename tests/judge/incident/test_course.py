@@ -206,3 +206,14 @@ def test_a_settled_incident_with_many_cells_is_evaluated_less_often_and_still_re
     fewer_evaluations, same_recovering_at = play()
     assert fewer_evaluations < evaluations / 3
     assert same_recovering_at == recovering_at
+
+
+def test_the_rate_inside_the_scope_decides_the_recovery_if_the_alarm_has_that_of_a_wider_place():
+    story = Story(own_region_per_node())
+    story.loss = lambda labels: float(labels.sender.node == "us-1")
+    story.play(10)
+    story.loss = lambda labels: 0.0
+    story.play(6)
+    story.page("us", onset_at=0, loss=0.02)  # at this rate it would take 228 clean messages
+    story.play(20)
+    assert story.incident.recovering
