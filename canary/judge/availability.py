@@ -119,6 +119,15 @@ class DeliveryPlan(Struct, frozen=True):
         return self.deadline_s + max(self.audit_window_s, self.session_down_s)
 
 
+def period_at(at: float, period_s: float) -> int:
+    """Return the number of the period in which a delivery with this due time is counted."""
+    return floor(at / period_s - BORDER)
+
+
+def period_begin_at(period: int, period_s: float) -> float:
+    return (period + BORDER) * period_s
+
+
 def total(counts: Iterable[Counted]) -> Availability:
     return sum((count.deliveries for count in counts), Availability())
 
@@ -413,10 +422,10 @@ class AvailabilityMeter:
     # --- turns -----------------------------------------------------------------------------------------------------
 
     def _period(self, at: float) -> int:
-        return floor(at / self._plan.period_s - BORDER)
+        return period_at(at, self._plan.period_s)
 
     def _begin_of(self, period: int) -> float:
-        return (period + BORDER) * self._plan.period_s
+        return period_begin_at(period, self._plan.period_s)
 
     def _turn(self, sender: CanaryName, due_at: float) -> _Turn:
         key = self._period(due_at), sender

@@ -1,4 +1,8 @@
-"""Adds up the counts of the availability for each open incident, so that its headline agrees with all other figures."""
+"""Adds up the counts of the availability for each open incident, so that its headline agrees with all other figures.
+
+The availability adds up all senders of a period, and some of those in the period of the onset were due before it. So the counts begin
+with the next period. A page can come before that one is counted, and its share is then taken from the single heartbeats.
+"""
 
 from collections import defaultdict, deque
 from collections.abc import Iterable, Mapping
@@ -7,8 +11,21 @@ from math import inf
 from msgspec.structs import replace
 
 from canary.config import Heartbeats
-from canary.events import Availability, Counted, DeliveryGroup, Incident, IncidentId, Measured, Probed, Rate
-from canary.judge.availability import total
+from canary.events import (
+    Aspect,
+    Availability,
+    Counted,
+    DeliveryGroup,
+    Incident,
+    IncidentId,
+    Kind,
+    Measured,
+    Probed,
+    Rate,
+    Route,
+)
+from canary.judge.availability import period_at, period_begin_at, total
+from canary.judge.incident.history import TrialHistory
 
 KEPT_S = 600.0
 """Counts are kept for this long, because an incident opens after its onset. A small loss takes minutes to prove."""
@@ -22,15 +39,25 @@ WINDOW_FAILURES = 40
 WORST_MIN = 9
 """The fewest deliveries of which a share can be the worst one. The first one alone has always failed."""
 
+ROUNDING_S = 1e-4
+"""The onset and the begin of a period can be due times, which rounding must not exclude."""
+
 PROBE_STEP_S = 1.0
 """The period in which the results of probes are counted, whatever their pace."""
+
+SEPARATE = 0.0
+"""The `Measured.period_s` of probes: each count has the due time of one probe."""
 
 
 class IncidentDeliveries:
     """Pass each `Measured` event to `observe`. `carried` are the incidents of an earlier run, whose counts are continued."""
 
-    def __init__(self, heartbeats: Heartbeats, wall_offset_s: float, carried: Iterable[Incident]) -> None:
+    def __init__(
+        self, heartbeats: Heartbeats, wall_offset_s: float, carried: Iterable[Incident], history: TrialHistory
+    ) -> None:
+        self._history = history
         self._period_s = heartbeats.period_s
+        self._are_separate = False
         self._allowance_s = heartbeats.pause_allowance_s
         self._wall_offset_s = wall_offset_s
         self._final = deque[Counted]()
@@ -46,7 +73,8 @@ class IncidentDeliveries:
         """Store the counts of `event`. `incidents` are the open ones."""
         self._final += event.final
         self._provisional, self._measured_at = event.provisional, event.at
-        self._period_s = event.period_s
+        self._are_separate = event.period_s == SEPARATE
+        self._period_s = PROBE_STEP_S if self._are_separate else event.period_s
         dropped = []
         while self._final and self._final[0].due_at < event.at - KEPT_S:
             dropped.append(self._final.popleft())
@@ -55,7 +83,7 @@ class IncidentDeliveries:
             for incident in incidents
         }
 
-    def with_shares(self, incident: Incident) -> Incident:
+    def with_shares(self, incident: Incident, now: float) -> Incident:
         """Return `incident` with its present `deliveries`, `current` and `worst`, by its onset and its last failure."""
         # Only whole periods count, so that each sender has the same weight. They must be old enough for a missing delivery to be
         # overdue, because a success is known earlier.
@@ -69,15 +97,17 @@ class IncidentDeliveries:
             whole_periods -= 1  # some senders of the last period are not counted yet
             del periods[whole_periods]
 
-        mean = incident.deliveries
         last_at = (incident.last_failure_wall or inf) - self._wall_offset_s
-        if last_at >= self._measured_at - KEPT_S:  # otherwise the older counts include the time after it
-            last_period = self._period_of(incident, min(last_at, self._measured_at))
-            within = (counts for number, counts in periods.items() if number <= last_period)
-            mean = _rate(sum(within, self._older.get(incident.id, Availability())))
-        current = (
-            self._latest(periods, whole_periods, incident.current) if incident.is_failing else Rate(0, 0)
-        )
+        last_period = self._period_of(incident, min(last_at, self._measured_at))
+        within = (counts for number, counts in periods.items() if number <= last_period)
+        mean = _rate(sum(within, self._older.get(incident.id, Availability())))
+        current = self._latest(periods, whole_periods, incident.current)
+        if last_at < self._measured_at - KEPT_S:  # the older counts include the time after it
+            mean = incident.deliveries
+        elif not mean.missed and min(whole_periods, last_period) < 1 and not self._are_separate:
+            mean = current = self._first_share(incident, last_at, now)
+        if not incident.is_failing:
+            current = Rate(0, 0)
         telling = [rate for rate in (current, mean) if rate.total >= WORST_MIN]
         worst = max([incident.worst, *telling], key=lambda rate: (rate.share, rate.total))
         return replace(incident, deliveries=mean, current=current, worst=worst)
@@ -90,19 +120,39 @@ class IncidentDeliveries:
             length_s = (whole_periods - number) * self._period_s
             if length_s >= shortest_s and counts.failed >= (1 if length_s >= longest_s else WINDOW_FAILURES):
                 break
-        return _rate(counts) if counts.due else before
+        return _rate(counts) if counts.failed else before
+
+    def _first_share(self, incident: Incident, last_at: float, now: float) -> Rate:
+        """Return the share of the heartbeats that are missing from the onset to `last_at`. Each route counts once."""
+        if not incident.is_failing:
+            return incident.deliveries
+        results = defaultdict[Route, list[bool]](list)
+        for trial in self._history.since(Aspect.LIVE, self._onset_at(incident)):
+            is_missing = trial.shows(Kind.UNDELIVERED)
+            is_counted = trial.labels.shard in incident.shards and trial.due_at <= now - self._allowance_s
+            if is_missing is None or not is_counted:
+                continue
+            if trial.due_at <= last_at or trial.route not in results:
+                results[trial.route].append(is_missing)
+        missed = round(sum(sum(of_route) / len(of_route) for of_route in results.values()))
+        return Rate(missed, len(results)) if missed else Rate(0, 0)
 
     def _own(self, incident: Incident, counts: Iterable[Counted]) -> list[Counted]:
         begin_at = self._begin_at(incident)
         return [one for one in counts if one.due_at >= begin_at and one.group.shard in incident.shards]
 
     def _period_of(self, incident: Incident, at: float) -> int:
-        """Return the number of whole periods from the onset to `at`."""
+        """Return the number of whole periods from the begin of the incident's counts to `at`."""
         return int((at - self._begin_at(incident)) // self._period_s)
 
     def _begin_at(self, incident: Incident) -> float:
-        # The onset is a due time, which rounding must not exclude.
-        return incident.onset_wall - self._wall_offset_s - self._period_s / 1000
+        onset_at = self._onset_at(incident)
+        if self._are_separate:
+            return onset_at
+        return period_begin_at(period_at(onset_at, self._period_s) + 1, self._period_s) - ROUNDING_S
+
+    def _onset_at(self, incident: Incident) -> float:
+        return incident.onset_wall - self._wall_offset_s - ROUNDING_S
 
 
 def measured_probes(results: Iterable[Probed], now: float) -> Measured:
@@ -113,7 +163,7 @@ def measured_probes(results: Iterable[Probed], now: float) -> Measured:
         worked = sum(one.failed is None and one.is_judged for one in result.observations)
         group = DeliveryGroup(result.shard, result.sender.region, result.sender.region, result.sender.build)
         counts.append(Counted(result.due_at, group, Availability(arrived=worked, failed=failed)))
-    return Measured(now, PROBE_STEP_S, tuple(counts), ())
+    return Measured(now, SEPARATE, tuple(counts), ())
 
 
 def _rate(counts: Availability) -> Rate:

@@ -108,7 +108,7 @@ class Incidents:
         self._history = TrialHistory(kept)
         self._lookups = LookupResults()
         self._failed_calls = FailedCalls()
-        self._deliveries = IncidentDeliveries(heartbeats, wall_offset_s, carried)
+        self._deliveries = IncidentDeliveries(heartbeats, wall_offset_s, carried, self._history)
         self._nodes = Nodes(canaries, detection.session_down_s / 2, wall_offset_s)
         self._outsiders = {canary.name for canary in canaries if not canary.member}
         self._resolved: dict[tuple[str, Kind], tuple[float, int]] = {}
@@ -242,7 +242,7 @@ class Incidents:
     def _follow(self, current: OpenIncident, now: float) -> list[str]:
         current.add_failed_calls(self._failed_calls)
         reasons = current.follow_course(now, self._nodes.gone_builds(current.incident))
-        current.incident = self._deliveries.with_shares(current.incident)
+        current.incident = self._deliveries.with_shares(current.incident, now)
         share, reported = current.incident.current, current.reported.current
         if share.total and reported.total and abs(share.share - reported.share) >= SHARE_STEP:
             reasons.append(f"{share.share:.0%} fail now")

@@ -71,6 +71,28 @@ def test_the_headline_has_the_share_that_fails_now():
     assert not early.is_worse_than(late)
 
 
+@pytest.mark.parametrize("period_s", [1.0, 2.0, 5.0])
+@pytest.mark.parametrize(("senders", "share"), [("n1", 2 / 9), ("n3", 2 / 9), ("n1 n2 n3", 2 / 3)])
+def test_the_first_share_and_the_worst_one_give_each_sender_the_same_weight(period_s, senders, share):
+    fleet = ProbedFleet(plan_with([], period_s=period_s), between_nodes(10, 100, senders)).run(40)
+    assert fleet.opened[0].current.share == pytest.approx(share)
+    assert fleet.changes[-1].incident.worst.share == pytest.approx(share)
+
+
+def test_a_page_before_the_first_whole_period_has_the_share_of_the_single_heartbeats():
+    class Hurried(ProbedFleet):
+        """Each canary also sends once a second from 41 s on, as on a suspect shard."""
+
+        def __init__(self) -> None:
+            plan = plan_with([], period_s=30.0)
+            super().__init__(plan, between_nodes(41, 100, "n2"))
+            for canary in plan.canaries:
+                self._repeat(TEXT, canary, plan.canaries, 1000, 41.5, 1.0)
+
+    (paged, *_) = Hurried().run(55).opened
+    assert briefing(paged).headline.startswith("chat: 22% of messages do not arrive")
+
+
 def test_within_20_s_of_a_rollback_it_is_recovering_and_gives_no_advice():
     incident = state_at(rollout_and_rollback(), 120)
     brief = briefing(incident)
@@ -112,7 +134,7 @@ def test_it_resolves_as_announced_and_lasts_from_its_first_failure_to_its_last()
     assert resolved.resolved_wall == pytest.approx(announced.resolves_wall, abs=1.5)
     assert resolved.recovering is None
     assert briefing(resolved).headline == (
-        "chat: up to 67% of messages did not arrive (51% on average), from 00:00:11 UTC for 1 min 29 s"
+        "chat: up to 67% of messages did not arrive (53% on average), from 00:00:11 UTC for 1 min 29 s"
     )
 
 
