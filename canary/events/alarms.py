@@ -259,6 +259,8 @@ class Incident(Struct, frozen=True, gc=False):
     """For the kind `rejected` of a function: the chat answers with its rate limit, although canary keeps to the documented one."""
     cleared_builds: tuple[str, ...] = ()
     """The suspected builds that no node of its shards runs any more, although it has gone on failing."""
+    withdrawn_builds: tuple[str, ...] = ()
+    """The other suspected builds that no node of its shards runs any more. No test has yet shown that it fails without them."""
     users: FailingUsers | None = None
     """Set if the failure follows some test users, and no node."""
     parts: tuple["Incident", ...] = ()

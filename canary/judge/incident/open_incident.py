@@ -201,12 +201,14 @@ class OpenIncident:
         # A rollback explains the end of a failure, so it need not stay away for longer than usual.
         self._hold_s = self._detection.resolve_hold_s * 2.0 ** (0 if gone_builds else self.doublings)
         before, cleared = self.incident.recovering, self.incident.cleared_builds
+        withdrawn = self.incident.withdrawn_builds
         endings = [symptom.ending(now) for symptom in self.symptoms.values()]
         self.incident = self._course.follow(self.incident, endings, now, self._hold_s, gone_builds)
         after = self.incident.recovering
         reasons = [
             f"it fails without {build}" for build in self.incident.cleared_builds if build not in cleared
         ]
+        reasons += [f"{build} is gone" for build in self.incident.withdrawn_builds if build not in withdrawn]
         if after != before:
             reasons.append(RELAPSE if after is None else RECOVERING)
         return reasons

@@ -228,7 +228,7 @@ class Course:
     def follow(
         self, incident: Incident, endings: Sequence[Ending], now: float, hold_s: float, gone: tuple[str, ...]
     ) -> Incident:
-        """Return `incident` with its present `last_failure_wall`, `recovering` and `cleared_builds`. `gone` are the builds that are gone."""
+        """Return `incident` with its present `last_failure_wall`, `recovering` and builds. `gone` are the suspected builds that no node runs."""
         last_at = max(ending.last_failure_at for ending in endings)
         last_wall = max(last_at + self._wall_offset_s, self._earlier_wall, incident.onset_wall)
         has_failed = last_at > -inf and last_wall > (incident.last_failure_wall or -inf)
@@ -239,8 +239,9 @@ class Course:
         for ending in endings:
             ending.recovery.note_time(now)
         self._gone_since = {build: self._gone_since.get(build, now) for build in gone}
-        cleared = [build for build, gone_at in self._gone_since.items() if last_at > gone_at + ROLLBACK_S]
-        incident = replace(incident, cleared_builds=tuple(cleared))
+        cleared = tuple(build for build in gone if last_at > self._gone_since[build] + ROLLBACK_S)
+        withdrawn = tuple(build for build in gone if build not in cleared)
+        incident = replace(incident, cleared_builds=cleared, withdrawn_builds=withdrawn)
 
         latest = [one.recovery for one in endings if one.last_failure_at >= last_at - END_TOGETHER_S]
         has_waited = now - self._seen_at >= self._wait_s() and not any(one.is_awaited for one in endings)

@@ -12,7 +12,13 @@ from canary.lists import list_text
 from canary.outputs.briefing.federation import stranded_sentence
 from canary.outputs.briefing.functions import described_parts, other_parts_sentences, tests_sentence
 from canary.outputs.briefing.headline import failure_clause, headline, share_clause, symptom_text
-from canary.outputs.briefing.next_step import incident_step, scope_step, step_sentence, topology_step
+from canary.outputs.briefing.next_step import (
+    awaits_test,
+    incident_step,
+    scope_step,
+    step_sentence,
+    topology_step,
+)
 from canary.outputs.briefing.places import is_partial, parts_place_sentences, place_sentences
 from canary.outputs.briefing.suspects import (
     deploys_in_scope,
@@ -158,9 +164,12 @@ def _with_fixed_share(rule: Rule) -> Rule:
 def has_other_advice(incident: Incident, earlier: Incident) -> bool:
     """Return True if two failing states of an incident differ in their kinds, their place or their next step.
 
-    False if one of them is recovering or resolved: compare with the last failing state that was sent.
+    False if one of them is recovering or resolved: compare with the last failing state that was sent. Also False from a rollback
+    until the next test, whose result is the news.
     """
-    return incident.is_failing and earlier.is_failing and _advice(incident) != _advice(earlier)
+    if not incident.is_failing or not earlier.is_failing or awaits_test(incident):
+        return False
+    return _advice(incident) != _advice(earlier)
 
 
 def _advice(incident: Incident) -> tuple[object, ...]:

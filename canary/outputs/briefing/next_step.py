@@ -40,16 +40,30 @@ def incident_step(incident: Incident) -> str:
     """Return the step for an open incident. A recent deploy is suspected first, then nodes that are down, then the scope."""
     if incident.users:
         return USERS_STEP
+    builds = _builds_to_remove(incident)
+    if awaits_test(incident):
+        return f"wait for the next test; {names_text(builds)} {agreeing('is', 'are', builds)} gone"
+    if builds:
+        return f"roll back {names_text(build for build in builds if build not in incident.withdrawn_builds)}"
     cleared = incident.cleared_builds
-    builds = [build for build in suspected_builds(incident) if build not in cleared]
-    if builds and not is_on_a_link(incident.scope):
-        return f"roll back {names_text(builds)}"
     if not cleared:
         return _step_without_deploy(incident)
     # For a while, the scope may still name the build that is gone, or the one that has replaced it.
     rules = tuple(rule for rule in incident.scope.rules if not rule_builds(rule))
     step = _step_without_deploy(replace(incident, scope=replace(incident.scope, rules=rules)))
     return f"{step}; the rollback of {names_text(cleared)} has not helped"
+
+
+def awaits_test(incident: Incident) -> bool:
+    """Return True if the suspected builds are rolled back, and no test has shown yet whether that has helped."""
+    builds = _builds_to_remove(incident)
+    return bool(builds) and set(builds) <= set(incident.withdrawn_builds)
+
+
+def _builds_to_remove(incident: Incident) -> list[str]:
+    if is_on_a_link(incident.scope):
+        return []
+    return [build for build in suspected_builds(incident) if build not in incident.cleared_builds]
 
 
 def _step_without_deploy(incident: Incident) -> str:

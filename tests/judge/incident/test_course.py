@@ -103,20 +103,33 @@ def test_within_20_s_of_a_rollback_it_is_recovering_and_gives_no_advice():
     assert "do not arrive" not in brief.text
 
 
-def recovering_of_idle_sessions(build_after_fix: str) -> IncidentChanged:
-    """Idle sessions on one node fail from its deploy at 200 s until 700 s."""
+@cache
+def idle_sessions_fixed(build_after_fix: str, where: str = "receiver.node=n2") -> list[IncidentChanged]:
+    """Idle sessions fail from a deploy on n2 at 200 s until 700 s."""
     plan = plan_with(["idle_session"], period_s=50.0)
-    fleet = ProbedFleet(plan, fails("idle_session", "lost", 200, 700, "receiver.node=n2"), silent=[TEXT])
+    fleet = ProbedFleet(plan, fails("idle_session", "lost", 200, 700, where), silent=[TEXT])
     (prober,) = [one for one in plan.probes[0].canaries if one.node == "n2"]
     for at, build in ((199.0, "b7"), (700.0, build_after_fix)):
         fleet.put("idle_session", Attached(prober.name, at, "n2", build, "c"))
-    return next(change for change in fleet.run(1500).changes if change.incident.recovering)
+    return fleet.run(1700).changes
+
+
+def first_recovering(changes: list[IncidentChanged]) -> IncidentChanged:
+    return next(change for change in changes if change.incident.recovering)
 
 
 def test_rare_probes_need_fewer_successes_to_be_recovering_if_the_suspected_build_is_gone():
-    rolled_back, healed = recovering_of_idle_sessions("v1"), recovering_of_idle_sessions("b7")
+    rolled_back, healed = (first_recovering(idle_sessions_fixed(build)) for build in ("v1", "b7"))
     assert rolled_back.incident.recovering.gone_builds == ("b7",)
     assert 700 < rolled_back.at < healed.at
+
+
+def test_from_a_rollback_until_the_next_test_the_step_is_to_wait_and_that_is_no_news():
+    before, after = (state_at(idle_sessions_fixed("v1"), at) for at in (699, 702))
+    assert briefing(before).next_step == "Next: roll back b7."
+    assert after.is_failing
+    assert briefing(after).next_step == "Next: wait for the next test; b7 is gone."
+    assert not has_other_advice(after, before)
 
 
 def test_a_rollback_that_has_not_helped_is_no_longer_advised():
