@@ -117,6 +117,8 @@ class ProbedFleet:
         self.watch = watch_of(plan, 0.0, lambda wall: IncidentId(f"{wall:.0f}"), carried, on_bug)
         self.now = 0.0
         self._canaries = plan.canaries
+        self._builds: dict[str, str] = {}
+        """The build of each node that had a deploy."""
         self.findings: list[Finding] = []
         self._due: list[tuple[float, int, Fact | Callable[[], None]]] = []
         self._order = count()
@@ -170,10 +172,14 @@ class ProbedFleet:
             self.run(self.now + 10)
 
     def deploy(self, node: str, build: str) -> None:
-        """Let the canary of a node find another build on it."""
+        """Let the canary and the probers of a node find another build on it."""
         (canary,) = [canary for canary in self._canaries if canary.node == node]
-        self.put(TEXT, Attached(canary.name, self.now, node, "v1", "c"))
+        self.put(TEXT, Attached(canary.name, self.now, node, self._builds.get(node, "v1"), "c"))
         self.put(TEXT, Attached(canary.name, self.now, node, build, "c"))
+        self._builds[node] = build
+        for (function, _), users in self._probers.items():
+            for user in [user for user in users if user.node == node]:
+                self.put(function, Attached(user.name, self.now, node, build, "c"))
 
     @property
     def opened(self) -> list[Incident]:

@@ -404,6 +404,15 @@ def test_a_refused_function_gets_one_extra_probe_after_each_change_of_a_build():
     assert fleet.run(310).changes[-1].incident.recovering
 
 
+def test_the_probe_after_a_change_of_a_build_is_requested_again_if_the_prober_was_busy():
+    fault = fails("catch_up", "unanswered", 10, where="sender.node=n2")
+    fleet = ProbedFleet(plan_with(["catch_up"], period_s=1e5), fault, silent=[TEXT]).run(402.5)
+    assert len(fleet.opened) == 1
+    fleet.fault = healthy
+    fleet.deploy("n2", "v2")
+    assert fleet.run(402.5 + 45).changes[-1].incident.recovering
+
+
 def test_the_announced_end_of_a_rare_function_does_not_move_between_two_probes():
     fault = fails("idle_session", "lost", 10, 500, "sender.node=n2")
     fleet = ProbedFleet(plan_with(["idle_session"], period_s=1e5), fault, silent=[TEXT]).run(1400)

@@ -50,6 +50,9 @@ BRIEF_S = 1.0
 IDLE_S, LONG_IDLE_S = 90.0, (6 * 60.0, 35 * 60.0)
 """Longer than the usual idle timeouts of a reverse proxy (60 s), a cloud's load balancer or NAT (350 s), and a firewall (30 min)."""
 
+IDLE_REPEATS = 8
+"""The long idle times alternate. If the shorter one fails, it is repeated so often, which proves the failure or its end much sooner."""
+
 FILE_BYTES = 20_000
 
 RunSteps = Callable[[Probe, ProbeBatch], Awaitable[None]]
@@ -553,9 +556,16 @@ async def idle_session(probe: Probe, batch: ProbeBatch) -> None:
         try:
             message = await probe.expect(user, Notice.MESSAGE, keys[user], since)
             return _seen_with_text(message, posts[user].text)
+        except Missed:
+            if user.idle_turn == 0:
+                user.idle_repeats = IDLE_REPEATS
+            raise
         finally:
             user.idle_since = trio.current_time()
-            user.idle_probes += 1
+            if user.idle_repeats:
+                user.idle_repeats -= 1
+            else:
+                user.idle_turn = (user.idle_turn + 1) % len(LONG_IDLE_S)
 
     idle, long_idle = probe.receivers
     probe.receivers = [idle]
@@ -565,8 +575,7 @@ async def idle_session(probe: Probe, batch: ProbeBatch) -> None:
     since = trio.current_time()
     posts = {user: _post_to(batch, user) for user in (idle, long_idle)}
     keys: dict[ProbeUser, str] = {}
-    long_idle_s = LONG_IDLE_S[long_idle.idle_probes % len(LONG_IDLE_S)]  # the times alternate
-    if not long_idle.trouble and since >= long_idle.idle_since + long_idle_s:
+    if not long_idle.trouble and since >= long_idle.idle_since + LONG_IDLE_S[long_idle.idle_turn]:
         probe.receivers = [idle, long_idle]
         posted = await probe.call(probe.actor, posts[long_idle])
         batch.delete_later(probe.actor, posts[long_idle], posted)

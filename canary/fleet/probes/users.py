@@ -77,8 +77,10 @@ class ProbeUser:
         """Set when the first attempt of `keep_session` has ended."""
         self.idle_since = inf
         """When its session opened, or when a probe of idle sessions last sent to it."""
-        self.idle_probes = 0
-        """How many probes of idle sessions have sent to it."""
+        self.idle_turn = 0
+        """Which of the long idle times it tests next."""
+        self.idle_repeats = 0
+        """How many more times it tests the same one afterwards."""
         self._channels = channels
         self._chat = chat
         self._session: ProbeSession | None = None

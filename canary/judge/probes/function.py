@@ -138,6 +138,7 @@ class FunctionWatch:
             on_bug=settings.on_bug,
             weights=PROBE_WEIGHTS,
             kept=KEPT,
+            has_extra_trials=lambda: self._pace is not None and self._pace.can_prove,
         )
         self._pager.detector.divide_sends(min(REFUSED_S, function.period_s))
         self._advanced_at: float | None = None
@@ -192,7 +193,8 @@ class FunctionWatch:
         has_failed = state is not ProbeState.CLEAR
         is_counted = result.id not in self._short_form.uncounted
         if Trait.HAS_SHORT_FORM in self._group.function.traits:
-            self._short_form.end(result.id, sender, has_failed)
+            # A probe that a restart has interrupted does not show that the short form meets the failure.
+            self._short_form.end(result.id, sender, has_failed and result.has_failed)
             pace.can_prove = self._short_form.shows_failure
         if is_counted or has_failed:
             pace.note_result(result, state, now)

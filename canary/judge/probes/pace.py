@@ -46,6 +46,8 @@ class ProbeState(Enum):
 class _Prober:
     sent_at: float = -inf
     """When its last probe was sent or requested."""
+    made_at: float = -inf
+    """When its last probe was sent. The fleet ignores a request while the prober is busy."""
     decided_at: float = -inf
     """When the newest of its probes that have a result was sent."""
     state: ProbeState = ProbeState.CLEAR
@@ -91,6 +93,7 @@ class Pace:
 
     def note_sent(self, sender: CanaryName, at: float) -> None:
         prober = self._probers[sender]
+        prober.made_at = at
         # An extra probe counts from its request, which keeps the probers in step.
         if at > prober.sent_at + QUICK_S:
             prober.sent_at = at
@@ -151,7 +154,7 @@ class Pace:
 
     def _after_new_build_at(self, prober: _Prober) -> float:
         settled_at = self.new_build_at + QUICK_S  # the users of the probes must connect first
-        if prober.sent_at >= settled_at:
+        if prober.made_at >= settled_at:
             return inf
         return _tick_from(max(settled_at, prober.sent_at + max(REFUSED_S, self._gap_min_s)))
 

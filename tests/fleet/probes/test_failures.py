@@ -119,6 +119,40 @@ def test_short_probes_do_not_hide_or_end_a_failure_that_needs_a_long_absence():
     assert len([one for one in result.probed if not one.has_failed and one.due_at > BEGIN_S]) <= 9
 
 
+def test_a_restart_during_the_first_short_probes_does_not_make_them_count():
+    class Restarting(ShortLog):
+        """Ends all sessions, and loses the message, while the first short probe waits for it."""
+
+        has_restarted = False
+
+        def _fails(self, function, user) -> bool:
+            if function != "catch_up" or super()._fails(function, user):
+                return function == "catch_up"
+            if self.has_restarted or not self.broken:
+                return False
+            self.has_restarted = True
+            trio.lowlevel.spawn_system_task(self._restart_soon)
+            return True
+
+        async def _restart_soon(self) -> None:
+            await trio.sleep(2)
+            self.restart()
+
+    chat = Restarting({"catch_up"})
+    result = play(chat, "catch_up", until=900)
+    assert chat.has_restarted
+    assert result.pages["catch_up"].at < BEGIN_S + 330
+    assert all(change.incident.is_failing for change in result.changes)
+
+
+def test_a_long_idle_time_that_has_failed_is_repeated_until_the_failure_is_over(monkeypatch):
+    monkeypatch.setattr("tests.fleet.probes.fake_chat.IDLE_LIMIT_S", 350.0)
+    result = play(FakeChat({"idle_session"}), "idle_session", broken_s=1500, until=3200)
+    assert result.pages["idle_session"].at < 25 * 60
+    assert all(change.incident.is_failing for change in result.changes if change.at < BEGIN_S + 1500)
+    assert result.changes[-1].change is Change.RESOLVED
+
+
 @pytest.mark.slow
 def test_all_broken_functions_together_keep_to_the_limit_of_a_user():
     names = ("history", "search", "edit", "delete", "reaction", "thread", "attachment", "direct_message")
