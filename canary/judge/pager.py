@@ -3,7 +3,7 @@
 The judge of the heartbeats has one `Pager`, and so has the judge of each function.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -60,6 +60,7 @@ class Pager:
         weights: each kind's share of the budget of false alarms.
         kept: the number of recent trials that are kept, if not the default of `TrialHistory`.
         topologies: that of each shard, for its incidents.
+        has_extra_trials: returns whether there are more than the regular trials during an incident.
     """
 
     def __init__(
@@ -77,11 +78,22 @@ class Pager:
         weights: Mapping[Kind, float] = WEIGHTS,
         kept: int | None = None,
         topologies: Mapping[str, Topology] | None = None,
+        has_extra_trials: Callable[[], bool] = lambda: True,
     ) -> None:
         ids = DistinctIds(new_id, carried)
 
         def make_incidents(continued: Sequence[Incident]) -> Incidents:
-            return Incidents(heartbeats, detection, wall_offset_s, ids, continued, region_of, canaries, kept)
+            return Incidents(
+                heartbeats,
+                detection,
+                wall_offset_s,
+                ids,
+                continued,
+                region_of,
+                canaries,
+                kept,
+                has_extra_trials,
+            )
 
         plain = PlainIncidents(detection, wall_offset_s, ids)
         self.incidents = GuardedIncidents(make_incidents, plain, carried, on_bug)

@@ -380,21 +380,24 @@ def function_stops(names: Sequence[str], nodes: int = 3) -> Run:
     return play
 
 
-def function_is_fixed(names: Sequence[str], is_rollback: bool) -> Run:
+def function_is_fixed(names: Sequence[str], is_rollback: bool, needs_long_wait: bool) -> Run:
     """Return a run that measures the seconds from the fix of a function until its incident is recovering, and until it is resolved.
 
-    With `is_rollback`, a canary finds another build on its node at the time of the fix.
+    With `is_rollback`, a node gets a new build when the fault begins, and the old one at the fix. `needs_long_wait` is as in `ProbedFleet`.
     """
 
     def play(random: Random) -> Figures:
         name, (fate, where) = random.choice(names), random.choice(FUNCTION_FAULTS)
         begin = (1 + 3 * random.random()) * FUNCTIONS[name].period_s
         fleet = _with_broken_function(name, fate, where, begin)
+        fleet.needs_long_wait = needs_long_wait
+        if is_rollback:
+            fleet.run(begin).deploy("n2", "v2")
         fleet.run_until(Change.OPENED, begin + 900)
         fixed_at = fleet.run(fleet.now + random.uniform(30, 300)).now
         fleet.fault = healthy_probes
         if is_rollback:
-            fleet.deploy("n2", "v0")
+            fleet.deploy("n2", "v1")
         fleet.run_until(Change.RESOLVED, fixed_at + 1800)
         # The other functions get no probes, and are reported as unmeasured after twenty minutes.
         changes = [change for change in fleet.changes if change.incident.function == name]
@@ -481,16 +484,23 @@ def _function(text: str, names: Sequence[str], nodes: int, mean_s: float, most_s
 
 
 def _fixed(
-    text: str, names: Sequence[str], is_rollback: bool, recovering_s: float = 60, resolved_s: float = 180
+    text: str,
+    names: Sequence[str],
+    is_rollback: bool,
+    recovering_s: float = 60,
+    resolved_s: float = 180,
+    needs_long_wait: bool = False,
 ) -> Case:
     lines = (
         Line(22, f"{text}: recovering", AtMost(recovering_s, recovering_s, SECONDS)),
         Line(22, f"{text}: resolved", AtMost(resolved_s, resolved_s, SECONDS), figure=1),
     )
-    return Case(function_is_fixed(names, is_rollback), runs=100, few=2, lines=lines)
+    return Case(function_is_fixed(names, is_rollback, needs_long_wait), runs=100, few=2, lines=lines)
 
 
 STALLS = Life(loss=3e-4, stalls_per_route_day=2, restarts_per_day=4)
+
+CONVERSATIONS = ("new_channel", "direct_message")
 
 CASES = (
     Case(to_page(3, the_first, 1), 10, 1, _delay(1, "one route of 9 silent", 3, 3)),
@@ -546,7 +556,7 @@ CASES = (
     _month(19, "0.1 % lost, the tolerated share", Life(1e-3), 5, 1.0, 10),
     _function("a function of 50 s stops", ("edit", "search"), 3, 60, 100),
     _function("a function of 40 s stops", ("unread_count", "push"), 3, 60, 130),
-    _function("a conversation", ("new_channel", "direct_message"), 3, 120, 240),
+    _function("a conversation", CONVERSATIONS, 3, 120, 240),
     _function("catch-up", ("catch_up",), 3, 600, 600),
     _function("idle sessions", ("idle_session",), 3, 600, 600),
     _function("one node: a function of 50 s", ("edit", "login"), 1, 65, 100),
@@ -559,9 +569,21 @@ CASES = (
     ),
     _fixed("a function of 50 s is fixed", ("edit", "search"), is_rollback=False),
     _fixed("a function of 40 s is fixed", ("unread_count", "push"), is_rollback=False),
-    _fixed("a conversation is rolled back", ("new_channel", "direct_message"), is_rollback=True),
+    _fixed("a conversation is rolled back", CONVERSATIONS, is_rollback=True),
     _fixed("catch-up is rolled back", ("catch_up",), is_rollback=True),
     _fixed("idle sessions are fixed", ("idle_session",), is_rollback=False, recovering_s=300, resolved_s=900),
+    _fixed(
+        "idle sessions are rolled back", ("idle_session",), is_rollback=True, recovering_s=150, resolved_s=300
+    ),
+    _fixed("a conversation is fixed", CONVERSATIONS, is_rollback=False, recovering_s=160, resolved_s=240),
+    _fixed(
+        "catch-up after a long absence is fixed",
+        ("catch_up",),
+        is_rollback=False,
+        recovering_s=300,
+        resolved_s=900,
+        needs_long_wait=True,
+    ),
 )
 
 

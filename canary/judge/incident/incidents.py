@@ -1,6 +1,6 @@
 """Keeps the list of open incidents: decides which one an alarm joins, separates causes, and reports each change."""
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from itertools import product
 from math import exp, inf, log
 
@@ -41,7 +41,7 @@ from canary.judge.incident.open_incident import (
     OpenIncident,
 )
 from canary.judge.incident.plain import Paged, alarm_text, blank_incident
-from canary.judge.incident.recovery import tolerated_share
+from canary.judge.incident.recovery import Schedule, tolerated_share
 from canary.judge.incident.scope import spell
 from canary.judge.incident.symptom import LookupResults
 from canary.judge.incident_ids import DistinctIds, NewId
@@ -88,6 +88,7 @@ class Incidents:
         region_of: Mapping[str, str] | None = None,
         canaries: Collection[Canary] = (),
         kept: int | None = None,
+        has_extra_trials: Callable[[], bool] = lambda: True,
     ) -> None:
         """Create a tracker of incidents.
 
@@ -97,8 +98,9 @@ class Incidents:
             region_of: maps each remote shard to the region from which this agent connects to it.
             canaries: the canaries of this agent. Their sessions show deploys and nodes that are down.
             kept: as for `TrialHistory`.
+            has_extra_trials: as in `Schedule`.
         """
-        self._period_s = heartbeats.period_s
+        self._schedule = Schedule(heartbeats.period_s, has_extra_trials)
         self._look_back_s = heartbeats.period_s / 1000
         self._detection = detection
         self._proof = log(detection.page_budget_s / heartbeats.period_s)
@@ -118,7 +120,7 @@ class Incidents:
         self._forget_at = -inf
         self._region_of = region_of or {}
         self._open = [
-            OpenIncident(incident, detection, self._region_of, wall_offset_s, self._period_s, carried=True)
+            OpenIncident(incident, detection, self._region_of, wall_offset_s, self._schedule, carried=True)
             for incident in carried
         ]
         """The open incidents, oldest first."""
@@ -349,7 +351,7 @@ class Incidents:
         resolved_at, doublings = self._resolved.get((alarm.shard, alarm.kind), (-inf, 0))
         refired = alarm.at <= resolved_at + REFIRE_S
         incident = blank_incident(self._new_id(wall), alarm.kind, wall)
-        opened = OpenIncident(incident, self._detection, self._region_of, self._wall_offset_s, self._period_s)
+        opened = OpenIncident(incident, self._detection, self._region_of, self._wall_offset_s, self._schedule)
         opened.doublings = min(doublings + 1, HOLD_DOUBLINGS_MAX) if refired else 0
         self._open.append(opened)
         return opened

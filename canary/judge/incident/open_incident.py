@@ -37,7 +37,7 @@ from canary.judge.incident.cause import (
 )
 from canary.judge.incident.history import ARRIVED, TrialChange, TrialHistory, TrialRecord
 from canary.judge.incident.plain import Extent, Paged, with_alarm
-from canary.judge.incident.recovery import RECOVERING, RELAPSE, Course
+from canary.judge.incident.recovery import RECOVERING, RELAPSE, Course, Schedule
 from canary.judge.incident.scope import add_region, covers, matches, remove_region, rule_set, spell
 from canary.judge.incident.symptom import LASTING_S, Claim, LookupResults, Symptom
 
@@ -80,7 +80,7 @@ class OpenIncident:
         detection: Detection,
         region_of: Mapping[str, str],
         wall_offset_s: float,
-        period_s: float,
+        schedule: Schedule,
         carried: bool = False,
     ) -> None:
         self.incident = incident
@@ -95,7 +95,7 @@ class OpenIncident:
         self._detection = detection
         self._region_of = region_of
         self._wall_offset_s = wall_offset_s
-        self._course = Course(wall_offset_s, incident if carried else None, period_s)
+        self._course = Course(wall_offset_s, incident if carried else None, schedule)
         self._paged_severity = incident.severity
         self._carried_also = incident.also
         self._named_after: Symptom | None = None

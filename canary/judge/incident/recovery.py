@@ -1,7 +1,8 @@
 """Tests whether a failure is over, and follows an open incident from failing to recovering and back."""
 
-from collections.abc import Sequence
-from math import ceil, inf, log
+from collections import deque
+from collections.abc import Callable, Sequence
+from math import ceil, floor, inf, log
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -32,6 +33,9 @@ ALARM_TRIALS = 2
 END_TOGETHER_S = 10.0
 """Kinds of failure whose last failures are within this time have ended together, so the clean trials of any of them show the end."""
 
+ROUND_S, ROUNDS_KEPT = 20.0, 7
+"""Regular probes whose results come within this time are one round. So many rounds give their pace."""
+
 ANNOUNCED_ERROR_S = 5.0
 """The announced time of a resolution stays while the estimate is within this time of it, or within a tenth of the time left."""
 
@@ -52,6 +56,31 @@ def tolerated_share(alarm: Kind, detection: Detection) -> float:
 class _Count(NamedTuple):
     trials: int
     at: float
+
+
+class _Rounds:
+    """The rhythm of regular probes. Those of several nodes may come together, and then none comes for minutes."""
+
+    def __init__(self) -> None:
+        self._rounds = deque[_Count](maxlen=ROUNDS_KEPT)
+        """The number of trials before each round, and when it began."""
+        self._trials = 0
+
+    def note(self, trials: int, at: float) -> None:
+        """Record the number of all trials so far, and when the last one was made."""
+        if trials > self._trials and (not self._rounds or at > self._rounds[-1].at + ROUND_S):
+            self._rounds.append(_Count(self._trials, at))
+        self._trials = trials
+
+    def done_at(self, trials: int, period_s: float, now: float) -> float:
+        """Estimate when so many further trials will be made. `period_s` applies until two rounds are known."""
+        if not trials or not self._rounds:
+            return now
+        first, last, gaps = self._rounds[0], self._rounds[-1], len(self._rounds) - 1
+        gap_s = (last.at - first.at) / gaps if gaps else period_s
+        size = max(round((self._trials - first.trials) / len(self._rounds)), 1)
+        overdue = max(floor((now - last.at - ROUND_S) / gap_s), 0)
+        return last.at + (overdue + ceil(trials / size)) * gap_s
 
 
 class Recovery:
@@ -81,6 +110,9 @@ class Recovery:
         self._failures = 0
         self._trials = 0
         """The number of trials up to the last failed one."""
+        self._rounds = _Rounds()
+        self.is_rolled_back = False
+        """True if the trials are rare and a rollback explains the end of the failure, which then needs less proof."""
 
     @property
     def lossy(self) -> float:
@@ -162,6 +194,8 @@ class Recovery:
             self._clean_at = now
         if self.clean != self._last_clean.trials:
             self._last_clean = _Count(self.clean, now)
+        # A failure is known only at its deadline, which must not shift its round.
+        self._rounds.note(self._trials + self.clean, now if self.clean else min(self.failed_at, now))
 
     def over_at(self, now: float, hold_s: float) -> float:
         """Estimate when the failure will be over, if clean trials keep coming at their pace so far."""
@@ -176,11 +210,20 @@ class Recovery:
         proofs = self._proofs(hold_s)
         return min(max(now, quiet_at + wait_s, counted_at + lacking * trial_s) for wait_s, lacking in proofs)
 
+    def regular_over_at(self, now: float, hold_s: float, period_s: float) -> float:
+        """Do the same as `over_at` for trials that keep the pace which they had during the failure."""
+        quiet_at = min(self.failed_at, now)
+        return min(
+            max(quiet_at + wait_s, self._rounds.done_at(lacking, period_s, now))
+            for wait_s, lacking in self._proofs(hold_s)
+        )
+
     def _proofs(self, hold_s: float) -> list[tuple[float, int]]:
         # The two ways in which a failure ends: the time without a failure that each needs, and the clean trials that it still lacks.
         odds_of_one = (1 - self._tolerated) / (1 - self.lossy)
         to_refute = ceil(log(ODDS_TO_RESOLVE / self._odds, odds_of_one))
-        if_sparse = max(_clean_needed(self._observed_loss / 2, SPARSE_CHANCE) - self.clean, 0)
+        ruled_out = min(self._observed_loss, RATE_MAX) if self.is_rolled_back else self._observed_loss / 2
+        if_sparse = max(_clean_needed(ruled_out, SPARSE_CHANCE) - self.clean, 0)
         return [(hold_s, to_refute), (hold_s + SPARSE_WAIT_S, if_sparse)]
 
 
@@ -200,21 +243,29 @@ class Ending(NamedTuple):
 
 
 RARE_S = 60.0
-"""Trials with a longer period would take a quarter of an hour to show that a failure has stopped. So after a rollback, one is enough."""
+"""Trials with a longer period would take a quarter of an hour to show that a failure has stopped. So after a rollback, one is enough.
+The failure is then over when its whole observed rate is ruled out, and not only half of it."""
 
 ROLLBACK_S = 20.0
 """A failure may outlast its build by this long, while clients reconnect. If it lasts longer, the rollback has not helped."""
 
 
+class Schedule(NamedTuple):
+    """How often the trials of an incident are made."""
+
+    period_s: float
+    """That of the regular ones."""
+    has_extra_trials: Callable[[], bool]
+    """Returns whether further ones are made during an incident."""
+
+
 class Course:
-    """Decides whether one open incident is failing or recovering. Call `follow` at each evaluation.
+    """Decides whether one open incident is failing or recovering. Call `follow` at each evaluation."""
 
-    `period_s` is that of its regular trials.
-    """
-
-    def __init__(self, wall_offset_s: float, carried: Incident | None = None, period_s: float = 0.0) -> None:
-        self._is_sparse = period_s > SPARSE_WAIT_S
-        self._is_rare = period_s > RARE_S
+    def __init__(self, wall_offset_s: float, carried: Incident | None, schedule: Schedule) -> None:
+        self._schedule = schedule
+        self._is_sparse = schedule.period_s > SPARSE_WAIT_S
+        self._is_rare = schedule.period_s > RARE_S
         self._wall_offset_s = wall_offset_s
         self._earlier_wall = (carried.last_failure_wall or carried.counted_wall) if carried else -inf
         """The last failure of an earlier run."""
@@ -236,25 +287,31 @@ class Course:
             self._pauses_s = sorted([*self._pauses_s, last_wall - incident.recovering.since_wall])[-2:]
         if has_failed or self._seen_at is None:
             self._seen_at = now
-        for ending in endings:
-            ending.recovery.note_time(now)
         self._gone_since = {build: self._gone_since.get(build, now) for build in gone}
         cleared = tuple(build for build in gone if last_at > self._gone_since[build] + ROLLBACK_S)
         withdrawn = tuple(build for build in gone if build not in cleared)
         incident = replace(incident, cleared_builds=cleared, withdrawn_builds=withdrawn)
+        is_rolled_back = self._is_rare and bool(gone) and not cleared
+        for ending in endings:
+            ending.recovery.note_time(now)
+            ending.recovery.is_rolled_back = is_rolled_back
 
         latest = [one.recovery for one in endings if one.last_failure_at >= last_at - END_TOGETHER_S]
         has_waited = now - self._seen_at >= self._wait_s() and not any(one.is_awaited for one in endings)
-        needs_one = self._is_rare and bool(gone) and not cleared
-        has_stopped = has_waited and any(one.clean if needs_one else one.has_stopped for one in latest)
+        has_stopped = has_waited and any(one.clean if is_rolled_back else one.has_stopped for one in latest)
         if has_failed or not (has_stopped or incident.recovering):
             return replace(incident, last_failure_wall=last_wall, recovering=None)
-        over_at = max(ending.recovery.over_at(now, hold_s) for ending in endings)
-        if self._is_sparse:  # its first clean trials are extra ones, whose pace does not last
-            quiet_at = max(min(ending.recovery.failed_at, now) for ending in endings)
-            over_at = max(over_at, quiet_at + hold_s + SPARSE_WAIT_S)
+        over_at = max(self._over_at(ending.recovery, now, hold_s) for ending in endings)
         recovering = Recovering(last_wall, self._announced_wall(incident.recovering, over_at, now), gone)
         return replace(incident, last_failure_wall=last_wall, recovering=recovering)
+
+    def _over_at(self, recovery: Recovery, now: float, hold_s: float) -> float:
+        if not self._is_sparse:
+            return recovery.over_at(now, hold_s)
+        if not self._schedule.has_extra_trials():
+            return recovery.regular_over_at(now, hold_s, self._schedule.period_s)
+        # Its first clean trials are quick ones, whose pace does not last.
+        return max(recovery.over_at(now, hold_s), min(recovery.failed_at, now) + hold_s + SPARSE_WAIT_S)
 
     def _wait_s(self) -> float:
         # One relapse may be a fix that did not hold. After two, the failure comes and goes, and its usual pause means nothing.

@@ -124,6 +124,20 @@ def test_rare_probes_need_fewer_successes_to_be_recovering_if_the_suspected_buil
     assert 700 < rolled_back.at < healed.at
 
 
+def test_after_a_rollback_two_rare_probes_end_a_total_failure():
+    rolled_back, healed = (idle_sessions_fixed(build)[-1] for build in ("v1", "b7"))
+    assert (rolled_back.change, healed.change) == (Change.RESOLVED, Change.RESOLVED)
+    assert 700 + 120 < rolled_back.at < 700 + 2 * 120 + 5
+    assert healed.at > 700 + 6 * 120
+
+
+def test_the_end_of_rare_probes_that_come_together_is_announced_with_their_pace():
+    changes = idle_sessions_fixed("b7", where="")
+    announced = [one.incident.recovering.resolves_wall for one in changes if one.incident.recovering]
+    assert announced[0] == pytest.approx(changes[-1].at, abs=20)
+    assert len(set(announced)) <= 2
+
+
 def test_from_a_rollback_until_the_next_test_the_step_is_to_wait_and_that_is_no_news():
     before, after = (state_at(idle_sessions_fixed("v1"), at) for at in (699, 702))
     assert briefing(before).next_step == "Next: roll back b7."
