@@ -52,8 +52,10 @@ def test_incidents_before_and_behind_a_damaged_page_are_copied(path):
     written(path, *changes)
     with closing(connect(path, "mode=rw")) as old:
         old.executescript("DELETE FROM transitions; VACUUM; PRAGMA wal_checkpoint(TRUNCATE)")
+    # The page with the key of this row. Another one may have only the end of a long row, and an open incident is then repaired.
+    page = path.read_bytes().index(b"i1200") // PAGE_BYTES
     with path.open("r+b") as file:
-        file.seek(path.stat().st_size // PAGE_BYTES // 2 * PAGE_BYTES)
+        file.seek(page * PAGE_BYTES)
         file.write(b"\xa5" * 100)
     found = [name for (name,) in copied(path)[0].execute("SELECT id FROM incidents ORDER BY id")]
     assert 300 < len(found) < 400
