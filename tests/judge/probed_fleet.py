@@ -172,14 +172,11 @@ class ProbedFleet:
             self.run(self.now + 10)
 
     def deploy(self, node: str, build: str) -> None:
-        """Let the canary and the probers of a node find another build on it."""
+        """Let the canary of a node find another build on it."""
         (canary,) = [canary for canary in self._canaries if canary.node == node]
         self.put(TEXT, Attached(canary.name, self.now, node, self._builds.get(node, "v1"), "c"))
         self.put(TEXT, Attached(canary.name, self.now, node, build, "c"))
         self._builds[node] = build
-        for (function, _), users in self._probers.items():
-            for user in [user for user in users if user.node == node]:
-                self.put(function, Attached(user.name, self.now, node, build, "c"))
 
     @property
     def opened(self) -> list[Incident]:

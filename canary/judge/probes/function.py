@@ -145,9 +145,17 @@ class FunctionWatch:
         self._last_stall = Stalled(-inf, 0.0)
 
     def observe(self, fact: Fact) -> None:
-        """Process a `ProbeFact` of this group, or a fact about the agent. What follows from it comes with `advance`."""
+        """Process a `ProbeFact` of this group, a fact about the agent, or the session with which a canary has met a new build.
+
+        What follows from it comes with `advance`.
+        """
         if isinstance(fact, ProbeFact):
             self._observe_probe(fact)
+            return
+        if isinstance(fact, Attached):
+            # The function's own users report their sessions only with their next probe, which may be many minutes away.
+            for user in self._results.users_on(fact.node):
+                self._pager.observe(replace(fact, canary=user))
             return
         if isinstance(fact, Stalled):
             self._last_stall = fact

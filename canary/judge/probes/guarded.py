@@ -86,7 +86,7 @@ class GuardedFunction:
         return sender_of(wrapped.probe) in self._team
 
     def observe(self, fact: Fact) -> None:
-        """Process a `ProbeFact` that it `owns`, or a fact about the agent. What follows from it comes with `advance`."""
+        """Process a `ProbeFact` that it `owns`, or another fact as `FunctionWatch.observe` does."""
         self._now = max(self._now, fact.at)
         self._remember(fact)
         if self._watch is not None:

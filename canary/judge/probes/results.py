@@ -134,6 +134,10 @@ class Results:
         region = self._ends[fact.canary].region
         self._ends[fact.canary] = End(region, fact.node, fact.build, fact.canary)
 
+    def users_on(self, node: str) -> list[CanaryName]:
+        """Return the users whose last session was on this node."""
+        return [user for user, end in self._ends.items() if end.node == node]
+
     def begin(
         self, probe_id: HeartbeatId, sender: CanaryName, due_at: float, addressed: Collection[CanaryName]
     ) -> OpenProbe:
