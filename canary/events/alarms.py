@@ -3,7 +3,7 @@
 from msgspec import Struct
 from msgspec.structs import force_setattr, replace
 
-from canary.events.heartbeats import HeartbeatId, IncidentId, Route, Word
+from canary.events.heartbeats import UNKNOWN, HeartbeatId, IncidentId, Route, Word
 from canary.events.verdicts import Kind
 
 
@@ -93,6 +93,12 @@ class Rule(Struct, frozen=True, gc=False):
     Empty if the rule has no condition, if the nodes have no names, and in records of earlier versions."""
     receiver_nodes: tuple[str, ...] = ()
     """The same for the nodes of the receivers."""
+
+    @property
+    def builds(self) -> list[str]:
+        """The builds that its first conjunction names."""
+        best = self.conjunctions[0] if self.conjunctions else ()
+        return [value for key, value in best if key.endswith(".build") and value != UNKNOWN]
 
 
 class Scope(Struct, frozen=True, gc=False):

@@ -280,7 +280,7 @@ def _escalations(records: Sequence[Incident]) -> int:
 def _worst(records: Sequence[Incident]) -> Rate:
     if not any(record.worst.total for record in records):
         return Rate(0, 0)
-    worst = _sum(record.worst if record.worst.total else record.deliveries for record in records)
+    worst = _mean_share([record.worst if record.worst.total else record.deliveries for record in records])
     return max(worst, _sum(record.deliveries for record in records), key=lambda rate: rate.share)
 
 
@@ -308,7 +308,9 @@ def _of_one_function(incidents: Sequence[Incident]) -> Incident:
         counted_wall=min(incident.counted_wall for incident in alike),
         is_ticket=all(incident.is_ticket for incident in incidents),
         deliveries=_sum(incident.deliveries for incident in incidents),
-        current=_sum(incident.current for incident in incidents),
+        current=_mean_share([incident.current for incident in incidents]),
+        cleared_builds=_union(incidents, lambda incident: incident.cleared_builds),
+        withdrawn_builds=_union(incidents, lambda incident: incident.withdrawn_builds),
         worst=_worst(incidents),
         users=_users(incidents),
         late_s=max(incident.late_s or 0.0 for incident in incidents) or None,
@@ -321,9 +323,9 @@ def _of_one_function(incidents: Sequence[Incident]) -> Incident:
 
 def _first_deploys(incidents: Sequence[Incident]) -> tuple[Deploy, ...]:
     # Each agent sees a deploy at a time of its own.
-    first: dict[tuple[str, str], Deploy] = {}
+    first: dict[tuple[str, str, str], Deploy] = {}
     for deploy in sorted(_union(incidents, lambda incident: incident.deploys), key=lambda one: one.wall):
-        first.setdefault((deploy.shard, deploy.node), deploy)
+        first.setdefault((deploy.shard, deploy.node, deploy.build), deploy)
     return tuple(first.values())
 
 
@@ -366,6 +368,13 @@ def _scope(scopes: Sequence[Scope]) -> Scope:
         else:
             rules.append(rule)
     return Scope(tuple(rules), _sum(scope.outside for scope in scopes))
+
+
+def _mean_share(rates: Sequence[Rate]) -> Rate:
+    # An agent that sees a smaller share measures it over a longer time, which must not give it more weight.
+    known = [rate for rate in rates if rate.total]
+    total = max((rate.total for rate in known), default=0)
+    return Rate(round(sum(rate.share for rate in known) * total), total * len(known))
 
 
 def _sum(rates: Iterable[Rate]) -> Rate:

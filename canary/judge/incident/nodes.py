@@ -1,7 +1,7 @@
 """Follows the nodes through the canaries' sessions: which nodes got a new build, and which are down."""
 
 from collections import deque
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -15,6 +15,9 @@ BEFORE_S = 600.0
 
 AFTER_S = 5.0
 """A deploy may be seen this much later than its first effect, because a canary must reconnect to see it."""
+
+PROVEN_FAILURES = 10
+"""A further build is suspected at once if the scope names it with so many failures. A few may be under way while it is deployed."""
 
 
 class _SeenBuild(NamedTuple):
@@ -54,6 +57,9 @@ class Nodes:
         self._detached_at.pop(canary.name, None)
         node = "" if fact.node == UNKNOWN else fact.node
         self._node_of[canary.name] = node
+        if (seen := self._builds.get((canary.shard, node))) and seen.at > fact.at:
+            self._build_of[canary.name] = seen.build  # a user of the probes may report an old session
+            return
         self._build_of[canary.name] = fact.build
         # Without a node's name, two builds may be two nodes behind one address.
         if node and fact.build not in ("", UNKNOWN):
@@ -69,10 +75,11 @@ class Nodes:
         }
 
     def deploys(self, incident: Incident) -> tuple[Deploy, ...]:
-        """Return the deploys on the incident's shards that may have caused it, oldest first, at most one for each node.
+        """Return the deploys on the incident's shards that may have caused it, oldest first, at most two for each node.
 
         These are the last deploy of each node shortly before the onset, and later deploys of the same builds or of a build that
-        the scope names. So a rollback is not among them. Deploys that the incident has from an earlier run are kept.
+        the scope names. So a rollback is not among them. A node's second one is a further new build that fails too. Deploys that
+        the incident has from an earlier run are kept.
         """
         known = [deploy for deploy in (*incident.deploys, *self._deploys) if deploy.shard in incident.shards]
         known.sort(key=attrgetter("wall"))
@@ -88,7 +95,8 @@ class Nodes:
             chosen = by_node.get((deploy.shard, deploy.node))
             if chosen is None or chosen.build not in suspects:
                 by_node[deploy.shard, deploy.node] = deploy
-        return tuple(sorted(by_node.values(), key=attrgetter("wall")))
+        further = _further_deploys(incident, by_node, known)
+        return tuple(sorted([*by_node.values(), *further], key=attrgetter("wall")))
 
     def gone_builds(self, incident: Incident) -> tuple[str, ...]:
         """Return the builds that may have caused the incident, and that no canary on its shards has met in its latest session."""
@@ -135,11 +143,31 @@ class Nodes:
         return Outage(shard, tuple(sorted(down)), len(named), is_total=not up)
 
 
+def _further_deploys(
+    incident: Incident, first: Mapping[tuple[str, str], Deploy], known: Iterable[Deploy]
+) -> Iterable[Deploy]:
+    # The last deploy of each node that has replaced a suspected build by a new one, and has not ended the failure. Such a build may
+    # have the same fault or a worse one. Only the return to an earlier build shows that the deploys were not the cause.
+    earlier = {deploy.was for deploy in first.values()}
+    proven = {
+        build
+        for rule in incident.scope.rules
+        for build in rule.builds
+        if rule.inside.missed >= PROVEN_FAILURES
+    }
+    further = {}
+    for deploy in known:
+        before = first.get((deploy.shard, deploy.node))
+        if before is None or deploy.wall <= before.wall or deploy.build in (before.build, *earlier):
+            continue
+        if deploy in incident.deploys or deploy.build in proven or deploy.was in incident.cleared_builds:
+            further[deploy.shard, deploy.node] = deploy
+    return further.values()
+
+
 def _suspect_builds(incident: Incident, before_onset: Collection[Deploy]) -> set[str]:
     # The builds that the scope names, unless they were replaced before the onset, and the build that was deployed last before it.
-    builds = set[str]()
-    for rule in incident.scope.rules:
-        builds.update(value for attribute, value in rule.conjunctions[0] if attribute.endswith(".build"))
+    builds = {build for rule in incident.scope.rules for build in rule.builds}
     builds -= {deploy.was for deploy in before_onset}
     if before_onset:
         builds.add(max(before_onset, key=attrgetter("wall")).build)

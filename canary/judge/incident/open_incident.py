@@ -38,7 +38,14 @@ from canary.judge.incident.cause import (
 from canary.judge.incident.history import ARRIVED, TrialChange, TrialHistory, TrialRecord
 from canary.judge.incident.plain import Extent, Paged, with_alarm
 from canary.judge.incident.recovery import RECOVERING, RELAPSE, Course, Schedule
-from canary.judge.incident.scope import add_region, covers, matches, remove_region, rule_set, spell
+from canary.judge.incident.scope import (
+    add_region,
+    covers,
+    matches,
+    remove_region,
+    rule_set,
+    spell,
+)
 from canary.judge.incident.symptom import LASTING_S, Claim, LookupResults, Symptom
 
 RECOUNT_S = (5.0, 60.0)
@@ -318,7 +325,15 @@ class OpenIncident:
     def has_cause_of(self, fault: Fault) -> bool:
         """Return True if `fault` probably has the same cause as this incident, such as the same broken node."""
         known = [self._cause] if self._cause else []
+        if known and self._has_replaced(known[0], fault):
+            return True
         return any(have_one_cause(own, fault) for own in (*known, *self._like_it.values()))
+
+    def _has_replaced(self, cause: Fault, fault: Fault) -> bool:
+        # A fix that fails in another way continues the incident, also if that is known of only some of its nodes so far.
+        gone = {*self.incident.withdrawn_builds, *self.incident.cleared_builds}
+        is_on_its_nodes = not cause.place.nodes.isdisjoint(fault.place.nodes)
+        return is_on_its_nodes and bool(fault.rule.builds) and not gone.isdisjoint(cause.rule.builds)
 
     def _find_cause(self) -> None:
         # The cause is the first place that was found, wherever it spreads later. Sets `_own_rules`, the parts of the scopes that belong to it.

@@ -291,7 +291,7 @@ class Course:
         cleared = tuple(build for build in gone if last_at > self._gone_since[build] + ROLLBACK_S)
         withdrawn = tuple(build for build in gone if build not in cleared)
         incident = replace(incident, cleared_builds=cleared, withdrawn_builds=withdrawn)
-        is_rolled_back = self._is_rare and bool(gone) and not cleared
+        is_rolled_back = self._is_rare and bool(withdrawn)
         for ending in endings:
             ending.recovery.note_time(now)
             ending.recovery.is_rolled_back = is_rolled_back

@@ -25,7 +25,6 @@ from canary.outputs.briefing.suspects import (
     is_down,
     is_on_a_link,
     node_count,
-    rule_builds,
     scope_builds,
     scope_nodes,
 )
@@ -232,7 +231,7 @@ def _relative_time(before_s: int) -> str:
 def _builds_sentence(scope: Scope, is_over: bool) -> str:
     """Return a sentence such as `us-2 runs build b2`, if all faults of the scope name the same build."""
     nodes, builds = scope_nodes(scope), scope_builds(scope)
-    has_one_build = len(builds) == 1 and all(rule_builds(rule) for rule in scope.rules)
+    has_one_build = len(builds) == 1 and all(rule.builds for rule in scope.rules)
     if not nodes or not has_one_build:
         return ""
     verb = in_tense(agreeing("[runs|ran]", "[run|ran]", nodes), is_over)

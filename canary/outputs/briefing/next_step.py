@@ -9,10 +9,10 @@ from canary.outputs.briefing.federation import federation_step, rooms_step
 from canary.outputs.briefing.functions import function_wording
 from canary.outputs.briefing.suspects import (
     best_conjunctions,
+    deploys_in_scope,
     explanations,
     is_down,
     is_on_a_link,
-    rule_builds,
     scope_builds,
     scope_nodes,
     suspected_builds,
@@ -44,12 +44,12 @@ def incident_step(incident: Incident) -> str:
     if awaits_test(incident):
         return f"wait for the next test; {names_text(builds)} {agreeing('is', 'are', builds)} gone"
     if builds:
-        return f"roll back {names_text(build for build in builds if build not in incident.withdrawn_builds)}"
+        return _rollback_step(incident, [build for build in builds if build not in incident.withdrawn_builds])
     cleared = incident.cleared_builds
     if not cleared:
         return _step_without_deploy(incident)
     # For a while, the scope may still name the build that is gone, or the one that has replaced it.
-    rules = tuple(rule for rule in incident.scope.rules if not rule_builds(rule))
+    rules = tuple(rule for rule in incident.scope.rules if not rule.builds)
     step = _step_without_deploy(replace(incident, scope=replace(incident.scope, rules=rules)))
     return f"{step}; the rollback of {names_text(cleared)} has not helped"
 
@@ -64,6 +64,14 @@ def _builds_to_remove(incident: Incident) -> list[str]:
     if is_on_a_link(incident.scope):
         return []
     return [build for build in suspected_builds(incident) if build not in incident.cleared_builds]
+
+
+def _rollback_step(incident: Incident, builds: list[str]) -> str:
+    # The usual rollback restores the previous build. If that is suspected too, the step names the one before it.
+    deploys = deploys_in_scope(incident)
+    previous = {deploy.was for deploy in deploys if deploy.build in builds}
+    earlier = [deploy.was for deploy in deploys if deploy.build in previous - set(builds)]
+    return f"roll back {names_text(builds)}" + (f" to {names_text(earlier[:1])}" if earlier else "")
 
 
 def _step_without_deploy(incident: Incident) -> str:

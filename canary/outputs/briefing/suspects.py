@@ -70,16 +70,9 @@ def scope_nodes(scope: Scope) -> list[str]:
     return sorted(nodes)
 
 
-def rule_builds(rule: Rule) -> list[str]:
-    """Return the builds that the best conjunction of a rule names."""
-    if not rule.conjunctions:
-        return []
-    return [value for key, value in rule.conjunctions[0] if key.endswith(".build") and value != UNKNOWN]
-
-
 def scope_builds(scope: Scope) -> list[str]:
     """Return the builds that the scope names, each once."""
-    builds = [build for rule in scope.rules for build in rule_builds(rule)]
+    builds = [build for rule in scope.rules for build in rule.builds]
     return list(dict.fromkeys(builds))
 
 

@@ -1,6 +1,7 @@
 """The course of an incident through the whole judge: its shares, its recovery, a relapse, its duration, and a second page."""
 
 import re
+from collections.abc import Mapping, Sequence
 from functools import cache
 from itertools import pairwise
 
@@ -45,22 +46,31 @@ def recoveries(changes: list[IncidentChanged]) -> int:
     return sum(one.incident.is_failing and bool(then.incident.recovering) for one, then in pairwise(changes))
 
 
-@cache
-def rollout_and_rollback(ends_at: float = 100) -> list[IncidentChanged]:
-    """One node gets a build and fails from 10 s, and all three from 40 s. It is rolled back at 100 s."""
-    fleet = ProbedFleet(PLAN, any_of(between_nodes(10, ends_at, "n1"), between_nodes(40, ends_at)))
+def with_deploys(
+    deploys: Mapping[str, Sequence[tuple[float, str]]], *faults: Fault, until: float = 240
+) -> list[IncidentChanged]:
+    """Play these faults. `deploys` has the times at which each node gets a build; before the first it runs v1."""
+    fleet = ProbedFleet(PLAN, any_of(*faults))
     put = fleet.put
 
     def put_with_build(function: str, fact: Fact, *more, **named) -> None:
-        if isinstance(fact, Acked) and (10 if fact.node == "n1" else 40) <= fact.at < 100:
-            fact = replace(fact, build="b7")
+        if isinstance(fact, Acked):
+            builds = ["v1", *(build for at, build in deploys.get(fact.node, ()) if at <= fact.at)]
+            fact = replace(fact, build=builds[-1])
         put(function, fact, *more, **named)
 
     fleet.put = put_with_build
     for canary in PLAN.canaries:
-        for at, build in ((9.9 if canary.node == "n1" else 39.9, "b7"), (100.0, "v1")):
+        for at, build in deploys.get(canary.node, ()):
             fleet.put(TEXT, Attached(canary.name, at, canary.node, build, "c"))
-    return fleet.run(240).changes
+    return fleet.run(until).changes
+
+
+@cache
+def rollout_and_rollback(ends_at: float = 100) -> list[IncidentChanged]:
+    """One node gets a build and fails from 10 s, and all three from 40 s. It is rolled back at 100 s."""
+    deploys = {node: ((at, "b7"), (100.0, "v1")) for node, at in (("n1", 9.9), ("n2", 39.9), ("n3", 39.9))}
+    return with_deploys(deploys, between_nodes(10, ends_at, "n1"), between_nodes(40, ends_at))
 
 
 def test_the_headline_has_the_share_that_fails_now():
@@ -106,11 +116,10 @@ def test_within_20_s_of_a_rollback_it_is_recovering_and_gives_no_advice():
 @cache
 def idle_sessions_fixed(build_after_fix: str, where: str = "receiver.node=n2") -> list[IncidentChanged]:
     """Idle sessions fail from a deploy on n2 at 200 s until 700 s."""
-    plan = plan_with(["idle_session"], period_s=50.0)
+    plan = plan_with(["idle_session"], period_s=1e5)
     fleet = ProbedFleet(plan, fails("idle_session", "lost", 200, 700, where), silent=[TEXT])
-    (prober,) = [one for one in plan.probes[0].canaries if one.node == "n2"]
-    for at, build in ((199.0, "b7"), (700.0, build_after_fix)):
-        fleet.put("idle_session", Attached(prober.name, at, "n2", build, "c"))
+    fleet.run(199).deploy("n2", "b7")
+    fleet.run(700).deploy("n2", build_after_fix)
     return fleet.run(1700).changes
 
 
@@ -153,6 +162,43 @@ def test_a_rollback_that_has_not_helped_is_no_longer_advised():
         "Next: check the message bus between the nodes; the rollback of b7 has not helped."
     )
     assert has_other_advice(after, before)
+
+
+FORWARD_FIX = ((30.0, "b7"), (100.0, "b8"), (160.0, "v1"))
+ON_ALL_NODES = dict.fromkeys(("n1", "n2", "n3"), FORWARD_FIX)
+
+
+def test_a_fix_that_makes_it_worse_is_named_at_once_with_the_build_to_return_to():
+    changes = with_deploys(ON_ALL_NODES, between_nodes(30, 100), fails(TEXT, "lost", 100, 160))
+    brief = briefing(state_at(changes, 115))
+    assert brief.next_step == "Next: roll back b8 to v1."
+    assert "n1 got build b8 1 min 10 s later" in brief.changed
+    assert state_at(changes, 185).recovering.gone_builds == ("b7", "b8")
+    assert len({change.incident.id for change in changes}) == 1
+
+
+def test_a_fix_that_changes_nothing_is_not_called_a_rollback():
+    changes = with_deploys({"n1": FORWARD_FIX}, between_nodes(30, 160, "n1"))
+    assert briefing(state_at(changes, 130)).next_step == "Next: roll back b8 to v1."
+
+
+@pytest.mark.parametrize(("rolled_back_at", "incidents"), [(100.0, 1), (160.0, 2)])
+def test_a_fix_that_fails_on_its_first_node_continues_the_incident_if_the_old_build_is_gone(
+    rolled_back_at, incidents
+):
+    changes = with_deploys(
+        {"n1": FORWARD_FIX, "n2": ((50.0, "b7"), (rolled_back_at, "v1"))},
+        between_nodes(30, 100, "n1"),
+        between_nodes(50, rolled_back_at, "n2"),
+        fails(TEXT, "lost", 100, 160, "sender.node=n1"),
+    )
+    assert len({change.incident.id for change in changes}) == incidents
+    assert any(briefing(change.incident).next_step.startswith("Next: roll back b8") for change in changes)
+
+
+def test_a_fix_that_works_is_not_suspected():
+    changes = with_deploys(ON_ALL_NODES, between_nodes(30, 100))
+    assert {deploy.build for change in changes for deploy in change.incident.deploys} == {"b7"}
 
 
 def test_it_resolves_as_announced_and_lasts_from_its_first_failure_to_its_last():

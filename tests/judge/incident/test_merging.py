@@ -231,6 +231,18 @@ def test_the_fleet_recovers_with_its_last_agent_and_has_the_shares_of_all():
     assert (both.recovering, both.duration_s) == (later.recovering, 60.0)
 
 
+def test_each_agent_has_the_same_weight_in_the_share_that_fails_now():
+    grave, mild = (incident(resolved_wall=None, current=rate) for rate in (Rate(54, 54), Rate(40, 200)))
+    assert combined([grave, mild]).current.share == pytest.approx(0.6)
+
+
+def test_a_rollback_has_not_helped_if_any_agent_has_seen_that():
+    waiting = incident(resolved_wall=None, withdrawn_builds=("b2",))
+    assert combined([waiting, incident("i2", resolved_wall=None, cleared_builds=("b2",))]).cleared_builds == (
+        "b2",
+    )
+
+
 @pytest.mark.parametrize(("onset_wall", "escalations"), [(105.0, 0), (400.0, 1)])
 def test_a_graver_failure_that_only_another_agent_sees_later_is_an_escalation(onset_wall, escalations):
     mild = incident(kind=Kind.DUPLICATED, resolved_wall=None)

@@ -32,6 +32,13 @@ def test_a_rollout_is_reported_without_old_deploys_and_without_its_rollback():
     assert deploys(attached(), replace(INCIDENT, deploys=nodes.deploys(INCIDENT))) == deploys(nodes)
 
 
+def test_a_session_that_is_reported_after_a_newer_one_is_no_deploy():
+    nodes = attached()
+    nodes.observe(Attached("a", 99.0, "a", "b2", "c"))
+    nodes.observe(Attached("b", 50.0, "a", "b1", "c"))
+    assert deploys(nodes) == [("a", "b2", -1.0)]
+
+
 def test_two_builds_behind_one_address_are_no_deploy():
     nodes = attached(named=False)
     nodes.observe(Attached("a", 99.0, UNKNOWN, "b2", "c"))

@@ -78,7 +78,7 @@ class _Joined:
         # A function that fails again replaces its ended record, which may have been the first.
         earlier = [self.reported] if self.reported and len(parts) > 1 else []
         recovering = _recovering(parts)
-        deploys = {deploy.node: deploy for part in reversed(parts) for deploy in part.deploys}
+        deploys = {(one.node, one.build): one for part in reversed(parts) for one in part.deploys}
         return replace(
             leader,
             id=self.id,

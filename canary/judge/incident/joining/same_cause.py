@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from canary.events import UNKNOWN, Incident
+from canary.events import Incident
 from canary.functions import Function
 
 
@@ -27,8 +27,7 @@ def have_one_cause(one: Incident, other: Incident, functions: Mapping[str, Funct
 
 
 def _named_builds(part: Incident) -> set[str]:
-    best = [literal for rule in part.scope.rules for words in rule.conjunctions[:1] for literal in words]
-    return {value for key, value in best if key.endswith(".build")} - {UNKNOWN}
+    return {build for rule in part.scope.rules for build in rule.builds}
 
 
 def _builds(part: Incident) -> set[str]:
