@@ -118,6 +118,8 @@ class IncidentDeliveries:
         for number in sorted(periods, reverse=True):
             counts += periods[number]
             length_s = (whole_periods - number) * self._period_s
+            if length_s >= shortest_s and counts.unwatched and not counts.due:
+                return Rate(0, 0)  # an old share would lower that of the agents which can still measure
             if length_s >= shortest_s and counts.failed >= (1 if length_s >= longest_s else WINDOW_FAILURES):
                 break
         return _rate(counts) if counts.failed else before
