@@ -94,6 +94,7 @@ INCIDENTS = {
     "scope: an unnamed build": failure(scope("receiver.build=unknown")),
     "scope: two explanations": failure(scope("size=large", "sender.node=us-2")),
     "scope: other regions": failure(scope("shard=us same_region=no"), Kind.LATE),
+    "scope: a link that is cut both ways": replace(failure(Scope(scope("receiver.region=eu shard=us").rules + scope("receiver.region=us shard=eu").rules, NOTHING), Kind.DETACHED), shards=("eu", "us")),
     "scope: two faults on two shards": replace(failure(Scope(ONE_NODE.rules + FAN_OUT.rules, NOTHING)), shards=("eu", "us")),
     "function: at one node": failure(ONE_NODE, function="typing"),
     "function: between nodes": failure(scope("same_node=no"), function="edit"),

@@ -2,10 +2,10 @@
 
 import time
 
-from canary.events import Incident, Kind, Recovering
+from canary.events import Incident, Kind, Recovering, Scope
 from canary.functions import DO_NOT_ARRIVE, TEXT
 from canary.outputs.briefing.functions import function_symptom, functions_symptom, nouns_text
-from canary.outputs.briefing.suspects import is_down, node_count
+from canary.outputs.briefing.suspects import best_conjunctions, is_down, is_link, node_count
 from canary.outputs.briefing.users import users_symptom
 from canary.outputs.briefing.wordings import WORDINGS, agreeing, in_tense, names_text
 from canary.outputs.text import DAY_S, duration_text, percent
@@ -33,7 +33,7 @@ def failure_clause(incident: Incident, shown_s: float) -> str:
     """Return what fails and when, such as `22% of messages do not arrive, since 22:16:57 UTC`."""
     when = _when(incident, shown_s)
     if not is_down(incident):
-        return f"{_symptom_and_share(incident)}, {when}"
+        return f"{_regions_clause(incident.scope)}{_symptom_and_share(incident)}, {when}"
     shards = names_text(incident.shards)
     verb = in_tense(agreeing("[is|was]", "[are|were]", incident.shards), not incident.is_failing)
     nodes = node_count(incident)
@@ -68,6 +68,18 @@ def share_clause(incident: Incident) -> str:
     if incident.is_failing or worst == share:
         return f"{share} {messages}"
     return f"up to {worst} {messages} ({share} on average)"
+
+
+def _regions_clause(scope: Scope) -> str:
+    # Without it, a cut link would read like an outage of the shards for everyone.
+    conjunctions = best_conjunctions(scope)
+    if not conjunctions or not all(map(is_link, conjunctions)):
+        return ""
+    regions = {dict(words).get("receiver.region", "") for words in conjunctions}
+    if len(regions) == 1 and all(regions):
+        return f"in region {names_text(regions)}, "
+    is_inside = any(("same_region", "yes") in words for words in conjunctions)
+    return "" if is_inside else "between regions, "
 
 
 def _symptom_and_share(incident: Incident) -> str:
