@@ -95,6 +95,7 @@ INCIDENTS = {
     "scope: two explanations": failure(scope("size=large", "sender.node=us-2")),
     "scope: other regions": failure(scope("shard=us same_region=no"), Kind.LATE),
     "scope: a link that is cut both ways": replace(failure(Scope(scope("receiver.region=eu shard=us").rules + scope("receiver.region=us shard=eu").rules, NOTHING), Kind.DETACHED), shards=("eu", "us")),
+    "scope: a build that is gone, without a known deploy": failure(scope("sender.build=b2", senders=("us-1",)), withdrawn_builds=("b2",)),
     "scope: two faults on two shards": replace(failure(Scope(ONE_NODE.rules + FAN_OUT.rules, NOTHING)), shards=("eu", "us")),
     "function: at one node": failure(ONE_NODE, function="typing"),
     "function: between nodes": failure(scope("same_node=no"), function="edit"),

@@ -145,7 +145,7 @@ class FunctionWatch:
         self._last_stall = Stalled(-inf, 0.0)
 
     def observe(self, fact: Fact) -> None:
-        """Process a `ProbeFact` of this group, a fact about the agent, or the session with which a canary has met a new build.
+        """Process a `ProbeFact` of this group, a fact about the agent, or a new session of one of the shard's canaries.
 
         What follows from it comes with `advance`.
         """

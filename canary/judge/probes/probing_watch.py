@@ -146,7 +146,7 @@ class ProbingWatch(Watch):
         elif isinstance(fact, Attached | Detached) and fact.canary in self._probed_shard_of:
             shard = self._probed_shard_of[fact.canary]
             self._health[shard].note_session(fact)
-            if isinstance(fact, Attached) and self._health[shard].new_build_at == fact.at:
+            if isinstance(fact, Attached):
                 self._pass_to([judge for judge in self._judges if judge.shard == shard], fact)
         elif isinstance(fact, Tried) and fact.canary in self._probed_shard_of:
             self._health[self._probed_shard_of[fact.canary]].note_call(fact)

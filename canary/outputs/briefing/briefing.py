@@ -13,11 +13,11 @@ from canary.outputs.briefing.federation import stranded_sentence
 from canary.outputs.briefing.functions import described_parts, other_parts_sentences, tests_sentence
 from canary.outputs.briefing.headline import failure_clause, headline, share_clause, symptom_text
 from canary.outputs.briefing.next_step import (
-    awaits_test,
     incident_step,
     scope_step,
     step_sentence,
     topology_step,
+    untested_rollback,
 )
 from canary.outputs.briefing.places import is_partial, parts_place_sentences, place_sentences
 from canary.outputs.briefing.suspects import (
@@ -88,7 +88,7 @@ def briefing(incident: Incident, shown_s: float = 0.0) -> Briefing:
     return Briefing(
         headline=headline(incident, shown_s),
         where=where,
-        changed=deploys or _builds_sentence(leading.scope, is_over),
+        changed=deploys or _builds_sentence(leading.scope, is_over or bool(untested_rollback(leading))),
         effect=_effect(incident),
         next_step="" if is_over else step_sentence(leading.kind, incident_step(leading)),
         is_recovering=incident.recovering is not None,
@@ -166,7 +166,7 @@ def has_other_advice(incident: Incident, earlier: Incident) -> bool:
     False if one of them is recovering or resolved: compare with the last failing state that was sent. Also False from a rollback
     until the next test, whose result is the news.
     """
-    if not incident.is_failing or not earlier.is_failing or awaits_test(incident):
+    if not incident.is_failing or not earlier.is_failing or untested_rollback(incident):
         return False
     return _advice(incident) != _advice(earlier)
 

@@ -40,10 +40,9 @@ def incident_step(incident: Incident) -> str:
     """Return the step for an open incident. A recent deploy is suspected first, then nodes that are down, then the scope."""
     if incident.users:
         return USERS_STEP
-    builds = _builds_to_remove(incident)
-    if awaits_test(incident):
-        return f"wait for the next test; {names_text(builds)} {agreeing('is', 'are', builds)} gone"
-    if builds:
+    if gone := untested_rollback(incident):
+        return f"wait for the next test; {names_text(gone)} {agreeing('is', 'are', gone)} gone"
+    if builds := _builds_to_remove(incident):
         return _rollback_step(incident, [build for build in builds if build not in incident.withdrawn_builds])
     cleared = incident.cleared_builds
     if not cleared:
@@ -54,10 +53,10 @@ def incident_step(incident: Incident) -> str:
     return f"{step}; the rollback of {names_text(cleared)} has not helped"
 
 
-def awaits_test(incident: Incident) -> bool:
-    """Return True if the suspected builds are rolled back, and no test has shown yet whether that has helped."""
-    builds = _builds_to_remove(incident)
-    return bool(builds) and set(builds) <= set(incident.withdrawn_builds)
+def untested_rollback(incident: Incident) -> list[str]:
+    """Return the suspected builds if all are gone, and no test has shown yet whether that has helped. Else none."""
+    builds = _builds_to_remove(incident) or scope_builds(incident.scope)
+    return builds if set(builds) <= set(incident.withdrawn_builds) else []
 
 
 def _builds_to_remove(incident: Incident) -> list[str]:
