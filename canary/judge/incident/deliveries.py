@@ -4,7 +4,7 @@ The availability adds up all senders of a period, and some of those in the perio
 with the next period. A page can come before that one is counted, and its share is then taken from the single heartbeats.
 """
 
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Mapping
 from math import inf
 
@@ -19,13 +19,14 @@ from canary.events import (
     Incident,
     IncidentId,
     Kind,
+    Live,
     Measured,
     Probed,
     Rate,
     Route,
 )
 from canary.judge.availability import period_at, period_begin_at, total
-from canary.judge.incident.history import TrialHistory
+from canary.judge.incident.history import TrialHistory, TrialRecord
 
 KEPT_S = 600.0
 """Counts are kept for this long, because an incident opens after its onset. A small loss takes minutes to prove."""
@@ -129,15 +130,27 @@ class IncidentDeliveries:
         if not incident.is_failing:
             return incident.deliveries
         results = defaultdict[Route, list[bool]](list)
-        for trial in self._history.since(Aspect.LIVE, self._onset_at(incident)):
-            is_missing = trial.shows(Kind.UNDELIVERED)
-            is_counted = trial.labels.shard in incident.shards and trial.due_at <= now - self._allowance_s
-            if is_missing is None or not is_counted:
-                continue
+        for trial in self._decided_trials(incident, now):
             if trial.due_at <= last_at or trial.route not in results:
-                results[trial.route].append(is_missing)
+                results[trial.route].append(trial.live is not Live.ARRIVED)
         missed = round(sum(sum(of_route) / len(of_route) for of_route in results.values()))
         return Rate(missed, len(results)) if missed else Rate(0, 0)
+
+    def _decided_trials(self, incident: Incident, now: float) -> list[TrialRecord]:
+        # A heartbeat counts when it has a result at all receivers or is overdue, because its arrivals are known before its losses.
+        trials = [
+            trial
+            for trial in self._history.since(Aspect.LIVE, self._onset_at(incident))
+            if trial.labels.shard in incident.shards and trial.shows(Kind.UNDELIVERED) is not None
+        ]
+        results = Counter(trial.heartbeat for trial in trials)
+        receivers = Counter(shard for shard, _ in {(one.labels.shard, one.route.receiver) for one in trials})
+        return [
+            trial
+            for trial in trials
+            if trial.due_at <= now - self._allowance_s
+            or results[trial.heartbeat] == receivers[trial.labels.shard]
+        ]
 
     def _own(self, incident: Incident, counts: Iterable[Counted]) -> list[Counted]:
         begin_at = self._begin_at(incident)

@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from canary.events import (
+    UNKNOWN,
     Acked,
     Aspect,
     Attached,
@@ -101,6 +102,28 @@ def test_a_page_before_the_first_whole_period_has_the_share_of_the_single_heartb
 
     (paged, *_) = Hurried().run(55).opened
     assert briefing(paged).headline.startswith("chat: 22% of messages do not arrive")
+
+
+def test_a_page_after_one_overdue_heartbeat_has_its_share_and_does_not_blame_all_nodes():
+    story = Story(own_region_per_node()[:3])
+    story.play(20)
+    story.loss = lambda labels: float(labels.sender.node == "us-0" != labels.receiver.node)
+    story.excused = lambda labels: story.now < 22 and labels.sender.node != "us-0"
+    story.play(3)
+    brief = briefing(story.page("us", 20.0).incident)
+    assert brief.headline.startswith("us: 22% of messages")
+    assert brief.where == "The place is not known yet."
+
+
+def test_a_function_knows_of_a_deploy_that_its_own_users_have_not_shown():
+    class WithoutBuilds(ProbedFleet):
+        def put(self, function, fact, *more, **named) -> None:
+            is_hidden = function != TEXT and isinstance(fact, Attached)
+            super().put(function, replace(fact, build=UNKNOWN) if is_hidden else fact, *more, **named)
+
+    fleet = WithoutBuilds(plan_with(["edit"], period_s=1e5), fails("edit", "lost", 30), silent=[TEXT])
+    fleet.run(30).deploy("n2", "b7")
+    assert briefing(fleet.run(150).opened[0]).next_step == "Next: roll back b7."
 
 
 def test_within_20_s_of_a_rollback_it_is_recovering_and_gives_no_advice():
