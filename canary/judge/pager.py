@@ -19,6 +19,7 @@ from canary.events import (
     Finding,
     Incident,
     IncidentChanged,
+    IncidentId,
     Kind,
     Looked,
     MaintenanceChanged,
@@ -154,6 +155,12 @@ class Pager:
                     # Another incident on the same shard may still be open.
                     findings += detector.end_alarms(finding.incident.shards, incidents.paging, finding.at)
         return findings
+
+    def give_up(self, name: IncidentId, now: float) -> tuple[Incident, Sequence[Alarm]]:
+        """Leave an open incident to another judge. Return its last state, and the ends of its alarms."""
+        self.incidents.drop(name, now)
+        incident = self._hold.give_up(name)
+        return incident, self.detector.end_alarms(incident.shards, self.incidents.paging, now)
 
     def _with_topology(self, change: IncidentChanged) -> IncidentChanged:
         topologies = {self._topologies.get(shard, Topology()) for shard in change.incident.shards}

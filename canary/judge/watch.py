@@ -211,6 +211,7 @@ class Watch:
                 self._detector.restart_measurement(self._shard_of[canary])
         if self._users.is_needed:
             findings += self._pager.follow(self._users.release(now))
+            findings += self._leave_to_users(now)
             findings += self._users.advance(now)
         findings += self._pager.advance(now)
         findings += self._renewals.advance(now)
@@ -229,6 +230,16 @@ class Watch:
             self._blind.next_deadline(),
             self._remote.next_deadline(),
         )
+
+    def _leave_to_users(self, now: float) -> list[Finding | Batch]:
+        # A build that breaks a canary's account pages for its first node, because the account still works on the others.
+        findings = list[Finding | Batch]()
+        for reported in self._pager.incidents.reported:
+            if self._users.explains(reported):
+                incident, ended_alarms = self._pager.give_up(reported.id, now)
+                self._users.take_over(incident)
+                findings += ended_alarms
+        return findings
 
     def _follow(self, findings: list[Finding | Batch]) -> list[Finding | Batch]:
         return self._pager.follow(self._users.sift(findings) if self._users.is_needed else findings)

@@ -15,6 +15,7 @@ from canary.events import (
     Detached,
     Incident,
     IncidentChanged,
+    IncidentId,
     Kind,
     Looked,
     Measured,
@@ -71,6 +72,15 @@ class GuardedIncidents:
         for shard, kind in alarms:
             paging.setdefault(shard, set()).add(kind)
         return paging
+
+    @property
+    def reported(self) -> list[Incident]:
+        """The open incidents as they were last reported, without the plain ones."""
+        return [paged.incident for paged in self._paged]
+
+    def drop(self, name: IncidentId, now: float) -> None:
+        self._paged = [paged for paged in self._paged if paged.incident.id != name]
+        self._call(lambda incidents: incidents.drop(name, now))
 
     def observe(self, event: Outcome | Trial | Looked | Settled | Tried) -> None:
         if self._incidents is not None:

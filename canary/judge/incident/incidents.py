@@ -17,6 +17,7 @@ from canary.events import (
     Detached,
     Incident,
     IncidentChanged,
+    IncidentId,
     Kind,
     Live,
     Looked,
@@ -218,6 +219,12 @@ class Incidents:
     def paged(self) -> list[Paged]:
         """Return the open incidents as they were last reported, with their alarms."""
         return [current.paged() for current in self._open]
+
+    def drop(self, name: IncidentId, now: float) -> None:
+        """Stop following an open incident, without an event."""
+        self._open = [current for current in self._open if current.incident.id != name]
+        for other in self._open:
+            other.stop_excluding(name, now)
 
     def _forget(self, now: float) -> None:
         # The numbers of records are limited too. But rare trials, deploys and failures would take weeks to reach these limits.

@@ -26,6 +26,9 @@ from canary.judge.incident_ids import NewId
 RECOUNT_S = 60.0
 """An incident whose accounts have not changed is reported at this interval, with the time of its last failure."""
 
+ACCOUNT_KINDS = frozenset({Kind.UNDELIVERED, Kind.REJECTED, Kind.UNACKED, Kind.DETACHED, Kind.UNCONNECTABLE})
+"""The kinds of failure that a failing account causes at its canary."""
+
 
 @dataclass(slots=True)
 class FailedUser:
@@ -105,6 +108,29 @@ class UserIncident:
     def note_success(self, name: CanaryName, at: float) -> None:
         if self.is_failing(name):
             self.users[name].works_since = at
+
+    def explains(self, incident: Incident) -> bool:
+        """Return True if this has not opened yet, and each failed route of `incident` has a failing account at one end."""
+        if (
+            self.reported is not None
+            or not incident.routes
+            or not {incident.kind, *incident.also} <= ACCOUNT_KINDS
+        ):
+            return False
+        return all(
+            self.is_failing(route.sender) or self.is_failing(route.receiver) for route in incident.routes
+        )
+
+    def take_over(self, incident: Incident) -> None:
+        """Continue `incident` in place of a new one."""
+        self.reported = replace(
+            blank_incident(incident.id, incident.kind, incident.opened_wall),
+            shards=incident.shards,
+            onset_wall=incident.onset_wall,
+            earlier=(incident.scope,),
+            deploys=incident.deploys,
+            escalations=incident.escalations,
+        )
 
     def advance(self, now: float) -> list[IncidentChanged]:
         """Return the change of the incident, if there is one. Do not call this while its opening must wait."""

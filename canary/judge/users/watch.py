@@ -130,6 +130,16 @@ class UserWatch:
         marked = [self._hold.mark(one) if isinstance(one, IncidentChanged) else one for one in findings]
         return [*marked, *self._hold.advance(now)]
 
+    def explains(self, incident: Incident) -> bool:
+        """Return True if accounts that have failed explain an open incident of the heartbeats, and have none of their own yet."""
+        users = self._shards.get(incident.shards[0]) if len(incident.shards) == 1 else None
+        return users is not None and users.incident.explains(incident)
+
+    def take_over(self, incident: Incident) -> None:
+        """Continue an incident that it `explains` as that of the accounts, so that one fault pages once."""
+        self._hold.take_over(incident)
+        self._shards[incident.shards[0]].incident.take_over(incident)
+
     # --- for the judge of the probes -------------------------------------------------------------------------------
 
     def is_troubled(self, shard: str) -> bool:

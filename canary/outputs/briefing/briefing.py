@@ -83,7 +83,8 @@ def briefing(incident: Incident, shown_s: float = 0.0) -> Briefing:
         where = _sentences(f"Before that, {failure_clause(incident, shown_s)}.", where)
     # The leader of several functions may be recovering while another one still fails.
     leading = described_parts(incident)[0]
-    leading = replace(leading, deploys=() if incident.users else incident.deploys)
+    # Failing users point to a build only if they have failed on its first nodes alone, which an earlier scope shows.
+    leading = replace(leading, deploys=() if incident.users and not incident.earlier else incident.deploys)
     deploys = _deploy_sentences(deploys_in_scope(leading), incident.onset_wall)
     return Briefing(
         headline=headline(incident, shown_s),

@@ -39,7 +39,10 @@ def step_sentence(kind: Kind, step: str) -> str:
 def incident_step(incident: Incident) -> str:
     """Return the step for an open incident. A recent deploy is suspected first, then nodes that are down, then the scope."""
     if incident.users:
-        return USERS_STEP
+        builds = suspected_builds(incident)
+        return (
+            f"roll back {names_text(builds)}; if that does not help, {USERS_STEP}" if builds else USERS_STEP
+        )
     if gone := untested_rollback(incident):
         return f"wait for the next test; {names_text(gone)} {agreeing('is', 'are', gone)} gone"
     if builds := _builds_to_remove(incident):
