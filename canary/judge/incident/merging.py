@@ -141,7 +141,8 @@ def _are_one_part(one: Incident, other: Incident) -> bool:
         return are_probed and one.shards == other.shards and have_one_cause(one, other, FUNCTIONS)
     if one.users or other.users:
         # Each agent may have tried other accounts so far.
-        return bool(one.users and other.users and set(one.shards) & set(other.shards))
+        are_of_accounts = all(record.users or _may_be_an_account(record) for record in (one, other))
+        return are_of_accounts and bool(set(one.shards) & set(other.shards))
     if set(one.shards) & set(other.shards) or _builds(one) & _builds(other):
         return _have_related_kinds(one, other) and not _differ_in_place(one, other)
     # Each side of a cut link between two regions sees the failure on the shard of the other one.
@@ -152,6 +153,14 @@ def _are_one_part(one: Incident, other: Incident) -> bool:
         and abs(one.onset_wall - other.onset_wall) <= TOGETHER_S
         and read_alike(one.reason, other.reason)
     )
+
+
+def _may_be_an_account(incident: Incident) -> bool:
+    # A build that breaks a canary's account fails only at that canary, also after it has reached further nodes. The agent may need
+    # a minute to try the account there again.
+    senders, receivers = {one.sender for one in incident.routes}, {one.receiver for one in incident.routes}
+    has_spread = any(deploy.wall > incident.onset_wall for deploy in incident.deploys[1:])
+    return has_spread and 1 in (len(senders), len(receivers))
 
 
 def _have_related_kinds(one: Incident, other: Incident) -> bool:

@@ -4,6 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from canary.events import (
+    Deploy,
+    FailingUsers,
     HeartbeatId,
     Incident,
     IncidentId,
@@ -229,6 +231,15 @@ def test_the_fleet_recovers_with_its_last_agent_and_has_the_shares_of_all():
     later = replace(recovering, last_failure_wall=160.0, recovering=Recovering(160.0, 280.0, ("bad",)))
     both = combined([recovering, later])
     assert (both.recovering, both.duration_s) == (later.recovering, 60.0)
+
+
+@pytest.mark.parametrize(("nodes", "receivers", "incidents"), [(2, "x", 1), (1, "x", 2), (2, "xy", 2)])
+def test_failing_users_join_the_failure_of_one_canary_whose_build_has_spread(nodes, receivers, incidents):
+    deploys = (Deploy("us", "us-1", "bad", "good", 99.0), Deploy("us", "us-2", "bad", "good", 130.0))
+    routes = tuple(Route(sender, receiver) for sender in "ab" for receiver in receivers)
+    of_canary = incident(routes=routes, deploys=deploys[:nodes])
+    of_users = incident("i2", onset_wall=140.0, users=FailingUsers(("ann",), 24))
+    assert len(merged(eu=[of_canary], us=[of_users])) == incidents
 
 
 def test_each_agent_has_the_same_weight_in_the_share_that_fails_now():
