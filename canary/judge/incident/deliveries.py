@@ -40,6 +40,9 @@ WINDOW_FAILURES = 40
 WORST_MIN = 9
 """The fewest deliveries of which a share can be the worst one. The first one alone has always failed."""
 
+COUNTED_AFTER_S = 5.0
+"""The counts of a period come within this time after its last heartbeat is overdue."""
+
 ROUNDING_S = 1e-4
 """The onset and the begin of a period can be due times, which rounding must not exclude."""
 
@@ -127,7 +130,8 @@ class IncidentDeliveries:
 
     def _first_share(self, incident: Incident, last_at: float, now: float) -> Rate:
         """Return the share of the heartbeats that are missing from the onset to `last_at`. Each route counts once."""
-        if not incident.is_failing:
+        is_young = now < self._begin_at(incident) + self._period_s + self._allowance_s + COUNTED_AFTER_S
+        if not is_young or not incident.is_failing:
             return incident.deliveries
         results = defaultdict[Route, list[bool]](list)
         for trial in self._decided_trials(incident, now):

@@ -38,14 +38,7 @@ from canary.judge.incident.cause import (
 from canary.judge.incident.history import ARRIVED, TrialChange, TrialHistory, TrialRecord
 from canary.judge.incident.plain import Extent, Paged, with_alarm
 from canary.judge.incident.recovery import RECOVERING, RELAPSE, Course, Schedule
-from canary.judge.incident.scope import (
-    add_region,
-    covers,
-    matches,
-    remove_region,
-    rule_set,
-    spell,
-)
+from canary.judge.incident.scope import add_region, covers, matches, remove_region, rule_set, spell
 from canary.judge.incident.symptom import LASTING_S, Claim, LookupResults, Symptom
 
 RECOUNT_S = (5.0, 60.0)
