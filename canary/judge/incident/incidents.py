@@ -272,11 +272,9 @@ class Incidents:
             where = spell(fault.rule.conjunctions[0])
             reasons.append(f"{fault.kind.value} at {where} has another cause: {separated.incident.id}")
         if recovered := current.recovery(now):
-            self._open.remove(current)
+            self.drop(current.incident.id, now)
             for shard, kind in product(current.incident.shards, current.symptoms):
                 self._resolved[shard, kind] = now, current.doublings
-            for other in self._open:
-                other.stop_excluding(current.incident.id, now)
             current.resolve(now + self._wall_offset_s)
             yield self._report(current, Change.RESOLVED, recovered, now)
         elif reasons:
