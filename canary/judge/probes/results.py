@@ -135,7 +135,9 @@ class Results:
         self._ends[fact.canary] = End(region, fact.node, fact.build, fact.canary)
 
     def users_on(self, node: str) -> list[CanaryName]:
-        """Return the users whose last session was on this node."""
+        """Return the users whose last session was on this node. The list is empty without a name, which may stand for several nodes."""
+        if node in ("", UNKNOWN):
+            return []
         return [user for user, end in self._ends.items() if end.node == node]
 
     def begin(

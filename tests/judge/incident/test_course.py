@@ -21,6 +21,7 @@ from canary.events import (
 )
 from canary.functions import TEXT
 from canary.judge.incident import open_incident
+from canary.judge.probes.results import Results
 from canary.outputs.briefing import briefing, has_other_advice
 from canary.outputs.log.entries import LogBuilder
 from tests.judge.incident.stories import OFFSET_S, Story
@@ -124,6 +125,12 @@ def test_a_function_knows_of_a_deploy_that_its_own_users_have_not_shown():
     fleet = WithoutBuilds(plan_with(["edit"], period_s=1e5), fails("edit", "lost", 30), silent=[TEXT])
     fleet.run(30).deploy("n2", "b7")
     assert briefing(fleet.run(150).opened[0]).next_step == "Next: roll back b7."
+
+
+def test_one_session_on_a_node_without_a_name_does_not_show_the_build_of_the_probes():
+    results = Results(plan_with(["edit"]).probes[0], 0.0)
+    results.note_session(Attached("probe-n1", 0.0, UNKNOWN, "b7", "c"))
+    assert (results.users_on(UNKNOWN), results.users_on("n2")) == ([], ["probe-n2"])
 
 
 def test_within_20_s_of_a_rollback_it_is_recovering_and_gives_no_advice():
