@@ -29,7 +29,8 @@ class _Finder(MetaPathFinder):
         self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
         if name in MODULES:
-            return ModuleSpec(name, _MovedModuleLoader())
+            is_package = any(other.startswith(f"{name}.") for other in MODULES)
+            return ModuleSpec(name, _MovedModuleLoader(), is_package=is_package)
         if name not in _CHANGED_MODULES:
             return None
         spec = PathFinder.find_spec(name, path, target)

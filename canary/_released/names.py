@@ -56,6 +56,10 @@ MODULES: dict[str, tuple[str, ...]] = {
     "canary.judge.latency": ("canary.judge.spotcheck.latency",),
     "canary.judge.learned": ("canary.judge.detector.learned",),
     "canary.judge.lookups": ("canary.judge.ledger.lookups",),
+    "canary.judge.incident.guarded": ("canary.judge.pager",),
+    "canary.judge.incident.joining": ("canary.judge.incident.owner",),
+    "canary.judge.incident.joining.guarded": ("canary.judge.incident.owner",),
+    "canary.judge.incident.joining.joiner": ("canary.judge.incident.owner",),
     "canary.judge.incident.joining.same_cause": ("canary.judge.incident.cause",),
     "canary.judge.maintenance": ("canary.judge.incident.maintenance",),
     "canary.judge.merging": ("canary.judge.incident.merging",),
@@ -70,6 +74,7 @@ MODULES: dict[str, tuple[str, ...]] = {
     "canary.judge.streams": ("canary.judge.detector.streams",),
     "canary.judge.symptom": ("canary.judge.incident.symptom",),
     "canary.judge.trials": ("canary.judge.detector.trials",),
+    "canary.judge.users.incident": ("canary.judge.users.failed",),
     "canary.judge.verdicts": ("canary.judge.ledger.verdicts",),
     "canary.ledger": (
         "canary.judge.ledger",

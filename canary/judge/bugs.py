@@ -1,7 +1,8 @@
-"""How the judge reports a bug in one of its parts, after which the other parts continue."""
+"""Confines a bug to one part of the judge, so that the other parts still page."""
 
 from collections.abc import Callable
-from typing import NoReturn
+from math import inf
+from typing import Generic, NoReturn, TypeVar, TypeVarTuple
 
 OnBug = Callable[[str, Exception], None]
 """A function that gets the name of a part and the exception that the part has raised. If it returns, the judge continues."""
@@ -9,7 +10,54 @@ OnBug = Callable[[str, Exception], None]
 RETRY_AFTER_S = 30.0
 """A part starts again this long after a bug. Without the pause, a lasting bug would be raised for every fact."""
 
+Part = TypeVar("Part")
+Result = TypeVar("Result")
+Arguments = TypeVarTuple("Arguments")
+
 
 def raise_bug(part: str, error: Exception) -> NoReturn:
     """Pass the exception to the caller of the judge. This is the default `OnBug`."""
     raise error
+
+
+class Guard(Generic[Part]):
+    """Holds the part that `make` returns. After an exception the part may be half changed, so it is discarded and later made again."""
+
+    def __init__(self, name: str, make: Callable[[], Part], on_bug: OnBug) -> None:
+        self._name, self._make, self._on_bug = name, make, on_bug
+        self._sessions: dict[str, Callable[[Part], None]] = {}
+        self.part: Part | None = None
+        """None from a bug until `retry_at`."""
+        self.retry_at = -inf
+        self._is_new_bug = False
+        self.advance(-inf)
+
+    def advance(self, now: float) -> None:
+        """Begin the pause after a bug, or make a new part at its end."""
+        if self._is_new_bug:
+            self.retry_at, self._is_new_bug = now + RETRY_AFTER_S, False
+        if self.part is not None or now < self.retry_at:
+            return
+        try:
+            self.part = self._make()
+        except Exception as error:  # noqa: BLE001 - passed to on_bug
+            self._discard(error)
+        for observe in self._sessions.values():
+            self.call(observe)
+
+    def call(self, method: Callable[[Part, *Arguments], Result], *arguments: *Arguments) -> Result | None:
+        """Return the result of one of the part's methods, or None after a bug."""
+        try:
+            return None if self.part is None else method(self.part, *arguments)
+        except Exception as error:  # noqa: BLE001 - passed to on_bug
+            self._discard(error)
+            return None
+
+    def note_session(self, user: str, observe: Callable[[Part], None]) -> None:
+        """Call `observe`, and again for each new part, because the fleet reports the state of a user's session only once."""
+        self._sessions[user] = observe
+        self.call(observe)
+
+    def _discard(self, error: Exception) -> None:
+        self._on_bug(self._name, error)
+        self.part, self._is_new_bug = None, True

@@ -1,9 +1,10 @@
-"""Turns the findings of a ledger into alarms and incidents: joins the detector, the incidents and the maintenance windows.
+"""Turns the findings of a ledger into alarms and failures: joins the detector and the diagnosis.
 
 The judge of the heartbeats has one `Pager`, and so has the judge of each function.
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from math import inf
 
 from msgspec.structs import replace
 
@@ -12,51 +13,46 @@ from canary.events import (
     Alarm,
     Attached,
     Canary,
-    Change,
     Delayed,
     Detached,
     Fact,
     Finding,
     Incident,
     IncidentChanged,
-    IncidentId,
     Kind,
     Looked,
-    MaintenanceChanged,
+    Measured,
     Outcome,
-    Probed,
     Route,
     Settled,
     Stalled,
+    Tier,
     Topology,
     Trial,
     Tried,
 )
-from canary.judge.batches import Batch, Completed, Deliveries, Expected, Successes
-from canary.judge.bugs import OnBug
+from canary.judge.batches import Batch, Completed, Deliveries, Expected, Successes, flat
+from canary.judge.bugs import Guard
 from canary.judge.detector import Detector
 from canary.judge.detector.budget import WEIGHTS
-from canary.judge.incident import Incidents
-from canary.judge.incident.deliveries import measured_probes
-from canary.judge.incident.guarded import GuardedIncidents
-from canary.judge.incident.maintenance import AlertHold
-from canary.judge.incident.plain import PlainIncidents
-from canary.judge.incident_ids import DistinctIds, NewId
+from canary.judge.incident.incidents import EVALUATE_S, Incidents
+from canary.judge.incident.open_incident import alarm_kind_of
+from canary.judge.incident.owner import Owner
+from canary.judge.incident.plain import PlainFailures
 
 SLOW_READ_S = 90.0
 """Reads count as slow, and not as failing, if one has succeeded this long before the last failure. They pause for up to a minute."""
 
 
 class Pager:
-    """Decides when an incident opens, changes and ends, and whether maintenance holds its alert back.
+    """Decides that a shard fails, and reports each state of the failure. A bug in the diagnosis does not suppress that.
 
     Pass the findings of the ledger to `follow`, and each fact to `observe` afterwards. Call `advance` at `next_deadline`.
 
     Args:
         routes: the routes of each shard.
-        wall_offset_s: Unix time minus monotonic time.
-        carried: the incidents that an earlier run left open.
-        on_bug: gets the exceptions of the code that joins, separates and locates incidents.
+        report: gets a failure and its news, for `owner.report`.
+        carried: the open failures to continue.
         region_of: maps each remote shard to the region from which this agent connects to it.
         weights: each kind's share of the budget of false alarms.
         kept: the number of recent trials that are kept, if not the default of `TrialHistory`.
@@ -71,24 +67,22 @@ class Pager:
         canaries: Sequence[Canary],
         routes: Mapping[str, Sequence[Route]],
         *,
-        wall_offset_s: float,
-        new_id: NewId,
+        owner: Owner,
+        report: Callable[[Incident, str], None],
         carried: Sequence[Incident],
-        on_bug: OnBug,
         region_of: Mapping[str, str] | None = None,
         weights: Mapping[Kind, float] = WEIGHTS,
         kept: int | None = None,
         topologies: Mapping[str, Topology] | None = None,
         has_extra_trials: Callable[[], bool] = lambda: True,
     ) -> None:
-        ids = DistinctIds(new_id, carried)
-
-        def make_incidents(continued: Sequence[Incident]) -> Incidents:
+        def diagnosis() -> Incidents:
+            continued = list(self._diagnosed.values())
             return Incidents(
                 heartbeats,
                 detection,
-                wall_offset_s,
-                ids,
+                owner.wall_offset_s,
+                owner.new_id,
                 continued,
                 region_of,
                 canaries,
@@ -96,101 +90,133 @@ class Pager:
                 has_extra_trials,
             )
 
-        plain = PlainIncidents(detection, wall_offset_s, ids)
-        self.incidents = GuardedIncidents(make_incidents, plain, carried, on_bug)
-        self.detector = Detector(heartbeats, detection, routes, self.incidents.paging, weights)
-        self._hold = AlertHold(carried, wall_offset_s)
+        def on_bug(part: str, error: Exception) -> None:
+            owner.on_bug(part, error)
+            while self._diagnosed:
+                self._plain.adopt(self._diagnosed.popitem()[1], self.paging)
+
+        self.paging: dict[str, set[Kind]] = {}
+        """For each shard, the kinds of failure that have raised an alarm and are not over yet."""
+        for failure in carried:
+            for shard in failure.shards:
+                self.paging.setdefault(shard, set()).add(alarm_kind_of(failure))
+        self._diagnosed = {failure.id: failure for failure in carried}
+        """The open failures of the diagnosis as they were reported last."""
+        self._plain = PlainFailures(detection, owner.wall_offset_s, owner.new_id)
+        self._diagnosis = Guard("incidents", diagnosis, on_bug)
+        self.detector = Detector(heartbeats, detection, routes, self.paging, weights)
+        self._report = report
+        self._advanced_at = -inf
         self._topologies = topologies or {}
-        self._wall_offset_s = wall_offset_s
+        self._wall_offset_s = owner.wall_offset_s
         self._shard_of = {canary.name: canary.shard for canary in canaries}
         self._slow_reads: dict[str, Tried] = {}
         """The latest one on each shard."""
 
     def observe(self, fact: Fact) -> None:
-        """Process a lookup, a renewal, a change of a session, a delay of the agent, or maintenance. Other facts are ignored."""
+        """Process a lookup, a renewal, a change of a session, or a delay of the agent. Other facts are ignored."""
         if isinstance(fact, Looked):
-            self.incidents.observe(fact)
+            self._diagnosis.call(Incidents.observe, fact)
         elif isinstance(fact, Attached | Detached):
-            self.incidents.observe_session(fact)
+            self._diagnosis.note_session(fact.canary, lambda part: part.observe_session(fact))
         elif isinstance(fact, Stalled | Delayed):
             self.detector.delay(fact.at, fact.lasted_s)
-        elif isinstance(fact, MaintenanceChanged):
-            self._hold.observe(fact)
         elif isinstance(fact, Tried) and fact.canary in self._shard_of:
-            self.incidents.observe(fact)
+            self._diagnosis.call(Incidents.observe, fact)
             if fact.is_slow:
                 self._slow_reads[self._shard_of[fact.canary]] = fact
 
-    def count_probes(self, results: Sequence[Probed], now: float) -> None:
-        """Count the results of a function's probes for the shares of its incidents. Call it before each `advance`."""
-        if results or self.incidents.paging:
-            self.incidents.observe_availability(measured_probes(results, now))
+    def count(self, measured: Measured) -> None:
+        """Count deliveries for the shares of the failures."""
+        self._diagnosis.call(Incidents.observe_availability, measured)
 
     def follow(self, findings: list[Finding | Batch]) -> list[Finding | Batch]:
         """Process `findings`, append what follows from them, and return the same list."""
-        detector, incidents = self.detector, self.incidents
+        detector, call = self.detector, self._diagnosis.call
         # The loop also reaches the findings that it appends.
-        for position, finding in enumerate(findings):
+        for finding in findings:
             if type(finding) is Completed:  # only for the outputs
                 continue
             if isinstance(finding, Deliveries):
                 findings += detector.deliver(finding)
-                incidents.observe_all(finding)
+                call(Incidents.observe_all, finding)
             elif isinstance(finding, Successes):
                 detector.count_successes(finding)
-                incidents.observe_all(finding)
+                call(Incidents.observe_all, finding)
             elif isinstance(finding, Expected):
                 detector.expect(finding)
-                incidents.observe_all(finding)
+                call(Incidents.observe_all, finding)
             elif isinstance(finding, (Outcome, Trial)):
                 findings += detector.observe(finding)
-                incidents.observe(finding)
+                call(Incidents.observe, finding)
             elif isinstance(finding, Settled):
-                incidents.observe(finding)
-            elif isinstance(finding, Alarm):
-                findings += incidents.observe_alarm(finding)
-            elif isinstance(finding, IncidentChanged):
-                findings[position] = self._hold.mark(self._with_read_time(self._with_topology(finding)))
-                if finding.change is Change.RESOLVED:
-                    # Another incident on the same shard may still be open.
-                    findings += detector.end_alarms(finding.incident.shards, incidents.paging, finding.at)
+                call(Incidents.observe, finding)
+        for event in flat(findings) if self._plain.symptoms else ():
+            if isinstance(event, Outcome | Trial):
+                self._plain.observe(event)
         return findings
 
-    def give_up(self, name: IncidentId, now: float) -> tuple[Incident, Sequence[Alarm]]:
-        """Leave an open incident to another judge. Return its last state, and the ends of its alarms."""
-        self.incidents.drop(name, now)
-        incident = self._hold.give_up(name)
-        return incident, self.detector.end_alarms(incident.shards, self.incidents.paging, now)
-
-    def _with_topology(self, change: IncidentChanged) -> IncidentChanged:
-        topologies = {self._topologies.get(shard, Topology()) for shard in change.incident.shards}
-        topology = topologies.pop() if len(topologies) == 1 else Topology()
-        return replace(change, incident=replace(change.incident, topology=topology))
-
-    def _with_read_time(self, change: IncidentChanged) -> IncidentChanged:
-        incident = change.incident
-        if incident.kind is not Kind.UNREADABLE:
-            return change
-        since_at = incident.onset_wall + incident.duration_s - self._wall_offset_s - SLOW_READ_S
-        reads = [self._slow_reads[shard] for shard in incident.shards if shard in self._slow_reads]
-        late_s = max((read.at - read.began_at for read in reads if read.at >= since_at), default=None)
-        return replace(change, incident=replace(incident, late_s=late_s))
-
-    def advance(self, now: float) -> list[Finding | Batch]:
-        """Return the alarms and the changes of incidents that are due."""
-        findings: list[Finding | Batch] = []
-        if alarms := self.detector.advance(now):
-            findings += self.follow([*alarms])
-        if changes := self.incidents.advance(now):
-            findings += self.follow([*changes])
-        findings += self._hold.advance(now)
-        return findings
+    def advance(self, now: float) -> list[Alarm]:
+        """Report the failures that have changed, and return the alarms that begin or end."""
+        self._advanced_at = now
+        self._diagnosis.advance(now)
+        alarms = self.detector.advance(now)
+        for alarm in [alarm for alarm in alarms if alarm.tier is Tier.PAGE]:
+            is_plain = self._plain.failure_for(alarm) is not None
+            changes = None if is_plain else self._diagnosis.call(Incidents.observe, alarm)
+            self._pass_on(self._keep(changes) or [self._plain.page(alarm)], now)
+        alarms += self._pass_on(self._keep(self._diagnosis.call(Incidents.advance, now)), now)
+        if self.paging:
+            recounted = self._keep(self._diagnosis.call(Incidents.recount, now))
+            alarms += self._pass_on(
+                [*((failure, "") for failure, _ in recounted), *self._plain.advance(now)], now
+            )
+        return alarms
 
     def next_deadline(self) -> float | None:
         """Return when to call `advance` next, or None if no call is needed."""
+        plain_at = self._advanced_at + EVALUATE_S if self._plain.symptoms else None
         return earliest(
-            self.detector.next_deadline(), self.incidents.next_deadline(), self._hold.next_deadline()
+            self.detector.next_deadline(), self._diagnosis.call(Incidents.next_deadline), plain_at
         )
+
+    def drop(self, failure: Incident, now: float) -> Sequence[Alarm]:
+        """Stop following an open failure, and return the ends of its alarms."""
+        self._diagnosed.pop(failure.id, None)
+        self._diagnosis.call(Incidents.drop, failure.id, now)
+        self._plain.drop(failure.id)
+        self._update_paging()
+        return self.detector.end_alarms(failure.shards, self.paging, now)
+
+    def _keep(self, changes: Sequence[IncidentChanged] | None) -> list[tuple[Incident, str]]:
+        for change in changes or ():
+            self._diagnosed[change.incident.id] = change.incident
+        return [(change.incident, change.reason) for change in changes or ()]
+
+    def _pass_on(self, reports: Sequence[tuple[Incident, str]], now: float) -> list[Alarm]:
+        """Report failures with their news, and return the ends of the alarms of those that are over."""
+        ends = list[Alarm]()
+        for failure, news in reports:
+            self._update_paging()
+            topologies = {self._topologies.get(shard, Topology()) for shard in failure.shards}
+            topology = topologies.pop() if len(topologies) == 1 else Topology()
+            self._report(replace(failure, topology=topology, late_s=self._read_s(failure)), news)
+            if failure.resolved_wall is not None:
+                ends += self.drop(failure, now)
+        return ends
+
+    def _update_paging(self) -> None:
+        self.paging = self._diagnosis.call(lambda part: part.paging) or {}
+        for shard, kind in self._plain.symptoms:
+            self.paging.setdefault(shard, set()).add(kind)
+
+    def _read_s(self, failure: Incident) -> float | None:
+        """Return how long reads take, if they are the failure and do succeed."""
+        if failure.kind is not Kind.UNREADABLE:
+            return None
+        since_at = failure.onset_wall + failure.duration_s - self._wall_offset_s - SLOW_READ_S
+        reads = [self._slow_reads[shard] for shard in failure.shards if shard in self._slow_reads]
+        return max((read.at - read.began_at for read in reads if read.at >= since_at), default=None)
 
 
 def earliest(*deadlines: float | None) -> float | None:

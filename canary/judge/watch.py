@@ -1,4 +1,4 @@
-"""The judge of one agent: joins ledger, pager, availability, early renewals, remote senders and the check for a blind agent.
+"""The judge of one agent: joins ledger, pager, the owner of incidents, availability, early renewals, remote senders and the check for a blind agent.
 
 Three calls drive it:
 
@@ -25,8 +25,9 @@ from canary.events import (
     Fact,
     Finding,
     Incident,
-    IncidentChanged,
     Kind,
+    MaintenanceChanged,
+    NodesListed,
     Received,
     Route,
     SearchDue,
@@ -34,13 +35,16 @@ from canary.events import (
     SentElsewhere,
     Skipped,
     Stalled,
+    Tier,
     Tried,
 )
+from canary.functions import TEXT
 from canary.judge.availability import AvailabilityMeter, DeliveryPlan
 from canary.judge.batches import Batch, flat
 from canary.judge.bugs import OnBug, raise_bug
 from canary.judge.detector.baseline import Baseline
-from canary.judge.incident_ids import DistinctIds, NewId
+from canary.judge.incident.owner import Owner
+from canary.judge.incident_ids import NewId
 from canary.judge.ledger import Ledger
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.ledger.remote import RemoteAcceptance, RemoteFinding, RemoteSenders
@@ -49,6 +53,7 @@ from canary.judge.own_health.blind import Attempt, BlindDetector
 from canary.judge.pager import Pager, earliest
 from canary.judge.renewals import EarlyRenewals
 from canary.judge.users import UserWatch
+from canary.probe_plan import ProbeGroup
 
 JOINED = frozenset({Received, Sent, Acked, Alive})
 """The frequent facts, of which `Watch.observe_all` accepts several in one call. Only the ledger needs them."""
@@ -63,9 +68,10 @@ class Watch:
         carried: the incidents that an earlier run of this agent left open.
         remote_senders: the canaries of other agents from which there are routes.
         on_bug: gets each exception of the code that joins, separates and locates incidents. If it returns, the alarms
-            still page, as plain incidents. By default the exception is raised.
+            still page, without a diagnosis. By default the exception is raised.
         detection: replaces `config.detection`, if the heartbeats have only a share of its budgets.
         spare_users: as in the plan.
+        probes: as in the plan. Only `ProbingWatch` judges them.
     """
 
     def __init__(
@@ -81,6 +87,7 @@ class Watch:
         *,
         detection: Detection | None = None,
         spare_users: Mapping[str, Sequence[CanaryName]] = {},
+        probes: Sequence[ProbeGroup] = (),
     ) -> None:
         detection = detection or config.detection
         canaries = tuple(canaries)
@@ -100,19 +107,19 @@ class Watch:
         )
         channels = {shard.name: shard.channels for shard in config.shards}
         self._remote = RemoteSenders(remote_senders, canaries, channels, config.heartbeat)
-        ids = DistinctIds(new_id, carried)
-        of_users = [incident for incident in carried if incident.users]
-        self._users = UserWatch(config, canaries, spare_users, wall_offset_s, ids, of_users, on_bug)
-        self._listed = ListedNodes(wall_offset_s, ids, carried)
+        self._owner = owner = Owner(carried, probes, wall_offset_s, new_id, on_bug)
+        self._users = UserWatch(config, canaries, spare_users, owner)
+        self._listed = ListedNodes(owner)
         self._pager = Pager(
             config.heartbeat,
             detection,
             canaries,
             by_shard,
-            wall_offset_s=wall_offset_s,
-            new_id=ids,
-            carried=[incident for incident in carried if not (incident.users or incident.restarting)],
-            on_bug=on_bug,
+            owner=owner,
+            report=lambda failure, news: owner.report(self._listed.with_left_nodes(failure), news),
+            carried=[
+                one for one in owner.failures if one.function == TEXT and not (one.users or one.restarting)
+            ],
             region_of=_regions_of_remote_shards(canaries, remote_senders),
             topologies={shard.name: shard.driver.topology for shard in config.shards},
         )
@@ -139,7 +146,7 @@ class Watch:
     @property
     def paging(self) -> dict[str, set[Kind]]:
         """For each shard, the kinds of failure whose alarm has paged and is not over yet."""
-        return self._pager.incidents.paging
+        return self._pager.paging
 
     def evidence(self) -> dict[str, Mapping[Kind, float]]:
         """Return the evidence for each kind of failure in each shard.
@@ -192,13 +199,16 @@ class Watch:
         self._meter.handlers(fact)
         self._pager.observe(fact)
         self._users.observe(fact)
-        findings += self._listed.observe(fact)
         if isinstance(fact, Stalled):
             findings += self._blind.observe(fact)
         elif isinstance(fact, Attempt):
             findings += self._blind.observe_attempt(fact)
         elif isinstance(fact, Tried):
             self._renewals.observe(fact)
+        elif isinstance(fact, NodesListed):
+            self._listed.observe(fact)
+        elif isinstance(fact, MaintenanceChanged):
+            self._owner.observe(fact)
         return self._count(findings)
 
     def advance(self, now: float) -> list[Finding]:
@@ -218,16 +228,21 @@ class Watch:
                 self._detector.restart_measurement(self._shard_of[canary])
         if self._users.is_needed:
             findings += self._pager.follow(self._users.release(now))
-            findings += self._leave_to_users(now)
             findings += self._users.advance(now)
-        for one in (*self._pager.advance(now), *self._listed.advance(now)):
-            findings.append(self._listed.with_left_nodes(one) if isinstance(one, IncidentChanged) else one)
+        while self._owner.replaced:
+            findings += self._pager.drop(self._owner.replaced.pop(), now)
+        alarms = self._pager.advance(now)
+        self._listed.advance(now)
+        # An incident opens after its alarm, and is resolved before its shard is well again.
+        findings += [alarm for alarm in alarms if alarm.tier is not Tier.OK]
+        findings += self._owner.advance(now)
+        findings += [alarm for alarm in alarms if alarm.tier is Tier.OK]
         findings += self._renewals.advance(now)
         findings += self._blind.advance(now)
         self._count(findings)
         is_over = self._is_ending and not self.unsettled
         for measured in self._meter.finish(now) if is_over else self._meter.advance(now):
-            self._pager.incidents.observe_availability(measured)
+            self._pager.count(measured)
             findings.append(measured)
         return findings
 
@@ -235,19 +250,10 @@ class Watch:
         return earliest(
             self._ledger.next_deadline(),
             self._pager.next_deadline(),
+            self._owner.next_deadline(),
             self._blind.next_deadline(),
             self._remote.next_deadline(),
         )
-
-    def _leave_to_users(self, now: float) -> list[Finding | Batch]:
-        # A build that breaks a canary's account pages for its first node, because the account still works on the others.
-        findings = list[Finding | Batch]()
-        for reported in self._pager.incidents.reported:
-            if self._users.explains(reported):
-                incident, ended_alarms = self._pager.give_up(reported.id, now)
-                self._users.take_over(incident)
-                findings += ended_alarms
-        return findings
 
     def _follow(self, findings: list[Finding | Batch]) -> list[Finding | Batch]:
         return self._pager.follow(self._users.sift(findings) if self._users.is_needed else findings)

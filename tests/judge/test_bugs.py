@@ -105,7 +105,7 @@ def test_a_failure_pages_once_and_is_resolved_whichever_method_has_a_bug(plant, 
     opened, resolved = fleet.changes[0], fleet.changes[-1]
     assert (opened.incident.kind, opened.incident.shards) == (Kind.UNDELIVERED, ("chat",))
     assert opened.at < 20
-    assert bool(resolved.incident.scope.rules) == (begin > opened.at)
+    assert bool(resolved.incident.scope.rules) == (begin > opened.at or name == "recount")
     assert resolved.incident.id == opened.incident.id
     assert 39 + HOLD_S <= resolved.at < 80
     assert [alarm.tier for alarm in fleet.findings if isinstance(alarm, Alarm)][-1] is Tier.OK

@@ -3,28 +3,29 @@
 from msgspec.structs import replace
 
 from canary.events import Change, IncidentId, NodesListed
+from canary.judge.bugs import raise_bug
 from canary.judge.incident.merging import are_one_incident
+from canary.judge.incident.owner import Owner
 from canary.judge.listed import QUIET_S, ListedNodes
 
 
-def judge_with(*carried):
-    return ListedNodes(0.0, lambda _: IncidentId("i1"), carried)
-
-
-def returns(judge, *times):
-    return [change for at in times for change in judge.observe(NodesListed("chat", at, 3, (), ("a",)))]
+def changes(*returns_at, until=0.0, carried=()):
+    owner = Owner(carried, (), 0.0, lambda _: IncidentId("i1"), raise_bug)
+    judge = ListedNodes(owner)
+    for at in returns_at:
+        judge.observe(NodesListed("chat", at, 3, (), ("a",)))
+    judge.advance(until)
+    return owner.advance(max(until, *returns_at))
 
 
 def test_returns_that_are_far_apart_are_no_ticket():
-    assert returns(judge_with(), 0, 100, 800, 900) == []
+    assert changes(0, 100, 800, 900) == []
 
 
 def test_a_ticket_joins_no_page_continues_after_a_restart_and_resolves_when_the_returns_stop():
-    (opened,) = returns(judge_with(), 0, 310, 620)
+    (opened,) = changes(0, 310, 620)
     ticket = opened.incident
     assert are_one_incident(ticket, ticket)
     assert not are_one_incident(ticket, replace(ticket, restarting=(), is_ticket=False))
-    judge = judge_with(ticket)
-    assert [changed.change for changed in returns(judge, 930)] == [Change.UPDATED]
-    assert judge.advance(929 + QUIET_S) == []
-    assert [changed.change for changed in judge.advance(930 + QUIET_S)] == [Change.RESOLVED]
+    for quiet_s, change in ((QUIET_S - 1, Change.UPDATED), (QUIET_S, Change.RESOLVED)):
+        assert [one.change for one in changes(930, until=930 + quiet_s, carried=[ticket])] == [change]

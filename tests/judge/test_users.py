@@ -34,7 +34,9 @@ from canary.events import (
     Visited,
 )
 from canary.judge.bugs import raise_bug
+from canary.judge.incident.owner import Owner
 from canary.judge.users import UserWatch
+from canary.judge.users.shard import ShardUsers
 from tests.plan_configs import config, plan, shard
 
 PLAN = plan(config(replace(shard("east"), users=24), east=("east",)), outsiders=True)
@@ -47,16 +49,11 @@ LABELS = Labels("east", End("east", "", ""), End("east", "", ""))
 class World:
     """Each second, every canary sends once, and the visit that was requested ends."""
 
-    def __init__(self, carried: Sequence[Incident] = (), canaries: Sequence[Canary] = PLAN.canaries) -> None:
-        self.judge = UserWatch(
-            PLAN.config,
-            canaries,
-            PLAN.spare_users,
-            0.0,
-            lambda wall: IncidentId(f"{wall}"),
-            carried,
-            raise_bug,
-        )
+    def __init__(
+        self, carried: Sequence[Incident] = (), canaries: Sequence[Canary] = PLAN.canaries, on_bug=raise_bug
+    ) -> None:
+        self.owner = Owner(carried, (), 0.0, lambda wall: IncidentId(f"{wall}"), on_bug)
+        self.judge = UserWatch(PLAN.config, canaries, PLAN.spare_users, self.owner)
         self.fails: Callable[[str, str], bool] = lambda user, host: False
         self.now = 1000.0
         self.users = {name: name for name in (ONE, TWO, THREE)}
@@ -82,7 +79,7 @@ class World:
                 refusal = Trial(Aspect.SEND, Kind.REJECTED, Route(name, name), now, now, LABELS)
                 self.counted += self.judge.sift([refusal])
             self.counted += self.judge.release(now)
-            for finding in self.judge.advance(now):
+            for finding in self.judge.advance(now) + self.owner.advance(now):
                 self._follow(finding)
 
     def _follow(self, finding: object) -> None:
@@ -308,11 +305,11 @@ def test_a_heartbeat_that_reaches_some_receivers_never_waits():
 def test_maintenance_holds_the_alert_back():
     world = World()
     window = MaintenanceWindow("w", 0.0, 9000.0, ("east",), "migration")
-    world.judge.observe(MaintenanceChanged(window, False, world.now))
+    world.owner.observe(MaintenanceChanged(window, False, world.now))
     world.break_users(TWO)
     world.run(60)
     assert world.incident.alerted_wall is None
-    world.judge.observe(MaintenanceChanged(window, True, world.now))
+    world.owner.observe(MaintenanceChanged(window, True, world.now))
     world.run(16)
     assert world.incident.alerted_wall is not None
 
@@ -320,7 +317,24 @@ def test_maintenance_holds_the_alert_back():
 def test_a_failing_user_of_the_probes_is_in_the_same_incident():
     world, prober = World(), CanaryName("east-probe-1")
     world.break_users(SPARES[16])
-    world.judge.note_other_user("east", prober, False, False, "HTTP 503", world.now)
+    world.judge.survey("east", world.now)
+    world.judge.note_other_user(
+        "east", Visited(prober, prober, world.now, world.now, False, False, "HTTP 503")
+    )
     world.run(50)
     (opened,) = world.opened
     assert (set(opened.incident.users.names), opened.incident.users.total) == ({prober, SPARES[16]}, 25)
+
+
+@pytest.mark.parametrize("method", ["sift", "observe", "release", "advance"])
+def test_a_bug_hides_no_failure_and_the_accounts_are_judged_again(monkeypatch, method):
+    bugs = []
+    world = World(on_bug=lambda part, _: bugs.append(part))
+    world.break_users(TWO)
+    world.run(2)
+    with monkeypatch.context() as patched:
+        patched.setattr(ShardUsers, method, lambda *_: 1 / 0)
+        world.run(8)
+    assert (bugs, len(world.counted)) == (["users"], 10)
+    world.run(120)
+    assert world.incident.users.names == (TWO,)

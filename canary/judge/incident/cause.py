@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Sequence, Set
 from dataclasses import dataclass, replace
 from math import inf, log
 
-from canary.events import ASPECTS, UNKNOWN, End, Kind, Labels, Rate, Route, Rule
+from canary.events import ASPECTS, UNKNOWN, Alarm, End, Kind, Labels, Rate, Route, Rule
 from canary.functions import TEXT
 from canary.judge.incident.history import TrialRecord, cells_of
 from canary.judge.incident.scope import contrast, covers, explain, gain
@@ -28,6 +28,9 @@ LOSS_MAX = 0.98
 
 OUTAGES = frozenset({Kind.REJECTED, Kind.UNACKED, Kind.DETACHED, Kind.UNCONNECTABLE, Kind.UNMEASURED})
 """Kinds of failure in which a part of the shard cannot be used. Every other failure there may be a consequence."""
+
+BY_ACCOUNTS = frozenset({Kind.UNDELIVERED, Kind.REJECTED, Kind.UNACKED, Kind.DETACHED, Kind.UNCONNECTABLE})
+"""Kinds of failure that a failing account causes at its canary."""
 
 BY_ORACLES = frozenset({Kind.UNDELIVERED, Kind.LATE, Kind.LOST, Kind.UNREPLAYED})
 """Kinds of failure that the lookups of missing heartbeats may find."""
@@ -52,9 +55,11 @@ class Place:
     """The attributes in each equivalent description, such as `sender.node` and `same_node`."""
     deployed: frozenset[str] = frozenset()
     """The builds that these servers got shortly before."""
-    has_accounts: bool = False
-    """True if the failure follows some accounts, whichever node they use."""
+    accounts: frozenset[str] = frozenset()
+    """The accounts that the failure follows, whichever node they use."""
     may_have_accounts: bool = False
+    is_restarting: bool = False
+    """True for pods that keep crashing. Their ticket must not absorb a page."""
 
     def contains(self, other: "Place") -> bool:
         is_regional = any(name.endswith("region") for form in self.forms for name in form)
@@ -147,8 +152,11 @@ def have_one_cause(one: Fault, other: Fault) -> bool:
     is_same_function = one.function == other.function
     if not is_same_function and (TEXT in (one.function, other.function) or here.shards != there.shards):
         return False  # failing heartbeats excuse the probes that they explain, so a function that pages fails by itself
-    if here.has_accounts or there.has_accounts:
-        return here.may_have_accounts and there.may_have_accounts and bool(here.shards & there.shards)
+    if here.is_restarting or there.is_restarting:
+        return here.is_restarting and there.is_restarting and here.shards == there.shards
+    if here.accounts or there.accounts:
+        may_be_same = here.may_have_accounts and there.may_have_accounts and bool(here.shards & there.shards)
+        return may_be_same or follows_accounts(one, other) or follows_accounts(other, one)
     if share_a_place(one, other):
         return True
 
@@ -159,6 +167,20 @@ def have_one_cause(one: Fault, other: Fault) -> bool:
     # During a rollout, each function may have met another one of the new nodes first.
     signs = begin_together(one, other), bool((here.builds | here.deployed) & (there.builds | there.deployed))
     return all(signs) if are_apart else any(signs)
+
+
+def follows_accounts(fault: Fault, of_accounts: Fault) -> bool:
+    """Return True if each failed route of `fault` has one of the failing accounts at an end.
+
+    A build that breaks a canary's account first pages for one node, because the account still works on the others.
+    """
+    is_at_accounts = all(_touches(route, of_accounts.place.accounts) for route in fault.routes)
+    return bool(fault.routes) and is_at_accounts and {fault.kind, *fault.kinds} <= BY_ACCOUNTS
+
+
+def may_belong(alarm: Alarm, shards: Collection[str], kinds: Collection[Kind]) -> bool:
+    """Return True if an alarm whose place is not known may have the cause of a failure with these shards and kinds."""
+    return alarm.shard in shards or alarm.kind in kinds
 
 
 def begin_together(one: Fault, other: Fault) -> bool:

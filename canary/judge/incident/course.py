@@ -1,9 +1,11 @@
-"""Follows an open incident through its phases, and decides which of its failures are present.
+"""The phases of failures and incidents.
 
 from        to          when
 failing     recovering  trials succeed where the last failures were, and nothing else on its shards may be failing
 recovering  failing     a further trial fails; a late verdict about an old one is no relapse
 either      resolved    each of its failures has stayed away for the hold time, with enough successes (`recovery.py`)
+
+An incident of several functions or agents is failing while any of them is, and is resolved when all are (`with_course`).
 """
 
 from collections.abc import Callable, Sequence
@@ -17,6 +19,12 @@ from canary.judge.incident.recovery import SPARSE_WAIT_S, STOPPED_S, Recovery
 
 RECOVERING, RELAPSE = "the failure has stopped", "the failure has returned"
 """The reasons of the updates with which the state `recovering` begins or is revised, and with which it ends."""
+
+RECOUNTED = "counted again"
+"""The reason of an update in which only the evidence has changed. It is no news for people."""
+
+RECOUNT_S = (5.0, 60.0)
+"""Shortest and longest time between two such updates. Between these limits it is a tenth of the incident's age."""
 
 END_TOGETHER_S = 10.0
 """Kinds of failure whose last failures are within this time have ended together, so the clean trials of any of them show the end."""
@@ -140,3 +148,34 @@ class Course:
             return over_wall
         is_near = abs(over_wall - before.resolves_wall) <= max(ANNOUNCED_ERROR_S, (over_at - now) / 10)
         return before.resolves_wall if is_near else over_wall
+
+
+def recount_s(incident: Incident, wall: float) -> float:
+    shortest_s, longest_s = RECOUNT_S
+    return min(max((wall - incident.opened_wall) / 10, shortest_s), longest_s)
+
+
+def with_course(incident: Incident, records: Sequence[Incident]) -> Incident:
+    """Return `incident` with the times from the first onset to the last end of `records`."""
+    ends = [record.resolved_wall for record in records if record.resolved_wall is not None]
+    return replace(
+        incident,
+        onset_wall=min(record.onset_wall for record in records),
+        opened_wall=min(record.opened_wall for record in records),
+        resolved_wall=max(ends) if len(ends) == len(records) else None,
+        last_failure_wall=max(record.last_failure_wall or 0.0 for record in records) or None,
+        recovering=_recovering(records),
+    )
+
+
+def _recovering(records: Sequence[Incident]) -> Recovering | None:
+    states = [record.recovering for record in records if record.recovering]
+    if not states or any(record.is_failing for record in records):
+        return None
+    return Recovering(
+        since_wall=max(
+            *(state.since_wall for state in states), *(one.last_failure_wall or 0.0 for one in records)
+        ),
+        resolves_wall=max(state.resolves_wall for state in states),
+        gone_builds=tuple(sorted({build for state in states for build in state.gone_builds})),
+    )

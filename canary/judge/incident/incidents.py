@@ -1,4 +1,4 @@
-"""Keeps the list of open incidents: decides which one an alarm joins, separates causes, and reports each change."""
+"""The diagnosis of one stream of trials: decides which failure an alarm belongs to, separates causes, and reports each change."""
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from itertools import product
@@ -31,19 +31,14 @@ from canary.events import (
 )
 from canary.judge.batches import Deliveries, Expected, Successes
 from canary.judge.failed_calls import FailedCalls
-from canary.judge.incident.cause import (
-    Fault,
-    find_faults,
-)
-from canary.judge.incident.course import Schedule
+from canary.judge.incident.cause import Fault, find_faults, may_belong
+from canary.judge.incident.course import RECOUNTED, Schedule
 from canary.judge.incident.deliveries import IncidentDeliveries
 from canary.judge.incident.history import TrialChange, TrialHistory, source_of
 from canary.judge.incident.lookups import LookupResults
 from canary.judge.incident.nodes import Nodes
-from canary.judge.incident.open_incident import (
-    OpenIncident,
-)
-from canary.judge.incident.plain import Paged, alarm_text, blank_incident
+from canary.judge.incident.open_incident import OpenIncident
+from canary.judge.incident.plain import alarm_text, blank_incident
 from canary.judge.incident.recovery import tolerated_share
 from canary.judge.incident.scope import spell
 from canary.judge.incident.symptom import OVERTAKEN_S
@@ -52,9 +47,6 @@ from canary.judge.ledger.calls import CALL_RULES
 
 EVALUATE_S = 1.0
 """An open incident is evaluated this often at most. People read no faster, and an evaluation takes some milliseconds."""
-
-RECOUNTED = "counted again"
-"""The reason of an update in which only the evidence has changed. It is no news for people."""
 
 SHARE_STEP = 0.1
 """A change of the share that fails now is reported at once from this size on. Smaller ones come with the reason `RECOUNTED`."""
@@ -83,7 +75,7 @@ FORGET_EVERY_S = 1800.0
 
 
 class Incidents:
-    """Opens, updates and resolves incidents.
+    """Locates the failures of text or of one function, and tests whether they are over. An agent passes them to its `Owner`.
 
     Pass every alarm, outcome and trial to `observe`, and call `advance` at the time that `next_deadline` returns. Both return
     the changes of incidents.
@@ -228,10 +220,6 @@ class Incidents:
                     paging.setdefault(shard, set()).add(kind)
         return paging
 
-    def paged(self) -> list[Paged]:
-        """Return the open incidents as they were last reported, with their alarms."""
-        return [current.paged() for current in self._open]
-
     def drop(self, name: IncidentId, now: float) -> None:
         """Stop following an open incident, without an event."""
         self._open = [current for current in self._open if current.incident.id != name]
@@ -358,14 +346,7 @@ class Incidents:
             for current in self._open:
                 if alarm.shard in fault.shards and current.has_cause_of(fault):
                     return current
-        return next(
-            (
-                current
-                for current in self._open
-                if alarm.shard in current.incident.shards or alarm.kind in current.symptoms
-            ),
-            None,
-        )
+        return next((one for one in self._open if may_belong(alarm, one.incident.shards, one.symptoms)), None)
 
     def _join(self, current: OpenIncident, alarm: Alarm) -> None:
         past = self._history.of(source_of(ASPECTS[alarm.kind]))

@@ -141,14 +141,6 @@ class AlertHold:
             self._open[incident.id] = incident
         return replace(changed, incident=incident)
 
-    def give_up(self, name: IncidentId) -> Incident:
-        """Forget an open incident, and return it as it was marked last."""
-        return self._open.pop(name)
-
-    def take_over(self, incident: Incident) -> None:
-        """Continue an incident that another `AlertHold` has given up."""
-        self._open[incident.id] = incident
-
     def advance(self, now: float) -> list[IncidentChanged]:
         """Return an event for each open incident whose alert is now due, because its maintenance has ended.
 

@@ -21,11 +21,11 @@ from canary.events import (
     IncidentId,
     Outage,
     Rate,
-    Recovering,
     Rule,
     Scope,
 )
 from canary.judge.incident.cause import have_one_cause
+from canary.judge.incident.course import with_course
 from canary.judge.incident.recorded import fault_of, places_of
 from canary.judge.incident.scope import node_names
 
@@ -123,8 +123,6 @@ def _likeness(record: AgentIncident, group: Sequence[AgentIncident]) -> tuple[bo
 
 def are_one_incident(one: Incident, other: Incident) -> bool:
     """Return True if two incidents that different agents have recorded at the same time probably have one cause."""
-    if one.restarting or other.restarting:
-        return bool(one.restarting and other.restarting) and one.shards == other.shards
     mine, its = ([fault_of(part) for part in incident.by_function] for incident in (one, other))
     return any(starmap(have_one_cause, product(mine, its)))
 
@@ -160,7 +158,7 @@ def combined(records: Sequence[Incident]) -> Incident:
     parts.sort(key=lambda part: (part.is_ticket, part.resolved_wall is not None))
     alerted = [wall for incident in incidents if (wall := incident.alerted_wall) is not None]
     return replace(
-        _with_course(parts[0], incidents),
+        with_course(parts[0], incidents),
         id=incidents[0].id,
         parts=tuple(parts) if len(parts) > 1 else (),
         shards=_union(incidents, lambda incident: incident.shards),
@@ -174,32 +172,6 @@ def combined(records: Sequence[Incident]) -> Incident:
 def all_recover(incidents: Sequence[Incident]) -> bool:
     """Return True if there are incidents, and each is recovering."""
     return bool(incidents) and all(incident.recovering for incident in incidents)
-
-
-def _with_course(incident: Incident, records: Sequence[Incident]) -> Incident:
-    """Return `incident` with the times from the first onset to the last end of `records`."""
-    ends = [record.resolved_wall for record in records if record.resolved_wall is not None]
-    return replace(
-        incident,
-        onset_wall=min(record.onset_wall for record in records),
-        opened_wall=min(record.opened_wall for record in records),
-        resolved_wall=max(ends) if len(ends) == len(records) else None,
-        last_failure_wall=max(record.last_failure_wall or 0.0 for record in records) or None,
-        recovering=_recovering(records),
-    )
-
-
-def _recovering(records: Sequence[Incident]) -> Recovering | None:
-    states = [record.recovering for record in records if record.recovering]
-    if not states or any(record.is_failing for record in records):
-        return None
-    return Recovering(
-        since_wall=max(
-            *(state.since_wall for state in states), *(one.last_failure_wall or 0.0 for one in records)
-        ),
-        resolves_wall=max(state.resolves_wall for state in states),
-        gone_builds=tuple(sorted({build for state in states for build in state.gone_builds})),
-    )
 
 
 def _escalations(records: Sequence[Incident]) -> int:
@@ -232,7 +204,7 @@ def _of_one_function(incidents: Sequence[Incident]) -> Incident:
     alike = [incident for incident in described if incident.kind is gravest.kind]
     kinds = {kind for incident in described for kind in (incident.kind, *incident.also)}
     return replace(
-        _with_course(gravest, incidents),
+        with_course(gravest, incidents),
         shards=_union(incidents, lambda incident: incident.shards),
         also=tuple(sorted(kinds - {gravest.kind}, key=GRAVITY.index)),
         scope=_scope([incident.scope for incident in alike]),

@@ -37,18 +37,15 @@ from canary.judge.incident.cause import (
     share_a_place,
     usual_reason,
 )
-from canary.judge.incident.course import RECOVERING, RELAPSE, Course, Ending, Schedule
+from canary.judge.incident.course import RECOVERING, RELAPSE, Course, Ending, Schedule, recount_s
 from canary.judge.incident.diagnosis import DiagnosedSymptom, Diagnosis
 from canary.judge.incident.episodes import Episodes
 from canary.judge.incident.escalation import LATER_S, NEARLY_ALL, Escalation
 from canary.judge.incident.history import ARRIVED, TrialChange, TrialHistory, TrialRecord
 from canary.judge.incident.lookups import LASTING_S, LookupResults
-from canary.judge.incident.plain import Extent, Paged, with_alarm
+from canary.judge.incident.plain import with_alarm
 from canary.judge.incident.scope import add_region, covers, matches, remove_region, rule_set, spell
 from canary.judge.incident.symptom import OVERTAKEN_S, Claim, Symptom
-
-RECOUNT_S = (5.0, 60.0)
-"""Shortest and longest time between two such updates. Between these limits it is a tenth of the incident's age."""
 
 CELLS_PER_S = 500
 PAUSE_MAX_S = 5.0
@@ -154,14 +151,6 @@ class OpenIncident:
         symptom.join(alarm, since, past)
         self.incident = with_alarm(self.incident, alarm, self._wall_offset_s)
 
-    def paged(self) -> Paged:
-        """Return what a plain incident needs to continue this one."""
-        alarms = {
-            kind: Extent(frozenset(symptom.shards), frozenset(symptom.affected), symptom.loss)
-            for kind, symptom in self.symptoms.items()
-        }
-        return Paged(self.reported, alarms)
-
     def note(self, step: TrialChange) -> None:
         aspect, before, after = step
         if after.live is ARRIVED and after.labels.shard in self.incident.shards:
@@ -213,8 +202,7 @@ class OpenIncident:
     def is_outdated(self, wall: float) -> bool:
         """Return True if the evidence has changed since the last event, and this event is old enough for another one."""
         now, last = self.incident, self.reported
-        shortest_s, longest_s = RECOUNT_S
-        if wall - last.counted_wall < min(max((wall - now.opened_wall) / 10, shortest_s), longest_s):
+        if wall - last.counted_wall < recount_s(now, wall):
             return False
         return replace(now, counted_wall=last.counted_wall) != last
 

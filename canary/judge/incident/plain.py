@@ -1,12 +1,10 @@
-"""Incidents without a diagnosis: they page and end, while a bug keeps the other code of this package from working.
+"""Failures without a diagnosis: they page and end while a bug keeps `Incidents` from working.
 
-A plain incident has the kinds and shards of its alarms. It gets no scope, no lookups and no deploys, and it is never separated.
-This module is short and uses none of that code, so that the same bug does not stop it too.
+A plain failure has the kinds and shards of its alarms, and keeps a scope that was found before the bug. It is never separated.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterator, Mapping
 from math import inf
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -16,10 +14,7 @@ from canary.events import (
     GRAVITY,
     Alarm,
     Aspect,
-    Change,
-    HeartbeatId,
     Incident,
-    IncidentChanged,
     IncidentId,
     Kind,
     Live,
@@ -29,26 +24,11 @@ from canary.events import (
     Scope,
     Trial,
 )
+from canary.judge.incident.cause import may_belong
 from canary.judge.incident.course import RELAPSE
 from canary.judge.incident.recovery import Recovery, tolerated_share
+from canary.judge.incident.scope import carried_loss
 from canary.judge.incident_ids import NewId
-
-
-class Extent(NamedTuple):
-    """Where one kind of failure pages."""
-
-    shards: frozenset[str]
-    routes: frozenset[Route]
-    """The routes on which it has occurred. Empty if no single route stands out."""
-    loss: float
-    """The share of the trials that fail there, 0 to 1."""
-
-
-class Paged(NamedTuple):
-    """An open incident as it was last reported, with the kinds of alarm that must end before it is resolved."""
-
-    incident: Incident
-    alarms: dict[Kind, Extent]
 
 
 def blank_incident(name: IncidentId, kind: Kind, opened_wall: float) -> Incident:
@@ -86,62 +66,34 @@ def alarm_text(alarm: Alarm) -> str:
     return f"{alarm.shard} pages: {alarm.loss:.0%} {failure}, {chance}"
 
 
-class _Failure:
-    """Tests whether one kind of failure of a plain incident is over."""
+class _PlainSymptom:
+    """Tests whether one kind of failure on one shard is over. Without `routes`, those that fail from now on decide."""
 
-    def __init__(self, kind: Kind, extent: Extent, detection: Detection) -> None:
-        self.shards = set(extent.shards)
+    def __init__(self, kind: Kind, routes: Collection[Route], loss: float, detection: Detection) -> None:
         self.last_at = -inf
         """When the last failure was due."""
         self._kind = kind
-        self._routes = set(extent.routes)
-        self._learns_routes = not extent.routes
-        """Whether a failure on any route of the shards counts, because no alarm has named a route."""
-        self._hold_s = detection.resolve_hold_s
-        self._recovery = Recovery(tolerated_share(kind, detection), extent.loss, strict=kind is not Kind.LATE)
-        self._counted_heartbeat: HeartbeatId | None = None
-        self._measured_at = -inf
-
-    def join(self, alarm: Alarm) -> None:
-        self.shards.add(alarm.shard)
-        self._routes.update(alarm.routes)
-        self._learns_routes = self._learns_routes or not alarm.routes
-        self._recovery.begin(alarm)
-        self.last_at = max(self.last_at, alarm.onset_at)
+        self._places = set(map(self._place, routes))
+        self._learns_places = not routes
+        self._counted_at = -inf
+        self.recovery = Recovery(tolerated_share(kind, detection), loss, strict=kind is not Kind.LATE)
 
     def observe(self, event: Outcome | Trial) -> None:
-        has_failed = _shows(event, self._kind)
-        if has_failed is None:
+        has_failed, place = _shows(event, self._kind), self._place(event.route)
+        if has_failed and self._learns_places:
+            self._places.add(place)
+        if has_failed is None or (self._places and place not in self._places):
             return
-        is_in_shards = event.labels.shard in self.shards
-        if has_failed and is_in_shards and self._learns_routes:
-            self._routes.add(event.route)
-        is_affected = self._is_on_route(event) if self._routes else is_in_shards
-        if not is_affected:
-            return
-        self._measured_at = event.at
+        if has_failed or event.due_at != self._counted_at:  # the arrivals of one heartbeat count once
+            self.recovery.bet(has_failed)
+        self._counted_at = event.due_at
         if has_failed:
-            self._recovery.bet(failed=True)
-            self._recovery.fail(event.due_at)
+            self.recovery.fail(event.due_at)
             self.last_at = max(self.last_at, event.due_at)
-        elif isinstance(event, Trial):
-            self._recovery.bet(failed=False)
-        elif event.heartbeat != self._counted_heartbeat:  # its arrivals at several receivers count once
-            self._counted_heartbeat = event.heartbeat
-            self._recovery.bet(failed=False)
 
-    def is_over(self, now: float) -> bool:
-        if self._kind is Kind.UNMEASURED and now >= self._measured_at + self._hold_s:
-            self._recovery.bet(failed=True)
-            self._recovery.fail(now)
-            self.last_at = now
-        return self._recovery.quiet_s(now, self._hold_s) is not None
-
-    def _is_on_route(self, event: Outcome | Trial) -> bool:
-        if ASPECTS[self._kind] is Aspect.LOOK:
-            # Only a sample of the heartbeats is looked up, so the same pair of sender and asker is rare.
-            return any(route.receiver == event.route.receiver for route in self._routes)
-        return event.route in self._routes
+    def _place(self, route: Route) -> Route | str:
+        # Only a sample of the heartbeats is looked up, so the same pair of sender and asker is rare.
+        return route.receiver if ASPECTS[self._kind] is Aspect.LOOK else route
 
 
 def _shows(event: Outcome | Trial, kind: Kind) -> bool | None:
@@ -160,104 +112,67 @@ def _shows(event: Outcome | Trial, kind: Kind) -> bool | None:
     return None
 
 
-class _PlainIncident(NamedTuple):
-    incident: Incident
-    failures: dict[Kind, _Failure]
-
-
-class PlainIncidents:
-    """Opens, extends and resolves plain incidents.
-
-    While `is_open`, pass every outcome and trial to `observe`, and call `advance` about once a second.
-    """
+class PlainFailures:
+    """While there are `symptoms`, pass every outcome and trial to `observe`, and call `advance` about once a second."""
 
     def __init__(self, detection: Detection, wall_offset_s: float, new_id: NewId) -> None:
-        self._detection = detection
-        self._wall_offset_s = wall_offset_s
-        self._new_id = new_id
-        self._open: dict[IncidentId, _PlainIncident] = {}
-        self.is_open = False
-        """Whether a plain incident is open."""
+        self._detection, self._wall_offset_s, self._new_id = detection, wall_offset_s, new_id
+        self._open: dict[IncidentId, Incident] = {}
+        self.symptoms: dict[tuple[str, Kind], _PlainSymptom] = {}
+        """By the shard and the kind of each alarm that is not over."""
 
-    def adopt(self, incidents: Iterable[Paged]) -> None:
-        """Continue incidents that are reported already. They keep what was found about them so far."""
-        for incident, alarms in incidents:
-            failures = {kind: _Failure(kind, extent, self._detection) for kind, extent in alarms.items()}
-            self._open[incident.id] = _PlainIncident(incident, failures)
-            self.is_open = True
+    def adopt(self, failure: Incident, paging: Mapping[str, Collection[Kind]]) -> None:
+        """Continue a failure that is reported already, until the alarms of its shards are over."""
+        self._open[failure.id] = failure
+        for shard in failure.shards:
+            for kind in paging.get(shard, [failure.kind]):
+                self.symptoms[shard, kind] = _PlainSymptom(
+                    kind, (), carried_loss(failure.scope), self._detection
+                )
 
-    def paging(self) -> list[tuple[str, Kind]]:
-        """Return the shard and the kind of each alarm that is not over."""
-        return [
-            (shard, kind)
-            for plain in self._open.values()
-            for kind, failure in plain.failures.items()
-            for shard in failure.shards
-        ]
+    def failure_for(self, alarm: Alarm) -> Incident | None:
+        return next((one for one in self._open.values() if may_belong(alarm, one.shards, one.kinds)), None)
 
-    def has_incident_for(self, alarm: Alarm) -> bool:
-        """Return True if `page` would add this alarm to an open incident."""
-        return self._incident_for(alarm) is not None
-
-    def page(self, alarm: Alarm) -> IncidentChanged:
-        """Add an alarm to the open incident on its shard or of its kind, or else open one."""
+    def page(self, alarm: Alarm) -> tuple[Incident, str]:
+        """Add an alarm to an open failure or a new one. Return that, and its news."""
         wall = alarm.at + self._wall_offset_s
-        if (plain := self._incident_for(alarm)) is not None:
-            change = Change.UPDATED
-        else:
-            change = Change.OPENED
-            plain = _PlainIncident(blank_incident(self._new_id(wall), alarm.kind, wall), {})
-        if alarm.kind not in plain.failures:
-            extent = Extent(frozenset([alarm.shard]), frozenset(alarm.routes), alarm.loss)
-            plain.failures[alarm.kind] = _Failure(alarm.kind, extent, self._detection)
-        plain.failures[alarm.kind].join(alarm)
-
-        incident = with_alarm(plain.incident, alarm, self._wall_offset_s)
-        # The incident keeps its name, because an adopted scope describes that kind.
-        other_kinds = {*incident.also, alarm.kind} - {incident.kind}
-        incident = replace(
-            incident,
-            also=tuple(sorted(other_kinds, key=GRAVITY.index)),
-            routes=incident.routes or alarm.routes,
-            recovering=None,
-            counted_wall=incident.counted_wall or wall,
+        self.symptoms[alarm.shard, alarm.kind] = _PlainSymptom(
+            alarm.kind, alarm.routes, alarm.loss, self._detection
         )
-        self._open[incident.id] = _PlainIncident(incident, plain.failures)
-        self.is_open = True
-        reason = f"{alarm_text(alarm)}; a bug in canary keeps it from locating this failure"
-        return IncidentChanged(incident, change, reason, alarm.at)
+        before = self.failure_for(alarm) or blank_incident(self._new_id(wall), alarm.kind, wall)
+        failure = self._open[before.id] = replace(
+            with_alarm(before, alarm, self._wall_offset_s),
+            # It keeps its kind, because an adopted scope describes that kind.
+            also=tuple(sorted({*before.also, alarm.kind} - {before.kind}, key=GRAVITY.index)),
+            routes=before.routes or alarm.routes,
+            recovering=None,
+            counted_wall=before.counted_wall or wall,
+        )
+        return failure, f"{alarm_text(alarm)}; a bug in canary keeps it from locating this failure"
 
     def observe(self, event: Outcome | Trial) -> None:
-        for plain in self._open.values():
-            for failure in plain.failures.values():
-                failure.observe(event)
+        for (shard, _), symptom in self.symptoms.items():
+            if shard == event.labels.shard:
+                symptom.observe(event)
 
-    def advance(self, now: float) -> list[IncidentChanged]:
-        """Resolve the incidents whose failures are all over, and return these changes and the relapses of adopted ones."""
-        changes = []
-        for incident, failures in list(self._open.values()):
-            last_wall = max(failure.last_at for failure in failures.values()) + self._wall_offset_s
-            # Each failure must be asked, because its first `is_over` may start its time without a failure.
-            are_over = [failure.is_over(now) for failure in failures.values()]
-            if all(are_over):
-                del self._open[incident.id]
-                resolved = replace(
-                    incident,
-                    resolved_wall=now + self._wall_offset_s,
-                    last_failure_wall=max(last_wall, incident.last_failure_wall or incident.counted_wall),
-                    recovering=None,
+    def advance(self, now: float) -> Iterator[tuple[Incident, str]]:
+        """Yield each failure that has ended or returned, with its news. The caller drops those that have ended."""
+        hold_s = self._detection.resolve_hold_s
+        for failure in list(self._open.values()):
+            symptoms = [one for (shard, _), one in self.symptoms.items() if shard in failure.shards]
+            seen_wall = failure.last_failure_wall or failure.counted_wall
+            last_wall = max(seen_wall, *(one.last_at + self._wall_offset_s for one in symptoms))
+            present = replace(failure, last_failure_wall=last_wall, recovering=None)
+            if None not in [one.recovery.quiet_s(now, hold_s) for one in symptoms]:
+                yield (
+                    replace(present, resolved_wall=now + self._wall_offset_s),
+                    f"nothing failed for {hold_s:.0f} s",
                 )
-                reason = f"nothing failed for {self._detection.resolve_hold_s:.0f} s"
-                changes.append(IncidentChanged(resolved, Change.RESOLVED, reason, now))
-            elif incident.recovering and last_wall > incident.recovering.since_wall:
-                relapsed = replace(incident, recovering=None)
-                self._open[incident.id] = _PlainIncident(relapsed, failures)
-                changes.append(IncidentChanged(relapsed, Change.UPDATED, RELAPSE, now))
-        self.is_open = bool(self._open)
-        return changes
+            elif failure.recovering and last_wall > seen_wall:
+                self._open[failure.id] = present
+                yield present, RELAPSE
 
-    def _incident_for(self, alarm: Alarm) -> _PlainIncident | None:
-        for plain in self._open.values():
-            if alarm.shard in plain.incident.shards or alarm.kind in plain.failures:
-                return plain
-        return None
+    def drop(self, name: IncidentId) -> None:
+        self._open.pop(name, None)
+        shards = {shard for failure in self._open.values() for shard in failure.shards}
+        self.symptoms = {key: one for key, one in self.symptoms.items() if key[0] in shards}

@@ -18,7 +18,8 @@ def fault_of(part: Incident, functions: Mapping[str, Function] = FUNCTIONS) -> F
         shards=frozenset(part.shards),
         forms=frozenset(frozenset(name for name, _ in words) for words in places),
         deployed=frozenset(deploy.build for deploy in part.deploys if not nodes or deploy.node in nodes),
-        has_accounts=part.users is not None,
+        accounts=frozenset(part.users.names if part.users else ()),
+        is_restarting=bool(part.restarting),
         may_have_accounts=part.users is not None or _may_be_an_account(part),
     )
     return Fault(
@@ -27,6 +28,7 @@ def fault_of(part: Incident, functions: Mapping[str, Function] = FUNCTIONS) -> F
         place=place,
         onset_at=part.onset_wall,
         reason=part.reason,
+        routes=part.routes,
         function=part.function,
         # One agent may have looked up the missing heartbeats already, and another one not yet.
         kinds=frozenset(Kind.UNDELIVERED if kind in BY_ORACLES else kind for kind in part.kinds),

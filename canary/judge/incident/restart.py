@@ -5,6 +5,7 @@ from collections.abc import Iterable, Sequence
 from canary.events import Canary, Incident, Route
 from canary.functions import TEXT
 from canary.plan import Plan
+from canary.probe_plan import ProbeGroup
 
 NOT_PLANNED = "none of its routes is in the plan any more"
 """Why an incident that cannot continue is resolved."""
@@ -21,17 +22,17 @@ def can_continue(incident: Incident, plan: Plan) -> bool:
     """
     if incident.function == TEXT:
         return _is_measured(incident, plan.canaries, plan.routes)
-    return bool(continued_parts(incident, plan))
+    return bool(continued_parts(incident, plan.probes))
 
 
-def continued_parts(incident: Incident, plan: Plan) -> list[Incident]:
-    """Return the open parts of an incident of functions whose end the probes of `plan` can observe."""
+def continued_parts(incident: Incident, probes: Sequence[ProbeGroup]) -> list[Incident]:
+    """Return the open parts of an incident of functions whose end these probes can observe."""
     return [
         part
         for part in incident.open_parts
         if any(
             _is_measured(part, group.canaries, group.routes)
-            for group in plan.probes
+            for group in probes
             if group.function.name == part.function and group.shard in part.shards
         )
     ]

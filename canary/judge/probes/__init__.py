@@ -2,14 +2,14 @@
 
 To the judge of a function, a probe is a heartbeat. So it uses the same ledger and the same `Pager`, with two steps between them:
 
-    ProbeFact -> Ledger -> Results -> Excuses -> Pager -> IncidentChanged
+    ProbeFact -> Ledger -> Results -> Excuses -> Pager -> Owner
                            |          '-> Probed
                            '-> Pace -> ProbesDue
 
 | module          | job                                                                                |
 | --------------- | ---------------------------------------------------------------------------------- |
 | `probing_watch` | passes each fact to the judge of the heartbeats or of its function                 |
-| `guarded`       | confines a bug to the judge of one function                                        |
+| `guarded`       | reports the probes as not judged after a bug in it                                 |
 | `function`      | that judge: the line above                                                         |
 | `results`       | collects one `Probed` for each probe, which shows what happened                    |
 | `health`        | what the heartbeats show about failures of text and about restarts                 |

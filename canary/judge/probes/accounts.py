@@ -47,13 +47,14 @@ class ProbeAccounts:
         if not is_confirmed and user.name not in self._reported_at:
             return None if can_send or can_receive else user.shard
         self._reported_at[user.name] = visit.at
-        self._users.note_other_user(user.shard, user.name, can_send, can_receive, visit.error, visit.at)
+        failure = Visited(user.name, user.name, visit.at, visit.at, can_send, can_receive, visit.error)
+        self._users.note_other_user(user.shard, failure)
         return None
 
     def _clear(self, user: Canary, visit: Visited) -> None:
         self._failing_since.pop(user.name, None)
         if visit.is_judged:
-            self._users.note_other_user_works(user.shard, user.name, visit.at)
+            self._users.note_other_user(user.shard, visit)
         elif visit.at < self._reported_at.get(user.name, -inf) + INCONCLUSIVE_MAX_S:
             return
         self._reported_at.pop(user.name, None)

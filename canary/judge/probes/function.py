@@ -1,7 +1,7 @@
 """The judge of one function on one shard, to which a probe is a heartbeat."""
 
 import dataclasses
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from math import inf
 from typing import NamedTuple
 
@@ -14,7 +14,6 @@ from canary.events import (
     Aspect,
     Attached,
     CanaryName,
-    Change,
     Detached,
     Excuse,
     Excused,
@@ -22,7 +21,6 @@ from canary.events import (
     Finding,
     HeartbeatId,
     Incident,
-    IncidentChanged,
     Kind,
     Labels,
     Outcome,
@@ -42,8 +40,8 @@ from canary.events import (
 )
 from canary.functions import Reach, Trait
 from canary.judge.batches import Batch, flat
-from canary.judge.bugs import OnBug
-from canary.judge.incident_ids import NewId
+from canary.judge.incident.deliveries import measured_probes
+from canary.judge.incident.owner import Owner
 from canary.judge.ledger import Ledger
 from canary.judge.pager import Pager, earliest
 from canary.judge.probe_results import UNACCEPTED
@@ -71,33 +69,37 @@ KEPT = 300
 OVERDUE_S = 1.0
 """A session that ends later than this after a probe was sent might have got its result before."""
 
-FunctionFinding = Probed | ProbesDue | IncidentChanged
+GATHER_S = 1.5
+"""A new incident waits this long for further functions. The probes of one round fail within about a second."""
 
 
 class FunctionSettings(NamedTuple):
-    """What the judge of one function on one shard is made from. `wall_offset_s`, `new_id` and `on_bug` are as for `Watch`."""
+    """What the judge of one function on one shard is made from."""
 
     group: ProbeGroup
     heartbeats: Heartbeats
     """The configured times of heartbeats. The function's own period and deadline replace theirs."""
     detection: Detection
     """With this function's share of the budgets."""
-    wall_offset_s: float
-    new_id: NewId
-    on_bug: OnBug
-    is_brief: bool = False
+    owner: Owner
+    is_brief: bool
     """True in a spot check and a gate, which make no extra probes."""
+    is_alone: bool
+    """True if its shard has no other function."""
 
 
 class FunctionWatch:
     """Judges the probes of one group. Pass its facts to `observe`, and call `advance` at `next_deadline`.
 
-    The caller keeps `health` up to date. `carried` are the open incidents of this function that it continues.
+    The caller keeps `health` up to date. The open failures of this function continue.
     """
 
-    def __init__(self, settings: FunctionSettings, health: TextHealth, carried: Sequence[Incident]) -> None:
+    def __init__(self, settings: FunctionSettings, health: TextHealth) -> None:
         group, detection = settings.group, settings.detection
-        function = group.function
+        function, owner = group.function, settings.owner
+        carried = [
+            one for one in owner.failures if one.function == function.name and group.shard in one.shards
+        ]
         # A probe is overdue only at its deadline, because a function may take seconds where a message takes milliseconds.
         timing = dataclasses.replace(
             settings.heartbeats,
@@ -114,7 +116,7 @@ class FunctionWatch:
             oracles={group.shard: ()},  # a probe is not looked up
             kept=KEPT,
         )
-        self._results = Results(group, settings.wall_offset_s)
+        self._results = Results(group, owner.wall_offset_s)
         self._excuses = Excuses(group, health, detection.session_down_s, settings.is_brief)
         self._pace = Pace(group) if group.has_extra_probes and not settings.is_brief else None
         self._health = health
@@ -128,22 +130,21 @@ class FunctionWatch:
         """Whether the last call that failed was refused by a rate limit."""
         self._error = next((incident.reason for incident in carried), "")
         """That of a call in the last probe that failed. A result is missing also if the call that reads it fails."""
-        self._wall_offset_s = settings.wall_offset_s
+        self._owner, self._gather_s = owner, 0.0 if settings.is_alone else GATHER_S
         self._pager = Pager(
             timing,
             detection,
             group.canaries,
             {group.shard: group.routes},
-            wall_offset_s=settings.wall_offset_s,
-            new_id=settings.new_id,
+            owner=owner,
+            report=self._report,
             carried=[_as_missing(incident) for incident in carried],
-            on_bug=settings.on_bug,
             weights=PROBE_WEIGHTS,
             kept=KEPT,
             has_extra_trials=lambda: self._pace is not None and self._pace.can_prove,
         )
         self._pager.detector.divide_sends(min(REFUSED_S, function.period_s))
-        self._advanced_at: float | None = None
+        self._advanced_at = -inf
         self._last_stall = Stalled(-inf, 0.0)
 
     def observe(self, fact: Fact) -> None:
@@ -163,9 +164,9 @@ class FunctionWatch:
             self._last_stall = fact
         self._record(fact)
 
-    def advance(self, now: float) -> list[FunctionFinding]:
-        """Return the results, the changes of incidents and the extra probes that are due."""
-        if self._advanced_at is None:
+    def advance(self, now: float) -> list[Probed | ProbesDue]:
+        """Report the failures, and return the results and the extra probes that are due."""
+        if self._advanced_at == -inf:
             # Without this, a function whose users never try to connect would not become `unmeasured`.
             self._ledger.start_periods(now)
         self._advanced_at = now
@@ -176,14 +177,15 @@ class FunctionWatch:
         self._follow(self._ledger.advance_all(now))
         uncounted = set(self._short_form.uncounted)
         results = self._report_results(now)
-        self._pager.count_probes([result for result in results if result.id not in uncounted], now)
-        findings = self._pager.advance(now)
-        changes = [self._with_function(change) for change in findings if isinstance(change, IncidentChanged)]
-        return [*results, *changes, *self._extra_probes(now)]
+        counted = [result for result in results if result.id not in uncounted]
+        if counted or self._pager.paging:
+            self._pager.count(measured_probes(counted, now))
+        self._pager.advance(now)
+        return [*results, *self._extra_probes(now)]
 
     def next_deadline(self) -> float:
         """Return when to call `advance` next. The first call is due at once."""
-        if self._advanced_at is None:
+        if self._advanced_at == -inf:
             return -inf
         deadline = earliest(self._ledger.next_deadline(), self._pager.next_deadline())
         evaluate_at = inf if deadline is None else max(deadline, self._advanced_at + PAUSE_S)
@@ -230,7 +232,7 @@ class FunctionWatch:
     def _extra_probes(self, now: float) -> list[ProbesDue]:
         if self._pace is None:
             return []
-        self._pace.has_incident = bool(self._pager.incidents.paging)
+        self._pace.has_incident = bool(self._pager.paging)
         self._pace.new_build_at = self._health.new_build_at
         senders = self._pace.take_due(now, self._busy_probers())
         short_until_at = self._short_form.shorten_regular(now) if self._pace.is_raised else None
@@ -359,25 +361,25 @@ class FunctionWatch:
             return finding.heartbeat not in self._short_form.uncounted
         return True
 
-    def _with_function(self, change: IncidentChanged) -> IncidentChanged:
+    def _report(self, failure: Incident, news: str) -> None:
         function = self._group.function
-        is_rate_limited = self._is_rate_limited and change.incident.kind is Kind.REJECTED
+        is_rate_limited = self._is_rate_limited and failure.kind is Kind.REJECTED
         incident = replace(
-            change.incident,
+            failure,
             function=function.name,
             is_ticket=not function.pages,
             is_rate_limited=is_rate_limited,
-            reason=self._error if change.incident.kind is Kind.UNDELIVERED else change.incident.reason,
+            reason=self._error if failure.kind is Kind.UNDELIVERED else failure.reason,
         )
-        return replace(change, incident=self._with_lateness(incident, change))
+        self._owner.report(self._with_lateness(incident), news, self._advanced_at + self._gather_s)
 
-    def _with_lateness(self, incident: Incident, change: IncidentChanged) -> Incident:
+    def _with_lateness(self, incident: Incident) -> Incident:
         known_s = self._late_s.pop(incident.id, None)
         if incident.kind not in (Kind.UNDELIVERED, Kind.LATE):
             return incident
-        onset_at = incident.onset_wall - self._wall_offset_s
-        late_s = self._lateness.late_s(onset_at - PAUSE_S, change.at, known_s)
-        if change.change is not Change.RESOLVED:
+        onset_at = incident.onset_wall - self._owner.wall_offset_s
+        late_s = self._lateness.late_s(onset_at - PAUSE_S, self._advanced_at, known_s)
+        if incident.resolved_wall is None:
             self._late_s[incident.id] = late_s
         return replace(
             _with_missing_as(Kind.UNDELIVERED if late_s is None else Kind.LATE, incident), late_s=late_s

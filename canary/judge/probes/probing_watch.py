@@ -13,7 +13,6 @@ from canary.events import (
     Incident,
     IncidentChanged,
     Live,
-    MaintenanceChanged,
     Outcome,
     ProbeFact,
     Refused,
@@ -28,11 +27,10 @@ from canary.events import (
 from canary.functions import TEXT, Trait
 from canary.judge.batches import Batch
 from canary.judge.bugs import OnBug, raise_bug
-from canary.judge.incident.joining import JoinedFunctions
-from canary.judge.incident_ids import DistinctIds, NewId
+from canary.judge.incident_ids import NewId
 from canary.judge.probes.accounts import ProbeAccounts
 from canary.judge.probes.budget import detection_of_function, detection_of_text
-from canary.judge.probes.function import FunctionFinding, FunctionSettings
+from canary.judge.probes.function import FunctionSettings
 from canary.judge.probes.guarded import GuardedFunction
 from canary.judge.probes.health import TextHealth
 from canary.judge.watch import JOINED, Watch
@@ -58,7 +56,7 @@ def watch_of(
         plan.routes,
         wall_offset_s,
         new_id,
-        _incidents_of(TEXT, carried),
+        carried,
         plan.remote_senders,
         on_bug,
         spare_users=plan.spare_users,
@@ -77,18 +75,18 @@ class ProbingWatch(Watch):
         on_bug: OnBug = raise_bug,
     ) -> None:
         config = plan.config
-        shared_ids = DistinctIds(new_id, carried)
         super().__init__(
             config,
             plan.canaries,
             plan.routes,
             wall_offset_s,
-            shared_ids,
-            _incidents_of(TEXT, carried),
+            new_id,
+            carried,
             plan.remote_senders,
             on_bug,
             detection=detection_of_text(config.detection, config.heartbeat.period_s),
             spare_users=plan.spare_users,
+            probes=plan.probes,
         )
         self._health = {
             shard: _health_of(plan, shard) for shard in dict.fromkeys(one.shard for one in plan.probes)
@@ -101,18 +99,14 @@ class ProbingWatch(Watch):
         """The shard of each canary whose shard has probes."""
         self._accounts = ProbeAccounts(plan, self._health, self._users)
 
-        self._joined = JoinedFunctions(plan, carried, wall_offset_s, shared_ids, on_bug)
         self._judges: list[GuardedFunction] = []
         self._judges_by_function: dict[str, list[GuardedFunction]] = {}
         is_brief = plan.probe_rounds is not None
         for group in plan.probes:
             detection = detection_of_function(config.detection, group, len(plan.probes))
-            settings = FunctionSettings(
-                group, config.heartbeat, detection, wall_offset_s, shared_ids, on_bug, is_brief
-            )
-            incidents = _incidents_of(group.function.name, self._joined.parts)
-            on_shard = [incident for incident in incidents if group.shard in incident.shards]
-            judge = GuardedFunction(settings, self._health[group.shard], on_shard)
+            is_alone = sum(other.shard == group.shard for other in plan.probes) == 1
+            settings = FunctionSettings(group, config.heartbeat, detection, self._owner, is_brief, is_alone)
+            judge = GuardedFunction(settings, self._health[group.shard])
             self._judges.append(judge)
             self._judges_by_function.setdefault(group.function.name, []).append(judge)
 
@@ -127,7 +121,7 @@ class ProbingWatch(Watch):
     @property
     def unsettled(self) -> int:
         """The number of heartbeats and probes that await their result, and of incidents that await their first event."""
-        return super().unsettled + self._joined.unsettled + sum([judge.unsettled for judge in self._judges])
+        return super().unsettled + self._owner.unsettled + sum([judge.unsettled for judge in self._judges])
 
     def observe_all(self, facts: Sequence[Fact]) -> list[Finding | Batch]:
         # Several facts come together only if all are of the types in `JOINED`, which no function needs.
@@ -139,10 +133,8 @@ class ProbingWatch(Watch):
             return findings
         self._follow_text(findings)
         # `Delayed` is not passed on. It can come ten times a second and corrects milliseconds, but only a probe's deadline counts.
-        if isinstance(fact, Stalled | MaintenanceChanged):
+        if isinstance(fact, Stalled):
             self._pass_to(self._judges, fact)
-            if isinstance(fact, MaintenanceChanged):
-                self._joined.observe(fact)
         elif isinstance(fact, Attached | Detached) and fact.canary in self._probed_shard_of:
             shard = self._probed_shard_of[fact.canary]
             self._health[shard].note_session(fact)
@@ -160,14 +152,11 @@ class ProbingWatch(Watch):
         self._follow_text(findings)
         if now < self._functions_due_at():
             return findings
-        of_functions = list[FunctionFinding]()
         for judge in self._judges:
             if judge.due_at <= now:
-                of_functions += judge.advance(now)
+                findings += judge.advance(now)
         self._first_due_at = min(judge.due_at for judge in self._judges)
-        results = [one for one in of_functions if not isinstance(one, IncidentChanged)]
-        changes = self._joined.follow([one for one in of_functions if isinstance(one, IncidentChanged)], now)
-        return [*findings, *results, *changes]
+        return [*findings, *self._owner.advance(now)]
 
     def next_deadline(self) -> float:
         text_due_at = super().next_deadline()
@@ -184,11 +173,13 @@ class ProbingWatch(Watch):
             judge = self._changed.pop()
             judge.update_due_at()
             self._first_due_at = min(self._first_due_at, judge.due_at)
-        return min(self._first_due_at, self._joined.due_at)
+        return self._first_due_at
 
     def _follow_text(self, findings: Sequence[Finding | Batch]) -> None:
         for finding in findings:
-            if isinstance(finding, Alarm | IncidentChanged):
+            if isinstance(finding, Alarm) or (
+                isinstance(finding, IncidentChanged) and finding.incident.function == TEXT
+            ):
                 self._update_health(finding)
             elif (
                 isinstance(finding, Outcome | Trial)
@@ -223,10 +214,6 @@ class ProbingWatch(Watch):
         # The canaries renew their sessions only every few minutes. If a user of the probes cannot connect, they try at once. If they
         # fail too, their alarm excuses the probes, and one fault does not page twice.
         return [RenewalDue(canary, at) for canary, shard in self._probed_shard_of.items() if shard in shards]
-
-
-def _incidents_of(function: str, incidents: Sequence[Incident]) -> list[Incident]:
-    return [incident for incident in incidents if incident.function == function]
 
 
 def _is_failed_call(wrapped: ProbeFact) -> bool:

@@ -11,9 +11,9 @@ one incident.
 
     suspects.py   the cross-check of suspects
     holding.py    which failures of the heartbeats wait for it
-    incident.py   the accounts that have failed, and their incident
+    failed.py     the accounts that have failed
     shard.py      joins these three, and chooses the next visit and the account of each canary
-    watch.py      all shards, and maintenance
+    watch.py      all shards
 """
 
 from canary.judge.users.watch import UserWatch

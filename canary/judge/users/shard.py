@@ -11,13 +11,17 @@ from canary.events import (
     Canary,
     CanaryName,
     Finding,
+    Live,
     Outcome,
+    SentAs,
+    Stalled,
     UserChosen,
     VisitDue,
     Visited,
 )
+from canary.judge.batches import Deliveries
+from canary.judge.users.failed import FailedUsers
 from canary.judge.users.holding import OF_ACCOUNTS, Failure, HeldFailures, Sign, Signs, excused
-from canary.judge.users.incident import UserIncident
 from canary.judge.users.suspects import Suspect, Suspects
 from canary.plan import VISIT_ROUND_S
 
@@ -75,9 +79,10 @@ class ShardUsers:
         canaries: Sequence[Canary],
         spares: Sequence[CanaryName],
         heartbeats: Heartbeats,
-        incident: UserIncident,
+        failed: FailedUsers,
+        held: HeldFailures,
     ) -> None:
-        self.signs, self.held, self.incident = Signs(), HeldFailures(), incident
+        self._signs, self._held, self._failed = Signs(), held, failed
         self._seats = {canary.name: _Seat(canary, canary.name) for canary in canaries}
         self._members = [seat for seat in self._seats.values() if seat.canary.member]
         self._hosts = deque(self._seats[host.name] for host in hosts_among(canaries))
@@ -99,21 +104,30 @@ class ShardUsers:
         """When this run first had an account that has failed."""
         self._retried_at: dict[CanaryName, float] = {}
         self._unsurveyed: list[CanaryName] = []
-        self.stalled_at = -inf
+        self._stalled_at = -inf
 
-    @property
-    def is_troubled(self) -> bool:
-        return self._suspects.first is not None or bool(self.incident.users)
+    def observe(self, event: Deliveries | Outcome | Visited | SentAs | Stalled) -> None:
+        match event:
+            case Deliveries():
+                self._signs.note_deliveries(event)
+            case Outcome(live=Live.ARRIVED):
+                self._signs.note_arrival(event)
+            case Visited():
+                self._note_visit(event)
+            case SentAs():
+                self._signs.note_visitor(event.heartbeat, event.user)
+            case Stalled():
+                self._stalled_at = event.at
 
     # --- the failures of the canaries --------------------------------------------------------------------------------
 
     def sift(self, failure: Failure) -> Sequence[Failure]:
         """Return what the detector gets now in place of a failure: the failure itself, its excuse, or nothing."""
-        if (visitor := self.signs.visitor_of(failure)) is not None:
-            if self.incident.is_failing(visitor):
+        if (visitor := self._signs.visitor_of(failure)) is not None:
+            if self._failed.is_failing(visitor):
                 return excused(failure)
             if self._is_checked(visitor):
-                self.held.add(visitor, failure)
+                self._held.add(visitor, failure)
                 return ()
             return (self._counted(failure),)
         ends = (failure.route.sender, failure.route.receiver)
@@ -121,11 +135,11 @@ class ShardUsers:
         if any(self._is_excused(seat, failure.due_at) for seat in seats):
             return excused(failure)
         # A heartbeat that has reached no receiver is no sign against one of them.
-        if sign := next((sign for sign in self.signs.of(failure) if sign.canary in self._seats), None):
+        if sign := next((sign for sign in self._signs.of(failure) if sign.canary in self._seats), None):
             self._note_sign(sign, failure)
         for seat in seats:
             if seat.is_holding:
-                self.held.add(seat.user, failure)
+                self._held.add(seat.user, failure)
                 return ()
         return (self._counted(failure),)
 
@@ -138,7 +152,7 @@ class ShardUsers:
 
     def _is_excused(self, seat: _Seat, due_at: float) -> bool:
         # An outsider keeps its account, since the spare users are members.
-        return due_at < seat.excused_until or (not seat.canary.member and self.incident.is_failing(seat.user))
+        return due_at < seat.excused_until or (not seat.canary.member and self._failed.is_failing(seat.user))
 
     def _note_sign(self, sign: Sign, failure: Failure) -> None:
         seat, at = self._seats[sign.canary], failure.at
@@ -167,11 +181,11 @@ class ShardUsers:
             if seat.is_holding:
                 waiting.add(seat.user)
         seated, released = self._seated(), list[Failure]()
-        for user in self.held.users:
-            if self.incident.is_failing(user):
-                released += [excuse for failure in self.held.take(user) for excuse in excused(failure)]
+        for user in self._held.users:
+            if self._failed.is_failing(user):
+                released += [excuse for failure in self._held.take(user) for excuse in excused(failure)]
             elif user not in waiting and (user in seated or not self._is_checked(user)):
-                released += map(self._counted, self.held.take(user))
+                released += map(self._counted, self._held.take(user))
         return released
 
     # --- results -----------------------------------------------------------------------------------------------------
@@ -179,19 +193,26 @@ class ShardUsers:
     def note_session(self, session: Attached) -> None:
         seat = self._seats[session.canary]
         user = CanaryName(session.user) or session.canary
-        if not self.incident.is_failing(user):
+        if not self._failed.is_failing(user):
             seat.excused_until = min(seat.excused_until, session.at)
         seat.user = user
         if self._next_at == inf:
             self._next_at = session.at
             self._round_at = session.at + self._round_gap_s
 
-    def note_visit(self, visit: Visited) -> None:
+    def note_other_user(self, visit: Visited) -> None:
+        """Count the test of an account that does not take turns, such as a prober."""
+        if visit.has_failed:
+            self._failed.note_failure(visit, visit.at)
+        else:
+            self._failed.note_success(visit.user, visit.at)
+
+    def _note_visit(self, visit: Visited) -> None:
         if self._visit is None or visit.user != self._visit.user:
             return  # it was given up
         is_complete = visit.is_judged and (visit.can_send is not None or not self._visit.sends)
         is_control, self._visit, self._next_at = self._is_control, None, visit.at + PAUSE_S
-        if visit.has_failed and visit.began_at <= self.stalled_at:
+        if visit.has_failed and visit.began_at <= self._stalled_at:
             return
         user, works = visit.user, is_complete and not visit.has_failed
         self._worked_at.pop(user, None)
@@ -202,21 +223,21 @@ class ShardUsers:
             return
         if user in self._unsurveyed:
             self._unsurveyed.remove(user)
-        if user in self.incident.users:
+        if user in self._failed.users:
             self._note_retry(visit, works)
         if works:
             self._clear(user, visit.at)
         elif not visit.has_failed:
             self._suspects.drop(user)
-        elif self.incident.is_failing(user):
-            self.incident.note_failure(visit, visit.began_at)
+        elif self._failed.is_failing(user):
+            self._failed.note_failure(visit, visit.began_at)
         elif self._is_recent(self._seats[visit.canary].blamed_at, visit.began_at):
             self._suspects.note_unclear(user)
-        elif suspect := self._suspects.note_failure(visit, is_further=bool(self.incident.users)):
+        elif suspect := self._suspects.note_failure(visit, is_further=bool(self._failed.users)):
             self._convict(suspect, visit)
 
     def _clear(self, user: CanaryName, at: float) -> None:
-        self.incident.note_success(user, at)
+        self._failed.note_success(user, at)
         suspect = self._suspects.drop(user)
         for failure in suspect.failures[-1:] if suspect else ():
             if self._suspects.is_balanced or not self._has_failed(
@@ -229,15 +250,15 @@ class ShardUsers:
 
     def _note_retry(self, visit: Visited, works: bool) -> None:
         # If one account works again, the others probably do too.
-        has_recovered = works and self.incident.is_failing(visit.user)
+        has_recovered = works and self._failed.is_failing(visit.user)
         pause_s = 0.0 if has_recovered else max(RETRY_S, RETRY_PERIODS * self._timing.period_s)
         self._retried_at[visit.user], self._retry_at = visit.at, visit.at + pause_s
 
     def _convict(self, suspect: Suspect, visit: Visited) -> None:
-        if not self.incident.users:
+        if not self._failed.users:
             self.survey(suspect.since_at, visit.at)
         for failure in suspect.failures:
-            self.incident.note_failure(failure, suspect.since_at).hosts.update(suspect.hosts)
+            self._failed.note_failure(failure, suspect.since_at).hosts.update(suspect.hosts)
 
     def survey(self, since_at: float, now: float) -> None:
         """Visit all spare users soon that have not worked since `since_at`. A new incident waits for that."""
@@ -252,17 +273,16 @@ class ShardUsers:
     # --- what happens next -------------------------------------------------------------------------------------------
 
     def advance(self, now: float) -> list[Finding]:
-        """Return the requests to the fleet and the changes of the incident that are due."""
+        """Report the accounts that have failed, and return the requests to the fleet that are due."""
         findings = list[Finding]()
         if self._visit is not None and now >= self._visit.at + LOST_S + self._timing.period_s:
             self._suspects.drop(self._visit.user)
             self._visit = None
-        if self.incident.users or self.incident.reported:
+        if self._failed.users:
             self._drop_untested(now)
             findings += self._choose_users(now)
             is_surveyed = not self._unsurveyed and self._suspects.first is None
-            if self.incident.reported or is_surveyed or now >= self._opens_at:
-                findings += self.incident.advance(now)
+            self._failed.report(now, now if is_surveyed else self._opens_at)
         findings += self._return_users(now)
         if self._round and self._visit is None and now >= self._next_at and (visit := self._next_visit(now)):
             self._visit = visit
@@ -272,7 +292,7 @@ class ShardUsers:
     def _choose_users(self, now: float) -> list[UserChosen]:
         chosen = []
         for seat in self._members:
-            if self.incident.is_failing(seat.user) and (spare := self._best_spare()):
+            if self._failed.is_failing(seat.user) and (spare := self._best_spare()):
                 seat.user, seat.excused_until, seat.failed_at = spare, now + CHANGE_S, -inf
                 chosen.append(UserChosen(seat.canary.name, spare, now))
         return chosen
@@ -283,20 +303,20 @@ class ShardUsers:
             return []
         self._return_at = now + RETURN_S
         away = [name for name, seat in self._seats.items() if seat.user != name]
-        return [UserChosen(name, name, now) for name in away if name not in self.incident.users]
+        return [UserChosen(name, name, now) for name in away if name not in self._failed.users]
 
     def _drop_untested(self, now: float) -> None:
         self._started_at = min(self._started_at, now)
-        for name, user in self.incident.users.items():
+        for name, user in self._failed.users.items():
             is_visited = bool(self._round) and name in self._accounts
             if not is_visited and now > max(user.failed_at, self._started_at) + UNTESTED_S:
-                self.incident.note_success(name, now)
+                self._failed.note_success(name, now)
 
     def _next_visit(self, now: float) -> VisitDue | None:
         self._is_control = False
         if (suspect := self._suspects.first) is not None:
             return self._cross_check(suspect, now)
-        failed = [user for user in self.incident.users if user in self._accounts]
+        failed = [user for user in self._failed.users if user in self._accounts]
         if failed and now >= self._retry_at:
             user = min(failed, key=self._retry_order)
             return self._visit_of(user, self._next_host(now), now, sends=user not in self._seated())
@@ -316,7 +336,7 @@ class ShardUsers:
         return self._visit_of(user, self._next_host(now), now, sends=True)
 
     def _retry_order(self, user: CanaryName) -> tuple[bool, float]:
-        return not self.incident.is_failing(user), self._retried_at.get(user, -inf)
+        return not self._failed.is_failing(user), self._retried_at.get(user, -inf)
 
     def _cross_check(self, suspect: Suspect, now: float) -> VisitDue | None:
         if not suspect.needs_control:
@@ -344,7 +364,7 @@ class ShardUsers:
         return {seat.user for seat in self._seats.values()}
 
     def _free_spares(self) -> list[CanaryName]:
-        taken = self._seated().union(self.incident.users)
+        taken = self._seated().union(self._failed.users)
         return [user for user in self._round if user not in taken and user not in self._suspects]
 
     def _best_spare(self) -> CanaryName | None:

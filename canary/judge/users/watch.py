@@ -1,6 +1,7 @@
-"""Passes facts and findings to the judge of each shard's accounts, and applies maintenance to its incident."""
+"""Passes facts and findings to the judge of each shard's accounts."""
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 
 from canary.config import Config
 from canary.events import (
@@ -9,10 +10,7 @@ from canary.events import (
     CanaryName,
     Fact,
     Finding,
-    Incident,
-    IncidentChanged,
     Live,
-    MaintenanceChanged,
     Outcome,
     SentAs,
     Stalled,
@@ -21,10 +19,10 @@ from canary.events import (
     sender_of,
 )
 from canary.judge.batches import Batch, Deliveries
-from canary.judge.bugs import OnBug
-from canary.judge.incident.maintenance import AlertHold
-from canary.judge.incident_ids import NewId
-from canary.judge.users.incident import UserIncident
+from canary.judge.bugs import Guard
+from canary.judge.incident.owner import Owner
+from canary.judge.users.failed import FailedUsers
+from canary.judge.users.holding import HeldFailures
 from canary.judge.users.shard import ShardUsers, hosts_among, is_balanced
 
 PART = "users"
@@ -35,12 +33,8 @@ class UserWatch:
     """The judge of the accounts of one agent.
 
     Pass the ledger's findings through `sift` on their way to the pager, and each fact to `observe`. At least once in each period, pass
-    the result of `release` to the pager, and call `advance`.
-
-    Args:
-        spare_users: those of each shard with `users`.
-        carried: the incidents of accounts that an earlier run left open.
-        on_bug: gets each exception of `advance`. If it returns, the shard's cross-checks begin again.
+    the result of `release` to the pager, and call `advance`. `spare_users` are those of each shard with `users`. After a bug, all
+    failures count against their shard.
     """
 
     def __init__(
@@ -48,117 +42,87 @@ class UserWatch:
         config: Config,
         canaries: Sequence[Canary],
         spare_users: Mapping[str, Sequence[CanaryName]],
-        wall_offset_s: float,
-        new_id: NewId,
-        carried: Sequence[Incident],
-        on_bug: OnBug,
+        owner: Owner,
     ) -> None:
-        self._config, self._canaries, self._spare_users = config, canaries, spare_users
-        self._wall_offset_s, self._new_id, self._on_bug = wall_offset_s, new_id, on_bug
-        self._hold = AlertHold(carried, wall_offset_s)
-        self._shards: dict[str, ShardUsers] = {}
-        self._shard_of: dict[CanaryName, ShardUsers] = {}
+        self._config, self._canaries, self._spare_users, self._owner = config, canaries, spare_users, owner
+        self._shards: dict[str, Guard[ShardUsers]] = {}
+        self._shard_of: dict[CanaryName, Guard[ShardUsers]] = {}
+        self._held: dict[str, HeldFailures] = {}
         self.is_needed = False
         """False while no shard has accounts to judge. Then only `observe` must be called."""
-        carried_on = {incident.shards[0]: incident for incident in carried}
-        for shard in dict.fromkeys([*spare_users, *carried_on]):
-            self._start(shard, carried_on.get(shard))
+        for shard in dict.fromkeys([*spare_users, *(one.shards[0] for one in owner.failures if one.users)]):
+            self._start(shard)
 
-    def _start(self, shard: str, carried: Incident | None = None) -> ShardUsers:
+    def _start(self, shard: str) -> None:
         canaries = [canary for canary in self._canaries if canary.shard == shard]
         spares = self._spare_users.get(shard, ())
         pool = [*(canary.name for canary in canaries if canary.member), *spares]
         hosts = [] if is_balanced(canaries) else [host.name for host in hosts_among(canaries)]
-        hold_s = self._config.detection.resolve_hold_s
-        incident = UserIncident(shard, pool, hosts, hold_s, self._wall_offset_s, self._new_id, carried)
-        users = self._shards[shard] = ShardUsers(canaries, spares, self._config.heartbeat, incident)
-        self._shard_of |= {canary.name: users for canary in canaries}
+        held = self._held[shard] = HeldFailures()
+
+        def make() -> ShardUsers:
+            failed = FailedUsers(shard, pool, hosts, self._config.detection.resolve_hold_s, self._owner)
+            return ShardUsers(canaries, spares, self._config.heartbeat, failed, held)
+
+        self._shards[shard] = Guard(PART, make, self._owner.on_bug)
+        self._shard_of |= {canary.name: self._shards[shard] for canary in canaries}
         self.is_needed = True
-        return users
 
     def sift(self, findings: list[Finding | Batch]) -> list[Finding | Batch]:
         """Return the findings without the failures that an account explains, or may still explain."""
         sifted = list[Finding | Batch]()
         for finding in findings:
-            if type(finding) is Deliveries:
-                if users := self._shards.get(finding.arrivals.heartbeat.shard):
-                    users.signs.note_deliveries(finding)
+            counted = None
+            if type(finding) is Deliveries and (users := self._shards.get(finding.arrivals.heartbeat.shard)):
+                users.call(ShardUsers.observe, finding)
             elif type(finding) is Outcome and (users := self._shards.get(finding.labels.shard)):
-                users.held.discard(finding)
-                if finding.live is Live.ARRIVED:
-                    users.signs.note_arrival(finding)
-                elif finding.live in (Live.OVERDUE, Live.MISSED):
-                    sifted += users.sift(finding)
-                    continue
-            elif (
-                type(finding) is Trial
-                and finding.failed
-                and (users := self._shards.get(finding.labels.shard))
-            ):
-                sifted += users.sift(finding)
-                continue
-            sifted.append(finding)
+                self._held[finding.labels.shard].discard(finding)
+                users.call(ShardUsers.observe, finding)
+                if finding.live in (Live.OVERDUE, Live.MISSED):
+                    counted = users.call(ShardUsers.sift, finding)
+            elif type(finding) is Trial and finding.failed and finding.labels.shard in self._shards:
+                counted = self._shards[finding.labels.shard].call(ShardUsers.sift, finding)
+            sifted += (finding,) if counted is None else counted
         return sifted
 
     def observe(self, fact: Fact) -> None:
         match fact:
             case Attached() if users := self._shard_of.get(fact.canary):
-                users.note_session(fact)
+                users.note_session(fact.canary, partial(ShardUsers.note_session, session=fact))
             case Visited() if users := self._shard_of.get(fact.canary):
-                users.note_visit(fact)
+                users.call(ShardUsers.observe, fact)
             case SentAs() if users := self._shard_of.get(sender_of(fact.heartbeat)):
-                users.signs.note_visitor(fact.heartbeat, fact.user)
+                users.call(ShardUsers.observe, fact)
             case Stalled():
                 for users in self._shards.values():
-                    users.stalled_at = fact.at
-            case MaintenanceChanged():
-                self._hold.observe(fact)
+                    users.call(ShardUsers.observe, fact)
 
     def release(self, now: float) -> list[Finding | Batch]:
         """Return the failures that `sift` has held back and that need not wait any longer, as they count now."""
-        return [failure for users in self._shards.values() for failure in users.release(now)]
+        released = list[Finding | Batch]()
+        for shard, held in self._held.items():
+            failures = self._shards[shard].call(ShardUsers.release, now)
+            released += (
+                [one for user in held.users for one in held.take(user)] if failures is None else failures
+            )
+        return released
 
     def advance(self, now: float) -> list[Finding]:
-        """Return the visits and changes of accounts that the fleet must make, and the changes of incidents."""
+        """Report the accounts that have failed. Return the visits and changes of accounts that the fleet must make."""
         findings = list[Finding]()
-        for shard, users in self._shards.items():
-            try:
-                findings += users.advance(now)
-            except Exception as error:  # noqa: BLE001 - the heartbeats must still be judged
-                self._on_bug(PART, error)
-                self._start(shard, users.incident.reported).held = users.held
-        marked = [self._hold.mark(one) if isinstance(one, IncidentChanged) else one for one in findings]
-        return [*marked, *self._hold.advance(now)]
-
-    def explains(self, incident: Incident) -> bool:
-        """Return True if accounts that have failed explain an open incident of the heartbeats, and have none of their own yet."""
-        users = self._shards.get(incident.shards[0]) if len(incident.shards) == 1 else None
-        return users is not None and users.incident.explains(incident)
-
-    def take_over(self, incident: Incident) -> None:
-        """Continue an incident that it `explains` as that of the accounts, so that one fault pages once."""
-        self._hold.take_over(incident)
-        self._shards[incident.shards[0]].incident.take_over(incident)
-
-    # --- for the judge of the probes -------------------------------------------------------------------------------
-
-    def is_troubled(self, shard: str) -> bool:
-        """Return True if an account of the shard is a suspect, or has failed and is still part of an incident."""
-        return shard in self._shards and self._shards[shard].is_troubled
+        for users in self._shards.values():
+            users.advance(now)
+            findings += users.call(ShardUsers.advance, now) or ()
+        return findings
 
     def survey(self, shard: str, at: float) -> None:
         """Try all spare users of a shard now, unless that was done lately."""
         if shard in self._shards:
-            self._shards[shard].survey_rarely(at)
+            self._shards[shard].call(ShardUsers.survey_rarely, at)
 
-    def note_other_user(
-        self, shard: str, name: CanaryName, can_send: bool, can_receive: bool, reason: str, at: float
-    ) -> None:
-        """Add an account that does not take turns, such as a prober, to the shard's incident. Call this at each of its failures."""
-        users = self._shards.get(shard) or self._start(shard)
-        users.survey_rarely(at)
-        users.incident.note_failure(Visited(name, name, at, at, can_send, can_receive, reason), at)
-
-    def note_other_user_works(self, shard: str, name: CanaryName, at: float) -> None:
+    def note_other_user(self, shard: str, visit: Visited) -> None:
+        """Count the test of an account that does not take turns, such as a prober."""
+        if shard not in self._shards and visit.has_failed:
+            self._start(shard)
         if shard in self._shards:
-            self._shards[shard].incident.note_success(name, at)
+            self._shards[shard].call(ShardUsers.note_other_user, visit)

@@ -22,9 +22,8 @@ from canary.events import (
 )
 from canary.functions import FUNCTIONS, TEXT
 from canary.judge.bugs import raise_bug
+from canary.judge.incident import owner
 from canary.judge.incident.course import RELAPSE
-from canary.judge.incident.joining import JoinedFunctions
-from canary.judge.incident.joining.joiner import Joiner
 from canary.judge.incident.plain import blank_incident
 from canary.judge.incident.restart import can_continue
 from canary.outputs.briefing import briefing
@@ -59,18 +58,17 @@ def resolved(one: Incident, since: float) -> Incident:
 class Joining:
     def __init__(self, carried=(), plan=PLAN, on_bug=raise_bug) -> None:
         numbers = count(1)
-        self.joined = JoinedFunctions(
-            plan, carried, 0.0, lambda _: IncidentId(f"new-{next(numbers)}"), on_bug
+        self.joined = owner.Owner(
+            carried, plan.probes, 0.0, lambda _: IncidentId(f"new-{next(numbers)}"), on_bug
         )
         self.now = 0.0
         self.changes: list[IncidentChanged] = []
 
     def tell(self, *parts: Incident) -> list[tuple[Change, tuple[str, ...]]]:
         """Pass changes of parts, wait two seconds, and return each event with its functions."""
-        changes = [
-            IncidentChanged(one, RESOLVED if one.resolved_wall else UPDATED, "x", self.now) for one in parts
-        ]
-        reports = self.joined.follow(changes, self.now) + self.joined.follow([], self.now + 2)
+        for one in parts:
+            self.joined.report(one, "x", self.now + 1.5)
+        reports = self.joined.advance(self.now) + self.joined.advance(self.now + 2)
         self.now += 2
         self.changes += reports
         return [(report.change, report.incident.functions) for report in reports]
@@ -99,6 +97,7 @@ class Joining:
 )
 def test_functions_are_one_incident_if_they_begin_together_or_share_a_build_or_a_node(first, second, is_one):
     joining = Joining()
+    joining.tell(replace(first, recovering=None))
     joining.tell(first)
     expected = (UPDATED, ("edit", "delete")) if is_one else (OPENED, (second.function,))
     assert joining.tell(second) == [expected]
@@ -170,7 +169,7 @@ def test_after_a_reload_it_continues_without_the_functions_that_were_removed():
     assert can_continue(carried, plan)
     assert not can_continue(carried, plan_with(["typing"]))
     joining = Joining([carried], plan)
-    assert [one.function for one in joining.joined.parts] == ["delete", "search"]
+    assert [one.function for one in joining.joined.failures] == ["delete", "search"]
     assert joining.tell() == [(UPDATED, ("delete", "search"))]
     assert joining.tell(resolved(part("delete"), 9), resolved(part("search"), 9))[0][0] is RESOLVED
     assert {change.incident.id for change in joining.changes} == {carried.id}
@@ -192,9 +191,15 @@ def test_after_a_bug_each_function_pages_and_every_alert_ends(monkeypatch):
     joining.tell(part("edit"), part("delete"))
     joining.tell(resolved(part("edit"), 50))
     with monkeypatch.context() as patched:
-        patched.setattr(Joiner, "follow", lambda *_: 1 / 0)
-        assert joining.tell(part("search")) == [(UPDATED, ("delete",)), (OPENED, ("search",))]
+        patched.setattr(owner, "have_one_cause", lambda *_: 1 / 0)
+        assert joining.tell(part("search")) == [(OPENED, ("search",))]
     joining.tell(resolved(part("delete"), 90), resolved(part("search"), 90))
     ended = [change.incident.id for change in joining.changes if change.change is RESOLVED]
     assert (ended, bugs) == (["edit", "search"], ["joining of incidents"])
     assert joining.tell(part("edit", 900), part("delete", 900)) == [(OPENED, ("edit", "delete"))]
+
+
+def test_a_failure_that_stops_while_its_incident_waits_has_no_event_unless_it_returns():
+    joining = Joining()
+    assert joining.tell(part("edit"), recovering(part("edit"), 11)) == []
+    assert joining.tell(part("edit")) == [(OPENED, ("edit",))]

@@ -1,4 +1,4 @@
-"""The accounts of one shard that have failed, and the one incident that names them."""
+"""The accounts of one shard that have failed, which are one failure."""
 
 from collections.abc import Collection
 from dataclasses import dataclass, field
@@ -8,10 +8,8 @@ from msgspec.structs import replace
 
 from canary.events import (
     CanaryName,
-    Change,
     FailingUsers,
     Incident,
-    IncidentChanged,
     Kind,
     Rate,
     Recovering,
@@ -19,15 +17,8 @@ from canary.events import (
     Scope,
     Visited,
 )
-from canary.judge.incident import RECOUNTED
+from canary.judge.incident.owner import Owner
 from canary.judge.incident.plain import blank_incident
-from canary.judge.incident_ids import NewId
-
-RECOUNT_S = 60.0
-"""An incident whose accounts have not changed is reported at this interval, with the time of its last failure."""
-
-ACCOUNT_KINDS = frozenset({Kind.UNDELIVERED, Kind.REJECTED, Kind.UNACKED, Kind.DETACHED, Kind.UNCONNECTABLE})
-"""The kinds of failure that a failing account causes at its canary."""
 
 
 @dataclass(slots=True)
@@ -50,14 +41,13 @@ class FailedUser:
         return self.works_since < inf
 
 
-class UserIncident:
-    """Opens, updates and resolves the incident of one shard's accounts.
+class FailedUsers:
+    """Reports the failure of one shard's accounts. Those of an open failure count as failing until they have worked.
 
     Args:
         pool: the accounts that take turns. Another one, such as an outsider's, adds to their number while it fails.
         hosts: one canary for each node of the shard. Empty if the nodes are not known.
         hold_s: an account that has worked for so long is no longer part of the incident.
-        carried: the incident that an earlier run left open. Its accounts count as failing until they have worked.
     """
 
     def __init__(
@@ -66,21 +56,20 @@ class UserIncident:
         pool: Collection[CanaryName],
         hosts: Collection[CanaryName],
         hold_s: float,
-        wall_offset_s: float,
-        new_id: NewId,
-        carried: Incident | None,
+        owner: Owner,
     ) -> None:
         self._shard, self._pool, self._hosts = shard, set(pool), set(hosts)
-        self._hold_s, self._wall_offset_s, self._new_id = hold_s, wall_offset_s, new_id
-        self.reported = carried
-        """The open incident as it was reported last."""
+        self._hold_s, self._wall_offset_s, self._owner = hold_s, owner.wall_offset_s, owner
+        self._failure = carried = next(
+            (one for one in owner.failures if one.users and shard in one.shards), None
+        )
         self._is_resuming = carried is not None and carried.is_failing
         self._resumed_at = -inf
         """When this run continued an incident that was failing. Its accounts may have failed until then."""
         self.users: dict[CanaryName, FailedUser] = {}
         if carried is not None and (failing := carried.users) is not None:
-            since_at = carried.onset_wall - wall_offset_s
-            failed_at = (carried.last_failure_wall or carried.counted_wall) - wall_offset_s
+            since_at = carried.onset_wall - owner.wall_offset_s
+            failed_at = (carried.last_failure_wall or carried.counted_wall) - owner.wall_offset_s
             tried = self._hosts if failing.is_on_every_node else set()
             for name in map(CanaryName, failing.names):
                 user = FailedUser(since_at, failed_at, failing.can_send, failing.can_receive, carried.reason)
@@ -109,65 +98,30 @@ class UserIncident:
         if self.is_failing(name):
             self.users[name].works_since = at
 
-    def explains(self, incident: Incident) -> bool:
-        """Return True if this has not opened yet, and each failed route of `incident` has a failing account at one end."""
-        if (
-            self.reported is not None
-            or not incident.routes
-            or not {incident.kind, *incident.also} <= ACCOUNT_KINDS
-        ):
-            return False
-        return all(
-            self.is_failing(route.sender) or self.is_failing(route.receiver) for route in incident.routes
-        )
-
-    def take_over(self, incident: Incident) -> None:
-        """Continue `incident` in place of a new one."""
-        self.reported = replace(
-            blank_incident(incident.id, incident.kind, incident.opened_wall),
-            shards=incident.shards,
-            onset_wall=incident.onset_wall,
-            earlier=(incident.scope,),
-            deploys=incident.deploys,
-            escalations=incident.escalations,
-        )
-
-    def advance(self, now: float) -> list[IncidentChanged]:
-        """Return the change of the incident, if there is one. Do not call this while its opening must wait."""
-        before, wall = self.reported, now + self._wall_offset_s
-        # The first report of a run gives the availability the share of the users.
-        is_first, self._is_resuming = self._is_resuming, False
-        if is_first:
-            self._resumed_at = now
+    def report(self, now: float, opens_at: float) -> None:
+        """Report the present state. Call it while there are `users`. `opens_at` is as for `Owner.report`."""
+        wall = now + self._wall_offset_s
+        if self._is_resuming:
+            self._resumed_at, self._is_resuming = now, False
         if not all(user.works for user in self.users.values()):
             self.users = {
                 name: one for name, one in self.users.items() if now < one.works_since + self._hold_s
             }
-        elif before is None:
-            self.users.clear()  # they worked again before the alert was due
-            return []
-        elif now >= self._resolves_at():
-            resolved = replace(self._described(before, wall), resolved_wall=wall, recovering=None)
-            self.reported, self.users = None, {}
-            reason = f"no test user has failed for {self._hold_s:.0f} s"
-            return [IncidentChanged(resolved, Change.RESOLVED, reason, now)]
-        if before is None:
-            self.reported = self._described(self._opened(wall), wall)
-            return [IncidentChanged(self.reported, Change.OPENED, _reason(self.reported), now)]
-        after = self._described(before, wall)
-        is_news = (after.users, after.is_failing) != (before.users, before.is_failing)
-        if not is_news and not is_first and wall < before.counted_wall + RECOUNT_S:
-            return []
-        self.reported = after
-        return [IncidentChanged(after, Change.UPDATED, _reason(after) if is_news else RECOUNTED, now)]
+        before = self._failure or self._opened(wall)
+        self._failure = after = self._described(before, wall)
+        news = _reason(after) if (after.users, after.phase) != (before.users, before.phase) else ""
+        if after.recovering and now >= self._resolves_at():
+            after = replace(after, resolved_wall=wall, recovering=None)
+            self._failure, self.users, news = None, {}, f"no test user has failed for {self._hold_s:.0f} s"
+        self._owner.report(after, news, opens_at)
 
     def _resolves_at(self) -> float:
         return max(self._resumed_at, *(user.failed_at for user in self.users.values())) + self._hold_s
 
     def _opened(self, wall: float) -> Incident:
-        onset_wall = min(user.since_at for user in self.users.values()) + self._wall_offset_s
-        blank = blank_incident(self._new_id(wall), Kind.UNDELIVERED, wall)
-        return replace(blank, shards=(self._shard,), onset_wall=onset_wall)
+        return replace(
+            blank_incident(self._owner.new_id(wall), Kind.UNDELIVERED, wall), shards=(self._shard,)
+        )
 
     def _described(self, incident: Incident, wall: float) -> Incident:
         users = self.users.values()
@@ -191,6 +145,7 @@ class UserIncident:
             kind=Kind.REJECTED if failing.can_receive else Kind.UNDELIVERED,
             scope=Scope((rule,), Rate(0, total - len(names))),
             users=failing,
+            onset_wall=min(incident.onset_wall, *(user.since_at + self._wall_offset_s for user in users)),
             reason=next((user.error for user in users if user.error), ""),
             counted_wall=wall,
             deliveries=worst,
@@ -202,8 +157,6 @@ class UserIncident:
 
 
 def _reason(incident: Incident) -> str:
-    assert incident.users is not None
-    names = ", ".join(incident.users.names)
     if incident.is_failing:
-        return f"the failure follows these test users, while others work through the same nodes: {names}"
-    return f"these test users work again: {names}"
+        return "the failure follows some test users, while others work through the same nodes"
+    return "these test users work again"

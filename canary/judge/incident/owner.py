@@ -1,0 +1,245 @@
+"""The one owner of an agent's incidents: it groups failures by their causes, and emits every event about them.
+
+The judges of text, functions, accounts and pods report *failures*. A failure has the type `Incident`, with its own kind, place, error,
+begin and end. It stays in the incident that it has joined first. `course.py` has the table of phases.
+"""
+
+from collections.abc import Iterator, Sequence
+from math import inf
+
+from msgspec.structs import replace
+
+from canary.events import Change, Incident, IncidentChanged, IncidentId, Kind, MaintenanceChanged, Rate
+from canary.functions import TEXT, Function
+from canary.judge.bugs import OnBug
+from canary.judge.incident.cause import begin_together, follows_accounts, have_one_cause
+from canary.judge.incident.course import RECOUNTED, recount_s, with_course
+from canary.judge.incident.maintenance import AlertHold
+from canary.judge.incident.recorded import fault_of
+from canary.judge.incident.restart import continued_parts
+from canary.judge.incident_ids import DistinctIds, NewId
+from canary.probe_plan import ProbeGroup
+
+PART = "joining of incidents"
+"""The name under which bugs are reported."""
+
+
+class _Group:
+    """The failures of one open incident, and what is still to be reported."""
+
+    def __init__(
+        self, name: IncidentId, failures: Sequence[Incident], reported: Incident | None = None
+    ) -> None:
+        self.id = name
+        self.failures = {failure.id: failure for failure in failures}
+        self.reported = reported
+        """The incident in the last event; None before the first."""
+        self.escalations = reported.escalations if reported else 0
+        self.replaced: Incident | None = None
+        """The failure of text that turned out to be one of accounts."""
+        self.news: list[str] = []
+        self.due_at = inf
+        """When the next event is due."""
+        self.recount_at = -inf
+        """From when on an event without news is due."""
+
+    def is_graver(self, failure: Incident) -> bool:
+        """Return True if `failure` is much graver than all that this incident has paged for."""
+        paged = [one.severity for one in self.failures.values() if not one.is_ticket]
+        return bool(paged) and not failure.is_ticket and failure.severity > max(paged)
+
+    def take_outlasting(self) -> list[Incident]:
+        """Remove and return the open failures, if all that paged are resolved and one that only makes a ticket goes on."""
+        has_paged = any(not one.is_ticket for one in self.failures.values())
+        left = [one for one in self.failures.values() if one.resolved_wall is None]
+        if has_paged and all(one.is_ticket for one in left) and any(one.is_failing for one in left):
+            return [self.failures.pop(one.id) for one in left]
+        return []
+
+    def incident(self, wall: float) -> Incident:
+        """Return its state at the present Unix time `wall`."""
+        incident = leader = self._leader()
+        if len(self.failures) > 1:
+            parts = (leader, *(one for one in self.failures.values() if one is not leader))
+            deploys = {(one.node, one.build): one for part in reversed(parts) for one in part.deploys}
+            incident = replace(
+                with_course(leader, parts),
+                parts=parts,
+                deploys=tuple(sorted(deploys.values(), key=lambda deploy: deploy.wall)),
+            )
+        if self.replaced:
+            incident = replace(incident, earlier=(self.replaced.scope,), deploys=self.replaced.deploys)
+        if self.reported and (incident.parts or self.replaced):  # its first failure may have been replaced
+            incident = replace(incident, onset_wall=min(incident.onset_wall, self.reported.onset_wall))
+        return replace(
+            incident,
+            id=self.id,
+            opened_wall=self.reported.opened_wall if self.reported else wall,
+            current=incident.current if incident.is_failing else Rate(0, 0),
+            escalations=self.escalations,
+        )
+
+    def _leader(self) -> Incident:
+        # The leader gives an alert its labels, so it changes only for a good reason. Functions that recover one by one are none.
+        has_failing = any(one.is_failing for one in self.failures.values())
+        led_by = self.reported.function if self.reported else None
+
+        def rank(failure: Incident) -> tuple[bool, bool, bool, int]:
+            is_left_behind = has_failing and failure.resolved_wall is not None
+            return failure.is_ticket, is_left_behind, failure.function != led_by, -failure.severity
+
+        return min(self.failures.values(), key=rank)
+
+
+class Owner:
+    """Turns failures into incidents. Pass each state of a failure to `report`, and call `advance` at `next_deadline`.
+
+    `carried` are the incidents that an earlier run left open. Their failures of functions continue only if `probes` still test them.
+    """
+
+    def __init__(
+        self,
+        carried: Sequence[Incident],
+        probes: Sequence[ProbeGroup],
+        wall_offset_s: float,
+        new_id: NewId,
+        on_bug: OnBug,
+    ) -> None:
+        self.new_id = DistinctIds(new_id, carried)
+        """Gives the id of a new failure. An incident has the id of its first one."""
+        self.wall_offset_s, self.on_bug = wall_offset_s, on_bug
+        self.replaced: list[Incident] = []
+        """The failures of text that failing accounts explain. The caller removes them here, and stops reporting them."""
+        self._functions: dict[str, dict[str, Function]] = {}
+        for probed in probes:
+            self._functions.setdefault(probed.shard, {})[probed.function.name] = probed.function
+        self._open: list[_Group] = []
+        for incident in carried:
+            self._continue(
+                incident, [incident] if incident.function == TEXT else continued_parts(incident, probes)
+            )
+        self._hold = AlertHold([group.reported for group in self._open if group.reported], wall_offset_s)
+
+    @property
+    def failures(self) -> list[Incident]:
+        """The open failures as they were reported last. A judge continues its own after a restart or a bug."""
+        return [one for group in self._open for one in group.failures.values() if one.resolved_wall is None]
+
+    @property
+    def unsettled(self) -> int:
+        """The number of new incidents that still wait for further functions."""
+        new = (group for group in self._open if group.reported is None)
+        return sum(
+            any(one.function != TEXT and one.is_failing for one in group.failures.values()) for group in new
+        )
+
+    def observe(self, changed: MaintenanceChanged) -> None:
+        self._hold.observe(changed)
+
+    def report(self, failure: Incident, news: str, opens_at: float = -inf) -> None:
+        """Record the present state of a failure.
+
+        `news` states what has changed, and is empty if only counts have. A new incident waits until the earliest `opens_at` of its
+        reports, so that its first alert is complete. If its failures stop meanwhile, it has no event.
+        """
+        group = self._group_of(failure)
+        if group.reported and self._pages_again(failure, group):
+            group.escalations += 1
+        for other in list(group.failures.values()):
+            if other.function == failure.function and other.id != failure.id:
+                del group.failures[other.id]
+                if other.resolved_wall is None:
+                    group.replaced = other
+                    self.replaced.append(other)
+        is_new = failure.id not in group.failures
+        group.failures[failure.id] = failure
+        if news:
+            group.news.append(news if len(group.failures) == 1 else f"{failure.function}: {news}")
+        update_at = -inf if news or is_new else group.recount_at
+        group.due_at = min(group.due_at, update_at if group.reported else opens_at)
+
+    def advance(self, now: float) -> list[IncidentChanged]:
+        """Return the changes of incidents that are due."""
+        due = [group for group in self._open if group.due_at <= now]
+        return [change for group in due for change in self._changes(group, now)] + self._hold.advance(now)
+
+    def next_deadline(self) -> float | None:
+        due = (self._hold.next_deadline(), *(group.due_at for group in self._open))
+        return min((at for at in due if at is not None and at < inf), default=None)
+
+    def _continue(self, incident: Incident, failures: Sequence[Incident]) -> None:
+        if failures:
+            ended = [part for part in incident.parts if part.resolved_wall is not None]
+            group = _Group(incident.id, [*failures, *ended], incident)
+            if len(failures) < len(incident.open_parts):
+                group.news, group.due_at = ["a function is no longer probed"], -inf
+            self._open.append(group)
+
+    def _group_of(self, failure: Incident) -> _Group:
+        own = next((group for group in self._open if failure.id in group.failures), None)
+        if own and (own.reported or len(own.failures) > 1):
+            return own
+        # Until its first event, a failure may still turn out to belong to another incident.
+        try:
+            group = next((one for one in self._open if one is not own and self._belongs(failure, one)), own)
+        except Exception as error:  # noqa: BLE001 - the failure must still page
+            self.on_bug(PART, error)
+            group = own
+        if group is None:
+            group = _Group(failure.id, ())
+            self._open.append(group)
+        elif own and own is not group:
+            self._open.remove(own)
+            group.news += own.news
+        return group
+
+    def _belongs(self, failure: Incident, group: _Group) -> bool:
+        functions, others = self._functions.get(failure.shards[0], {}), group.failures.values()
+        fault = fault_of(failure, functions)
+        for other in others:
+            if other.shards != failure.shards:
+                return False
+            if other.function == failure.function and other.resolved_wall is None:
+                # Their judge has found two causes, from all trials. Only the cross-check of accounts has more evidence.
+                return failure.is_failing and follows_accounts(fault_of(other), fault)
+        # A failure that begins after all others have stopped is new, also at the same place.
+        overlaps = any(failure.onset_wall <= (other.ended_wall or inf) for other in others)
+        known = [fault_of(other, functions) for other in others if other.function != TEXT]
+        return any(have_one_cause(fault, one) for one in known if overlaps or begin_together(fault, one))
+
+    def _pages_again(self, failure: Incident, group: _Group) -> bool:
+        if before := group.failures.get(failure.id):
+            return failure.escalations > before.escalations and (
+                len(group.failures) == 1 or group.is_graver(failure)
+            )
+        function = self._functions.get(failure.shards[0], {}).get(failure.function)
+        if function is None or not group.is_graver(failure):
+            return False
+        functions, others = self._functions[failure.shards[0]], group.failures.values()
+        is_later = not any(
+            begin_together(fault_of(failure, functions), fault_of(one, functions)) for one in others
+        )
+        # A result that comes after the deadline looks missing at first, so this function may only be late like another one.
+        may_be_late = failure.kind is Kind.UNDELIVERED and any(
+            (one.late_s or 0.0) > function.deadline_s for one in others
+        )
+        return is_later and not may_be_late
+
+    def _changes(self, group: _Group, now: float) -> Iterator[IncidentChanged]:
+        wall = now + self.wall_offset_s
+        outlasting = group.take_outlasting()
+        incident, reason = group.incident(wall), "; ".join(dict.fromkeys(group.news)) or RECOUNTED
+        group.news, group.due_at, group.recount_at = [], inf, now + recount_s(incident, wall)
+        change = Change.UPDATED if group.reported else Change.OPENED
+        if incident.resolved_wall is not None:
+            change = Change.RESOLVED
+            self._open.remove(group)
+        if group.reported or incident.is_failing:
+            changed = self._hold.mark(IncidentChanged(incident, change, reason, now))
+            group.reported = changed.incident
+            yield changed
+        if outlasting:
+            ticket = _Group(self.new_id(wall), outlasting)
+            ticket.news.append(f"it outlasts the functions that paged in {group.id}")
+            self._open.append(ticket)
+            yield from self._changes(ticket, now)
