@@ -16,7 +16,6 @@ After a change of wording, `make golden` renews the texts that the tests compare
 
 from canary.outputs.briefing.briefing import (
     Briefing,
-    Gist,
     briefing,
     briefing_gist,
     has_other_advice,
@@ -29,7 +28,6 @@ from canary.outputs.briefing.suspects import is_down
 
 __all__ = [
     "Briefing",
-    "Gist",
     "briefing",
     "briefing_gist",
     "has_other_advice",

@@ -2,11 +2,10 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from canary.events import Deploy, Episode, Incident, Kind, Rate, Rule, Scope, Topology
+from canary.events import Deploy, Episode, Incident, Kind, Rate, Scope, Topology
 from canary.functions import TEXT
 from canary.lists import list_text
 from canary.outputs.briefing.federation import stranded_sentence
@@ -23,6 +22,7 @@ from canary.outputs.briefing.past import clock_text, successive_episodes
 from canary.outputs.briefing.places import is_partial, parts_place_sentences, place_sentences
 from canary.outputs.briefing.suspects import (
     deploys_in_scope,
+    explanations,
     is_down,
     is_on_a_link,
     names_a_canary,
@@ -79,7 +79,7 @@ def briefing(incident: Incident, shown_s: float = 0.0) -> Briefing:
 
     `shown_s` is the length of the period that the reader has in view. From a day on, the onset has its date.
     """
-    is_over = _is_over(incident)
+    is_over = not incident.is_failing
     where = _where(incident)
     if incident.recovering:
         where = _sentences(f"Before that, {failure_clause(incident, shown_s)}.", where)
@@ -129,42 +129,24 @@ def incident_headline(incident: Incident, shown_s: float = 0.0) -> str:
     return f"{brief.headline}{maintenance}. {brief.where}"
 
 
-class Gist(NamedTuple):
-    """What a briefing states besides its counts, which change all the time. It is for comparing, and is never shown."""
-
-    words: Briefing
-    has_further_loss: bool
-    """True if the headline adds a share of failed deliveries to another symptom."""
-
-
-def briefing_gist(incident: Incident, shown_s: float = 0.0) -> Gist:
-    """Return a value that is equal for two states of an incident if their briefings differ only in counts."""
-    has_further_loss = bool(share_clause(incident)) and not WORDINGS[incident.kind].share_is_symptom
-    return Gist(briefing(_with_fixed_counts(incident), shown_s), has_further_loss and not is_down(incident))
-
-
-def _with_fixed_counts(incident: Incident) -> Incident:
-    # Each count is replaced by a fixed one for which a briefing chooses the same words.
+def briefing_gist(incident: Incident) -> object:
+    """Return a value that is equal for two states of an incident if their briefings differ only in counts and times."""
     lookups = _store_lookups(incident)
-    is_partly_stranded = 0 < incident.stranded < lookups.total
-    rules = tuple(_with_fixed_share(rule) for rule in incident.scope.rules)
-    return replace(
-        incident,
-        scope=replace(incident.scope, rules=rules),
-        stored=Rate(min(lookups.missed, 1), min(lookups.total, 2 if is_partly_stranded else 1)),
-        stranded=min(incident.stranded, 1),
-        unfound=0,
-        deliveries=Rate(0, 0),
-        current=Rate(0, 0),
-        worst=Rate(0, 0),
-        late_s=None,
-        recovering=incident.recovering and replace(incident.recovering, resolves_wall=0.0),
-        parts=tuple(map(_with_fixed_counts, incident.parts)),
+    has_further_loss = bool(share_clause(incident)) and not WORDINGS[incident.kind].share_is_symptom
+    return (
+        (
+            incident.phase,
+            incident.kind,
+            incident.also,
+            incident.reason,
+            has_further_loss and not is_down(incident),
+        ),
+        (incident.shards, incident.outages, incident.users, incident.restarting, scope_nodes(incident.scope)),
+        [(explanations(rule), is_partial(rule.inside)) for rule in incident.scope.rules if rule.conjunctions],
+        (deploys_in_scope(incident), incident.withdrawn_builds, incident.cleared_builds),
+        (lookups.total > 0, lookups.missed > 0, incident.stranded > 0, incident.alerted_wall is None),
+        [briefing_gist(part) for part in incident.parts],
     )
-
-
-def _with_fixed_share(rule: Rule) -> Rule:
-    return replace(rule, inside=Rate(1, 2)) if is_partial(rule.inside) else rule
 
 
 def has_other_advice(incident: Incident, earlier: Incident) -> bool:
@@ -193,7 +175,7 @@ def runbook_name(incident: Incident) -> str:
 
 
 def _where(incident: Incident) -> str:
-    is_over = _is_over(incident)
+    is_over = not incident.is_failing
     if incident.restarting:
         return "The usual cause is a crash or a failing readiness check."
     if incident.users:
@@ -260,7 +242,7 @@ def _builds_sentence(scope: Scope, is_over: bool) -> str:
 
 
 def _effect(incident: Incident) -> str:
-    is_over = _is_over(incident)
+    is_over = not incident.is_failing
     sentences = []
     # In a shard that is down, all kinds of failure are consequences.
     if not is_down(incident) and not incident.users:
@@ -309,10 +291,6 @@ def _stored_sentence(kind: Kind, lookups: Rate, stranded: int, is_over: bool) ->
     if not lookups.missed:
         return "They are stored: a reload shows them."
     return f"{lookups.missed} of {lookups.total} that were looked up were not found in the store."
-
-
-def _is_over(incident: Incident) -> bool:
-    return not incident.is_failing
 
 
 def _sentences(*texts: str) -> str:

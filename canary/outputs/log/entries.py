@@ -363,7 +363,7 @@ class LogBuilder:
             return [self._entry(event.at, "resolved", texts.resolved_text(event))]
         shown_s = event.at + self.wall_offset_s - incident.onset_wall
         logged = self._briefed.get(incident.id)
-        is_same = logged is not None and briefing_gist(logged, shown_s) == briefing_gist(incident, shown_s)
+        is_same = logged is not None and briefing_gist(logged) == briefing_gist(incident)
 
         mark = "incident"
         text = _incident_text(incident, shown_s)
