@@ -201,6 +201,8 @@ class FailingUsers(Struct, frozen=True, gc=False):
     can_receive: bool = False
     is_on_every_node: bool = True
     """False if the shard has more nodes than were tried."""
+    untested: tuple[str, ...] = ()
+    """Those of `names` that are no longer tested, and have not worked again."""
 
 
 GROWN_FACTOR, GROWN_SHARE = 1.2, 0.1

@@ -338,3 +338,22 @@ def test_a_bug_hides_no_failure_and_the_accounts_are_judged_again(monkeypatch, m
     assert (bugs, len(world.counted)) == (["users"], 10)
     world.run(120)
     assert world.incident.users.names == (TWO,)
+
+
+def test_far_more_accounts_page_again_and_only_those_that_still_fail_are_named():
+    world = World()
+    world.break_users(TWO)
+    world.run(60)
+    world.break_users(TWO, *SPARES[:10])
+    world.run(400)
+    assert (len(world.incident.users.names), world.incident.escalations) == (11, 1)
+    world.break_users(TWO)
+    world.run(90)
+    assert world.incident.users.names == (TWO,)
+
+
+def test_an_account_that_no_test_uses_any_more_is_not_reported_as_working():
+    world, prober = World(), CanaryName("east-probe-1")
+    world.judge.note_other_user("east", Visited(prober, prober, world.now, world.now, False, False))
+    world.run(250)
+    assert (world.changes[-1].change, world.incident.users.untested) == (Change.RESOLVED, (prober,))

@@ -20,6 +20,10 @@ SAME_OUTAGE_S = 60.0
 """Clients give up their sessions with a frozen chat within this time. The page about its unanswered sends covers that."""
 
 
+def is_far_more(share: float, paged_share: float) -> bool:
+    return share >= max(FAR_MORE_FACTOR * paged_share, paged_share + FAR_MORE_SHARE)
+
+
 class Escalation:
     """The harm for which one incident has paged. `paged_at` is when it did so last."""
 
@@ -63,8 +67,7 @@ class Escalation:
         if self._share is None:
             # A page can come before its share is known. If none follows soon, no delivery was failing.
             self._share = share if now <= self._paged_at + LATER_S else 0.0
-        is_far_more = share >= max(FAR_MORE_FACTOR * self._share, self._share + FAR_MORE_SHARE)
-        self._far_more_since = min(self._far_more_since, now) if is_far_more else inf
+        self._far_more_since = min(self._far_more_since, now) if is_far_more(share, self._share) else inf
         has_worked = max(delivered_at.values(), default=-inf) > self._paged_at
         is_total = share >= NEARLY_ALL > self._share
         return (

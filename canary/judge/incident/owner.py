@@ -14,6 +14,7 @@ from canary.functions import TEXT, Function
 from canary.judge.bugs import OnBug
 from canary.judge.incident.cause import begin_together, follows_accounts, have_one_cause
 from canary.judge.incident.course import RECOUNTED, recount_s, with_course
+from canary.judge.incident.escalation import is_far_more
 from canary.judge.incident.maintenance import AlertHold
 from canary.judge.incident.recorded import fault_of
 from canary.judge.incident.restart import continued_parts
@@ -35,6 +36,7 @@ class _Group:
         self.reported = reported
         """The incident in the last event; None before the first."""
         self.escalations = reported.escalations if reported else 0
+        self.paged_share = reported.worst.share if reported else 0.0
         self.replaced: Incident | None = None
         """The failure of text that turned out to be one of accounts."""
         self.news: list[str] = []
@@ -143,8 +145,10 @@ class Owner:
         reports, so that its first alert is complete. If its failures stop meanwhile, it has no event.
         """
         group = self._group_of(failure)
-        if group.reported and self._pages_again(failure, group):
-            group.escalations += 1
+        pages_again = group.reported is not None and self._pages_again(failure, group)
+        group.escalations += pages_again
+        if pages_again or group.reported is None:
+            group.paged_share = failure.current.share
         for other in list(group.failures.values()):
             if other.function == failure.function and other.id != failure.id:
                 del group.failures[other.id]
@@ -208,6 +212,8 @@ class Owner:
         return any(have_one_cause(fault, one) for one in known if overlaps or begin_together(fault, one))
 
     def _pages_again(self, failure: Incident, group: _Group) -> bool:
+        if failure.users:
+            return is_far_more(failure.current.share, group.paged_share)
         if before := group.failures.get(failure.id):
             return failure.escalations > before.escalations and (
                 len(group.failures) == 1 or group.is_graver(failure)

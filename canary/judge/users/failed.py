@@ -20,6 +20,9 @@ from canary.events import (
 from canary.judge.incident.owner import Owner
 from canary.judge.incident.plain import blank_incident
 
+TOGETHER_S = 15.0
+"""An account that works again is named for so long beside those that fail. After a repair they are tried one by one."""
+
 
 @dataclass(slots=True)
 class FailedUser:
@@ -35,6 +38,7 @@ class FailedUser:
     hosts: set[CanaryName] = field(default_factory=set)
     """The canaries at whose addresses it has failed."""
     works_since: float = inf
+    is_tested: bool = True
 
     @property
     def works(self) -> bool:
@@ -82,7 +86,7 @@ class FailedUsers:
     def note_failure(self, visit: Visited, since_at: float) -> FailedUser:
         """Record the failed visit of an account that has been failing since `since_at`."""
         user = self.users.setdefault(visit.user, FailedUser(since_at, visit.began_at))
-        user.failed_at, user.works_since = visit.began_at, inf
+        user.failed_at, user.works_since, user.is_tested = visit.began_at, inf, True
         user.hosts.add(visit.canary)
         last, user.last = user.last, visit
         if last is not None and (last.can_send, last.can_receive) != (visit.can_send, visit.can_receive):
@@ -94,9 +98,10 @@ class FailedUsers:
             user.can_receive = visit.can_receive
         return user
 
-    def note_success(self, name: CanaryName, at: float) -> None:
+    def note_success(self, name: CanaryName, at: float, is_tested: bool = True) -> None:
+        """End the failure of an account. `is_tested` is False if it ends only because no test uses the account any more."""
         if self.is_failing(name):
-            self.users[name].works_since = at
+            self.users[name].works_since, self.users[name].is_tested = at, is_tested
 
     def report(self, now: float, opens_at: float) -> None:
         """Report the present state. Call it while there are `users`. `opens_at` is as for `Owner.report`."""
@@ -125,18 +130,21 @@ class FailedUsers:
 
     def _described(self, incident: Incident, wall: float) -> Incident:
         users = self.users.values()
-        names = tuple(sorted(self.users, key=lambda name: (len(name), name)))
+        still_failing = sum(not user.works for user in users)
+        named_from = wall - self._wall_offset_s - TOGETHER_S if still_failing else -inf
+        named = [name for name, user in self.users.items() if user.works_since > named_from]
+        names = tuple(sorted(named, key=lambda name: (len(name), name)))
         total = len(self._pool.union(names))
         failing = FailingUsers(
             names,
             total,
+            untested=tuple(name for name in names if not self.users[name].is_tested),
             can_send=all(user.can_send for user in users),
             can_receive=all(user.can_receive for user in users),
             is_on_every_node=bool(self._hosts)
             and self._hosts <= {host for user in users for host in user.hosts},
         )
         rule = Rule(((("user", ",".join(names)),),), Rate(len(names), len(names)))
-        still_failing = sum(not user.works for user in users)
         worst = max(incident.worst, Rate(len(names), total), key=lambda rate: rate.share)
         last_wall = max(user.failed_at for user in users) + self._wall_offset_s
         recovering = Recovering(last_wall, self._resolves_at() + self._wall_offset_s)
@@ -159,4 +167,4 @@ class FailedUsers:
 def _reason(incident: Incident) -> str:
     if incident.is_failing:
         return "the failure follows some test users, while others work through the same nodes"
-    return "these test users work again"
+    return "no test user fails any more"

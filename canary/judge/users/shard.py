@@ -310,7 +310,7 @@ class ShardUsers:
         for name, user in self._failed.users.items():
             is_visited = bool(self._round) and name in self._accounts
             if not is_visited and now > max(user.failed_at, self._started_at) + UNTESTED_S:
-                self._failed.note_success(name, now)
+                self._failed.note_success(name, now, is_tested=False)
 
     def _next_visit(self, now: float) -> VisitDue | None:
         self._is_control = False

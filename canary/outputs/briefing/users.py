@@ -2,7 +2,7 @@
 
 from canary.events import FailingUsers
 from canary.lists import short_list_text
-from canary.outputs.briefing.wordings import agreeing, in_tense
+from canary.outputs.briefing.wordings import agreeing, in_tense, names_text
 from canary.outputs.text import one_line
 
 USERS_NAMED = 8
@@ -25,4 +25,5 @@ def users_sentence(users: FailingUsers, is_over: bool) -> str:
     """Return their names, and that the nodes are not at fault."""
     subject = in_tense(agreeing("The user [is|was]", "The users [are|were]", users.names), is_over)
     names = short_list_text([one_line(name) for name in users.names], USERS_NAMED)
-    return f"{subject} {names}. {in_tense('Other users [work|worked] through the same nodes.', is_over)}"
+    untested = f" Canary no longer tests {names_text(users.untested)}." if users.untested else ""
+    return f"{subject} {names}.{untested} {in_tense('Other users [work|worked] through the same nodes.', is_over)}"
