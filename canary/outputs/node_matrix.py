@@ -4,9 +4,10 @@ The live screen, a spot check, the live page and reports all show this table.
 """
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
+from canary.events import UNKNOWN
 from canary.outputs.text import short_names
 
 CORNER = "accepted \\ received"
@@ -26,6 +27,11 @@ class MatrixColumn(NamedTuple):
     """True for the first column of a region, which has the name of the region before it."""
 
 
+def node_heading(node: str, nodes: Iterable[str]) -> str:
+    """Return the heading of a node's row or column: its name, or `the chat` if none of the table's `nodes` has one."""
+    return "the chat" if all(other == UNKNOWN for other in nodes) else node
+
+
 def arrange(
     values: Mapping[tuple[RowKey, str, str], Value], first_region: str = ""
 ) -> tuple[list[MatrixColumn], dict[RowKey, list[Value | None]]]:
@@ -39,7 +45,7 @@ def arrange(
     columns: list[MatrixColumn] = []
     for region, node in receivers:
         begins_region = not columns or columns[-1].region != region
-        columns.append(MatrixColumn(region, node, short[node], begins_region))
+        columns.append(MatrixColumn(region, node, node_heading(short[node], short), begins_region))
     rows = {
         row_key: [values.get((row_key, column.region, column.node)) for column in columns]
         for row_key in sorted({row_key for row_key, _, _ in values})
@@ -91,9 +97,13 @@ def delivery_matrix(shard: str, cells: Sequence[C]) -> Matrix[C]:
         if cell.shard == shard
     }
     columns, rows = arrange(by_place)
+    senders = [node for node, _ in rows]
     return Matrix(
         shard,
         regions=list(Counter(column.region for column in columns).items()),
         columns=[column.short_name for column in columns],
-        rows=[MatrixRow(node, build, row_cells) for (node, build), row_cells in rows.items()],
+        rows=[
+            MatrixRow(node_heading(node, senders), "" if build == UNKNOWN else build, row_cells)
+            for (node, build), row_cells in rows.items()
+        ],
     )

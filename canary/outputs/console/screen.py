@@ -17,6 +17,7 @@ from rich.console import Console, Group, RenderableType
 from rich.text import Text
 
 from canary.events import (
+    UNKNOWN,
     Availability,
     Event,
     HeartbeatId,
@@ -42,7 +43,7 @@ from canary.outputs.functions import (
 )
 from canary.outputs.live import TREND_STEP_S, LiveState
 from canary.outputs.log.entries import LogBuilder, LogEntry
-from canary.outputs.node_matrix import CORNER, MatrixColumn, arrange
+from canary.outputs.node_matrix import CORNER, MatrixColumn, arrange, node_heading
 from canary.outputs.status.agent_status import (
     BLIND,
     median_and_p99,
@@ -241,7 +242,8 @@ def _shards(
     if not shards:
         yield Text("no heartbeat was due yet", style="dim")
         yield Text("")
-    longest = max((len(_node_text(state, cell.sender_node)) for cell in cells), default=0)
+    senders = {cell.sender_node for cell in cells}
+    longest = max((len(_node_text(state, node, senders)) for node in senders), default=0)
     label_width = min(max(longest, len(CORNER)) + 1, _LABEL_WIDTH_MAX)
     for shard in sorted(shards, key=lambda name: shards[name][0] == OK):
         word, sentence = shards[shard]
@@ -328,7 +330,7 @@ def _matrix(state: ScreenState, shard: str, cells: _Cells, label_width: int, wid
     no_route = Text("-".rjust(_CELL_WIDTH), style="dim")
     down = state.nodes_down()
     for node, row in rows.items():
-        line = Text(_fitted(_node_text(state, node, down), label_width))
+        line = Text(_fitted(_node_text(state, node, rows, down), label_width))
         if node in down:
             line.stylize("bold red")
         for column, cell in zip(columns, row, strict=True):
@@ -365,12 +367,13 @@ def _cell_text(share: float | None) -> Text:
     return Text(f"{mark}{percent(share)}".rjust(_CELL_WIDTH), style=_share_style(share))
 
 
-def _node_text(state: ScreenState, node: str, down: Collection[str] = ()) -> str:
+def _node_text(state: ScreenState, node: str, nodes: Collection[str], down: Collection[str] = ()) -> str:
+    name, build = node_heading(node, nodes), state.builds.get(node, UNKNOWN)
     if node in down:
-        return f"{node} DOWN"
+        return f"{name} DOWN"
     changed_at = state.build_changed_at.get(node)
     is_new = changed_at is not None and state.now - changed_at < NEW_BUILD_S
-    return f"{node} {state.builds.get(node, '')}{'*' if is_new else ''}"
+    return name if build == UNKNOWN else f"{name} {build}{'*' if is_new else ''}"
 
 
 def _incidents(state: ScreenState, width: int, detail: _Detail) -> Iterator[Text]:

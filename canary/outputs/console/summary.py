@@ -52,7 +52,7 @@ from canary.outputs.console.functions import (
 )
 from canary.outputs.console.terminal import WrappedText
 from canary.outputs.junit import Case, CaseOutcome, junit_text
-from canary.outputs.node_matrix import CORNER, arrange
+from canary.outputs.node_matrix import CORNER, arrange, node_heading
 from canary.outputs.text import (
     EXAMPLES_MAX,
     one_line,
@@ -368,12 +368,14 @@ def _matrix(shard: str, cells: Sequence[SpotCheckCell], silent: Set[str]) -> Tab
         table.add_column(heading, justify="right", no_wrap=True)
     if not columns:
         table.add_column("", no_wrap=True)  # for the words `no session`
-    for sender in sorted(rows.keys() | silent):
+    senders = sorted(rows.keys() | silent)
+    for sender in senders:
+        name = node_heading(sender, senders)
         if sender in silent:
             dashes = ["-" for _ in columns[1:]]
-            table.add_row(sender, Text("no session", style="red"), *dashes)
+            table.add_row(name, Text("no session", style="red"), *dashes)
         else:
-            table.add_row(sender, *map(_cell_text, rows[sender]))
+            table.add_row(name, *map(_cell_text, rows[sender]))
     return table
 
 

@@ -70,10 +70,10 @@ def failed_probe_text(probe: Probed) -> str:
     has_call_failed = failures[0].failed in UNACCEPTED
     is_own_result = all(failure.receiver == probe.sender for failure in failures)
     if has_call_failed or is_own_result:
-        where = f"at {probe.sender.node}"
+        where = f"at {node_text(probe.sender.node)}"
     else:
         receivers = {failure.receiver.node for failure in failures}
-        where = f"from {probe.sender.node} to {nodes_or_count_text(receivers)}"
+        where = f"from {node_text(probe.sender.node)} to {nodes_or_count_text(receivers)}"
     return f"of {probe.function} failed {where}: {failure_text(probe)}"
 
 

@@ -506,6 +506,14 @@ def test_a_cell_without_a_judged_heartbeat_has_three_dots():
     assert capture.get().splitlines()[-1].split() == ["us-east-1", "..."]
 
 
+def test_a_chat_that_names_no_node_has_no_unknown_in_its_table():
+    console = Console(width=100, color_system=None)
+    with console.capture() as capture:
+        console.print(*matrices([cell_of(MatrixPlace("eu", "unknown", "here", "unknown"), ())]))
+    assert capture.get().count("the chat") == 2
+    assert "unknown" not in capture.get()
+
+
 def test_two_nodes_without_a_route_between_them_are_a_dash():
     of = heartbeat(1)
     other = settled(of, FAR)
