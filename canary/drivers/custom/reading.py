@@ -256,6 +256,10 @@ class _DescriptionReader:
         }
         origin = self._template_text(table, "origin", "")
         subprotocol = self._template_text(table, "subprotocol", framing.subprotocol)
+        if subprotocol.lower() in ("mqtt", "mqttv3.1"):
+            table.problem(
+                "subprotocol", "MQTT is binary, and a description can send only text; it needs a driver"
+            )
         overlap = table.flag("overlap", True)
         values |= {f"query.{name}": query[name] for name in framing.query}
         table.known |= {*framing.options}

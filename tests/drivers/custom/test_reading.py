@@ -18,6 +18,7 @@ PATH = 'connect.path = "/ws"\n'
 # The valid lines, the line with the mistake, its key, and a part of the remedy.
 MISTAKES = [
     ('send.frame = ["m", "{text}"]\n', 'preset = "socketio"', "preset", "socket.io"),
+    (JSON, 'connect.subprotocol = "mqtt"', "connect.subprotocol", "needs a driver"),
     (JSON, 'values.room = "r"', "values.room", "choose another name"),
     (JSON, 'values.Big = "r"', "values.Big", "a-z, 0-9"),
     (JSON, "values.day = 2020-12-09", "values.day", "in quotes"),

@@ -220,7 +220,7 @@ class _Trial:
         if isinstance(error, SendRefused):
             raise AttachError(str(error))
         if received is None:
-            raise AttachError(_complaint_text(pair) or _undelivered_text(error, has_echo=echoed is not None))
+            raise AttachError(_complaint_text(pair.receiver) or _undelivered_text(error, has_echo=echoed is not None))
         self._report_join()
         if description.ack == "reply" and error is not None and _is_assumed(send):
             self._found("send.ack", "echo", "The chat does not acknowledge a message.")
@@ -288,14 +288,16 @@ def _is_assumed(step: DescribedStep) -> bool:
     return step.expect is None and not step.take
 
 
-def _complaint_text(pair: _Pair) -> str:
-    """Return the error that the chat has sent after a frame whose answer is not awaited, or an empty text."""
-    for session in (pair.receiver, pair.sender):
-        if session.complaint():
-            connection = session.connections[0]
-            joining = Awaited(connection, DescribedStep("subscribe"), connection.framing.values)
-            return session.failure_text(joining, "or an earlier one failed")
-    return ""
+def _complaint_text(receiver: CustomSession) -> str:
+    """Return the error that the chat has sent after a frame whose answer is not awaited, or an empty text.
+
+    The receiver has only joined. An error that only the sender got may answer its message, and the error of `send` quotes it.
+    """
+    if not receiver.complaint():
+        return ""
+    connection = receiver.connections[0]
+    joining = Awaited(connection, DescribedStep("subscribe"), connection.framing.values)
+    return receiver.failure_text(joining, "or an earlier one failed")
 
 
 def _undelivered_text(error: DriverError | None, has_echo: bool) -> str:
