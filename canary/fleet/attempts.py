@@ -1,4 +1,7 @@
-"""Decides which attempts get a trace: a share of the successful ones, and the failed ones at a bounded rate."""
+"""Decides which attempts get a trace: a share of the successful ones, and the failed ones at a bounded rate.
+
+The fleet decides and not the exporter, so that an incident names only traces that exist.
+"""
 
 import re
 from collections.abc import Callable

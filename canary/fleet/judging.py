@@ -207,6 +207,7 @@ class JudgeTask:
                 else:
                     await timer.sleep_until(self.check.looked_at + self._pace.tick_s)
                 now = trio.current_time()
+                # First, because a process that was stopped wakes with expired timeouts, which the stall must excuse.
                 self._measure_delay(now)
                 self._observe_signs_of_life(now)
                 is_behind = self._observe_waiting_facts(now)

@@ -349,6 +349,7 @@ class Sender:
     def _reason_to_skip(self, heartbeat: Heartbeat, gap_s: float) -> tuple[str, Excuse | None] | None:
         is_own = self._guest is None
         if is_own and not self._has_session():
+            # A send to a node that is known to be down would measure its restart a second time.
             return NO_SESSION, Excuse.NO_SESSION  # the last `Detached` has the cause
         if is_own and self._held_until is not None and trio.current_time() < self._held_until:
             return "the chat limits how often a user may send", None

@@ -1,4 +1,7 @@
-"""Compresses the JSON text of database rows, which have most of their text in common."""
+"""Compresses the JSON text of database rows, which have most of their text in common.
+
+Each row is compressed alone, with a preset dictionary. A row that needed another one would be lost with it.
+"""
 
 import zlib
 

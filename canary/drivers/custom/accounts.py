@@ -127,7 +127,10 @@ class Accounts:
         return self._listed_policies.get(self.user(canary), self._shard_policy)
 
     def sender(self, canary: Canary) -> Canary:
-        """Return the canary under whose login this one sends: itself, or its second account."""
+        """Return the canary under whose login this one sends: itself, or its second account.
+
+        Chats treat a message to oneself in different ways. From a second account, each canary gets exactly one copy.
+        """
         if not self.has_second_account:
             return canary
         return replace(canary, name=CanaryName(canary.name + SENDER_SUFFIX))

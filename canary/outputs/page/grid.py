@@ -1,6 +1,7 @@
 """Lays out the grid of the live page: a row for each shard of the fleet, and a column for each function.
 
 The states are the fleet's. The last hour and the 30 days come from the journal of this agent.
+A cell has a symbol and no figure, because a share from another period would contradict the headline.
 """
 
 from collections import defaultdict

@@ -137,6 +137,7 @@ def fleet_incidents(agents: Iterable[FleetAgent]) -> list[FleetIncident]:
     by_url = {agent.url: agent for agent in agents}
     records: list[AgentIncident] = []
     unmerged: list[FleetIncident] = []
+    # Those of a silent agent are left out, because no other agent could end them.
     answering = {url: agent.current for url, agent in by_url.items() if agent.current}
     for url, status in on_one_clock(answering).items():
         compared = comparable(status.incidents)

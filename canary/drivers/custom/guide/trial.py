@@ -220,7 +220,9 @@ class _Trial:
         if isinstance(error, SendRefused):
             raise AttachError(str(error))
         if received is None:
-            raise AttachError(_complaint_text(pair.receiver) or _undelivered_text(error, has_echo=echoed is not None))
+            raise AttachError(
+                _complaint_text(pair.receiver) or _undelivered_text(error, has_echo=echoed is not None)
+            )
         self._report_join()
         if description.ack == "reply" and error is not None and _is_assumed(send):
             self._found("send.ack", "echo", "The chat does not acknowledge a message.")
