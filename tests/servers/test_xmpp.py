@@ -261,6 +261,17 @@ async def test_an_account_that_is_not_found_is_not_taken_for_a_missing_mod_offli
             await driver.perform(sender, post)
 
 
+async def test_a_lost_contact_fails_one_list_of_channels(cluster: Ejabberd):
+    user = Canary(CanaryName("lister"), "here", "alone", ejabberd.URLS["n1"], True)
+    listing = probes.ListChannels("p1", "canary:listed", "")
+    async with open_driver(shard_of(ejabberd.DOMAIN, ""), "drill", 1.0) as driver:
+        await driver.prepare_probes([user], {})
+        assert (await driver.perform(user, listing)).found
+        cluster.database.query("ejabberd", "DELETE FROM rosterusers WHERE username = 'lister'")
+        cluster.call("n1", "ejabberd_admin clear_cache []")
+        assert [bool((await driver.perform(user, listing)).found) for _ in range(2)] == [False, True]
+
+
 # --- a fleet -------------------------------------------------------------------------------------------------------
 
 

@@ -1,7 +1,7 @@
 """Connects to an XMPP server, registers the accounts of canaries, and logs in to them."""
 
-from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager
 from urllib.parse import urlsplit
 from xml.etree.ElementTree import Element
 
@@ -97,16 +97,27 @@ class XmppAccounts:
     @asynccontextmanager
     async def _presenting_password(self, url: str, name: CanaryName) -> AsyncIterator[None]:
         """Apply the login policy to a block, and translate XMPP's conditions for it."""
-        async with self._policy.password(name, url):
-            try:
-                yield
-            except LoginFailure as failure:
-                if failure.condition in REFUSED_PASSWORD:
-                    remedy = f"check the account {name}@{self._domain} on the server"
-                    raise Unauthorized(str(failure), remedy) from None
-                if failure.condition == TOO_MANY_LOGINS:
-                    raise TooManyLogins(str(failure), WAIT_S) from None
-                raise
+        try:
+            async with self._policy.password(name, url):
+                with self._translating_refusals(name):
+                    yield
+        except LoginFailure as failure:
+            # This is outside the policy, because no password was sent. An ejabberd that is starting gives the same answer.
+            if failure.condition == "host-unknown" and not self._existing:
+                raise Unauthorized(f"{url} does not serve {self._domain}", "check `domain`") from None
+            raise
+
+    @contextmanager
+    def _translating_refusals(self, name: CanaryName) -> Iterator[None]:
+        try:
+            yield
+        except LoginFailure as failure:
+            if failure.condition in REFUSED_PASSWORD:
+                remedy = f"check the account {name}@{self._domain} on the server"
+                raise Unauthorized(str(failure), remedy) from None
+            if failure.condition == TOO_MANY_LOGINS:
+                raise TooManyLogins(str(failure), WAIT_S) from None
+            raise
 
     def _new_login(self, connection: XmlConnection, url: str) -> XmppLogin:
         # Only `Sockets` sends anything to other machines as `url` says. `canary driver-check` makes TLS connections itself,

@@ -270,8 +270,11 @@ class XmppProbes:
                 addition = element("query", {"xmlns": ROSTER}, element("item", {"jid": entry}))
                 await session.stream.ask("set", self._address_of(user), addition)
                 self._listed.add((user.name, action.channel))
-            is_listed = entry in await self._contacts(session, user)
-        return {"found": frozenset({action.channel} if is_listed else ())}
+            if entry in await self._contacts(session, user):
+                return {"found": frozenset({action.channel})}
+        # The next probe adds it again. Otherwise one lost contact would fail every later probe.
+        self._listed.discard((user.name, action.channel))
+        return {"found": frozenset()}
 
     async def _read_history(self, user: Canary, action: probes.ReadHistory) -> dict[str, Any]:
         archive = self._room(action.channel) if self._room_domain else self._address_of(user)

@@ -298,8 +298,6 @@ class XmppLogin:
         except JUNK:
             raise self._not_xmpp() from None
         if answer.tag == f"{{{STREAMS}}}error":
-            if condition(answer) == "host-unknown":
-                raise Unauthorized(f"{self._url} does not serve {self._domain}", "check `domain`")
             raise LoginFailure(f"{self._url} refused the canary: {explained(answer)}", condition(answer))
         return answer
 

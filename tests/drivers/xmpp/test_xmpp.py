@@ -715,6 +715,17 @@ async def test_a_connection_that_breaks_during_the_login_refuses_the_canary(
     assert not isinstance(caught.value, WrongProtocol), "a retry may help"
 
 
+async def test_a_starting_server_is_no_wrong_domain_and_pauses_no_login(driver, server, autojump_clock):
+    server.odd["open"] = lambda _: ['<error xmlns="http://etherx.jabber.org/streams"><host-unknown/></error>']
+    with pytest.raises(AttachError, match="host-unknown") as caught:
+        async with driver.attach(CANARY):
+            pass
+    assert not isinstance(caught.value, Unauthorized)
+    del server.odd["open"]
+    async with driver.attach(CANARY) as session:
+        assert session.is_up
+
+
 async def test_if_the_server_registers_no_accounts_the_error_lists_those_to_create(server, autojump_clock):
     server.registers = False
     async with open_driver(SHARD, "drill", 1.0, server) as driver:
@@ -728,12 +739,6 @@ async def test_if_the_server_registers_no_accounts_the_error_lists_those_to_crea
     [
         ("open", "hello", WrongProtocol, "does not speak XMPP"),
         ("open", "<html/>", WrongProtocol, "does not speak XMPP"),
-        (
-            "open",
-            '<e:error xmlns:e="http://etherx.jabber.org/streams"><host-unknown/></e:error>',
-            Unauthorized,
-            "check `domain`",
-        ),
         (
             "open",
             '<e:error xmlns:e="http://etherx.jabber.org/streams"><policy-violation/><e:text>Too many logins</e:text></e:error>',
