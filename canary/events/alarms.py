@@ -307,6 +307,8 @@ class Incident(Struct, frozen=True, gc=False):
     """With `address_per_node`: the nodes that keep dropping out and returning. Such an incident is a ticket, and has no scope."""
     left_nodes: tuple[str, ...] = ()
     """Once the failure has stopped: those of its nodes that have left the shard's name, and are no longer tested."""
+    has_paused: bool = False
+    """True if its failures have stopped, but it is not recovering yet, because other tests on its shards may be failing."""
 
     @property
     def kinds(self) -> set[Kind]:
@@ -344,6 +346,11 @@ class Incident(Struct, frozen=True, gc=False):
     def is_failing(self) -> bool:
         """True if it is neither recovering nor resolved."""
         return self.phase is Phase.FAILING
+
+    @property
+    def has_stopped(self) -> bool:
+        """True if the failures that it describes are not seen any more."""
+        return self.has_paused or not self.is_failing
 
     @property
     def ended_wall(self) -> float | None:

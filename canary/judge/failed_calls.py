@@ -53,9 +53,13 @@ class FailedCalls:
             if canary == fact.canary:
                 row.has_ended = True
 
-    def since(self, at: float) -> set[tuple[CanaryName, Aspect]]:
-        """Return the canary and the aspect of the failed calls that began after this time."""
-        return {(canary, aspect) for (canary, aspect, _), row in self._rows.items() if row.began_at > at}
+    def since(self, began_at: float, ended_at: float) -> set[tuple[CanaryName, Aspect]]:
+        """Return the canary and the aspect of the failed calls that began and ended after these times."""
+        return {
+            (canary, aspect)
+            for (canary, aspect, _), row in self._rows.items()
+            if row.began_at > began_at and row.last_at > ended_at
+        }
 
     def overlapping(
         self, aspect: Aspect, canaries: Collection[CanaryName], first_at: float, last_at: float

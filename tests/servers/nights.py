@@ -45,6 +45,8 @@ class Night:
     acts: list[Act]
     """Each begins when the one before is repaired."""
     pages: int = 1
+    heals_s: float = 0.0
+    """For so long after the repair, the chat may still fail."""
 
 
 def between(cause: Callable[[Any], object], repair: Callable[[Any], object]) -> Fault:
@@ -121,7 +123,8 @@ NIGHTS = {
     "nginx-frozen": Night(
         behind_nginx, [Act("n2 frozen", N2_FROZEN, 50, SILENCE, wrong_advice=("its database",))]
     ),
-    "nginx-restart": Night(behind_nginx, [ALL_KILLED]),
+    # nginx gives a node that has failed one request in 10 s, until one is complete. A websocket is not.
+    "nginx-restart": Night(behind_nginx, [ALL_KILLED], heals_s=30),
     "socketio-redis": Night(on_socketio, [REDIS_REFUSES]),
     "socketio-frozen": Night(on_socketio, [NODE_FROZEN]),
     "socketio-worse": Night(on_socketio, [NODE_KILLED, ALL_KILLED], pages=2),

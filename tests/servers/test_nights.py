@@ -14,15 +14,20 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import msgspec
 import pytest
 
+from canary.events import Incident
+from canary.functions import TEXT
+from canary.outputs.briefing import briefing
 from tests.outputs.receiver import Receiver
-from tests.proving import Json, Running, canary_running, wait_until
+from tests.proving import Json, Running, canary_running, invoke, wait_until
 from tests.servers.nights import NIGHTS, Act, Night
 from tests.servers.sites import Site
 
 pytestmark = pytest.mark.servers
 
+AGENT = "127.0.68.30:9464"
 CALM_S = 30.0
 LAG_S = 20.0
 """For so long after a change, a message may still describe the time before it."""
@@ -57,6 +62,14 @@ class OnCall:
         """Return what is down according to the latest state of an incident."""
         return [one for event in self.agent.events("incident")[-1:] for one in event["incident"]["outages"]]
 
+    def failing(self) -> set[str]:
+        """Return the kinds of failure of text that `canary status` reports as present, and note its words."""
+        (answer,) = invoke("status", AGENT, "--json").json
+        incidents = msgspec.convert(answer["status"]["incidents"], list[Incident])
+        self.note(f"status: {' '.join(briefing(one).headline for one in incidents) or 'no incident'}")
+        present = (one for one in incidents if one.function == TEXT and not one.has_stopped)
+        return {kind.value for one in present for kind in (one.kind, *one.also)}
+
     def wait_resolved(self) -> None:
         def subjects(stage: str) -> set[str]:
             return {message["subject"] for message in self.messages(stage)}
@@ -79,7 +92,7 @@ class OnCall:
 
 
 @contextmanager
-def watched(night: Night, place: Path, settings: str = "") -> Iterator[OnCall]:
+def watched(night: Night, place: Path, settings: str = "", listen: str = "none") -> Iterator[OnCall]:
     with night.site(place) as site, Receiver() as receiver:
         with (place / "regions.toml").open("a") as config:
             config.write(
@@ -87,7 +100,7 @@ def watched(night: Night, place: Path, settings: str = "") -> Iterator[OnCall]:
             )
         environ = {**site.environ, "KEY": base64.b64encode(secrets.token_bytes(32)).decode()}
         with canary_running(
-            "run", "--json", "--listen", "none", out=place / "events", cwd=place, environ=environ
+            "run", "--json", "--listen", listen, out=place / "events", cwd=place, environ=environ
         ) as agent:
             on_call = OnCall(site, agent, receiver)
             try:
@@ -111,7 +124,10 @@ def play(act: Act, on_call: OnCall, lag_s: float) -> Iterator[str]:
     """Cause a fault and repair it. Yield what is false in the messages from `lag_s` after its begin, and in the last one."""
     began_wall = on_call.note(act.title)
     with act.fault(on_call.site.servers):
-        time.sleep(act.lasts_s)
+        time.sleep(LAG_S)
+        if kinds := on_call.failing() - act.kinds:
+            yield f"the status has {sorted(kinds)}"
+        time.sleep(act.lasts_s - LAG_S)
         messages, outages = on_call.messages(*STAGES.values(), "RECOVERING"), on_call.outages()
         on_call.note("repair begins")
     if act.kinds and not messages:
@@ -132,12 +148,14 @@ def play(act: Act, on_call: OnCall, lag_s: float) -> Iterator[str]:
 @pytest.mark.parametrize("name", NIGHTS)
 def test_night(name: str, tmp_path: Path):
     night, wrong = NIGHTS[name], []
-    with watched(night, tmp_path) as on_call:
+    with watched(night, tmp_path, listen=AGENT) as on_call:
         time.sleep(CALM_S)
         assert on_call.messages() == [], "the chat or this machine is not healthy"
         for number, act in enumerate(night.acts):
             wrong += [f"{act.title}: {claim}" for claim in play(act, on_call, LAG_S if number else 0)]
-        repaired_wall = on_call.note("repaired")
+        repaired_wall = on_call.note("repaired") + night.heals_s
+        time.sleep(night.heals_s + LAG_S)
+        wrong += [f"the status has {kind} after the repair" for kind in on_call.failing()]
         on_call.wait_resolved()
     wrong += [
         f"{one['stage']} after the repair"

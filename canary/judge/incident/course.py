@@ -120,15 +120,16 @@ class Course:
             ending.recovery.is_rolled_back = is_rolled_back
 
         latest = [one.recovery for one in endings if one.last_failure_at >= last_at - END_TOGETHER_S]
-        has_waited = now - self._seen_at >= self._wait_s() and not any(one.is_awaited for one in endings)
+        has_waited = now - self._seen_at >= self._wait_s()
         has_stopped = has_waited and any(one.clean if is_rolled_back else one.has_stopped for one in latest)
-        if has_failed or not (has_stopped or incident.recovering):
-            return replace(incident, last_failure_wall=last_wall, recovering=None)
+        is_certain = has_stopped and not any(one.is_awaited for one in endings)
+        if has_failed or not (is_certain or incident.recovering):
+            return replace(incident, last_failure_wall=last_wall, recovering=None, has_paused=has_stopped)
         if not incident.recovering:
             self.recovered_at = now - STOPPED_S
         over_at = max(self._over_at(ending.recovery, now, hold_s) for ending in endings)
         recovering = Recovering(last_wall, self._announced_wall(incident.recovering, over_at, now), gone)
-        return replace(incident, last_failure_wall=last_wall, recovering=recovering)
+        return replace(incident, last_failure_wall=last_wall, recovering=recovering, has_paused=False)
 
     def _over_at(self, recovery: Recovery, now: float, hold_s: float) -> float:
         if not self._is_sparse:
@@ -165,6 +166,7 @@ def with_course(incident: Incident, records: Sequence[Incident]) -> Incident:
         resolved_wall=max(ends) if len(ends) == len(records) else None,
         last_failure_wall=max(record.last_failure_wall or 0.0 for record in records) or None,
         recovering=_recovering(records),
+        has_paused={record.has_paused for record in records if record.is_failing} == {True},
     )
 
 

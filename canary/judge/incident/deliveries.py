@@ -116,7 +116,7 @@ class IncidentDeliveries:
             mean = incident.deliveries
         elif not mean.missed and min(whole_periods, last_period) < 1 and not self.are_separate:
             mean = current = self._first_share(incident, last_at, now)
-        if not incident.is_failing:
+        if not incident.is_failing or incident.has_paused:
             current = Rate(0, 0)
         telling = [rate for rate in (current, mean) if rate.total >= WORST_MIN]
         worst = max([incident.worst, *telling], key=lambda rate: (rate.share, rate.total))

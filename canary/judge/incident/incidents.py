@@ -58,8 +58,8 @@ MOVED_S = 18.0
 """A failure that a single canary has seen is recovering only after this time. Behind one address, the canary may have moved to another
 node, and other calls need the time to meet the failing one."""
 
-CALLS_S = 30.0
-"""A failed renewal or read keeps an incident from recovering for this long."""
+CALLS_S = 15.0
+"""A failed renewal or read keeps an incident from recovering for this long. The next one may need 10 s to time out."""
 
 REFIRE_S = 1800.0
 """A failure that returns within this time after its resolution must stay away twice as long before it is resolved again."""
@@ -299,7 +299,7 @@ class Incidents:
                 )
                 kinds = {Kind.UNDELIVERED} if is_missing else trial.failed.keys() - {Kind.LATE}
                 yield from ((trial.labels.shard, kind) for kind in kinds)
-        for canary, aspect in self._failed_calls.since(max(at + self._doubt_s, now - CALLS_S)):
+        for canary, aspect in self._failed_calls.since(at + self._schedule.period_s, now - CALLS_S):
             yield self._shard_of.get(canary, ""), CALL_RULES[aspect].kind
 
     def _evaluate(self, current: OpenIncident, now: float) -> Iterator[IncidentChanged]:

@@ -207,7 +207,9 @@ class OpenIncident:
         return replace(now, counted_wall=last.counted_wall) != last
 
     def resolve(self, wall: float) -> None:
-        self.incident = replace(self.incident, resolved_wall=wall, recovering=None, current=Rate(0, 0))
+        self.incident = replace(
+            self.incident, resolved_wall=wall, recovering=None, has_paused=False, current=Rate(0, 0)
+        )
         self.describe()
 
     def add_failed_calls(self, calls: FailedCalls) -> None:
@@ -224,7 +226,7 @@ class OpenIncident:
         # A rollback explains the end of a failure, so it need not stay away for longer than usual.
         self._hold_s = self._detection.resolve_hold_s * 2.0 ** (0 if gone_builds else self.doublings)
         before, cleared = self.incident.recovering, self.incident.cleared_builds
-        withdrawn = self.incident.withdrawn_builds
+        withdrawn, had_paused = self.incident.withdrawn_builds, self.incident.has_paused
         self._endings = {kind: symptom.ending(now) for kind, symptom in self.symptoms.items()}
         endings = [one._replace(is_awaited=one.is_awaited or is_doubtful) for one in self._endings.values()]
         self.incident = self._course.follow(self.incident, endings, now, self._hold_s, gone_builds)
@@ -235,6 +237,8 @@ class OpenIncident:
         reasons += [f"{build} is gone" for build in self.incident.withdrawn_builds if build not in withdrawn]
         if after != before:
             reasons.append(RELAPSE if after is None else RECOVERING)
+        elif self.incident.has_paused != had_paused:
+            reasons.append("it fails again" if had_paused else "it has stopped, but other tests may fail")
         return reasons
 
     def recovery(self, now: float) -> str | None:

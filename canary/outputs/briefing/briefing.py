@@ -79,7 +79,7 @@ def briefing(incident: Incident, shown_s: float = 0.0) -> Briefing:
 
     `shown_s` is the length of the period that the reader has in view. From a day on, the onset has its date.
     """
-    is_over = not incident.is_failing
+    is_over = incident.has_stopped
     where = _where(incident)
     if incident.recovering:
         where = _sentences(f"Before that, {failure_clause(incident, shown_s)}.", where)
@@ -97,7 +97,7 @@ def briefing(incident: Incident, shown_s: float = 0.0) -> Briefing:
         where=where,
         changed=deploys or _builds_sentence(leading.scope, is_over or bool(untested_rollback(leading))),
         effect=_effect(incident),
-        next_step="" if is_over else step_sentence(leading.kind, incident_step(leading)),
+        next_step=step_sentence(leading.kind, incident_step(leading)) if incident.is_failing else "",
         is_recovering=incident.recovering is not None,
     )
 
@@ -135,7 +135,7 @@ def briefing_gist(incident: Incident) -> object:
     has_further_loss = bool(share_clause(incident)) and not WORDINGS[incident.kind].share_is_symptom
     return (
         (
-            incident.phase,
+            (incident.phase, incident.has_paused),
             incident.kind,
             incident.also,
             incident.reason,
@@ -175,7 +175,7 @@ def runbook_name(incident: Incident) -> str:
 
 
 def _where(incident: Incident) -> str:
-    is_over = not incident.is_failing
+    is_over = incident.has_stopped
     if incident.restarting:
         return "The usual cause is a crash or a failing readiness check."
     if incident.users:
@@ -242,7 +242,7 @@ def _builds_sentence(scope: Scope, is_over: bool) -> str:
 
 
 def _effect(incident: Incident) -> str:
-    is_over = not incident.is_failing
+    is_over = incident.has_stopped
     sentences = []
     # In a shard that is down, all kinds of failure are consequences.
     if not is_down(incident) and not incident.users:

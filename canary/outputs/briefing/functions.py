@@ -80,7 +80,7 @@ def described_parts(incident: Incident) -> list[Incident]:
 def functions_symptom(incident: Incident) -> str:
     """Return the clause of a headline, such as `edits and deletions do not arrive; searches are refused`."""
     parts = described_parts(incident)
-    symptom = _symptoms(parts[:HEADLINE_FUNCTIONS_MAX], is_over=not incident.is_failing)
+    symptom = _symptoms(parts[:HEADLINE_FUNCTIONS_MAX], is_over=incident.has_stopped)
     if further := len(parts[HEADLINE_FUNCTIONS_MAX:]):
         symptom += f" (and {number_text(further, 'more function')})"
     return symptom
@@ -111,7 +111,7 @@ def other_parts_sentences(incident: Incident) -> str:
     """Return sentences about the functions that the headline leaves out: further ones, and those that work again."""
     sentences = []
     if further := described_parts(incident)[HEADLINE_FUNCTIONS_MAX:]:
-        sentences.append(f"Also, {_symptoms(further, is_over=not incident.is_failing)}.")
+        sentences.append(f"Also, {_symptoms(further, is_over=incident.has_stopped)}.")
     stopped = [part for part in incident.by_function if not part.is_failing]
     if stopped and incident.is_failing:
         sentences.append(f"The failure of {nouns_text(stopped)} has stopped.")

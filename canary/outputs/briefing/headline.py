@@ -34,7 +34,7 @@ def failure_clause(incident: Incident, shown_s: float) -> str:
     if not is_down(incident):
         return f"{_regions_clause(incident.scope)}{_symptom_and_share(incident)}, {when}"
     shards = names_text(incident.shards)
-    verb = in_tense(agreeing("[is|was]", "[are|were]", incident.shards), not incident.is_failing)
+    verb = in_tense(agreeing("[is|was]", "[are|were]", incident.shards), incident.has_stopped)
     nodes = node_count(incident)
     if nodes > 1:
         return f"{shards} {verb} down: {nodes} of {nodes} nodes, {when}"
@@ -65,7 +65,8 @@ def share_clause(incident: Incident) -> str:
         return ""
     if _has_mixed_share(incident):
         suffers = "[fail|failed]"
-    share, worst = percent(rate.share), percent(max(incident.worst.share, rate.share))
+    was_down = set(incident.shards) <= set(incident.down_shards)  # a short outage has no share of its own
+    share, worst = percent(rate.share), percent(1.0 if was_down else max(incident.worst.share, rate.share))
     messages = f"of messages {in_tense(suffers, not incident.is_failing)}"
     if incident.is_failing or worst == share:
         return f"{share} {messages}"
@@ -90,7 +91,7 @@ def _regions_clause(scope: Scope) -> str:
 
 
 def _symptom_and_share(incident: Incident) -> str:
-    is_over = not incident.is_failing
+    is_over = incident.has_stopped
     if nodes := incident.restarting:
         verb = in_tense(agreeing("[keeps|kept]", "[keep|kept]", nodes), is_over)
         return f"{names_text(nodes)} {verb} dropping out and coming back"
@@ -121,6 +122,8 @@ def _outlook(incident: Incident, recovering: Recovering, shown_s: float) -> str:
 
 def _when(incident: Incident, shown_s: float) -> str:
     onset = clock_text(since_wall(incident), max(shown_s, incident.duration_s))
+    if incident.has_paused:
+        return f"from {onset} to {clock_text(incident.last_failure_wall or 0.0, shown_s)}"
     if incident.is_failing:
         return f"since {onset}"
     period = f"from {onset} for {duration_text(incident.duration_s)}"

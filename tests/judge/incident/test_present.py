@@ -90,9 +90,10 @@ def test_a_failure_that_shrinks_names_the_node_that_is_left_and_pages_again_when
 def test_reads_that_go_on_failing_keep_an_incident_from_recovering():
     plan = plan_with([], period_s=2.0)
     fleet = ProbedFleet(plan, fails(TEXT, "lost", 3, 20, "sender.node=n1"))
-    fleet.put(TEXT, Tried(plan.canaries[0].name, Aspect.READ, 26.9, 27.0, "HTTP 504"))
-    assert fleet.run(50).changes[-1].incident.is_failing
-    assert fleet.run(60).changes[-1].incident.recovering
+    fleet.put(TEXT, Tried(plan.canaries[0].name, Aspect.READ, 23.0, 27.0, "HTTP 504"))
+    held = fleet.run(40).changes[-1].incident
+    assert (held.is_failing, held.has_paused, held.current.total) == (True, True, 0)
+    assert fleet.run(45).changes[-1].incident.recovering
 
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 6))])

@@ -68,7 +68,7 @@ def is_too_late_to_page(incident: Incident | None, now_wall: float) -> bool:
 
 def has_changed(last: LastMessage, incident: Incident | None) -> bool:
     """Return True if the last message about a failure is no longer true."""
-    if incident is None or (state := last.state) is None or not incident.is_failing:
+    if incident is None or (state := last.state) is None or incident.has_stopped:
         return False
     now, then = incident.current, state.current
     has_other_share = now.missed and then.total and abs(now.share - then.share) >= OTHER_SHARE
@@ -101,7 +101,7 @@ def due_stage(
 
 
 def _is_worse(last: LastMessage, incident: Incident) -> bool:
-    if (state := last.state) is None:
+    if (state := last.state) is None or incident.has_stopped:
         return False
     has_further_kind = not {incident.kind, *incident.also} <= {state.kind, *state.also}
     return has_further_kind or incident.is_worse_than(state)
