@@ -103,7 +103,7 @@ class Receiver:
                 self.end_headers()
                 self.wfile.write(said)
 
-            do_GET = do_POST
+            do_GET = do_PUT = do_POST
 
             def log_message(self, *_: object) -> None:
                 pass
