@@ -308,7 +308,7 @@ class Incident(Struct, frozen=True, gc=False):
     left_nodes: tuple[str, ...] = ()
     """Once the failure has stopped: those of its nodes that have left the shard's name, and are no longer tested."""
     has_paused: bool = False
-    """True if its failures have stopped, but it is not recovering yet, because other tests on its shards may be failing."""
+    """True if tests succeed where it has failed, but it is not recovering yet: they are too few, or others may be failing."""
 
     @property
     def kinds(self) -> set[Kind]:

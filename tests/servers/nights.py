@@ -115,7 +115,7 @@ NIGHTS = {
     "synapse-restart": Night(
         on_synapse, [Act("all killed", lambda chat: chat.killed(*WORKERS), 25, SESSIONS, is_total=True)]
     ),
-    "ejabberd-read-only": Night(on_ejabberd, [Act("PostgreSQL read-only", READ_ONLY, 50, {"lost"})]),
+    "ejabberd-read-only": Night(on_ejabberd, [Act("PostgreSQL read-only", READ_ONLY, 50, {"stale", "lost"})]),
     "ejabberd-killed": Night(on_ejabberd, [NODE_KILLED]),
     "ejabberd-split": Night(on_ejabberd, [NODE_FROZEN, SPLIT], pages=2),  # its repair stops both nodes
     "nginx-reload": Night(behind_nginx, [Act("nginx reloaded", RELOADED, 40, set())], pages=0),

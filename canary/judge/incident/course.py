@@ -124,7 +124,8 @@ class Course:
         has_stopped = has_waited and any(one.clean if is_rolled_back else one.has_stopped for one in latest)
         is_certain = has_stopped and not any(one.is_awaited for one in endings)
         if has_failed or not (is_certain or incident.recovering):
-            return replace(incident, last_failure_wall=last_wall, recovering=None, has_paused=has_stopped)
+            has_paused = has_waited and any(one.has_paused for one in latest)
+            return replace(incident, last_failure_wall=last_wall, recovering=None, has_paused=has_paused)
         if not incident.recovering:
             self.recovered_at = now - STOPPED_S
         over_at = max(self._over_at(ending.recovery, now, hold_s) for ending in endings)

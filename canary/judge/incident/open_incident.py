@@ -238,7 +238,7 @@ class OpenIncident:
         if after != before:
             reasons.append(RELAPSE if after is None else RECOVERING)
         elif self.incident.has_paused != had_paused:
-            reasons.append("it fails again" if had_paused else "it has stopped, but other tests may fail")
+            reasons.append("it fails again" if had_paused else "it may have stopped")
         return reasons
 
     def recovery(self, now: float) -> str | None:

@@ -124,6 +124,11 @@ class Recovery:
         return self.clean >= _clean_needed(min(self._observed_loss, RATE_MAX), STOPPED_CHANCE)
 
     @property
+    def has_paused(self) -> bool:
+        """As `has_stopped`, but one clean trial is enough if all before it have failed. The next may be long in coming."""
+        return (1 - self._observed_loss) ** self.clean <= STOPPED_CHANCE
+
+    @property
     def is_refuted(self) -> bool:
         """True if the likelihood ratio has reached `ODDS_TO_RESOLVE`."""
         return self._odds >= ODDS_TO_RESOLVE

@@ -59,7 +59,7 @@ def incident_step(incident: Incident) -> str:
     if gone := untested_rollback(incident):
         return f"wait for the next test; {names_text(gone)} {agreeing('is', 'are', gone)} gone"
     if incident.has_paused:
-        return "wait for the next tests; something else may still fail"
+        return "wait for the next tests, which show whether anything still fails"
     if builds := _builds_to_remove(incident):
         return _rollback_step(incident, [build for build in builds if build not in incident.withdrawn_builds])
     cleared = incident.cleared_builds

@@ -62,7 +62,7 @@ WORDINGS = {
         everywhere="check how the chat keeps messages for clients that reconnect",
     ),
     Kind.STALE: KindWording(
-        suffers="[appear|appeared] late in the history",
+        suffers="[do|did] not appear in the history in time",
         everywhere="check whether the chat's database is slow or refuses writes",
         effect="[They are stored late, or not at all|They were stored late].",
     ),

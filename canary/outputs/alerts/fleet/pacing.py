@@ -93,7 +93,9 @@ def due_stage(
         if last.recovering_since_wall is not None:
             is_relapse = (incident.last_failure_wall or 0.0) > last.recovering_since_wall + LATER_S
             return "updated" if is_relapse else None
-        if is_down(incident) and last.state and not is_down(last.state):
+        if last.state and (
+            is_down(incident) > is_down(last.state) or incident.severity > last.state.severity
+        ):
             return "updated"
         if is_pause_over and (_is_worse(last, incident) or changed_for_s >= STEADY_S):
             return "updated"
