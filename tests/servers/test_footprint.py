@@ -5,7 +5,6 @@ import re
 import signal
 import subprocess
 import time
-from collections import Counter
 from hashlib import sha1
 
 import pytest
@@ -26,10 +25,8 @@ def compare_users(place, site, on_server):
     listed = {
         one["command"]: one for one in canary("config", "--json", cwd=place, **site.environ).json["footprint"]
     }
-    command_of = {user: command for command, one in listed.items() for user in one["users"]}
-    counts = Counter(command_of[user] for user in on_server)
-    print("users on the server:", dict(counts))
-    assert all(counts[command] == len(listed[command]["users"]) for command in ("run", "init"))
+    print("users:", {command: len(one["users"]) for command, one in listed.items()})
+    assert on_server == {*listed["init"]["users"], *listed["run"]["users"]}
     return listed
 
 
@@ -71,7 +68,7 @@ def test_on_synapse_the_agent_deletes_its_old_messages_and_files_and_none_of_a_p
         rooms = {command: len(one["channels"]) + one["direct_chats"] for command, one in listed.items()}
         of_run = len(rows("SELECT 1 FROM room_aliases")) - of_init
         print("rooms on the server:", of_init, "after init, and", of_run, "of run; listed:", rooms)
-        assert (of_init, of_run) == (rooms["init"] + 2, rooms["run"])  # `init` also connects as `check` does
+        assert (of_init, of_run) == (rooms["init"], rooms["run"])
         assert rows(f"SELECT 1 FROM local_media_repository WHERE created_ts {span}") == []
         assert "lost" not in {event["incident"]["kind"] for event in agent.events("incident")}
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from random import Random
 
 from canary.cli.actions.function_trial import obstacle, trial_plan, trial_suffix
-from canary.config import ConfigError
+from canary.config import Config, ConfigError, Shard
 from canary.functions import FUNCTIONS, Trait
 from canary.plan import Plan, gate_fleet, make_plan, spot_check
 from canary.probe_plan import probe_users
@@ -40,12 +40,17 @@ def footprints(agents: Sequence[Plan], regions: tuple[str, ...], path: Path) -> 
             with suppress(ConfigError):  # such a command creates nothing
                 plan = make_plan(own, Random(0), regions)
                 yield _footprint(name, command, [plan], [copy.name for copy in own.shards])
-        if tried := [function for function in FUNCTIONS if not obstacle(config, shard, function)]:
-            first_node = replace(shard, entries=shard.entries[:1], channel_count=2)
-            with suppress(ConfigError):
-                yield _footprint(
-                    name, "init", [trial_plan(config, first_node, tried, trial_suffix(path))], [name]
-                )
+        with suppress(ConfigError):
+            yield _footprint(name, "init", _init_plans(config, shard, path), [name])
+
+
+def _init_plans(config: Config, shard: Shard, path: Path) -> list[Plan]:
+    """Return the plans of the test connection, which has the canaries of `check`, and of the trial of the functions."""
+    bare = replace(shard, channel_count=2, functions=())
+    plans = [make_plan(spot_check(replace(config, shards=(bare,))), Random(0))]
+    if tried := [function for function in FUNCTIONS if not obstacle(config, shard, function)]:
+        plans.append(trial_plan(config, replace(bare, entries=shard.entries[:1]), tried, trial_suffix(path)))
+    return plans
 
 
 def _footprint(name: str, command: str, plans: Sequence[Plan], shards: Sequence[str]) -> Footprint:
