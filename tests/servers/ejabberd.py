@@ -19,7 +19,7 @@ from pathlib import Path
 
 import httpx
 
-from tests.proving import ROOT, wait_until
+from tests.proving import HANG_S, ROOT, wait_until
 from tests.servers.postgres import Postgres, postgres_running
 
 DOMAIN = "canary.test"
@@ -99,11 +99,7 @@ class Ejabberd:
         assert second in self.call("n1", "mnesia system_info [running_db_nodes]")
 
     def call(self, name: str, words: str) -> str:
-        """Call a function in a node from outside: `module function [arguments]`."""
-        address = f"{NODES[name]}:{DISTRIBUTION_PORT}"
-        command = [_erl_call(), "-address", address, "-c", COOKIE, "-a", words]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=30, check=True)
-        return done.stdout.strip()
+        return call(NODES[name], words)
 
     # --- faults ---------------------------------------------------------------------------------------------------
 
@@ -215,6 +211,12 @@ def _prepare(place: Path, database: Postgres) -> None:
     source = ADDRESS_BOOK.replace("RELAYS", f"[{relays}]").replace("PORT", str(DISTRIBUTION_PORT))
     (place / "address_book.erl").write_text(source)
     subprocess.run(["erlc", "address_book.erl"], cwd=place, check=True)
+
+
+def call(host: str, words: str) -> str:
+    """Call a function in a node from outside: `module function [arguments]`."""
+    command = [_erl_call(), "-address", f"{host}:{DISTRIBUTION_PORT}", "-c", COOKIE, "-a", words]
+    return subprocess.run(command, capture_output=True, text=True, timeout=HANG_S, check=True).stdout.strip()
 
 
 def _erl_call() -> str:

@@ -17,12 +17,18 @@ from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
 
+import trio
 import trustme
 
+from canary.config import Secret, Shard
+from canary.drivers.xmpp import CAPABILITIES
+from canary.events import Canary, Heartbeat, Shape
+from canary.wire import heartbeat_id
 from tests.proving import wait_until
-from tests.servers.ejabberd import LIBRARIES
+from tests.servers.ejabberd import COOKIE, DISTRIBUTION_PORT, LIBRARIES
 from tests.servers.postgres import USER
 
+PASSWORD = "the password of the canaries"
 PROSODY_CONFIG = Path("/etc/prosody/prosody.cfg.lua")
 EJABBERD_CONFIG = Path("/etc/ejabberd/ejabberd.yml")
 
@@ -57,15 +63,16 @@ def stock_prosody(
     exempt: Sequence[str] = (),
     registers: bool = True,
     without: str = "",
+    more: str = "",
 ) -> Iterator[Stock]:
     """Run a prosody with Debian's settings, plus the modules `mam`, `websocket` and `cloud_notify`, rooms, uploads and open registration.
 
     With `archive=False` the archive is loaded and archives nothing. `exempt` are accounts without a rate limit. With
-    `registers=False` an account needs an invitation, as by default. `without` is a module to leave out.
+    `registers=False` an account needs an invitation, as by default. `without` is a module to leave out. `more` overrides settings.
     """
     host = _unused_host()
     server = Stock("0.12.3", "prosody.test", host, f"https://{host}:5281/xmpp-websocket", place)
-    place.mkdir(parents=True)
+    place.mkdir(parents=True, exist_ok=True)
     _write_certificate(authority, server)
     changes = f"""
 data_path = {json.dumps(str(place))}
@@ -85,6 +92,7 @@ default_archive_policy = {json.dumps(archive)}
 registration_invite_only = {json.dumps(not registers)}
 unlimited_jids = {{ {", ".join(json.dumps(f"{name}@{server.domain}") for name in exempt)} }}
 modules_disabled = {{ {json.dumps(without) if without else ""} }}
+{more}
 VirtualHost "{server.domain}"
 Component "conference.{server.domain}" "muc"
     modules_enabled = {{ "muc_mam" }}
@@ -163,6 +171,17 @@ def stock_ejabberd(
         assert found, without
     (place / "ejabberd.yml").write_text(config)
     command = ["erl", "-noinput", "-mnesia", "dir", f'"{place}/mnesia"', "-s", "ejabberd"]
+    command += [
+        "-name",
+        f"stock@{host}",
+        "-setcookie",
+        COOKIE,
+        "-start_epmd",
+        "false",
+        "-erl_epmd_port",
+        str(DISTRIBUTION_PORT),
+    ]
+    command += ["-kernel", "inet_dist_use_interface", "{" + host.replace(".", ",") + "}"]
     environ = os.environ | {
         "ERL_LIBS": LIBRARIES,
         "EJABBERD_CONFIG_PATH": str(place / "ejabberd.yml"),
@@ -172,6 +191,16 @@ def stock_ejabberd(
     }
     with _running(command, server, environ):
         yield server
+
+
+def shard_of(server: Stock, rooms: str = "") -> Shard:
+    options = {"domain": server.domain, "rooms": rooms}
+    return Shard("stock", "here", CAPABILITIES, options, Secret(PASSWORD), "canary:stock", ())
+
+
+def beat(canary: Canary) -> Heartbeat:
+    name = heartbeat_id(f"{time.time_ns():x}", canary.name, 1)
+    return Heartbeat(name, canary.name, "stock", 1, trio.current_time(), time.time(), Shape("canary:stock"))
 
 
 def _unused_host() -> str:

@@ -411,7 +411,7 @@ class Person:
 
 def processes_in(stack: ExitStack, place: Path) -> Processes:
     assert PYTHON.exists(), "there is no Synapse: python tools/servers.py install synapse"
-    place.mkdir(parents=True)
+    place.mkdir(parents=True, exist_ok=True)
     return Processes(place)
 
 

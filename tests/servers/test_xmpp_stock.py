@@ -14,20 +14,17 @@ import trio
 import trustme
 from msgspec import structs
 
-from canary.config import Secret, Shard
 from canary.drivers import LookFailed, Unauthorized
 from canary.drivers.network import Sockets
 from canary.drivers.xmpp import CAPABILITIES, open_driver
-from canary.events import Canary, CanaryName, Heartbeat, Shape, Stamp
-from canary.wire import heartbeat_id
+from canary.events import Canary, CanaryName, Stamp
 from tests.proving import HANG_S, wait_until
 from tests.servers.fleet import FULL, fleet_on, is_page, watching
 from tests.servers.functions import listing, not_working, switched_off, watch_healthy
-from tests.servers.stock import Stock, stock_ejabberd, stock_prosody
+from tests.servers.stock import PASSWORD, Stock, beat, shard_of, stock_ejabberd, stock_prosody
 
 pytestmark = pytest.mark.servers
 
-PASSWORD = "the password of the canaries"
 Start = Callable[..., AbstractContextManager[Stock]]
 BANNED_AFTER = 20
 """Failed logins after which ejabberd bans an address for an hour."""
@@ -53,19 +50,9 @@ def network(authority: trustme.CA) -> Sockets:
     return Sockets(tls)
 
 
-def shard_of(server: Stock, rooms: str = "") -> Shard:
-    options = {"domain": server.domain, "rooms": rooms}
-    return Shard("stock", "here", CAPABILITIES, options, Secret(PASSWORD), "canary:stock", ())
-
-
 def new_canaries(count: int, url: str, sends: bool = True) -> list[Canary]:
     run = f"{time.time_ns():x}"
     return [Canary(CanaryName(f"c{run}-{number}"), "here", "stock", url, sends) for number in range(count)]
-
-
-def beat(canary: Canary) -> Heartbeat:
-    name = heartbeat_id(f"{time.time_ns():x}", canary.name, 1)
-    return Heartbeat(name, canary.name, "stock", 1, trio.current_time(), time.time(), Shape("canary:stock"))
 
 
 @pytest.mark.parametrize("way", ["starttls", "tls", "websocket"])

@@ -145,5 +145,7 @@ def _refused(error: CommandError, url: str, shard: Shard) -> AttachError:
         namespace = shard.channel.partition(":")[0]
         return Unauthorized(reason, f"the server needs a channel namespace `{namespace}` with {NAMESPACE}")
     if error.code == LIMIT_EXCEEDED:
-        return Unauthorized(reason, "lower `channels`, or raise the server's `client.channel_limit`")
+        return Unauthorized(
+            reason, "lower `channels`, or raise the server's `client.channel_limit` for all users"
+        )
     return AttachError(reason)

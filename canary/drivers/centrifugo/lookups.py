@@ -82,7 +82,7 @@ class CentrifugoSession(CentrifugoConnection):
         if not subscribed.recovered:
             raise LookForbidden(
                 f"the server could not recover the last {len(newest)} publications of {channel}",
-                "if it recovers fewer by configuration, raise `client.recovery_max_publication_limit`",
+                "if it recovers fewer by configuration, raise `client.recovery_max_publication_limit` for all users",
             )
         return subscribed.publications
 

@@ -34,7 +34,7 @@ SUPPORT = {
     "catch_up": Support(),
     "idle_session": Support(),
     "push": Support(
-        "the agent's address, if it is private, must be in Synapse's `ip_range_whitelist`",
+        "the agent's address, if it is private, must be in Synapse's `ip_range_whitelist`, which lets any user make Synapse call it",
         needs_listener=True,
     ),
     "webhook": Support(

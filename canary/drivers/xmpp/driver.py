@@ -437,7 +437,7 @@ class XmppSession:
         except (StanzaError, SessionEnded) as error:
             problem = f"the login succeeded, but joining the rooms failed: {error}"
             if isinstance(error, StanzaError) and error.condition == "resource-constraint":
-                remedy = "a canary joins each room with up to two sessions: lower `channels`, or raise `max_user_conferences` of ejabberd"
+                remedy = "a canary joins each room with up to two sessions: lower `channels`, or raise `max_user_conferences` of ejabberd for all users"
                 raise Unauthorized(problem, remedy) from error
             if isinstance(error, StanzaError) and (is_remote or error.condition in REMOTE_FAILURES):
                 server = self._rooms[0].partition("@")[2]
