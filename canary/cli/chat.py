@@ -107,7 +107,7 @@ def chat_from_options(
     if sys.stdin.isatty():
         return ask(chat, secret_place, recognise=recognise)
     chat = recognise(chat) if recognise and chat.urls else chat
-    chat = replace(chat, driver=chat.driver or likely_driver(chat.urls))
+    chat = replace(chat, driver=chat.driver or _assumed_driver(chat))
     if recognise is None:
         _require_no_description(chat)
     return chat
@@ -142,6 +142,17 @@ def _read_once(path: str) -> Secret:
         raise ConfigError([Problem("--secret-file", None, f"cannot read {path}: {reason}")]) from None
 
 
+def _assumed_driver(chat: Chat) -> str:
+    """Return `likely_driver`, and tell the user if nothing but the default speaks for it."""
+    name = likely_driver(chat.urls)
+    if name == DEFAULT_DRIVER and chat.urls and not chat.settings:
+        click.echo(
+            f"canary: without --driver, `{name}` is assumed; a chat that has no driver needs `custom`",
+            err=True,
+        )
+    return name
+
+
 def likely_driver(urls: Sequence[str]) -> str:
     """Return the driver to which the scheme of one of these `[NAME=]URL` belongs, else the default driver."""
     schemes = {split_node(url, 1)[1].partition("://")[0].strip().lower() for url in urls} - {"https", "http"}
@@ -174,7 +185,7 @@ def ask(
     seen = recognise(chat) if recognise and not again else chat
     if again or not chat.driver:
         drivers = click.Choice(list(Drivers()))
-        name = _answer("Driver", seen.driver or likely_driver(chat.urls), drivers)
+        name = _answer("Driver", seen.driver or _assumed_driver(chat), drivers)
         chat = replace(chat, driver=name)
     chat = seen if seen.driver == chat.driver else replace(chat, draft=None)
     if recognise is None:

@@ -189,6 +189,7 @@ def test_an_existing_file_is_not_changed(tmp_path):
     [
         (["init"], "give the URL of the chat"),
         (["init", "http://127.0.0.1:1"], "--api-key: missing"),
+        (["init", "http://127.0.0.1:1"], "without --driver"),
         (["init", "http://127.0.0.1:1", "--driver", "xmpp", "--secret-env", "CHAT"], "--set domain: missing"),
         (
             ["init", "http://127.0.0.1:1", "--driver", "irc"],
