@@ -44,14 +44,16 @@ def clean_text(text: str, chars_max: int) -> str:
 def body_text(body: bytes | bytearray) -> str:
     """Return the beginning of an HTTP body as text. Of an HTML page, such as a proxy's error page, return only the words.
 
-    These are its first heading or preformatted text, else its title, else all its text.
+    These are its first heading or preformatted text, else its title, else all its text. A paragraph right after the heading is
+    included, because Django gives the reason there.
     """
     text = body[:READ_CHARS_MAX].decode(errors="replace").strip("\ufeff \t\r\n")
     if not text.startswith("<"):
         return text
     text = re.sub(r"(?is)<(script|style)\b.*?(?:</\1>|\Z)", " ", text)
-    parts = (re.search(rf"(?is)<({tags})\b[^<>]*>(.*?)(?:</\1>|\Z)", text) for tags in ("h1|pre", "title"))
-    text = next((part[2] for part in parts if part), text)
+    element = r"(?is)<({})\b[^<>]*>(.*?)(?:</\1>|\Z)(\s*<p>[^<]*|)"
+    parts = (re.search(element.format(tags), text) for tags in ("h1|pre", "title"))
+    text = next((part[2] + part[3] for part in parts if part), text)
     return " ".join(unescape(re.sub(r"<[^<>]*>?", " ", text)).split())
 
 

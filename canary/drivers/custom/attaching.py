@@ -349,7 +349,9 @@ class _UnawaitedSteps:
 async def _confirmed(session: CustomSession, awaited: Awaited) -> None:
     """Wait for the answer to a step that opens a session. Raises AttachError unless it is the expected one."""
     hint = ""
-    if awaited.step.name == "subscribe":
+    if isinstance(awaited.step.expect, str):
+        hint = "; `expect` must match a whole frame, and `*` in it stands for any text"
+    elif awaited.step.name == "subscribe":
         hint = '; if the chat does not answer this frame, write `confirm = "probe"`'
     await _in_time(session, awaited, lambda: session.answer(awaited), "got no answer", hint)
     assert awaited.answer is not None

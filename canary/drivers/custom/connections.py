@@ -46,11 +46,14 @@ class Connection:
 class Connections:
     """Several websockets as one `canary.drivers.live.LiveConnection`, which ends when any of them ends.
 
-    Its messages are pairs of a `Connection` and the bytes that it received.
+    Its messages are pairs of a `Connection` and the bytes that it received. `ping` replaces the ping of a websocket.
     """
 
-    def __init__(self, connections: Sequence[Connection]) -> None:
+    def __init__(
+        self, connections: Sequence[Connection], ping: Callable[[Connection], None] | None = None
+    ) -> None:
         self.all = connections
+        self._ping = ping or (lambda connection: connection.transport.post_ping())
 
     @property
     def alive_at(self) -> float:
@@ -75,7 +78,7 @@ class Connections:
 
     def post_ping(self) -> None:
         for connection in self.all:
-            connection.transport.post_ping()
+            self._ping(connection)
 
     async def ended(self) -> ConnectionClosed:
         closed = next(connection for connection in self.all if not connection.transport.is_open)

@@ -113,6 +113,8 @@ class Ping:
     every_s: float = 0.0
     answer_to: Any = None
     answer_with: Any = None
+    websocket: bool = True
+    """False: `frame` also replaces the pings of the websocket. InspIRCd ends a connection that sends them every 2 s."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@ import httpx
 import trio
 from websockets.exceptions import ConnectionClosed
 
-from canary.drivers import Unreachable, WrongProtocol
+from canary.drivers import SessionEnded, Unreachable, WrongProtocol
 from canary.drivers.calls import InvalidRequest
 from canary.drivers.custom.accounts import CHAT
 from canary.drivers.custom.framings.sse import EventReader
@@ -25,6 +25,9 @@ CONTENT_TYPE = "text/event-stream"
 HEADERS = {"Accept": CONTENT_TYPE, "Accept-Encoding": "identity", "Cache-Control": "no-cache"}
 
 BUFFERED = "a proxy may buffer it"
+
+CUT_CHECKS = 5
+"""A stream is buffered if all that arrived during so many checks of its session ended within an event."""
 
 
 class StreamClosed(ConnectionClosed):
@@ -92,6 +95,7 @@ class EventStream:
         self._link = link
         self._answer = AnswerReader()
         self._events = EventReader()
+        self._cut_checks = 0
         self._end: Exception | None = None
         self._unread: list[tuple[bytes, Arrival]] = []
         self._on_message: OnMessage = self._keep
@@ -119,6 +123,8 @@ class EventStream:
             if answer.body and answer.head is not None and _is_stream(answer.head):
                 events.extend(self._events.feed(bytes(answer.body)))
                 answer.body.clear()
+                if not self._events.is_within_event:
+                    self._cut_checks = 0
             if answer.is_complete or len(answer.body) > READ_CHARS_MAX:
                 self._end = StreamClosed("the chat ended the event stream")
         except httpx.RemoteProtocolError as error:
@@ -131,6 +137,18 @@ class EventStream:
             self._link.close()
             self._on_end()
         self._changed.wake()
+
+    def check_buffering(self) -> None:
+        """Raise SessionEnded if a proxy passes on only full buffers. Call it at each check of the session.
+
+        Each heartbeat then pushes earlier ones through before their deadline, while a user in a quiet room would wait without end.
+        """
+        if self._events.is_within_event:
+            self._cut_checks += 1
+        if self._cut_checks > CUT_CHECKS:
+            raise SessionEnded(
+                f"the event stream keeps stopping in the middle of an event; {BUFFERED}", violation=True
+            )
 
     def _keep(self, event: bytes, arrival: Arrival) -> None:
         self._unread.append((event, arrival))

@@ -421,7 +421,10 @@ class _DescriptionReader:
             table.duration("every", 20.0),
             self._template(answer, "to", only=set()),
             self._template(answer, "with", only={"uuid"}),
+            table.flag("websocket", True),
         )
+        if not ping.websocket and ping.frame is None:
+            table.problem("websocket", "needs `frame`, whose answer shows that a silent connection works")
         if (ping.answer_to is None) != (ping.answer_with is None):
             table.problem(
                 "answer", 'needs both keys, such as { to = { type = "ping" }, with = { type = "pong" } }'

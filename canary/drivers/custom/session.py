@@ -85,7 +85,10 @@ class CustomSession(LiveSession):
         recent: RecentHeartbeats,
         deliveries: Deliveries,
     ) -> None:
-        super().__init__(Connections(connections), recent)
+        ping = (
+            None if description.ping.websocket else partial(self._post_own, template=description.ping.frame)
+        )
+        super().__init__(Connections(connections, ping), recent)
         self.connections = connections
         self.canary = canary
         self.node, self.build, self.connection = canary.node or UNKNOWN, UNKNOWN, uuid4().hex
@@ -393,6 +396,7 @@ class CustomSession(LiveSession):
             # Checks are counted and not seconds, so that a stall of this program is not taken for silence of the chat.
             connection.silent_checks += 1
             if isinstance(connection.transport, EventStream):
+                connection.transport.check_buffering()
                 self._check_stream(connection, connection.transport)
             if (connection.silent_checks - 1) * CHECK_EVERY_S >= connection.framing.silence_max_s:
                 silence = f"the chat sent no message for {connection.framing.silence_max_s:g} s"

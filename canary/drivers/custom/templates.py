@@ -91,16 +91,40 @@ def matches(pattern: Any, document: Any, values: Values | None = None) -> bool:
 
     A table matches an object that has at least its keys, and a list matches a list that begins with its items. A string with
     placeholders matches their values, also if the chat has turned a number into text or back. If `values` is None, it matches anything.
+    If the whole pattern is a text, as for a protocol of lines, each `*` in it stands for any text.
     """
+    if not (isinstance(pattern, str) and isinstance(document, str)):
+        return _contains(pattern, document, values)
+    if values is None:
+        return _has_pieces(document, FILLED.sub("*", pattern).split("*"))
+    return _has_pieces(document, [fill_text(piece, values) for piece in pattern.split("*")])
+
+
+def _has_pieces(text: str, pieces: list[str]) -> bool:
+    """Return whether a text is these pieces with anything between them. Unlike a regular expression, this takes linear time."""
+    if len(pieces) == 1:
+        return text == pieces[0]
+    first, *middle, last = pieces
+    rest = text.removeprefix(first)
+    for piece in filter(None, middle):
+        _, found, rest = rest.partition(piece)
+        if not found:
+            return False
+    return text.startswith(first) and rest.endswith(last)
+
+
+def _contains(pattern: Any, document: Any, values: Values | None) -> bool:
     if isinstance(pattern, dict):
         if values is not None:
             pattern = {fill_text(key, values): part for key, part in pattern.items()}
         return isinstance(document, dict) and all(
-            key in document and matches(part, document[key], values) for key, part in pattern.items()
+            key in document and _contains(part, document[key], values) for key, part in pattern.items()
         )
     if isinstance(pattern, list):
         is_long_enough = isinstance(document, list) and len(document) >= len(pattern)
-        return is_long_enough and all(matches(part, document[at], values) for at, part in enumerate(pattern))
+        return is_long_enough and all(
+            _contains(part, document[at], values) for at, part in enumerate(pattern)
+        )
     if isinstance(pattern, str) and FILLED.search(pattern):
         if values is None:
             return True

@@ -80,6 +80,7 @@ class ChatServer:
     """`serve` handles a stream. `heard` has all received frames, and `asked` the path and query of each handshake."""
 
     path: str
+    websocket_pings = 0
 
     def __init__(self) -> None:
         self.clients: list[Client] = []
@@ -115,6 +116,8 @@ class ChatServer:
                 status = self.refusal(client) if address.path == self.path else 404
                 protocol.send_response(protocol.reject(status, "") if status else protocol.accept(event))
                 self.greet(client)
+            elif event.opcode is Opcode.PING:
+                self.websocket_pings += 1
             elif event.opcode is Opcode.TEXT:
                 self.heard.append(self.decode(event.data))
                 self.handle(client, self.heard[-1])

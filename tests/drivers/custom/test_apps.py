@@ -405,6 +405,29 @@ async def test_an_event_stream_is_dead_only_if_it_is_silent_while_heartbeats_pas
                 await received(session, 15)
 
 
+async def test_a_stream_that_stops_only_within_events_is_buffered(prepared, autojump_clock):
+    async def deliver(parts):
+        for part in parts:
+            await app.write(app.streams[-1], part)
+            await received(session)
+
+    async with prepared(app := StreamApp(), EVENTS) as driver, driver.attach(ONE) as session:
+        await deliver([b"data: a", b"b\n\n"] * 10 + [b":"] * 20)
+        with pytest.raises(SessionEnded, match="a proxy may buffer"):
+            await deliver([b"b\n\ndata: a"] * 13)
+
+
+async def test_a_frame_can_replace_the_pings_of_the_websocket(prepared, autojump_clock):
+    description = SHORT + 'ping = { frame = "1", websocket = false }'
+    async with prepared(app := FramesApp(), description) as driver, driver.attach(ONE) as session:
+        app.handle = lambda client, frame: client.send(2)
+        await received(session, 30)
+        app.handle = lambda client, frame: None
+        with pytest.raises(SessionEnded):
+            await received(session, 8)
+    assert app.websocket_pings == 0
+
+
 @pytest.mark.parametrize(
     ("head", "error", "words"),
     [

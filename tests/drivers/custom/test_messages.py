@@ -54,6 +54,7 @@ def test_no_piece_of_a_token_in_base64_is_left():
     [
         (b"<html><title>502 Bad Gateway</title><h1>502 Bad Gateway</h1><hr>nginx</html>", "Bad Gateway"),
         (b"<!DOCTYPE html><title>Error</title><pre>Cannot POST /a&amp;b</pre>", "Cannot POST /a&b"),
+        (b"<h1>No <i>way</i></h1>\n<p>Bad token.</p><p>Help</p>", "No way Bad token."),
         (b"<style>p{}</style><p>Back <b>soon", "Back soon"),
         (b'{"ok":false,"error":{"message":"no\\u001b\\nbus"}}', "no bus"),
         (b'{"ok":false}', '{"ok":false}'),

@@ -109,6 +109,7 @@ MISTAKES = [
     (JSON, "send.stores = true", "send.stores", "`history`"),
     (JSON, 'receive.match = "{room}"', "receive.match", "here there are none"),
     (IO, 'ping = { frame = "2" }', "ping", "remove this table"),
+    (JSON, "ping.websocket = false", "ping.websocket", "needs `frame`"),
     (JSON, 'ping.answer = { to = "ping" }', "ping.answer", "needs both keys"),
     (JSON, 'history = { get = "/h", take.id = "id" }', "history.take", "remove it"),
     (JSON, 'history = { get = "/h", limit = 5000 }', "history.limit", "from 1 to 1000"),

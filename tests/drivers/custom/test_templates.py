@@ -41,6 +41,11 @@ def test_placeholders_are_found_in_all_values_and_keys():
         ({"ref": "{ref}"}, {"ref": 7}, True),
         ({"ref": "{ref}"}, {"ref": "8"}, False),
         ({"ref": "{ref}"}, {"ref": [7]}, False),
+        ("* 001 {ref}*", ":irc 001 7 :Welcome", True),
+        ("* 001 *", ":irc 002 7", False),
+        ("001", ":irc 001 7", False),
+        ("ab*ba", "aba", False),
+        ({"topic": "*"}, {"topic": "news"}, False),
     ],
 )
 def test_a_pattern_matches_a_document_that_contains_it(pattern, document, is_match):
@@ -49,6 +54,8 @@ def test_a_pattern_matches_a_document_that_contains_it(pattern, document, is_mat
 
 def test_without_values_a_placeholder_matches_anything():
     assert matches({"ref": "{ref}"}, {"ref": [8]})
+    assert matches("OK {ref}", "OK 8")
+    assert not matches("OK {ref}", "MESSAGE hello")
 
 
 @pytest.mark.parametrize(

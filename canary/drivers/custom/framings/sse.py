@@ -21,6 +21,11 @@ class EventReader:
         self._is_first_line = True
         self._is_after_cr = False
 
+    @property
+    def is_within_event(self) -> bool:
+        """Whether data of an event has arrived, and its end has not."""
+        return bool(self._data) or self._line.startswith(b"data:")
+
     def feed(self, part: bytes) -> Iterator[bytes]:
         """Yield the events that this part completes. It must not be empty. Raises ValueError if an event is too large."""
         rest = part.removeprefix(b"\n") if self._is_after_cr else part

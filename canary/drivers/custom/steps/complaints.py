@@ -70,6 +70,8 @@ def first_answer(messages: Sequence[str]) -> str:
 
 def remedy_for(words: str, step: str) -> str:
     """Return the key that avoids the error with these words in a step, as the end of a message. Empty if none is known."""
+    if names_rate_limit(words) and re.search(r"\bpings?\b", words, re.IGNORECASE):
+        return "; give the chat's own ping as `ping.frame`, and write `ping.websocket = false`"
     if step == "send" and names_rate_limit(words):
         return "; if this limit is intended, give canary a longer `period`"
     if step == "send" and TOO_LONG.search(words):

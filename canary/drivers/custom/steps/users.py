@@ -33,8 +33,10 @@ class Users:
         if not listed:
             return fill_text(description.user, {"canary": canary, "short": short_name(canary)})
         if len(self._names) >= len(listed) and not description.may_share_accounts:
+            each = "two" if description.has_second_account else "one"
             raise Unauthorized(
-                f"no account is left for {canary}, which needs its own", "add more to `accounts`"
+                f"no account is left for {canary}, which needs its own",
+                f"list {each} for each canary in `accounts`",
             )
         return listed[len(self._names) % len(listed)]
 
