@@ -112,7 +112,7 @@ full, exits with 3.
 def cli() -> str:
     doors = [(canary.cli.cli, "canary"), (cluster.__main__.main, "python -m cluster")]
     parts = [part for group, name in doors for part in _commands(group, click.Context(group, info_name=name))]
-    codes = re.findall(r"(\d)  (.*?)(?=   *\d  |\n|$)", canary.cli.__doc__ or "")
+    codes = re.findall(r"(\d+) +(.*?)(?=   *\d  |\n|$)", canary.cli.__doc__ or "")
     rows = [(code, prose(meaning)) for code, meaning in sorted(codes)]
     return CLI.format(made=MADE, codes=table(("exit", "means"), rows), commands="\n\n".join(parts))
 
@@ -417,6 +417,8 @@ def _default(path: str, key: canary.config.Key) -> str:
         return "`NAME`"
     if key.words == "a duration":
         return f'`"{_duration(float(key.default))}"`'
+    if isinstance(key.default, bool):
+        return f"`{key.default}`".lower()  # as TOML spells it
     return f'`"{key.default}"`' if isinstance(key.default, str) else f"`{key.default}`"
 
 

@@ -143,7 +143,7 @@ class Shard:
     entries: tuple[Entry, ...]
     """The nodes of the shard, by name, with their addresses. Deliveries are measured between every ordered pair of nodes."""
     token_command: tuple[str, ...] = ()
-    """Of `stream` and `centrifugo`, in place of the secret: a program with its arguments that prints a token for the user whose id
+    """In place of the secret, except with `xmpp`: a program with its arguments that prints a token for the user whose id
     replaces `{user}`. It is started without a shell."""
     proxy: Secret | None = None
     """The forward proxy to this shard: its URL, or `env` for the one that HTTPS_PROXY, HTTP_PROXY, ALL_PROXY and NO_PROXY
@@ -286,8 +286,8 @@ class OwnHealth:
     """If the agent cannot judge the shards for longer than this because of its own faults, it raises an alarm about itself. It does so
     too if the clock of its machine is wrong by seconds for longer than this."""
     peers: tuple[str, ...] = ()
-    """The URLs of all agents of the fleet, which the live page and `canary status` show, and with which an agent shares alerts in PagerDuty, such as `http://eu.example.com:9464`. A password belongs into
-    `~/.netrc`."""
+    """The URLs of all agents of the fleet, such as `http://eu.example.com:9464`. They send each alert once, share maintenance and
+    acknowledgements, and page if one of them is silent. The live page and `canary status` show them all. A password belongs into `~/.netrc`."""
 
 
 ALERT_EXPIRES_S = 240.0

@@ -17,7 +17,7 @@ class NodesListed(Struct, frozen=True, gc=False):
 
 
 class UsersRefused(Struct, frozen=True, gc=False):
-    """The event that the spare users have changed which the chat has never accepted. They are not tested."""
+    """The spare users that the chat has never accepted, which are not tested. The event comes when this list changes."""
 
     shard: str
     at: float
