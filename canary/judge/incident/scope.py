@@ -482,8 +482,10 @@ def _written(literal: Literal) -> int:
     return list(ATTRIBUTES).index(literal[0])
 
 
-def _preference(conjunction: Conjunction) -> tuple[list[int], Conjunction]:
-    return sorted(PREFERENCE.index(name) for name, _ in conjunction), conjunction
+def _preference(conjunction: Conjunction) -> tuple[bool, list[int], Conjunction]:
+    # A canary that never had a session has met no build. That is an effect of its failure.
+    has_unknown = any(value == UNKNOWN for _, value in conjunction)
+    return has_unknown, sorted(PREFERENCE.index(name) for name, _ in conjunction), conjunction
 
 
 def _yes(holds: bool) -> str:

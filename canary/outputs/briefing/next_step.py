@@ -58,7 +58,7 @@ def incident_step(incident: Incident) -> str:
         )
     if gone := untested_rollback(incident):
         return f"wait for the next test; {names_text(gone)} {agreeing('is', 'are', gone)} gone"
-    if incident.has_paused:
+    if incident.has_paused and not names_a_canary(incident.scope):  # that may only have left its node
         return "wait for the next tests, which show whether anything still fails"
     if builds := _builds_to_remove(incident):
         return _rollback_step(incident, [build for build in builds if build not in incident.withdrawn_builds])

@@ -55,7 +55,9 @@ def _end_text(rule: Rule, conjunction: Conjunction, end: str, with_noun: bool = 
     values = dict(conjunction)
     nodes = end_nodes(rule, conjunction, end)
     if end in values:
-        return f"{names_text(nodes) or 'an unknown node'} (seen only by test user {values[end]})"
+        # Behind one address, other canaries may meet that node too.
+        place = f"{names_text(nodes)} (seen only" if nodes else "an unknown node (seen"
+        return f"{place} by test user {values[end]})"
     if nodes and with_noun:
         noun = "node" if len(nodes) == 1 else "nodes"
         return f"{noun} {names_text(nodes)}"

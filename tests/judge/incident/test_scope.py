@@ -6,7 +6,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from canary.events import Aspect, Labels, Rate, Rule, Scope, Shape
+from canary.events import UNKNOWN, Aspect, End, Labels, Rate, Rule, Scope, Shape
 from canary.judge.incident.scope import add_region, covers, explain, remove_region
 from canary.plan import shape_of
 from tests.places import (
@@ -193,6 +193,12 @@ def test_a_healthy_fleet_with_many_kinds_of_messages_gets_no_rule() -> None:
     for seed in range(20):
         routes = passages(both_regions_per_node(), rollout(seed % 4))
         assert explain(shaped(routes, lambda labels: 0.0005, 200, Random(seed)), 0.001).rules == ()
+
+
+def test_a_canary_that_never_had_a_session_is_named_and_not_its_unknown_build() -> None:
+    ends = {End("eu", "n1", UNKNOWN, "refused"): Rate(9, 9), End("eu", "n1", "b1", "other"): Rate(0, 9)}
+    scope = explain({Labels("chat", end, end): rate for end, rate in ends.items()}, 0.001, Aspect.SESSION)
+    assert scope.rules[0].conjunctions[0] == (("receiver", "refused"),)
 
 
 def test_an_unknown_label_is_no_explanation() -> None:
