@@ -26,6 +26,7 @@ from canary.events import (
     Occasion,
 )
 from canary.fleet import Fleet, Output, run_fleet
+from canary.fleet.nodes.rollout import Rollout
 from canary.journal import Journal, open_journal, write_journal
 from canary.journal.maintenance import MaintenanceReporter, agent_notes
 from canary.journal.resuming.baseline import keeping_baseline
@@ -105,6 +106,8 @@ class Agent:
     """What to correct in the times of the open incidents and own faults that this agent takes over."""
     say_export: Callable[[str], None] | None = None
     """Gets the lines about the export of traces in place of `say`."""
+    rollout: Rollout | None = None
+    """That of a spot check."""
 
 
 async def run_agent(agent: Agent) -> dict[CanaryName, str]:
@@ -162,6 +165,7 @@ async def run_agent(agent: Agent) -> dict[CanaryName, str]:
             failed=takeover.failed,
             memory=takeover.memory,
             beats=agent.beats,
+            rollout=agent.rollout,
             stop=agent.stop,
             patient=agent.patient and takeover.worked_before,
             say=agent.say,

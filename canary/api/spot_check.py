@@ -11,8 +11,10 @@ import trio
 
 from canary.agent import Agent, View, run_agent, wall_offset_s
 from canary.config import Config, listen_address
+from canary.drivers.network import Network, Sockets
 from canary.errors import UserError
-from canary.events import CanaryName, Event, Probed
+from canary.events import CanaryName, Detached, Event, Probed
+from canary.fleet.nodes.rollout import Rollout
 from canary.http.server import listening_socket
 from canary.journal import JournalError
 from canary.judge.probe_results import FunctionState
@@ -29,6 +31,9 @@ CHECK_BEATS = 2
 
 CHANNELS_S = 12.0
 """The longest time that a check spends on reaching all channels of a shard."""
+
+REPEATS_MAX = 8
+"""How often a check begins again because of a rollout. Each time, another node has been replaced."""
 
 
 class ReadForbidden(UserError):
@@ -131,37 +136,53 @@ class SpotCheck:
         journal: Path | None,
         say: Callable[[str], None],
         views: Sequence[View] = (),
+        network: Network | None = None,
     ) -> dict[CanaryName, str]:
         """Send the heartbeats, and return the canaries that have no session at the end, each with the reason.
 
-        All events are appended to `events`, so the caller has them also if it cancels the call. `say` gets the agent's own problems.
+        All events are put into `events`, so the caller has them also if it cancels the call. `say` gets the agent's own problems.
 
         Each quick function is probed once through each node. A further call within its period repeats the last result instead, to
-        keep the limits of the chat.
+        keep the limits of the chat. If a rollout of pods has disturbed the check, it begins again, with new heartbeats and `events`.
         """
         quick = [group for group in self.plan.probes if group.function.quick]
         recent = [self._recent(group) for group in quick]
         due = tuple(group for group, results in zip(quick, recent, strict=True) if not results)
         self._repeated[:] = [probed for results in recent for probed in results]
-        events += self._repeated
 
         async def collect(channel: AsyncIterable[Event]) -> None:
             async for event in channel:
                 events.append(event)
 
-        agent = Agent(
-            replace(self.plan, probes=due, probe_rounds=1),
-            Random(),
-            wall_offset_s(),
-            say=say,
-            journal=journal,
-            traces=False,  # only where something failed, and then when the answer is known
-            views=[collect, *views],
-            beats=self.beats,
-        )
-        troubles = await run_agent(agent)
+        for repeats in range(REPEATS_MAX + 1):
+            events[:] = self._repeated
+            agent = Agent(
+                replace(self.plan, probes=due, probe_rounds=1),
+                Random(),
+                wall_offset_s(),
+                say=say,
+                journal=journal,
+                traces=False,  # only where something failed, and then when the answer is known
+                views=[collect, *views],
+                beats=self.beats,
+                network=network or Sockets(),
+            )
+            rollout = Rollout(agent.network, say)
+            troubles = await run_agent(replace(agent, rollout=rollout))
+            if repeats == REPEATS_MAX or not await self._was_disturbed(events, troubles, rollout):
+                break
+            say("canary: nodes were replaced during the check, so it begins again")
         self._probed[:] = [event for event in events if isinstance(event, Probed)]
         return troubles
+
+    async def _was_disturbed(
+        self, events: list[Event], troubles: dict[CanaryName, str], rollout: Rollout
+    ) -> bool:
+        result = judge_spot_check(events, troubles, self.limits, self.plan.probes)
+        return result.may_be_from_a_stop and await rollout.has_disturbed(
+            has_failed=result.health is Health.FAILING,
+            has_lost_session=any(isinstance(event, Detached) for event in events),
+        )
 
     def _recent(self, group: ProbeGroup) -> list[Probed]:
         # Returns the last round of the group, unless the next is due or nothing of it was tried.

@@ -44,6 +44,7 @@ from canary.fleet.extra.reads import ReadLimit
 from canary.fleet.extra.traffic import ExtraTraffic
 from canary.fleet.judging import FactQueue, JudgeTask, Output
 from canary.fleet.nodes import Following
+from canary.fleet.nodes.rollout import Rollout
 from canary.fleet.notices import FailureNotices
 from canary.fleet.preparation import prepare_a_part
 from canary.fleet.probes import Probing
@@ -107,6 +108,8 @@ class Fleet:
     """Further outputs, which compute the result of the run. A bug in one of them ends it, so that the result cannot be wrong."""
     memory: FleetMemory = field(default_factory=FleetMemory)
     """What the run before has stored. This run updates it."""
+    rollout: Rollout | None = None
+    """That of a spot check."""
 
 
 async def run_fleet(fleet: Fleet) -> dict[CanaryName, str]:
@@ -120,7 +123,14 @@ async def run_fleet(fleet: Fleet) -> dict[CanaryName, str]:
     """
     takes_turns = fleet.beats is None
     following = Following(
-        fleet.plan, fleet.drivers, fleet.network, fleet.random, fleet.say, takes_turns, fleet.memory
+        fleet.plan,
+        fleet.drivers,
+        fleet.network,
+        fleet.random,
+        fleet.say,
+        takes_turns,
+        fleet.memory,
+        fleet.rollout,
     )
     routed = replace(fleet, drivers=following.drivers, outputs=[*fleet.outputs, *following.outputs])
     with rare_garbage_collection():
@@ -180,7 +190,8 @@ async def _run(fleet: Fleet, following: Following, nursery: trio.Nursery) -> dic
         auditors[shard], due = trio.open_memory_channel[AuditDue | SearchDue](AUDITS_MAX)
         search = StoreSearch(driver, readers[shard], bugs) if shard in readers else None
         nursery.start_soon(_auditor_of(fleet, shard, extra, clock), driver, here, due, put, bugs, search)
-        nursery.start_soon(_prepare_and_start_shard, fleet, shard, here, control, bugs, nursery)
+        prepare = partial(_prepare_shard, fleet, shard, here, control, bugs, nursery)
+        nursery.start_soon(_start_shard, fleet, here, prepare, nursery)
     probes = _probes_of(fleet, clients, facts, control, bugs, extra.budgets)
     nursery.start_soon(probes.listen)
     outputs += [probes.handlers, extra.handlers]
@@ -236,26 +247,11 @@ def _probes_of(
     return Probing(fleet.plan, reporters, run, fleet.network, bugs)
 
 
-async def _prepare_and_start_shard(
-    fleet: Fleet,
-    shard: str,
-    clients: Sequence[Client],
-    control: ControlTargets,
-    bugs: BugReporter,
-    nursery: trio.Nursery,
+async def _start_shard(
+    fleet: Fleet, clients: Sequence[Client], prepare: Callable[[], Awaitable[None]], nursery: trio.Nursery
 ) -> None:
-    part = f"preparation of shard {shard}"
-    await keep_running(
-        part,
-        _prepare_shard,
-        fleet,
-        shard,
-        clients,
-        control,
-        bugs,
-        nursery,
-        fatal=(Unauthorized, WrongProtocol),
-    )
+    shard = clients[0].canary.shard
+    await keep_running(f"preparation of shard {shard}", prepare, fatal=(Unauthorized, WrongProtocol))
     if senders := [client.canary for client in clients if client.canary.sends]:
         driver, settings = fleet.drivers[shard], fleet.plan.config.shard(shard)
         nursery.start_soon(keep_removing, driver, settings, senders[0], fleet.network.wall, fleet.say)

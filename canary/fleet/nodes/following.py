@@ -29,8 +29,8 @@ from canary.events import (
 )
 from canary.events.places import FailingSeat, FleetMemory
 from canary.fleet.client import Client
-from canary.fleet.nodes.known import STALE_S
 from canary.fleet.nodes.name import NodeName
+from canary.fleet.nodes.rollout import Rollout
 from canary.fleet.nodes.routing import Occupants, RoutedDriver, RoutedSignals
 from canary.fleet.nodes.seats import Seat, Seating, SeatState
 from canary.fleet.sender import ReportFact
@@ -52,8 +52,8 @@ class Following:
     """Follows the nodes of all shards of a plan that have `address_per_node`. There may be none.
 
     Use `drivers` in place of the shards' own, pass the facts of each canary through `reporter`, add `outputs` to those of the fleet, and
-    call `start`. Unless `takes_turns`, canaries change their node only if the name changes, and wait at the start for a
-    failing address to leave it. `memory` has the seats at which the run before has met failures, and gets those of this run.
+    call `start`. Unless `takes_turns`, canaries change their node only if the name changes.
+    `memory` has the seats at which the run before has met failures, and gets those of this run.
     """
 
     def __init__(
@@ -65,6 +65,7 @@ class Following:
         say: Callable[[str], None],
         takes_turns: bool,
         memory: FleetMemory | None = None,
+        rollout: Rollout | None = None,
     ) -> None:
         self.drivers = dict(drivers)
         self._takes_turns = takes_turns
@@ -88,11 +89,15 @@ class Following:
         for shard in map(plan.config.shard, drivers):
             if shard.address_per_node:
                 host = urlsplit(shard.entries[0].url).hostname or ""
-                name = self._names.setdefault(shard.nodes_host, NodeName(shard.nodes_host, network, say))
+                name = self._names.setdefault(
+                    shard.nodes_host, NodeName(shard.nodes_host, network, say, rollout is not None)
+                )
+                if rollout is not None:
+                    rollout.urls[name] = shard.entries[0].url
                 here = [user for user in users if user.shard == shard.name]
                 occupants = _seat(here, turn_s, random)
                 self._occupants |= {user.name: occupants[user.region, user.entry] for user in here}
-                routed = RoutedDriver(drivers[shard.name], name, occupants, host, waits=not takes_turns)
+                routed = RoutedDriver(drivers[shard.name], name, occupants, host)
                 self.drivers[shard.name] = cast(Driver, routed)
                 self._shards.append((shard, name))
         for canary in self._memory.seats.keys() & self._occupants.keys():
@@ -142,9 +147,9 @@ class Following:
             nursery.start_soon(keep_running, PART, self._keep_moving, name, here)
 
     async def wait_tried(self) -> None:
-        """Wait until each canary that follows a name has a session, or has failed at an address that stays in the name."""
+        """Wait until each canary that follows a name has a session, or has failed. The address of a deleted pod may not answer."""
         clients = [client for occupants in self._occupants.values() for client in occupants.clients]
-        with trio.move_on_after(STALE_S + DIAL_S):
+        with trio.move_on_after((len(clients) + 1) * DIAL_S):
             while not all(client.attached or client.trouble for client in clients):  # noqa: ASYNC110 - an event would take memory in every client
                 await trio.sleep(0.1)
 

@@ -1,7 +1,7 @@
 """Resolves a host name that has one address for each node, again and again."""
 
 import socket
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from math import inf
 from typing import NoReturn
 
@@ -10,7 +10,7 @@ import trio
 from canary.drivers import Unreachable
 from canary.drivers.network import DIAL_S, RESOLVE_S, Network, addresses_of, silent_resolver
 from canary.drivers.own_fault import own_fault
-from canary.fleet.nodes.known import STALE_S, KnownNodes
+from canary.fleet.nodes.known import KnownNodes
 
 RESOLVE_EVERY_S = 2.0
 
@@ -34,18 +34,21 @@ class NodeName:
     as retired.
     """
 
-    def __init__(self, host: str, network: Network, say: Callable[[str], None]) -> None:
+    def __init__(
+        self, host: str, network: Network, say: Callable[[str], None], is_check: bool = False
+    ) -> None:
         self.host = host
         self.addresses: tuple[str, ...] = ()
         """Sorted. Empty until the first answer."""
         self._network = network
         self._say = say
+        self._is_check = is_check
         self.nodes = KnownNodes()
         self.is_empty = False
+        self.has_changed = False
+        self.failed_at: dict[str, float] = {}
+        """When a canary first failed at each address. Only a spot check records it."""
         self._empty_since = inf
-        self._current_at = trio.current_time() + STALE_S
-        """From then on, no cache has an answer from before the start."""
-        self._has_waited = False
         self._error: OSError | None = None
         """Of the last query."""
         self._is_slow = False
@@ -59,6 +62,10 @@ class NodeName:
 
     def note_node(self, address: str, node: str, build: str = "") -> None:
         self.nodes.note_session(address, node, build, trio.current_time())
+
+    def note_failure(self, address: str) -> None:
+        if self._is_check:
+            self.failed_at.setdefault(address, trio.current_time())
 
     @property
     def empty_text(self) -> str:
@@ -80,19 +87,6 @@ class NodeName:
             await self._refresh(RESOLVE_S)
         return address not in self.addresses
 
-    async def was_stale(self, addresses: Collection[str]) -> bool:
-        """Wait until one of these failing addresses leaves the name. Return False if none has within STALE_S of the start."""
-        while set(addresses) <= set(self.addresses):
-            if self.is_empty or trio.current_time() >= self._current_at:
-                return False
-            if not self._has_waited:
-                self._has_waited = True
-                self._say(
-                    f"canary: {min(addresses)} fails; waiting up to {STALE_S:.0f} s, in case it leaves {self.host}"
-                )
-            await self._next_answer.wait()
-        return True
-
     async def _refresh(self, within_s: float) -> None:
         self._wanted.set()
         with trio.move_on_after(within_s) as waiting:
@@ -101,7 +95,8 @@ class NodeName:
             self._is_slow = True
 
     async def keep_resolving(self) -> NoReturn:
-        self.addresses = self.addresses or _last_answers().get(self.host, ())
+        if not self._is_check:  # it would begin at the nodes of the check before
+            self.addresses = self.addresses or _last_answers().get(self.host, ())
         while True:
             answered = self._next_answer
             self._next_answer, self._wanted = trio.Event(), trio.Event()
@@ -128,6 +123,7 @@ class NodeName:
             self._say(f"canary: {self.host} resolves again")
         self._error, self._is_slow = None, False
         self.is_empty, self._empty_since = False, inf
+        self.has_changed |= self.addresses not in ((), addresses)
         self.addresses = _last_answers()[self.host] = addresses
         self.nodes.note_answer(addresses, trio.current_time())
 

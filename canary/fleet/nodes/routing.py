@@ -80,6 +80,7 @@ class RoutedSession:
         except SessionEnded as error:
             if self.owner is not None and _failures_of_node(error):
                 self._name.nodes.note_closed(self.address)
+                self._name.note_failure(self.address)
             await _raise_if_left(error, self._name, self.address)
             raise
         raise SessionEnded(self._name.empty_text) if self._name.is_empty else NodeLeft(MOVES)
@@ -169,7 +170,7 @@ class RoutedDriver:
     """Implements `Driver`, and the optional interfaces that `driver` has. `occupants` are by region and entry.
 
     Each public async method of `driver` whose first argument is a canary, or a sequence of them, is routed. `host` is the name in
-    the shard's URL, if that is not `name`. With `waits`, a node that fails at the start counts only if it stays in the name.
+    the shard's URL, if that is not `name`.
     """
 
     def __init__(
@@ -178,9 +179,8 @@ class RoutedDriver:
         name: NodeName,
         occupants: Mapping[tuple[str, str], Occupants],
         host: str = "",
-        waits: bool = False,
     ) -> None:
-        self._host, self._waits = host or name.host, waits
+        self._host = host or name.host
         self._driver = driver
         self._name = name
         self._occupants = occupants
@@ -224,14 +224,13 @@ class RoutedDriver:
             except Exception as error:
                 if _failures_of_node(error):
                     errors.append(error)
+                    self._name.note_failure(address)
                     self._refusing = self._refusing.intersection(addresses) | {address}
                 elif errors and isinstance(error, LoginHeld):
                     break  # because of the refusal at the address before
                 else:
                     raise
         refusals = [error for error in errors if _is_refusal(error)]
-        if self._waits and not refusals and await self._name.was_stale(addresses):
-            return await self._prepare(method, *arguments)
         raise (refusals or errors)[0]
 
     async def _call(
@@ -246,6 +245,8 @@ class RoutedDriver:
             with self._pinning(address):
                 result = await method(users, *arguments)
         except Exception as error:
+            if occupants.owner_of(user) and _failures_of_node(error):
+                self._name.note_failure(address)
             if not stays:
                 await _raise_if_left(error, self._name, address)
             raise
@@ -260,8 +261,15 @@ class RoutedDriver:
         await self._name.wait_known()
         occupants = self._occupants_of(canary)
         owner = occupants.owner_of(canary)
+        address = occupants.address_of(canary) if owner is None else occupants.seat.address
         async with AsyncExitStack() as stack:
-            opened, address = await self._open_at_seat(stack, canary, owner)
+            stack.enter_context(self._pinning(address))
+            try:
+                opened = await self._open(stack, self._driver.attach(canary), address)
+            except Exception as error:
+                if owner is not None:
+                    self._note_failed_attempt(owner, address, error)
+                raise
             session = RoutedHeartbeats(as_direct(opened), canary, self._name, address)
             stack.enter_context(self._occupying(occupants, session))
             if owner is not None:
@@ -282,27 +290,6 @@ class RoutedDriver:
             session = RoutedSignals(await self._open(stack, opening, address), user, self._name, address)
             stack.enter_context(self._occupying(occupants, session))
             yield session
-
-    async def _open_at_seat(
-        self, stack: AsyncExitStack, canary: Canary, owner: Canary | None
-    ) -> tuple[Any, str]:
-        occupants = self._occupants_of(canary)
-        address = occupants.address_of(canary) if owner is None else occupants.seat.address
-        stack.enter_context(self._pinning(address))
-        try:
-            return await self._open(stack, self._driver.attach(canary), address), address
-        except Exception as error:
-            may_be_stale = (
-                self._waits
-                and occupants.seat.state is SeatState.MOVING
-                and (isinstance(error, NodeLeft) or _failures_of_node(error))
-            )
-            if not (may_be_stale and await self._name.was_stale([address])):
-                if owner is not None:
-                    self._note_failed_attempt(owner, address, error)
-                raise
-        occupants.seat.failures = 0  # or the seat would stay there
-        return await self._open_at_seat(stack, canary, owner)
 
     async def _open(
         self, stack: AsyncExitStack, opening: AbstractAsyncContextManager[Any], address: str
@@ -333,6 +320,7 @@ class RoutedDriver:
         if not any(isinstance(failure, AttachError | OwnFault) for failure in _failures_of_node(error)):
             return
         self._name.nodes.note_refusal(address)
+        self._name.note_failure(address)
         occupants.failed_nodes[canary.name] = node
         occupants.note_state(canary, address, SeatState.FAILING)
         earlier = occupants.newest(canary)

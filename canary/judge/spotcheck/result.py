@@ -172,6 +172,12 @@ class SpotCheckResult:
         ]
         return sorted(failed, key=lambda checked: not checked.pages)
 
+    @property
+    def may_be_from_a_stop(self) -> bool:
+        """True if the check has not passed, and a node that stops can cause all that it has seen. A lost message is no such thing."""
+        kinds = {*self.kinds, *(checked.kind for checked in self.failed_functions)}
+        return self.health in (Health.FAILING, Health.INCONCLUSIVE) and kinds <= {*AMBIGUOUS, Kind.REJECTED}
+
     @cached_property
     def health(self) -> Health:
         """The conclusion of the check. A function that only makes a ticket counts like any other."""

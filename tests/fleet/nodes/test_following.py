@@ -285,19 +285,6 @@ def test_a_rollout_behind_an_answer_that_is_30_s_old_is_no_incident(gap_s):
     assert play(script).of(IncidentChanged) == []
 
 
-@pytest.mark.parametrize(("nodes", "leaves"), [(2, True), (0, True), (2, False)])
-def test_a_spot_check_waits_whether_a_dead_address_leaves_the_name(nodes, leaves):
-    async def script(story):
-        await trio.sleep(27)
-        if leaves:
-            story.world.listed.remove("10.0.0.0")
-            story.world.start_node("chat")
-
-    story = play(script, nodes, beats=2, dead=["10.0.0.0"])
-    assert {event.node for event in story.of(Detached)} == (set() if leaves else {"10.0.0.0"})
-    assert len(story.of(Acked)) >= (6 if leaves else 4)
-
-
 def waiting(seconds: float):
     async def script(story):
         await trio.sleep(seconds)
