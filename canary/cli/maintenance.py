@@ -12,8 +12,8 @@ from canary.cli.options import journal_option, json_option, parse_duration, pars
 def maintenance() -> None:
     """Hold alerts back during planned work.
 
-    The agent continues to monitor and to record incidents. Only the alerts about the chosen shards wait. If an incident is
-    still open at the end of the maintenance, its alert is sent then. If it has ended before, no alert is sent.
+    The agent continues to monitor and to record incidents. Only the alerts about the chosen shards wait. If the chat
+    still fails after the maintenance, the alert is sent then. If it has recovered before, no alert is sent.
 
     The commands use the journal of the agent, so type them on its machine. The agents of `[agent] peers` take the maintenance over
     within seconds. Write maintenance that recurs into the configuration, in a table [maintenance.NAME].
@@ -72,9 +72,9 @@ def end(**options: Any) -> None:
     """End maintenance early, or cancel planned maintenance.
 
     Each ID selects one maintenance; `canary maintenance list` shows the IDs. Without an ID, all maintenance that is in effect
-    ends. For incidents that are still open, the alerts are then sent within seconds.
+    ends, whichever agent has started it. What still fails then alerts.
 
-    Exit codes: 0 ended, or none was in effect; 2 no such maintenance, it was started on another agent, or no journal.
+    Exit codes: 0 ended, or none was in effect; 2 no such maintenance, or no journal.
     """
     from canary.cli.actions.maintenance import end  # here because it loads most of canary
 
