@@ -76,8 +76,8 @@ class _ChangedModuleLoader(Loader):
             # Not at the top, because it imports `inspect`, for which every command would wait.
             from canary._released.arguments import accepting
 
-            class_name, name = method.split(".")
-            owner = getattr(module, class_name)
+            class_name, _, name = method.rpartition(".")
+            owner = getattr(module, class_name) if class_name else module
             setattr(owner, name, accepting(old_arguments, getattr(owner, name)))
 
 

@@ -688,11 +688,12 @@ ARGUMENTS: dict[str, dict[str, dict[str, int | str | None]]] = {
     "canary.fleet.client": {"Client.__init__": {"report_answer": 12}},
     "canary.fleet.schedule": {"Timetable.__init__": {"probes": "speedup"}},
     "canary.fleet.sender": {"Sender.__init__": {"report_answer": 9}},
+    "canary.outputs.alerts.receivers.alertmanager": {"alertmanager_body": {"told": "previous"}},
     "canary.outputs.log.entries": {
         "LogBuilder.__init__": {"_since": None, "_nodes": None, "_connected": None, "_builds": None}
     },
 }
-"""Module -> method -> old argument -> what happens to it:
+"""Module -> function or method -> old argument -> what happens to it:
 
     a name      it is passed on under this new name
     a number    it is ignored, also at this position, where `self` is 0. Canary must pass the later arguments by name

@@ -155,10 +155,19 @@ class HttpSender:
     async def _tls_settings(self) -> ssl.SSLContext:
         async with self._reading:
             if self._tls is None:
-                # A limiter of its own: DNS lookups that hang may occupy all threads of the shared one.
-                thread = trio.CapacityLimiter(1)
-                self._tls = await trio.to_thread.run_sync(ssl.create_default_context, limiter=thread)
+                self._tls = await trio.to_thread.run_sync(ssl.create_default_context, limiter=own_thread())
             return self._tls
+
+
+def own_thread() -> trio.CapacityLimiter:
+    """Return a limiter for one thread. DNS lookups that hang may occupy all threads of the shared one."""
+    return trio.CapacityLimiter(1)
+
+
+async def attempt_in_thread(send: Callable[[], AttemptResult], within_s: float) -> AttemptResult:
+    with trio.move_on_after(within_s):
+        return await trio.to_thread.run_sync(send, limiter=own_thread(), abandon_on_cancel=True)
+    return AttemptResult("retry", f"not sent within {within_s:.0f} s")
 
 
 async def _beginning(response: httpx.Response) -> bytes:

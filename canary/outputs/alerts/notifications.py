@@ -108,6 +108,11 @@ class Notification:
         return self.incident.escalations if self.incident else 0
 
     @property
+    def is_mild(self) -> bool:
+        """True if it is to wake no one. With a wrong clock, the chat is still watched."""
+        return self.is_ticket or self.about == "clock"
+
+    @property
     def is_recovering(self) -> bool:
         return self.incident is not None and self.incident.recovering is not None
 
@@ -203,34 +208,17 @@ def notification_of(event: AlertEvent, origin: NotificationOrigin) -> Notificati
 
     The event must have Unix times, as in the journal, not the monotonic times of a running agent.
     """
-    if isinstance(event, Blind):
-        summary = f"the agent in {origin.agent} cannot judge all its shards: {event.reason}"
-        now = (
-            "it can judge them again"
-            if event.over
-            else "until it ends, the agent may miss failures of the chat"
-        )
-        return _own_fault("blind", event, origin, summary, now)
-    if isinstance(event, ClockWrong):
-        now = (
-            "it is right again"
-            if event.over
-            else "until it ends, the agent cannot judge how late messages of other agents are"
-        )
-        return _own_fault("clock", event, origin, f"the agent in {origin.agent}: {event.reason}", now)
+    minimal = minimal_notification_of(event, origin)
+    if not isinstance(event, IncidentChanged):
+        return _own_fault(event, minimal)
     incident, kind = event.incident, event.incident.kind
     scope = tuple(
         conjunction_text(rule.conjunctions[0], kind, incident.function) for rule in incident.scope.rules
     )
     traces, brief = _trace_links(incident, origin), briefing(incident)
-    notice = Notification(
-        about="incident",
-        subject=incident.id,
-        kind=kind.value,
-        function=incident.function,
-        is_ticket=incident.is_ticket,
+    notice = replace(
+        minimal,
         also=tuple(other.value for other in incident.also),
-        shards=incident.shards,
         scope=tuple(clipped(words) for words in scope),
         reach=_reach(incident),
         is_down=is_down(incident),
@@ -239,15 +227,11 @@ def notification_of(event: AlertEvent, origin: NotificationOrigin) -> Notificati
         next_step=brief.next_step,
         since_wall=incident.onset_wall,
         opened_wall=incident.opened_wall,
-        at_wall=event.at,
         resolved_wall=incident.resolved_wall,
         traces=traces,
         trace_command=f"Example: canary trace {incident.examples[0]}" if incident.examples else "",
         runbook=origin.runbook.replace("{kind}", runbook_name(incident)),
-        is_held=bool(incident.maintenance),
-        incident=incident,
         occasion=event.occasion,
-        origin=origin,
     )
     return notice if traces else notice.without_links()
 
@@ -319,7 +303,6 @@ def headline_of(notice: Notification, stage: Stage) -> str:
     """
     if notice.about == "test":
         return "TEST"
-    # A wrong clock need not wake anybody: the chat is still watched.
     opened = "WARNING" if notice.about == "clock" else "PAGE"
     word = {"opened": opened, "updated": "UPDATE", "reminder": "STILL OPEN", "resolved": "RESOLVED"}[stage]
     if stage == "updated" and notice.is_recovering:
@@ -331,27 +314,22 @@ def headline_of(notice: Notification, stage: Stage) -> str:
     return "TICKET" if stage == "opened" else f"TICKET {word}"
 
 
-def _own_fault(
-    about: Literal["blind", "clock"],
-    event: Blind | ClockWrong,
-    origin: NotificationOrigin,
-    summary: str,
-    state: str,
-) -> Notification:
-    since = f"since {clock_text(event.since_at)}"
-    after = f", after {event.at - event.since_at:.0f} s" if event.over else ""
-    return Notification(
-        about=about,
-        subject=about,
-        kind=about,
+def _own_fault(event: Blind | ClockWrong, minimal: Notification) -> Notification:
+    if isinstance(event, Blind):
+        summary = f"the agent in {minimal.origin.agent} cannot judge all its shards: {event.reason}"
+        effect, repair = "may miss failures of the chat", "it can judge them again"
+    else:
+        summary = f"the agent in {minimal.origin.agent}: {event.reason}"
+        effect, repair = "cannot judge how late messages of other agents are", "it is right again"
+    lasted_s = event.at - event.since_at
+    state = f"{repair}, after {lasted_s:.0f} s" if event.over else f"until it ends, the agent {effect}"
+    return replace(
+        minimal,
         summary=clipped(summary),
-        description=clipped(f"a fault of the agent itself {since}; {state}{after}"),
+        description=f"a fault of the agent itself since {clock_text(event.since_at)}; {state}",
         since_wall=event.since_at,
         opened_wall=event.since_at,
-        at_wall=event.at,
-        resolved_wall=event.at if event.over else None,
-        runbook=origin.runbook.replace("{kind}", about),
-        origin=origin,
+        runbook=minimal.origin.runbook.replace("{kind}", minimal.about),
     )
 
 

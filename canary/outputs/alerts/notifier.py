@@ -21,48 +21,36 @@ import time
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from copy import deepcopy
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from functools import partial
 from math import inf
 from pathlib import Path
 from random import Random
 from typing import TypeVar, cast
 
-import msgspec
 import trio
 
 from canary.config import Alerts, Secret
 from canary.config.alerts import installed_receivers
-from canary.events import (
-    Blind,
-    ClockWrong,
-    Event,
-    EventHandlers,
-    FailureHandler,
-    IncidentChanged,
-)
-from canary.journal import Follower, JournalDamaged, JournalError, JournalUnwritable, follow
-from canary.journal.resuming.reserve import Reserve
+from canary.events import Event, EventHandlers, FailureHandler, IncidentChanged
+from canary.journal import JournalError, JournalUnwritable, follow
 from canary.journal.rows import TransitionRow, transition_on_wall
-from canary.outputs.alerts.attempt import HttpSender
+from canary.outputs.alerts.attempt import HttpSender, own_thread
 from canary.outputs.alerts.fleet.absence import AbsenceWatch, absence_notification
 from canary.outputs.alerts.fleet.link import FleetLink
-from canary.outputs.alerts.fleet.messages import SharedMessages
-from canary.outputs.alerts.memory import NOTE, numbered
+from canary.outputs.alerts.memory import numbered
 from canary.outputs.alerts.notifications import (
-    AlertEvent,
     Notification,
     NotificationOrigin,
     iso_time,
     minimal_notification_of,
     notification_of,
     notification_of_a_test,
-    resolved_wall_of,
 )
-from canary.outputs.alerts.queue import DueNotification, NotificationQueue
+from canary.outputs.alerts.queue import DueNotification
 from canary.outputs.alerts.receiver import Receiver, Surroundings
 from canary.outputs.alerts.recipient import Recipient
-from canary.outputs.alerts.resume import OWN_FAULTS, StoredAlerts, decodable_rows
-from canary.outputs.alerts.retries import Retries
+from canary.outputs.alerts.resume import NOTIFIED, StoredAlerts
 from canary.outputs.alerts.times import AlertTimes
 from canary.outputs.alerts.unwritten import UnwrittenNotifications
 from canary.supervision import isolated, keep_running
@@ -82,11 +70,6 @@ CURSOR_RETRY_S = 1.0
 ABSENCE_CHECK_S = 1.0
 """Pause between two looks for peers that have stopped or begun to answer."""
 
-_NOTIFIED: tuple[type[IncidentChanged] | type[Blind] | type[ClockWrong], ...] = (
-    IncidentChanged,
-    *OWN_FAULTS,
-)
-"""The event types that cause notifications."""
 T = TypeVar("T")
 
 
@@ -124,15 +107,11 @@ async def alert_notifier(
     link = link or FleetLink()
     origin = replace(origin, installation=link.answers.own_id)
     with follow(journal, must_exist=False) as follower:
-        stored = await trio.to_thread.run_sync(
-            StoredAlerts, follower, journal, limiter=trio.CapacityLimiter(1)
-        )
-        around = Surroundings(HttpSender(), random, say, stored.memory, journal, times or AlertTimes())
+        stored = await trio.to_thread.run_sync(StoredAlerts, follower, journal, limiter=own_thread())
+        around = Surroundings(HttpSender(), random, say, stored.memory, times or AlertTimes(), has_collector)
         receivers = _receivers(alerts, around)
-        notifier = _Notifier(
-            follower, receivers, around, origin, wall_offset_s, has_collector, stored.reserve, link
-        )
-        await notifier.resume(stored)
+        notifier = _Notifier(stored, receivers, around, origin, wall_offset_s, link)
+        await notifier.resume()
         await around.sender.prepare()
         async with trio.open_nursery() as background:
             background.start_soon(keep_running, PART, notifier.keep_saving)
@@ -144,9 +123,8 @@ async def alert_notifier(
             async with trio.open_nursery() as sending:
                 sending.start_soon(keep_running, PART, notifier.read)
                 for recipient in notifier.recipients:
-                    sending.start_soon(
-                        keep_running, recipient.receiver.part, recipient.keep_sending, notifier.stopping
-                    )
+                    send = partial(recipient.keep_sending, notifier.stopping, notifier.save_soon)
+                    sending.start_soon(keep_running, recipient.receiver.part, send)
                 yield notifier.handlers()
                 notifier.stopping.set()
                 sending.cancel_scope.deadline = trio.current_time() + around.times.drain_s
@@ -181,43 +159,32 @@ def _receivers(alerts: Alerts, around: Surroundings) -> list[Receiver]:
 # --- from the journal to the destinations ----------------------------------------------------------------------------
 
 
+@dataclass
 class _Notifier:
     # One task reads the journal, another saves the cursors, and each `Recipient` has a task that sends.
 
-    def __init__(
-        self,
-        follower: Follower,
-        receivers: list[Receiver],
-        around: Surroundings,
-        origin: NotificationOrigin,
-        wall_offset_s: float,
-        has_collector: Callable[[], bool],
-        reserve: Reserve,
-        link: FleetLink,
-    ) -> None:
+    _stored: StoredAlerts
+    _receivers: list[Receiver]
+    _around: Surroundings
+    _origin: NotificationOrigin
+    _wall_offset_s: float
+    _link: FleetLink
+
+    def __post_init__(self) -> None:
         self.stopping = trio.Event()
         self.recipients: list[Recipient] = []
-        self._follower = follower
-        self._reserve = reserve
-        self._origin = origin
-        self._receivers = receivers
-        self._observers = [receiver for receiver in receivers if receiver.events]
-        self._around = around
-        self._memory, self._saved_memory = around.memory, deepcopy(around.memory)
-        self._link = link
-        self._absences = AbsenceWatch(link, around.memory.absences)
-        self._wall_offset_s = wall_offset_s
-        self._has_collector = has_collector
-        # A limiter of its own: DNS lookups that hang may occupy all threads of the shared one.
-        self._thread = trio.CapacityLimiter(1)
+        self._observers = [receiver for receiver in self._receivers if receiver.events]
+        self._memory = self._stored.memory
+        self._absences = AbsenceWatch(self._link, self._memory.absences)
+        self._thread = own_thread()
         self._position = 0
         self._unwritten = UnwrittenNotifications()
         self._unsaved = trio.Event()
         """Set when a cursor should be saved at once, then replaced by a new event."""
 
-    async def resume(self, stored: StoredAlerts) -> None:
+    async def resume(self) -> None:
         """Create the recipients, each with the state in which the last run has left it."""
-        around = self._around
+        stored = self._stored
         for receiver in self._receivers:
             if not receiver.is_notified:
                 continue
@@ -225,54 +192,26 @@ class _Notifier:
             cursors = await self._blocking(stored.start_cursors, destination, list(addresses))
             for index, address in enumerate(addresses.values()):
                 cursor, position = cursors[index]
-                events = await self._blocking(stored.last_events, position)
+                events = await self._blocking(stored.last_events, position, receiver.refresh().resolved_for_s)
+                # The memory lacks a subject only if an earlier version has sent it, whose keys have no installation.
+                earlier = replace(self._origin, installation="")
+                sent = [self._memory.named(notice, earlier) for notice in map(self._notice, events) if notice]
                 name = numbered(destination.name, index + 1)
-                retries = Retries(name, around.random, around.say, around.times.retry_first_s)
-                messages = (
-                    SharedMessages(self._link, receiver, address, cursor) if receiver.is_paced else None
-                )
-                queue = self._resumed_queue(receiver, messages, position, events)
-                recipient = Recipient(
-                    receiver,
-                    address,
-                    cursor,
-                    queue,
-                    retries,
-                    position,
-                    messages,
-                    self._link,
-                    self._has_collector,
-                    self._save_soon,
-                )
-                self.recipients.append(recipient)
+                self.recipients.append(Recipient(receiver, address, self._link, name, cursor, position, sent))
         for removed in self._memory.messages.keys() - {one.cursor_name for one in self.recipients}:
             self._memory.forget_cursor(removed)
         for absence in self._memory.absences.values():
             with isolated(PART):
-                self._queue_from_memory(absence_notification(absence, self._origin))
+                self._queue(absence_notification(absence, self._origin))
         self._position = min((recipient.saved for recipient in self.recipients), default=stored.newest)
         if problem := stored.problem():
-            around.say(problem)
-
-    def _resumed_queue(
-        self, receiver: Receiver, messages: SharedMessages | None, position: int, events: list[AlertEvent]
-    ) -> NotificationQueue:
-        refresh, notices = receiver.refresh(), []
-        for event in events:
-            if _is_current(event, refresh.resolved_for_s) and (notice := self._notice(event)):
-                # The memory lacks a subject only if an earlier version has sent it, whose keys have no installation.
-                notices.append(self._memory.named(notice, replace(self._origin, installation="")))
-        if messages is None:
-            return NotificationQueue(position, notices, refresh.every_s, refresh.resolved_for_s)
-        for notice in notices:
-            messages.log.resume(notice)
-        return NotificationQueue(position, notices, messages.review_s, update_s=0.0)
+            self._around.say(problem)
 
     # --- from the events to the queues ---
 
     def handlers(self) -> EventHandlers:
         """Return the functions that must get each event when the journal gets it."""
-        needed = set[type[Event]](_NOTIFIED)
+        needed = set[type[Event]](NOTIFIED)
         for receiver in self._observers:
             needed.update(receiver.events)
         return EventHandlers(dict.fromkeys(needed, FailureHandler(self._put, self._put_success)))
@@ -286,7 +225,7 @@ class _Notifier:
         for receiver in self._observers:
             with isolated(receiver.part):
                 receiver.observe(event)
-        if isinstance(event, _NOTIFIED):
+        if isinstance(event, NOTIFIED):
             notice = self._notice(transition_on_wall(event, self._wall_offset_s))
             if notice is not None:
                 self._unwritten.add(notice, trio.current_time())
@@ -300,13 +239,19 @@ class _Notifier:
         while True:
             is_last_time = self.stopping.is_set()
             try:
-                rows, position = await self._rows_after(self._position)
+                rows, position, damage = await self._blocking(
+                    self._stored.rows_after, self._position, ROWS_MAX
+                )
             except JournalError as error:
                 if was_readable:
                     self._around.say(f"alerts: {error}; retrying")
                 was_readable = False
             else:
                 was_readable = True
+                if damage:
+                    self._around.say(
+                        f"alerts: {damage}; this event is set aside, and the later ones are sent"
+                    )
                 self._queue_rows(rows, position)
                 if len(rows) == ROWS_MAX:
                     continue
@@ -320,35 +265,16 @@ class _Notifier:
             recipient.has_all = True
             recipient.wake()
 
-    async def _rows_after(self, position: int) -> tuple[list[TransitionRow], int]:
-        # Returns the next rows that cause notifications, and the position up to which there are no others.
-        try:
-            newest, rows = await self._blocking(self._read_rows, position)
-        except JournalDamaged as error:
-            newest = await self._blocking(self._follower.newest_transition)
-            rows = await self._blocking(decodable_rows, self._follower, position, newest, ROWS_MAX)
-            self._around.say(f"alerts: {error}; this event is set aside, and the later ones are sent")
-        last = rows[-1].position if rows else position
-        if len(rows) == ROWS_MAX:
-            return rows, last
-        return rows, max(last, newest)
-
-    def _read_rows(self, position: int) -> tuple[int, list[TransitionRow]]:
-        newest = self._follower.newest_transition()  # first, so that later rows have a higher position
-        return newest, self._follower.transitions_after(position, ROWS_MAX, _NOTIFIED)
-
     def _queue_rows(self, rows: list[TransitionRow], position: int) -> None:
         for row in rows:
             notice = self._notice(row.event)
-            if notice is None or self._unwritten.was_taken(notice):
-                continue
-            for recipient in self.recipients:
-                recipient.add(self._memory.named(notice, self._origin), row.position)
+            if notice is not None and not self._unwritten.was_taken(notice):
+                self._queue(notice, row.position)
         for recipient in self.recipients:
             recipient.queue.read_to(position)
         self._position = position
         if rows:
-            self._save_soon()
+            self.save_soon()
 
     def _forget_ended(self) -> None:
         subjects: set[str] = set()
@@ -362,7 +288,7 @@ class _Notifier:
 
     def _notice(self, event: object) -> Notification | None:
         # Returns None if not even the minimal notification can be made, or if maintenance has hidden the whole incident.
-        assert isinstance(event, _NOTIFIED)
+        assert isinstance(event, NOTIFIED)
         if isinstance(event, IncidentChanged) and event.incident.alerted_wall is None:
             return None
         for make in (notification_of, minimal_notification_of):
@@ -380,26 +306,26 @@ class _Notifier:
 
     def _queue_unwritten(self, now: float) -> None:
         for notice in self._unwritten.overdue(now):
-            self._queue_from_memory(notice)
+            self._queue(notice)
         self._unwritten.take_overdue(now)
 
-    def _queue_from_memory(self, notice: Notification) -> None:
+    def _queue(self, notice: Notification, position: int | None = None) -> None:
         for recipient in self.recipients:
-            recipient.add(self._memory.named(notice, self._origin))
+            recipient.add(self._memory.named(notice, self._origin), position)
 
     async def watch_peers(self) -> None:
         """Queue a notification when a peer has been silent for long, and when it answers again."""
         while True:
             for absence in self._absences.changes():
                 notice = absence_notification(absence, self._origin)
-                self._queue_from_memory(notice)
+                self._queue(notice)
                 self._memory.absences[notice.subject] = absence
-                self._save_soon()
+                self.save_soon()
             await trio.sleep(ABSENCE_CHECK_S)
 
     # --- from the queues to the journal ---
 
-    def _save_soon(self) -> None:
+    def save_soon(self) -> None:
         self._unsaved.set()
         self._unsaved = trio.Event()
 
@@ -413,23 +339,13 @@ class _Notifier:
 
     async def save(self) -> bool:
         """Store the progress of the recipients. Return False if the disk refused; the journal's writer reports that."""
-        all_saved = True
-        if self._memory != self._saved_memory or self._reserve.content:
-            memory = deepcopy(self._memory)
-            try:
-                await self._blocking(self._follower.write_notes, {NOTE: memory})
-                self._saved_memory = memory
-            except JournalUnwritable:
-                all_saved = False
-        unsaved_memory = b"" if all_saved else msgspec.json.encode(self._memory)
-        if unsaved_memory != self._reserve.content:
-            await self._blocking(self._reserve.write, unsaved_memory)
+        all_saved = await self._blocking(self._stored.save_memory, deepcopy(self._memory))
         for recipient in self.recipients:
             cursor, given_up = recipient.queue.cursor, recipient.given_up
             if cursor > recipient.saved or given_up:
                 try:
                     await self._blocking(
-                        self._follower.advance_cursor, recipient.cursor_name, cursor, given_up
+                        self._stored.follower.advance_cursor, recipient.cursor_name, cursor, given_up
                     )
                 except JournalUnwritable:
                     all_saved = False
@@ -440,11 +356,6 @@ class _Notifier:
 
     async def _blocking(self, call: Callable[..., T], *arguments: object) -> T:
         return await trio.to_thread.run_sync(call, *arguments, limiter=self._thread)
-
-
-def _is_current(event: AlertEvent, resolved_for_s: float) -> bool:
-    resolved_wall = resolved_wall_of(event)
-    return resolved_wall is None or max(0.0, time.time() - resolved_wall) < resolved_for_s
 
 
 def _check_times(notice: Notification) -> None:

@@ -5,7 +5,6 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from hashlib import blake2b
-from pathlib import Path
 from random import Random
 from socket import gethostname
 from typing import Any, ClassVar
@@ -36,9 +35,8 @@ class Surroundings:
     say: Callable[[str], None]
     """Called with a message for the operator."""
     memory: AlertMemory = field(default_factory=AlertMemory)
-    journal: Path | None = None
-    """None while a test alert is sent."""
     times: AlertTimes = field(default_factory=AlertTimes)
+    has_collector: Callable[[], bool] = lambda: True
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,6 @@
 """Sends the notifications in the queue of one address, and repeats the attempts that fail."""
 
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from collections.abc import Callable, Sequence
 
 import trio
 
@@ -18,39 +17,46 @@ from canary.outputs.alerts.retries import RETRY_MAX_S, Retries
 from canary.supervision import RESTART_MAX_S, isolated
 
 
-@dataclass(slots=True, eq=False)
 class Recipient:
-    """One address to which notifications are sent, with the queue of notifications for it."""
+    """One address, with its queue. `name` is for the operator, and `cursor_name` for the journal.
 
-    receiver: Receiver
-    address: Secret
-    cursor_name: str
-    queue: NotificationQueue
-    retries: Retries
-    saved: int
-    """Position of the cursor as it was last saved."""
-    messages: SharedMessages | None
-    """None if the receiver gets every state."""
-    link: FleetLink
-    has_collector: Callable[[], bool]
-    on_progress: Callable[[], None]
-    """Called when there is something to save."""
-    has_all: bool = False
-    """True when the agent ends, and nothing more is added to the queue."""
-    given_up: int = 0
-    """Notifications rejected for good that the journal has not yet counted."""
-    _bugs: int = 0
-    """The attempts in a row that a bug has ended."""
-    _news: trio.Event = field(default_factory=trio.Event)
-    """Set when the queue has changed, then replaced by a new event."""
-    _urgent: int = 0
-    """Counts the urgent notifications."""
+    `saved` is the position of that cursor, and `sent` are the notifications that an earlier run has left open there.
+    """
+
+    def __init__(
+        self,
+        receiver: Receiver,
+        address: Secret,
+        link: FleetLink,
+        name: str,
+        cursor_name: str,
+        saved: int,
+        sent: Sequence[Notification],
+    ) -> None:
+        self.receiver, self.address, self.link = receiver, address, link
+        self.cursor_name, self.saved = cursor_name, saved
+        around, refresh = receiver.around, receiver.refresh()
+        self.retries = Retries(name, around.random, around.say, around.times.retry_first_s)
+        self.messages = SharedMessages(link, receiver, address, cursor_name) if receiver.is_paced else None
+        if self.messages is None:
+            self.queue = NotificationQueue(saved, sent, refresh.every_s, refresh.resolved_for_s)
+        else:
+            self.queue = NotificationQueue(saved, sent, self.messages.review_s, update_s=0.0)
+            for notice in sent:
+                self.messages.log.resume(notice)
+        self.has_all = False
+        """True when the agent ends, and nothing more is added to the queue."""
+        self.given_up = 0
+        """Notifications rejected for good that the journal has not yet counted."""
+        self._bugs_in_a_row = self._urgent_count = 0
+        self._news = trio.Event()
+        """Set when the queue has changed, then replaced by a new event."""
 
     def add(self, notice: Notification, position: int | None = None) -> None:
         """Queue a notification. `position` is that of its event in the journal, if it has one."""
         if notice.is_held and self.messages is None and self.queue.has_sent(notice.subject):
             return
-        self._urgent += notice.is_urgent_after(self.queue.latest(notice.subject))
+        self._urgent_count += notice.is_urgent_after(self.queue.latest(notice.subject))
         if position is None:
             self.queue.add_unwritten(notice)
         else:
@@ -61,7 +67,7 @@ class Recipient:
         self._news.set()
         self._news = trio.Event()
 
-    async def keep_sending(self, stopping: trio.Event) -> None:
+    async def keep_sending(self, stopping: trio.Event, save_soon: Callable[[], None]) -> None:
         """Send the notifications. After `stopping` is set, return when all are sent or an attempt fails."""
         while True:
             is_last_time = stopping.is_set()
@@ -73,12 +79,13 @@ class Recipient:
                 with trio.move_on_at(self.queue.next_at()):
                     await news.wait()
                 continue
-            url, urgent = self.address.reveal(), self._urgent
+            url, urgent = self.address.reveal(), self._urgent_count
             result = await self._attempt(due)
             if result.status == "later":
                 self.queue.delay(due, trio.current_time() + result.retry_after_s)
                 continue
             self._record(due, result)
+            save_soon()  # also after a failure, because the message may have got a key
             if result.status in SETTLED:
                 continue
             if is_last_time:
@@ -91,7 +98,7 @@ class Recipient:
     async def _pause(self, failure: AttemptResult, urgent_before: int) -> None:
         # A new page ends the pause, unless the destination has asked for it.
         with trio.move_on_after(self.retries.pause_s(failure)):
-            while not self.has_all and (failure.retry_after_s or self._urgent == urgent_before):
+            while not self.has_all and (failure.retry_after_s or self._urgent_count == urgent_before):
                 await self._news.wait()
 
     def _record(self, due: DueNotification, result: AttemptResult) -> None:
@@ -101,7 +108,6 @@ class Recipient:
             self.queue.postpone(due)
         if result.status == "refused":
             self.given_up += 1
-        self.on_progress()  # also after a failure, because the receiver may have chosen a key
         if result.status != "unneeded":
             self.retries.note(result)
 
@@ -109,11 +115,11 @@ class Recipient:
         # A bug delays only this notification, because the destination may accept the others.
         with isolated(self.receiver.part):
             result = await self._send(due)
-            self._bugs = 0
+            self._bugs_in_a_row = 0
             return result
-        self._bugs += 1
+        self._bugs_in_a_row += 1
         around = self.receiver.around
-        pause_s = backoff_s(self._bugs, around.times.retry_first_s, RESTART_MAX_S, around.random)
+        pause_s = backoff_s(self._bugs_in_a_row, around.times.retry_first_s, RESTART_MAX_S, around.random)
         return AttemptResult("later", retry_after_s=pause_s)
 
     async def _send(self, due: DueNotification) -> AttemptResult:
@@ -127,7 +133,8 @@ class Recipient:
         return await self._deliver(due)
 
     async def _deliver(self, due: DueNotification) -> AttemptResult:
-        return await self.receiver.send(self.address, due if self.has_collector() else due.without_links())
+        has_collector = self.receiver.around.has_collector()
+        return await self.receiver.send(self.address, due if has_collector else due.without_links())
 
     async def _is_renewed(self, gone: str, stopping: trio.Event) -> bool:
         # Waits until the file of the URL contains another one than `gone`. Returns False when `stopping` is set first.

@@ -1,14 +1,17 @@
-"""Finds in the journal where each address of a destination continues after a start. Everything here blocks.
+"""Reads and writes what the notifier keeps in the journal, so that each address continues after a start. Everything here blocks.
 
 Nothing that the journal contains keeps the notifier from starting. What cannot be read is set aside, and the notifier
 continues as if it had not been stored.
 """
 
 import sqlite3
-from collections.abc import Callable, Sequence
+import time
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from copy import deepcopy
 from functools import partial
 from hashlib import blake2b
+from itertools import islice
 from pathlib import Path
 from typing import TypeVar
 
@@ -25,21 +28,22 @@ from canary.outputs.alerts.notifications import AlertEvent, resolved_wall_of
 
 T = TypeVar("T")
 
-OWN_FAULTS: tuple[type[Blind] | type[ClockWrong], ...] = (Blind, ClockWrong)
+NOTIFIED = (IncidentChanged, Blind, ClockWrong)
 
 
 class StoredAlerts:
     """The state of the alerts that an earlier run has left in a journal."""
 
     def __init__(self, follower: Follower, journal: Path) -> None:
-        self._follower = follower
-        self.reserve = Reserve(journal, Slot.ALERT_MEMORY)
+        self.follower = follower
+        self._reserve = Reserve(journal, Slot.ALERT_MEMORY)
         """Has the memory instead of the journal while the disk is full."""
         self._set_aside: dict[str, str] = {}
         """What could not be read -> why."""
         self.newest: int = self._read("the newest event", follower.newest_transition, 0)
         """The position of the newest event."""
         self.memory: AlertMemory = self._read("the keys of open alerts", self._read_memory, AlertMemory())
+        self._saved_memory = deepcopy(self.memory)
 
     def problem(self) -> str:
         """Return a line for the operator about all that was set aside so far, or an empty string."""
@@ -65,7 +69,7 @@ class StoredAlerts:
             self.memory.forget_cursor(cursor)
         with suppress(JournalError):
             for cursor in removed:
-                self._follower.remove_cursor(cursor)
+                self.follower.remove_cursor(cursor)
         cursors = []
         for key in keys:
             cursor = _cursor_name(name, self.memory.numbers[name][key])
@@ -78,10 +82,48 @@ class StoredAlerts:
             cursors.append((cursor, position))
         return cursors
 
-    def last_events(self, up_to: int) -> list[AlertEvent]:
-        """Return the last event about each incident and about each fault of the agent itself, up to this position."""
-        rows: list[TransitionRow] = self._read("the open incidents", partial(self._last_rows, up_to), [])
-        return [row.event for row in rows if isinstance(row.event, AlertEvent)]
+    def last_events(self, up_to: int, resolved_for_s: float) -> list[AlertEvent]:
+        """Return the last event up to this position about each subject that is open, or has ended within `resolved_for_s`."""
+        read = partial(self._last_events, up_to, resolved_for_s)
+        return list(self._read("the open incidents", read, dict[int, AlertEvent]()).values())
+
+    def rows_after(self, position: int, limit: int) -> tuple[list[TransitionRow], int, str]:
+        """Return the next rows that cause notifications, the position up to which there are no others, and why one was left out.
+
+        Raises JournalError if the file cannot be read: its rows may be there again after a repair.
+        """
+        newest = self.follower.newest_transition()  # first, so that later rows have a higher position
+        try:
+            rows, damage = self.follower.transitions_after(position, limit, NOTIFIED), ""
+        except JournalDamaged as error:
+            rows, damage = list(islice(self._decodable_rows(position, newest), limit)), str(error)
+        last = rows[-1].position if rows else position
+        return rows, last if len(rows) == limit else max(last, newest), damage
+
+    def _decodable_rows(self, position: int, newest: int) -> Iterator[TransitionRow]:
+        while position < newest:
+            try:
+                rows = self.follower.transitions_after(position, 1, NOTIFIED)
+            except JournalDamaged as error:
+                if isinstance(error.__cause__, sqlite3.Error):
+                    raise
+                position += 1
+            else:
+                yield from rows
+                position = rows[0].position if rows else newest
+
+    def save_memory(self, copy: AlertMemory) -> bool:
+        """Store a copy of `memory`. Return False if the disk has refused it, so that only the reserve has it."""
+        unsaved = b""
+        if copy != self._saved_memory or self._reserve.content:
+            try:
+                self.follower.write_notes({NOTE: copy})
+                self._saved_memory = copy
+            except JournalUnwritable:
+                unsaved = msgspec.json.encode(copy)
+        if unsaved != self._reserve.content:
+            self._reserve.write(unsaved)
+        return not unsaved
 
     def _read(self, what: str, read: Callable[[], T], otherwise: T) -> T:
         try:
@@ -94,73 +136,52 @@ class StoredAlerts:
 
     def _read_memory(self) -> AlertMemory:
         # `notes` leaves out a note of the wrong form without an error, so the form is checked here.
-        if self.reserve.content:
-            return msgspec.json.decode(self.reserve.content, type=AlertMemory)
-        note = self._follower.notes(NOTE, object).get("", {})
+        if self._reserve.content:
+            return msgspec.json.decode(self._reserve.content, type=AlertMemory)
+        note = self.follower.notes(NOTE, object).get("", {})
         return msgspec.convert(note, AlertMemory)
 
     def _start_cursor(self, cursor: str, first: int, was_removed: bool) -> int:
         try:
-            return self._follower.start_cursor(cursor, "transitions", first)
+            return self.follower.start_cursor(cursor, "transitions", first)
         except JournalUnwritable:
             if was_removed:
                 return first  # the stored position is that of another address
-            return self._follower.cursor(cursor) or first
+            return self.follower.cursor(cursor) or first
 
     def _replace_cursor(self, cursor: str, position: int) -> int:
         # A stored cursor never moves back. One is kept if the journal shows no event, as after the last one was pruned.
         if self.newest:
             with suppress(JournalError):
-                self._follower.remove_cursor(cursor)
-                self._follower.start_cursor(cursor, "transitions", position)
+                self.follower.remove_cursor(cursor)
+                self.follower.start_cursor(cursor, "transitions", position)
         return position
 
-    def _last_rows(self, up_to: int) -> list[TransitionRow]:
-        rows = self._follower.incident_changes(up_to)
-        for kind in OWN_FAULTS:
-            if (row := self._follower.last_transition(kind, up_to)) is not None:
+    def _last_events(self, up_to: int, resolved_for_s: float = 0.0) -> dict[int, AlertEvent]:
+        rows = self.follower.incident_changes(up_to)
+        for kind in (Blind, ClockWrong):
+            if (row := self.follower.last_transition(kind, up_to)) is not None:
                 rows.append(row)
-        return rows
+        events = {row.position: row.event for row in rows if isinstance(row.event, AlertEvent)}
+        return {position: event for position, event in events.items() if _is_current(event, resolved_for_s)}
 
     def _before_what_is_open(self) -> int:
         # Returns the position before the first event of all incidents and own faults that are not over.
         first_positions = {
             row.event.incident.id: row.position
-            for row in self._follower.incident_changes(self.newest, first=True)
+            for row in self.follower.incident_changes(self.newest, first=True)
             if isinstance(row.event, IncidentChanged)
         }
-        beginnings = []
-        for row in self._last_rows(self.newest):
-            event = row.event
-            if not isinstance(event, AlertEvent) or resolved_wall_of(event) is not None:
-                continue
-            if isinstance(event, IncidentChanged):
-                beginnings.append(first_positions[event.incident.id])
-            else:
-                beginnings.append(row.position)
+        beginnings = [
+            first_positions[event.incident.id] if isinstance(event, IncidentChanged) else position
+            for position, event in self._last_events(self.newest).items()
+        ]
         return min(beginnings, default=self.newest + 1) - 1
 
 
-def decodable_rows(follower: Follower, position: int, newest: int, limit: int) -> list[TransitionRow]:
-    """Return up to `limit` rows after `position` that cause notifications, and leave out those that cannot be decoded.
-
-    Raises JournalError if the file cannot be read: its rows may be there again after a repair.
-    """
-    rows: list[TransitionRow] = []
-    while position < newest and len(rows) < limit:
-        try:
-            next_rows = follower.transitions_after(position, 1)
-        except JournalDamaged as error:
-            if isinstance(error.__cause__, sqlite3.Error):
-                raise
-            position += 1
-            continue
-        if not next_rows:
-            break
-        position = next_rows[0].position
-        if isinstance(next_rows[0].event, AlertEvent):
-            rows += next_rows
-    return rows
+def _is_current(event: AlertEvent, resolved_for_s: float) -> bool:
+    resolved_wall = resolved_wall_of(event)
+    return resolved_wall is None or max(0.0, time.time() - resolved_wall) < resolved_for_s
 
 
 def _digest(kind: str, address: str) -> str:

@@ -51,6 +51,20 @@ async def test_agents_that_could_not_reach_each_other_have_one_alert_which_the_l
     assert world.changes() == ["trigger 1", "resolve 1"]
 
 
+async def test_the_alert_of_a_killed_agent_ends_although_it_was_sent_before_the_agents_had_met(
+    autojump_clock,
+):
+    async with fleet("a", "b") as world:
+        world.is_partitioned = True
+        a, b = await paged(world, routing_key=KEY)
+        world.is_partitioned = False
+        await trio.sleep(20)
+        a.kill()
+        await end(b)
+        await trio.sleep(GRACE_S)
+    assert sorted(world.changes()) == ["resolve 1", "resolve 2", "trigger 1", "trigger 2"]
+
+
 async def test_an_alert_that_a_peer_has_ended_across_a_cut_link_is_triggered_again(autojump_clock):
     async with fleet("a", "b") as world:
         a, _ = await paged(world, routing_key=KEY)

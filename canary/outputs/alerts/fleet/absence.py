@@ -45,13 +45,10 @@ class AbsenceWatch:
         """Yield each absence that has begun or ended. The caller stores it in `absences`."""
         now, now_wall = trio.current_time(), self._link.answers.wall()
         peers = {absence_subject(peer.known.url): peer for peer in self._link.answers.peers}
-        for subject, peer in peers.items():
-            if self.is_reached(peer.known):
-                self._reached_at[subject] = now
+        reached = [subject for subject, peer in peers.items() if self.is_reached(peer.known)]
+        self._reached_at |= dict.fromkeys(reached, now)
         for subject, absence in list(self._absences.items()):
-            if absence.resolved_wall is None and (
-                subject not in peers or self.is_reached(peers[subject].known)
-            ):
+            if absence.resolved_wall is None and (subject not in peers or subject in reached):
                 yield replace(absence, resolved_wall=now_wall)
         for subject, peer in peers.items():
             if not self._is_open(peer.known) and self._is_due(subject, peer, now):

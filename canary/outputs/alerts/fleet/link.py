@@ -173,18 +173,14 @@ class FleetLink:
         return [(statuses[one.agent], one.incident) for one in group.seen_by if one.agent != OWN]
 
     def acknowledgement(
-        self, notice: Notification | None, records: Sequence[Incident] = (), merged: Incident | None = None
+        self, about: Incident | Notification, records: Sequence[Incident] = ()
     ) -> Acknowledgement | None:
-        """Return the newest acknowledgement of the incident `merged` or else of the fault in `notice`. It may have ended."""
+        """Return the newest acknowledgement of a fault of an agent, or of the incident that joins `records`. It may have ended."""
         for status in self.answers.recent():
             self._acknowledgements.add((*status.acknowledgements, *status.agent_acknowledgements))
-        if merged is not None:
-            return self._acknowledgements.of_incident(records, merged, self.answers.wall())
-        return (
-            self._acknowledgements.of_agent_fault(self._fault_ids(notice)[1:], notice.since_wall)
-            if notice
-            else None
-        )
+        if isinstance(about, Incident):
+            return self._acknowledgements.of_incident(records, about, self.answers.wall())
+        return self._acknowledgements.of_agent_fault(self._fault_ids(about)[1:], about.since_wall)
 
     def _fault_ids(self, notice: Notification) -> tuple[str, ...]:
         # The subject is for people. Each agent calls its own fault `blind`, and may know a peer by another address.
@@ -237,7 +233,7 @@ class FleetLink:
         newest, named = [], []
         for group in merge_incidents(records):
             incidents = [record.incident for record in group.seen_by]
-            newest.append(self.acknowledgement(None, incidents, group.incident))
+            newest.append(self.acknowledgement(group.incident, incidents))
             named.append(NamedIncident(self._ids_of(group.incident, incidents), abridged(group.incident)))
         for fault in self.agent_faults.values():
             newest.append(self.acknowledgement(fault))

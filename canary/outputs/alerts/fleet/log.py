@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from canary.config import Secret
 from canary.events import Incident
+from canary.judge.incident.merging import are_one_incident
 from canary.outputs.alerts.fleet.absence import absence_subject, is_same_agent
 from canary.outputs.alerts.fleet.link import FleetLink, SameCause
 from canary.outputs.alerts.fleet.pacing import after_message
@@ -102,6 +103,13 @@ class NotificationLog:
         """Record that an alert with this key may be open. A request that got no answer may have opened it too."""
         if key and key not in self.open_keys.setdefault(subject, []):
             self.open_keys[subject].append(key)
+
+    def inherit_keys(self, subject: str, incident: Incident) -> None:
+        """Note the keys under which peers have paged for this failure while they got no answer. They may have died since."""
+        suffix = self._receiver.needs(self._address).common_suffix
+        for other, key in listed_keys(self._answers.recent(for_s=ENDED_S), self._name, suffix):
+            if are_one_incident(incident, other):
+                self.note_key(subject, key)
 
     def key_for_page(self, notice: Notification, same_cause: SameCause) -> str:
         """Return a key that no open alert of another failure has. A service wakes no one for a key that is open."""

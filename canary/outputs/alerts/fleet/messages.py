@@ -23,12 +23,11 @@ from canary.outputs.alerts.fleet.link import FleetLink, SameCause
 from canary.outputs.alerts.fleet.log import NotificationLog
 from canary.outputs.alerts.fleet.pacing import (
     LATER_S,
-    Pace,
     after_message,
-    due_stage,
     has_changed,
     has_failed_after,
     is_too_late_to_page,
+    is_update_due,
     pages_again,
 )
 from canary.outputs.alerts.notifications import Notification, Stage, with_incident
@@ -86,10 +85,9 @@ class SharedMessages:
         self._needs = partial(receiver.needs, address)
         # A peer that could not reach this agent may have ended their common alert.
         self._renews = bool(self._needs().common_suffix and link.answers.urls)
-        self._pace = Pace(
-            receiver.around.times.worse_s, RENEW_S if self._renews else receiver.refresh().every_s
-        )
-        self.review_s = min(REVIEW_S, self._pace.repeat_s)
+        self._repeat_s = RENEW_S if self._renews else receiver.refresh().every_s
+        self._pause_s = receiver.around.times.worse_s
+        self.review_s = min(REVIEW_S, self._repeat_s)
         self._started_at = trio.current_time()
         self._held: set[str] = set()
         """The subjects whose first message has waited for the maintenance of a peer."""
@@ -125,6 +123,8 @@ class SharedMessages:
         subject, acknowledgement = view.notice.subject, view.acknowledgement
         message = replace(self._message(due, view, stage), key=self._key(view, stage))
         self.log.note_key(subject, message.key)
+        if stage == "resolved" and view.incident:
+            self.log.inherit_keys(subject, view.incident)
         # A trigger would open a new alert if the person on call has closed this one after the repair.
         would_reopen = stage == "updated" and message.notice.is_recovering and self._needs().updates_trigger
         result = AttemptResult("unneeded") if would_reopen else await deliver(message)
@@ -188,7 +188,7 @@ class SharedMessages:
         self._note_state(due)
         with isolated(PART):
             view = self._view(notice)
-            given = view.acknowledgement = self._link.acknowledgement(notice, view.records, view.incident)
+            given = view.acknowledgement = self._link.acknowledgement(view.incident or notice, view.records)
             # A peer may have seen its end first.
             if given is not None and not (view.last and view.last.paged_after == given.id):
                 view.is_acknowledged = given.holds_at(self._answers.wall())
@@ -223,10 +223,14 @@ class SharedMessages:
         elif notice.subject not in self._changed_since:
             self._changed_since[notice.subject] = now_wall
         changed_for_s = now_wall - self._changed_since.get(notice.subject, now_wall)
-        stage = due_stage(last, incident, now_wall, changed_for_s, self._pace)
+        quiet_s = now_wall - last.sent_wall
+        if incident and is_update_due(last, incident, quiet_s, changed_for_s, self._pause_s):
+            return "updated"
+        if quiet_s < self._repeat_s or (incident and (incident.recovering or last.recovering_since_wall)):
+            return None
         # After a start, an incident may be open only because its end has not been measured yet.
         may_renew = incident is not None and trio.current_time() > self._started_at + RENEW_S
-        return None if stage == "reminder" and self._renews and not may_renew else stage
+        return "reminder" if may_renew or not self._renews else None
 
     def _is_first_held(self, notice: Notification) -> bool:
         if (absent := notice.peer) is not None:
@@ -257,7 +261,7 @@ class SharedMessages:
 
     def _view(self, notice: Notification) -> _FleetView:
         same_cause = self._link.same_cause(notice.incident)
-        if _is_shared(notice):
+        if notice.incident or notice.peer:
             self.log.adopt_newest(notice, same_cause)
         view = _FleetView(notice, self._last.get(notice.subject), same_cause=same_cause)
         if notice.incident is None:
@@ -305,7 +309,7 @@ class SharedMessages:
         if last is None or last.is_over:
             return replace(due, notice=notice, stage=stage, is_refresh=False)
         # The same in every attempt, so that a receiver can ignore a repetition.
-        at_wall = last.sent_wall + self._pace.repeat_s if stage == "reminder" else notice.at_wall
+        at_wall = last.sent_wall + self._repeat_s if stage == "reminder" else notice.at_wall
         thread = last.thread
         notice = replace(
             notice,
@@ -318,10 +322,6 @@ class SharedMessages:
             is_ticket=notice.is_ticket and not last.has_paged,
         )
         return replace(due, notice=notice, stage=stage, is_refresh=stage == "reminder")
-
-
-def _is_shared(notice: Notification) -> bool:
-    return notice.about in ("incident", "agent")
 
 
 def _is_new_fault(due: DueNotification, end: LastMessage) -> bool:

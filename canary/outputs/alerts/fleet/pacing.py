@@ -4,9 +4,6 @@ The present state is compared with the last message, and not with the state befo
 a change that is reverted before its time is never sent.
 """
 
-from dataclasses import dataclass
-from math import inf
-
 from msgspec.structs import replace
 
 from canary.events import Incident
@@ -32,15 +29,6 @@ FRESH_S = 30.0
 
 LATER_S = 2.0
 """A failure is later than another one only by more than this. The times may come from the clocks of two agents."""
-
-
-@dataclass(frozen=True, slots=True)
-class Pace:
-    """The pauses between the messages to one destination, in seconds."""
-
-    worse_s: float = WORSE_S
-    repeat_s: float = inf
-    """Until a reminder."""
 
 
 def has_failed_after(incident: Incident, wall: float) -> bool:
@@ -76,30 +64,19 @@ def has_changed(last: LastMessage, incident: Incident | None) -> bool:
     return has_other_share or has_other_extent or has_other_advice(incident, state)
 
 
-def due_stage(
-    last: LastMessage, incident: Incident | None, now_wall: float, changed_for_s: float, pace: Pace
-) -> Stage | None:
-    """Return whether an update or a reminder is due about a failure that is open, or None if nothing is.
-
-    `incident` is None for a fault of an agent. `changed_for_s` is for how long `has_changed` has been True.
-    """
-    quiet_s = now_wall - last.sent_wall
+def is_update_due(
+    last: LastMessage, incident: Incident, quiet_s: float, changed_for_s: float, pause_s: float
+) -> bool:
+    """`quiet_s` is the age of the last message, and `changed_for_s` is for how long `has_changed` has been True."""
     doublings = min(max(last.news - BURST, 0), 10)
-    is_pause_over = quiet_s >= min(pace.worse_s * 2**doublings, PAUSE_MAX_S)
-    if incident is not None:
-        if incident.recovering is not None:
-            is_news = last.recovering_since_wall is None
-            return "updated" if is_news and (is_pause_over or not doublings) else None
-        if last.recovering_since_wall is not None:
-            is_relapse = (incident.last_failure_wall or 0.0) > last.recovering_since_wall + LATER_S
-            return "updated" if is_relapse else None
-        if last.state and (
-            is_down(incident) > is_down(last.state) or incident.severity > last.state.severity
-        ):
-            return "updated"
-        if is_pause_over and (_is_worse(last, incident) or changed_for_s >= STEADY_S):
-            return "updated"
-    return "reminder" if quiet_s >= pace.repeat_s else None
+    is_pause_over = quiet_s >= min(pause_s * 2**doublings, PAUSE_MAX_S)
+    if incident.recovering is not None:
+        return last.recovering_since_wall is None and (is_pause_over or not doublings)
+    if last.recovering_since_wall is not None:  # only a relapse is news
+        return (incident.last_failure_wall or 0.0) > last.recovering_since_wall + LATER_S
+    if last.state and (is_down(incident) > is_down(last.state) or incident.severity > last.state.severity):
+        return True
+    return is_pause_over and (_is_worse(last, incident) or changed_for_s >= STEADY_S)
 
 
 def _is_worse(last: LastMessage, incident: Incident) -> bool:

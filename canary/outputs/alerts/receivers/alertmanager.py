@@ -19,12 +19,7 @@ from canary.functions import TEXT
 from canary.outputs.alerts.attempt import AttemptResult, HttpRequest, Status, extended_url, refusal_in
 from canary.outputs.alerts.notifications import Notification, NotifiedPart, iso_time
 from canary.outputs.alerts.queue import DueNotification, Refresh
-from canary.outputs.alerts.receiver import (
-    Receiver,
-    Surroundings,
-    secret_keys,
-    url_keys,
-)
+from canary.outputs.alerts.receiver import Receiver, Surroundings, secret_keys, url_keys
 from canary.outputs.alerts.shared import SharedAlerts, read_open_alerts
 
 RESOLVED_FOR_S = 900.0
@@ -159,7 +154,7 @@ def _authority(destination: Destination) -> dict[str, str]:
 
 def alertmanager_body(
     notice: Notification,
-    told: Notification | None,
+    previous: Notification | None,
     now_wall: float,
     holds_s: float,
     labels: Mapping[str, str] | None = None,
@@ -169,7 +164,7 @@ def alertmanager_body(
     """Return the JSON body of `POST /api/v2/alerts`: a list of alerts.
 
     Args:
-        told: the previous notification about the same failure, or None. An alert that was in it and is not in `notice` ends
+        previous: the previous notification about the same failure, or None. An alert that was in it and is not in `notice` ends
             when the new state began.
         holds_s: an alert ends after this time, unless it is sent again.
         labels: labels that all alerts get.
@@ -181,11 +176,11 @@ def alertmanager_body(
     end_wall = now_wall + holds_s if notice.resolved_wall is None else min(notice.resolved_wall, now_wall)
     current = _labels(notice)
     states = [(own, notice, end_wall) for own in current]
-    if told is not None:
+    if previous is not None:
         gone_wall = min(notice.at_wall, now_wall)
-        is_replaced = notice.is_urgent_after(told)
-        ended = replace(notice.as_replaced(), opened_wall=told.opened_wall) if is_replaced else told
-        states += [(own, ended, gone_wall) for own in _labels(told) if own not in current]
+        is_replaced = notice.is_urgent_after(previous)
+        ended = replace(notice.as_replaced(), opened_wall=previous.opened_wall) if is_replaced else previous
+        states += [(own, ended, gone_wall) for own in _labels(previous) if own not in current]
     others = list(beside)
     alerts = []
     for own, about, until_wall in states:
@@ -204,7 +199,7 @@ def alertmanager_body(
 
 def _labels(notice: Notification) -> list[dict[str, str]]:
     # Two agents that see the same fault return the same labels, so Alertmanager treats their alerts as one.
-    fleet = {"fleet": notice.origin.fleet, "severity": "ticket" if notice.is_ticket else "page"}
+    fleet = {"fleet": notice.origin.fleet, "severity": "ticket" if notice.is_mild else "page"}
     if notice.about == "incident":
         if notice.escalations:
             fleet["page_number"] = str(notice.escalations + 1)
@@ -215,7 +210,7 @@ def _labels(notice: Notification) -> list[dict[str, str]]:
     if notice.about == "blind":
         return [{"alertname": "CanaryBlind", "agent": notice.origin.agent} | fleet]
     if notice.about == "clock":
-        return [{"alertname": "CanaryClock", "agent": notice.origin.agent} | fleet | {"severity": "ticket"}]
+        return [{"alertname": "CanaryClock", "agent": notice.origin.agent} | fleet]
     return [{"alertname": "CanaryTest"} | fleet]
 
 

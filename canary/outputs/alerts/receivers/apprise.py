@@ -8,14 +8,13 @@ import re
 import sys
 from collections import Counter
 from dataclasses import dataclass, field, replace
+from functools import partial
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, ClassVar
 
-import trio
-
 from canary.config import Destination, Secret
 from canary.config.table import Table
-from canary.outputs.alerts.attempt import AttemptResult
+from canary.outputs.alerts.attempt import AttemptResult, attempt_in_thread
 from canary.outputs.alerts.notifications import Notification, headline_of
 from canary.outputs.alerts.peers import alert_key
 from canary.outputs.alerts.queue import DueNotification
@@ -126,16 +125,10 @@ class Apprise(Receiver):
         )
 
     async def send(self, address: Secret, due: DueNotification) -> AttemptResult:
-        if _is_mild(due.notice) and not self._gets_tickets:
+        if due.notice.is_mild and not self._gets_tickets:
             return AttemptResult("unneeded")
         due = replace(due, key=due.key or alert_key(due.notice.thread))
-        # A limiter of its own: DNS lookups that hang may occupy all threads of the shared one.
-        thread = trio.CapacityLimiter(1)
-        with trio.move_on_after(ATTEMPT_S):
-            return await trio.to_thread.run_sync(
-                self._send, address, due, limiter=thread, abandon_on_cancel=True
-            )
-        return AttemptResult("retry", f"not sent within {ATTEMPT_S:.0f} s")
+        return await attempt_in_thread(partial(self._send, address, due), ATTEMPT_S)
 
     def _send(self, address: Secret, due: DueNotification) -> AttemptResult:
         targets = self._targets_of(address)
@@ -171,17 +164,13 @@ class Apprise(Receiver):
         name = target, due.key
         if name not in self._services:
             try:
-                self._services[name] = service_for(target, due.key, _is_mild(due.notice))
+                self._services[name] = service_for(target, due.key, due.notice.is_mild)
             except UnusableUrl as error:
                 return str(error)  # its file may be corrected
         if name not in self._deliveries or not self._deliveries[name].is_of(due):
             self._deliveries[name] = _Delivery(due)
         skip_delivered(self._deliveries[name].delivered)
         return _notify(self._services[name], due)
-
-
-def _is_mild(notice: Notification) -> bool:
-    return notice.is_ticket or notice.about == "clock"
 
 
 def _problem_in(text: str) -> str:
@@ -200,7 +189,7 @@ def _notify(service: "NotifyBase", due: DueNotification) -> str:
 
     notice = due.notice
     title = _inert(f"{headline_of(notice, due.stage)} {notice.summary}")
-    kind = "warning" if _is_mild(notice) and due.stage == "opened" else TYPES[due.stage]
+    kind = "warning" if notice.is_mild and due.stage == "opened" else TYPES[due.stage]
     errors: list[BaseException] = []
 
     def keep_error(*_: object) -> None:

@@ -24,11 +24,7 @@ from canary.outputs.alerts.attempt import (
     json_refusal_in,
 )
 from canary.outputs.alerts.queue import DueNotification
-from canary.outputs.alerts.receiver import (
-    Receiver,
-    Surroundings,
-    url_keys,
-)
+from canary.outputs.alerts.receiver import Receiver, Surroundings, url_keys
 from canary.outputs.alerts.retries import Retries
 
 CHECK_S = 1.0

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from email.headerregistry import Address
 from email.message import EmailMessage
 from email.utils import formatdate
+from functools import partial
 from hashlib import blake2b
 from typing import Any, BinaryIO, ClassVar, NamedTuple
 
@@ -18,16 +19,10 @@ from canary.backoff import backoff_s
 from canary.config import Destination, Secret
 from canary.config.alerts import read_credentials
 from canary.config.table import Table, is_target
-from canary.outputs.alerts.attempt import AttemptResult
+from canary.outputs.alerts.attempt import AttemptResult, attempt_in_thread
 from canary.outputs.alerts.notifications import Notification, Stage, headline_of
 from canary.outputs.alerts.queue import DueNotification
-from canary.outputs.alerts.receiver import (
-    REPEAT_KEY,
-    Receiver,
-    Surroundings,
-    read_repeat,
-    secret_keys,
-)
+from canary.outputs.alerts.receiver import REPEAT_KEY, Receiver, Surroundings, read_repeat, secret_keys
 from canary.outputs.text import one_line
 from canary.outputs.web.causes import cause_text
 
@@ -180,13 +175,7 @@ async def send_mail(
     `command_s` is the timeout for the connection, and for each answer before the message is sent. After MAIL_S seconds in
     all, the result is "retry".
     """
-    # A limiter of its own: DNS lookups that hang may occupy all threads of the shared one.
-    thread = trio.CapacityLimiter(1)
-    with trio.move_on_after(MAIL_S):
-        return await trio.to_thread.run_sync(
-            _send, destination, address.reveal(), due, command_s, limiter=thread, abandon_on_cancel=True
-        )
-    return AttemptResult("retry", f"not sent within {MAIL_S:.0f} s")
+    return await attempt_in_thread(partial(_send, destination, address.reveal(), due, command_s), MAIL_S)
 
 
 def mail_of(notice: Notification, stage: Stage, sender: str, recipient: str) -> EmailMessage:
@@ -301,7 +290,8 @@ def _send(destination: Destination, recipient: str, due: DueNotification, comman
         result = _refusal(destination, "the message", error.smtp_code, error.smtp_error)
         return replace(result, status="refused") if error.smtp_code >= 500 else result
     except smtplib.SMTPNotSupportedError:
-        return AttemptResult("retry", f"the server does not offer {_wanted(destination)}")
+        needed = "STARTTLS or a login" if destination.tls == "starttls" else "a login"
+        return AttemptResult("retry", f"the server does not offer {needed}")
     except smtplib.SMTPResponseException as error:
         return _refusal(destination, "the connection", error.smtp_code, error.smtp_error)
     except UnicodeError:  # of `smtplib`, for the user, the password or the name of this machine
@@ -359,7 +349,3 @@ def _refusal(destination: Destination, what: str, code: int, reason: bytes | str
     quoted = one_line(" ".join(text.split()))[:REASON_MAX]
     cause = f"SMTP {code}, the server refuses {what}"
     return AttemptResult("retry", f'{cause}: "{quoted}"' if quoted else cause, cause=cause)
-
-
-def _wanted(destination: Destination) -> str:
-    return "STARTTLS or a login" if destination.tls == "starttls" else "a login"

@@ -17,12 +17,7 @@ from canary.outputs.alerts.attempt import AttemptResult, HttpRequest, refusal_in
 from canary.outputs.alerts.notifications import TEXT_MAX, Notification, iso_time
 from canary.outputs.alerts.peers import alert_key
 from canary.outputs.alerts.queue import DueNotification
-from canary.outputs.alerts.receiver import (
-    Needs,
-    Receiver,
-    on_this_host,
-    secret_keys,
-)
+from canary.outputs.alerts.receiver import Needs, Receiver, on_this_host, secret_keys
 
 SUMMARY_MAX = 1024
 """Longest `payload.summary`, in characters. The texts of notifications are shorter."""

@@ -9,12 +9,7 @@ from canary.config.table import Table
 from canary.outputs.alerts.attempt import AttemptResult, HttpRequest, Status, refusal_in
 from canary.outputs.alerts.notifications import Notification, Stage, headline_of
 from canary.outputs.alerts.queue import DueNotification
-from canary.outputs.alerts.receiver import (
-    REPEAT_KEY,
-    Receiver,
-    read_repeat,
-    secret_keys,
-)
+from canary.outputs.alerts.receiver import REPEAT_KEY, Receiver, read_repeat, secret_keys
 from canary.outputs.text import one_line
 
 FINAL: dict[int, Status] = {400: "refused", 410: "gone"}

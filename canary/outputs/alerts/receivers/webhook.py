@@ -20,13 +20,7 @@ from canary.functions import TEXT
 from canary.outputs.alerts.attempt import AttemptResult, HttpRequest, Status
 from canary.outputs.alerts.notifications import Notification, Stage, iso_time
 from canary.outputs.alerts.queue import DueNotification
-from canary.outputs.alerts.receiver import (
-    REPEAT_KEY,
-    Receiver,
-    read_repeat,
-    secret_keys,
-    url_keys,
-)
+from canary.outputs.alerts.receiver import REPEAT_KEY, Receiver, read_repeat, secret_keys, url_keys
 
 FINAL: dict[int, Status] = {410: "gone"}
 """HTTP statuses after which nothing is retried. The specification ("Delivery success and failure") has only this one."""

@@ -28,15 +28,12 @@ from canary.outputs.alerts.attempt import AttemptResult, HttpRequest, HttpSender
 from canary.outputs.alerts.fleet.absence import AbsenceWatch, absence_notification
 from canary.outputs.alerts.fleet.answers import PeerAnswers
 from canary.outputs.alerts.fleet.link import FleetLink
-from canary.outputs.alerts.fleet.messages import SharedMessages
 from canary.outputs.alerts.memory import AlertMemory
 from canary.outputs.alerts.notifications import Notification, NotificationOrigin, notification_of
-from canary.outputs.alerts.queue import NotificationQueue
 from canary.outputs.alerts.receiver import Surroundings
 from canary.outputs.alerts.receivers.pagerduty import PagerDuty
 from canary.outputs.alerts.receivers.slack import Slack
 from canary.outputs.alerts.recipient import Recipient
-from canary.outputs.alerts.retries import Retries
 from canary.outputs.status.agent_status import AgentStatus, ShardStatus
 from canary.outputs.status.client import AgentAnswer
 from tests.outputs.records import WALL_OFFSET_S, incident
@@ -136,22 +133,17 @@ class Agent(HttpSender):
         address = Secret(url)
         receiver_type, kind = (PagerDuty, "pagerduty") if routing_key else (Slack, "slack")
         destination = Destination("chat", kind, (address,), Secret(routing_key), repeat_s=repeat_s)
-        receiver = receiver_type(destination, Surroundings(self, world.random, print, self.memory))
-        messages = SharedMessages(self.link, receiver, address, "chat")
-        carried = [self._notice(one) for one in self.open.values()]
-        for notice in carried:
-            messages.log.resume(notice)
-        queue = NotificationQueue(0, carried, messages.review_s, update_s=0.0)
-        retries = Retries("chat", world.random, print)
-        self._recipient = Recipient(
-            receiver, address, "chat", queue, retries, 0, messages, self.link, bool, bool
+        receiver = receiver_type(
+            destination, Surroundings(self, world.random, print, self.memory, has_collector=bool)
         )
+        carried = [self._notice(one) for one in self.open.values()]
+        self._recipient = Recipient(receiver, address, self.link, "chat", "chat", 0, carried)
 
     async def run(self) -> None:
         with self._running:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self.link.keep_asking)
-                nursery.start_soon(self._recipient.keep_sending, trio.Event())
+                nursery.start_soon(self._recipient.keep_sending, trio.Event(), bool)
                 watch = AbsenceWatch(self.link, self.memory.absences)
                 while True:
                     for absence in watch.changes():
