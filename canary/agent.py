@@ -106,8 +106,8 @@ class Agent:
     """What to correct in the times of the open incidents and own faults that this agent takes over."""
     say_export: Callable[[str], None] | None = None
     """Gets the lines about the export of traces in place of `say`."""
-    rollout: Rollout | None = None
-    """That of a spot check."""
+    rollout: Rollout = field(default_factory=Rollout)
+    """After a run with `beats`, it shows whether nodes were replaced meanwhile."""
 
 
 async def run_agent(agent: Agent) -> dict[CanaryName, str]:

@@ -11,10 +11,8 @@ import trio
 
 from canary.agent import Agent, View, run_agent, wall_offset_s
 from canary.config import Config, listen_address
-from canary.drivers.network import Network, Sockets
 from canary.errors import UserError
 from canary.events import CanaryName, Detached, Event, Probed
-from canary.fleet.nodes.rollout import Rollout
 from canary.http.server import listening_socket
 from canary.journal import JournalError
 from canary.judge.probe_results import FunctionState
@@ -136,7 +134,6 @@ class SpotCheck:
         journal: Path | None,
         say: Callable[[str], None],
         views: Sequence[View] = (),
-        network: Network | None = None,
     ) -> dict[CanaryName, str]:
         """Send the heartbeats, and return the canaries that have no session at the end, each with the reason.
 
@@ -165,23 +162,22 @@ class SpotCheck:
                 traces=False,  # only where something failed, and then when the answer is known
                 views=[collect, *views],
                 beats=self.beats,
-                network=network or Sockets(),
             )
-            rollout = Rollout(agent.network, say)
-            troubles = await run_agent(replace(agent, rollout=rollout))
-            if repeats == REPEATS_MAX or not await self._was_disturbed(events, troubles, rollout):
+            troubles = await run_agent(agent)
+            if repeats == REPEATS_MAX or not await self._was_disturbed(events, troubles, agent):
                 break
             say("canary: nodes were replaced during the check, so it begins again")
         self._probed[:] = [event for event in events if isinstance(event, Probed)]
         return troubles
 
     async def _was_disturbed(
-        self, events: list[Event], troubles: dict[CanaryName, str], rollout: Rollout
+        self, events: list[Event], troubles: dict[CanaryName, str], agent: Agent
     ) -> bool:
         result = judge_spot_check(events, troubles, self.limits, self.plan.probes)
-        return result.may_be_from_a_stop and await rollout.has_disturbed(
+        return result.may_be_from_a_stop and await agent.rollout.has_disturbed(
             has_failed=result.health is Health.FAILING,
             has_lost_session=any(isinstance(event, Detached) for event in events),
+            say=agent.say,
         )
 
     def _recent(self, group: ProbeGroup) -> list[Probed]:

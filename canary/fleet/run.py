@@ -109,7 +109,6 @@ class Fleet:
     memory: FleetMemory = field(default_factory=FleetMemory)
     """What the run before has stored. This run updates it."""
     rollout: Rollout | None = None
-    """That of a spot check."""
 
 
 async def run_fleet(fleet: Fleet) -> dict[CanaryName, str]:
@@ -185,8 +184,7 @@ async def _run(fleet: Fleet, following: Following, nursery: trio.Nursery) -> dic
     auditors: dict[str, trio.MemorySendChannel[AuditDue | SearchDue]] = {}
     for shard, driver in fleet.drivers.items():
         here = [client for client in clients if client.canary.shard == shard]
-        # Senders first: they are near the shard.
-        here.sort(key=lambda client: not client.canary.sends)
+        here.sort(key=lambda client: not client.canary.sends)  # senders first: they are near the shard
         auditors[shard], due = trio.open_memory_channel[AuditDue | SearchDue](AUDITS_MAX)
         search = StoreSearch(driver, readers[shard], bugs) if shard in readers else None
         nursery.start_soon(_auditor_of(fleet, shard, extra, clock), driver, here, due, put, bugs, search)

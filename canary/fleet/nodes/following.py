@@ -90,7 +90,7 @@ class Following:
             if shard.address_per_node:
                 host = urlsplit(shard.entries[0].url).hostname or ""
                 name = self._names.setdefault(
-                    shard.nodes_host, NodeName(shard.nodes_host, network, say, rollout is not None)
+                    shard.nodes_host, NodeName(shard.nodes_host, network, say, is_check=not takes_turns)
                 )
                 if rollout is not None:
                     rollout.urls[name] = shard.entries[0].url

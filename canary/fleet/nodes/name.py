@@ -40,7 +40,7 @@ class NodeName:
         self.host = host
         self.addresses: tuple[str, ...] = ()
         """Sorted. Empty until the first answer."""
-        self._network = network
+        self.network = network
         self._say = say
         self._is_check = is_check
         self.nodes = KnownNodes()
@@ -108,7 +108,7 @@ class NodeName:
 
     async def _resolve(self) -> None:
         try:
-            addresses = await addresses_of(self._network, self.host)
+            addresses = await addresses_of(self.network, self.host)
         except OSError as error:
             if error.errno in NO_SUCH_NAME:
                 self._empty_since = min(self._empty_since, trio.current_time())

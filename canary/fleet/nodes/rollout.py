@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import trio
 
-from canary.drivers.network import Network, address_of, addresses_of
+from canary.drivers.network import address_of, addresses_of
 from canary.fleet.nodes.known import STALE_S
 from canary.fleet.nodes.name import RESOLVE_EVERY_S, NodeName
 
@@ -16,12 +16,13 @@ from canary.fleet.nodes.name import RESOLVE_EVERY_S, NodeName
 class Rollout:
     """Pass it to the fleet of one spot check, and ask `has_disturbed` after its end."""
 
-    def __init__(self, network: Network, say: Callable[[str], None]) -> None:
+    def __init__(self) -> None:
         self.urls: dict[NodeName, str] = {}
         """Each name that the fleet follows, with the URL of its shard."""
-        self._network, self._say = network, say
 
-    async def has_disturbed(self, has_failed: bool, has_lost_session: bool) -> bool:
+    async def has_disturbed(
+        self, has_failed: bool, has_lost_session: bool, say: Callable[[str], None]
+    ) -> bool:
         """Return True if each node that has failed was retired, or if nodes have only joined or left. It takes up to STALE_S.
 
         A retired node closes its port for good, and leaves the name. A crashed one opens it again, and a broken one keeps it open.
@@ -33,7 +34,7 @@ class Rollout:
         if (serving and not has_lost_session) or any(name.is_empty for name in self.urls):
             return False
         nodes = ", ".join(name.node_at(address) for name, address in failed)
-        self._say(f"canary: {nodes} failed; waiting up to {STALE_S:.0f} s to see whether that is a rollout")
+        say(f"canary: {nodes} failed; waiting up to {STALE_S:.0f} s to see whether that is a rollout")
         while trio.current_time() < max(name.failed_at[address] for name, address in failed) + STALE_S:
             await trio.sleep(RESOLVE_EVERY_S)
             before, serving = serving, await self._serving(failed)
@@ -46,12 +47,12 @@ class Rollout:
         serving = set()
         for name, address in nodes:
             with trio.move_on_after(RESOLVE_EVERY_S), suppress(OSError):
-                async with await self._network.dial(address, address_of(self.urls[name])[1]):
+                async with await name.network.dial(address, address_of(self.urls[name])[1]):
                     serving.add(address)
         return serving
 
     async def _is_unlisted(self, name: NodeName, address: str) -> bool:
         try:
-            return address not in await addresses_of(self._network, name.host)
+            return address not in await addresses_of(name.network, name.host)
         except OSError:  # no node is ready, or the resolver fails
             return False

@@ -1,20 +1,27 @@
 """A whole spot check in virtual time, during which a pod stops."""
 
 from contextlib import nullcontext
+from functools import partial
 from random import Random
 from types import SimpleNamespace
 
 import pytest
 import trio
 
+from canary.agent import Agent
 from canary.api.spot_check import SpotCheck, plan_check
+from canary.config import parse
+from canary.drivers.plugins import Drivers
 from canary.judge.spotcheck import Health
 from canary.testing.memory import GOOD, LOCAL_FANOUT
-from tests.fleet.nodes.test_following import config_with
 from tests.simulation.chat import World
 from tests.simulation.clock import VirtualClock
 from tests.simulation.play import run_seeded
 
+CONFIG = """
+regions.here.watches = ["chat"]
+shards.chat = { api_key = "key", secret_env = "SECRET", url = "http://chat", address_per_node = true }
+"""
 FIRST = "10.0.0.1"
 
 
@@ -57,7 +64,9 @@ class Pods(World):
         self.listed.clear()
 
 
-@pytest.mark.parametrize(("after_s", "cache_s"), [(0, 30), (0.7, 30), (0.7, 0)])
+@pytest.mark.parametrize(
+    ("after_s", "cache_s"), [(0, 30), (0.7, 30), pytest.param(0.7, 0, marks=pytest.mark.slow)]
+)
 @pytest.mark.parametrize(
     ("story", "passes"),
     [
@@ -71,7 +80,7 @@ class Pods(World):
     ],
 )
 def test_a_check_passes_only_if_its_failing_pods_were_retired(story, passes, after_s, cache_s, monkeypatch):
-    config, clock = config_with('url = "http://chat"'), VirtualClock()
+    config, clock = parse(CONFIG, {"SECRET": "s" * 32}, str, Drivers()), VirtualClock()
 
     async def main() -> None:
         pods, check, events = (
@@ -85,6 +94,7 @@ def test_a_check_passes_only_if_its_failing_pods_were_retired(story, passes, aft
             "canary.agent.Drivers", lambda: SimpleNamespace(open=lambda *_: nullcontext(pods.chats["chat"]))
         )
         monkeypatch.setattr("canary.api.spot_check.wall_offset_s", lambda: pods.wall_at(0.0))
+        monkeypatch.setattr("canary.api.spot_check.Agent", partial(Agent, network=pods))
         monkeypatch.setattr("canary.agent.frozen_heap", nullcontext)
 
         async def disturb() -> None:
@@ -93,7 +103,7 @@ def test_a_check_passes_only_if_its_failing_pods_were_retired(story, passes, aft
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(disturb)
-            troubles = await check.send(events, None, print, network=pods)
+            troubles = await check.send(events, None, print)
         assert (check.summary(events, troubles, None).health is Health.HEALTHY) == passes
 
     run_seeded(1, clock, main)
