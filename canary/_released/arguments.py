@@ -32,9 +32,12 @@ def accepting(
 
 def _extended(present: Signature, old_arguments: Mapping[str, object]) -> Signature:
     parameters = list(present.parameters.values())
-    for name in old_arguments:
+    for name, new_name in old_arguments.items():
+        renamed = present.parameters.get(str(new_name))
         if name.startswith("**"):
             parameters.append(Parameter(name.removeprefix("**"), Parameter.VAR_KEYWORD))
+        elif renamed and renamed.default is Parameter.empty:  # a signature cannot require one of two names
+            parameters[parameters.index(renamed)] = renamed.replace(name=name)
         else:
             parameters.append(Parameter(name, Parameter.KEYWORD_ONLY, default=None))
     return present.replace(parameters=parameters)

@@ -76,7 +76,7 @@ async def test_an_acknowledgement_outlasts_a_restart_and_ends_for_good_when_the_
         for state in (replace(incident(), shards=("us-east", "eu"), worst=Rate(9, 9)), incident()):
             link.handlers()(IncidentChanged(state, Change.UPDATED, "", 0.0))
             await until(lambda: not link.published().acknowledgements)
-        assert not link.acknowledgement(None, [incident()], incident()).holds_at(time.time())
+        assert not link.acknowledgement(incident(), [incident()]).holds_at(time.time())
 
 
 async def test_an_incident_that_only_a_peer_sees_is_acknowledged_by_its_id(journal):
@@ -84,7 +84,7 @@ async def test_an_incident_that_only_a_peer_sees_is_acknowledged_by_its_id(journ
     async with running(journal, [status_of_peer(incidents=(elsewhere,))]) as link:
         await until(lambda: typed(journal, "ack", "i7").code == 0)
         await until(lambda: link.published().acknowledgements)
-        assert link.acknowledgement(None, [incident()], incident()) is None
+        assert link.acknowledgement(incident(), [incident()]) is None
     done = typed(journal, "ack")
     assert (done.code, "several incidents are open" in done.stderr, "\n  i7  eu: " in done.stderr) == (
         2,

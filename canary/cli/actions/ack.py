@@ -60,6 +60,8 @@ def _chosen(incidents: Sequence[NamedIncident], name: str | None, journal: Path)
     found = [one for one in incidents if name in (None, one.ids[0])] or [
         one for one in incidents if name in one.ids
     ]
+    if name is None:  # the person has not heard of one that maintenance has hidden
+        found = [one for one in found if not one.incident or one.incident.alerted_wall is not None] or found
     if len(found) == 1:
         return found[0]
     problem = "several incidents are open" if found else f"no open incident has the id {one_line(name or '')}"

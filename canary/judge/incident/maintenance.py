@@ -116,7 +116,7 @@ class AlertHold:
             if failed_at <= end.at and now < settled_at:
                 windows[end.window.id] = end.window
                 self._check_at = settled_at if self._check_at is None else min(self._check_at, settled_at)
-        if before and before.alerted_wall is None and not incident.is_failing:
+        if before and before.alerted_wall is None and incident.has_stopped:
             return before.maintenance
         return windows.reason(incident.shards)
 

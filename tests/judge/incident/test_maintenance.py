@@ -77,18 +77,19 @@ def test_an_incident_that_is_still_open_at_the_end_alerts_then_and_its_resolutio
     [
         ([], 215.0),
         ([(205.0, 198.0, True)], None),
+        ([(205.0, 198.0, False, True)], None),
         ([(205.0, 204.0, False)], 205.0),
         ([(205.0, 198.0, True), (210.0, 209.0, False)], 210.0),
     ],
-    ids=["no news", "recovers", "fails again", "relapses"],
+    ids=["no news", "recovers", "stops beside another failure", "fails again", "relapses"],
 )
 def test_the_end_of_a_maintenance_pages_only_for_what_still_fails(states, paged_at):
-    def change(at: float, failed_at: float, recovers: bool):
+    def change(at: float, failed_at: float, recovers: bool, has_paused: bool = False):
         wall = WALL_OFFSET_S + failed_at
         state = replace(
             incident(), last_failure_wall=wall, recovering=Recovering(wall, wall) if recovers else None
         )
-        return replace(UPDATED, incident=state, at=at)
+        return replace(UPDATED, incident=replace(state, has_paused=has_paused), at=at)
 
     hold = hold_during(ALL)
     hold.mark(change(199.0, 198.0, False))

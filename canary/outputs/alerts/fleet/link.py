@@ -224,7 +224,8 @@ class FleetLink:
         records = [AgentIncident(OWN, incident) for incident in self._open.values()]
         for number, status in enumerate(self.answers.recent()):
             records += [AgentIncident(str(number), incident) for incident in comparable(status.incidents)]
-        if not (records or self.agent_faults or self._stored_open.incidents or self._in_effect):
+        blind = [status for status in self.answers.recent() if status.blind_since_wall is not None]
+        if not (records or blind or self.agent_faults or self._stored_open.incidents or self._in_effect):
             return
         stored: dict[str, Acknowledgement] = await poller.read(
             lambda journal: journal.notes(NOTE, Acknowledgement), {}
@@ -238,6 +239,10 @@ class FleetLink:
         for fault in self.agent_faults.values():
             newest.append(self.acknowledgement(fault))
             named.append(NamedIncident(self._fault_ids(fault), None, fault.summary))
+        for peer in blind:
+            ids = f"blind-{peer.id}", "blind", f"blind/{peer.id}"
+            newest.append(self._acknowledgements.of_agent_fault(ids[2:], peer.blind_since_wall or 0.0))
+            named.append(NamedIncident(ids, None, f"the agent in {peer.place} cannot judge all its shards"))
         self._report(tuple(one for one in newest if one and one.holds_at(self.answers.wall())))
         self._acknowledgements.forget_old(filter(None, newest), self.answers.wall())
         known = self._acknowledgements.known

@@ -82,7 +82,12 @@ class FleetMaintenance:
         for window in self.stored.values():
             is_unended = self._answers.wall() < window.end_wall
             lacking = [peer for peer in peers if _is_among(window, unended[peer.url]) != is_unended]
-            yield SharedWindow(window, tuple(map(_name_of, lacking)), any(peer.answers for peer in lacking))
+            yield SharedWindow(window, tuple(map(_name_of, lacking)), any(map(_may_answer, lacking)))
+
+
+def _may_answer(peer: Peer) -> bool:
+    # When agents start together, the first requests come before the peers listen.
+    return peer.answers or (peer.status is None and trio.current_time() < peer.answered_at + STARTING_S)
 
 
 def _windows_of(peer: Peer) -> Iterator[tuple[MaintenanceWindow, bool]]:

@@ -238,7 +238,8 @@ class SharedMessages:
         if notice.incident is not None and self._link.has_peer_maintenance(notice.shards):
             self._held.add(notice.subject)
             return True
-        return notice.subject in self._held and (notice.is_held or notice.is_recovering)
+        has_stopped = notice.incident is not None and notice.incident.has_stopped
+        return notice.subject in self._held and (notice.is_held or has_stopped)
 
     def _is_end_due(self, view: _FleetView) -> bool:
         notice, last = view.notice, view.last

@@ -49,7 +49,7 @@ def pages_again(last: LastMessage, incident: Incident | None, ended: Acknowledge
 
 def is_too_late_to_page(incident: Incident | None, now_wall: float) -> bool:
     """Return True if the failure has stopped while its first message waited. A relapse pages."""
-    if incident is None or incident.recovering is None:
+    if incident is None or not incident.has_stopped:
         return False
     return now_wall > (incident.alerted_wall or 0.0) + FRESH_S
 
