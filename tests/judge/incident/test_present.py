@@ -12,6 +12,7 @@ from canary.outputs.briefing import is_down
 from canary.outputs.briefing.past import since_wall
 from canary.outputs.briefing.suspects import best_conjunctions, scope_nodes
 from canary.testing.memory import BORN_WALL, GOOD, Build
+from tests.judge.incident.stories import Story
 from tests.judge.probed_fleet import ProbedFleet, fails, plan_with
 from tests.simulated import Simulation, one_shard, simulate, with_period
 
@@ -85,6 +86,18 @@ def test_a_failure_that_shrinks_names_the_node_that_is_left_and_pages_again_when
     shrunk, total = state(played, 44), state(played, 65)
     assert (scope_nodes(shrunk.scope), round(shrunk.current.share, 2)) == (["us-east-1"], 0.22)
     assert (total.kind, total.also, total.escalations) == (Kind.REJECTED, (), 1)
+
+
+def test_of_two_kinds_that_end_together_the_last_is_no_news():
+    story = Story()
+    story.tries = {
+        Aspect.SEND: lambda _: Kind.UNACKED if story.now < 10 else None,
+        Aspect.READ: lambda _: Kind.UNREADABLE if story.now < 12 else None,
+    }
+    story.play(5)
+    for kind in (Kind.UNACKED, Kind.UNREADABLE):
+        story.page(story.places[0].shard, 0, kind=kind)
+    assert {len(change.incident.also) for change in story.play(15)} == {1}
 
 
 def test_reads_that_go_on_failing_keep_an_incident_from_recovering():
