@@ -92,7 +92,7 @@ class Course:
         One that can no longer be tested, such as lateness in a chat that is down, is not present. It is not over either.
         """
         # After a repair, the kinds end within seconds of each other. The last one must not become the news.
-        if ending.last_failure_at >= min(newest_at, max(newest_at - STOPPED_S, self.recovered_at)):
+        if ending.last_failure_at >= min(newest_at, max(newest_at - STOPPED_S / 2, self.recovered_at)):
             return True
         silent_max_s = STOPPED_S + max(self._schedule.period_s, 2 * ending.gap_s)
         is_recent = ending.last_failure_at > max(newest_at - silent_max_s, self.recovered_at)
