@@ -247,6 +247,10 @@ def capabilities(driver: str) -> Capabilities:
 
 # --- the configuration ---------------------------------------------------------------------------------------------
 
+MORE_LOOKUPS = """
+# One in so many heartbeats is looked up in the history. At this period, the default leaves gaps of half a minute.
+audit_each = 3"""
+
 HEAD = """\
 # Made by `canary init`. `canary config` checks this file and shows the load that it causes.
 # `canary config --example` prints an example with several regions. docs/reference/configuration.md lists every key.
@@ -257,7 +261,7 @@ fleet = "canary"
 [heartbeat]
 # The interval between two heartbeats of a sender. A shorter one detects failures sooner, and makes more calls. Make it
 # longer if your chat has a low rate limit, because canary sends more heartbeats when it suspects a failure.
-period = "{period_s}s"
+period = "{period_s}s"{audit}
 
 # The place where this agent runs. The names of the canaries' users begin with it.
 [regions.{region}]
@@ -300,7 +304,10 @@ def configuration_text(chat: Chat, more: Sequence[str] = (), periods: Periods | 
         raise click.UsageError("two nodes have the same name")
     single = len(chat.urls) == 1 and not split_node(chat.urls[0], 1)[2]
     period_s = round(periods.heartbeat_s) if periods else _period_s(driver, DOORS if single else len(nodes))
-    lines = [HEAD.format(period_s=period_s, region=REGION, shard=SHARD, driver=_quoted(chat.driver))]
+    audit = MORE_LOOKUPS if driver.initial_period_s > 1 else ""
+    lines = [
+        HEAD.format(period_s=period_s, audit=audit, region=REGION, shard=SHARD, driver=_quoted(chat.driver))
+    ]
     if single:
         lines += [
             "# The address that clients use, and the number of canaries that connect through it, from 1 to 100.",

@@ -76,7 +76,7 @@ def test_the_nodes_of_a_chat_have_their_names_or_a_number():
         '"b c" = "https://b.test"',
         'c = "https://c.test/$${NAME}"',
     ]
-    assert 'period = "5s"' in text
+    assert {'period = "5s"', "audit_each = 3"} <= set(text.splitlines())
     with pytest.raises(click.UsageError, match="two nodes have the same name"):
         configuration_text(Chat(("a=https://a.test", "a=https://b.test"), "matrix"))
 
