@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -9,7 +10,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.proving import Cluster, canary, cluster_running, stop
+from tests.proving import Cluster, canary, cluster_running, stop, wait_until
 from tests.servers import prosody
 from tests.servers.centrifugo import AUDIENCE, ISSUER, Centrifugo
 from tests.servers.custom.stacks import SocketIo
@@ -94,6 +95,25 @@ def test_a_good_build_replaces_every_node_without_an_alert_and_probes_follow(tmp
         )
         assert {event["node"] for event in fleet.events("closed")[-6:]} == set(NEW)
         assert "its last addresses stay in use" in fleet.running.err.read_text()
+
+
+@pytest.mark.long
+@in_namespaces
+def test_a_check_with_functions_passes_although_a_node_stops_and_stays_listed_for_a_while(tmp_path: Path):
+    with rollout_in(tmp_path) as rollout, ThreadPoolExecutor() as thread:
+        (tmp_path / "regions.toml").write_text(rollout.config('functions = ["edit", "typing", "presence"]'))
+        for old, new, after_s in zip(OLD, NEW, (0.0, 1.0, 2.0), strict=True):
+            journal = tmp_path / f"{old}.sqlite"
+            words = ("check", "--journal", journal)
+            check = thread.submit(canary, *words, cwd=tmp_path, within_s=240, **rollout.environ)
+            wait_until(journal.exists)
+            time.sleep(after_s)
+            rollout.cluster.order("fault", "kill", old)
+            time.sleep(20)
+            rollout.listed[rollout.listed.index(old)] = new
+            rollout.publish()
+            print(check.result().stderr)
+            assert check.result().code == 0, check.result().stdout
 
 
 @in_namespaces

@@ -240,6 +240,10 @@ class Following:
             occupants = self._occupants.get(user)
             if occupants is not None and due_at >= occupants.seat.arrived_at:
                 occupants.seat.note_failure(due_at)
+                for (
+                    client
+                ) in occupants.clients:  # at once, because the page and a reload may follow within a second
+                    self._remember(client.canary, due_at)
 
 
 def _seat(users: Iterable[Canary], turn_s: float, random: Random) -> dict[tuple[str, str], Occupants]:

@@ -217,7 +217,10 @@ class RoutedDriver:
     async def _prepare(self, method: Callable[..., Awaitable[None]], *arguments: Any) -> None:
         await self._name.wait_known()
         addresses, errors = self._name.addresses, list[Exception]()
-        for address in sorted(addresses, key=lambda one: one in self._refusing):
+        # A node with a canary comes first, so that a failure there is also measured.
+        first = next(iter(self._occupants.values()))
+        first.seating.follow(addresses, trio.current_time())
+        for address in sorted(addresses, key=lambda one: (one in self._refusing, one != first.seat.address)):
             try:
                 with self._pinning(address):
                     return await method(*arguments)

@@ -16,7 +16,7 @@ from canary.supervision import isolated, keep_running
 
 PART = "memory of the fleet"
 
-PAUSE_S = 2.0
+PAUSE_S = 1.0
 """Shorter than the time from a first failure to its page, so that an agent which is killed after the page has stored the place."""
 
 
@@ -40,9 +40,11 @@ async def keeping_memory(journal: Path, memory: FleetMemory) -> AsyncIterator[No
             await store()
 
     with polling(journal) as poller:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(keep_running, PART, keep_storing)
-            yield
-            nursery.cancel_scope.cancel()
-        with isolated(PART):
-            await store()
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(keep_running, PART, keep_storing)
+                yield
+                nursery.cancel_scope.cancel()
+        finally:
+            with trio.move_on_after(PAUSE_S, shield=True), isolated(PART):  # a reload cancels the agent
+                await store()

@@ -1,0 +1,19 @@
+"""The journal keeps the seats at which an agent has met failures."""
+
+import trio
+
+from canary.events.places import FailingSeat, FleetMemory
+from canary.journal.resuming.fleet import keeping_memory
+from canary.journal.resuming.notes import FLEET_NOTE
+from tests.journal.journals import opened
+
+
+async def test_a_failure_just_before_a_reload_is_stored(tmp_path, mock_clock):
+    memory = FleetMemory()
+    with opened(tmp_path / "journal") as journal:
+        with trio.CancelScope() as running:
+            async with keeping_memory(tmp_path / "journal", memory):
+                memory.seats["one"] = FailingSeat("10.0.0.1", 3, 100.0)
+                running.cancel()
+                await trio.lowlevel.checkpoint()
+        assert journal.note(FLEET_NOTE, FleetMemory) == memory
