@@ -69,6 +69,8 @@ class LastMessage(Struct, frozen=True):
     """True if the service has got an acknowledgement of that alert."""
     paged_after: str = ""
     """The id of the last acknowledgement after whose end it has paged again."""
+    paged_wall: float = 0.0
+    """When it last paged without an acknowledgement in effect. Earlier ones no longer count."""
 
     @property
     def has_paged(self) -> bool:
@@ -81,6 +83,7 @@ class LastMessage(Struct, frozen=True):
         return replace(
             self,
             sent_wall=self.sent_wall + step_s,
+            paged_wall=self.paged_wall and self.paged_wall + step_s,
             event_wall=self.event_wall + step_s,
             recovering_since_wall=None if since_wall is None else since_wall + step_s,
         )

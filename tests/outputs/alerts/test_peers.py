@@ -157,3 +157,17 @@ async def test_an_acknowledgement_covers_only_what_was_seen(autojump_clock, late
             agent.sees(**later)
         await trio.sleep(40)
     assert (world.words(), world.changes()) == (in_chat, on_pager)
+
+
+async def test_agents_that_know_different_acknowledgements_page_once_for_another_failure(autojump_clock):
+    async with fleet("a", "b") as world:
+        agents = [world.start(name) for name in world.names]
+        seen, _ = [agent.sees(scope=on_node("n1")) for agent in agents]
+        await trio.sleep(6)
+        for agent in agents:  # each reads only that of the other
+            agent.acknowledgements = (Acknowledgement(agent.name, ("i-a",), seen, agent.wall()),)
+        await trio.sleep(10)
+        for agent in agents:
+            agent.sees(scope=on_node("n2"))
+        await trio.sleep(30)
+    assert world.words() == ["PAGE", "PAGE"]

@@ -162,6 +162,13 @@ class Night:
         return [page for page in pages if page.destination == destination]
 
     def needless_pages(self) -> Iterator[str]:
+        # A failure may page again as it grows, and so may the end of each acknowledgement.
+        for pages in (self.pages("hook"), self.pages("pager")):
+            reasons = sum(1 if one.about == "agent" else 2 for one in self.failures) + len(
+                self.acknowledgements
+            )
+            if len(pages) > reasons:
+                yield f"{pages[0].destination} has {len(pages)} pages, for at most {reasons} reasons"
         for page in (*self.pages("hook"), *self.pages("pager")):
             failures = [one for one in self.failures if one.about == _about(page)]
             has_cause = any(

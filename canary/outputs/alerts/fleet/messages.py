@@ -26,6 +26,7 @@ from canary.outputs.alerts.fleet.pacing import (
     after_message,
     has_changed,
     has_failed_after,
+    has_paged_since,
     is_too_late_to_page,
     is_update_due,
     pages_again,
@@ -72,7 +73,7 @@ class _FleetView:
     """True if a peer still sees the failure, and will send its end."""
     same_cause: SameCause = ()
     acknowledgement: Acknowledgement | None = None
-    """The newest one, which may have ended."""
+    """The newest one since the last page. It may have ended."""
     is_acknowledged: bool = False
 
 
@@ -130,8 +131,9 @@ class SharedMessages:
         result = AttemptResult("unneeded") if would_reopen else await deliver(message)
         if result.status in SETTLED:
             sent = after_message(view.last, message.notice, stage, view.incident, self._answers.wall())
-            if stage == "opened" and acknowledgement and not view.is_acknowledged:
-                sent = structs.replace(sent, paged_after=acknowledgement.id)
+            if stage == "opened" and not view.is_acknowledged:
+                ended = acknowledgement.id if acknowledgement else sent.paged_after
+                sent = structs.replace(sent, paged_after=ended, paged_wall=sent.sent_wall)
             self.log.record(
                 subject, structs.replace(sent, key=message.key, is_refused=result.status == "refused")
             )
@@ -188,10 +190,10 @@ class SharedMessages:
         self._note_state(due)
         with isolated(PART):
             view = self._view(notice)
-            given = view.acknowledgement = self._link.acknowledgement(view.incident or notice, view.records)
-            # A peer may have seen its end first.
-            if given is not None and not (view.last and view.last.paged_after == given.id):
-                view.is_acknowledged = given.holds_at(self._answers.wall())
+            given = self._link.acknowledgement(view.incident or notice, view.records)
+            # A peer may have seen its end first, and an agent that was down may know only an older one.
+            if given and not (view.last and has_paged_since(view.last, given)):
+                view.acknowledgement, view.is_acknowledged = given, given.holds_at(self._answers.wall())
             return view, self._stage(view)
         # After a bug, each change is sent with the figures of this agent.
         view = _FleetView(notice, self._last.get(notice.subject), incident=notice.incident)

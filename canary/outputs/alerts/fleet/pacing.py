@@ -37,12 +37,18 @@ def has_failed_after(incident: Incident, wall: float) -> bool:
     return incident.is_failing and latest_wall > wall
 
 
+def has_paged_since(last: LastMessage, given: Acknowledgement) -> bool:
+    return (
+        last.paged_wall > given.at_wall or last.paged_after == given.id
+    )  # the id holds with a wrong clock too
+
+
 def pages_again(last: LastMessage, incident: Incident | None, ended: Acknowledgement | None) -> bool:
     """Return True if people must be woken again. `ended` is an acknowledgement that no longer holds."""
     if incident is not None and not incident.is_failing:
         return False
     # A service cannot take back the acknowledgement of an alert, so it needs a new one.
-    if ended and ended.id != last.paged_after and (ended.has_other_failure or last.is_acknowledged):
+    if ended and (ended.has_other_failure or last.is_acknowledged):
         return True
     return bool(incident and last.state and incident.pages_again_after(last.state))
 
