@@ -1,11 +1,15 @@
 """The capacity of a simulated shard, and the queue of the work that exceeds it."""
 
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from math import inf
 
 import trio
 
 from canary.events import CanaryName, Heartbeat
+
+QUEUE_ROUNDS = 2
+"""Extra traffic may make the queue of a shard longer by this many periods."""
 
 
 @dataclass(slots=True)
@@ -17,6 +21,8 @@ class Queue:
     """The work that one message takes."""
     read_s: float = 0.0
     """The same for a lookup, which waits in the queue unless this is 0."""
+    burst_s: float = 0.0
+    """So much work is done in parallel, without a wait."""
     delays_answers: bool = False
     """Whether the answer to a send waits in the queue too. Otherwise only the deliveries show the queue."""
     messages: int = 0
@@ -49,9 +55,16 @@ class Queue:
 
     def _add(self, work_s: float) -> float:
         now = trio.current_time()
-        wait_s = max(self._free_at - now, 0.0)
-        self._free_at = now + wait_s + work_s
+        wait_s = max(self._free_at - now - self.burst_s, 0.0)
+        self._free_at = max(self._free_at, now) + work_s
         self.added_s = max(self.added_s, self._free_at - max(self._usual_free_at, now))
         if wait_s > self.period_s:
             self.waited_at = now
         return wait_s
+
+
+def overloads(queues: Mapping[str, Queue]) -> Iterator[str]:
+    """Check that the queue of each shard was never much longer than under the usual traffic, so that it is gone about as soon."""
+    for shard, queue in queues.items():
+        if queue.added_s > QUEUE_ROUNDS * queue.period_s:
+            yield f"extra traffic made the queue of {shard} longer by {queue.added_s:.0f} s"

@@ -40,6 +40,7 @@ from canary.events import (
 )
 from canary.judge.detector.learned import JUDGE_FROM
 from tests.properties import reference_judge as properties
+from tests.simulation.capacity import overloads
 from tests.simulation.disruptions import LIVE, Disruption
 from tests.simulation.play import Life, Run
 
@@ -54,8 +55,6 @@ FLAGGED_LATER_ROUNDS = 60
 RESTARTS_ROUNDS = 100
 QUIET_ROUNDS = 2
 """A page may follow the last evidence of a disruption within this many rounds."""
-QUEUE_ROUNDS = 2
-"""Extra traffic may make the queue of a shard longer by this many periods."""
 HELD_MAX = 500_000
 """Limit for the entries of all containers of a watch: the sum of its own limits for the largest simulated plan."""
 
@@ -428,10 +427,7 @@ def came_right(run: Run) -> Iterator[str]:
 
 
 def spared(run: Run) -> Iterator[str]:
-    """Check that the queue of each shard was never much longer than under the usual traffic, so that it is gone about as soon."""
-    for shard, queue in run.world.queues.items():
-        if queue.added_s > QUEUE_ROUNDS * run.options.period_s:
-            yield f"extra traffic made the queue of {shard} longer by {queue.added_s:.0f} s"
+    return overloads(run.world.queues)
 
 
 def ended_quietly(run: Run) -> Iterator[str]:

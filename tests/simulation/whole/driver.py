@@ -22,6 +22,7 @@ from canary.drivers.stream import open_driver
 from canary.events import Canary, Heartbeat, Kind
 from tests.fleet.probes.fake_chat import FakeChat
 from tests.simulation.chat import CALL_S, Chat, DirectSession, Node
+from tests.simulation.whole.deployment import shard_in_chat
 from tests.simulation.whole.machine import PROCESS
 from tests.simulation.whole.record import BANNED, NO_SESSION, Party, Record, Use
 from tests.simulation.whole.shapes import ShapedWorld
@@ -192,6 +193,7 @@ class Driver:
             yield session
 
     async def send(self, canary: Canary, heartbeat: Heartbeat) -> Any:
+        self._world.limit_capacity(shard_in_chat(canary.shard))
         with self._recorded("send", canary, heartbeat) as party:
             self._record.senders[heartbeat.id] = party
             async with self._calling("send", canary, SendRefused):

@@ -13,6 +13,7 @@ from canary.journal import follow
 from canary.journal.sums import MINUTE, slot_of
 from canary.journal.sums.reading import sums_between
 from canary.judge.ledger import UNKNOWN_ERROR_S
+from tests.simulation.capacity import overloads
 from tests.simulation.disruptions import LIVE, Disruption
 from tests.simulation.whole.deployment import CHANGES, PROBE_PERIOD_S, shard_in_chat
 from tests.simulation.whole.destinations import Alert
@@ -271,6 +272,10 @@ def harmed_nothing(run: Run) -> Iterator[str]:
         yield from (f"{shard}: {name} of a person was deleted" for name in store.lost())
 
 
+def spared(run: Run) -> Iterator[str]:
+    return overloads(run.site.stage.world.queues)
+
+
 CHECKS = (
     had_no_bug,
     sent_once,
@@ -281,4 +286,5 @@ CHECKS = (
     journals_open,
     sums_true,
     harmed_nothing,
+    spared,
 )

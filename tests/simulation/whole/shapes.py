@@ -8,6 +8,9 @@ from tests.simulation.chat import HOP_NEAR_S, Node, World
 from tests.simulation.clock import VirtualClock
 from tests.simulation.whole.deployment import Deployment, whole_chat
 
+CAPACITY = 1.75
+"""A shard carries this many times the usual heartbeats, and queues the rest. That is less than a suspect shard gets."""
+
 
 class ShapedWorld(World):
     """A chat that is reached as `Deployment.chat` says. Only the nodes that the deployment lists are in service.
@@ -42,6 +45,12 @@ class ShapedWorld(World):
             return await super().resolve(host)
         await self.clock.sleep(HOP_NEAR_S)
         return {self._addresses[node.name] for node in self.in_service(self.nodes[host].shard)}
+
+    def limit_capacity(self, shard: str) -> None:
+        """Let the capacity follow the number of nodes in service."""
+        queue = self.queues[shard]
+        queue.period_s = queue.burst_s = self.deployment.period_s
+        queue.message_s = queue.period_s / len(self.in_service(shard)) / CAPACITY
 
     def shown(self, user: Canary, node: str, build: str) -> dict[str, str]:
         """Return the `node` and `build` that a driver finds in an answer to this user."""
