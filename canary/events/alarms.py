@@ -308,7 +308,9 @@ class Incident(Struct, frozen=True, gc=False):
     left_nodes: tuple[str, ...] = ()
     """Once the failure has stopped: those of its nodes that have left the shard's name, and are no longer tested."""
     has_paused: bool = False
-    """True if tests succeed where it has failed, but it is not recovering yet: they are too few, or others may be failing."""
+    """True if no test fails any more, but it is not recovering yet: too few were made where it has failed, or others may be failing."""
+    unreached_nodes: tuple[str, ...] = ()
+    """Its nodes that are no longer tested, because a load balancer has moved the canaries."""
 
     @property
     def kinds(self) -> set[Kind]:

@@ -61,6 +61,11 @@ class FailedCalls:
             if row.began_at > began_at and row.last_at > ended_at
         }
 
+    def have_stopped(self, canaries: Collection[CanaryName], at: float) -> bool:
+        """Return True if calls of these canaries have failed, and all such rows ended before this time."""
+        rows = [row for (canary, _, _), row in self._rows.items() if canary in canaries]
+        return bool(rows) and all(row.has_ended and row.last_at < at for row in rows)
+
     def overlapping(
         self, aspect: Aspect, canaries: Collection[CanaryName], first_at: float, last_at: float
     ) -> list[FailedRow]:

@@ -141,6 +141,8 @@ def share_a_place(one: Fault, other: Fault) -> bool:
         return bool(here.nodes & there.nodes and here.shards & there.shards)
     if not here.nodes or not there.nodes:
         return False
+    if here.nodes == here.canaries and there.nodes == there.canaries and here.shards == there.shards:
+        return True  # canaries on nodes without names may be on the same one
     if here.nodes in there.ends:
         return not here.canaries.isdisjoint(there.canaries)
     return _is_outage_around(one, other) or _is_outage_around(other, one)
@@ -271,9 +273,11 @@ def _fault(kind: Kind, rule: Rule, place: Place, trials: Iterable[TrialRecord], 
 
 
 def usual_reason(kind: Kind, trials: Iterable[TrialRecord]) -> str:
-    """Return the most frequent error text of the trials that show this kind of failure, or an empty string."""
-    texts = Counter(trial.failed[kind] for trial in trials if kind in trial.failed)
-    return max(texts, key=texts.__getitem__, default="")
+    """Return the most frequent error text of this kind of failure, or an empty string. Texts that `read_alike` count together."""
+    texts = Counter(text for trial in trials if (text := trial.failed.get(kind)))
+    words = {text: tuple(_plain_words(text)) for text in texts}
+    alike = Counter(words[text] for text in texts.elements())
+    return max(texts, key=lambda text: (alike[words[text]], texts[text]), default="")
 
 
 def onset_of(kind: Kind, trials: Iterable[TrialRecord], loss: float, tolerated: float) -> float:

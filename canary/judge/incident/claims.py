@@ -54,6 +54,9 @@ class Claims:
         self._kind, self._tolerated = kind, tolerated
         self._shown: set[Conjunction] = {words for rule in carried.rules for words in rule.conjunctions}
 
+    def forget(self) -> None:
+        self._shown.clear()
+
     def with_shown_properties(self, scope: Scope, cells: Cells, trials: Sequence[TrialRecord]) -> Scope:
         """Return `scope`, which explains `cells`. If it names properties that are not shown, return the explanation without them."""
         places = [rule.conjunctions[0] for rule in scope.rules]
@@ -92,11 +95,9 @@ class Claims:
         return is_shown
 
     def _is_everywhere(self, trials: Sequence[TrialRecord]) -> bool:
-        """Return True if each node has failed. Without their names, that is known only if nearly all trials fail."""
-        failed, nodes = [trial for trial in trials if trial.shows(self._kind)], _nodes(trials)
-        return (
-            len(failed) >= MOST * len(trials) if nodes <= {UNKNOWN} else _nodes(failed) >= nodes - {UNKNOWN}
-        )
+        """Return True if each node has failed at each end. Without their names, that is known only if nearly all trials fail."""
+        failed, ends = [trial for trial in trials if trial.shows(self._kind)], _named_ends(trials)
+        return _named_ends(failed) == ends if ends else len(failed) >= MOST * len(trials)
 
     def _has_controls(
         self, place: Conjunction, literal: Literal, scope: Scope, trials: Sequence[TrialRecord]
@@ -147,6 +148,6 @@ def _properties(place: Conjunction) -> set[str]:
     return {name for name, _ in place if name in PROPERTIES}
 
 
-def _nodes(trials: Iterable[TrialRecord]) -> set[str]:
-    labels: set[Labels] = {trial.labels for trial in trials}
-    return {end.node for one in labels for end in (one.sender, one.receiver)}
+def _named_ends(trials: Iterable[TrialRecord]) -> set[tuple[int, str]]:
+    pairs = {(trial.labels.sender.node, trial.labels.receiver.node) for trial in trials}
+    return {(end, node) for pair in pairs for end, node in enumerate(pair) if node != UNKNOWN}

@@ -99,9 +99,19 @@ class Course:
         return is_recent and not ending.recovery.has_stopped
 
     def follow(
-        self, incident: Incident, endings: Sequence[Ending], now: float, hold_s: float, gone: tuple[str, ...]
+        self,
+        incident: Incident,
+        endings: Sequence[Ending],
+        now: float,
+        hold_s: float,
+        gone: tuple[str, ...],
+        is_unseen: bool,
     ) -> Incident:
-        """Return `incident` with its present `last_failure_wall`, `recovering` and builds. `gone` are the suspected builds that no node runs."""
+        """Return `incident` with its present `last_failure_wall`, `recovering` and builds.
+
+        `gone` are the suspected builds that no node runs. `is_unseen` is True if the canaries no longer meet the failure, although
+        no trials have shown its end.
+        """
         last_at = max(ending.last_failure_at for ending in endings)
         last_wall = max(last_at + self._wall_offset_s, self._earlier_wall, incident.onset_wall)
         has_failed = last_at > -inf and last_wall > (incident.last_failure_wall or -inf)
@@ -125,7 +135,10 @@ class Course:
         has_stopped = has_waited and any(one.clean if is_rolled_back else one.has_stopped for one in latest)
         is_certain = has_stopped and not any(one.is_awaited for one in endings)
         if has_failed or not (is_certain or incident.recovering):
-            has_paused = has_waited and any(one.has_paused for one in latest)
+            is_unseen = is_unseen or (incident.has_paused and not has_failed)
+            has_paused = is_unseen or (
+                now - self._seen_at >= STOPPED_S and any(one.has_paused for one in latest)
+            )
             return replace(incident, last_failure_wall=last_wall, recovering=None, has_paused=has_paused)
         if not incident.recovering:
             self.recovered_at = now - STOPPED_S
@@ -143,7 +156,7 @@ class Course:
 
     def _wait_s(self) -> float:
         # One relapse may be a fix that did not hold. After two, the failure comes and goes, and its usual pause means nothing.
-        return STOPPED_S if len(self._pauses_s) < 2 else max(STOPPED_S, 2 * self._pauses_s[-1])
+        return STOPPED_S if len(self._pauses_s) < 2 else max(STOPPED_S, 2 * self._pauses_s[0])
 
     def _announced_wall(self, before: Recovering | None, over_at: float, now: float) -> float:
         over_wall = over_at + self._wall_offset_s

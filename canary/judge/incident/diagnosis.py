@@ -65,14 +65,18 @@ class DiagnosedSymptom(Symptom):
         """When a route last began or stopped to fail."""
         self._shown = Claims(alarm, self.tolerated, said.scope)
         self._diagnosed = rule_set(said.scope)
+        self._begin_at = -inf
         self._failed_now: list[TrialRecord] = []
 
-    def diagnose(self, history: TrialHistory, lookups: LookupResults, recovered_at: float) -> None:
-        """Update both descriptions. Failures before `recovered_at`, when the incident last recovered, are not the present."""
+    def diagnose(self, history: TrialHistory, lookups: LookupResults, begin_at: float) -> None:
+        """Update both descriptions. Failures before `begin_at`, when the incident last recovered or became total, are not the present."""
         past_scope, present_scope = self.past.scope, self.present.scope
         is_outdated = self.has_news or self._diagnosed != rule_set(self.scope)
-        if is_outdated and (trials := self._window(history, recovered_at)):
+        if is_outdated and (trials := self._window(history, begin_at)):
             self._diagnosed = rule_set(self.scope)
+            if self._begin_at < begin_at <= trials[-1].due_at:
+                self._begin_at = begin_at
+                self._shown.forget()  # a relapse may be anywhere
             cells = self.rates_by_labels()
             self.located = self._shown.with_shown_properties(self.scope, cells, trials)
             shown = self._shown.shown_part(self.located, cells, trials)
@@ -95,14 +99,14 @@ class DiagnosedSymptom(Symptom):
         lookups = self.stored, self.replayed, self.unfound, self.stranded
         return Diagnosis(self.kind, scope, self.reason(), self.examples(), *lookups)
 
-    def _window(self, history: TrialHistory, recovered_at: float) -> list[TrialRecord]:
+    def _window(self, history: TrialHistory, begin_at: float) -> list[TrialRecord]:
         # It ends with the last failure, because successes are known earlier than failures.
         times = self.failure_times()
         if not times:
             return []
         from_at = min(times[-WINDOW_FAILURES:][0], times[-1] - WINDOW_S)
-        if from_at < recovered_at <= times[-1]:
-            from_at = times[bisect_left(times, recovered_at)] - SAME_TIME_S
+        if from_at < begin_at <= times[-1]:
+            from_at = times[bisect_left(times, begin_at)] - SAME_TIME_S
         return [
             trial
             for trial in history.since(self.source, from_at)

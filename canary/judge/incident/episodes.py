@@ -6,6 +6,7 @@ from math import inf
 from msgspec.structs import replace
 
 from canary.events import Episode, Kind
+from canary.judge.incident.lookups import LASTING_S
 
 ENDED_MAX = 6
 """Ended episodes that are kept: the first and the latest ones."""
@@ -58,6 +59,18 @@ class Episodes:
         self.ended_wall[alarm] = episode.last_wall
         self._ended.append(replace(episode, is_present=False))
         del self._ended[1 : 1 - ENDED_MAX]
+
+
+def is_brief(kind: Kind, episodes: Sequence[Episode]) -> bool:
+    """Return True if this kind has lasted less than half as long as another one had by then.
+
+    The last seconds of a failure often look different: while a store recovers, some messages do not arrive.
+    """
+    until_wall = max((one.last_wall for one in episodes if one.kind is kind), default=inf)
+    lasted_s = dict.fromkeys(Kind, 0.0)
+    for one in episodes:
+        lasted_s[one.kind] += max(min(one.last_wall, until_wall) - one.begin_wall, 0.0)
+    return lasted_s[kind] < min(max(lasted_s.values()) / 2, LASTING_S)
 
 
 def _joined(episodes: Sequence[Episode]) -> tuple[Episode, ...]:

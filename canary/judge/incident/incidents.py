@@ -36,7 +36,7 @@ from canary.judge.incident.course import RECOUNTED, Schedule
 from canary.judge.incident.deliveries import IncidentDeliveries
 from canary.judge.incident.history import TrialChange, TrialHistory, source_of
 from canary.judge.incident.lookups import LookupResults
-from canary.judge.incident.nodes import Nodes
+from canary.judge.incident.nodes import Nodes, unreached_nodes
 from canary.judge.incident.open_incident import OpenIncident
 from canary.judge.incident.plain import alarm_text, blank_incident
 from canary.judge.incident.recovery import tolerated_share
@@ -57,6 +57,9 @@ HANGING_S = 10.0
 MOVED_S = 18.0
 """A failure that a single canary has seen is recovering only after this time. Behind one address, the canary may have moved to another
 node, and other calls need the time to meet the failing one."""
+
+UNREACHED_S = 600.0
+"""An incident waits this long for a canary to return to its failed node: three renewals by default. The node is then probably drained."""
 
 CALLS_S = 15.0
 """A failed renewal or read keeps an incident from recovering for this long. The next one may need 10 s to time out."""
@@ -251,8 +254,16 @@ class Incidents:
         shards = current.incident.shards
         current.add_failed_calls(self._failed_calls)
         gone_builds = self._nodes.gone_builds(current.with_all_places)
-        of_course = current.follow_course(now, gone_builds, self._may_still_fail(current.incident, now))
         outages = self._nodes.outages(shards, now)
+        beside = [
+            one.incident
+            for one in self._open
+            if one is not current and set(shards) & set(one.incident.shards)
+        ]
+        is_unseen = self._follow_moves(current, now) or self._is_unseen(current.incident, beside, now)
+        of_course = current.follow_course(
+            now, gone_builds, self._may_still_fail(current.incident, now), is_unseen
+        )
         current.note_outages(outages, self._nodes.last_detached_at(shards), now)
         reasons = current.describe() + of_course
 
@@ -266,11 +277,49 @@ class Incidents:
         is_reported = current.reported.counted_wall > 0
         if share.total and is_reported and abs(share.share - reported.share) >= SHARE_STEP:
             reasons.append(f"{share.share:.0%} fail now")
-        is_alone = all(
-            other is current or set(shards).isdisjoint(other.incident.shards) for other in self._open
+        has_own_share = (
+            not beside and outages == current.incident.outages and not self._deliveries.are_separate
         )
-        has_own_share = is_alone and outages == current.incident.outages and not self._deliveries.are_separate
         return reasons + current.escalate(has_own_share, now)
+
+    def _follow_moves(self, current: OpenIncident, now: float) -> bool:
+        """Update `unreached_nodes`. Return True while the incident waits for a canary to return to one of them."""
+        incident = current.incident
+        is_known = incident.is_failing or incident.unreached_nodes
+        if not is_known or self._deliveries.are_separate or not self._nodes.balanced >= set(incident.shards):
+            return False
+        last_at = (incident.last_failure_wall or inf) - self._wall_offset_s
+        recent_at = now - self._doubt_s - self._schedule.period_s
+        # Lookups are too rare to show where the canaries are.
+        source = Aspect.LIVE if ASPECTS[incident.kind] is Aspect.LOOK else source_of(ASPECTS[incident.kind])
+        # After a move, heartbeats still arrive on the old session for some seconds.
+        trials = [one for one in self._history.since(source, recent_at) if one.due_at > last_at]
+        settled = [
+            one
+            for one in trials
+            if abs(one.due_at - self._nodes.moved_at.get(one.route.receiver, inf)) > self._doubt_s
+        ]
+        nodes, is_quiet = (
+            unreached_nodes(incident, settled) if trials else incident.unreached_nodes,
+            last_at < recent_at,
+        )
+        current.incident = replace(incident, unreached_nodes=nodes if is_quiet else ())
+        # The users of a node that has ended its sessions have moved too.
+        serving = [node for node in nodes if self._nodes.closed_at.get(node, -inf) < last_at - self._doubt_s]
+        if not serving or not incident.is_failing or now > last_at + UNREACHED_S:
+            return False
+        current.forget_successes()
+        return is_quiet
+
+    def _is_unseen(self, incident: Incident, beside: Sequence[Incident], now: float) -> bool:
+        """Return True if the outage of another incident hides the failure, or if its calls work while their verdicts are held."""
+        if not incident.outages and any(
+            one.is_failing and set(one.down_shards) >= set(incident.shards) for one in beside
+        ):
+            return True
+        canaries = {name for name, shard in self._shard_of.items() if shard in incident.shards}
+        is_of_calls = all(ASPECTS[kind] in CALL_RULES for kind in (incident.kind, *incident.also))
+        return is_of_calls and self._failed_calls.have_stopped(canaries, now - CALLS_S)
 
     def _may_still_fail(self, incident: Incident, now: float) -> bool:
         """Return True if something has failed since the incident's last failure, in a way that has not paged yet.
@@ -365,6 +414,10 @@ class Incidents:
         own = [one for one in recent if one.route.receiver in receivers and one.due_at < alarm.onset_at]
         heard_at = max((one.due_at for one in own if one.live is Live.ARRIVED), default=-inf)
         silent = [one.due_at for one in own if one.live is Live.EXCUSED and one.due_at > heard_at]
+        # The trial of a session is due only at the end of its period, or after `session_down`.
+        lost_at = self._nodes.last_detached_at([alarm.shard])
+        if lost_at > alarm.onset_at - self._schedule.period_s - self._detection.session_down_s:
+            silent.append(lost_at)
         return min(silent, default=alarm.onset_at)
 
     def _separate(self, current: OpenIncident, fault: Fault, now: float) -> IncidentChanged:

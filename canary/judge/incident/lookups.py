@@ -16,12 +16,13 @@ from canary.events import (
     Settled,
     Verdict,
 )
+from canary.judge.incident.history import TrialRecord
 
 MISSING_MAX = 10_000
 """Missing heartbeats that are kept, for the examples and the kind of failure: an hour of three silent senders at 1 Hz."""
 
 LASTING_S = 30
-"""A kind of failure that has occurred in this many different seconds is not brief, however long the incident has lasted."""
+"""A kind of failure that has lasted so long is not brief, however long the incident has lasted."""
 
 
 _Name = TypeVar("_Name")
@@ -115,6 +116,17 @@ class LookupResults:
         else:
             kind = Kind.UNDELIVERED if verdicts or stored.total or replayed.total else carried.kind
         return kind, stored, replayed
+
+    def name_stale(self, trials: Collection[TrialRecord]) -> Kind:
+        """Return the kind of first lookups that found nothing. They are stale while their heartbeats appear late, or still may."""
+        missing = {trial.heartbeat for trial in trials if trial.heartbeat}
+        unstored = missing & self.unfound.keys()
+        oracle = Oracle.STORED if unstored else Oracle.REPLAYED
+        if any(self.answers.get((one, oracle)) for one in unstored or missing):
+            return Kind.STALE
+        if not unstored and any(self.answers.get((one, Oracle.STORED)) for one in missing):
+            return Kind.UNREPLAYED  # a client that reconnects now misses them, and the history has them
+        return Kind.LOST if any(Kind.LOST in trial.failed for trial in trials) else Kind.STALE
 
     def _absent(self, missing: Mapping[HeartbeatId, int], oracle: Oracle, carried: Rate) -> Rate:
         answers = [

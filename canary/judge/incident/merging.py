@@ -198,7 +198,8 @@ def _users(records: Sequence[Incident]) -> FailingUsers | None:
 
 def _of_one_function(incidents: Sequence[Incident]) -> Incident:
     # While it fails for one agent, the past of the others is left out.
-    described = [incident for incident in incidents if incident.is_failing] or incidents
+    failing = [incident for incident in incidents if incident.is_failing]
+    described = [incident for incident in failing if not incident.has_paused] or failing or incidents
     gravest = min(described, key=lambda one: (not one.down_shards, GRAVITY.index(one.kind)))
     # Rates of different kinds count different things, such as deliveries and sessions.
     alike = [incident for incident in described if incident.kind is gravest.kind]
@@ -221,7 +222,7 @@ def _of_one_function(incidents: Sequence[Incident]) -> Incident:
         cleared_builds=_union(incidents, lambda incident: incident.cleared_builds),
         withdrawn_builds=_union(incidents, lambda incident: incident.withdrawn_builds),
         worst=_worst(incidents),
-        users=_users(incidents),
+        users=_users(described),
         late_s=max(incident.late_s or 0.0 for incident in incidents) or None,
         unfound=max(incident.unfound for incident in alike),
         stranded=max(incident.stranded for incident in alike),

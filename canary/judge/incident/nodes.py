@@ -7,6 +7,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from canary.events import UNKNOWN, Attached, Canary, CanaryName, Deploy, Detached, Incident, Outage
+from canary.judge.incident.history import ARRIVED, TrialRecord
 
 DEPLOYS_MAX = 1000
 """Deploys and builds of nodes that are kept, the latest ones. A shard may report new node names without end."""
@@ -33,10 +34,16 @@ class Nodes:
     def __init__(self, canaries: Iterable[Canary], down_s: float, wall_offset_s: float) -> None:
         """Count a node as down when none of its canaries has had a session for `down_s` seconds."""
         self._canaries = {canary.name: canary for canary in canaries}
+        self.balanced = {one.shard for one in self._canaries.values() if not one.node and not one.entry}
+        """The shards in which a load balancer chooses the node of each session."""
         self._down_s = down_s
         self._wall_offset_s = wall_offset_s
         self._node_of = {name: canary.node for name, canary in self._canaries.items()}
         self._detached_at: dict[CanaryName, float] = {}
+        self.closed_at: dict[str, float] = {}
+        """When each node last ended a session, as it does when it stops."""
+        self.moved_at: dict[CanaryName, float] = {}
+        """When each canary last renewed its session on another node."""
         self._build_of: dict[CanaryName, str] = {}
         """The build of each canary's latest session."""
         self._builds: dict[tuple[str, str], _SeenBuild] = {}
@@ -54,9 +61,11 @@ class Nodes:
                 self._detached_at.pop(canary.name, None)
             elif not fact.bug:
                 self._detached_at.setdefault(canary.name, fact.at)
+                self.closed_at[self._node_of[canary.name]] = fact.at
             return
-        self._detached_at.pop(canary.name, None)
         node = "" if fact.node == UNKNOWN else fact.node
+        if self._detached_at.pop(canary.name, None) is None and self._node_of[canary.name] not in ("", node):
+            self.moved_at[canary.name] = fact.at
         self._node_of[canary.name] = node
         if (seen := self._builds.get((canary.shard, node))) and seen.at > fact.at:
             self._build_of[canary.name] = seen.build  # a user of the probes may report an old session
@@ -70,6 +79,7 @@ class Nodes:
         """Drop the deploys from before this time, and the nodes on which no canary has had a session since."""
         while self._deploys and self._deploys[0].wall < before_at + self._wall_offset_s:
             self._deploys.popleft()
+        self.closed_at = {node: at for node, at in self.closed_at.items() if at >= before_at}
         in_use = {(canary.shard, self._node_of[name]) for name, canary in self._canaries.items()}
         self._builds = {
             place: seen for place, seen in self._builds.items() if seen.at >= before_at or place in in_use
@@ -105,6 +115,13 @@ class Nodes:
         running = {self._build_of.get(name, UNKNOWN) for name in canaries}
         if not running or running & {"", UNKNOWN}:
             return ()
+        # A node that the canaries have only left still runs its build.
+        running |= {
+            seen.build
+            for (shard, node), seen in self._builds.items()
+            if shard in self.balanced.intersection(incident.shards)
+            and seen.at > self.closed_at.get(node, -inf)
+        }
         suspects = {deploy.build for deploy in incident.deploys} or _suspect_builds(incident, ())
         return tuple(sorted(suspects - running - {UNKNOWN}))
 
@@ -149,6 +166,25 @@ class Nodes:
         if up and not down:
             return None
         return Outage(shard, tuple(sorted(down)), len(named), is_total=not up)
+
+
+def unreached_nodes(incident: Incident, trials: Iterable[TrialRecord]) -> tuple[str, ...]:
+    """Return the nodes in the scope of an incident that none of these trials has tested."""
+    judged = {
+        one.labels for one in trials if one.live in (None, ARRIVED) and one.labels.shard in incident.shards
+    }
+    nodes = set[str]()
+    for rule in incident.scope.rules:
+        is_crossing = any(("same_node", "no") in words for words in rule.conjunctions)
+        tested = [one for one in judged if not (one.same_node and is_crossing)]
+        ends = {
+            name.partition(".")[0] for name, _ in rule.conjunctions[0] if name.endswith((".node", ".build"))
+        }
+        if "sender" in ends or (is_crossing and not ends and not tested):
+            nodes |= set(rule.sender_nodes) - {one.sender.node for one in tested}
+        if "receiver" in ends:
+            nodes |= set(rule.receiver_nodes) - {one.receiver.node for one in tested}
+    return tuple(sorted(nodes))
 
 
 def _further_deploys(

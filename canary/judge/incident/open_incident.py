@@ -22,7 +22,6 @@ from canary.events import (
     Outage,
     Rate,
     Rule,
-    Scope,
     severity_of,
 )
 from canary.judge.failed_calls import FailedCalls
@@ -37,13 +36,14 @@ from canary.judge.incident.cause import (
     share_a_place,
     usual_reason,
 )
+from canary.judge.incident.claims import SAME_TIME_S
 from canary.judge.incident.course import RECOVERING, RELAPSE, Course, Ending, Schedule, recount_s
 from canary.judge.incident.diagnosis import DiagnosedSymptom, Diagnosis
-from canary.judge.incident.episodes import Episodes
+from canary.judge.incident.episodes import Episodes, is_brief
 from canary.judge.incident.escalation import LATER_S, NEARLY_ALL, Escalation
 from canary.judge.incident.history import ARRIVED, TrialChange, TrialHistory, TrialRecord
 from canary.judge.incident.lookups import LASTING_S, LookupResults
-from canary.judge.incident.plain import with_alarm
+from canary.judge.incident.plain import blank_incident, with_alarm
 from canary.judge.incident.scope import add_region, covers, matches, remove_region, rule_set, spell
 from canary.judge.incident.symptom import OVERTAKEN_S, Claim, Symptom
 
@@ -103,6 +103,10 @@ class OpenIncident:
         self._carried_kinds = incident.kinds - {incident.kind}
         self._delivered_at: dict[str, float] = {}
         """For each of its shards, when the last heartbeat that has arrived was due."""
+        self._delivery_gap_s = 0.0
+        """The longest time between two of them."""
+        self._silent_at = -inf
+        """When a shard last stopped to deliver anything. Single routes need several periods to show such a change."""
         self._endings: dict[Kind, Ending] = {}
         self._named_after: DiagnosedSymptom | None = None
         """The symptom that describes the whole time of the incident."""
@@ -142,7 +146,7 @@ class OpenIncident:
         """
         symptom = self.symptoms.get(alarm.kind)
         if symptom is None:
-            blank = _without_findings(self.incident, alarm.kind)
+            blank = blank_incident(self.incident.id, alarm.kind, self.incident.opened_wall)
             symptom = self.symptoms[alarm.kind] = DiagnosedSymptom(alarm.kind, self._detection, since, blank)
             for other in incidents:
                 if other is not self and (places := other.places(alarm.kind)):
@@ -154,7 +158,9 @@ class OpenIncident:
     def note(self, step: TrialChange) -> None:
         aspect, before, after = step
         if after.live is ARRIVED and after.labels.shard in self.incident.shards:
-            self._delivered_at[after.labels.shard] = after.due_at
+            last_at = self._delivered_at.get(after.labels.shard, after.due_at)
+            self._delivered_at[after.labels.shard] = max(last_at, after.due_at)
+            self._delivery_gap_s = max(self._delivery_gap_s, after.due_at - last_at)
         for symptom in self.symptoms.values():
             if symptom.source is aspect:
                 symptom.note(before, after)
@@ -172,6 +178,7 @@ class OpenIncident:
         switched_at = max(symptom.switched_at for symptom in self.symptoms.values())
         return max(
             switched_at,
+            self._silent_at,
             self._outages_changed_at,
             self._course.rolled_back_at,
             self._episodes.changed_wall - self._wall_offset_s,
@@ -182,11 +189,13 @@ class OpenIncident:
 
         In an incident without lost sessions, a node that is down has another cause, such as the rollback.
         """
-        ending = self._endings.get(Kind.DETACHED)
-        if ending is None:
+        if Kind.DETACHED not in self._endings:
             return
-        if self._outages and _extent(outages) > _extent(self._outages) and now < down_since_at + STEADY_S:
-            return  # a further node may only be restarting
+        steady_at = STEADY_S + (
+            down_since_at if _extent(outages) > _extent(self._outages) else self._outages_seen_at
+        )
+        if self._outages and outages not in ((), self._outages) and now < steady_at:
+            return  # a further node may only be restarting, and canaries return to a repaired chat one by one
         if outages:
             if self._outages and outages != self._outages:
                 self._outages_changed_at = now
@@ -218,10 +227,12 @@ class OpenIncident:
         if first_at + self._wall_offset_s < self.incident.onset_wall:
             self.incident = replace(self.incident, onset_wall=first_at + self._wall_offset_s)
 
-    def follow_course(self, now: float, gone_builds: tuple[str, ...], is_doubtful: bool) -> list[str]:
+    def follow_course(
+        self, now: float, gone_builds: tuple[str, ...], is_doubtful: bool, is_unseen: bool
+    ) -> list[str]:
         """Update the last failure and the state `recovering`. Return a sentence if the state or its announcement has changed.
 
-        `is_doubtful` is True while something fails on its shards that has not paged yet.
+        `is_doubtful` is True while something fails on its shards that has not paged yet. `is_unseen` is as for `Course.follow`.
         """
         # A rollback explains the end of a failure, so it need not stay away for longer than usual.
         self._hold_s = self._detection.resolve_hold_s * 2.0 ** (0 if gone_builds else self.doublings)
@@ -229,7 +240,7 @@ class OpenIncident:
         withdrawn, had_paused = self.incident.withdrawn_builds, self.incident.has_paused
         self._endings = {kind: symptom.ending(now) for kind, symptom in self.symptoms.items()}
         endings = [one._replace(is_awaited=one.is_awaited or is_doubtful) for one in self._endings.values()]
-        self.incident = self._course.follow(self.incident, endings, now, self._hold_s, gone_builds)
+        self.incident = self._course.follow(self.incident, endings, now, self._hold_s, gone_builds, is_unseen)
         after = self.incident.recovering
         reasons = [
             f"it fails without {build}" for build in self.incident.cleared_builds if build not in cleared
@@ -240,6 +251,11 @@ class OpenIncident:
         elif self.incident.has_paused != had_paused:
             reasons.append("it fails again" if had_paused else "it may have stopped")
         return reasons
+
+    def forget_successes(self) -> None:
+        """Let the recovery begin again, because the trials so far were not made where it has failed."""
+        for ending in self._endings.values():
+            ending.recovery.restart()
 
     def recovery(self, now: float) -> str | None:
         """Return the reason to close this incident, or None if it must stay open. Call `follow_course` first."""
@@ -256,9 +272,15 @@ class OpenIncident:
 
     def evaluate(self, history: TrialHistory, lookups: LookupResults, wall: float) -> None:
         """Locate and name each symptom from the trials so far. `wall` is the present Unix time."""
+        failed_at = max(
+            (at for one in self.symptoms.values() for at in one.failure_times()[-1:]), default=-inf
+        )
+        for at in self._delivered_at.values():
+            if failed_at > at + max(self._period_s, 2 * self._delivery_gap_s) + SAME_TIME_S:
+                self._silent_at = max(self._silent_at, at + SAME_TIME_S)
         for symptom in self.symptoms.values():
             symptom.evaluate(lookups)
-            symptom.diagnose(history, lookups, self._course.recovered_at)
+            symptom.diagnose(history, lookups, max(self._course.recovered_at, self._silent_at))
         self._find_cause()
         self.incident = replace(self.incident, counted_wall=wall)
 
@@ -342,17 +364,19 @@ class OpenIncident:
         own = [one for one in present if _stops_all_sends(one.present)] or self._own(present)
         steady = [one for one in own if self._lasted_s(one) >= STEADY_S]
         return min(
-            steady or own, key=lambda one: (-severity_of(one.present.kind), GRAVITY.index(one.present.kind))
+            steady or own,
+            key=lambda one: (
+                -severity_of(one.present.kind),
+                GRAVITY.index(one.present.kind),
+                _evidence_rank(one),
+            ),
         )
 
     def _gravest(self, symptoms: Sequence[DiagnosedSymptom]) -> DiagnosedSymptom:
         # A brief symptom does not take the name from another one, and does not lose it either.
-        lasting = [
-            symptom
-            for symptom in symptoms
-            if symptom is self._named_after or not any(map(symptom.is_brief_beside, symptoms))
-        ]
-        return min(lasting, key=lambda symptom: GRAVITY.index(symptom.kind))
+        episodes = self.incident.episodes
+        lasting = [one for one in symptoms if one is self._named_after or not is_brief(one.kind, episodes)]
+        return min(lasting or symptoms, key=lambda symptom: GRAVITY.index(symptom.kind))
 
     def _lasted_s(self, symptom: Symptom) -> float:
         return self._last_wall(symptom) - max(
@@ -422,8 +446,11 @@ class OpenIncident:
 
     def _has_replaced(self, cause: Fault, fault: Fault) -> bool:
         # A failure that takes the place of the cause on its nodes continues the incident: a fix that fails in another way, or a node
-        # that returns and does not rejoin the others.
-        if cause.place.nodes.isdisjoint(fault.place.nodes):
+        # that returns and does not rejoin the others. The second can harm any node of its shard.
+        has_returned = not self._outages and any(
+            one.shard in fault.place.shards for one in self._worst_outages
+        )
+        if cause.place.nodes.isdisjoint(fault.place.nodes) and not has_returned:
             return False
         gone = {*self.incident.withdrawn_builds, *self.incident.cleared_builds}
         if fault.rule.builds and not gone.isdisjoint(cause.rule.builds):
@@ -540,6 +567,8 @@ class OpenIncident:
         elif len(self.symptoms) > 1:
             del self.symptoms[fault.kind]
             self._episodes.discard(fault.kind)
+            if fault.kind is Kind.DETACHED:
+                self._worst_outages = self._outages = ()
         shards = {shard for symptom in self.symptoms.values() for shard in symptom.shards}
         self.incident = replace(
             self.incident, shards=tuple(shard for shard in self.incident.shards if shard in shards)
@@ -584,6 +613,11 @@ def _outside(places: Iterable[Conjunction], trials: Iterable[TrialRecord]) -> se
     return left
 
 
+def _evidence_rank(symptom: Symptom) -> tuple[bool, bool]:
+    # Of two symptoms with one name, all heartbeats show more than a sample of lookups, and final answers more than first ones.
+    return symptom.source is Aspect.LOOK, symptom.alarm is Kind.STALE
+
+
 def _stops_all_sends(diagnosis: Diagnosis) -> bool:
     rules = diagnosis.scope.rules if ASPECTS[diagnosis.kind] is Aspect.SEND else ()
     return any(
@@ -591,7 +625,7 @@ def _stops_all_sends(diagnosis: Diagnosis) -> bool:
     )
 
 
-def _has_lookups(said: Incident | Symptom) -> bool:
+def _has_lookups(said: Incident) -> bool:
     return said.stored.total + said.replayed.total > 0
 
 
@@ -601,23 +635,6 @@ def _extent(outages: Sequence[Outage]) -> tuple[int, int]:
 
 def _kinds(incident: Incident) -> set[Kind]:
     return {incident.kind, *incident.also}
-
-
-def _without_findings(incident: Incident, kind: Kind) -> Incident:
-    nothing = Rate(0, 0)
-    return replace(
-        incident,
-        kind=kind,
-        shards=(),
-        scope=Scope((), nothing),
-        earlier=(),
-        stored=nothing,
-        replayed=nothing,
-        stranded=0,
-        routes=(),
-        examples=(),
-        reason="",
-    )
 
 
 def alarm_kind_of(incident: Incident) -> Kind:

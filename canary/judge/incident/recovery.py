@@ -109,11 +109,6 @@ class Recovery:
         return max(self._loss / 4, 5 * self._tolerated)
 
     @property
-    def loss(self) -> float:
-        """The failure rate during the failure, 0 to 1."""
-        return self._loss
-
-    @property
     def failed_at(self) -> float:
         """When the time without a failure began."""
         return inf if self._failed_at is None else self._failed_at
@@ -143,6 +138,9 @@ class Recovery:
         self._loss = max(self._loss, alarm.loss)
         self._assumed_loss = self._loss
         self._odds, self.clean, self._failed_at = 1.0, 0, alarm.at
+
+    def restart(self) -> None:
+        self._odds, self.clean = 1.0, 0
 
     def locate(self, loss: float) -> None:
         """Record the failure rate inside the scope. The rate in an alarm may be that of a wider place."""

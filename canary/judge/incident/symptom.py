@@ -5,8 +5,7 @@ Heartbeats that are missing on the live path were looked up in the store and in 
 what their failure is called.
 """
 
-import re
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from heapq import nlargest
@@ -31,6 +30,7 @@ from canary.events import (
     Scope,
 )
 from canary.judge.failed_calls import FailedCalls
+from canary.judge.incident.cause import usual_reason
 from canary.judge.incident.course import Ending
 from canary.judge.incident.history import (
     ARRIVED,
@@ -42,7 +42,7 @@ from canary.judge.incident.history import (
     TrialRecord,
     source_of,
 )
-from canary.judge.incident.lookups import LASTING_S, MISSING_MAX, LookupResults
+from canary.judge.incident.lookups import MISSING_MAX, LookupResults
 from canary.judge.incident.recovery import ODDS_TO_RESOLVE, Recovery, tolerated_share
 from canary.judge.incident.scope import (
     RuleSet,
@@ -80,11 +80,6 @@ GAPS_KEPT = 20
 
 CLAIMS_MAX = 20
 """Other incidents whose places are kept, the latest ones."""
-
-REASONS_MAX = 50
-"""Different error texts that are counted. A shard has a few dozen error codes."""
-
-NUMBER = re.compile(r"\d+")
 
 EXAMPLES_MAX = 5
 
@@ -130,7 +125,7 @@ class Symptom:
         # `said` is the incident to continue, which may come from an earlier run of the agent.
         self.alarm = alarm
         self.kind = said.kind
-        """The name of the failure. For `undelivered` alarms the results of the lookups may change it, for example to `lost`."""
+        """The name of the failure. For `undelivered` and `stale` alarms the results of the lookups may change it, for example to `lost`."""
         self.source = source_of(ASPECTS[alarm])
         self.scope, self.earlier = said.scope, said.earlier
         self.stored, self.replayed = said.stored, said.replayed
@@ -154,8 +149,6 @@ class Symptom:
         self._since: dict[str, float] = {}
         self._counts: dict[tuple[Route, Labels], list[int]] = {}
         self._missing: dict[HeartbeatId, int] = {}
-        self._failed_seconds = Counter[int]()
-        """The failed trials by the second in which they were due. It has the first `2 * LASTING_S` such seconds."""
         self._failures: dict[tuple[Route, float], TrialRecord] = {}
         """The latest failed trials, by their routes and due times."""
         self._arrived_at = -inf
@@ -166,8 +159,7 @@ class Symptom:
         """Stale lookups during the failure. After a repair they find their messages, and so never get this kind."""
         self._rescoped_at = -inf
         """When the last failed trial was due that has led to the present scope."""
-        self._error_texts = ErrorTexts()
-        self._stale = False
+        self._has_new_failure = False
         self._candidate: RuleSet | None = None
         self._kind_found: Kind | None = None
         self._messages: dict[HeartbeatId, _AffectedMessage] = {}
@@ -260,14 +252,9 @@ class Symptom:
 
         It is not if it was due before the failure began, or if it belongs to a failure with another cause.
         """
-        if trial.due_at < self._since.get(trial.labels.shard, self._since_first):
+        if trial.due_at < self._counted_from(trial.labels.shard):
             return False
         return not self._claims or not any(claim.takes(trial) for claim in self._claims.values())
-
-    @property
-    def loss(self) -> float:
-        """The share of the trials that fail where the failure is, 0 to 1."""
-        return self._recovery.loss
 
     @property
     def cells(self) -> int:
@@ -305,18 +292,10 @@ class Symptom:
         cell[0] += sign * failed
         cell[1] += sign
         if failed:
-            self._stale = True
-            self._count_second(int(trial.due_at), sign)
+            self._has_new_failure = True
             self._count_failure(trial, sign)
-            self._error_texts.count(trial.failed.get(self.alarm, ""), sign)
             if trial.heartbeat:
                 self._count_missing(trial.heartbeat, sign)
-
-    def _count_second(self, second: int, sign: int) -> None:
-        if second in self._failed_seconds or len(self._failed_seconds) < 2 * LASTING_S:
-            self._failed_seconds[second] += sign
-            if self._failed_seconds[second] <= 0:
-                del self._failed_seconds[second]
 
     def _count_failure(self, trial: TrialRecord, sign: int) -> None:
         self._failures.pop((trial.route, trial.due_at), None)
@@ -326,11 +305,6 @@ class Symptom:
             del self._failures[next(iter(self._failures))]
 
     @property
-    def failed_seconds(self) -> int:
-        """In how many different seconds it has occurred in this run, up to `2 * LASTING_S`."""
-        return len(self._failed_seconds)
-
-    @property
     def missing_count(self) -> int:
         """The number of heartbeats that have shown this failure."""
         return len(self._missing)
@@ -338,16 +312,6 @@ class Symptom:
     def failure_times(self) -> list[float]:
         """Return the different due times of the latest failed trials, oldest first."""
         return sorted({due_at for _, due_at in self._failures})
-
-    def is_brief_beside(self, other: "Symptom") -> bool:
-        """Return True if this failure has occurred in less than half as many seconds as the other one had by then.
-
-        The last seconds of a failure often look different: while a store recovers, some messages do not arrive. Later
-        seconds of `other` do not count, because some kinds are known only when the audit window ends.
-        """
-        last = max(self._failed_seconds, default=inf)
-        before_s = _lasted_s(other._said) + sum(second <= last for second in other._failed_seconds)
-        return _lasted_s(self._said) + len(self._failed_seconds) < min(before_s / 2, LASTING_S)
 
     def _count_missing(self, heartbeat: HeartbeatId, sign: int) -> None:
         left = self._missing.get(heartbeat, 0) + sign
@@ -457,7 +421,7 @@ class Symptom:
 
         `audit` has which of the missing heartbeats are in the store and in the replay.
         """
-        self.has_news = self._stale
+        self.has_news = self._has_new_failure
         before = rule_set(self.scope)
         self.scope, self.earlier = self._scope()
         if rule_set(self.scope) != before:
@@ -472,15 +436,17 @@ class Symptom:
             # The first results arrive one by one. So a new kind, like a new scope, must be found twice in a row.
             self.kind = found if found is self._kind_found else self.kind
             self._kind_found = found
+        elif self.alarm is Kind.STALE:
+            self.kind = audit.name_stale(self._failures.values())
         if self.source is Aspect.LOOK:
             self._senders, self._receivers = self._ends()
 
     def _scope(self) -> tuple[Scope, tuple[Scope, ...]]:
         # Returns the present scope, and those that were reported earlier.
         # Only a further failure can change the scope. Good trials after the end of a failure show that it is over, not where it was.
-        if not self._stale:
+        if not self._has_new_failure:
             return self.scope, self.earlier
-        self._stale = False
+        self._has_new_failure = False
         cells = self.rates_by_labels()
         found = explain(cells, self.tolerated, ASPECTS[self.alarm])
         if len(self._missing) == 1 and found.rules and not found.rules[0].conjunctions[0]:
@@ -542,8 +508,8 @@ class Symptom:
         return tuple(dict.fromkeys([*first[: EXAMPLES_MAX - 1], *last]))
 
     def reason(self) -> str:
-        """Return the error text that the shards sent most often, or an empty string."""
-        return self._error_texts.most() or self._said.reason
+        """Return the usual error text of the latest failures, or an empty string."""
+        return usual_reason(self.alarm, self._failures.values()) or self._said.reason
 
     def evidence(self) -> str:
         """Return how many trials failed, as text such as `3 of 20 sends`.
@@ -563,11 +529,6 @@ class Symptom:
         return f"{failed} of {total} {NOUNS[ASPECTS[self.alarm]]}"
 
 
-def _lasted_s(carried: Incident) -> float:
-    # For how long an earlier run has seen the failure; 0 for a failure of this run, which starts without routes.
-    return max(carried.counted_wall - carried.onset_wall, 0.0) if carried.routes else 0.0
-
-
 @dataclass(slots=True, eq=False)
 class _AffectedMessage:
     due_at: float
@@ -580,40 +541,3 @@ class _AffectedMessage:
             self.open.remove(record.route)
             self.arrived |= record.live is ARRIVED
             self.missed |= record.live is MISSED
-
-
-class ErrorTexts:
-    """Counts error texts, to find the most frequent one.
-
-    Texts that differ only in their numbers, such as an address, a heartbeat's id or the seconds to wait, are counted together.
-    """
-
-    def __init__(self) -> None:
-        self._texts: dict[str, Counter[str]] = {}
-        """Each text with its numbers replaced by 0, and the original texts."""
-
-    def count(self, text: str, sign: int) -> None:
-        """Count an error text (`sign` is +1), or take back an earlier count of it (`sign` is -1).
-
-        A count is taken back when the result of the check with this error changes, for example because a missing
-        message arrives after all. An empty text is ignored.
-        """
-        if not text:
-            return
-        like = NUMBER.sub("0", text)
-        if like not in self._texts and len(self._texts) >= REASONS_MAX:
-            return
-        texts = self._texts.setdefault(like, Counter())
-        if text not in texts and len(texts) >= REASONS_MAX:
-            text = next(iter(texts))
-        texts[text] += sign
-
-    def most(self) -> str:
-        """Return the most frequent error text, or an empty string if there is none.
-
-        Texts that differ only in their numbers are counted together.
-        """
-        if not self._texts:
-            return ""
-        texts = max(self._texts.values(), key=Counter.total)
-        return max(texts, key=texts.__getitem__) if texts.total() > 0 else ""

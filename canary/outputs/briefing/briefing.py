@@ -86,6 +86,10 @@ def briefing(incident: Incident, shown_s: float = 0.0) -> Briefing:
     if left := incident.left_nodes:
         verb = agreeing("is", "are", left)
         where = _sentences(where, f"{names_text(left)} {verb} no longer listed in DNS, and so not tested.")
+    if unreached := incident.unreached_nodes:
+        where = _sentences(
+            where, f"The test users have moved, so canary cannot test {names_text(unreached)}."
+        )
     # The leader of several functions may be recovering while another one still fails.
     leading = described_parts(incident)[0]
     # Failing users point to a build only if they have failed on its first nodes alone, which an earlier scope shows.
@@ -135,7 +139,7 @@ def briefing_gist(incident: Incident) -> object:
     has_further_loss = bool(share_clause(incident)) and not WORDINGS[incident.kind].share_is_symptom
     return (
         (
-            (incident.phase, incident.has_paused),
+            (incident.phase, incident.has_paused, incident.unreached_nodes),
             incident.kind,
             incident.also,
             incident.reason,

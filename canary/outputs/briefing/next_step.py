@@ -49,6 +49,8 @@ def step_sentence(kind: Kind, step: str) -> str:
 
 def incident_step(incident: Incident) -> str:
     """Return the step for an open incident. A recent deploy is suspected first, then nodes that are down, then the scope."""
+    if incident.unreached_nodes:
+        return f"test {names_text(incident.unreached_nodes)} directly"
     if incident.restarting:
         return f"read the logs of {names_text(incident.restarting)} from before the last restart"
     if incident.users:

@@ -23,7 +23,7 @@ from canary.events import (
     Scope,
     Trial,
 )
-from canary.judge.incident.symptom import CELLS_MAX, MISSING_MAX, REASONS_MAX
+from canary.judge.incident.symptom import CELLS_MAX, MISSING_MAX
 from tests.golden import assert_golden
 from tests.judge.incident.stories import OFFSET_S, Story
 from tests.places import (
@@ -314,7 +314,7 @@ def test_a_lookup_that_never_succeeds_counts_once_as_stale_and_once_as_lost() ->
     # A stale heartbeat may still turn out to be lost. Until then it is not counted.
     assert where(story.incident.scope) == ("sender.node=us-0", Rate(24, 24), Rate(0, 300))
     assert story.incident.kind is Kind.LOST
-    assert story.incident.also == (Kind.STALE,)
+    assert story.incident.also == (), "no heartbeat has appeared late"
 
 
 def test_lookups_by_any_canary_show_that_a_sender_has_recovered() -> None:
@@ -424,22 +424,6 @@ def test_the_reason_is_the_most_frequent_error_text_regardless_of_its_numbers() 
     assert story.page("us", onset_at=0, kind=Kind.REJECTED).incident.reason == "HTTP 503: down"
     story.play(5)
     assert story.symptoms()[Kind.REJECTED].reason() == "HTTP 400: a message with ID e1.us.3 exists"
-
-
-def test_a_shard_with_ever_new_error_texts_does_not_fill_the_memory() -> None:
-    story = Story(own_region_per_node(), tries={Aspect.SEND: lambda labels: Kind.REJECTED})
-    story.reason = lambda now: "no " + "no " * int(now) + "1"
-    story.play(REASONS_MAX)
-    story.page("us", onset_at=0, kind=Kind.REJECTED)
-    story.play(REASONS_MAX)
-    story.reason = lambda now: f"wait {now:.0f} s"
-    story.play(REASONS_MAX)
-    story.reason = lambda now: f"no {now:.0f}"
-    story.play(2 * REASONS_MAX)
-    said_of_it = story.symptoms()[Kind.REJECTED]._error_texts._texts
-    assert len(said_of_it) <= REASONS_MAX
-    assert max(len(texts) for texts in said_of_it.values()) <= REASONS_MAX
-    assert story.symptoms()[Kind.REJECTED].reason().startswith("no ")
 
 
 # --- the end -------------------------------------------------------------------------------------------------------

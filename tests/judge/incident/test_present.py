@@ -20,7 +20,9 @@ LOCAL, SLOW, REFUSING = Build(local_fanout=True), Build(delay_s=(2.0, 2.0)), Bui
 DOWN = None
 
 
-def night(steps: dict[int, list[Build | None]], until: int, seed: int = 1) -> Simulation:
+def night(
+    steps: dict[int, list[Build | None]], until: int, seed: int = 1, period_s: float = 2.0
+) -> Simulation:
     """Give the three nodes these builds at these seconds. There must be one incident."""
 
     async def timeline(simulation: Simulation) -> None:
@@ -32,7 +34,7 @@ def night(steps: dict[int, list[Build | None]], until: int, seed: int = 1) -> Si
                     await socket.end(None, "")
         await trio.sleep_until(until)
 
-    config = with_period(one_shard(), 2.0)
+    config = with_period(one_shard(), period_s)
     config = replace(config, detection=replace(config.detection, resolve_hold_s=120.0))
     simulation = simulate(timeline, seed, config)
     assert len({change.incident.id for change in simulation.incidents()}) == 1
@@ -98,6 +100,25 @@ def test_of_two_kinds_that_end_together_the_last_is_no_news():
     for kind in (Kind.UNACKED, Kind.UNREADABLE):
         story.page(story.places[0].shard, 0, kind=kind)
     assert {len(change.incident.also) for change in story.play(15)} == {1}
+
+
+@pytest.mark.parametrize(
+    ("before", "total"),
+    [([REFUSING, GOOD, GOOD], REFUSING), ([LOCAL] * 3, Build(dropped=1.0))],
+)
+def test_a_total_failure_inside_an_incident_pages_at_most_5_s_later_than_alone(before, total):
+    alone = night({70: [total] * 3}, until=90, period_s=5.0).incidents()[0]
+    inside = night({20: before, 70: [total] * 3}, until=100, period_s=5.0).incidents()
+    page = next(change for change in inside if change.incident.escalations)
+    assert 70 < page.at <= alone.at + 5
+    assert scope_nodes(page.incident.scope) == []
+
+
+@pytest.mark.parametrize("first", [[LOCAL] * 3, [LOCAL, GOOD, GOOD]])
+def test_a_relapse_of_all_nodes_names_no_single_one(first):
+    played = night({3: first, 15: [GOOD] * 3, 45: [LOCAL] * 3}, until=60)
+    relapsed = [one.incident for one in played.incidents() if one.at > 45 and one.incident.is_failing]
+    assert {len(scope_nodes(one.scope)) for one in relapsed} == {0}
 
 
 def test_reads_that_go_on_failing_keep_an_incident_from_recovering():

@@ -9,6 +9,7 @@ from itertools import count
 import pytest
 from msgspec.structs import replace
 
+from canary._released.judge import REASONS_MAX, ErrorTexts
 from canary.config import Detection
 from canary.events import (
     Alarm,
@@ -26,8 +27,6 @@ from canary.events import (
 )
 from canary.judge.incident.symptom import (
     MISSING_MAX,
-    REASONS_MAX,
-    ErrorTexts,
     LookupResults,
     Recovery,
     Symptom,

@@ -17,7 +17,7 @@ from time import monotonic, process_time
 from canary.events import Change
 from tests.simulation.__main__ import counted
 from tests.simulation.whole.messages import messages_true
-from tests.simulation.whole.play import Run, draw, draw_with_chat, simulated
+from tests.simulation.whole.play import Run, draw_with_chat, simulated
 from tests.simulation.whole.promises import failures
 from tests.simulation.whole.week import play_week
 
@@ -39,13 +39,11 @@ class Report:
         )
 
 
-def play(seed: int, is_strict: bool, tells_story: bool = False) -> Report:
+def play(seed: int, tells_story: bool = False) -> Report:
     gc.set_threshold(100_000, 50, 100)
     began_s = process_time()
-    with simulated(draw_with_chat(seed) if is_strict else draw(seed)) as run:
-        failed = failures(run)
-        if is_strict:
-            failed += messages_true(run)
+    with simulated(draw_with_chat(seed)) as run:
+        failed = [*failures(run), *messages_true(run)]
     if tells_story:
         print(run.options)
         for at, text in sorted(story(run), key=lambda entry: entry[0]):
@@ -80,18 +78,18 @@ def story(run: Run) -> Iterator[tuple[float, str]]:
             yield alert.at, f"    {alert.data['summary']}. {alert.data['description']}"
 
 
-def play_all(seeds: Iterable[int], is_strict: bool) -> Iterator[Report]:
+def play_all(seeds: Iterable[int]) -> Iterator[Report]:
     """Yield the reports as they come. A seed is taken only when a core is free."""
     waiting, cores = iter(seeds), os.cpu_count() or 1
     with ProcessPoolExecutor(cores) as pool:
-        running = {pool.submit(play, seed, is_strict) for seed in islice(waiting, cores)}
+        running = {pool.submit(play, seed) for seed in islice(waiting, cores)}
         while running:
             done, running = wait(running, return_when=FIRST_COMPLETED)
-            running |= {pool.submit(play, seed, is_strict) for seed in islice(waiting, len(done))}
+            running |= {pool.submit(play, seed) for seed in islice(waiting, len(done))}
             yield from (future.result() for future in done)
 
 
-def print_reports(coming: Iterable[Report], is_strict: bool) -> int:
+def print_reports(coming: Iterable[Report]) -> int:
     reports = []
     for report in coming:
         reports.append(report)
@@ -103,9 +101,8 @@ def print_reports(coming: Iterable[Report], is_strict: bool) -> int:
     )
     print(f"\n{len(reports)} seeds, {len(failed)} failed; {hours:.1f} simulated hours, {alerts} alerts")
     print("disruptions: " + counted(sum((report.disruptions for report in reports), Counter[str]())))
-    command = "make sim-agents STRICT=1" if is_strict else "make sim-agents"
     for report in failed:
-        print(f"\nseed {report.seed} failed; play it again with: {command} SEED={report.seed}")
+        print(f"\nseed {report.seed} failed; play it again with: make sim-agents SEED={report.seed}")
         for text in report.failures[:5]:
             print(f"  {text}")
     return 1 if failed else 0
@@ -130,20 +127,15 @@ def main() -> int:
     which.add_argument(
         "--days", type=float, help="play so many days with a deploy every hour, and print the sizes"
     )
-    parser.add_argument(
-        "--strict", action="store_true", help="let the seed choose the chat, and check each message"
-    )
     chosen = parser.parse_args()
     if chosen.days is not None:
         return print_week(chosen.days)
     if chosen.seed is not None:
-        return print_reports([play(chosen.seed, chosen.strict, tells_story=True)], chosen.strict)
+        return print_reports([play(chosen.seed, tells_story=True)])
     if chosen.seeds is not None:
-        return print_reports(play_all(range(1, chosen.seeds + 1), chosen.strict), chosen.strict)
+        return print_reports(play_all(range(1, chosen.seeds + 1)))
     ends_at = monotonic() + chosen.seconds
-    return print_reports(
-        play_all(takewhile(lambda _: monotonic() < ends_at, count(1)), chosen.strict), chosen.strict
-    )
+    return print_reports(play_all(takewhile(lambda _: monotonic() < ends_at, count(1))))
 
 
 if __name__ == "__main__":

@@ -182,8 +182,8 @@ class Driver:
 
     @asynccontextmanager
     async def attach(self, canary: Canary) -> AsyncIterator[DirectSession]:
-        self._world.balance_anew(canary)
         async with AsyncExitStack() as stack:
+            stack.enter_context(self._world.new_session(canary))
             with self._recorded("attach", canary) as party:
                 await stack.enter_async_context(self._calling("attach", canary, AttachError))
                 session = await stack.enter_async_context(self._chat.attach(canary))
@@ -235,8 +235,9 @@ class Driver:
     async def attach_probe(
         self, user: Canary, channels: Sequence[str], position: object = None
     ) -> AsyncIterator[Any]:
-        self._world.balance_anew(user)
-        async with self._calling("attach", user, AttachError):
+        async with AsyncExitStack() as stack:
+            stack.enter_context(self._world.new_session(user))
+            await stack.enter_async_context(self._calling("attach", user, AttachError))
             node = self._functions.nodes[user.name] = await self._chat.admit(user)
             async with self._functions.attach_probe(user, channels, position) as fake:
                 session = ProbeConnection(self._functions, self._world, node, user, "")

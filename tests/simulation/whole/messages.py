@@ -85,6 +85,8 @@ class Claims:
         self._shards = _shards(message.incident)
         self._messages = [other for other in messages if _shards(other.incident) & self._shards]
         self._period_s = run.options.period_s
+        self._is_balanced = run.options.chat.access == "balancer"
+        self._shows_nodes = run.options.chat.names_nodes or not self._is_balanced
         self._known_s = KNOWN_S + self._period_s
         self._uses = defaultdict[str, list[Use]](list)
         for use in uses:
@@ -94,7 +96,7 @@ class Claims:
     def falsehoods(self, at: float) -> Iterator[Falsehood]:
         """Yield what is false if the message is read at this time."""
         for part in self._incident.by_function:
-            if not (part.is_failing and self._incident.is_failing):
+            if part.has_stopped or self._incident.has_stopped:
                 yield from self._false_recovery(part, at)
             elif part.function == TEXT:
                 yield from self._false_of_text(part, at)
@@ -267,21 +269,34 @@ class Claims:
         known_s = self._known_s if part.function == TEXT else EVIDENCE_S
         by_place = defaultdict[tuple[str, ...], list[Use]](list)
         for use in self._between(-inf, at, part.function):
-            by_place[use.place[:3]].append(use)
+            by_place[self._known_place(use)].append(use)
         kinds = {part.kind, *part.also}
         for place, uses in by_place.items():
+            if (
+                any(self._node(node) in place for node in part.unreached_nodes)
+                and uses[-1].at < at - 2 * self._period_s
+            ):
+                continue  # the message states that this node is not tested
             streak = list(takewhile(lambda use: use.kinds & kinds, reversed(uses)))
             if len({use.at for use in streak if use.at < at - known_s}) >= 3 and self._lasts(streak[0], at):
                 truth = f"each {' '.join(place)} has failed from {streak[-1].at:.0f} to {streak[0].at:.0f} s, and the fault lasts"
                 yield Falsehood("phase", f"{part.function} {part.kind.value} has ended", truth)
                 return
 
+    def _known_place(self, use: Use) -> tuple[str, ...]:
+        # Behind one address, no client can know that it has left a node without a name, or which node has refused it.
+        is_known = self._shows_nodes and (
+            use.what not in ("attach", "session", "read", "replay") or not self._is_balanced
+        )
+        return use.place[:3] if is_known else (use.what, use.sender.user.name, use.receiver.user.name)
+
     def _lasts(self, failed: Use, at: float) -> bool:
         """Return True if users still meet the fault that made this use fail."""
-        chat = self._run.options.chat
-        if chat.access == "balancer" and not chat.names_nodes and failed.at < at - 2 * self._period_s:
-            return False  # no client can know that it has left the node
-        later = (use for use in self._between(at, inf, failed.function) if use.place[:3] == failed.place[:3])
+        later = (
+            use
+            for use in self._between(at, inf, failed.function)
+            if self._known_place(use) == self._known_place(failed)
+        )
         if (
             (following := next(later, None))
             and following.kinds & failed.kinds
@@ -295,6 +310,7 @@ class Claims:
         during = [one for one in self._run.disruptions if one.touches(failed.at - EVIDENCE_S, at)]
         return (
             failed.what == "delivery"
+            and self._shows_nodes
             and not any(one.kind in CHANGES and one.kind != "reload" for one in during)
             and any(
                 one.place in failed.place
@@ -310,17 +326,17 @@ class Claims:
         """Return True if the last message about some failure of these shards states this."""
         last = {other.subject: other.incident for other in self._messages if other.at <= at}
         last[self._message.subject] = self._incident
-        return any(incident.is_failing and states(incident) for incident in last.values())
+        return any(not incident.has_stopped and states(incident) for incident in last.values())
 
     # --- share ---
 
     def false_share(self) -> Iterator[Falsehood]:
         incident, at = self._incident, self._message.at
         # No field says whether the headline has a share.
-        if incident.function != TEXT or not incident.is_failing or "%" not in self._message.data["summary"]:
+        if incident.function != TEXT or incident.has_stopped or "%" not in self._message.data["summary"]:
             return
         said = (incident.current if incident.current.total else incident.deliveries).share
-        begins = [at - n * self._period_s for n in range(int(self._known_s / self._period_s) + 5, 0, -1)]
+        begins = [at - n * self._period_s for n in range(int(self._known_s / self._period_s) + 5, -3, -1)]
         failing = []
         for life in (life for host in self._run.hosts for life in host.lives):
             ranges = [
@@ -328,6 +344,9 @@ class Claims:
             ]
             # The round in which a failure begins has only a part of it.
             failing += [this for before, this in pairwise(ranges) if before[1] and this[1]]
+            # A fault of some messages, such as the large ones, leaves clean rounds, which belong to its share.
+            if any(before[1] and not this[1] for before, this in pairwise(ranges)) and failing:
+                failing.append((0.0, 0.0))
         if not failing:
             return  # then the phase decides
         low, high = min(low for low, _ in failing), max(high for _, high in failing)

@@ -7,12 +7,13 @@ from collections.abc import Iterable, Iterator
 from contextlib import closing
 from math import inf
 
-from canary.events import Availability, Change, Incident, Kind
+from canary.events import ASPECTS, Availability, Change, Incident, Kind
 from canary.functions import TEXT
 from canary.journal import follow
 from canary.journal.sums import MINUTE, slot_of
 from canary.journal.sums.reading import sums_between
 from canary.judge.ledger import UNKNOWN_ERROR_S
+from canary.judge.ledger.calls import CALL_RULES
 from tests.simulation.capacity import overloads
 from tests.simulation.disruptions import LIVE, Disruption
 from tests.simulation.whole.deployment import CHANGES, PROBE_PERIOD_S, shard_in_chat
@@ -82,6 +83,10 @@ def paged_with_cause(run: Run) -> Iterator[str]:
 def _has_cause(run: Run, incident: Incident, at: float) -> bool:
     shards = {shard_in_chat(name) for name in incident.shards}
     rounds_s = 2 * run.options.period_s if incident.function == TEXT else 4 * PROBE_PERIOD_S
+    if rule := CALL_RULES.get(
+        ASPECTS[incident.kind]
+    ):  # until then, no client can rule out that the node drains
+        rounds_s += rule.outlast * run.site.deployment.config().detection.session_down_s
     recent = [
         disruption
         for disruption in run.disruptions
@@ -94,7 +99,10 @@ def _has_cause(run: Run, incident: Incident, at: float) -> bool:
             or incident.function in disruption.functions
             for disruption in recent
         )
-    if any(incident.kind in disruption.says for disruption in recent):
+    says = {kind for disruption in recent for kind in disruption.says}
+    if run.options.chat.access == "balancer" and Kind.DETACHED in says:
+        says |= {Kind.UNCONNECTABLE, Kind.UNREADABLE}  # canaries with a session elsewhere meet that node too
+    if incident.kind in says:
         return True
     return incident.kind is Kind.DETACHED and (
         _most_restarts(run, shards, at - RESTARTS_S, at) > 2

@@ -37,7 +37,7 @@ class Party(NamedTuple):
 
 class Use(NamedTuple):
     at: float
-    """When it began."""
+    """When it began, or when the message was sent that it concerns."""
     what: str
     """`attach`, `send`, `read`, `replay`, `session`, `delivery`, `leak`, `stored`, `replayed` or `probe`."""
     sender: Party
@@ -77,11 +77,12 @@ class Connection:
 @dataclass
 class Record:
     calls: list[Use] = field(default_factory=list)
+    lookups: dict[tuple[str, HeartbeatId, Party], Use] = field(default_factory=dict)
     senders: dict[HeartbeatId, Party] = field(default_factory=dict)
     connections: dict[str, Connection] = field(default_factory=dict)
 
     def clear(self) -> None:
-        for kept in (self.calls, self.senders, self.connections):
+        for kept in (self.calls, self.lookups, self.senders, self.connections):
             kept.clear()
 
     def add_call(self, use: Use, error: BaseException | None) -> None:
@@ -100,11 +101,15 @@ class Record:
 
     def add_lookup(self, what: str, asker: Party, message: Message, window_s: float) -> None:
         lag_s = message.readable_at - message.committed_at
-        kinds = {Kind.STALE} if lag_s else set()
+        # Until the audit window ends, no client can distinguish a store that has lost a message from one that lags.
+        kinds = {Kind.STALE} if lag_s or not message.stored else set()
         if lag_s > window_s or not (message.stored if what == "stored" else message.replayable):
             kinds.add(Kind.LOST if what == "stored" else Kind.UNREPLAYED)
-        if sender := self.senders.get(message.heartbeat.id):
-            self.calls.append(Use(trio.current_time(), what, sender, asker, frozenset(kinds)))
+        heartbeat = message.heartbeat
+        if sender := self.senders.get(heartbeat.id):
+            self.lookups[what, heartbeat.id, asker] = Use(
+                heartbeat.due_at, what, sender, asker, frozenset(kinds)
+            )
 
     @contextmanager
     def following(self, session: DirectSession, party: Party) -> Iterator[None]:
@@ -128,7 +133,10 @@ class Record:
     def uses(self, truth: Truth, config: Config, until_at: float) -> list[Use]:
         """Return all uses in the order of time."""
         sessions = self._sessions(truth, config.heartbeat.period_s, until_at)
-        return sorted([*self.calls, *sessions, *self._deliveries(truth, config)], key=lambda use: use.at)
+        return sorted(
+            [*self.calls, *self.lookups.values(), *sessions, *self._deliveries(truth, config)],
+            key=lambda use: use.at,
+        )
 
     def _sessions(self, truth: Truth, period_s: float, until_at: float) -> Iterator[Use]:
         for connection in self.connections.values():

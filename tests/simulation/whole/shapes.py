@@ -1,5 +1,7 @@
 """The ways in which a simulated chat is reached: at named nodes, behind a load balancer, or as pods with changing addresses."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from random import Random
 
 from canary.drivers.net.pinning import PIN
@@ -29,6 +31,7 @@ class ShapedWorld(World):
         """By each address that a node has ever had."""
         self._addresses: dict[str, str] = {}
         self._chosen: dict[tuple[str, str], Node] = {}
+        self._session_nodes: dict[tuple[str, str], list[Node]] = {}
         for node in self.nodes.values():
             self.renew_address(node)
 
@@ -60,8 +63,19 @@ class ShapedWorld(World):
             "build": build if chat.names_builds else UNKNOWN,
         }
 
-    def balance_anew(self, user: Canary) -> None:
-        self._chosen.pop((user.name, user.url), None)
+    @contextmanager
+    def new_session(self, user: Canary) -> Iterator[None]:
+        """Choose a node for a session that lasts for the block. The user's calls follow the newest session that is open."""
+        key = user.name, user.url
+        self._chosen.pop(key, None)
+        nodes = self._session_nodes.setdefault(key, [])
+        nodes.append(node := self.node_of(user))
+        try:
+            yield
+        finally:
+            nodes.remove(node)
+            if nodes:
+                self._chosen[key] = nodes[-1]
 
     def node_of(self, canary: Canary) -> Node:
         if self.deployment.chat.access == "balancer":

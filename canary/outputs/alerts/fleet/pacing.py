@@ -62,8 +62,10 @@ def is_too_late_to_page(incident: Incident | None, now_wall: float) -> bool:
 
 def has_changed(last: LastMessage, incident: Incident | None) -> bool:
     """Return True if the last message about a failure is no longer true."""
-    if incident is None or (state := last.state) is None or incident.has_stopped:
+    if incident is None or (state := last.state) is None:
         return False
+    if incident.has_stopped:
+        return bool(incident.unreached_nodes) and not state.has_paused
     now, then = incident.current, state.current
     has_other_share = now.missed and then.total and abs(now.share - then.share) >= OTHER_SHARE
     has_other_extent = (set(incident.shards), set(incident.also)) != (set(state.shards), set(state.also))
