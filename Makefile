@@ -82,7 +82,7 @@ sim: .venv/ready ## simulate the whole fleet in virtual time: a thousand hours; 
 	@$(BIN)/python -m tests.simulation $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),34))
 
 sim-agents: .venv/ready ## simulate whole agents for three minutes; SEEDS=n plays so many seeds instead, SEED=n repeats one
-	@$(BIN)/python -m tests.simulation.whole $(if $(STRICT),--strict) $(if $(SEED),--seed $(SEED),$(if $(SEEDS),--seeds $(SEEDS),--seconds 180))
+	@$(BIN)/python -m tests.simulation.whole $(if $(SEED),--seed $(SEED),$(if $(SEEDS),--seeds $(SEEDS),--seconds 180))
 
 sim-week: .venv/ready ## simulate whole agents for a week with a deploy every hour, and check that they do not grow
 	@$(BIN)/python -m tests.simulation.whole --days 7

@@ -65,6 +65,8 @@ class Presence(Struct, eq=False):
     ended: Detached | None = None
     """Why a session ended in the current period. A protocol violation takes precedence over an ordinary end, and that over a
     bug of the agent."""
+    ended_on: End | None = None
+    """Where that was. By the end of the period the canary may be on another node or build."""
 
     @classmethod
     def of(cls, canary: Canary) -> "Presence":
@@ -107,7 +109,7 @@ class Presence(Struct, eq=False):
         if (self.session is not None or fact.violation) and not (
             self.ended and (self.ended.violation or fact.bug)
         ):
-            self.ended = fact
+            self.ended, self.ended_on = fact, self.end if self.session else None
         if self.session is not None:
             self.session = None
             self.here, self.old_from = self.nowhere, inf
@@ -205,7 +207,7 @@ class Sessions:
             if ended is None and presence.session is not None:
                 attached.append(presence)
             elif is_shard_down or self._is_down(presence, ended, now):
-                failed.append(_failure(presence, ended or presence.detached, due_at, now))
+                failed.append(_failure(presence, ended, due_at, now))
         return attached
 
     def _is_down(self, presence: Presence, ended: Detached | None, now: float) -> bool:
@@ -227,7 +229,9 @@ class Sessions:
         return presence.absent_before_s + now - max(presence.absent_since, self.stalled_at)
 
 
-def _failure(presence: Presence, why: Detached | None, due_at: float, now: float) -> Trial:
+def _failure(presence: Presence, ended: Detached | None, due_at: float, now: float) -> Trial:
+    why = ended or presence.detached
+    end = presence.ended_on if ended and presence.ended_on else presence.end
     reason, violation = (why.reason, why.violation) if why else ("", False)
     return Trial(
         Aspect.SESSION,
@@ -235,7 +239,7 @@ def _failure(presence: Presence, why: Detached | None, due_at: float, now: float
         presence.route,
         due_at,
         now,
-        _labels(presence),
+        Labels(presence.canary.shard, end, end),
         None,
         reason,
         violation,
