@@ -31,11 +31,10 @@ demo-jaeger: .venv/ready ## play the demo into Jaeger, and link to a failed and 
 demo-socketio: .venv/ready ## take the Redis adapter from one of three Socket.IO nodes, and show canary naming that node
 	@PATH="$(CURDIR)/$(BIN):$$PATH" examples/socketio/demo.sh
 
-# Twice as many workers as the cores of a small machine, because many tests wait for processes and timers. In a time zone that is not UTC,
-# because times that are marked as UTC would be right by accident there. With a single certificate authority, because reading those of the
-# system takes 40 ms for each client and process, which was a tenth of the time.
+# In a time zone that is not UTC, because times that are marked as UTC would be right by accident there. With a single certificate
+# authority, because reading those of the system takes 40 ms for each client and process, which was a tenth of the time.
 QUICK_TESTS := TZ=XST-5:45 SSL_CERT_FILE="$(AUTHORITIES)/only.pem" SSL_CERT_DIR="$(AUTHORITIES)" \
-	$(BIN)/pytest -q -n 4 --dist loadscope -m "not e2e and not slow"
+	$(BIN)/pytest -q -p tests.workers -o console_output_style=classic -m "not e2e and not slow"
 
 test: .venv/ready ## run the tests that need no root and only loopback
 	@$(QUICK_TESTS) $(call without,bench e2e sdk servers)

@@ -1,6 +1,4 @@
-"""Distributes the tests to the workers, and ends tests that hang.
-
-A worker gets a whole file at a time, the files that take longest first. All files that share a cluster go to one worker.
+"""Marks the long tests, ends those that hang, and avoids work that every test would repeat.
 
 Property tests draw the same examples each time and have no time limit of their own, so that a change alone decides whether they
 pass. `make properties` tries three times as many. To draw others: `pytest --hypothesis-profile=default`.
@@ -11,14 +9,17 @@ import sys
 from collections.abc import Iterator
 from contextlib import nullcontext
 from functools import cache
-from importlib.metadata import entry_points
+from importlib import import_module
+from importlib.metadata import EntryPoints, entry_points
 from pathlib import Path
+from tempfile import mkdtemp
 from typing import Any
 
 import pytest
-from _pytest.assertion import rewrite  # there is no public way to rewrite a file without importing it
 from hypothesis import HealthCheck, settings
 from xdist.scheduler import LoadScopeScheduling
+
+from tests.shares import rank_of, share_of
 
 for profile, examples in (("repeatable", 30), ("thorough", 100)):
     settings.register_profile(
@@ -29,33 +30,6 @@ for profile, examples in (("repeatable", 30), ("thorough", 100)):
         suppress_health_check=[HealthCheck.too_slow],
     )
 settings.load_profile("repeatable")
-
-TOGETHER = ("tests/cluster/", "tests/sdk/")
-"""Folders whose files share clusters, which only one worker can use at a time. Each other file has addresses of its own."""
-
-FIRST = (
-    "tests/cluster/",
-    "tests/test_cli.py",
-    "tests/test_agent.py",
-    "tests/outputs/traces/test_exporter.py",
-    "tests/fleet/",
-    "tests/cli/test_reload.py",
-    "tests/outputs/alerts/test_notifier.py",
-    "tests/simulation/",
-    "tests/properties/",
-    "tests/e2e/test_collectors.py",
-    "tests/e2e/test_alerts.py",
-    "tests/docs/test_reader.py",
-    "tests/e2e/test_schedule.py",
-    "tests/e2e/test_prometheus.py",
-    "tests/e2e/test_rehearsal.py",
-    "tests/e2e/test_own_faults.py",
-    "tests/e2e/test_gate.py",
-    "tests/servers/test_matrix.py",
-    "tests/servers/test_matrix_as_installed.py",
-    "tests/servers/test_xmpp.py",
-)
-"""The files that take longest, in the order in which they begin. So no worker is left alone with one of them at the end."""
 
 LONG_ONLY = (
     # They test other people's programs more than canary, or need a tool that is slow to install.
@@ -102,32 +76,15 @@ YOUNG_MAX = 10_000
 """Python searches for garbage each time this many objects were created and not deleted, instead of 700."""
 
 
-def pytest_sessionstart(session: pytest.Session) -> None:
-    """Let each worker rewrite the assertions of an equal share of the files, and store the result for all workers.
-
-    Every worker imports every file. In a new clone, each of them would rewrite all files, which takes longer than the import.
-    """
-    gc.disable()  # until the end of the collection
-    worker = getattr(session.config, "workerinput", None)
-    if worker is None or sys.dont_write_bytecode:
-        return
-    ignored = {Path(folder).absolute() for folder in session.config.getoption("ignore") or ()}
-    files = sorted(one for one in Path(__file__).parent.rglob("test_*.py") if ignored.isdisjoint(one.parents))
-    for file in files[int(worker["workerid"].removeprefix("gw")) :: worker["workercount"]]:
-        folder = rewrite.get_cache_dir(file)
-        stored = folder / f"{file.stem}{rewrite.PYC_TAIL}"
-        if rewrite._read_pyc(file, stored) is None:
-            folder.mkdir(exist_ok=True)
-            source_hash, code = rewrite._rewrite_test(file, session.config)
-            rewrite._write_pyc(session.config.stash[rewrite.assertstate_key], code, source_hash, stored)
-
-
 @pytest.hookimpl(wrapper=True)
-def pytest_collection() -> Iterator[None]:
+def pytest_collection(session: pytest.Session) -> Iterator[None]:
     """Exclude all modules and tests from garbage collection. They last until the end of the process.
 
     An agent ends with `gc.unfreeze`, after which each full collection would take 0.3 s. So agents in this process do not freeze the heap.
     """
+    gc.disable()
+    if session.config.pluginmanager.has_plugin("tests.workers"):
+        import_module("canary.agent")  # once for all workers
     try:
         return (yield)
     finally:
@@ -147,24 +104,33 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(pytest.mark.timeout(MINUTES_HANG_S))
     if not hasattr(config, "workerinput"):  # a single process keeps the order of the command line
         return
-    items.sort(
-        key=lambda item: next((at for at, one in enumerate(FIRST) if item.nodeid.startswith(one)), len(FIRST))
-    )
+    items.sort(key=lambda item: rank_of(item.nodeid))
+
+
+@pytest.fixture
+def tmp_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Replace the fixture of pytest, which lists the folders of all earlier tests to find a free name."""
+    return Path(mkdtemp(dir=tmp_path_factory.getbasetemp()))
+
+
+@cache
+def _entry_points(group: str, _path: tuple[str, ...]) -> EntryPoints:
+    return entry_points(group=group)
 
 
 @pytest.fixture(scope="session", autouse=True)
 def drivers_searched_once() -> Iterator[None]:
     """Search the installed packages for drivers once for each `sys.path`. It takes 17 ms, and most configurations need it."""
-    search = cache(lambda group, _path: entry_points(group=group))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("canary.drivers.plugins.entry_points", lambda group: search(group, tuple(sys.path)))
+        patch.setattr(
+            "canary.drivers.plugins.entry_points", lambda group: _entry_points(group, tuple(sys.path))
+        )
         yield
 
 
 class ByPlace(LoadScopeScheduling):
     def _split_scope(self, nodeid: str) -> str:
-        folder = next((folder for folder in TOGETHER if nodeid.startswith(folder)), None)
-        return folder or nodeid.partition("::")[0]
+        return share_of(nodeid)
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> ByPlace:

@@ -51,7 +51,7 @@ def _sections(content: bytes) -> dict[str, str]:
 
 
 def _store(path: Path, section: str, text: str) -> None:
-    """Replace or add a section. The workers of pytest-xdist share the file: it is locked, and sorted so that their order does not matter."""
+    """Replace or add a section. The workers share the file: it is locked, and sorted so that their order does not matter."""
     path.parent.mkdir(parents=True, exist_ok=True)
     with path.open("a+b") as file:
         fcntl.flock(file, fcntl.LOCK_EX)

@@ -9,6 +9,7 @@ import threading
 import zlib
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import grpc
@@ -115,8 +116,9 @@ class Collector:
                 self.send_header("content-length", str(len(said)))
                 for header in collector.headers.items():
                     self.send_header(*header)
-                self.end_headers()
-                self.wfile.write(said)
+                with suppress(ConnectionError):  # the client has stopped waiting
+                    self.end_headers()
+                    self.wfile.write(said)
 
             def log_message(self, *_):
                 pass
