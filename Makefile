@@ -74,7 +74,7 @@ lowest: .venv/ready ## test with the lowest version of each dependency that pypr
 slow: .venv/ready ## run the tests that take seconds, such as every fault that the cluster can inject
 	@$(BIN)/pytest -q -n 3 --dist loadfile $(call without,e2e sdk servers) -m slow
 
-properties: .venv/ready ## run the property tests with three times as many examples as `make test`
+properties: .venv/ready ## run the property tests with ten times as many examples as `make test`
 	@$(BIN)/pytest -q --hypothesis-profile=thorough $(call without,bench e2e sdk servers) -m hypothesis
 
 sim: .venv/ready ## simulate the whole fleet in virtual time: a thousand hours; SEEDS=n sets the number of runs, SEED=n repeats one
@@ -119,6 +119,7 @@ tools-e2e:
 	@$(PYTHON) tools/jaeger.py install
 	@$(PYTHON) tools/prometheus.py path prometheus
 	@$(PYTHON) tools/chromium.py
+	@$(PYTHON) tools/shells.py
 
 tools-servers:
 	@$(PYTHON) tools/servers.py install all

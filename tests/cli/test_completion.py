@@ -1,9 +1,8 @@
-"""Tests the completion scripts in the real shells. A shell that is not installed is skipped with a visible reason."""
+"""Tests the completion scripts in the real shells. `make tools-e2e` installs fish and zsh."""
 
 import os
 import pty
 import select
-import shutil
 import subprocess
 import time
 from collections.abc import Callable
@@ -17,7 +16,7 @@ from canary.cli.completion import completion, incident_ids
 from canary.events import Change, IncidentChanged, trace_id
 from canary.journal import open_journal
 from tests.outputs.records import WALL_OFFSET_S, incident
-from tests.proving import CANARY, HANG_S, ROOT, canary, invoke
+from tests.proving import CANARY, HANG_S, ROOT, invoke
 
 BASH = """\
 source "{script}"
@@ -26,15 +25,6 @@ compopt() {{ :; }}   # the real one fails outside of an edited command line
 _canary_completion canary
 printf '%s\\n' "${{COMPREPLY[@]}}"
 """
-
-
-def missing(shell: str) -> bool:
-    return shutil.which(shell) is None
-
-
-def skip_without(shell: str) -> pytest.MarkDecorator:
-    reason = f"COMPLETION IN {shell.upper()} IS NOT TESTED: it is not installed; apt-get install {shell}"
-    return pytest.mark.skipif(missing(shell), reason=reason)
 
 
 @pytest.fixture(scope="module")
@@ -72,8 +62,8 @@ def in_fish(place: Path, line: str) -> list[str]:
 
 
 SHELLS = [
-    pytest.param(in_bash, marks=skip_without("bash"), id="bash"),
-    pytest.param(in_fish, marks=skip_without("fish"), id="fish"),
+    pytest.param(in_bash, id="bash"),
+    pytest.param(in_fish, marks=pytest.mark.e2e, id="fish"),
 ]
 
 
@@ -120,7 +110,7 @@ def test_the_tab_key_completes_the_example_heartbeats_of_incidents_and_their_tra
     assert complete(place, f"canary trace {trace[:8]}") == [trace]
 
 
-@skip_without("zsh")
+@pytest.mark.e2e
 def test_the_tab_key_completes_in_an_interactive_zsh(place):
     """The test uses a terminal, because zsh completes nothing without one."""
     shell = place / "zdot"
@@ -150,7 +140,7 @@ def read_until(master: int, wanted: str, within_s: float = HANG_S) -> None:
 
 
 def test_an_unknown_shell_is_an_error_that_lists_the_supported_ones():
-    done = canary("completion", "csh")
+    done = invoke("completion", "csh")
     assert done.code == 2
     assert "'csh' is not one of 'bash', 'zsh', 'fish'" in done.stderr
 
