@@ -70,7 +70,9 @@ class Receiver:
             None
         )  # a client that does not trust the certificate closes the connection
         if self._tls:
-            self._server.socket = self._tls.wrap_socket(self._server.socket, server_side=True)
+            self._server.socket = self._tls.wrap_socket(
+                self._server.socket, server_side=True, do_handshake_on_connect=False
+            )
         self._port = self._server.server_port
         threading.Thread(target=self._server.serve_forever, args=(0.01,), daemon=True).start()
         return self

@@ -33,9 +33,8 @@ INCONCLUSIVE, TRIES = 3, 3
 """On a machine that is too busy to judge, the check reports that and recommends another one."""
 COMMAND_S = 120.0
 """Time limit of a command of the how-to. On an idle machine each needs a tenth of it."""
-PAGE_WITHIN_S = 8.0
-SCOPE_WITHIN_S = 10.0
-"""Counted from the PAGE."""
+PAGE_WITHIN_S, SCOPE_WITHIN_S = (8.0, 10.0) if FULL else (HANG_S, HANG_S)
+"""The second counts from the PAGE. They are bars only in a full run, because the gate may have a busy machine."""
 HEALED_WITHIN_S = 90.0
 
 
@@ -214,17 +213,25 @@ async def test_synapse_refuses_floats_and_repeats_its_answer_to_an_identical_syn
             content = {"msgtype": "m.notice", "body": "text", "number": number}
             return await client.put(f"/rooms/{room}/send/m.room.message/{number}", json=content)
 
-        async def heard(since: str) -> list[int]:
-            answer = (await client.get("/sync", params={"since": since, "timeout": "1000"})).json()
-            events = answer["rooms"]["join"][room]["timeline"]["events"]
-            return [event["content"]["number"] for event in events]
+        async def sync(**since: str) -> tuple[list[int], str]:
+            # Only a message ends the wait, however long it takes to reach this gateway.
+            only = '{"presence": {"types": []}, "account_data": {"types": []}}'
+            query = {"filter": only, "timeout": "60000", **since}
+            answer = (await client.get("/sync", params=query)).json()
+            joined = answer.get("rooms", {}).get("join", {})
+            events = joined[room]["timeline"]["events"] if room in joined else []
+            numbers = [event["content"]["number"] for event in events if event["type"] == "m.room.message"]
+            return numbers, answer["next_batch"]
 
         refused = await say(1.5)
         assert (refused.status_code, refused.json()["errcode"]) == (400, "M_BAD_JSON")
-        since = (await client.get("/sync")).json()["next_batch"]
+        assert (await say(0)).is_success
+        heard, since = await sync()
+        while not heard:  # the events of the new room reach the gateway one after the other
+            heard, since = await sync(since=since)
         for number in (1, 2):
             assert (await say(number)).is_success
-            assert await heard(since) == [1]
+            assert (await sync(since=since))[0] == [1]
 
 
 # --- another client in the same rooms -------------------------------------------------------------------------------

@@ -40,4 +40,4 @@ def journal_at(path: Path | None, command: str) -> Iterator[CommandJournal]:
         yield file
     finally:
         if not file.is_kept:
-            rmtree(folder)
+            rmtree(folder, ignore_errors=True)  # a reader's thread may still be removing SQLite's files
