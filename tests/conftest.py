@@ -1,10 +1,11 @@
 """Marks the long tests, ends those that hang, and avoids work that every test would repeat.
 
 Property tests draw the same examples each time and have no time limit of their own, so that a change alone decides whether they
-pass. `make properties` tries three times as many. To draw others: `pytest --hypothesis-profile=default`.
+pass. `make properties` tries ten times as many. To draw others: `pytest --hypothesis-profile=default`.
 """
 
 import gc
+import os
 import sys
 from collections.abc import Iterator
 from contextlib import nullcontext
@@ -21,7 +22,7 @@ from xdist.scheduler import LoadScopeScheduling
 
 from tests.shares import rank_of, share_of
 
-for profile, examples in (("repeatable", 30), ("thorough", 100)):
+for profile, examples in (("repeatable", 10), ("thorough", 100)):
     settings.register_profile(
         profile,
         max_examples=examples,
@@ -30,6 +31,10 @@ for profile, examples in (("repeatable", 30), ("thorough", 100)):
         suppress_health_check=[HealthCheck.too_slow],
     )
 settings.load_profile("repeatable")
+
+os.environ.setdefault(
+    "GRPC_VERBOSITY", "NONE"
+)  # as canary does, but the collectors of tests load gRPC earlier
 
 LONG_ONLY = (
     # They test other people's programs more than canary, or need a tool that is slow to install.

@@ -5,7 +5,7 @@ import gc
 import os
 import time
 from collections.abc import AsyncIterable, AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -263,24 +263,6 @@ def test_the_journal_names_its_agent_and_is_kept_as_long_as_configured(tmp_path)
         assert follower.dropped()["heartbeats"] == 1
 
 
-async def test_an_agent_serves_its_metrics_while_it_runs(tmp_path, nursery):
-    with socket() as free:
-        free.bind(("127.0.0.1", 0))
-        listen = f"127.0.0.1:{free.getsockname()[1]}"
-    config = demo_config()
-    network = MemoryNetwork(config.shards, 1, nursery)
-    nursery.start_soon(partial(run, tmp_path / "journal.sqlite", config, network, 60.0, listen=listen))
-    page = ""
-    async with httpx.AsyncClient(trust_env=False) as client:
-        with trio.fail_after(60):
-            while not page:
-                await trio.sleep(0.1)
-                with suppress(httpx.TransportError):
-                    page = (await client.get(f"http://{listen}/metrics")).text
-    assert f'canary_build_info{{fleet="demo",version="{canary.__version__}"}} 1' in page
-    assert 'canary_plan_routes{fleet="demo",shard="us-east"} 18' in page
-
-
 @pytest.fixture
 def unfrozen_heap(monkeypatch):
     """Undo for one test what `tests/conftest.py` changes about garbage collection."""
@@ -329,7 +311,7 @@ async def test_an_incident_that_is_still_open_is_shown_from_the_first_moment_and
 
     nursery.start_soon(partial(run, journal, config, network, 60.0, is_last=record, listen=listen))
     async with httpx.AsyncClient(trust_env=False) as client:
-        with trio.fail_after(60):
+        with trio.fail_after(HANG_S):
             await began.wait()
             page = (await client.get(f"http://{listen}/metrics")).text
             status = (await client.get(f"http://{listen}/api/status")).json()

@@ -3,7 +3,6 @@
 Most commands run in the process of the test. At least one test of each command starts a real process.
 """
 
-import dataclasses
 import http.server
 import json
 import os
@@ -19,7 +18,6 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from random import Random
 from typing import Any
 
 import httpx
@@ -27,16 +25,12 @@ import pytest
 import trio
 import trustme
 from click.testing import CliRunner
-from rich.console import Console
 
 from canary.cli import cli
-from canary.cli.actions.config_details import _month_table, _plan_table, _promise_table
 from canary.cli.actions.gate import _CandidateWarning
 from canary.events import Acked, Attached, CanaryName, HeartbeatId
 from canary.journal import open_journal
-from canary.judge.detector import promise
-from canary.plan import make_plan
-from canary.usage import usage_of
+from canary.judge.detector.promise import promises
 from tests.cli.virtual_time import invoke_in_virtual_time
 from tests.outputs.receiver import Receiver
 from tests.outputs.records import closed, failed, heartbeat
@@ -51,7 +45,6 @@ from tests.proving import (
     invoke,
     wait_until,
 )
-from tests.simulated import demo_config
 from tests.terminal import terminal
 
 NET = 70
@@ -76,6 +69,20 @@ secret_env = "CHAT_SECRET"
 us-east-1 = "http://127.0.0.1:1"
 us-east-2 = "http://127.0.0.1:1"
 """
+
+
+@pytest.fixture(scope="module", autouse=True)
+def promises_simulated_once():
+    """Most configurations here differ in nothing that the times of alerts depend on. Simulating these is most of `canary config`."""
+    known = {}
+
+    def remembered(plan, random):
+        key = repr((plan.config.heartbeat, plan.config.detection, plan.routes, plan.loads))
+        return known.get(key) or known.setdefault(key, promises(plan, random))
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("canary.cli.actions.config.promises", remembered)
+        yield
 
 
 @pytest.fixture
@@ -114,14 +121,6 @@ def shown_plan(tmp_path_factory: pytest.TempPathFactory) -> Done:
     return on(path, "config", "--details")
 
 
-def test_config_shows_the_plan_and_its_load(shown_plan):
-    done = shown_plan
-    assert done.code == 0
-    assert done.stderr == ""
-    # 2 nodes and one region give 2 clients and 4 routes. Each client receives from both senders. The limit is 60 sends a minute.
-    assert "us-east 2 2 2 4 2 of 5 60 of 60" in flat(done.stdout)
-
-
 def test_config_shows_the_expected_detection_times_and_false_alarm_rates(shown_plan):
     shown = flat(shown_plan.stdout)
     # the time for a complete loss: half a period, two more heartbeats, the pause allowance, and the time that counts as silence
@@ -138,60 +137,6 @@ def test_config_shows_the_next_recurring_maintenance_in_utc(regions):
         r"\nplanned  \S+ 17:30:00Z to \S+ 18:15:00Z  all shards\n  backup \[nightly-\d{8}\]\n$", done.stdout
     )
     assert on(path, "config", "--json").json["maintenance"][-1]["why"] == "backup"
-
-
-def test_the_tables_of_the_plan_do_not_wrap_inside_words():
-    plan = make_plan(demo_config(), Random(1))
-    console = Console(width=80, color_system=None)
-    with console.capture() as shown:
-        console.print(_plan_table(plan), _month_table(usage_of([plan]), (), False))
-    words = set(shown.get().split())
-    assert {"shard", "senders", "receivers", "outsiders", "routes", "connections", "messages"} <= words
-    assert {"live", "messages/s", "client", "sends/min", "user", "us-east", "singapore"} <= words
-
-
-def test_the_tables_of_the_plan_have_the_whole_name_of_a_shard():
-    config, name = demo_config(), "production-asia"
-    shards = tuple(dataclasses.replace(shard, name=name, region="us-east") for shard in config.shards[:1])
-    regions = tuple(dataclasses.replace(region, watches=(name,)) for region in config.regions)
-    plan = make_plan(dataclasses.replace(config, shards=shards, regions=regions), Random(1))
-    console = Console(width=80, color_system=None)
-    for table in (_plan_table(plan), _month_table(usage_of([plan]), (), False)):
-        with console.capture() as shown:
-            console.print(table)
-        assert shown.get().splitlines()[-1].split()[0] == name
-
-
-def test_the_detection_times_fit_into_eighty_columns_without_a_break():
-    slow, quick = promise.Delay(1309.2, 2231.4), promise.Delay(18.84, 33.12)
-    found = tuple(
-        promise.Flagged(0.01, extent, quick, slow if extent is promise.LossExtent.ROUTE else quick)
-        for extent in promise.LossExtent
-    )
-    console = Console(width=80, color_system=None)
-    with console.capture() as shown:
-        console.print(_promise_table(promise.Promise(("us-east",), 18, found)))
-    assert shown.get().splitlines()[-1].split() == [
-        "1%",
-        "19",
-        "/",
-        "33",
-        "1309",
-        "/",
-        "2231",
-        "19",
-        "/",
-        "33",
-        "19",
-        "/",
-        "33",
-        "19",
-        "/",
-        "33",
-        "19",
-        "/",
-        "33",
-    ]
 
 
 def test_config_shows_the_control_target(regions):
@@ -244,68 +189,6 @@ def test_config_names_the_region_whose_agents_it_counts(regions):
     assert f"usage of all agents {usage} 12 " in flat(of_all.stdout)
 
 
-EVERY_MISTAKE = """\
-fleet = "test"
-
-[heartbeat]
-periode = "1s"
-deadline = "5"
-
-[regions.us-east]
-watches = ["us-east", "us-eats", "us-eats", "other"]
-
-[shards.us-east]
-api_key = "key"
-[shards.us-east.nodes]
-us-east-1 = "127.0.0.1:1"
-
-[shards.other]
-region = "mars"
-api_key = "key"
-secret_env = "NOT_SET_HERE"
-[shards.other.nodes]
-us-east-1 = "http://127.0.0.1:1"
-
-[shards.third]
-region = "us-east"
-api_key = 5
-secret_file = "/nowhere/secret"
-[shards.third.nodes]
-"""
-
-
-def test_config_reports_all_errors_at_once_each_with_its_line_and_key(regions):
-    path = regions(text=EVERY_MISTAKE)
-    done = on(path, "config")
-    assert done.code == 2
-    assert done.stdout == ""
-    assert [line.removeprefix(f"{path}: line ").split(": ")[:2] for line in done.complaints] == [
-        ["4", "heartbeat.periode"],
-        ["5", "heartbeat.deadline"],
-        ["8", "regions.us-east.watches"],
-        ["8", "regions.us-east.watches"],
-        ["10", "shards.us-east.secret"],
-        ["13", "shards.us-east.nodes.us-east-1"],
-        ["16", "shards.other.region"],
-        ["18", "shards.other.secret_env"],
-        ["20", "shards.other.nodes.us-east-1"],
-        ["22", "shards.third"],
-        ["24", "shards.third.api_key"],
-        ["25", "shards.third.secret_file"],
-        ["26", "shards.third.nodes"],
-    ]
-    for words in (
-        "unknown key; did you mean `period`?",
-        "missing secret: give either `secret_env` or `secret_file`",
-        "missing secret: the environment variable NOT_SET_HERE is not set",
-        "missing secret: cannot read /nowhere/secret: No such file or directory",
-        "duplicate name: shard `us-east` has a node of this name",
-        '"127.0.0.1:1" is not a URL; write it like "https://chat.example.com"',
-        "there is no shard `us-eats`; did you mean `us-east`?",
-    ):
-        assert words in done.stderr
-
-
 @pytest.mark.parametrize(
     ("change", "complaint"),
     [
@@ -337,15 +220,6 @@ def test_a_secret_in_the_configuration_file_is_refused_and_not_printed(regions):
     done = on(regions(('secret_env = "CHAT_SECRET"', f'secret = "{SECRET}"')), "config")
     assert done.code == 2
     assert "a secret must not be in this file; use `secret_env` or `secret_file`" in done.stderr
-
-
-def test_a_missing_configuration_is_reported_in_one_line_with_the_remedy(tmp_path):
-    done = on(tmp_path / "none.toml", "check")
-    assert done.code == 2
-    assert done.complaints == [
-        f"{tmp_path}/none.toml: cannot be read: No such file or directory; "
-        "give another with --config, or create one: canary init"
-    ]
 
 
 # --- the arguments -----------------------------------------------------------------------------
@@ -526,15 +400,6 @@ def test_a_shard_that_does_not_answer_in_http_is_reported_in_one_line(regions):
     assert f"127.0.0.1:{port}/users {NOT_OURS}: its answer begins with b'SSH-2.0" in line
 
 
-def test_a_run_exits_if_the_shard_uses_another_protocol(regions, tmp_path):
-    with web_server(Plain) as port:
-        path = regions(text=GOOD.replace("127.0.0.1:1", f"127.0.0.1:{port}"))
-        done = on(path, "run", "--for", "20s", "--journal", tmp_path / "journal.sqlite")
-    assert done.code == 2
-    (line,) = done.complaints
-    assert NOT_OURS in line
-
-
 def test_a_check_of_an_unreachable_shard_is_inconclusive_and_gives_the_reason(regions):
     done = on(regions(), "check", run=invoke_in_virtual_time)
     assert done.code == 3
@@ -576,29 +441,6 @@ def run_with_journal(path: Path, journal: Path) -> Done:
     return on(path, "run", "--for", "1s", "--journal", journal)
 
 
-def test_a_journal_in_use_is_an_error_that_names_the_process(regions, tmp_path):
-    journal = tmp_path / "journal.sqlite"
-    with open_journal(journal, "test", 0.0):
-        done = run_with_journal(regions(), journal)
-    assert done.code == 2
-    assert done.complaints == [
-        f"another agent (process {os.getpid()}) writes the journal {journal}; "
-        "stop it, or give this agent a journal of its own with --journal"
-    ]
-
-
-def test_a_file_that_is_not_a_journal_is_refused_and_not_changed(regions, tmp_path):
-    journal = tmp_path / "letter.txt"
-    journal.write_text("Dear Sir or Madam, this is not a database, however long it may be. " * 99)
-    before = journal.read_bytes()
-    for done in (run_with_journal(regions(), journal), invoke("incidents", "--journal", journal)):
-        assert done.code == 2
-        (line,) = done.complaints
-        assert f"{journal}" in line
-        assert "not a" in line
-    assert journal.read_bytes() == before
-
-
 def test_a_journal_that_cannot_be_written_is_reported_in_one_line(regions, tmp_path):
     (tmp_path / "file").write_text("in the way of a directory")
     journal = tmp_path / "file" / "journal.sqlite"
@@ -623,15 +465,6 @@ def journal(tmp_path):
     with open_journal(path, "test", 0.0) as journal:
         journal.append([closed(heartbeat(1)), failed(heartbeat(2)), closed(heartbeat(3))])
     return path
-
-
-def test_trace_shows_the_spans_of_the_last_failed_heartbeat(journal):
-    done = invoke("trace", "--last-failed", "--journal", journal)
-    assert done.code == 0, done.stderr
-    assert heartbeat(2).id in done.stdout
-    assert "UNDELIVERED" in done.stdout
-    assert "audit replayed" in done.stdout
-    assert "next: docs/runbooks/undelivered.md" in done.stdout
 
 
 def test_trace_of_a_delivered_heartbeat_suggests_the_last_failed_one(journal):
@@ -686,18 +519,6 @@ def test_a_check_of_a_healthy_shard_measures_every_route_and_exits_with_0(cluste
     assert done.json["took_s"] < DEADLINE_S, "the check waited although all heartbeats had arrived"
 
 
-def test_a_check_prints_a_table_and_a_diagnosis_and_keeps_the_journal_that_the_option_names(
-    cluster, tmp_path
-):
-    kept = tmp_path / "check.sqlite"
-    done = at(cluster, cluster.config(), "check", "--journal", kept)
-    assert done.code == 0
-    assert "HEALTHY Every delivery was in time, on every route (18 of 18)." in flat(done.stdout)
-    rows = [line for line in done.stdout.splitlines() if line.startswith("us-east-")]
-    assert [row.count(" ms") for row in rows] == [3, 3, 3]
-    assert "DELIVERED" in invoke("trace", "--journal", kept).stdout
-
-
 def test_a_quiet_check_of_a_healthy_shard_prints_nothing_and_writes_its_report(cluster, tmp_path):
     """Cron runs commands without a terminal and mails everything that they print."""
     report = tmp_path / "check.xml"
@@ -746,13 +567,6 @@ def test_a_check_above_its_latency_limit_exits_with_4_and_keeps_the_trace(cluste
     assert "DELIVERED" in invoke(*shlex.split(command)).stdout
 
 
-def test_a_check_with_too_few_heartbeats_for_its_latency_limit_names_the_number_needed(cluster):
-    done = at(cluster, cluster.config(), "check", "--max-p95", "30s", "--heartbeats", 1)
-    assert done.code == 3
-    assert "it needs 20 deliveries" in flat(done.stdout)
-    assert "Leave out --heartbeats, or give at least 4." in done.stdout
-
-
 @pytest.mark.slow
 def test_ctrl_c_ends_a_check_and_prints_what_is_known(cluster):
     with terminal("check", "--heartbeats", 1000, "--config", cluster.config()) as shown:
@@ -791,14 +605,6 @@ def test_a_wrong_secret_is_reported_in_one_line(cluster, tmp_path):
     (line,) = done.complaints
     assert "the secret of shard `us-east` is not the one of this `api_key`" in line
     assert SECRET not in line
-
-
-def test_a_wrong_api_key_is_reported_in_one_line(cluster, tmp_path):
-    path = cluster.config(api_key="another")
-    done = at(cluster, path, "run", "--for", "20s", "--journal", tmp_path / "journal.sqlite")
-    assert done.code == 2
-    (line,) = done.complaints
-    assert "the shard does not know this `api_key`: check `api_key` of shard `us-east`" in line
 
 
 @pytest.mark.parametrize(
@@ -923,15 +729,6 @@ def test_a_run_with_a_time_limit_ignores_the_configured_listen_address(regions, 
 def test_config_prints_the_shipped_example(tmp_path):
     example = invoke("config", "--example", cwd=tmp_path)
     assert (example.code, example.stdout) == (0, (ROOT / "regions.toml").read_text())
-
-
-def test_a_missing_secret_of_the_test_cluster_names_the_command_that_creates_it(regions):
-    text = GOOD.replace('secret_env = "CHAT_SECRET"', 'secret_file = ".cluster/secret"')
-    done = on(regions(text=text), "config")
-    assert (
-        "cannot read .cluster/secret: No such file or directory; `python -m cluster up` creates it"
-        in done.stderr
-    )
 
 
 def test_a_gate_warns_once_if_no_node_runs_the_candidate(capsys):

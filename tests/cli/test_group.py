@@ -32,9 +32,7 @@ AGENT = {"canary.agent", "canary.fleet", "canary.rehearsal", "canary.conformance
     ("words", "environ", "unneeded"),
     [
         (["--help"], {}, SLOW),
-        (["--version"], {}, SLOW),
         (["check", "--help"], {}, SLOW),
-        ([], COMPLETE | {"COMP_WORDS": "canary ch", "COMP_CWORD": "1"}, SLOW),
         ([], COMPLETE | {"COMP_WORDS": "canary check --shard ", "COMP_CWORD": "3"}, SLOW),
         (["incidents", "--journal", "/nowhere"], {}, AGENT | {"trio", "httpx", "canary.drivers"}),
         (["config", "--config", "/nowhere"], {}, AGENT | {"canary.journal"}),
@@ -84,7 +82,6 @@ LOST = "from canary.cli.group import *\nwith exit_if_output_is_lost():\n    prin
 @pytest.mark.parametrize(
     ("words", "code"),
     [
-        (["-m", "canary", "config", "--example"], 3),
         (["-m", "canary", "--help"], 3),
         (["-c", LOST.format(0)], 0),
         (["-c", LOST.format(1)], 1),

@@ -9,7 +9,7 @@ from canary.journal import open_journal
 from canary.outputs.slo.stored import objectives_note
 from tests.outputs.records import WALL_OFFSET_S
 from tests.outputs.report.html_pages import words_of
-from tests.outputs.report.outages import outage
+from tests.outputs.report.outages import outage_journal
 from tests.proving import invoke
 
 MONTH = ("report", "--month", "2023-11")
@@ -19,8 +19,7 @@ LITTLE = 'watched = "0.001%"'
 @pytest.fixture
 def place(tmp_path: Path) -> Path:
     """Return a folder with a journal of 220 s of November 2023, whose availability is 88.6 %."""
-    with open_journal(tmp_path / "canary.sqlite", "test", WALL_OFFSET_S) as journal:
-        journal.append(outage())
+    outage_journal(tmp_path)
     return tmp_path
 
 

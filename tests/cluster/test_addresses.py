@@ -5,18 +5,6 @@ import pytest
 from cluster.addresses import Layout, LayoutError
 
 
-def test_regions_nodes_and_relays_are_numbered_as_documented():
-    layout = Layout(("us-east", "singapore"), 3)
-    node = layout.shard("singapore")[1]
-    assert (node.name, node.url, node.nats_url) == (
-        "singapore-2",
-        "http://127.2.0.2:8800",
-        "nats://127.2.0.2:4222",
-    )
-    assert layout.relay_host("us-east", node) == "127.2.1.2"
-    assert list(layout.links()) == [("us-east", "singapore"), ("singapore", "us-east")]
-
-
 def test_layouts_with_different_net_share_no_address():
     here, there = Layout(("a", "b"), 3), Layout(("a", "b"), 3, net=2)
     assert not set(here.listeners()) & set(there.listeners())

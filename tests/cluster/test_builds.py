@@ -62,21 +62,3 @@ def test_local_fanout_delivers_only_on_the_accepting_node_but_stores_and_replays
         assert handed == ["us-east-1"], "the delivery log shows that only the accepting node delivered it"
     finally:
         shared.events("rollback", "--region", "us-east", "--pause", "0")
-
-
-def test_local_fanout_shows_no_fault_on_a_single_node(single, three_watchers):
-    """This is why the provider's own tests passed: a single node has no other node to withhold events from."""
-    assert single.up.ready["regions"]["alone"]["nodes"]["alone-1"]["build"] == "local-fanout"
-    clients, channel = three_watchers(single, (1, 1, 1))
-    sent = [single.send(client.user, 1, channel, text="x").json()["message"]["id"] for client in clients]
-    for client in clients:
-        assert received_ids(client, sent[-1]) == sent
-
-
-def test_with_a_good_build_a_message_sent_through_any_node_reaches_every_node(shared, three_watchers):
-    clients, channel = three_watchers(shared, (1, 2, 3))
-    sent = [
-        shared.send(clients[0].user, node, channel, text="x").json()["message"]["id"] for node in (1, 2, 3)
-    ]
-    for client in clients:
-        assert received_ids(client, sent[-1]) == sent

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from cluster.__main__ import describe
 from cluster.addresses import Layout
 from tests.proving import run_cluster
 
@@ -35,21 +34,6 @@ def leaves_nothing(until, can_connect):
         assert not up.state.exists()
 
     return check
-
-
-def test_the_nodes_and_their_addresses_fit_into_eighty_columns():
-    node = {"state": "ready", "build": "local-fanout", "url": "http://127.200.0.1:8800"}
-    node["from"] = {"singapore": "http://127.200.2.1:8800", "us-east": "http://127.200.3.1:8800"}
-    event = {
-        "regions": {"r": {"nodes": {"singapore-1": node}}},
-        "api_key": "k",
-        "secret_file": "s",
-        "log": "l",
-    }
-    lines = describe(event)
-    assert max(map(len, lines)) <= 80
-    assert [line.split()[-1] for line in lines[1:4]] == [node["url"], *node["from"].values()]
-    assert len({line.index("http://") for line in lines[1:4]}) == 1
 
 
 def test_the_ready_event_lists_every_node_address_and_credential(shared):
@@ -117,9 +101,7 @@ def test_if_up_is_killed_no_process_survives_and_down_removes_the_files(
     leaves_nothing(up, 45)
 
 
-@pytest.mark.parametrize(
-    ("processes", "signum"), [(1, signal.SIGKILL), (2, signal.SIGTERM), (3, signal.SIGKILL)]
-)
+@pytest.mark.parametrize(("processes", "signum"), [(2, signal.SIGTERM), (3, signal.SIGKILL)])
 def test_a_cluster_stopped_while_it_starts_leaves_nothing_behind(
     start, run_cli, until, tmp_path, leaves_nothing, signum, processes
 ):

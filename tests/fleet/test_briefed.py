@@ -16,7 +16,7 @@ from tests.simulated import Simulation, simulate
 @pytest.mark.slow
 def test_a_broken_build_is_named_with_its_node_and_its_share_is_counted_while_it_lasts():
     async def timeline(run: Simulation) -> None:
-        await trio.sleep(10)
+        await trio.sleep(3)
         await run.network.restart("us-east-2", 1.0, Build("local-fanout", local_fanout=True))
         await trio.sleep(40)
 
@@ -37,7 +37,7 @@ def test_a_broken_build_is_named_with_its_node_and_its_share_is_counted_while_it
 
 def test_messages_that_the_store_has_not_returned_are_not_called_stored():
     async def timeline(run: Simulation) -> None:
-        await trio.sleep(10)
+        await trio.sleep(3)
         await run.network.restart("us-east-2", 1.0, Build("lost", dropped=1.0, unstored=1.0))
         await trio.sleep(12)
 
@@ -51,7 +51,7 @@ def test_messages_that_the_store_has_not_returned_are_not_called_stored():
 @pytest.mark.slow
 def test_a_dead_shard_is_down_from_the_first_alert_to_the_last():
     async def timeline(run: Simulation) -> None:
-        await trio.sleep(10)
+        await trio.sleep(3)
         async with trio.open_nursery() as nursery:
             for node in run.network.nodes:
                 nursery.start_soon(run.network.restart, node, 30.0, None, None)

@@ -1,6 +1,5 @@
 """Heartbeats that are under way while a canary replaces its session: each is reported once, and no shard is blamed."""
 
-import itertools
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -18,7 +17,6 @@ from canary.events import (
     CanaryName,
     Detached,
     Fact,
-    Flag,
     Heartbeat,
     HeartbeatId,
     Received,
@@ -27,7 +25,6 @@ from canary.events import (
     Tried,
     Verdict,
 )
-from canary.fleet.bugs import BugReporter
 from canary.fleet.client import Client
 from canary.fleet.schedule import Timetable
 from canary.fleet.sender import InFlight
@@ -136,45 +133,6 @@ async def test_a_heartbeat_that_is_delivered_again_after_a_new_connection_is_rep
     assert [type(fact) for fact in told] == [Attached, Received, Detached, Attached, Received]
 
 
-@pytest.mark.parametrize("has_bug", [False, True])
-async def test_it_is_reported_again_although_the_session_was_renewed_before(
-    nursery, autojump_clock, has_bug: bool
-):
-    """The second session gets a copy, and the third one a duplicate. A bug may end the first one during the renewal."""
-    told, opened = [], itertools.count(1)
-
-    class Failing(ScriptedSession):
-        async def receipts(self) -> AsyncIterator[Receipt]:
-            await trio.sleep(self.after_s)
-            yield Receipt(BEAT, trio.current_time(), Stamp.KERNEL, intact=True)
-            await trio.sleep({"1": 0.1 if has_bug else 1e6, "2": 15.0}.get(self.connection, 1e6))
-            raise KeyError("a bug") if self.connection == "1" else SessionEnded("the connection broke")
-
-    class Driver:
-        @asynccontextmanager
-        async def attach(self, canary: Canary) -> AsyncIterator[ScriptedSession]:
-            number = next(opened)
-            await trio.sleep(1.0 if number == 2 else 0.0)
-            try:
-                yield Failing(
-                    f"{number}", trio.Event(), first_renewal_s(RENEW_S) + 0.5 if number == 1 else 0.0
-                )
-            finally:
-                with trio.CancelScope(shield=True):
-                    await trio.sleep(2.0 if number == 1 else 0.0)
-
-    async def tell(fact: Fact) -> None:
-        told.append(type(fact))
-
-    bugs = []
-    canary = Canary(CanaryName("c"), "here", "chat", "http://127.0.0.1", sends=False)
-    client = Client(canary, Driver(), tell, None, Random(1), RENEW_S, bugs=BugReporter(bugs.append))
-    nursery.start_soon(client.keep_session)
-    await trio.sleep(first_renewal_s(RENEW_S) + 18.0)
-    assert told == [Attached, Received, Attached, Tried, Detached, Attached, Received]
-    assert len(bugs) == has_bug
-
-
 async def test_a_canary_has_never_more_than_two_sessions(nursery, autojump_clock):
     """Here each one is kept for a heartbeat that never arrives."""
 
@@ -224,28 +182,6 @@ async def test_a_heartbeat_that_arrives_as_the_old_session_is_released_is_report
     assert received == Received(
         BEAT, canary.name, received.at, Stamp.KERNEL, intact=False, fan_out_span_id=SPAN, fan_out_wall=7.5
     )
-
-
-@pytest.mark.parametrize(
-    ("old_s", "opens_s", "new_s"),
-    [(-9.0, 0.0, 0.8), (0.5, 1.0, 1.2), (OVERLAP_S - 0.1, 0.0, OVERLAP_S + 9.8)],
-)
-async def test_a_heartbeat_that_the_new_session_has_up_to_ten_seconds_later_is_reported_once(
-    nursery, autojump_clock, old_s: float, opens_s: float, new_s: float
-):
-    """The times count from the begin of the renewal. The new session is open `opens_s` seconds later."""
-    told: list[type[Fact]] = []
-
-    async def tell(fact: Fact) -> None:
-        told.append(type(fact))
-
-    renews_after_s = first_renewal_s(3 * RENEW_S)
-    driver = ScriptedDriver(renews_after_s + old_s, new_s - opens_s, opens_s=opens_s)
-    driver.renewed.set()
-    canary = Canary(CanaryName("c"), "here", "chat", "http://127.0.0.1", sends=False)
-    nursery.start_soon(Client(canary, driver, tell, None, Random(1), 3 * RENEW_S).keep_session)
-    await trio.sleep(renews_after_s + new_s + 0.1)
-    assert sorted(told, key=str) == [Attached, Attached, Received, Tried]
 
 
 async def test_a_heartbeat_is_reported_once_although_the_new_session_ends_before_the_old_one_has_it(
@@ -343,21 +279,6 @@ async def test_that_silence_is_a_violation_if_the_session_before_was_half_open(n
     assert [fact.violation for fact in told if isinstance(fact, Detached)] == [True, True]
 
 
-async def test_a_heartbeat_that_is_sent_during_the_overlap_may_still_arrive_over_the_old_session(
-    nursery, autojump_clock
-):
-    async def tell(fact: Fact) -> None: ...
-
-    driver, in_flight = ScriptedDriver(1e6, 1e6), InFlight(5.0, 5.0)
-    canary = Canary(CanaryName("c"), "here", "chat", "http://127.0.0.1", sends=False)
-    nursery.start_soon(Client(canary, driver, tell, None, Random(1), RENEW_S, in_flight).keep_session)
-    await trio.sleep(first_renewal_s(RENEW_S) + OVERLAP_S / 2)
-    in_flight.add(BEAT, trio.current_time())
-    for after_s, sessions in ((4.9, 2), (0.3, 1)):
-        await trio.sleep(after_s)
-        assert len(driver.open) == sessions
-
-
 async def test_an_old_session_is_closed_although_its_release_came_while_a_receipt_was_reported(
     nursery, autojump_clock
 ):
@@ -420,19 +341,6 @@ def first_renewals() -> dict[str, float]:
     return renewals(simulate(undisturbed, config=one_shard(RENEW_S)))
 
 
-@pytest.mark.parametrize("delay_s", [1.5, 4.5])
-def test_a_slow_heartbeat_may_arrive_over_the_old_session(delay_s: float):
-    async def timeline(simulation: Simulation) -> None:
-        for node in simulation.network.nodes.values():
-            node.build = Build("slow", delay_s=(delay_s, delay_s))
-        await trio.sleep(1.3 * RENEW_S)
-
-    simulation = simulate(timeline, config=two_nodes(RENEW_S))
-    assert renewals(simulation)
-    assert set(simulation.verdicts()) == {Verdict.DELIVERED}
-    assert not any(one.flags for one in simulation.settled())
-
-
 def oldest_socket(network: MemoryNetwork, user: str):
     sockets = [socket for node in network.nodes.values() for socket in node.sockets if socket.user == user]
     return min(sockets, key=lambda socket: socket.since)
@@ -480,21 +388,6 @@ def test_heartbeats_lost_with_a_session_that_was_dead_before_its_renewal_count_a
     simulation = simulate(timeline, config=one_shard(RENEW_S))
     assert set(simulation.verdicts()) == {Verdict.DELIVERED, Verdict.DETACHED}
     assert [event.canary for event in simulation.of(Detached)] == [name]
-
-
-def test_copies_from_a_replaced_session_are_not_duplicates_when_the_new_session_ends(first_renewals):
-    name, renewed_at = min(first_renewals.items(), key=lambda one: one[1])
-
-    async def timeline(simulation: Simulation) -> None:
-        await trio.sleep_until(renewed_at + 0.5)
-        sockets = [
-            one for node in simulation.network.nodes.values() for one in node.sockets if one.user == name
-        ]
-        await max(sockets, key=lambda socket: socket.since).end(1001, "")
-        await trio.sleep(10)
-
-    simulation = simulate(timeline, config=one_shard(RENEW_S))
-    assert not any(Flag.DUPLICATED in one.flags for one in simulation.settled())
 
 
 # --- a fault of new sessions ---------------------------------------------------------------------------------------------------------

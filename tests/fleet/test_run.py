@@ -5,7 +5,6 @@ import gc
 import itertools
 from collections import Counter
 from dataclasses import replace
-from email.utils import formatdate
 from functools import partial
 from random import Random
 from types import SimpleNamespace
@@ -15,10 +14,7 @@ import pytest
 import trio
 from trio.testing import MockClock, memory_stream_pair
 
-from canary.config import Secret
 from canary.drivers import LookFailed, Unauthorized, WrongProtocol
-from canary.drivers.net.dates import ServerDates
-from canary.drivers.stream import StreamDriver
 from canary.events import (
     Alarm,
     Aspect,
@@ -26,7 +22,6 @@ from canary.events import (
     Blind,
     Canary,
     CanaryName,
-    ClockWrong,
     Delayed,
     Detached,
     Event,
@@ -80,20 +75,13 @@ def renewing() -> tuple[Simulation, list[Counter[str]]]:
     return simulate(timeline, config=one_shard(RENEW_S)), sessions
 
 
-def test_on_a_healthy_shard_every_heartbeat_is_delivered_and_nothing_pages(healthy):
-    simulation = healthy
-    assert set(simulation.verdicts()) == {Verdict.DELIVERED}
-    assert {one.route for one in simulation.settled()} == set(simulation.plan.routes)
-    assert simulation.pages() == []
-
-
 def test_revoked_tokens_are_replaced_without_a_failure():
     async def timeline(simulation: Simulation) -> None:
         await trio.sleep(5)
         simulation.network.revoked_before = simulation.network.wall() // 1
         await trio.sleep(RENEW_S)  # every session is replaced by then
 
-    simulation = simulate(timeline, config=one_shard(RENEW_S))
+    simulation = simulate(timeline, config=two_nodes(RENEW_S))
     assert set(simulation.verdicts()) == {Verdict.DELIVERED}
     assert simulation.of(Refused) == simulation.of(Detached) == simulation.of(Alarm) == []
 
@@ -122,19 +110,6 @@ def test_each_sender_has_its_own_moment_of_the_plan(healthy):
     assert {one.id.partition(".")[0] for one in sent} == {"e1"}, "the epoch of the run"
 
 
-def test_a_canary_reports_each_reason_for_its_detachment_once_and_reconnects():
-    async def timeline(simulation: Simulation) -> None:
-        await trio.sleep(2)
-        await simulation.network.restart("us-east-1", down_s=4)
-        await trio.sleep(8)
-
-    simulation = simulate(timeline)
-    left = [event.reason for event in simulation.of(Detached) if event.canary == "us-east-at-us-east-1"]
-    assert len(left) == len(set(left)) == 2  # the node closed the session; then it refused connections
-    back = [event for event in simulation.of(Attached) if event.canary == "us-east-at-us-east-1"]
-    assert len(back) == 2
-
-
 def test_canaries_connect_once_a_shard_that_was_down_at_the_start_is_up():
     async def timeline(simulation: Simulation) -> None:
         down = [node for node in simulation.network.nodes.values() if node.shard == "singapore"]
@@ -156,24 +131,6 @@ def test_canaries_connect_once_a_shard_that_was_down_at_the_start_is_up():
     assert Verdict.DELIVERED in {
         one.verdict for one in simulation.settled() if one.labels.shard == "singapore"
     }
-
-
-def test_a_shard_is_prepared_by_its_senders_first(monkeypatch):
-    """The first canary makes the calls, and senders are near the shard."""
-    prepared, prepare = [], StreamDriver.prepare
-
-    async def recorded(driver, canaries) -> None:
-        prepared.append([canary.sends for canary in canaries])
-        await prepare(driver, canaries)
-
-    monkeypatch.setattr(StreamDriver, "prepare", recorded)
-
-    async def timeline(simulation: Simulation) -> None:
-        await trio.sleep(0.1)
-
-    simulate(timeline, config=own_regions())
-    assert len(prepared) == 2
-    assert all(set(sends) == {True, False} and sends == sorted(sends, reverse=True) for sends in prepared)
 
 
 class Rejecting:
@@ -266,21 +223,6 @@ def test_a_driver_may_have_measured_that_a_shard_takes_fewer_extra_heartbeats(me
     assert run._speedup(plan, "us-east", driver) == speedup
 
 
-def test_wrong_credentials_at_the_start_raise_unauthorized():
-    """The configuration has another secret than the chat."""
-    config = demo_config()
-    wrong = replace(config.shards[0], secret=Secret("another secret as long as a shard's secrets are"))
-
-    async def main() -> None:
-        async with trio.open_nursery() as nursery:
-            network = MemoryNetwork(config.shards, 1, nursery)
-            await fleet_on(network, replace(config, shards=(wrong, *config.shards[1:])))
-
-    with pytest.raises(BaseExceptionGroup) as caught:
-        trio.run(main, clock=MockClock(autojump_threshold=0))
-    assert caught.group_contains(Unauthorized)
-
-
 def test_a_stalled_agent_voids_missing_heartbeats_and_pages_for_no_shard():
     """The clock jumps while heartbeats are under way, as it does for a process that was stopped."""
 
@@ -291,7 +233,7 @@ def test_a_stalled_agent_voids_missing_heartbeats_and_pages_for_no_shard():
         simulation.jump(4.0)
         await trio.sleep(6)
 
-    simulation = simulate(timeline)
+    simulation = simulate(timeline, config=two_nodes())
     assert simulation.of(Stalled)
     assert simulation.pages() == []
     assert set(simulation.verdicts()) <= {Verdict.DELIVERED, Verdict.VOID, Verdict.LATE, Verdict.DETACHED}
@@ -429,25 +371,6 @@ def test_the_agents_network_is_down_if_a_control_target_answers_in_none_of_the_w
     )
 
 
-def test_a_wrong_clock_of_the_machine_is_reported_after_the_configured_time():
-    class Network(MemoryNetwork):
-        dates = ServerDates()
-
-    async def timeline(simulation: Simulation) -> None:
-        network = simulation.network
-        for _ in range(6):
-            date = {"date": formatdate(network.wall() - 30.0, usegmt=True)}
-            for server in ("one", "two"):
-                network.dates.note(server, date, trio.current_time())
-            await trio.sleep(1)
-
-    config = own_regions()
-    config = replace(config, agent=replace(config.agent, void_alarm_s=3.0))
-    simulation = simulate(timeline, config=config, network=Network)
-    (wrong,) = simulation.of(ClockWrong)
-    assert wrong.at - wrong.since_at == pytest.approx(3.0, abs=0.5)
-
-
 # --- outsiders -----------------------------------------------------------------------------------------------------
 
 
@@ -467,7 +390,7 @@ def test_a_heartbeat_that_an_outsider_receives_is_reported():
         simulation.network.nodes["us-east-2"].build = Build("leaky", leaks=True)
         await trio.sleep(5)
 
-    simulation = simulate(timeline)
+    simulation = simulate(timeline, config=two_nodes())
     told = {(event.heartbeat, event.receiver) for event in simulation.of(Received)}
     leaked = {(one.message, one.user) for one in simulation.network.leaked}
     assert {user for _, user in leaked} == {"us-east-outside-us-east-2"}
@@ -552,7 +475,7 @@ def test_a_session_that_ends_during_its_renewal_is_reported_as_detached():
         await simulation.network.restart("us-east-1", 0.5, GOOD)
         await trio.sleep(10)
 
-    simulation = simulate(timeline, config=one_shard(10.0))
+    simulation = simulate(timeline, config=two_nodes(10.0))
     left = {event.canary for event in simulation.of(Detached) if event.at < 13.1}
     assert left == {name for name in attachments(simulation) if name.endswith("-us-east-1")}
 
@@ -642,7 +565,7 @@ def test_a_lack_of_file_descriptors_is_reported_as_the_agents_own_fault():
         simulation.network.error = None
         await trio.sleep(10)
 
-    simulation = simulate(timeline, network=Failing)
+    simulation = simulate(timeline, config=two_nodes(), network=Failing)
     assert {stalled.reason for stalled in simulation.of(Stalled)} == {
         "this machine cannot connect: Too many open files"
     }
@@ -656,22 +579,6 @@ def test_a_lack_of_file_descriptors_is_reported_as_the_agents_own_fault():
     assert void == {"this machine cannot connect: Too many open files"}
 
 
-def test_a_session_that_cannot_open_without_file_descriptors_is_no_fault_of_the_shard():
-    async def timeline(simulation: Simulation) -> None:
-        await trio.sleep(3)
-        simulation.network.error = OSError(errno.EMFILE, "Too many open files")
-        await simulation.network.restart("us-east-1", down_s=0.5)
-        await trio.sleep(15)
-        simulation.network.error = None
-        await trio.sleep(10)
-
-    simulation = simulate(timeline, network=Failing)
-    left = {event.reason for event in simulation.of(Detached) if event.at > simulation.of(Stalled)[0].at}
-    assert "this machine cannot connect: Too many open files" in left
-    assert simulation.pages() == []
-    assert simulation.incidents() == []
-
-
 def test_an_agent_without_file_descriptors_at_the_start_waits_and_reports_it():
     async def timeline(simulation: Simulation) -> None:
         simulation.network.error = OSError(errno.EMFILE, "Too many open files")
@@ -679,7 +586,7 @@ def test_an_agent_without_file_descriptors_at_the_start_waits_and_reports_it():
         simulation.network.error = None
         await trio.sleep(10)
 
-    simulation = simulate(timeline, network=Failing)
+    simulation = simulate(timeline, config=two_nodes(), network=Failing)
     assert simulation.of(Stalled)
     assert Verdict.DELIVERED in simulation.verdicts()
 

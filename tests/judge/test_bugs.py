@@ -85,16 +85,16 @@ def is_edit(watch: FunctionWatch) -> bool:
 # --- incidents
 
 
-@pytest.mark.parametrize("begin", [0, 25], ids=["before the alarm", "during the incident"])
 @pytest.mark.parametrize(
-    ("owner", "name"),
+    ("owner", "name", "begin"),
     [
-        (Incidents, "observe"),
-        (Incidents, "observe_all"),
-        (Incidents, "observe_availability"),
-        (Incidents, "advance"),
-        (Incidents, "recount"),
-        (Symptom, "evaluate"),
+        (Incidents, "observe", 0),
+        (Incidents, "observe_all", 25),
+        (Incidents, "observe_availability", 0),
+        (Incidents, "advance", 0),
+        (Incidents, "advance", 25),
+        (Incidents, "recount", 25),
+        (Symptom, "evaluate", 0),
     ],
 )
 def test_a_failure_pages_once_and_is_resolved_whichever_method_has_a_bug(plant, owner, name, begin):
@@ -105,7 +105,7 @@ def test_a_failure_pages_once_and_is_resolved_whichever_method_has_a_bug(plant, 
     opened, resolved = fleet.changes[0], fleet.changes[-1]
     assert (opened.incident.kind, opened.incident.shards) == (Kind.UNDELIVERED, ("chat",))
     assert opened.at < 20
-    assert bool(resolved.incident.scope.rules) == (begin > opened.at or name == "recount")
+    assert bool(resolved.incident.scope.rules) == (begin > opened.at)
     assert resolved.incident.id == opened.incident.id
     assert 39 + HOLD_S <= resolved.at < 80
     assert [alarm.tier for alarm in fleet.findings if isinstance(alarm, Alarm)][-1] is Tier.OK

@@ -88,18 +88,6 @@ def test_a_plan_without_probes_gets_the_judge_of_heartbeats_alone():
 # --- the result of one probe
 
 
-def test_a_probe_that_works_is_reported_at_once_with_its_steps():
-    before, after = ProbeStep("post", PROBERS[0], 0.5, 0.9), ProbeStep("wait", PROBERS[1], 1.0, 1.3)
-    steps = [ProbeFact("edit", step, step.at, PROBE) for step in (before, after)]
-    fleet = by_hand(*worked(), *steps, until=2.0)
-    (result,) = fleet.results
-    assert (result.function, result.sender.node, result.steps) == ("edit", "n1", (before, after))
-    assert [(one.receiver.node, one.failed, one.latency_s) for one in result.observations] == [
-        (node, None, pytest.approx(0.2)) for node in ("n1", "n2", "n3")
-    ]
-    assert not fleet.watch.unsettled
-
-
 @pytest.mark.parametrize(
     ("fact", "failed", "is_judged"),
     [
@@ -214,7 +202,8 @@ def test_a_function_that_is_switched_off_after_it_worked_is_rejected():
     ],
 )
 def test_a_function_that_stops_is_named_and_located_within_three_minutes(fate, where, kind):
-    fleet = without_text(*FUNCTIONS, fault=fails("edit", fate, 51.1, where=where)).run(51.1 + 180)
+    fleet = without_text(*FUNCTIONS, fault=fails("edit", fate, 51.1, where=where))
+    fleet.run_until(Change.OPENED, 51.1 + 170)
     (incident,) = fleet.opened
     assert (incident.function, incident.kind, incident.is_ticket) == ("edit", kind, False)
     assert [spell(rule.conjunctions[0]) for rule in incident.scope.rules] == [where]

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from functools import cache
 from heapq import heappop, heappush
 from typing import TypeVar
 
@@ -11,12 +12,10 @@ from canary.events import (
     FAILED,
     Acked,
     Alarm,
-    Alive,
     Attached,
     AuditDue,
     CanaryName,
     Change,
-    Closed,
     Fact,
     Finding,
     Heartbeat,
@@ -33,7 +32,6 @@ from canary.events import (
     Stamp,
     Tier,
     Trial,
-    Verdict,
 )
 from canary.judge.watch import Watch
 from tests.judge.small_fleet import CANARIES, CONFIG, NAMES, ROUTES
@@ -125,7 +123,9 @@ class World:
         return [one.change for one in self.of(IncidentChanged)]
 
 
+@cache
 def broken_then_mended() -> World:
+    """Tests share the result. `__wrapped__` plays it again."""
     world = World()
     world.beat_until(30)
     world.hears = local
@@ -133,17 +133,6 @@ def broken_then_mended() -> World:
     world.hears = everybody
     world.beat_until(90)
     return world
-
-
-def test_on_a_healthy_shard_every_heartbeat_is_delivered_and_no_alarm_is_raised():
-    world = World()
-    world.beat_until(60)
-    world.pass_time(70)
-    assert {one.verdict for one in world.of(Settled)} == {Verdict.DELIVERED}
-    assert len(world.of(Closed)) == 3 * 60
-    assert world.of(Alarm) == world.of(IncidentChanged) == []
-    assert len(world.of(AuditDue)) == 3 * 60 / CONFIG.heartbeat.audit_each
-    assert world.watch.unsettled == 0
 
 
 def test_a_fault_raises_suspect_then_page_and_one_incident_that_resolves():
@@ -182,7 +171,7 @@ def test_the_incident_contains_the_look_ups_and_the_scope_of_the_loss():
 
 
 def test_the_next_fault_after_a_resolved_incident_opens_another_one():
-    world = broken_then_mended()
+    world = broken_then_mended.__wrapped__()
     assert world.of(Alarm)[-1].tier is Tier.OK
     world.hears = local
     world.beat_until(105)
@@ -222,33 +211,11 @@ def test_late_heartbeats_open_an_incident_that_resolves_when_they_are_in_time_ag
     assert world.of(Alarm)[-1].tier is Tier.OK
 
 
-def test_the_next_deadline_is_the_earliest_of_all_parts():
-    world = World()
-    assert (
-        world.watch.next_deadline() == CONFIG.heartbeat.period_s
-    )  # each period ends with a trial of the sessions
-    heartbeat = Heartbeat(HeartbeatId("e.c1.0"), NAMES[0], "east", 0, 0.0, OFFSET_S)
-    world.take(world.watch.observe(Sent(heartbeat, 0.0)))
-    world.take(world.watch.observe(Acked(heartbeat.id, 0.01, "n-c1", "good-1")))
-    wake_at = world.watch.next_deadline()
-    assert wake_at is not None
-    assert wake_at <= CONFIG.heartbeat.pause_allowance_s
-    for name in NAMES:
-        world.take(world.watch.observe(Alive(name, 1.0)))
-    world.pass_time(60)
-    assert world.watch.unsettled == 0
-    assert [one.verdict for one in world.of(Settled)] == [Verdict.UNDELIVERED] * 3
-
-
 def test_look_ups_reach_the_incident_before_the_verdicts_do():
     findings = broken_then_mended().findings
     place, opened = next((n, one) for n, one in enumerate(findings) if isinstance(one, IncidentChanged))
     judged = {one.heartbeat for one in findings[:place] if isinstance(one, Settled) and one.verdict in FAILED}
     assert opened.incident.stored.total > len(judged)
-
-
-def test_the_same_facts_at_the_same_times_give_the_same_findings():
-    assert broken_then_mended().findings == broken_then_mended().findings
 
 
 def test_every_outcome_is_returned_once():

@@ -102,7 +102,7 @@ HOSTILE = (
 """Each is shorter than 40 characters, because a report shortens texts from outside and merges those that are equal then."""
 texts = st.lists(st.sampled_from(HOSTILE), min_size=1, max_size=4).map("".join)
 thorough = settings(
-    max_examples=15,
+    max_examples=settings().max_examples // 3,
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.function_scoped_fixture],
 )

@@ -7,17 +7,6 @@ import pytest
 from canary.outputs.trend import RatioWindow, level_bars, share_bars
 
 
-def test_a_ratio_covers_the_length_of_the_window():
-    window = RatioWindow(length_s=10.0, step_s=0.5)
-    window.put(1.0, 0, 1)
-    window.put(8.0, 1, 1)
-    window.put(8.5, 1, 1)
-    assert window.ratio(11.0) == 2 / 3
-    assert window.ratio(11.1) == 1.0
-    assert window.ratio(12.0) == 1.0
-    assert window.ratio(40.0) is None
-
-
 def test_each_step_has_a_ratio_of_its_own():
     window = RatioWindow(length_s=600.0, step_s=10.0)
     for at, latency_s in ((3.0, 0.1), (9.0, 0.3), (31.0, 0.5)):

@@ -8,7 +8,9 @@ from hypothesis import strategies as st
 from canary import wire
 from canary.events import CanaryName, Heartbeat
 
-PATIENT = settings(max_examples=200, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+PATIENT = settings(
+    max_examples=4 * settings().max_examples, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+)
 HEARTBEAT = Heartbeat(
     wire.heartbeat_id("e1", "us-east-1", 42), CanaryName("us-east-1"), "us-east", 42, 12.5, 1607513280.25
 )

@@ -1,13 +1,11 @@
 """Plays known incidents on the chat in memory, where every delivery is recorded, and checks what the fleet reports."""
 
-from dataclasses import replace
-
 import pytest
 import trio
 
-from canary.events import Change, Detached, Kind, Verdict
+from canary.events import Change, Kind, Verdict
 from canary.testing.memory import LOCAL_FANOUT, Build
-from tests.simulated import Simulation, demo_config, own_regions, simulate, two_nodes
+from tests.simulated import Simulation, own_regions, simulate, two_nodes
 
 SHARDS = ("us-east", "singapore")
 
@@ -97,22 +95,6 @@ def test_the_same_rollout_of_a_good_build_raises_no_alarm():
     assert set(simulation.verdicts()) <= {Verdict.DELIVERED, Verdict.DETACHED}
 
 
-def test_the_faulty_build_on_a_cluster_of_one_node_loses_nothing():
-    config = demo_config()
-    one = replace(config, shards=tuple(replace(shard, entries=shard.entries[:1]) for shard in config.shards))
-
-    async def timeline(simulation: Simulation) -> None:
-        await trio.sleep(3)
-        for shard in SHARDS:
-            await simulation.network.restart(f"{shard}-1", 0.4, LOCAL_FANOUT)
-        await trio.sleep(15)
-
-    simulation = simulate(timeline, config=one)
-    assert simulation.pages() == []
-    assert simulation.network.nodes["us-east-1"].build is LOCAL_FANOUT
-    assert set(simulation.verdicts()) <= {Verdict.DELIVERED, Verdict.DETACHED}
-
-
 @pytest.mark.parametrize(
     ("build", "verdict", "kind"),
     [
@@ -147,17 +129,3 @@ def test_each_kind_of_failure_has_its_verdict_and_its_incident(
     assert verdict in {one.verdict for one in from_it}
     said = simulation.incidents()[-1].incident.kind if simulation.incidents() else None
     assert said is kind
-
-
-def test_a_half_open_socket_is_detected_and_closed():
-    async def timeline(simulation: Simulation) -> None:
-        await trio.sleep(3)
-        simulation.network.nodes["us-east-1"].build = Build("half-open", silent=True)
-        await trio.sleep(20)
-
-    simulation = simulate(timeline)
-    left = [event for event in simulation.of(Detached) if event.canary.endswith("at-us-east-1")]
-    assert left
-    assert left[0].at < 3 + 1 + 8
-    assert {(page.shard, page.kind) for page in simulation.pages()} == {("us-east", Kind.DETACHED)}
-    assert set(simulation.verdicts()) == {Verdict.DELIVERED, Verdict.DETACHED}

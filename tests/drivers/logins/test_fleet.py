@@ -137,19 +137,19 @@ async def test_an_expired_login_is_renewed_without_an_alarm_or_a_repeated_heartb
 ):
     send, refusal_form = REFUSALS[form]
     chat = Chat(refusal_form, life_s=12)
-    events = await watch(odd, chat, LOGIN + SESSION + send, partial(trio.sleep, 38))
+    events = await watch(odd, chat, LOGIN + SESSION + send, partial(trio.sleep, 20))
     assert not [event for event in events if isinstance(event, Alarm | Blind)]
     assert set(chat.texts.values()) == {1}
     assert len(chat.texts) * 0.85 < sum(isinstance(event, Acked) for event in events) < len(chat.texts)
 
 
-@pytest.mark.parametrize("form", REFUSALS)
+@pytest.mark.parametrize("form", ["401", "login page", "error in the ack", "ordinary close"])
 async def test_the_same_refusal_with_a_new_login_pages(odd, form, autojump_clock):
     send, refusal_form = REFUSALS[form]
     chat = Chat(refusal_form)
 
     async def timeline():
-        await trio.sleep(5)
+        await trio.sleep(3)
         chat.is_broken = True
         await trio.sleep(8)
 

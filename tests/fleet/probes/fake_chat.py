@@ -31,6 +31,7 @@ from canary.fleet.probes.chat import ProbedChat
 from canary.fleet.probes.probe import Reporter
 from canary.fleet.probes.runner import ProbeRun
 from canary.functions import FUNCTIONS
+from canary.judge.own_health.pace import CALM_TICK_S
 from canary.judge.probes import watch_of
 from canary.plan import Plan
 from canary.supervision import supervising
@@ -283,7 +284,7 @@ class _Judge:
         if isinstance(fact, ProbeFact):
             self._result.facts.append(fact)
         self._keep(self._watch.observe(fact))
-        self._sleep.deadline = min(self._sleep.deadline, fact.at + 0.1)
+        self._sleep.deadline = min(self._sleep.deadline, fact.at + CALM_TICK_S)
 
     async def run(self) -> None:
         while True:
@@ -298,7 +299,7 @@ class _Judge:
             self._advance(self._due_at())
 
     def _due_at(self) -> float:
-        return max(self._now + 0.01, self._watch.next_deadline() or 0.0)
+        return max(self._now + CALM_TICK_S, self._watch.next_deadline() or 0.0)
 
     def _advance(self, now: float) -> None:
         self._now = now

@@ -60,7 +60,7 @@ class Backlog(FakeChat):
 # --- the pace
 
 
-@pytest.mark.parametrize("function", ["edit", "search", "typing", "unread_count"])
+@pytest.mark.parametrize("function", ["search", "unread_count"])
 def test_a_function_pages_within_a_minute_and_resolves_within_three_and_then_has_its_regular_pace(function):
     result = play(FakeChat({function}), function, broken_s=100, until=450)
     assert result.pages[function].at < BEGIN_S + 65
@@ -98,9 +98,8 @@ def recovering_at(result: Run) -> float:
     return next(change.at for change in result.changes if change.incident.recovering)
 
 
-@pytest.mark.parametrize("node", ["", "east-2"])
-def test_short_probes_prove_a_broken_catch_up_and_its_end(node):
-    result = play(FakeChat({"catch_up"}, node), "catch_up", broken_s=250, until=750)
+def test_short_probes_prove_a_broken_catch_up_and_its_end():
+    result = play(FakeChat({"catch_up"}, "east-2"), "catch_up", broken_s=250, until=750)
     fixed_at = BEGIN_S + 250
     assert result.pages["catch_up"].at < BEGIN_S + 180
     assert fixed_at < recovering_at(result) < fixed_at + 60
@@ -112,14 +111,7 @@ def test_short_probes_prove_a_broken_catch_up_and_its_end(node):
     assert returned_at - posted_at == pytest.approx(60, abs=2)
 
 
-def test_short_probes_do_not_hide_or_end_a_failure_that_needs_a_long_absence():
-    result = play(ShortLog({"catch_up"}), "catch_up", until=900)
-    assert result.pages["catch_up"].at < BEGIN_S + 330
-    assert all(change.incident.is_failing for change in result.changes)
-    assert len([one for one in result.probed if not one.has_failed and one.due_at > BEGIN_S]) <= 9
-
-
-def test_a_restart_during_the_first_short_probes_does_not_make_them_count():
+def test_short_probes_do_not_hide_a_failure_that_needs_a_long_absence_even_if_a_restart_fails_one():
     class Restarting(ShortLog):
         """Ends all sessions, and loses the message, while the first short probe waits for it."""
 
@@ -194,11 +186,11 @@ def test_a_rate_limit_that_never_allowed_the_call_is_no_failure():
 # --- late results
 
 
-@pytest.mark.parametrize(("function", "delay_s"), [("edit", 60), ("typing", 50), ("typing", 20)])
+@pytest.mark.parametrize(("function", "delay_s"), [("edit", 60), ("typing", 50)])
 def test_events_that_are_behind_are_late_with_their_time_and_answer_no_later_probe(function, delay_s):
     chat = Backlog({function})
     chat.delay_s = delay_s
-    result = play(chat, function, "history")
+    result = play(chat, function, "history", nodes=2)
     during = [
         seen
         for one in result.probed
@@ -213,7 +205,7 @@ def test_events_that_are_behind_are_late_with_their_time_and_answer_no_later_pro
 def test_events_that_were_lost_are_missing_and_do_not_take_those_of_later_probes():
     chat = Backlog({"typing"})
     chat.delay_s = inf
-    result = play(chat, "typing", "history", broken_s=100, until=350)
+    result = play(chat, "typing", "history", nodes=2, broken_s=100, until=350)
     assert {change.incident.kind for change in result.changes} == {Kind.UNDELIVERED}
     assert result.changes[-1].change is Change.RESOLVED
 

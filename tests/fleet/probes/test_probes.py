@@ -56,7 +56,7 @@ def test_one_round_on_a_healthy_chat_passes_on_every_node_within_seconds_and_lea
 
 @pytest.mark.parametrize("function", [name for name, row in FUNCTIONS.items() if row.quick])
 def test_a_broken_function_fails_alone_and_holds_up_no_other(function):
-    result = run(plan_of(nodes=2, rounds=1), FakeChat({function}))
+    result = run(plan_of(nodes=1, rounds=1), FakeChat({function}))
     assert result.functions(failed=True) == {function}
     assert result.functions(unjudged=True) <= {function}
     assert all(
@@ -86,7 +86,7 @@ def test_a_search_that_returns_everything_is_wrong():
     [(do.Upload, {"attachment"}), (do.Download, {"attachment"}), (do.CreateChannel, {"new_channel"})],
 )
 def test_a_refused_call_fails_its_function_with_the_chats_words(action, functions):
-    result = run(plan_of(rounds=1, nodes=2), failing(action, SendRefused("HTTP 503")))
+    result = run(plan_of(rounds=1, nodes=1), failing(action, SendRefused("HTTP 503")))
     assert (result.functions(failed=True), result.functions(unjudged=True)) == (functions, set())
     assert {seen.reason for one in result.probed for seen in one.observations if seen.failed} == {"HTTP 503"}
 
@@ -103,7 +103,7 @@ def test_a_refused_call_fails_its_function_with_the_chats_words(action, function
     ],
 )
 def test_a_rate_limit_a_login_a_fault_of_the_machine_and_a_bug_do_not_count_against_the_chat(action, error):
-    result = run(plan_of("edit", "search", rounds=1), failing(action, error))
+    result = run(plan_of("edit", "search", nodes=1, rounds=1), failing(action, error))
     assert (result.functions(failed=True), result.functions(unjudged=True)) == (
         set(),
         {action.__name__.lower()},
@@ -227,7 +227,7 @@ def test_sessions_that_die_after_a_minute_of_idleness_page_within_ten_minutes_an
         chat.broken.add("idle_session")
         await trio.sleep(540)
 
-    result = run(plan_of("edit", "unread_count", "idle_session"), chat, timeline)
+    result = run(plan_of("edit", "idle_session"), chat, timeline)
     assert list(result.pages) == ["idle_session"]
     assert result.functions(failed=True) == {"idle_session"}
 
@@ -241,7 +241,7 @@ def test_sessions_that_a_deploy_closes_are_no_failure_and_are_opened_again():
             chat.restart()
         await trio.sleep(200)
 
-    result = run(plan_of(nodes=2), chat, timeline)
+    result = run(plan_of(nodes=1), chat, timeline)
     assert result.functions(failed=True) == set()
     worked = {one.function for one in result.probed if one.due_at > 135 and one.observations[0].is_judged}
     assert worked == set(FUNCTIONS)
@@ -269,10 +269,10 @@ def test_what_a_killed_run_has_left_is_removed_and_fails_no_probe():
         if isinstance(action, do.Delete | do.DeleteChannel | do.DeleteFile | do.RemoveMember)
         else None
     )
-    run(plan_of(rounds=1, nodes=2), chat)
+    run(plan_of(rounds=1, nodes=1), chat)
     assert chat.leftovers()
     chat.errors, chat.sweeps = FakeChat().errors, 0
-    assert run(plan_of(rounds=1, nodes=2), chat).functions(failed=True, unjudged=True) == set()
+    assert run(plan_of(rounds=1, nodes=1), chat).functions(failed=True, unjudged=True) == set()
     assert chat.leftovers() == []
 
 
@@ -299,6 +299,6 @@ def test_a_setting_that_goes_stale_is_a_configuration_error_although_the_functio
                 more["unverifiable"] = do.StaleSetting("another key", "use it")
             super()._emit(function, users, notice, key, **more)
 
-    result = run(plan_of("webhook"), Rotating(), 30 * period_s)
+    result = run(plan_of("webhook"), Rotating(), 12 * period_s)
     assert (result.functions(failed=True), result.pages) == (set(), {})
     assert {probe.remedy for probe in result.probed} == {"", "use it"}

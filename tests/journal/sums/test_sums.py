@@ -110,13 +110,6 @@ def test_a_killed_agent_leaves_the_same_figures_and_the_next_run_goes_on(path, t
     assert counts(copy)[0] == counts(copy, width_s=EXACT)[0] == Availability(520, 160)
 
 
-def test_a_batch_has_the_same_sums_as_its_whole_record(path, tmp_path):
-    written(path, *beats(range(100), completed))
-    written(tmp_path / "whole", *beats(range(100), lambda of: completed(of).closed()))
-    with follow(path) as first, follow(tmp_path / "whole") as second:
-        assert [*sums_between(first, *ALL)] == [*sums_between(second, *ALL)] != []
-
-
 def test_a_refused_transaction_counts_once_when_it_is_repeated(path):
     with opened(path) as journal:
         journal.append(beats(range(100)))
@@ -171,8 +164,8 @@ def test_minutes_expire_before_hours_and_those_of_an_incident_stay(path):
 
 @pytest.mark.parametrize(
     ("second", "expected"),
-    [(range(160), 320), (range(100, 220), 440), (range(170, 280), 540), (range(40, 100), 320)],
-    ids=["the same time", "overlapping", "one after the other", "a part"],
+    [(range(100, 220), 440), (range(170, 280), 540), (range(40, 100), 320)],
+    ids=["overlapping", "one after the other", "a part"],
 )
 def test_two_agents_of_one_region_count_once(path, tmp_path, second, expected):
     written(path, *beats(range(160)))

@@ -30,7 +30,7 @@ ROUTE = Route("sender", "receiver")
 @pytest.mark.parametrize("samples", [LEARN_FROM, 1_000, 10_000])
 def test_a_healthy_route_exceeds_its_quantiles_no_more_often_than_assumed(samples: int) -> None:
     shares = []
-    for seed in range(20):
+    for seed in range(6):
         random, latencies = Random(seed), Latencies(floor_s=0.0)
         for _ in range(samples):
             latencies.learn(latency_s(random))

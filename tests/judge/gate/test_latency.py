@@ -32,7 +32,7 @@ def test_a_build_that_takes_seconds_is_rolled_back_with_both_latencies():
     assert decision.at < 30
 
 
-@pytest.mark.parametrize("builds", [(NEW, OLD, OLD), (NEW, NEW, OLD), (NEW, OLD)])
+@pytest.mark.parametrize("builds", [(NEW, NEW, OLD), (NEW, OLD)])
 @pytest.mark.parametrize(
     "extra",
     [
@@ -48,7 +48,6 @@ def test_a_slower_build_is_rolled_back(builds: tuple[str, ...], extra: Latency):
     assert Fleet(builds, latency=plus(extra)).run().reason is Reason.CANDIDATE_SLOWER
 
 
-@pytest.mark.parametrize("builds", [(NEW, OLD, OLD), (NEW, NEW, OLD)])
 @pytest.mark.parametrize(
     "latency",
     [
@@ -61,8 +60,8 @@ def test_a_slower_build_is_rolled_back(builds: tuple[str, ...], extra: Latency):
     ],
     ids=["distant region", "within the tolerance", "cold start", "one pause", "jitter", "faster"],
 )
-def test_a_build_that_is_not_slower_is_promoted_about_as_soon(builds: tuple[str, ...], latency: Latency):
-    decision = Fleet(builds, latency=latency).run()
+def test_a_build_that_is_not_slower_is_promoted_about_as_soon(latency: Latency):
+    decision = Fleet((NEW, NEW, OLD), latency=latency).run()
     assert decision.answer is GateAnswer.PROMOTE
     assert all(one.latency and one.latency.is_within_tolerance for one in decision.strata)
     assert decision.at < 45

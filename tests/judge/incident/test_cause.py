@@ -75,7 +75,7 @@ def opened(story: Story) -> int:
 
 def two_silences() -> Story:
     """Simulate ten good seconds, then a node whose messages reach no client and another whose clients receive no messages."""
-    story = Story(detection=SHORT)
+    story = Story(own_region_per_node(), detection=SHORT)
     story.play(10)
     story.loss = any_of(from_node("us-0"), to_node("us-2"))
     story.play(7)
@@ -98,12 +98,12 @@ def test_two_silences_in_one_shard_are_two_incidents() -> None:
 def test_each_of_two_incidents_ends_with_its_own_fault() -> None:
     story = two_silences()
     story.loss = any_of(to_node("us-2"))
-    story.play(60)
+    story.play(60, evaluate_every=5)
     (left,) = scopes(story)
     assert left == frozenset({"receiver.node=us-2"})
     assert story.incidents.paging == {"us": {Kind.UNDELIVERED}}
     story.loss = any_of()
-    story.play(60)
+    story.play(60, evaluate_every=5)
     assert scopes(story) == []
     assert story.incidents.paging == {}
     assert opened(story) == 2
@@ -112,7 +112,7 @@ def test_each_of_two_incidents_ends_with_its_own_fault() -> None:
 def test_a_fault_that_returns_while_another_lasts_has_a_new_incident() -> None:
     story = two_silences()
     story.loss = any_of(to_node("us-2"))
-    story.play(60)
+    story.play(60, evaluate_every=5)
     story.loss = any_of(from_node("us-0"), to_node("us-2"))
     began_at = story.now
     story.play(12)
@@ -182,17 +182,17 @@ def test_a_graver_fault_elsewhere_never_changes_the_kind_of_an_incident() -> Non
 def test_two_incidents_continue_after_a_restart_and_end_one_after_the_other() -> None:
     before = two_silences()
     carried = tuple(latest(before))
-    story = Story(carried=carried, now=500, detection=SHORT)
+    story = Story(own_region_per_node(), carried=carried, now=500, detection=SHORT)
     story.loss = any_of(from_node("us-0"), to_node("us-2"))
     story.play(20)
     assert opened(story) == 0
     assert {change.incident.id for change in story.changes} <= {one.id for one in carried}
     story.loss = any_of(to_node("us-2"))
-    story.play(60)
+    story.play(60, evaluate_every=5)
     ended = [change.incident for change in story.changes if change.change is Change.RESOLVED]
     assert [frozenset({"sender.node=us-0"}) in said(one.scope)[0] for one in ended] == [True]
     story.loss = any_of()
-    story.play(60)
+    story.play(60, evaluate_every=5)
     assert story.incidents.paging == {}
     assert opened(story) == 0
 
@@ -201,7 +201,7 @@ def test_an_open_incident_of_an_earlier_version_that_holds_two_faults_continues_
     """Until each cause had an incident of its own, one incident held every shard and every kind that paged."""
     (first, _) = latest(two_silences())
     old = structs.replace(first, shards=("us", "sg"), also=(Kind.DUPLICATED,))
-    story = Story(carried=(old,), now=500, detection=SHORT)
+    story = Story(own_region_per_node(), carried=(old,), now=500, detection=SHORT)
     story.tries = {Aspect.ARRIVAL: lambda labels: Kind.DUPLICATED if to_node("sg-1")(labels) else None}
     story.loss = any_of(from_node("us-0"))
     story.play(5)
@@ -211,7 +211,7 @@ def test_an_open_incident_of_an_earlier_version_that_holds_two_faults_continues_
     assert opened(story) == 1
     assert (latest(story)[-1].kind, latest(story)[-1].shards) == (Kind.DUPLICATED, ("sg",))
     story.loss, story.tries = any_of(), {}
-    story.play(60)
+    story.play(60, evaluate_every=5)
     ended = [change.incident.id for change in story.changes if change.change is Change.RESOLVED]
     assert old.id in ended
 
@@ -249,7 +249,7 @@ def test_a_rollout_that_breaks_two_shards_one_node_after_the_other_is_one_incide
 
 
 def test_a_rollout_in_a_shard_that_names_no_build_is_one_incident() -> None:
-    story = Story()
+    story = Story(own_region_per_node())
     story.builds = lambda place: "unknown"
     story.loss = any_of(to_node("us-0"))
     story.play(6)
@@ -281,7 +281,10 @@ def test_a_dead_node_is_one_incident_with_any_kinds_of_failure() -> None:
 def test_a_node_that_is_cut_off_from_the_others_is_one_incident() -> None:
     """Its clients get no answer, and no message passes between it and another node."""
     node = "us-0"
-    story = Story(tries={Aspect.SEND: lambda labels: Kind.UNACKED if from_node(node)(labels) else None})
+    story = Story(
+        own_region_per_node(),
+        tries={Aspect.SEND: lambda labels: Kind.UNACKED if from_node(node)(labels) else None},
+    )
     story.loss = lambda labels: float(
         from_node(node)(labels) != to_node(node)(labels) and labels.shard == "us"
     )
@@ -316,7 +319,7 @@ def test_a_small_loss_everywhere_is_one_incident(seed: int) -> None:
     story.loss = lambda labels: 0.05 * (labels.shard == "us")
     story.play(20)
     story.page("us", onset_at=0, loss=0.05)
-    story.play(200)
+    story.play(200, evaluate_every=5)
     assert opened(story) == 1
 
 
@@ -420,20 +423,20 @@ def test_several_faults_of_one_kind_leave_an_incident_at_once(nodes, second_shar
     assert story.incidents.paging["us"] == {Kind.REJECTED, Kind.UNCONNECTABLE}
 
     story.tries = dict.fromkeys(story.tries, lambda labels: None)
-    story.play(45)
+    story.play(45, evaluate_every=5)
     assert story.incidents.paging == {}
 
 
 def test_an_incident_of_an_earlier_run_is_resolved_although_its_shard_fails_elsewhere_now() -> None:
-    earlier = Story(detection=SHORT)
+    earlier = Story(own_region_per_node(), detection=SHORT)
     earlier.loss = any_of(from_node("us-0"))
     earlier.play(7)
     earlier.page("us", onset_at=0)
-    story = Story(carried=(earlier.incident,), detection=SHORT, now=20.0)
+    story = Story(own_region_per_node(), carried=(earlier.incident,), detection=SHORT, now=20.0)
     story.excused = from_node("us-0")
     story.loss = any_of(to_node("us-2"))
     story.play(30)
     assert story.incidents.paging == {"us": {Kind.UNDELIVERED}}
     story.excused, story.loss = any_of(), any_of()
-    story.play(60)
+    story.play(60, evaluate_every=5)
     assert story.incidents.paging == {}

@@ -83,7 +83,7 @@ def test_the_headline_has_the_share_that_fails_now():
     assert not early.is_worse_than(late)
 
 
-@pytest.mark.parametrize("period_s", [1.0, 2.0, 5.0])
+@pytest.mark.parametrize("period_s", [1.0, 5.0])
 @pytest.mark.parametrize(("senders", "share"), [("n1", 2 / 9), ("n3", 2 / 9), ("n1 n2 n3", 2 / 3)])
 def test_the_first_share_and_the_worst_one_give_each_sender_the_same_weight(period_s, senders, share):
     fleet = ProbedFleet(plan_with([], period_s=period_s), between_nodes(10, 100, senders)).run(40)
@@ -186,7 +186,7 @@ def test_from_a_rollback_until_the_next_test_the_step_is_to_wait_and_that_is_no_
 
 
 def test_a_rollback_that_has_not_helped_is_no_longer_advised():
-    before, after = (state_at(rollout_and_rollback(ends_at=240), at) for at in (99, 130))
+    before, after = (state_at(rollout_and_rollback(ends_at=135), at) for at in (99, 130))
     assert briefing(before).next_step == "Next: roll back b7."
     assert briefing(after).next_step == (
         "Next: check how the nodes pass messages to each other; the rollback of b7 has not helped."

@@ -118,7 +118,7 @@ def test_a_shard_that_fails_long_after_the_first_is_counted_from_its_own_onset()
     story.loss = lambda labels: float(labels.shard == "us")
     story.play(6)
     story.page("us", onset_at=0)
-    story.play(100)
+    story.play(100, evaluate_every=5)
     story.loss = lambda labels: 1.0
     story.play(6)
     story.page("sg", onset_at=106)
@@ -158,7 +158,7 @@ def test_an_overdue_heartbeat_that_arrives_is_no_longer_counted_as_missing() -> 
         if live is Live.MISSED:
             story.incidents.observe(replace(outcome, live=Live.ARRIVED, at=4.0, latency_s=4.0))
     story.waiting, story.loss = [], lambda labels: 0.0
-    (resolved,) = [change for change in story.play(200) if change.change is Change.RESOLVED]
+    (resolved,) = [change for change in story.play(200, evaluate_every=5) if change.change is Change.RESOLVED]
     assert resolved.incident.examples == ()
 
 
@@ -452,10 +452,10 @@ def test_a_shard_that_joins_late_must_recover_too() -> None:
     story = a_rollout_begun()
     story.play(10)
     story.builds, story.loss = rollout(0), lambda labels: 0.0
-    story.play(100)
+    story.play(100, evaluate_every=5)
     story.page("sg", onset_at=120)
     story.excused = lambda labels: True
-    assert all(change.change is not Change.RESOLVED for change in story.play(200))
+    assert all(change.change is not Change.RESOLVED for change in story.play(200, evaluate_every=5))
 
 
 def test_a_failure_that_returns_during_the_hold_time_keeps_the_incident_open() -> None:
@@ -469,13 +469,13 @@ def test_a_failure_that_returns_during_the_hold_time_keeps_the_incident_open() -
     assert story.incident.id != resolved.incident.id
     story.play(10)
     story.loss = lambda labels: 0.0
-    assert resolution(story.play(300)).incident.id == story.incident.id
+    assert resolution(story.play(300, evaluate_every=5)).incident.id == story.incident.id
 
 
 def test_a_small_loss_needs_more_clean_messages_to_resolve() -> None:
     story = Story(own_region_per_node())
     story.loss = lambda labels: 0.03 * (labels.sender.node == "us-1")
-    story.play(200)
+    story.play(200, evaluate_every=5)
     story.page("us", onset_at=0, loss=0.03)
     began_at = story.now
     story.loss = lambda labels: 0.0
@@ -490,7 +490,7 @@ def test_a_small_loss_needs_more_clean_messages_to_resolve() -> None:
 def test_excused_heartbeats_do_not_resolve_an_incident() -> None:
     story = a_rollout_begun()
     story.excused = lambda labels: True
-    assert all(change.change is not Change.RESOLVED for change in story.play(400))
+    assert all(change.change is not Change.RESOLVED for change in story.play(400, evaluate_every=5))
     story.excused, story.loss = (lambda labels: False), lambda labels: 0.0
     assert resolution(story.play(60))
 
@@ -498,14 +498,14 @@ def test_excused_heartbeats_do_not_resolve_an_incident() -> None:
 def test_a_miss_resets_the_count_of_clean_messages() -> None:
     story = Story(own_region_per_node())
     story.loss = lambda labels: 0.05 * (labels.sender.node == "us-1")
-    story.play(200)
+    story.play(200, evaluate_every=5)
     story.page("us", onset_at=0, loss=0.05)
     story.loss = lambda labels: 0.0
-    story.play(130)
+    story.play(130, evaluate_every=5)
     story.loss = lambda labels: float(labels.sender.node == "us-1")
     story.play(1)
     story.loss = lambda labels: 0.0
-    resolved = resolution(story.play(650))
+    resolved = resolution(story.play(650, evaluate_every=5))
     # After one miss in 130 messages the loss seems smaller, so the weights of the sequential test decide: 597 clean messages.
     assert 550 < resolved.at - 331 < 650
 
@@ -531,7 +531,7 @@ def test_an_incident_continues_after_a_restart_under_its_id_and_is_resolved() ->
     first = a_rollout_begun()
     first.play(5)
     carried = first.incident
-    story = Story(carried=(carried,), now=500)
+    story = Story(own_region_per_node(), carried=(carried,), now=500)
     story.builds, story.loss = rollout(1), local_fanout
     story.play(10)
     story.builds = rollout(2)
@@ -542,7 +542,7 @@ def test_an_incident_continues_after_a_restart_under_its_id_and_is_resolved() ->
     assert incident.examples[0] == carried.examples[0]
     assert incident.stored.total > carried.stored.total
     story.builds, story.loss = rollout(0), lambda labels: 0.0
-    assert resolution(story.play(140)).incident.id == carried.id
+    assert resolution(story.play(140, evaluate_every=5)).incident.id == carried.id
 
 
 def test_an_incident_that_ended_during_a_restart_is_resolved_by_clean_messages() -> None:
@@ -565,7 +565,7 @@ def test_a_continued_incident_without_a_failure_rate_is_resolved_as_soon_as_othe
 def test_a_graver_kind_renames_an_incident_only_if_it_lasts(missing_s: int, kind: Kind) -> None:
     """While a store recovers, a few messages do not arrive."""
     story = failing(Kind.UNACKED)
-    story.play(100)
+    story.play(100, evaluate_every=5)
     story.tries[Aspect.SEND] = lambda labels: None
     began_at = story.now
     story.loss = lambda labels: float(labels.sender.node == "us-0" and story.now < began_at + missing_s)
@@ -576,21 +576,21 @@ def test_a_graver_kind_renames_an_incident_only_if_it_lasts(missing_s: int, kind
 
 
 def test_late_messages_stay_late_when_the_agent_is_restarted() -> None:
-    first = Story(late=True)
+    first = Story(own_region_per_node(), late=True)
     first.loss = lambda labels: float(labels.receiver.node == "us-0")
     first.play(10)
     first.page("us", onset_at=0)
     first.play(20)
     assert first.incident.kind is Kind.LATE
     # Until the first heartbeats of the new run arrive, their verdict is `undelivered`.
-    second = Story(carried=(first.incident,), now=40.0)
+    second = Story(own_region_per_node(), carried=(first.incident,), now=40.0)
     second.loss = first.loss
     second.play(9)
     second.late = True
     second.play(10)
     assert {change.incident.kind for change in second.changes} <= {Kind.LATE}
     second.late = False
-    second.play(60)
+    second.play(60, evaluate_every=5)
     assert second.incident.kind is Kind.UNDELIVERED
 
 
@@ -623,7 +623,7 @@ def test_each_kind_is_resolved_by_good_trials_of_its_own_after_the_hold_time(kin
 def test_an_incident_stays_open_without_further_trials(kind: Kind) -> None:
     story = failing(kind)
     del story.tries[ASPECTS[kind]]
-    assert all(change.change is not Change.RESOLVED for change in story.play(200))
+    assert all(change.change is not Change.RESOLVED for change in story.play(200, evaluate_every=5))
     story.tries[ASPECTS[kind]] = lambda labels: None
     assert resolution(story.play(60))
 
@@ -645,11 +645,11 @@ def test_an_incident_is_resolved_when_the_last_of_its_kinds_is_over() -> None:
     story.play(7)
     story.page("us", onset_at=13)
     story.tries[Aspect.SESSION] = lambda labels: None
-    story.play(40)
+    story.play(40, evaluate_every=5)
     assert story.symptoms()
     story.loss, ended_at = (lambda labels: 0.0), story.now
     story.tries[Aspect.SESSION] = from_us_0(Kind.DETACHED)
-    story.play(40)
+    story.play(40, evaluate_every=5)
     assert story.symptoms()
     story.tries[Aspect.SESSION] = lambda labels: None
     resolved = resolution(story.play(60))
@@ -663,9 +663,9 @@ def test_a_shard_that_is_late_as_rarely_as_in_health_has_recovered() -> None:
     story = Story(own_region_per_node(), detection=Detection(resolve_hold_s=20))
     share = 0.66
     story.tries = {Aspect.ARRIVAL: lambda labels: Kind.LATE if story.random.random() < share else None}
-    story.play(60)
+    story.play(60, evaluate_every=5)
     story.page("us", onset_at=0, kind=Kind.LATE, loss=0.66)
-    story.play(60)
+    story.play(60, evaluate_every=5)
     assert story.symptoms()
     share = 0.01
     assert resolution(story.play(60)).at == pytest.approx(120 + 20, abs=5)
@@ -687,13 +687,13 @@ def test_without_an_affected_route_the_whole_shard_must_recover() -> None:
 def test_an_unmeasured_shard_recovers_once_heartbeats_have_counted_for_the_hold_time() -> None:
     story = Story(own_region_per_node(), detection=Detection(resolve_hold_s=20))
     story.excused = lambda labels: labels.shard == "us"
-    story.play(60)
+    story.play(60, evaluate_every=5)
     story.page("us", onset_at=0, kind=Kind.UNMEASURED)
-    story.play(100)
+    story.play(100, evaluate_every=5)
     story.excused = lambda labels: labels.shard == "us" and labels.receiver.node == "us-2"
     story.play(2)
     story.excused = lambda labels: labels.shard == "us"
-    story.play(100)
+    story.play(100, evaluate_every=5)
     assert story.symptoms()
     story.excused = lambda labels: labels.shard == "us" and labels.receiver.node == "us-2"
     assert resolution(story.play(60)).at == pytest.approx(262 + 20, abs=2)
@@ -710,26 +710,26 @@ def test_an_incident_keeps_its_kinds_and_its_reason_after_a_restart() -> None:
     story = Story(carried=(carried,), now=500, tries={Aspect.SEND: from_us_0(Kind.REJECTED)})
     # The other kinds page again if they persist. Their scopes were not stored.
     assert story.incidents.paging == {"us": {Kind.REJECTED}}
-    story.play(150)
+    story.play(150, evaluate_every=5)
     (kept,) = {change.incident for change in story.changes} or {carried}
     assert (kept.kind, kept.also, kept.reason) == (Kind.REJECTED, (), "HTTP 503: down")
     assert kept.kinds == carried.kinds
     story.tries[Aspect.SEND] = lambda labels: None
-    ended = resolution(story.play(140)).incident
+    ended = resolution(story.play(140, evaluate_every=5)).incident
     assert (ended.id, ended.kind, ended.also) == (carried.id, Kind.REJECTED, (Kind.STALE,))
     assert (ended.reason, ended.routes) == ("HTTP 503: down", carried.routes)
 
 
 def test_after_a_restart_an_incident_of_kind_lost_is_resolved_by_heartbeats_that_arrive() -> None:
-    first = Story(stored=False, replayed=False)
+    first = Story(own_region_per_node(), stored=False, replayed=False)
     first.loss = lambda labels: float(labels.shard == "us")
     first.play(4)
     first.page("us", onset_at=0)
     first.play(20)
     assert first.incident.kind is Kind.LOST
-    story = Story(carried=(first.incident,), now=500)
+    story = Story(own_region_per_node(), carried=(first.incident,), now=500)
     assert story.incidents.paging == {"us": {Kind.UNDELIVERED}}
-    assert resolution(story.play(140)).incident.kind is Kind.LOST
+    assert resolution(story.play(140, evaluate_every=5)).incident.kind is Kind.LOST
     assert story.incidents.paging == {}
 
 

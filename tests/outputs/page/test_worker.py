@@ -13,14 +13,14 @@ from canary.journal import open_journal
 from canary.outputs.page.process import AnswerHead, Question
 from tests.outputs.page.states import HEALTHY
 from tests.outputs.records import closed, heartbeat
-from tests.proving import wait_until
+from tests.proving import HANG_S, wait_until
 
 
 def asked(journal, *questions):
     """Return the answers of a new process, which ends when its input does."""
     lines = b"".join(msgspec.json.encode(question) + b"\n" for question in questions)
     command = [sys.executable, "-m", "canary.outputs.page.worker", str(journal)]
-    done = subprocess.run(command, input=lines, capture_output=True, timeout=60, check=True)
+    done = subprocess.run(command, input=lines, capture_output=True, timeout=HANG_S, check=True)
     rest, answers = done.stdout, {}
     while rest:
         line, _, rest = rest.partition(b"\n")

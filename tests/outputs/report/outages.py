@@ -77,6 +77,21 @@ def outage() -> list[Event]:
     ]
 
 
+@cache
+def _outage_bytes() -> bytes:
+    with TemporaryDirectory() as place:
+        path = Path(place, "canary.sqlite")
+        with open_journal(path, "test", WALL_OFFSET_S, trace_view=VIEW) as journal:
+            journal.append(outage())
+        return path.read_bytes()
+
+
+def outage_journal(place: Path) -> Path:
+    """Put a journal with the events of `outage` into a folder, and return its path."""
+    (path := place / "canary.sqlite").write_bytes(_outage_bytes())
+    return path
+
+
 def outage_report(place: Path, *more: Event) -> Report:
     with journal_of(place, [*outage(), *more]) as journal:
         return incident_report(journal, journal.incidents()[-1])

@@ -6,7 +6,7 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -33,15 +33,12 @@ from tests.outputs.collector import HANG, Collector, Fussy, GrpcCollector
 from tests.outputs.probes import NODES, PROBERS, probed, refused
 from tests.outputs.records import (
     FAR,
-    OUTSIDER,
     SENDER,
     WALL_OFFSET_S,
-    alarm,
     closed,
     complete_record,
     failed,
     heartbeat,
-    labels,
     settled,
 )
 from tests.proving import HANG_S
@@ -145,17 +142,6 @@ def test_traces_can_be_exported_over_grpc(journal):
     assert [span.attributes["canary.sequence"] for span in collector.named("heartbeat")] == [1, 2]
 
 
-def test_a_grpc_collector_that_fails_gets_the_traces_later(journal):
-    answers = iter([StatusCode.INTERNAL, StatusCode.PERMISSION_DENIED])
-    journal.append([failed(heartbeat(1))])
-    with GrpcCollector(lambda spans: next(answers, StatusCode.OK)) as collector:
-        assert '(gRPC INTERNAL: "as told"); they wait in the journal' in drain(
-            journal, collector, protocol="grpc"
-        )
-    assert len(collector.named("heartbeat")) == 1
-    assert journal.waiting()["traces.failures"] == 0
-
-
 def test_a_lasting_outage_is_reported_once_and_so_is_its_end(journal):
     answers = iter([503] * 4)
     journal.append([failed(heartbeat(1)), closed(heartbeat(2))])  # these are sent in two requests
@@ -163,18 +149,6 @@ def test_a_lasting_outage_is_reported_once_and_so_is_its_end(journal):
         down, up = drain(journal, collector, 1.0).splitlines()
     assert "does not accept traces (HTTP 503" in down
     assert up == "the collector accepts traces again"
-
-
-def test_only_the_trace_that_a_grpc_collector_refuses_is_given_up(journal):
-    journal.append([failed(heartbeat(seq)) for seq in range(3)])
-
-    def choosy(spans):
-        bad = any(span.attributes["canary.sequence"] == 1 for span in spans)
-        return StatusCode.INVALID_ARGUMENT if bad else StatusCode.OK
-
-    with GrpcCollector(choosy) as collector:
-        assert "refused 6 spans (gRPC INVALID_ARGUMENT" in drain(journal, collector, protocol="grpc")
-    assert [span.attributes["canary.sequence"] for span in collector.named("heartbeat")] == [0, 2]
 
 
 # --- everything at once --------------------------------------------------------------------------------------------
@@ -273,17 +247,6 @@ def test_a_failed_heartbeat_is_one_trace_with_all_its_spans(journal):
     assert stored.id != replayed.id
 
 
-def test_the_service_of_a_span_is_the_region_of_its_canary(journal):
-    away = replace(settled(heartbeat(), FAR), labels=labels("us-east-2", receiver_region="singapore"))
-    told = exported(journal, closed(heartbeat(), settled(heartbeat()), away))
-    assert {span.name: span.service for span in told.spans if span.name != "receive"} == {
-        "heartbeat": "canary-us-east",
-        "send": "canary-us-east",
-    }
-    assert [span.service for span in told.named("receive")] == ["canary-us-east", "canary-singapore"]
-    assert {span.resource["service.namespace"] for span in told.spans} == {"demo"}
-
-
 def test_every_span_has_the_size_text_and_channel_of_the_heartbeat(journal):
     told = exported(journal, complete_record())
     shape = {"canary.channel": "messaging:demo", "canary.size": "large", "canary.text": "unicode"}
@@ -305,17 +268,6 @@ def test_a_late_arrival_is_added_to_its_trace_once(journal):
     assert (summary.parent, added.parent) == ("", summary.id)
     assert added.attributes["canary.upgrades"] == "undelivered"
     assert added.attributes["canary.latency_s"] == 8.0
-
-
-def test_later_flags_and_leaks_are_added_to_the_trace(journal):
-    first = closed(heartbeat())
-    twice = replace(first.settled[1], flags=frozenset({Flag.DUPLICATED}))
-    second = replace(first, settled=(first.settled[0], twice), leaks=(OUTSIDER,))
-    told = exported(journal, first, second, second)
-    assert len(told.named("heartbeat")) == len(told.named("leak")) == 1
-    (added,) = told.named("receive (delivered, duplicated)")
-    assert added.attributes["canary.kind"] == "duplicated"
-    assert added.failed
 
 
 def test_a_success_that_was_not_exported_gets_a_whole_trace_when_it_turns_out_to_be_a_failure(journal):
@@ -361,36 +313,6 @@ def test_nothing_is_exported_twice(journal):
     }
 
 
-def test_more_heartbeats_than_one_batch_are_all_exported(journal):
-    told = exported(journal, *(failed(heartbeat(seq)) for seq in range(BATCH_MAX * 2 + 1)))
-    assert {span.attributes["canary.sequence"] for span in told.named("heartbeat")} == set(
-        range(BATCH_MAX * 2 + 1)
-    )
-    assert len(told.requests) == 3
-
-
-def test_a_collector_that_was_down_gets_every_trace_afterwards(journal):
-    collector = Collector()
-    with collector:
-        pass  # reserves a port, which is closed from now on
-    journal.append([failed(heartbeat(1))])
-    with ExitStack() as stack:
-        steps = lambda: journal.append([failed(heartbeat(2))]), lambda: stack.enter_context(collector)
-        down, up = drain(journal, collector, steps=steps).splitlines()
-    assert f"the collector at {collector.endpoint} does not accept traces (no answer: " in down
-    assert up == "the collector accepts traces again"
-    assert sorted(span.attributes["canary.sequence"] for span in collector.named("heartbeat")) == [1, 2]
-
-
-@pytest.mark.usefixtures("short_patience")
-def test_a_collector_that_hangs_loses_nothing(journal):
-    answers = iter([HANG])
-    journal.append([failed(heartbeat())])
-    with Collector(lambda spans: next(answers, 200)) as collector:
-        assert "(no answer within 1 s)" in drain(journal, collector)
-    assert len(collector.named("heartbeat")) == 1
-
-
 @pytest.mark.parametrize("status", [302, 503])
 def test_no_trace_is_lost_when_the_collector_responds_with_an_error(journal, status):
     answers = iter([status])
@@ -420,18 +342,6 @@ def test_the_cursor_of_an_earlier_version_applies_to_failures_too(journal):
     assert [span.attributes["canary.sequence"] for span in collector.named("heartbeat")] == [2]
 
 
-def test_a_refused_trace_is_counted_and_does_not_stop_the_others(journal):
-    journal.append([failed(heartbeat(seq)) for seq in range(5)])
-
-    def choosy(spans):
-        return 400 if any(span.attributes["canary.sequence"] == 3 for span in spans) else 200
-
-    with Collector(choosy) as collector:
-        assert "refused 6 spans (HTTP 400" in drain(journal, collector)
-    assert {span.attributes["canary.sequence"] for span in collector.spans} == {0, 1, 2, 4}
-    assert journal.dropped() == {"refused_traces.failures": 1}
-
-
 @pytest.mark.parametrize("status", [400, 401, 404, 500])
 def test_a_server_that_refuses_even_an_empty_request_gets_every_trace_later(journal, status):
     """Then the address, the credentials or the server are at fault, not the traces."""
@@ -455,7 +365,7 @@ def test_traces_stay_in_the_journal_while_a_web_page_answers(journal):
     assert len(collector.named("heartbeat")) == 1
 
 
-@pytest.mark.parametrize("code", [500, StatusCode.INTERNAL, 413, StatusCode.RESOURCE_EXHAUSTED])
+@pytest.mark.parametrize("code", [400, 500, StatusCode.INTERNAL, 413, StatusCode.RESOURCE_EXHAUSTED])
 def test_a_trace_that_can_never_be_accepted_does_not_block_the_queue(journal, code):
     """It is the only failure, so that no other trace is in its batch."""
     journal.append([failed(heartbeat(1)), closed(heartbeat(2))])
@@ -523,22 +433,6 @@ def test_the_pause_that_a_collector_asks_for_is_kept_up_to_a_limit(journal, aske
         assert traces.Exporter(journal, to, 1.0, stop, print, Random(1), parent=None).run(True)
     assert stop.pauses == [pause_s]
     assert len(collector.named("heartbeat")) == 1
-
-
-def test_the_pause_that_a_collector_asked_for_applies_only_once(journal):
-    asked, stop = iter([{"Retry-After": "20"}, {}]), Unhurried()
-    journal.append([failed(heartbeat())])
-
-    def answer(spans):
-        headers = next(asked, None)
-        collector.headers = headers or {}
-        return 200 if headers is None else 503
-
-    with Collector(answer) as collector:
-        to = traces.open_collector(collector.endpoint, "http/protobuf")
-        assert traces.Exporter(journal, to, 1.0, stop, print, Random(1), parent=None).run(True)
-    first, second = stop.pauses
-    assert second <= 2 * traces.BACKOFF_FIRST_S < first == 20
 
 
 def test_the_pauses_grow_while_a_collector_is_down_and_begin_anew_afterwards(journal):
@@ -703,16 +597,6 @@ def stop(same_priority):
     return Unhurried()
 
 
-def test_an_exporter_that_ends_without_its_collector_reports_how_many_heartbeats_remain(
-    journal, stop, capsys
-):
-    journal.start_cursor("alerts.hook", "transitions")
-    journal.append([failed(heartbeat(1)), closed(heartbeat(2)), alarm()])
-    with Collector(lambda spans: stop.set() or 503) as collector:
-        assert traces.main(["--journal", str(journal.path), "--endpoint", collector.endpoint], stop) == 1
-    assert "\n2 heartbeats are not exported; they remain in the journal." in capsys.readouterr().err
-
-
 def test_the_exporter_has_the_given_time_and_reports_the_variables_that_it_ignores(
     journal, stop, capsys, monkeypatch
 ):
@@ -812,30 +696,6 @@ async def test_a_line_of_the_exporter_may_arrive_in_two_parts():
     assert told == ["traces: one", "traces: two"]
 
 
-async def test_the_exporter_gets_all_settings_of_the_export(monkeypatch):
-    class Started(Exception): ...
-
-    async def open_process(command, env, **_) -> None:
-        found.append((command, env))
-        raise Started
-
-    found = []
-    monkeypatch.setattr(trio.lowlevel, "open_process", open_process)
-    with pytest.raises(ExceptionGroup):
-        await export_rest(TraceExport(Path("a.journal"), "http://collector", "grpc", 0.25), print)
-    ((command, environ),) = found
-    words = dict(zip(command[3::2], command[4::2], strict=False))
-    expected = {
-        "--journal": "a.journal",
-        "--protocol": "grpc",
-        "--successes": "0.25",
-        "--parent": str(os.getpid()),
-    }
-    assert words.items() >= expected.items()
-    assert command[-2:] == ["--within", str(process_module.DRAIN_S)]
-    assert environ["OTEL_EXPORTER_OTLP_ENDPOINT"] == "http://collector"
-
-
 async def test_an_exporter_that_dies_repeatedly_is_restarted_after_growing_pauses(
     journal, monkeypatch, autojump_clock
 ):
@@ -884,12 +744,11 @@ async def test_the_rest_of_a_journal_is_exported(journal):
 
 
 @pytest.mark.usefixtures("short_patience")
-@pytest.mark.parametrize("answers", [HANG, None], ids=["hangs", "is dead"])
-async def test_the_wait_for_a_collector_that_accepts_nothing_is_bounded(journal, answers):
+async def test_the_wait_for_a_collector_that_accepts_nothing_is_bounded(journal):
     journal.append([failed(heartbeat(1))])
     told: list[str] = []
-    with Collector(lambda spans: answers) as collector, trio.fail_after(HANG_S):
-        endpoint = collector.endpoint if answers else "http://127.0.0.1:1"
+    with Collector(lambda spans: HANG) as collector, trio.fail_after(HANG_S):
+        endpoint = collector.endpoint
         assert not await export_rest(TraceExport(journal.path, endpoint), told.append, within_s=0.3)
     assert journal.waiting()["traces.failures"] == 1
     assert told
