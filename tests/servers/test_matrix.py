@@ -17,7 +17,7 @@ import trio
 import yaml
 
 from canary.config import Secret, Shard, parse
-from canary.drivers import Driver, Session
+from canary.drivers import Driver, Session, Unreachable
 from canary.drivers.matrix import open_driver
 from canary.drivers.matrix.homeserver import NEWS_MAX
 from canary.drivers.plugins import Drivers
@@ -113,6 +113,16 @@ def test_a_healthy_server_causes_no_page(fleet: Fleet):
     }
 
 
+async def prepare(driver: Driver, canaries: list[Canary]) -> None:
+    """Try again as an agent does: a busy Synapse needs longer for a new room than a call may take."""
+    with trio.fail_after(HANG_S):
+        while True:
+            try:
+                return await driver.prepare(canaries)
+            except Unreachable:
+                await trio.sleep(1)
+
+
 def unheard(fleet: Fleet, receiver: str) -> set[str]:
     """Return the heartbeats that were given up as missing and did not arrive later either."""
     heard = {event["heartbeat"] for event in fleet.events("received") if event["receiver"] == receiver}
@@ -180,7 +190,7 @@ async def test_a_changed_secret_replaces_the_password_of_a_user(homeserver: Home
     (entry, _) = shard.entries
     user = Canary(CanaryName("renewed"), "here", shard.name, entry.url, True, node=entry.name)
     async with open_driver(renewed, "renewed", 1.0) as driver:
-        await driver.prepare([user])
+        await prepare(driver, [user])
         secrets.append("another secret")
         token = driver._accounts[user.name].token
         async with httpx.AsyncClient(trust_env=False, headers={"Authorization": f"Bearer {token}"}) as client:
@@ -188,7 +198,7 @@ async def test_a_changed_secret_replaces_the_password_of_a_user(homeserver: Home
         async with driver.attach(user):
             pass
     async with open_driver(renewed, "renewed", 1.0) as driver:  # as after a restart
-        await driver.prepare([user])
+        await prepare(driver, [user])
 
 
 async def test_synapse_refuses_floats_and_repeats_its_answer_to_an_identical_sync(
@@ -199,7 +209,7 @@ async def test_synapse_refuses_floats_and_repeats_its_answer_to_an_identical_syn
     (entry, _) = shard.entries
     user = Canary(CanaryName("plain"), "here", shard.name, entry.url, True, node=entry.name)
     async with open_driver(shard, "plain", 1.0) as driver:
-        await driver.prepare([user])
+        await prepare(driver, [user])
         token = driver._accounts[user.name].token
     async with httpx.AsyncClient(
         base_url=f"{entry.url}/_matrix/client/v3",
@@ -268,7 +278,7 @@ async def witness_on(shard: Shard, name: str) -> AsyncIterator[Witness]:
         for entry in shard.entries
     )
     async with open_driver(shard, name, 1.0) as driver:
-        await driver.prepare([here, there])
+        await prepare(driver, [here, there])
         async with driver.attach(there) as session, trio.open_nursery() as nursery:
             witness = Witness(driver, here, there, shard.channel)
             nursery.start_soon(witness.listen, session)
