@@ -42,7 +42,9 @@ class ReadLimit:
     ) -> None:
         self._budget = budget
         self._final_s = timing.deadline_s + timing.audit_window_s
-        self._per_s = SLACK / sample_s
+        self._sample_s, self._per_s = sample_s, SLACK / sample_s
+        self._sampled_at = -inf
+        """When a heartbeat was last read for the first time."""
         self._reads_singly = reads_singly
         self._saved = self._saved_max = float(max(SAVED_MIN, SAVED_EACH * askers))
         self._saved_at = -inf
@@ -62,7 +64,8 @@ class ReadLimit:
         if self._reads_singly:
             requests = [ranked[0], *(request for request in ranked[1:] if self._pay(request, now))]
         for request in requests:
-            self._read_at.setdefault(request.heartbeat.id, now)
+            if request.heartbeat.id not in self._read_at:
+                self._sampled_at = self._read_at[request.heartbeat.id] = now
         return requests
 
     def leave(self, asker: CanaryName) -> None:
@@ -83,5 +86,9 @@ class ReadLimit:
         rank = self._rank(request)
         if self._saved - 1 >= self._saved_max * rank / len(_Rank):
             self._saved -= 1
+            return True
+        # The usual sample goes on while lost heartbeats take all reads. Only a new heartbeat can show that the store works again.
+        if rank is _Rank.FIRST and now >= self._sampled_at + self._sample_s:
+            self._sampled_at = now
             return True
         return rank is not _Rank.REPEATED and self._budget.spend(Extra.READ, now)

@@ -506,7 +506,9 @@ class OpenIncident:
             for key in doubtful:
                 del self._others[key]
             for fault in self._faults_elsewhere(symptom, history, now):
-                is_strong = fault.evidence >= proof and fault.distinctness >= DISTINCT
+                # Late verdicts from before a repair stand out against the successes after it.
+                is_current = fault.last_at >= self._course.recovered_at
+                is_strong = is_current and fault.evidence >= proof and fault.distinctness >= DISTINCT
                 if self.has_cause_of(fault):
                     # While one of the error texts is not known, the two may still turn out to differ.
                     is_known = bool(fault.reason) is bool(self._cause.reason)
