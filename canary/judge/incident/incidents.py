@@ -330,7 +330,9 @@ class Incidents:
             return False
         last_at, paging = incident.last_failure_wall - self._wall_offset_s, self.paging
         named = {name for rule in incident.scope.rules for name, _ in rule.conjunctions[0]}
-        if named & {"sender", "receiver"} and now < last_at + MOVED_S:
+        # A session returns within a period after its last failure, and gets its first heartbeat within another.
+        tested_s = inf if named & {"sender", "receiver"} else 2 * self._schedule.period_s + OVERTAKEN_S
+        if now < last_at + min(tested_s, MOVED_S):
             return True
         return any(
             shard in incident.shards and kind not in paging.get(shard, ())

@@ -66,6 +66,11 @@ def test_a_node_that_returns_without_rejoining_is_neither_down_nor_a_recovery():
     assert [one.kind for one in over.episodes] == [Kind.DETACHED, Kind.UNDELIVERED]
 
 
+def test_a_returned_node_must_get_a_heartbeat_before_the_recovery():
+    played = night({3: [GOOD, DOWN, GOOD], 33: [LOCAL] * 3}, until=45, period_s=5.0)
+    assert all(change.incident.is_failing for change in played.incidents())
+
+
 def test_nodes_that_fail_after_the_first_one_keep_the_incident_failing():
     played = night({3: [GOOD, GOOD, DOWN], 25: [DOWN] * 3, 35: [DOWN, DOWN, GOOD]}, until=55)
     assert all(change.incident.is_failing for change in played.incidents())

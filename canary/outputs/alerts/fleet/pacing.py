@@ -90,8 +90,7 @@ def is_update_due(
 def _is_worse(last: LastMessage, incident: Incident) -> bool:
     if (state := last.state) is None or incident.has_stopped:
         return False
-    has_further_kind = not {incident.kind, *incident.also} <= {state.kind, *state.also}
-    return has_further_kind or incident.is_worse_than(state)
+    return incident.kind not in (state.kind, *state.also) or incident.is_worse_than(state)
 
 
 def after_message(
