@@ -25,6 +25,9 @@ SETTLE_TEXT_S, SETTLE_FUNCTION_S = 15.0, 60.0
 """How long after a window an alert waits for a new failure or a recovery. An operator ends the maintenance as soon as the chat
 works, and canary needs some tests to see that."""
 
+RECONNECT_S = 3.0
+"""A failure so soon after a window still belongs to it. A canary pauses for up to 2 s before it connects to a repaired node."""
+
 
 def coming_windows(
     recurring: Iterable[RecurringMaintenance], stored: Iterable[MaintenanceWindow], now_wall: float
@@ -113,7 +116,7 @@ class AlertHold:
         failed_at = (incident.last_failure_wall or inf) - self._wall_offset_s
         for end in self._ended:
             settled_at = end.at + (SETTLE_TEXT_S if incident.function == TEXT else SETTLE_FUNCTION_S)
-            if failed_at <= end.at and now < settled_at:
+            if failed_at <= end.at + RECONNECT_S and now < settled_at:
                 windows[end.window.id] = end.window
                 self._check_at = settled_at if self._check_at is None else min(self._check_at, settled_at)
         if before and before.alerted_wall is None and incident.has_stopped:

@@ -78,10 +78,11 @@ def test_an_incident_that_is_still_open_at_the_end_alerts_then_and_its_resolutio
         ([], 215.0),
         ([(205.0, 198.0, True)], None),
         ([(205.0, 198.0, False, True)], None),
+        ([(203.0, 202.0, False), (208.0, 202.0, True)], None),
         ([(205.0, 204.0, False)], 205.0),
         ([(205.0, 198.0, True), (210.0, 209.0, False)], 210.0),
     ],
-    ids=["no news", "recovers", "stops beside another failure", "fails again", "relapses"],
+    ids=["no news", "recovers", "stops beside another failure", "reconnects", "fails again", "relapses"],
 )
 def test_the_end_of_a_maintenance_pages_only_for_what_still_fails(states, paged_at):
     def change(at: float, failed_at: float, recovers: bool, has_paused: bool = False):

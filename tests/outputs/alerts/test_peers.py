@@ -4,8 +4,9 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from canary.events import Kind, Outage
+from canary.events import Kind, Outage, Rate, Rule, Scope
 from canary.events.acknowledgements import Acknowledgement
+from canary.events.alarms import Episode
 from canary.outputs.alerts.fleet.answers import GRACE_S
 from canary.outputs.alerts.fleet.messages import RENEW_S
 from canary.outputs.alerts.memory import Subject
@@ -13,6 +14,7 @@ from canary.supervision import supervising
 from tests.outputs.alerts.fleet.rig import fleet, on_node, paged
 
 KEY = "0" * 32
+LATE = Episode(Kind.LATE, 2e9, 2e9, is_present=True)
 PAGED_AGAIN = ["trigger 1", "acknowledge 1", "trigger 2", "resolve 1"]
 
 
@@ -139,6 +141,14 @@ async def test_after_a_bug_in_asking_the_peers_the_alert_is_sent_and_ended(autoj
         ({"failed": 1}, 999, ["PAGE"], PAGED_AGAIN[:2]),
         ({"scope": on_node("n2")}, 999, ["PAGE", "PAGE"], PAGED_AGAIN),
         ({"outages": (Outage("us-east", ("n2",), 3, False),)}, 999, ["PAGE", "PAGE"], PAGED_AGAIN),
+        ({"episodes": (LATE,)}, 999, ["PAGE", "PAGE"], PAGED_AGAIN),
+        ({"episodes": (replace(LATE, places=((("sender.node", "n1"),),)),)}, 999, ["PAGE"], PAGED_AGAIN[:2]),
+        (
+            {"scope": Scope((Rule(((("receiver.region", "eu"),),), Rate(9, 9)),), Rate(0, 20))},
+            999,
+            ["PAGE", "PAGE"],
+            PAGED_AGAIN,
+        ),
         ({"failed": 8}, 999, ["PAGE", "UPDATE"], PAGED_AGAIN),
         ({}, 30, ["PAGE"], PAGED_AGAIN),
     ],

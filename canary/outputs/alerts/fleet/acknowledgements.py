@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from canary.events import Incident
 from canary.events.acknowledgements import Acknowledgement
+from canary.events.alarms import Episode
 from canary.outputs.briefing.suspects import is_down, scope_nodes
 
 KEPT_S = 86400.0
@@ -69,9 +70,21 @@ def _covers(seen: Incident, part: Incident) -> bool:
     # A bad build that reaches a further node is the same failure.
     if is_down(seen) or (_builds(part) and _builds(part) <= _builds(seen) and seen.deploys):
         return True
+    if any(_is_new_elsewhere(episode, seen) for episode in part.episodes if episode.is_present):
+        return False
+    if seen.users and part.users and set(part.users.names).isdisjoint(seen.users.names):
+        return False
     if _places(seen) and _places(part):
         return _places(part) <= _places(seen)
     return part.function == seen.function and part.kind in (seen.kind, *seen.also)
+
+
+def _is_new_elsewhere(episode: Episode, seen: Incident) -> bool:
+    # While one node is down, all others may become slow. The scope of the incident still names only that node.
+    known = {seen.kind, *seen.also, *(one.kind for one in seen.episodes)}
+    values = [{value for _, value in place} for place in episode.places]
+    is_there = bool(values) and all(one & _places(seen) for one in values)
+    return episode.kind not in known and episode.begin_wall > seen.counted_wall and not is_there
 
 
 def _builds(incident: Incident) -> set[str]:
@@ -79,4 +92,7 @@ def _builds(incident: Incident) -> set[str]:
 
 
 def _places(incident: Incident) -> set[str]:
-    return {*scope_nodes(incident.scope), *(node for outage in incident.outages for node in outage.down)}
+    """Return the nodes to which an incident is limited, or else its regions and channels."""
+    nodes = {*scope_nodes(incident.scope), *(node for outage in incident.outages for node in outage.down)}
+    labels = (label for rule in incident.scope.rules for best in rule.conjunctions[:1] for label in best)
+    return nodes or {value for name, value in labels if name.endswith((".region", "channel"))}
