@@ -67,7 +67,7 @@ class IncidentDeliveries:
         self._wall_offset_s = wall_offset_s
         self._final = deque[Counted]()
         self._provisional: tuple[Counted, ...] = ()
-        self._measured_at = 0.0
+        self._measured_at, self._first_due_at = 0.0, inf
         self._older: dict[IncidentId, Availability] = {}
         """For each open incident, the sum of its counts that are no longer kept."""
         for incident in carried:
@@ -78,6 +78,8 @@ class IncidentDeliveries:
         """Store the counts of `event`. `incidents` are the open ones."""
         self._final += event.final
         self._provisional, self._measured_at = event.provisional, event.at
+        if self._first_due_at == inf:
+            self._first_due_at = min((one.due_at for one in (*event.final, *event.provisional)), default=inf)
         self.are_separate = event.period_s == SEPARATE
         self._period_s = PROBE_STEP_S if self.are_separate else event.period_s
         dropped = []
@@ -111,6 +113,9 @@ class IncidentDeliveries:
         mean = _rate(sum(within, self._older.get(incident.id, Availability())))
         first_period = ceil(max(changed_at - 2 * ROUNDING_S - self._begin_at(incident), 0) / self._period_s)
         unchanged = {number: counts for number, counts in periods.items() if number >= first_period}
+        if not self.are_separate and self._first_due_at < inf:
+            # Only some senders were due in the first period of this run.
+            unchanged.pop(self._period_of(incident, self._first_due_at), None)
         current = self._latest(unchanged, whole_periods, Rate(0, 0) if first_period else incident.current)
         if last_at < self._measured_at - KEPT_S:  # the older counts include the time after it
             mean = incident.deliveries

@@ -5,9 +5,10 @@ from the latest trials of each route, back to the last change of that route's fa
 """
 
 from bisect import bisect_left
-from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
-from math import inf
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from math import inf, log
+from operator import attrgetter
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -29,6 +30,9 @@ DIFFERENT = 5.5
 """Two rates or two scopes differ if that makes the trials this much likelier, as a logarithm.
 
 Four successes after four failures reach it. A route with a steady partial loss reaches it in about one evaluation of a hundred."""
+
+HEALED_RATE_MAX = 0.75
+"""With this limit, a node needs at least four successes to reach `DIFFERENT`."""
 
 SWITCHED = 0.9
 """A route whose failure rate has changed by this much has begun or stopped to fail. Chance does not explain that."""
@@ -81,10 +85,16 @@ class DiagnosedSymptom(Symptom):
             self.located = self._shown.with_shown_properties(self.scope, cells, trials)
             shown = self._shown.shown_part(self.located, cells, trials)
             latest, changed_at = self._since_last_changes(trials)
+            healed = {key for rule in shown.rules for key in self._healed(rule, trials)}
+            latest = [one for one in latest if (one.route, one.due_at) not in healed]
             self._failed_now = [trial for trial in latest if trial.shows(self.alarm)]
             present_scope = self._present_scope(
                 shown, latest, [one for one in latest if one.due_at >= changed_at]
             )
+            if healed:  # so it is not everywhere
+                present_scope = replace(
+                    present_scope, rules=tuple(one for one in present_scope.rules if one.conjunctions[0])
+                )
             for rule in present_scope.rules:
                 self.affected.update(one.route for one in self._failed_now if covers(rule, one.labels))
             past_scope = next((one for one in (shown, past_scope) if one.rules), present_scope)
@@ -129,6 +139,26 @@ class DiagnosedSymptom(Symptom):
             if step >= SWITCHED:
                 self.switched_at = max(self.switched_at, of_route[first].due_at)
         return latest, changed_at
+
+    def _healed(self, rule: Rule, trials: Sequence[TrialRecord]) -> Iterator[tuple[Route, float]]:
+        """Yield the failures in `rule` at each node that has worked since, with any build, too often for the rule's failure rate.
+
+        A single route has too few trials to show the end of a partial loss.
+        """
+        wider = tuple(literal for literal in rule.conjunctions[0] if not literal[0].endswith(".build"))
+        near = {labels for labels in {one.labels for one in trials} if matches(wider, labels)}
+        covered = {labels for labels in near if covers(rule, labels)}
+        inside = [one for one in trials if one.labels in covered]
+        failed = [one for one in inside if one.shows(self.alarm)]
+        # A heartbeat counts once at each node.
+        for key in (attrgetter(f"labels.{end}.node", "due_at") for end in ("sender", "receiver") if failed):
+            rate = min(len(set(map(key, failed))) / len(set(map(key, inside))), HEALED_RATE_MAX)
+            last_at = dict(sorted(map(key, failed)))
+            tested = {key(one) for one in trials if one.labels in near}
+            clean = Counter(node for node, at in tested if at > last_at.get(node, inf))
+            yield from (
+                (one.route, one.due_at) for one in failed if clean[key(one)[0]] * -log(1 - rate) >= DIFFERENT
+            )
 
     def _present_scope(
         self, whole: Scope, latest: Sequence[TrialRecord], newest: Sequence[TrialRecord]

@@ -135,7 +135,7 @@ class Excuses:
         `open_ids` are the probes whose results are still to come.
         """
         waiting = {call.heartbeat for calls in self._held.values() for call in calls if call.failed}
-        if self._is_brief:
+        if self._is_brief or self._health.is_ending:
             waiting.clear()
         results = [*self._held_results, *results]
         self._held_results = [result for result in results if result.id in waiting]

@@ -50,6 +50,8 @@ class TextHealth:
     """
 
     def __init__(self, canaries: Iterable[Canary], down_s: float, period_s: float) -> None:
+        self.is_ending = False
+        """True once the run ends. Results then wait for no restart, because no heartbeats are sent until the next run."""
         self.failing_users: set[CanaryName] = set()
         """The users of the probes that fail as accounts. The caller keeps it up to date."""
         self.restart_max_s = 6 * down_s

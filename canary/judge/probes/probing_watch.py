@@ -123,6 +123,12 @@ class ProbingWatch(Watch):
         """The number of heartbeats and probes that await their result, and of incidents that await their first event."""
         return super().unsettled + self._owner.unsettled + sum([judge.unsettled for judge in self._judges])
 
+    def close_remote(self) -> None:
+        super().close_remote()
+        for judge in self._judges:
+            self._health[judge.shard].is_ending = True
+            judge.due_at = self._first_due_at = -inf
+
     def observe_all(self, facts: Sequence[Fact]) -> list[Finding | Batch]:
         # Several facts come together only if all are of the types in `JOINED`, which no function needs.
         fact = facts[-1]

@@ -128,7 +128,7 @@ class Driver:
     def __init__(self, service: Service, shard: str, stream: Any) -> None:
         self._stream, self._store = stream, service.stores.shards[shard]
         self._service, self._world = service, service.world
-        self._record = service.record
+        self._record, self._builds = service.record, dict[str, str]()
         self._chat, self._functions = service.world.chats[shard], service.functions[shard]
 
     @asynccontextmanager
@@ -149,7 +149,9 @@ class Driver:
 
     def _party(self, user: Canary) -> Party:
         node = self._world.node_of(user)
-        return Party(user, PROCESS.get().machine.machine, node.name, node.build.name)
+        return Party(
+            user, PROCESS.get().machine.machine, node.name, node.build.name, self._builds.get(user.name, "")
+        )
 
     @contextmanager
     def _recorded(self, what: str, user: Canary, heartbeat: Heartbeat | None = None) -> Iterator[Party]:
@@ -188,7 +190,10 @@ class Driver:
                 await stack.enter_async_context(self._calling("attach", canary, AttachError))
                 session = await stack.enter_async_context(self._chat.attach(canary))
             self._service.receivers[session.connection] = PROCESS.get()
-            stack.enter_context(self._record.following(session, party._replace(build=session.build)))
+            self._builds[canary.name] = session.build
+            stack.enter_context(
+                self._record.following(session, party._replace(build=session.build, session_build=""))
+            )
             vars(session).update(self._world.shown(canary, session.node, session.build))
             yield session
 

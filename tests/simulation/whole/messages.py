@@ -219,7 +219,7 @@ class Claims:
             case "node":
                 return party.node == self._node(value)
             case "build":
-                return party.build == value
+                return value in (party.build, party.session_build)
             case "region":
                 return party.user.region == value
             case "shard":
@@ -303,7 +303,10 @@ class Claims:
             and following.at < at + EVIDENCE_S
         ):
             return not any(
-                one.kind == "unplugged" and one.touches(failed.at, following.at)
+                (one.kind == "unplugged" and one.touches(failed.at, following.at))
+                or (
+                    one.says & failed.kinds and failed.at < one.until_at < following.at
+                )  # the next one is another fault
                 for one in self._run.disruptions
             )
         # The canaries may have left a node that still loses the messages of other users.

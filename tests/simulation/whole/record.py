@@ -33,6 +33,8 @@ class Party(NamedTuple):
     machine: str
     node: str
     build: str
+    session_build: str = ""
+    """That of the user's last session. No client can know of a later one from a call that fails."""
 
 
 class Use(NamedTuple):
@@ -90,7 +92,8 @@ class Record:
         is_slow = trio.current_time() > use.at + SLOW_S
         if is_slow or isinstance(error, Exception):
             kind = Kind.REJECTED if isinstance(error, SendRefused) else CALL_KINDS[use.what]
-            self.calls.append(use._replace(kinds=frozenset({kind, Kind.UNMEASURED})))
+            kinds = {kind, Kind.UNMEASURED, CALL_KINDS[use.what] if is_slow else kind}
+            self.calls.append(use._replace(kinds=frozenset(kinds)))
             if use.what == "attach" and not self._is_connected(use.sender.user):
                 self.calls.append(use._replace(what="session", kinds=NO_SESSION))
         elif error is None:
