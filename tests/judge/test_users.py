@@ -35,6 +35,7 @@ from canary.events import (
 )
 from canary.judge.bugs import raise_bug
 from canary.judge.incident.owner import Owner
+from canary.judge.incident.restart import can_continue
 from canary.judge.users import UserWatch
 from canary.judge.users.shard import ShardUsers
 from tests.plan_configs import config, plan, shard
@@ -357,3 +358,5 @@ def test_an_account_that_no_test_uses_any_more_is_not_reported_as_working():
     world.judge.note_other_user("east", Visited(prober, prober, world.now, world.now, False, False))
     world.run(250)
     assert (world.changes[-1].change, world.incident.users.untested) == (Change.RESOLVED, (prober,))
+    assert not can_continue(world.opened[0].incident, PLAN)
+    assert can_continue(world.opened[0].incident, replace(PLAN, spare_users={"east": (prober,)}))

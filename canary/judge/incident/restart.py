@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from canary.events import Canary, Incident, Route
 from canary.functions import TEXT
 from canary.plan import Plan
-from canary.probe_plan import ProbeGroup
+from canary.probe_plan import ProbeGroup, probe_users
 
 NOT_PLANNED = "none of its routes is in the plan any more"
 """Why an incident that cannot continue is resolved."""
@@ -19,7 +19,12 @@ def can_continue(incident: Incident, plan: Plan) -> bool:
 
     Its new `plan` must have one of the affected routes, or one of the shards if the incident has no routes because no heartbeat
     could be measured. For the incident of a function, only the probes of this function count, and one of several functions is enough.
+    Of failing accounts, the plan must still have one.
     """
+    if incident.users:
+        accounts = {user.name for user in (*plan.canaries, *probe_users(plan.probes))}
+        if accounts.union(*plan.spare_users.values()).isdisjoint(incident.users.names):
+            return False
     if incident.function == TEXT:
         return _is_measured(incident, plan.canaries, plan.routes)
     return bool(continued_parts(incident, plan.probes))
