@@ -81,7 +81,10 @@ N2_CUT = between(lambda chat: chat.cut("n2"), lambda chat: chat.heal("n2"))
 N2_FROZEN = frozen(lambda chat: chat.processes["n2"])
 GW2_FROZEN = frozen(lambda chat: chat.processes.running["gw2"])
 RELOADED = between(lambda chat: chat.processes["nginx"].send_signal(signal.SIGHUP), lambda chat: None)
-STAYS_SPLIT = between(lambda chat: None, lambda chat: chat.heal())
+STAYS_SPLIT = between(lambda chat: None, lambda chat: None)
+REJOINED = between(
+    lambda chat: [*map(chat.kill, ("n2", "n1"))], lambda chat: [*map(chat.start, ("n1", "n2"))]
+)
 RESTARTED = between(lambda chat: chat.kill(), lambda chat: chat.start())
 
 SENDS = {"rejected", "unacked"}
@@ -117,7 +120,9 @@ NIGHTS = {
     ),
     "ejabberd-read-only": Night(on_ejabberd, [Act("PostgreSQL read-only", READ_ONLY, 50, {"stale", "lost"})]),
     "ejabberd-killed": Night(on_ejabberd, [NODE_KILLED]),
-    "ejabberd-split": Night(on_ejabberd, [NODE_FROZEN, SPLIT], pages=2),  # its repair stops both nodes
+    "ejabberd-split": Night(
+        on_ejabberd, [NODE_FROZEN, SPLIT, Act("both stopped", REJOINED, 20, SESSIONS, is_total=True)], pages=2
+    ),
     "nginx-reload": Night(behind_nginx, [Act("nginx reloaded", RELOADED, 40, set())], pages=0),
     "nginx-redis": Night(behind_nginx, [REDIS_REFUSES]),
     "nginx-frozen": Night(
