@@ -12,6 +12,8 @@ from canary.judge.incident.history import ARRIVED, TrialRecord
 DEPLOYS_MAX = 1000
 """Deploys and builds of nodes that are kept, the latest ones. A shard may report new node names without end."""
 
+LEFT_BUILDS_MAX = 20
+
 BEFORE_S = 600.0
 """A deploy is reported with an incident if it is at most this much older than the onset."""
 
@@ -46,6 +48,7 @@ class Nodes:
         """When each canary last renewed its session on another node."""
         self._build_of: dict[CanaryName, str] = {}
         """The build of each canary's latest session."""
+        self._left_builds = deque[str](maxlen=LEFT_BUILDS_MAX)
         self._builds: dict[tuple[str, str], _SeenBuild] = {}
         """By shard and node. The node with the oldest session is first."""
         self._deploys: deque[Deploy] = deque(maxlen=DEPLOYS_MAX)
@@ -70,6 +73,9 @@ class Nodes:
         if (seen := self._builds.get((canary.shard, node))) and seen.at > fact.at:
             self._build_of[canary.name] = seen.build  # a user of the probes may report an old session
             return
+        before = self._build_of.get(canary.name, fact.earlier_build)
+        if before not in (fact.build, *self._left_builds):
+            self._left_builds.append(before)
         self._build_of[canary.name] = fact.build
         # Without a node's name, two builds may be two nodes behind one address.
         if node and fact.build not in ("", UNKNOWN):
@@ -122,7 +128,9 @@ class Nodes:
             if shard in self.balanced.intersection(incident.shards)
             and seen.at > self.closed_at.get(node, -inf)
         }
-        suspects = {deploy.build for deploy in incident.deploys} or _suspect_builds(incident, ())
+        # Sessions cannot show the end of a build that has only answered calls, as after an upgrade without a restart.
+        met = {*self._left_builds, *incident.withdrawn_builds, *incident.cleared_builds}
+        suspects = {deploy.build for deploy in incident.deploys} or _suspect_builds(incident, ()) & met
         return tuple(sorted(suspects - running - {UNKNOWN}))
 
     def outages(self, shards: Collection[str], now: float) -> tuple[Outage, ...]:

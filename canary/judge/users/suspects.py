@@ -81,7 +81,7 @@ class Suspects:
     def note_failure(self, visit: Visited, is_further: bool) -> Suspect | None:
         """Count a failed visit. Return the suspect, which is then removed, if it has failed often enough.
 
-        `is_further` is True if another account of the shard has failed already.
+        `is_further` is True if another account of the shard has failed in this way.
         """
         suspect = self.add(visit.user, visit.canary, visit.began_at, sends=False)
         suspect.sends = visit.can_receive is not False

@@ -106,8 +106,7 @@ class Record:
         lag_s = message.readable_at - message.committed_at
         # Until the audit window ends, no client can distinguish a store that has lost a message from one that lags.
         kinds = {Kind.STALE} if lag_s or not message.stored else set()
-        if lag_s > window_s or not (message.stored if what == "stored" else message.replayable):
-            kinds.add(Kind.LOST if what == "stored" else Kind.UNREPLAYED)
+        kinds |= _absences(message, window_s) & {Kind.LOST if what == "stored" else Kind.UNREPLAYED}
         heartbeat = message.heartbeat
         if sender := self.senders.get(heartbeat.id):
             self.lookups[what, heartbeat.id, asker] = Use(
@@ -159,7 +158,15 @@ class Record:
             is_closed_first = connection.until_at < at + config.heartbeat.pause_allowance_s
             if delivery.heard_at or delivery.withheld or not is_closed_first:
                 kinds = _delivery_kinds(delivery, at, config) | connection.flaws.get(name, set())
+                if not delivery.heard_at:
+                    kinds |= _absences(truth.messages[name], config.heartbeat.audit_window_s)
                 yield Use(at, "delivery", sender, connection.party, kinds, delivery.withheld, heartbeat)
+
+
+def _absences(message: Message, window_s: float) -> set[Kind]:
+    is_in_time = message.readable_at <= message.committed_at + window_s
+    kept = {Kind.LOST: message.stored, Kind.UNREPLAYED: message.replayable}
+    return {kind for kind, is_kept in kept.items() if not (is_kept and is_in_time)}
 
 
 def _delivery_kinds(delivery: Delivery, due_at: float, config: Config) -> frozenset[Kind]:
