@@ -53,7 +53,7 @@ from canary.judge.own_health.blind import Attempt, BlindDetector
 from canary.judge.pager import Pager, earliest
 from canary.judge.renewals import EarlyRenewals
 from canary.judge.users import UserWatch
-from canary.probe_plan import ProbeGroup, probe_users
+from canary.probe_plan import ProbeGroup
 
 JOINED = frozenset({Received, Sent, Acked, Alive})
 """The frequent facts, of which `Watch.observe_all` accepts several in one call. Only the ledger needs them."""
@@ -108,9 +108,7 @@ class Watch:
         channels = {shard.name: shard.channels for shard in config.shards}
         self._remote = RemoteSenders(remote_senders, canaries, channels, config.heartbeat)
         self._owner = owner = Owner(carried, probes, wall_offset_s, new_id, on_bug)
-        self._users = UserWatch(
-            config, canaries, spare_users, owner, {user.name for user in probe_users(probes)}
-        )
+        self._users = UserWatch(config, canaries, spare_users, owner)
         self._listed = ListedNodes(owner)
         self._pager = Pager(
             config.heartbeat,

@@ -217,8 +217,6 @@ def test_an_incident_ends_if_the_configuration_no_longer_has_its_users():
     before.break_users(SPARES[0])
     before.run(60)
     world = World([replace_field(before.incident, users=FailingUsers(("east-user-east-40",), 48))])
-    world.run(1)
-    assert not world.incident.is_failing
     world.run(310)
     assert world.changes[-1].change is Change.RESOLVED
 

@@ -1,7 +1,7 @@
 """Chooses the visits in one shard and the account of each canary, and draws the conclusions from both."""
 
 from collections import deque
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf
 
@@ -48,7 +48,8 @@ RETURN_S = 5.0
 """The time between two requests that a canary use its own account again."""
 
 UNTESTED_S = 240.0
-"""A failed account that gets no visits leaves the incident after so long without a further failure. It is that of a probe."""
+"""A failed account that gets no visits leaves the incident after so long without a further failure. It is that of a probe, or the
+configuration no longer has it."""
 
 LOST_S = 120.0
 """A visit without a result for so long was interrupted by a bug."""
@@ -81,7 +82,6 @@ class ShardUsers:
         heartbeats: Heartbeats,
         failed: FailedUsers,
         held: HeldFailures,
-        probers: Collection[CanaryName] = (),
     ) -> None:
         self._signs, self._held, self._failed = Signs(), held, failed
         self._seats = {canary.name: _Seat(canary, canary.name) for canary in canaries}
@@ -91,8 +91,6 @@ class ShardUsers:
         self._round = deque(spares)
         """The spare users. The one that visited last is at the end."""
         self._accounts = {*self._seats, *spares}
-        self._unplanned = failed.users.keys() - self._accounts - set(probers)
-        """The failed accounts of an earlier run that the configuration no longer has."""
         self._worked_at: dict[CanaryName, float] = {}
         """When each account last passed a whole visit, unless it has failed one since."""
         self._suspects = Suspects(is_balanced(canaries))
@@ -316,8 +314,7 @@ class ShardUsers:
         self._started_at = min(self._started_at, now)
         for name, user in self._failed.users.items():
             is_visited = bool(self._round) and name in self._accounts
-            is_quiet = now > max(user.failed_at, self._started_at) + UNTESTED_S
-            if name in self._unplanned or (is_quiet and not is_visited):
+            if not is_visited and now > max(user.failed_at, self._started_at) + UNTESTED_S:
                 self._failed.note_success(name, now, is_tested=False)
 
     def _next_visit(self, now: float) -> VisitDue | None:

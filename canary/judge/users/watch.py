@@ -1,6 +1,6 @@
 """Passes facts and findings to the judge of each shard's accounts."""
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 
 from canary.config import Config
@@ -43,9 +43,7 @@ class UserWatch:
         canaries: Sequence[Canary],
         spare_users: Mapping[str, Sequence[CanaryName]],
         owner: Owner,
-        probers: Collection[CanaryName] = (),
     ) -> None:
-        self._probers = probers
         self._config, self._canaries, self._spare_users, self._owner = config, canaries, spare_users, owner
         self._shards: dict[str, Guard[ShardUsers]] = {}
         self._shard_of: dict[CanaryName, Guard[ShardUsers]] = {}
@@ -64,7 +62,7 @@ class UserWatch:
 
         def make() -> ShardUsers:
             failed = FailedUsers(shard, pool, hosts, self._config.detection.resolve_hold_s, self._owner)
-            return ShardUsers(canaries, spares, self._config.heartbeat, failed, held, self._probers)
+            return ShardUsers(canaries, spares, self._config.heartbeat, failed, held)
 
         self._shards[shard] = Guard(PART, make, self._owner.on_bug)
         self._shard_of |= {canary.name: self._shards[shard] for canary in canaries}

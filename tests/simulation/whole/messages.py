@@ -96,7 +96,9 @@ class Claims:
     def falsehoods(self, at: float) -> Iterator[Falsehood]:
         """Yield what is false if the message is read at this time."""
         for part in self._incident.by_function:
-            if part.has_stopped or self._incident.has_stopped:
+            if part.restarting:
+                yield from self._false_restarts(part, at)
+            elif part.has_stopped or self._incident.has_stopped:
                 yield from self._false_recovery(part, at)
             elif part.function == TEXT:
                 yield from self._false_of_text(part, at)
@@ -146,6 +148,12 @@ class Claims:
             for rule in incident.scope.rules:
                 yield from self._false_rule(rule, frozenset(kinds), at)
             yield from self._false_limit(incident, at)
+
+    def _false_restarts(self, ticket: Incident, at: float) -> Iterator[Falsehood]:
+        restarted = [node for when, node in self._run.site.stage.world.truth.restarts if when < at]
+        for name in ticket.restarting:
+            if (times := restarted.count(self._node(name))) < 3:
+                yield Falsehood("place", f"{name} keeps restarting", f"it did so {times} times")
 
     def _down_since(self, at: float) -> float | None:
         from_at = at - self._known_s - STEP_S
