@@ -5,6 +5,7 @@ from functools import partial
 import pytest
 import trio
 
+from canary.fleet.extra.traffic import Budget, Questions
 from tests.simulation.whole import disruptions, promises
 from tests.simulation.whole.injection import inject_everywhere
 from tests.simulation.whole.play import Run, simulated
@@ -147,6 +148,15 @@ def test_a_bug_in_any_long_lived_task_ends_only_that_part():
     injections = inject_everywhere(1, {"edit", "idle_session"})
     assert injections.failures == []
     assert len(injections.places) > 20
+
+
+@pytest.mark.slow
+def test_extra_heartbeats_without_a_limit_are_detected(monkeypatch):
+    monkeypatch.setattr(Questions, "are_open", lambda *_: True)
+    monkeypatch.setattr(Budget, "spend", lambda *_: True)
+    monkeypatch.setattr("tests.simulation.whole.play.RECOVERY_MAX_S", 1.0)
+    with simulated(options(agents=1, speedup=2, period_s=2.0), partial(lose_messages, lasting_s=30.0)) as run:
+        assert list(promises.spared(run))
 
 
 @pytest.mark.slow
