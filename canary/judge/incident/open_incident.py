@@ -44,6 +44,7 @@ from canary.judge.incident.escalation import LATER_S, NEARLY_ALL, Escalation
 from canary.judge.incident.history import ARRIVED, TrialChange, TrialHistory, TrialRecord
 from canary.judge.incident.lookups import LASTING_S, LookupResults
 from canary.judge.incident.plain import blank_incident, with_alarm
+from canary.judge.incident.recovery import STOPPED_S
 from canary.judge.incident.scope import add_region, covers, matches, remove_region, rule_set, spell
 from canary.judge.incident.symptom import OVERTAKEN_S, Claim, Symptom
 
@@ -239,6 +240,9 @@ class OpenIncident:
         before, cleared = self.incident.recovering, self.incident.cleared_builds
         withdrawn, had_paused = self.incident.withdrawn_builds, self.incident.has_paused
         self._endings = {kind: symptom.ending(now) for kind, symptom in self.symptoms.items()}
+        last_at = max(one.last_failure_at for one in self._endings.values())
+        if self._outages and last_at - self._period_s < self._outages_seen_at < now - 2 * STOPPED_S:
+            is_unseen = True  # the nodes that were down have had sessions since
         endings = [one._replace(is_awaited=one.is_awaited or is_doubtful) for one in self._endings.values()]
         self.incident = self._course.follow(self.incident, endings, now, self._hold_s, gone_builds, is_unseen)
         after = self.incident.recovering

@@ -171,7 +171,8 @@ def _absences(message: Message, window_s: float) -> set[Kind]:
 
 def _delivery_kinds(delivery: Delivery, due_at: float, config: Config) -> frozenset[Kind]:
     if not delivery.heard_at:
-        return frozenset({Kind.UNDELIVERED})
+        # If it was not withheld, it was still under way when the session ended.
+        return frozenset({Kind.UNDELIVERED} if delivery.withheld else {Kind.UNDELIVERED, Kind.LATE})
     latency_s = delivery.heard_at[0] - due_at
     holds = {
         # Until a message arrives, it is not known that it is only late.
