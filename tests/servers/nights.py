@@ -121,7 +121,9 @@ NIGHTS = {
     "ejabberd-read-only": Night(on_ejabberd, [Act("PostgreSQL read-only", READ_ONLY, 50, {"stale", "lost"})]),
     "ejabberd-killed": Night(on_ejabberd, [NODE_KILLED]),
     "ejabberd-split": Night(
-        on_ejabberd, [NODE_FROZEN, SPLIT, Act("both stopped", REJOINED, 20, SESSIONS, is_total=True)], pages=2
+        on_ejabberd,
+        [NODE_FROZEN, SPLIT, Act("both stopped", REJOINED, 20, {*SESSIONS, "undelivered"}, is_total=True)],
+        pages=2,
     ),
     "nginx-reload": Night(behind_nginx, [Act("nginx reloaded", RELOADED, 40, set())], pages=0),
     "nginx-redis": Night(behind_nginx, [REDIS_REFUSES]),
