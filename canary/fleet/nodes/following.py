@@ -240,9 +240,8 @@ class Following:
             occupants = self._occupants.get(user)
             if occupants is not None and due_at >= occupants.seat.arrived_at:
                 occupants.seat.note_failure(due_at)
-                for (
-                    client
-                ) in occupants.clients:  # at once, because the page and a reload may follow within a second
+                # At once, because the page and a reload may follow within a second.
+                for client in occupants.clients:
                     self._remember(client.canary, due_at)
 
 
