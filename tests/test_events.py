@@ -48,6 +48,16 @@ def test_ids_stay_the_same_from_release_to_release():
     assert BEAT.traceparent == "00-aca2e7477ccd2db21d47a8895e334158-e3b1cb4f22a0ff0a-01"
 
 
+def test_many_heartbeats_have_as_many_traces_and_spans():
+    beats = [
+        replace(BEAT, id=HeartbeatId(f"{epoch}.{sender}.{seq}"))
+        for epoch in ("18c", "18d")
+        for sender in ("a", "b")
+        for seq in range(500)
+    ]
+    assert len({beat.trace_id for beat in beats}) == len({beat.send_span_id for beat in beats}) == len(beats)
+
+
 def test_a_fact_cannot_be_changed_and_compares_by_value():
     assert replace(BEAT) == BEAT
     with pytest.raises(AttributeError):

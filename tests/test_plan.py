@@ -17,6 +17,7 @@ from canary.plan import Plan, gate_fleet, make_plan, of_shards, shape_of, spot_c
 from tests.plan_configs import TWO, config, plan, shard
 
 STREAM = CAPABILITIES.limits
+LANES = 4
 
 
 def refused(of: Config, *regions: str) -> list[str]:
@@ -40,6 +41,19 @@ def test_agents_for_different_shards_together_have_the_plan_of_one_agent():
         assert plan(of_shards(TWO, names)).canaries == plan(TWO).canaries
     with pytest.raises(ConfigError, match="there is no shard `mars`; there are east, west"):
         of_shards(TWO, ("mars",))
+
+
+def test_only_the_shards_own_region_sends_and_every_watching_region_listens():
+    made = plan(TWO)
+    assert {canary.name for canary in made.canaries if canary.sends} == {
+        f"{name}-at-{name}-{node}" for name in ("east", "west") for node in (1, 2, 3)
+    }
+    assert len(made.canaries) == 12
+    assert len(made.routes_of("east")) == len(made.routes_of("west")) == 3 * 6
+    assert {route.sender for route in made.routes_of("east")} == {
+        f"east-at-east-{node}" for node in (1, 2, 3)
+    }
+    assert set(made.routes_of("east")) | set(made.routes_of("west")) == set(made.routes)
 
 
 def test_no_route_leads_from_one_shard_to_another():
@@ -191,6 +205,20 @@ def test_a_plan_without_a_route_is_refused():
     assert refused(unsent, "west") == ["regions: no route: west watches no shard on which a region sends"]
 
 
+@given(st.integers(1, 5), st.sampled_from([1.0, 2.5, 10.0]), st.integers())
+def test_the_senders_of_a_shard_are_spread_evenly_over_the_period(senders: int, period_s: float, seed: int):
+    both = config(
+        shard("east", senders), shard("west"), period_s=period_s, east=("east",), west=("west", "east")
+    )
+    made = plan(both, seed=seed, outsiders=True)
+    phases = sorted(phase for name, phase in made.phase_s.items() if name.startswith("east-"))
+    assert len(phases) == senders
+    assert all(0 <= phase < period_s for phase in phases)
+    following = [*phases[1:], phases[0] + period_s]
+    gaps = [after - before for before, after in zip(phases, following, strict=True)]
+    assert gaps == pytest.approx([period_s / senders] * senders)
+
+
 def test_four_shards_get_their_heartbeats_at_the_same_moments():
     """The agent then wakes less often. Two agents still send at different moments."""
     names = [f"s{number}" for number in range(5)]
@@ -318,6 +346,16 @@ def shapes(sender: CanaryName, start: int = 0) -> list[Shape]:
     return [shape_of(sender, seq, CHANNELS) for seq in range(start, start + ROTA)]
 
 
+@given(st.sampled_from(SENDERS), st.integers(0, 10**9))
+def test_a_sequence_of_message_shapes_has_the_same_share_of_each_feature_wherever_it_begins(
+    sender: CanaryName, start: int
+):
+    rota = shapes(sender, start)
+    assert sum(shape.channel == CHANNELS[1] for shape in rota) == ROTA * 2 // 5
+    assert sum(shape.size == "large" for shape in rota) == ROTA * 2 // 7
+    assert sum(shape.text == "unicode" for shape in rota) == ROTA // 3
+
+
 def test_every_combination_of_message_features_occurs_and_the_features_are_independent():
     rota = shapes(SENDERS[0])
     for channel, size, text in product(CHANNELS, ("small", "large"), ("ascii", "unicode")):
@@ -373,6 +411,16 @@ def places(made: Plan) -> set[tuple[str, str]]:
     return {(canary.url, canary.node) for canary in made.canaries}
 
 
+def test_a_spot_check_shares_no_users_and_no_channels_with_the_running_agents():
+    watching, checking = plan(TWO), plan(spot_check(TWO))
+    assert not {canary.name for canary in watching.canaries} & {canary.name for canary in checking.canaries}
+    assert not {shard.channel for shard in watching.config.shards} & {
+        shard.channel for shard in checking.config.shards
+    }
+    assert len(checking.routes) == len(watching.routes)
+    assert places(checking) == places(watching)
+
+
 def test_a_spot_check_has_every_heartbeat_looked_up():
     assert plan(spot_check(TWO)).config.heartbeat.audit_each == 1
 
@@ -405,6 +453,15 @@ def test_a_spot_check_from_several_regions_sends_from_the_shards_own_region():
     }
 
 
+def test_a_gates_fleet_has_users_and_channels_of_its_own_and_keeps_every_limit():
+    gate, watching = plan(gate_fleet(TWO)), plan(TWO)
+    assert not {canary.name for canary in gate.canaries} & {canary.name for canary in watching.canaries}
+    assert not {one.channel for one in gate.config.shards} & {one.channel for one in TWO.shards}
+    assert len({one.channel for one in gate.config.shards}) == LANES
+    assert len(gate.routes) == LANES * len(watching.routes)
+    assert places(gate) == places(watching)
+
+
 def test_a_gate_uses_only_the_selected_shards():
     assert {one.name.partition("-")[0] for one in gate_fleet(TWO, ("west",)).shards} == {"west"}
     with pytest.raises(ConfigError, match="there is no shard `north`"):
@@ -424,7 +481,7 @@ def test_one_sender_soon_uses_every_channel_and_three_do_in_a_third_of_the_time(
     assert used("1", 1.3 * number) == used("123", 1.3 * -(-number // 3)) == set(many(number))
 
 
-@pytest.mark.parametrize("number", [3, 7, 24])
+@pytest.mark.parametrize("number", [3, 7, 10, 21, 24])
 def test_each_of_many_channels_gets_every_kind_of_heartbeat_and_two_in_a_row(number: int):
     rota = [shape_of(SENDERS[0], seq, many(number)) for seq in range(200 * number)]
     for channel in many(number):

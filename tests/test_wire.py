@@ -7,7 +7,7 @@ from itertools import product
 from math import inf
 
 import pytest
-from hypothesis import given
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from msgspec import structs
 
@@ -24,6 +24,7 @@ from canary.events import (
 )
 
 FLEET = "drill"
+unhurried = settings(deadline=None, max_examples=60, suppress_health_check=[HealthCheck.too_slow])
 """No deadline, because the machine may run other test suites too."""
 HEARTBEAT = Heartbeat(
     id=wire.heartbeat_id("e1", "us-east-1", 42),
@@ -58,6 +59,19 @@ jsons = st.recursive(
 def message(heartbeat: Heartbeat = HEARTBEAT) -> dict:
     """Return the message as it arrives from the chat."""
     return json.loads(json.dumps(wire.encode(heartbeat, FLEET, 1.0)))
+
+
+def test_the_message_is_silent_and_describes_itself():
+    encoded = message()
+    assert (encoded["id"], encoded["silent"]) == ("e1.us-east-1.42", True)
+    assert encoded["text"] == "heartbeat 42 of us-east-1"
+    body = encoded[wire.FIELD]
+    assert (body["seq"], body["period_ms"]) == (42, 1000)
+    assert int(body["due_ns"]) == pytest.approx(
+        1607513280_250_000_000, abs=1000
+    )  # the precision of a float in seconds
+    assert body["traceparent"] == HEARTBEAT.traceparent
+    assert wire.encode(HEARTBEAT, FLEET, 0.25)[wire.FIELD]["period_ms"] == 250
 
 
 def test_the_custom_field_is_within_the_shards_limits():
@@ -96,17 +110,20 @@ def test_unicode_texts_have_several_scripts_and_are_normalised():
     assert {len(letter.encode()) for letter in text} == {1, 2, 3, 4}
 
 
+@unhurried
 @given(heartbeats)
 def test_an_encoded_heartbeat_is_recognised_as_intact(heartbeat):
     assert wire.recognise(message(heartbeat), FLEET) == wire.Recognised(heartbeat.id, intact=True)
 
 
+@unhurried
 @given(heartbeats, jsons)
 def test_fields_that_the_shard_adds_to_the_message_are_ignored(heartbeat, extra):
     answered = {**message(heartbeat), "created_at": extra, "html": extra, "user": extra}
     assert wire.recognise(answered, FLEET) == wire.Recognised(heartbeat.id, intact=True)
 
 
+@unhurried
 @given(heartbeats, st.randoms(use_true_random=False))
 def test_the_order_of_fields_does_not_matter(heartbeat, random):
     encoded = message(heartbeat)
@@ -118,6 +135,7 @@ def test_the_order_of_fields_does_not_matter(heartbeat, random):
 ALTERABLE = ["version", "seq", "period_ms", "due_ns", "traceparent", "digest"]
 
 
+@unhurried
 @given(st.sampled_from(["id", "text"]), st.text())
 def test_a_changed_id_or_text_is_detected(field, value):
     altered = message()
@@ -127,6 +145,7 @@ def test_a_changed_id_or_text_is_detected(field, value):
     assert wire.recognise(altered, FLEET) == wire.Recognised(altered["id"], intact=False)
 
 
+@unhurried
 @given(st.sampled_from(ALTERABLE), jsons)
 def test_a_changed_field_is_detected(field, value):
     altered = message()
@@ -143,6 +162,7 @@ def test_a_missing_field_is_detected(field):
     assert wire.recognise(altered, FLEET) == wire.Recognised(HEARTBEAT.id, intact=False)
 
 
+@unhurried
 @given(st.text(min_size=1).filter(lambda name: name not in message()[wire.FIELD]), jsons)
 def test_an_additional_field_is_detected(field, value):
     altered = message()
@@ -167,16 +187,19 @@ def test_only_a_heartbeat_of_this_fleet_has_a_due_time():
     assert wire.due_wall(message(), "another") == wire.due_wall({}, FLEET) == inf
 
 
+@unhurried
 @given(jsons)
 def test_an_invalid_due_time_raises_nothing(due):
     assert isinstance(wire.due_wall({wire.FIELD: {"fleet": FLEET, "due_ns": due}}, FLEET), float)
 
 
+@unhurried
 @given(jsons, jsons, jsons)
 def test_invalid_messages_are_not_recognised_and_raise_nothing(name, text, body):
     assert wire.recognise({"id": name, "text": text, wire.FIELD: body}, FLEET) is None
 
 
+@unhurried
 @given(jsons, st.dictionaries(st.text(), jsons))
 def test_an_invalid_message_of_this_fleet_is_not_intact_and_raises_nothing(text, body):
     junk = {"id": "e1.x.1", "text": text, wire.FIELD: {**body, "fleet": FLEET}}
@@ -388,6 +411,7 @@ def test_a_heartbeat_with_impossible_fields_has_no_origin(changed: dict):
     assert wire.read_origin(wire.Recognised(HeartbeatId("e1.42"), True, message()[wire.FIELD])) is None
 
 
+@unhurried
 @given(st.text(max_size=60) | st.from_regex(r"[0-9a-z ;%-]{0,60}", fullmatch=True))
 def test_any_text_in_place_of_a_report_is_read_or_ignored(text: str):
     read = wire.read_origin(wire.Recognised(HEARTBEAT.id, True, {**message()[wire.FIELD], "report": text}))

@@ -6,6 +6,20 @@ from canary.config import listen_address
 from canary.config.addresses import is_host
 
 
+@pytest.mark.parametrize(
+    ("text", "address"),
+    [
+        ("127.0.0.1:9464", ("127.0.0.1", 9464)),
+        ("localhost:0", ("localhost", 0)),
+        ("[::1]:65535", ("::1", 65535)),
+        ("[FE80::1%eth0]:9464", ("FE80::1%eth0", 9464)),
+        ("0.0.0.0:9464", ("0.0.0.0", 9464)),
+    ],
+)
+def test_an_address_is_split_into_host_and_port(text, address):
+    assert listen_address(text) == address
+
+
 @pytest.mark.parametrize("text", [":9464", "[::]:9464", "[0:0:0:0:0:0:0:0]:9464", ":::9464", "9464"])
 def test_every_way_to_write_all_addresses_has_the_same_result(text):
     assert listen_address(text) == ("", 9464)

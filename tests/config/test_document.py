@@ -180,6 +180,15 @@ def test_the_error_about_a_missing_secret_of_the_demo_names_the_command_that_cre
         parse(text, {}, read_file, {"stream": CAPABILITIES})
 
 
+def test_errors_without_a_line_come_first():
+    with pytest.raises(ConfigError) as invalid:
+        read('[heartbeat]\nperiod = "0s"\n')
+    assert str(invalid.value).splitlines() == [
+        "shards: missing",
+        "line 2: heartbeat.period: must be longer than 0s",
+    ]
+
+
 class Drivers(dict[str, Capabilities]):
     """The installed drivers, of which `pigeon` lacks a library."""
 

@@ -29,9 +29,11 @@ from canary.config import (
     seconds,
 )
 from canary.drivers.stream import CAPABILITIES
+from tests.proving import ROOT
 
 DRIVERS = {"stream": CAPABILITIES}
 CANARIES_MAX = 100
+SHIPPED = ROOT / "regions.toml"
 SMALL = """\
 [regions.east]
 watches = ["east"]
@@ -68,6 +70,31 @@ def changed(before: str, after: str) -> str:
 
 
 # --- what is right -------------------------------------------------------------------------------------------------
+
+
+def test_the_shipped_configuration_is_valid_and_has_the_documented_values():
+    config = parse(SHIPPED.read_text(), {}, lambda path: f"the secret in {path}", DRIVERS)
+    assert config.fleet == "demo"
+    assert [shard.name for shard in config.shards] == ["us-east", "singapore"]
+    assert config.shard("singapore").secret.reveal() == "the secret in .cluster/secret"
+    assert [entry.name for entry in config.shard("us-east").entries] == [
+        "us-east-1",
+        "us-east-2",
+        "us-east-3",
+    ]
+    assert config.shard("us-east").entries[0].seen_from == {"singapore": "http://127.1.2.1:8800"}
+    assert config.heartbeat == Heartbeats()
+    assert config.detection == replace(Detection(), resolve_hold_s=10.0)
+    assert config.traces.endpoint == "http://127.0.0.1:4318"
+
+
+def test_a_missing_key_has_its_default():
+    config = read(SMALL)
+    assert (config.fleet, config.heartbeat, config.detection) == ("canary", Heartbeats(), Detection())
+    assert (config.traces, config.metrics, config.journal) == (Traces(), Metrics(), Retention())
+    assert config.agent == OwnHealth((), 60.0)
+    assert config.shard("east").region == "east"
+    assert config.region("east").watches == ("east",)
 
 
 def test_the_defaults_are_those_that_fleets_rely_on():
@@ -613,6 +640,38 @@ def mistakes(text: str) -> list[str]:
 
 def test_a_configuration_without_alerts_has_no_destinations():
     assert read(SMALL).alerts == Alerts()
+
+
+def test_alertmanager_webhook_and_slack_destinations_are_read():
+    alerts = told("""
+[alerts]
+runbook = "https://wiki.example.com/{kind}"
+[alerts.oncall]
+kind = "alertmanager"
+urls = ["http://am-1:9093/", "http://am-2:9093"]
+user = "canary"
+token_env = "TOKEN"
+[alerts.hook]
+kind = "webhook"
+url = "https://hook.example.com/in"
+secret_env = "HOOK"
+[alerts.chat]
+kind = "slack"
+url_env = "CHAT"
+""")
+    assert alerts.runbook == "https://wiki.example.com/{kind}"
+    assert alerts.destinations == (
+        Destination(
+            "oncall",
+            "alertmanager",
+            (Secret("http://am-1:9093/"), Secret("http://am-2:9093")),
+            Secret("hush"),
+            "canary",
+        ),
+        Destination("hook", "webhook", (Secret("https://hook.example.com/in"),), Secret(KEY)),
+        Destination("chat", "slack", (Secret("https://chat.example.com/services/hush/"),)),
+    )
+    assert "hush" not in repr(alerts)
 
 
 def test_pagerduty_email_and_a_heartbeat_need_few_keys():

@@ -2,6 +2,7 @@
 
 import gzip
 import tracemalloc
+import zlib
 from math import inf
 
 import httpx
@@ -147,6 +148,32 @@ async def test_a_redirect_is_returned_to_a_caller_that_handles_it(serve, calls):
     assert (response.status_code, response.headers["location"]) == (302, "/y")
 
 
+async def test_a_call_has_the_headers_of_canary_and_its_connection_is_closed_at_the_end(nursery):
+    heads, closed = [], trio.Event()
+
+    async def handle(stream: trio.SocketStream) -> None:
+        async for data in stream:
+            heads.append(data.decode().lower())
+            await stream.send_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+        closed.set()
+
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    nursery.start_soon(trio.serve_listeners, handle, [listener])
+    there = canary_at(f"http://127.0.0.1:{listener.socket.getsockname()[1]}")
+    calls = Calls(Sockets(), "Chat", {"X-Own": "1"})
+    first, last = (structs.replace(there, name=CanaryName(name)) for name in ("first", "last"))
+    calls.request(first, "GET", "/x")  # each canary has a client of its own
+    await calls.send(there, calls.request(there, "POST", "/x", body={"a": 1}))
+    calls.request(last, "GET", "/x")
+    assert not closed.is_set()
+    await calls.aclose()
+    with trio.fail_after(HANG_S):
+        await closed.wait()
+    for line in ("accept-encoding: identity", "content-type: application/json", "x-own: 1"):
+        assert f"\r\n{line}\r\n" in heads[0]
+    assert "\r\nuser-agent: canary-fleet/" in heads[0]
+
+
 @pytest.mark.parametrize(("body", "content"), [(None, b""), ({}, b"{}"), ({"a": [1]}, b'{"a":[1]}')])
 async def test_an_empty_body_is_sent_as_an_object(calls, body, content):
     """Matrix refuses a call to join a room that has no JSON object."""
@@ -169,6 +196,16 @@ async def test_the_largest_allowed_answer_is_returned(serve, calls):
     there = await serve(answer(bytes(ANSWER_BYTES_MAX)))
     response = await calls.look(there, calls.request(there, "GET", "/x"))
     assert len(response.content) == ANSWER_BYTES_MAX
+
+
+@pytest.mark.parametrize(
+    ("packing", "pack"), [("identity", bytes), ("gzip", gzip.compress), ("deflate", zlib.compress)]
+)
+async def test_an_answer_is_returned_unpacked(serve, calls, packing, pack):
+    body = pack(b"[1]")
+    there = await serve(answer(body, "404 Not Found", f"Content-Encoding: {packing}", "X-Node: n1"))
+    response = await calls.look(there, calls.request(there, "GET", "/x"))
+    assert (response.status_code, response.content, response.headers["x-node"]) == (404, b"[1]", "n1")
 
 
 @pytest.mark.parametrize("sent", [answer(bytes(100))[:-50], answer()[:10], b""])

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 import pytest
 import trio
 
-from canary.drivers import Receipt
+from canary.drivers import Receipt, SessionEnded
 from canary.drivers.driver import as_direct
 from canary.events import HeartbeatId, Stamp
 
@@ -27,6 +27,16 @@ class QueueSession:
             if isinstance(item, Exception):
                 raise item
             yield item
+
+
+async def test_all_receipts_are_passed_before_the_end_is_raised():
+    inner, taken = QueueSession(*RECEIPTS, SessionEnded("closed")), []
+    session = as_direct(inner)
+    with pytest.raises(SessionEnded, match="closed"):
+        await session.pass_receipts(taken.append)
+    inner.alive_at = 7.0
+    assert (taken, session.alive_at, session.node, session.connection) == (RECEIPTS, 7.0, "n", "c")
+    assert as_direct(session) is session
 
 
 async def test_what_arrives_after_a_stop_is_passed_by_the_next_call():

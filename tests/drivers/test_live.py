@@ -178,6 +178,19 @@ async def test_reading_stops_with_the_sixteenth_unread_message_and_goes_on_when_
     assert not link.is_paused
 
 
+async def test_reading_goes_on_when_a_function_takes_the_messages():
+    link, websocket = await opened()
+    messages = [b"%d" % number for number in range(20)]
+    for message in messages[:16]:
+        link.receive(frame_of(message), ARRIVED)
+    taken = []
+    websocket.listen(lambda message, _: taken.append(message), lambda: None)
+    assert not link.is_paused
+    for message in messages[16:]:
+        link.receive(frame_of(message), ARRIVED)
+    assert (taken, link.is_paused) == (messages, False)
+
+
 async def test_a_connection_with_unread_messages_is_read_again_when_it_is_closed(autojump_clock):
     """The answer of the chat comes after these messages."""
     link, websocket = await opened()
@@ -229,6 +242,18 @@ async def test_a_session_that_has_just_received_data_sends_no_ping(nursery, auto
         await trio.sleep_until(began_at + checked_after_s)
         assert link.pings() == pings
     nursery.cancel_scope.cancel()
+
+
+async def test_a_session_whose_receipts_are_no_longer_taken_is_not_checked(autojump_clock):
+    link, websocket = await opened()
+    session = QuietSession(websocket)
+    session._start()
+    async with reactor_running():
+        with trio.move_on_after(1):
+            await session.pass_receipts(pytest.fail)
+        await trio.sleep(60)
+        assert session.is_open
+    assert link.pings() == 0
 
 
 async def test_a_session_that_is_read_again_is_checked_as_often_as_before(autojump_clock):
@@ -292,6 +317,15 @@ async def test_a_bug_in_the_function_that_takes_receipts_ends_its_session(canari
         await trio.testing.wait_all_tasks_blocked()
         link.receive(frame_of(json.dumps(event).encode()), ARRIVED)
     assert not session.is_open
+
+
+async def test_who_listens_after_the_end_learns_of_it_and_of_its_cause():
+    link, websocket = await opened()
+    link.failure, ended = ConnectionResetError("reset"), []
+    link.receive(b"", ARRIVED)
+    websocket.listen(pytest.fail, lambda: ended.append(True))
+    assert ended == [True]
+    assert (await websocket.ended()).__cause__ is link.failure
 
 
 CLOSED_BY_CHAT = b"\x88\x02\x03\xe9"  # code 1001

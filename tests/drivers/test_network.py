@@ -8,6 +8,7 @@ from dataclasses import replace
 from threading import Thread
 from types import SimpleNamespace
 
+import httpx
 import pytest
 import trio
 
@@ -19,9 +20,11 @@ from canary.drivers.net.tls import TlsFileError
 from canary.drivers.network import (
     ProxyError,
     Sockets,
+    address_of,
     dial,
     is_confidential,
     through_first,
+    ways_to,
 )
 from canary.drivers.websocket import open_websocket
 from canary.events import Canary, CanaryName
@@ -325,6 +328,36 @@ def test_a_tls_file_that_cannot_be_used_is_named(keys, problem, tmp_path, monkey
     assert problem in str(unusable.value)
 
 
+async def test_shards_with_the_same_proxy_settings_share_one_way_to_connect(nursery, proxy):
+    listeners = await nursery.start(trio.serve_tcp, lambda stream: stream.aclose(), 0)
+    port = listeners[0].socket.getsockname()[1]
+    shards = [at("https://chat.example", proxy=setting) for setting in (None, Secret(proxy.url), None)]
+    network = Sockets()
+    direct, proxied = ways_to(shards, network)
+    assert proxied.__self__.tls() is network.tls(), "reading the authorities again takes 40 ms"
+    for way in (direct, proxied):
+        await (await way("127.0.0.1", port)).aclose()
+    assert proxy.asked == [f"127.0.0.1:{port}"]
+    another = SimpleNamespace(dial=direct)
+    assert ways_to(shards, another) == [direct]
+
+
+@pytest.mark.parametrize(
+    ("url", "address"),
+    [
+        ("http://a", ("a", 80)),
+        ("ws://a/path", ("a", 80)),
+        ("https://a", ("a", 443)),
+        ("wss://a", ("a", 443)),
+        ("xmpp://a", ("a", 5222)),
+        ("xmpps://[::1]", ("::1", 5223)),
+        ("https://a:8443", ("a", 8443)),
+    ],
+)
+def test_an_address_without_a_port_has_the_port_of_its_scheme(url, address):
+    assert address_of(url) == address
+
+
 async def test_each_address_is_tried_once_until_one_answers():
     tried = []
 
@@ -352,6 +385,36 @@ async def test_a_connection_may_lose_two_packets_before_it_is_given_up(monkeypat
     with pytest.raises(TimeoutError):
         await Sockets().dial("127.0.0.1", 9)
     assert 3.1 < trio.current_time() - began_at < CALL_S
+
+
+async def test_an_http_connection_that_was_idle_for_over_two_seconds_is_not_used_again(nursery, mock_clock):
+    """The server may close it at the moment in which a heartbeat is written."""
+    accepted = []
+
+    async def answer(stream: trio.SocketStream) -> None:
+        accepted.append(stream)
+        async for _ in stream:
+            date = b"Date: Wed, 09 Dec 2020 11:28:03 GMT"
+            await stream.send_all(b"HTTP/1.1 204 No Content\r\n" + date + b"\r\n\r\n")
+
+    listeners = await nursery.start(trio.serve_tcp, answer, 0)
+    url, network = f"http://127.0.0.1:{listeners[0].socket.getsockname()[1]}", Sockets()
+    async with httpx.AsyncClient(transport=network.transport(), trust_env=False) as client:
+        for idle_s, connections in ((0, 1), (2.4, 1), (2.4, 1), (2.6, 2)):
+            mock_clock.jump(idle_s)
+            await client.get(url)
+            assert len(accepted) == connections
+    assert network.dates.take()["127.0.0.1"].wall == 1607513283
+
+
+def test_shards_share_their_tls_settings_unless_they_have_files_of_their_own(tmp_path):
+    """Reading the authorities of the system takes longer than a heartbeat."""
+    write_client_certificate(new_authority(), "one", tmp_path / "cert", tmp_path / "key")
+    files = {"certificate_file": str(tmp_path / "cert"), "key_file": str(tmp_path / "key")}
+    network = Sockets()
+    plain, own = (network.for_shard(at("https://chat.example", **keys)) for keys in ({}, files))
+    assert plain.tls() is network.tls() is not own.tls()
+    assert plain.dates is own.dates is network.dates
 
 
 async def test_a_name_that_dns_cannot_have_is_unknown_and_no_bug():

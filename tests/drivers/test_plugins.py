@@ -114,6 +114,15 @@ def test_an_address_without_tls_beyond_this_machine_is_one_warning(url, is_warne
     assert [url in line and "eavesdropper" in line for line in caplog.messages] == [True] * is_warned
 
 
+def test_one_address_without_tls_among_others_is_a_warning(caplog):
+    warn_once.cache_clear()
+    nodes = '[shards.east.nodes]\na = "https://a"\nb = "http://b"\n'
+    text = REGIONS.replace("pigeon", "stream").replace('loft = "attic"', 'api_key = "k"')
+    [shard] = read(text.replace('url = "http://a"\n', nodes)).shards
+    Drivers().open(shard, "drill", 1.0, Sockets())
+    assert ["http://b has no TLS" in line for line in caplog.messages] == [True]
+
+
 def test_the_proxy_of_a_shard_applies_to_every_driver(monkeypatch):
     monkeypatch.setattr("canary.drivers.network.getproxies", lambda: {"http": "socks://127.0.0.1:1"})
     text = REGIONS.replace("pigeon", "stream").replace('loft = "attic"', 'api_key = "k"\nproxy = "env"')

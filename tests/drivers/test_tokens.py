@@ -81,9 +81,9 @@ async def test_the_program_gets_the_user_as_an_argument_and_no_shell_reads_it(tm
     code = "import sys, jwt; print(jwt.encode({'user_id': sys.argv[1][3:]}, 'k' * 32))"
     command = (sys.executable, "-c", code, "id={user}")
     tokens = IssuedTokens(replace(SHARD, token_command=command), Sockets())
-    user = "$HOME; `id`"
-    claims = jwt.decode(await tokens.user(user), KEY, ["HS256"])
-    assert claims["user_id"] == user
+    for user in ("tweety", "$HOME; `id`"):
+        claims = jwt.decode(await tokens.user(user), KEY, ["HS256"])
+        assert claims["user_id"] == user
 
 
 async def test_the_program_does_not_read_the_input_of_the_agent(issued):
@@ -170,6 +170,18 @@ async def test_only_so_many_programs_run_at_a_time(issued, tmp_path, mock_clock)
             nursery.start_soon(get, str(user))
     steps = (tmp_path / "steps").read_text().split()
     assert max(accumulate(1 if step == "+" else -1 for step in steps)) == COMMANDS_MAX
+
+
+async def test_a_send_does_not_wait_while_another_call_renews_the_token(issued, tmp_path, mock_clock):
+    tokens = issued(f"run; [ $(wc -l < {tmp_path}/runs) = 1 ] || sleep 60; echo {token()}")
+    first = await tokens.user("tweety")
+    mock_clock.jump(1900)  # more than half of its life
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(tokens.user, "tweety")
+        await trio.testing.wait_all_tasks_blocked()
+        assert await tokens.user("tweety", may_wait=False) == first
+        assert tokens._running["tweety"].locked()
+        nursery.cancel_scope.cancel()
 
 
 async def test_a_valid_token_is_used_while_the_program_fails(issued, tmp_path, mock_clock):

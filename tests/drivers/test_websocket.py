@@ -3,6 +3,7 @@
 import re
 import ssl
 from contextlib import nullcontext
+from functools import partial
 
 import pytest
 import trio
@@ -15,6 +16,7 @@ from websockets.server import ServerProtocol
 from canary._released.drivers import LiveSocket
 from canary.drivers import AttachError, SessionEnded, Unreachable, WrongProtocol
 from canary.drivers.net.reactor import reactor_running
+from canary.drivers.network import Sockets
 from canary.drivers.websocket import open_websocket
 from tests.drivers.conftest import HELLO
 from tests.drivers.stream.resets import Reset
@@ -94,6 +96,40 @@ async def test_a_ping_after_the_end_of_the_connection_is_discarded(odd, canary, 
         websocket.post_ping()
 
 
+async def test_a_message_in_several_frames_has_one_arrival_time(odd, canary, autojump_clock):
+    async def in_parts(stream):
+        protocol = ServerProtocol()
+        protocol.receive_data(await stream.receive_some())
+        (request,) = protocol.events_received()
+        protocol.send_response(protocol.accept(request))
+        protocol.send_text(b"{", fin=False)
+        protocol.send_continuation(b"}", fin=True)
+        await stream.send_all(b"".join(protocol.data_to_send()))
+        await trio.sleep(0.2)
+        protocol.send_text(b"[", fin=False)
+        protocol.send_continuation(b"]", fin=True)
+        await stream.send_all(b"".join(protocol.data_to_send()))
+        await trio.sleep_forever()
+
+    odd.websocket = in_parts
+    async with open_websocket(odd, canary.url, "/", "Chat", lambda *_: AttachError("no")) as websocket:
+        (first, first_arrival), (second, second_arrival) = (
+            await websocket.receive(),
+            await websocket.receive(),
+        )
+    assert (first, second) == (b"{}", b"[]")
+    assert second_arrival.at - first_arrival.at == pytest.approx(0.2)
+
+
+async def test_messages_of_every_length_arrive_whole(odd, canary, says):
+    """A frame has its length in one, three or nine bytes."""
+    sizes = (0, 125, 126, 65535, 65536)
+    odd.websocket = says(*("x" * size for size in sizes), hello=None)
+    async with open_websocket(odd, canary.url, "/", "Chat", lambda *_: AttachError("no")) as websocket:
+        with trio.fail_after(HANG_S):
+            assert [len((await websocket.receive())[0]) for _ in sizes] == list(sizes)
+
+
 async def accepted(stream) -> ServerProtocol:
     """Return a protocol that has accepted the handshake on this stream, and has still to send its answer."""
     protocol = ServerProtocol()
@@ -125,6 +161,25 @@ async def test_a_websocket_that_is_cancelled_closes_its_connection(odd, canary, 
                 await trio.sleep_forever()
         with trio.fail_after(HANG_S):
             await closed.wait()
+
+
+@pytest.mark.parametrize("known", range(5))
+async def test_the_first_message_may_arrive_with_the_rest_of_the_handshake(odd, canary, known):
+    async def answer(stream):
+        protocol = await accepted(stream)
+        protocol.send_text(b"first")
+        data = b"".join(protocol.data_to_send())
+        middle = data.index(b"\r\n\r\n") + known
+        await stream.send_all(data[:middle])
+        await trio.testing.wait_all_tasks_blocked()
+        await stream.send_all(data[middle:])
+        await stream.receive_some()
+        await stream.aclose()
+
+    odd.websocket = answer
+    async with open_websocket(odd, canary.url, "/", "Chat", lambda *_: AttachError("no")) as websocket:
+        with trio.fail_after(HANG_S):
+            assert (await websocket.receive())[0] == b"first"
 
 
 async def test_the_chat_has_to_wait_while_many_messages_are_unread(odd, canary, nursery):
@@ -216,6 +271,26 @@ async def test_a_connection_that_becomes_no_websocket_is_closed(odd, canary, ans
                 raise AssertionError("no websocket is open")
         with trio.fail_after(HANG_S):
             await closed.wait()
+
+
+async def test_the_date_of_the_handshake_is_recorded(nursery):
+    async def greet(stream):
+        protocol = ServerProtocol()
+        protocol.receive_data(await stream.receive_some())
+        response = protocol.accept(protocol.events_received()[0])
+        del response.headers["Date"]
+        response.headers["Date"] = "Wed, 09 Dec 2020 11:28:03 GMT"
+        protocol.send_response(response)
+        await stream.send_all(b"".join(protocol.data_to_send()))
+        await stream.aclose()
+
+    (listener,) = await nursery.start(partial(trio.serve_tcp, greet, 0, host="127.0.0.1"))
+    url, network = f"http://127.0.0.1:{listener.socket.getsockname()[1]}", Sockets()
+    before = trio.current_time()
+    async with open_websocket(network, url, "/", "Chat", lambda *_: AttachError("no")):
+        date = network.dates.take()["127.0.0.1"]
+    assert date.wall == 1607513283
+    assert before <= date.asked_at <= date.answered_at
 
 
 async def test_a_header_that_http_forbids_is_named_without_its_value(odd, canary):

@@ -25,11 +25,28 @@ from canary.fleet.auditor import keep_auditing
 from canary.fleet.bugs import BugReporter
 from canary.fleet.client import Client
 from canary.plan import make_plan
-from canary.testing.memory import MemoryNetwork
-from tests.simulated import demo_config
+from canary.testing.memory import Build, MemoryNetwork
+from tests.simulated import Simulation, demo_config, simulate
 
 CONFIRM_S, REPLAY_MARGIN_S = 1.0, 5.0
 """The limits are written as numbers here, so that a changed one fails a test."""
+
+
+def test_the_first_receiver_of_a_request_sends_the_lookup_and_is_named_in_the_answer():
+    async def timeline(simulation: Simulation) -> None:
+        await trio.sleep(2)
+        simulation.network.nodes["us-east-1"].build = Build("lossy", dropped=1.0)
+        await trio.sleep(8)
+
+    simulation = simulate(timeline)
+    named: dict[HeartbeatId, set[str]] = {}
+    for due in simulation.of(AuditDue):
+        named.setdefault(due.heartbeat.id, set()).add(due.receivers[0])
+    looks = simulation.of(Looked)
+    assert looks
+    assert all(look.asker in named[look.heartbeat] for look in looks)
+    nodes = {canary.name: canary.name.partition("-at-")[2] for canary in simulation.plan.canaries}
+    assert all(look.node == nodes[look.asker] for look in looks)
 
 
 class RecordingLookups:
@@ -91,6 +108,12 @@ async def auditing(nursery):
             return lookups.asked
 
         yield ask
+
+
+async def test_lookups_by_one_canary_are_sent_together(auditing, autojump_clock):
+    one, two = "us-east-at-us-east-1", "singapore-at-us-east-2"
+    asked = await auditing([[one, two], [two], [one]])
+    assert sorted(asked) == [(two, ["h1"]), (one, ["h0", "h2"])]
 
 
 async def test_the_lookup_of_a_receiver_without_a_session_is_sent_by_the_next_receiver(
@@ -271,6 +294,65 @@ async def test_store_and_replay_are_asked_separately_if_one_request_does_not_con
         (name, oracle, is_confirmed or name == "h0", "n1" if is_confirmed else "n2")
         for name, oracle in itertools.product(("h0", "h1"), Oracle)
     }
+
+
+@pytest.mark.parametrize(
+    ("places", "expected"),
+    [
+        ([(Oracle.STORED,), (Oracle.REPLAYED,)], {"stored": ["h0"], "replayed": ["h1"]}),
+        ([BOTH, (Oracle.STORED,)], {"stored": ["h0", "h1"], "replayed": ["h0"]}),
+        ([BOTH, BOTH], {place: ["h0", "h1"] for place in ("has_all", "stored", "replayed")}),
+    ],
+)
+@pytest.mark.parametrize(("error", "reports"), [(LookFailed, 0), (KeyError, 1)])
+async def test_each_place_is_asked_only_for_the_heartbeats_that_are_requested_there(
+    places, expected, error, reports, autojump_clock
+):
+    """One request for both places is made only if all heartbeats are looked up in both. Here it fails, and so does the store."""
+    asked = {}
+
+    class Lookups:
+        async def has_all(self, asker: Canary, heartbeats: list[Heartbeat]) -> str:
+            asked["has_all"] = [heartbeat.id for heartbeat in heartbeats]
+            raise error("no answer")
+
+        async def stored(self, asker: Canary, heartbeats: list[Heartbeat]) -> Found:
+            asked["stored"] = [heartbeat.id for heartbeat in heartbeats]
+            raise error("no answer")
+
+        async def replayed(self, asker: Canary, heartbeats: list[Heartbeat], since_wall: float) -> Found:
+            asked["replayed"] = [heartbeat.id for heartbeat in heartbeats]
+            return Found(frozenset(), "n1")
+
+    facts, bugs = await looked_up(Lookups(), *places)
+    assert asked == expected
+    assert [(fact.heartbeat, fact.oracle) for fact in facts] == [
+        (name, Oracle.REPLAYED) for name in expected["replayed"]
+    ]
+    assert len(bugs) == reports * len(asked.keys() - {"replayed"})
+    assert all(line.startswith("a lookup in shard chat failed because of a bug") for line in bugs)
+
+
+async def test_later_requests_are_sent_when_the_answer_to_the_earlier_ones_is_there(nursery, autojump_clock):
+    asked = []
+
+    class Slow(RecordingLookups):
+        async def stored(self, asker: Canary, heartbeats: list[Heartbeat]) -> Found:
+            asked.append([heartbeat.id for heartbeat in heartbeats])
+            await trio.sleep(1.0)
+            return Found(frozenset(), "n1")
+
+    async def ignore(_: object) -> None: ...
+
+    requests, due = trio.open_memory_channel(2)
+    client = Client(CANARY, Slow(), ignore, None, Random(1), 100.0)
+    nursery.start_soon(keep_auditing, Slow(), [client], due, ignore)
+    for number, pause_s in enumerate((0.0, 0.5, 0.1, 3.0, 0.1)):
+        heartbeat = Heartbeat(HeartbeatId(f"h{number}"), CANARY.name, CANARY.shard, number, 0.0, 0.0)
+        requests.send_nowait(AuditDue(heartbeat, (CANARY.name,), (Oracle.STORED,), 0))
+        if pause_s:
+            await trio.sleep(pause_s)
+    assert asked == [["h0", "h1"], ["h2", "h3"], ["h4"]]
 
 
 async def test_only_members_with_a_session_search_the_store(autojump_clock, nursery):

@@ -4,6 +4,7 @@ import gc
 import os
 import re
 import time
+from contextlib import suppress
 from email.utils import formatdate
 
 import pytest
@@ -15,6 +16,33 @@ from canary.fleet import clocks
 from canary.fleet.clocks import Clocks, MachineClock, clock_error_s, machine_id
 from canary.memory import rare_garbage_collection
 from canary.testing.memory import MemoryNetwork
+
+CLOCK_READ_S = 1.0
+"""The limits are written as numbers here, so that a changed one fails a test."""
+
+
+async def test_time_in_garbage_collection_is_measured_only_inside_the_block():
+    measured = Clocks(Sockets())
+    inside_s = [0.0]
+    with suppress(EOFError), measured.timing_garbage():
+        for _ in range(3):
+            gc.collect()
+            inside_s.append(measured.read().gc_s)
+        raise EOFError
+    gc.collect()
+    assert inside_s == sorted(set(inside_s)), "each one adds to the total"
+    assert measured.read().gc_s == inside_s[-1]
+
+
+async def test_the_time_that_the_thread_needs_a_cpu_is_measured():
+    measured = Clocks(Sockets())
+    before, cpu_s = measured.read(), time.thread_time()
+    while time.thread_time() < cpu_s + 0.05:
+        pass
+    after = measured.read()
+    assert after.wanted_s - before.wanted_s > 0.03
+    assert after.cpu_s - before.cpu_s > 0.03
+    assert after.wall == pytest.approx(time.time(), abs=60)
 
 
 async def test_clocks_that_are_no_longer_used_leave_no_file_open():
@@ -88,6 +116,16 @@ async def test_a_garbage_collection_that_is_under_way_counts_already():
 def test_the_id_of_a_machine_stays_the_same():
     assert re.fullmatch("[0-9a-f]{12}", machine_id())
     assert machine_id() == machine_id() == MachineClock(Sockets(), 0.0).machine
+
+
+async def test_the_kernels_estimate_is_read_once_a_second(monkeypatch, autojump_clock):
+    estimates = iter([0.25, None, 0.5])
+    monkeypatch.setattr(clocks, "clock_error_s", lambda: next(estimates))
+    clock, found = MachineClock(Sockets(), 0.0), []
+    for _ in range(6):
+        found.append(clock.error_s)
+        await trio.sleep(CLOCK_READ_S / 2)
+    assert found == [0.25, 0.25, None, None, 0.5, 0.5]
 
 
 async def test_times_are_converted_as_if_the_wall_clock_had_not_been_set(autojump_clock):

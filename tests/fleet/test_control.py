@@ -1,5 +1,6 @@
 """The control targets: when they are asked, and what an answer means. In virtual time."""
 
+import ssl
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -62,6 +63,15 @@ async def test_a_silence_is_the_agents_own_fault_if_no_target_answers_and_is_rep
     assert world.told[0].lasted_s == pytest.approx(SILENT_S, abs=0.1)
     assert [round(stalled.lasted_s) for stalled in world.told[1:]] == [1, 1, 1]
     assert set(world.asked) == {("10.0.0.1", 53), ("example.com", 443)}
+
+
+async def test_a_target_that_does_not_answer_times_out_after_a_second(autojump_clock):
+    world, began_at = World(hanging={"example.com"}), trio.current_time()
+    await silence(world, ["http://example.com"], SILENT_S + 3.5)
+    first_at = began_at + SILENT_S + CONTROL_TIMEOUT_S
+    assert [stalled.at for stalled in world.told] == pytest.approx(
+        [first_at, first_at + 1, first_at + 2], abs=0.1
+    )
 
 
 async def test_a_silence_is_the_chats_fault_if_one_target_answers_and_that_target_is_rarely_asked_again(
@@ -200,3 +210,30 @@ async def test_a_target_that_cannot_be_looked_up_counts_as_no_answer(target: str
     assert [stalled.reason for stalled in world.told][:1] == [
         f"own network is down: no answer from control target {target}"
     ]
+
+
+@pytest.mark.parametrize("error", [UnicodeError(), ssl.SSLError(), RuntimeError("can't start new thread")])
+async def test_any_error_of_a_connection_counts_as_no_answer(error: Exception, autojump_clock):
+    world = World(up={"example.com"})
+
+    async def dial(host: str, port: int) -> trio.abc.HalfCloseableStream:
+        if host == "10.0.0.1":
+            raise error
+        return await World.dial(world, host, port)
+
+    world.dial = dial
+    assert await world.control("tcp://10.0.0.1:53", "https://example.com").answers()
+    assert not await world.control("tcp://10.0.0.1:53").answers()
+
+
+async def test_a_connection_to_a_target_is_closed_as_soon_as_it_is_open(autojump_clock):
+    near, far = memory_stream_pair()
+
+    async def dial(host: str, port: int) -> trio.abc.HalfCloseableStream:
+        return near
+
+    world = World()
+    world.dial = dial
+    assert await world.control("https://example.com").answers()
+    with trio.fail_after(1):
+        assert await far.receive_some() == b""

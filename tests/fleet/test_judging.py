@@ -87,6 +87,21 @@ async def test_the_time_of_the_first_discarded_receipt_is_kept(autojump_clock):
     assert facts.discarded_at == discarded_at
 
 
+async def test_frequent_facts_are_taken_together():
+    facts = FactQueue()
+    alive, attached = Alive(CanaryName("c"), 1.0), Attached(CanaryName("c"), 2.0, "n", "b", "s")
+    given: list[Fact] = [alive, attached, receipt(3), receipt(4), alive, receipt(5)]
+    for fact in given:
+        await facts.put(fact)
+    assert [facts.take() for _ in range(5)] == [
+        [alive],
+        [attached],
+        [receipt(3), receipt(4), alive, receipt(5)],
+        [],
+        [],
+    ]
+
+
 async def test_a_fact_that_is_no_receipt_is_not_taken_with_others_after_the_deadline():
     facts, alive = FactQueue(), Alive(CanaryName("c"), 5.0)
     given: list[Fact] = [receipt(3), receipt(6), alive, receipt(7)]
@@ -211,6 +226,16 @@ class Paced(Watching):
         self.times.clear()
         await trio.sleep(1.0)
         return {round(later - earlier, 3) for earlier, later in pairwise(self.times)}
+
+
+@pytest.mark.parametrize(("tolerated_s", "tick_s"), [(5.0, 0.25), (0.5, 0.25), (0.3, 0.15), (0.05, 0.1)])
+async def test_the_judge_wakes_less_often_after_ten_calm_seconds(
+    tolerated_s, tick_s, nursery, autojump_clock
+):
+    judge = Paced(nursery, tolerated_s)
+    assert await judge.ticks_after(8.5) == {0.1}
+    assert await judge.ticks_after(1.0) == {tick_s}
+    assert judge.delays == []
 
 
 @pytest.mark.parametrize("reason", ["alarm", "delay", "many facts"])
@@ -418,6 +443,29 @@ async def test_what_was_due_before_a_fact_is_judged_without_that_fact(nursery, a
         await queue.put(Alive(CanaryName("c"), at))
     await trio.sleep_until(10.25)
     assert calls[1:] == [("observe", 10.12), ("advance", 10.14), ("observe", 10.14), ("advance", 10.2)]
+
+
+async def test_outputs_get_a_fact_before_what_follows_from_it(nursery, autojump_clock):
+    """`canary run --json` prints them in this order."""
+    events, queue = [], FactQueue()
+    queue.put_receipt(receipt(trio.current_time()))
+    auditors = {"chat": trio.open_memory_channel[AuditDue](1)[0]}
+    task = JudgeTask(Watching(), [events.append], queue, auditors, [], Clocks(MemoryNetwork((), 1, nursery)))
+    with trio.move_on_after(1.0):
+        await task.run()
+    assert [type(event) for event in events] == [Received, AuditDue]
+
+
+async def test_an_event_that_no_output_needs_does_not_keep_the_next_from_them(nursery, autojump_clock):
+    alive, queue, seen = Alive(CanaryName("c"), trio.current_time()), FactQueue(), []
+    queue.put_receipt(receipt(alive.at))
+    await queue.put(alive)
+    auditors = {"chat": trio.open_memory_channel[AuditDue](1)[0]}
+    outputs = [EventHandlers({Alive: seen.append})]
+    task = JudgeTask(Watching(), outputs, queue, auditors, [], Clocks(MemoryNetwork((), 1, nursery)))
+    with trio.move_on_after(1.0):
+        await task.run()
+    assert seen == [alive]
 
 
 async def test_each_output_gets_the_deliveries_of_a_heartbeat_in_the_form_that_it_knows(

@@ -10,11 +10,15 @@ import trio
 
 from canary.drivers import AttachError, OwnFault, Part, Receipt, SessionEnded
 from canary.events import (
+    Alive,
     Attached,
     Canary,
     CanaryName,
     Detached,
     Fact,
+    HeartbeatId,
+    Received,
+    Stamp,
     Tried,
 )
 from canary.fleet.client import Client
@@ -141,3 +145,63 @@ async def test_only_the_first_renewal_is_early_if_the_plan_says_so(nursery, auto
     await trio.sleep(1010)
     opened, first, second = driver.attempts
     assert (first - opened <= 5.0, second - first) == (True, pytest.approx(1000.0))
+
+
+class SilentSession:
+    """A session on which data arrived once, `after_s` seconds from now, and perhaps a heartbeat 0.8 s after it was opened."""
+
+    node, build, connection = "n", "b", "s"
+
+    def __init__(self, after_s: float, has_heartbeat: bool) -> None:
+        self.alive_at = trio.current_time() + after_s
+        self.has_heartbeat = has_heartbeat
+
+    async def receipts(self) -> AsyncIterator[Receipt]:
+        await trio.sleep(0.8)
+        if self.has_heartbeat:
+            yield Receipt(HeartbeatId("e.c.1"), trio.current_time(), Stamp.KERNEL, intact=True)
+        await trio.sleep_forever()
+
+
+@pytest.mark.parametrize(
+    ("after_s", "has_heartbeat", "is_reported"), [(1.0, False, True), (0.3, False, False), (1.0, True, False)]
+)
+async def test_a_sign_of_life_is_reported_once(after_s, has_heartbeat, is_reported, autojump_clock):
+    """A repetition would look like new data from a chat that has fallen silent. A new session and a heartbeat are signs too."""
+    told = []
+
+    class Reader:
+        def read_receipt(self, receipt: Receipt) -> str:
+            return "what the heartbeat says of its sender"
+
+    async def tell(fact: Fact) -> None:
+        told.append(fact if isinstance(fact, str) else type(fact))
+
+    driver = PlannedDriver(SilentSession(10.0 + after_s, has_heartbeat))
+    client = Client(CANARY, driver, tell, None, Random(1), 1e6, reader=Reader())
+    await trio.sleep(10.0)
+    assert client.sign_of_life() is None
+    opened_at = trio.current_time()
+    with trio.move_on_after(10.0):
+        await client.keep_session()
+    assert client.sign_of_life() == (Alive(CANARY.name, opened_at + after_s) if is_reported else None)
+    assert client.sign_of_life() is None
+    assert told[1:] == (["what the heartbeat says of its sender", Received] if has_heartbeat else [])
+
+
+async def test_the_next_heartbeat_names_the_node_and_build_of_the_session(autojump_clock):
+    """Receivers in other agents need them if that heartbeat gets no answer."""
+    named = []
+
+    class History:
+        def attach(self, node: str, build: str) -> None:
+            named.append((node, build))
+
+    async def ignore(fact: Fact) -> None: ...
+
+    client = Client(
+        CANARY, PlannedDriver(PlannedSession(SESSION_S)), ignore, None, Random(1), 1e6, history=History()
+    )
+    with trio.move_on_after(SESSION_S + 1.0):
+        await client.keep_session()
+    assert named == 2 * [("n", "b")], "each session names them"

@@ -157,6 +157,19 @@ class Store:
         return self.found
 
 
+def test_a_search_reports_each_heartbeat_that_the_store_has():
+    async def main() -> None:
+        store, reader = (
+            Store(heartbeat(7), heartbeat(8)),
+            RemoteReader("far", MachineClock(World(), OFFSET_S)),
+        )
+        found = await StoreSearch(store, reader, BugReporter()).find(SearchDue("far", 7.0, 9.0), [ASKER])
+        assert [(one.seq, one.arrived) for one in found] == [(7, False), (8, False)]
+        assert store.since_wall == OFFSET_S + 7.0 - SEARCH_MARGIN_S
+
+    run(main)
+
+
 def test_a_search_without_an_answer_or_by_a_driver_that_has_none_finds_nothing():
     async def main() -> None:
         reader = RemoteReader("far", MachineClock(World(), OFFSET_S))
@@ -205,6 +218,30 @@ def test_the_errors_of_two_clocks_are_added_unless_both_are_of_one_machine():
         assert error_s(EstimatedClock("", 0.5), EstimatedClock("", 0.25)) == 0.75  # unknown machines
         assert error_s(there, EstimatedClock("a1", None)) is None
         assert error_s(EstimatedClock("b2", None), here) is None
+
+    run(main)
+
+
+def test_searches_at_the_same_time_are_made_by_different_canaries():
+    """A node that does not answer delays only the search through it."""
+
+    async def main() -> None:
+        asked: list[str] = []
+
+        class SlowStore(Store):
+            async def recent(self, asker: Canary, since_wall: float) -> list:
+                asked.append(asker.name)
+                await trio.sleep(1)
+                return self.found
+
+        other = Canary(CanaryName("near-2"), "near", "far", "http://far-2", sends=False)
+        reader = RemoteReader("far", MachineClock(World(), OFFSET_S))
+        search = StoreSearch(SlowStore(heartbeat(7)), reader, BugReporter())
+        async with trio.open_nursery() as nursery:
+            for _ in range(3):
+                nursery.start_soon(search.find, SearchDue("far", 7.0, 9.0), [ASKER, other])
+        assert sorted(asked) == ["near-1", "near-2"]
+        assert len(await search.find(SearchDue("far", 7.0, 9.0), [ASKER])) == 1
 
     run(main)
 

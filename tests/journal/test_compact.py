@@ -72,6 +72,15 @@ def test_a_row_has_the_labels_of_its_own_heartbeat():
     assert found == [record.closed() for record in records]
 
 
+def test_the_form_is_made_once_for_all_shapes_and_all_ages_of_sessions(monkeypatch):
+    """Sessions are renewed all the time, and making a form takes as long as ten rows."""
+    rows = CompactRows()
+    rows.pack(arrived(1), 0.0)
+    monkeypatch.setattr("canary.journal.compact.compress", pytest.fail)
+    record = arrived(2, shape=Shape("b", "large"), labels=replace(labels("us-east-2"), session="old"))
+    assert unpack_closed(rows.pack(record, 0.0)) == record.closed()
+
+
 def test_a_heartbeat_with_spans_of_the_server_or_a_failure_elsewhere_is_stored_whole(path):
     plain, spanned, marked = arrived(1), arrived(2), arrived(3)
     spanned.arrivals.spans = {1: ("0123456789abcdef", 1.0)}

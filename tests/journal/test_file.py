@@ -152,6 +152,17 @@ def test_a_damaged_journal_is_set_aside_where_files_cannot_have_two_names(path, 
     assert len(set_aside(path)) == 1
 
 
+def test_the_write_ahead_log_of_a_deleted_journal_is_not_applied_to_a_new_one(path):
+    log = path.with_name(path.name + "-wal")
+    with opened(path) as journal:
+        fill(journal)
+        left = log.read_bytes()
+    path.unlink()
+    log.write_bytes(left)
+    with opened(path) as journal:
+        assert (journal.incidents(), journal.last_heartbeat(), journal.take_reports()) == ([], 0, [])
+
+
 def test_a_damaged_incident_is_noticed_at_the_start_and_the_other_rows_are_kept(path):
     with opened(path) as journal:
         fill(journal)
@@ -349,6 +360,16 @@ def test_the_write_ahead_log_is_copied_into_the_journal_from_time_to_time(path, 
         assert (journal.last().heartbeat.seq, journal.take_reports()) == (999, [])
 
 
+def test_a_file_that_replaces_the_journal_is_kept_whole(path):
+    with opened(path) as journal:
+        fill(journal)
+        replace_by_a_backup(path)
+        journal.maintain()
+    (aside,) = set_aside(path)
+    with follow(aside) as follower:
+        assert [type(row.event).__name__ for row in follower.transitions_after(0, 10)] == ["Alarm"]
+
+
 def test_two_files_that_are_set_aside_in_one_second_are_both_kept(path, monkeypatch):
     now = time.strptime("2026-12-03 10:15", "%Y-%m-%d %H:%M")
     monkeypatch.setattr(time, "gmtime", lambda *_: now)
@@ -534,6 +555,26 @@ def test_a_journal_that_is_damaged_at_the_start_leaves_no_connection_open(path, 
         assert journal.take_reports()
         assert len(connections) == usual
     assert connections == []
+
+
+def test_a_reader_closes_the_journal_that_was_replaced(path, connections):
+    written(path, incident_changed())
+    with follow(path, check_every_s=0.0) as follower:
+        usual = len(connections)
+        replace_by_a_backup(path)
+        assert len(follower.transitions_after(0, 9)) == 1
+        assert len(connections) == usual
+
+
+@pytest.mark.parametrize("how", [os.unlink, empty])
+def test_a_journal_that_is_replaced_under_a_running_agent_leaves_no_connection_open(path, how, connections):
+    with opened(path) as journal:
+        journal.append([incident_changed()])
+        usual = len(connections)
+        how(path)
+        journal.maintain()
+        assert journal.take_reports()
+        assert len(connections) == usual
 
 
 def test_a_journal_that_another_agent_has_locked_leaves_no_connection_open(path, connections):

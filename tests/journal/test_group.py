@@ -7,20 +7,24 @@ import pytest
 from msgspec.structs import replace
 
 from canary.events import (
+    Alarm,
     Blind,
     CanaryName,
     Change,
     ClockWrong,
+    IncidentChanged,
     IncidentId,
     Rate,
+    Tier,
     Verdict,
 )
 from canary.journal import follow, open_journal
 from canary.journal.group import join_results
 from canary.outputs.report.reading import find_incident, incident_report, last_report
-from tests.journal.several_agents import grouped, outage_away, seen_away, write
+from tests.journal.several_agents import AWAY, grouped, outage_away, seen_away, write
 from tests.outputs.records import (
     FAR,
+    NEAR,
     WALL_OFFSET_S,
     closed,
     failed,
@@ -34,6 +38,16 @@ from tests.outputs.report.outages import outage
 @pytest.fixture
 def both(tmp_path: Path) -> tuple[Path, Path]:
     return write(tmp_path / "us.sqlite", outage()), write(tmp_path / "sg.sqlite", outage_away())
+
+
+def test_a_heartbeat_of_two_journals_is_one_with_the_receivers_of_both(both):
+    for paths in (both, both[::-1]):
+        with grouped(*paths) as group:
+            found = list(group.heartbeats_between(WALL_OFFSET_S + 30, WALL_OFFSET_S + 40))
+            assert len(found) == 10
+            for one in found:
+                assert {each.route.receiver for each in one.settled} == {NEAR, FAR, AWAY}
+                assert (one.remote, one.answer, one.latency_error_s) == (False, "accepted", 0.001)
 
 
 def test_one_report_counts_the_deliveries_of_both_agents_once(both):
@@ -60,6 +74,13 @@ def test_the_timeline_names_the_agent_of_each_alarm_explanation_and_fault(both):
     assert [text.rpartition(" ")[2] for text in pages] == ["(us-east)", "(singapore)"]
 
 
+def test_a_journal_and_its_backup_count_once(both, tmp_path):
+    backup = Path(shutil.copy(both[0], tmp_path / "backup.sqlite"))
+    with grouped(both[0]) as alone, grouped(both[0], backup) as doubled:
+        one, two = (incident_report(group, group.incidents()[0]) for group in (alone, doubled))
+    assert one == two
+
+
 def test_a_period_counts_as_watched_only_while_every_region_was_watched(both, tmp_path):
     idle = write(tmp_path / "idle.sqlite", [seen_away(heartbeat(seq, float(seq))) for seq in range(200, 240)])
     with grouped(both[0], idle) as group:
@@ -76,6 +97,15 @@ def test_an_incident_is_found_by_the_id_that_either_agent_gave_it(both):
         assert group.incidents(open_only=True) == []
         assert group.incidents(since_wall=WALL_OFFSET_S + 162.0) != []
         assert group.incidents(since_wall=WALL_OFFSET_S + 164.0) == []
+
+
+def test_events_come_in_the_order_of_their_time_with_their_agents(both):
+    with grouped(*both) as group:
+        rows = list(group.transitions_before(WALL_OFFSET_S + 1000))
+    assert [row.wall for row in rows] == sorted(row.wall for row in rows)
+    pages = [row.agent for row in rows if isinstance(row.event, Alarm) and row.event.tier is Tier.PAGE]
+    assert pages == ["us-east", "singapore"]
+    assert {row.event.incident.id for row in rows if isinstance(row.event, IncidentChanged)} == {"i1"}
 
 
 def test_the_newest_and_the_newest_failed_heartbeat_have_the_receivers_of_both(both):
@@ -156,6 +186,17 @@ def test_joined_results_have_the_leaks_and_the_largest_error_of_all_agents():
     joined = join_results([far, own])
     assert (joined.leaks, joined.latency_error_s, joined.at) == (("b", "a"), 0.02, 109.0)
     assert join_results([own, replace(far, latency_error_s=None)]).latency_error_s is None
+
+
+def test_a_group_has_the_fleets_of_all_agents_and_the_first_page_for_traces(tmp_path):
+    paths = [tmp_path / name for name in ("a", "b", "c")]
+    for path, fleet, view in zip(
+        paths, ("one", "two", "one"), ("", "http://b/{trace_id}", "http://c"), strict=True
+    ):
+        with open_journal(path, fleet, WALL_OFFSET_S, trace_view=view):
+            pass
+    with grouped(*paths) as group:
+        assert (group.fleet, group.trace_view) == ("one, two", "http://b/{trace_id}")
 
 
 def test_a_headline_mentions_that_one_of_several_agents_was_blind(tmp_path):

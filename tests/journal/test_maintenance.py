@@ -27,6 +27,16 @@ WINDOW = MaintenanceWindow("w1", NOW, NOW + 60.0, ("us-east",), "new disks")
 DAILY = RecurringMaintenance("backup", "00:00", 3600.0, "UTC", "backup")
 
 
+def test_a_window_that_another_process_stores_survives_the_agent(path):
+    with opened(path) as journal, follow(path) as command:
+        store_window(command, WINDOW, NOW)
+        assert read_windows(journal, NOW) == [WINDOW]
+    with opened(path) as journal:
+        assert read_windows(journal, NOW) == [WINDOW]
+        store_window(journal, replace(WINDOW, end_wall=NOW + 1.0), NOW + 1.0)
+        assert read_windows(journal, NOW + 1.0) == []
+
+
 def test_a_window_survives_the_replacement_of_a_deleted_journal(path):
     with opened(path, intervals=AT_EACH_CALL) as journal:
         store_window(journal, WINDOW, NOW)

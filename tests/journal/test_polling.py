@@ -7,12 +7,23 @@ import trio
 
 from canary.journal.database import JournalMissing
 from canary.journal.polling import polling
-from tests.journal.journals import opened, written
+from tests.journal.journals import AT_EACH_CALL, opened, written
 from tests.proving import HANG_S
 
 
 def notes(journal) -> dict[str, str]:
     return journal.notes("colour", str)
+
+
+async def test_changes_are_read_from_the_open_file_and_from_the_one_that_replaces_it(path):
+    with opened(path, intervals=AT_EACH_CALL) as journal, polling(path) as poller:
+        assert await poller.read(notes, {}) == {}
+        journal.write_notes({"colour": "red"})
+        assert await poller.read(notes, {}) == {"": "red"}
+        path.unlink()
+        journal.maintain()
+        journal.write_notes({"colour": "blue"})
+        assert await poller.read(notes, {}) == {"": "blue"}
 
 
 async def test_the_last_result_stays_until_the_file_can_be_read(path):

@@ -1,9 +1,10 @@
 import sqlite3
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
-from canary.events import Change, Stalled, Verdict
+from canary.events import Blind, Change, Closed, IncidentChanged, Stalled, Verdict
 from canary.journal import Author, JournalError, JournalTimeout, follow, open_journal
 from tests.journal.journals import opened, written
 from tests.outputs.records import (
@@ -13,10 +14,22 @@ from tests.outputs.records import (
     closed,
     failed,
     heartbeat,
+    incident,
     incident_changed,
     labels,
     settled,
 )
+
+
+def test_a_reader_continues_from_its_cursor_while_the_agent_writes(path):
+    with opened(path) as journal, follow(path) as follower:
+        journal.append([closed(heartbeat(seq)) for seq in (1, 2, 3)])
+        first = follower.heartbeats_after(follower.cursor("traces"), 2)
+        follower.advance_cursor("traces", first[-1].position)
+        journal.append([closed(heartbeat(4))])
+        rest = follower.heartbeats_after(follower.cursor("traces"), 10)
+    assert [row.closed.heartbeat.seq for row in first] == [1, 2]
+    assert [row.closed.heartbeat.seq for row in rest] == [3, 4]
 
 
 def test_a_cursor_is_saved_and_never_moves_backwards(path):
@@ -50,6 +63,27 @@ def test_a_heartbeat_is_looked_up_without_reading_the_other_rows(path):
     assert 0 < len(steps) < 300, "each row would take several steps of SQLite"
 
 
+def test_incidents_are_listed_in_their_latest_state(path):
+    later = replace(incident(name="i0"), opened_wall=incident().opened_wall + 1.0)
+    other = replace(incident_changed(), incident=later)
+    written(path, other, incident_changed(), incident_changed(Change.RESOLVED))
+    resolved_wall = incident(resolved=True).resolved_wall
+    with follow(path) as follower:
+        assert follower.incidents() == [incident(resolved=True), later]
+        assert follower.incidents(open_only=True) == [later]
+        assert len(follower.incidents(since_wall=resolved_wall)) == 2
+        assert [one.id for one in follower.incidents(since_wall=resolved_wall + 1)] == ["i0"]
+
+
+def test_the_agent_and_the_page_of_its_traces_are_stored(path):
+    with open_journal(path, "demo", 0.0, "host-1", "1.2.3", "http://traces/{trace_id}"):
+        pass
+    with follow(path) as follower:
+        assert (follower.fleet, follower.author) == ("demo", Author("demo", "host-1", "1.2.3"))
+        assert follower.trace_view == "http://traces/{trace_id}"
+        assert follower.trace_url(heartbeat().id) == f"http://traces/{heartbeat().trace_id}"
+
+
 def test_an_agent_that_continues_a_journal_is_its_author(path):
     """A new version of the agent may have another name and another page for traces."""
     for version in ("1.2.3", "1.3.0"):
@@ -58,6 +92,16 @@ def test_an_agent_that_continues_a_journal_is_its_author(path):
     with follow(path) as follower:
         assert follower.author == Author("demo", "host-1.3.0", "1.3.0")
         assert follower.trace_view == "http://1.3.0/{trace_id}"
+
+
+def test_heartbeats_can_be_read_by_whether_they_failed(path):
+    written(path, closed(heartbeat(1)), failed(heartbeat(2)), closed(heartbeat(3)))
+    with follow(path) as follower:
+        read = {only: follower.heartbeats_after(0, 10, only) for only in (None, True, False)}
+        assert follower.heartbeats_after(2, 10, failed=True) == []
+    assert [(row.position, row.failed) for row in read[None]] == [(1, False), (2, True), (3, False)]
+    assert [row.position for row in read[True]] == [2]
+    assert [row.position for row in read[False]] == [1, 3]
 
 
 def test_rows_that_a_reader_had_to_skip_are_counted(path):
@@ -99,6 +143,19 @@ def test_a_cursor_starts_at_the_given_position_only_once(path):
         assert journal.start_cursor("alerts", "transitions", 12) == 9
 
 
+def test_transitions_can_be_read_by_type(path):
+    blind = Blind(3.0, 1.0, "no network", over=False)
+    with opened(path, wall_offset_s=0.0) as journal:
+        journal.append([Stalled(1.0, 0.5), blind, Stalled(4.0, 0.5), incident_changed(), Stalled(5.0, 0.5)])
+        found = journal.transitions_after(1, 10, [Blind, IncidentChanged])
+        assert [row.event for row in found] == [blind, incident_changed()]
+        assert (last := journal.last_transition(Stalled, up_to=4)) is not None
+        assert (last.position, last.event) == (3, Stalled(4.0, 0.5))
+        assert journal.last_transition(Blind, up_to=1) is None
+        assert journal.last_transition(Blind, up_to=2) is not None
+        assert journal.newest_transition() == 5
+
+
 def test_the_last_change_of_each_incident_is_found(path):
     first, second = (incident_changed(at=at) for at in (1.0, 2.0))
     second = replace(second, incident=replace(second.incident, id="i2"))
@@ -112,6 +169,30 @@ def test_the_last_change_of_each_incident_is_found(path):
         assert [row.event for row in journal.incident_changes(3)] == [first, second]
         assert journal.incident_changes(0) == []
         assert [row.event for row in journal.incident_changes(9, first=True)] == [first, second]
+
+
+def test_a_heartbeat_is_found_by_its_id_or_trace_id_as_last_closed(path):
+    first, second = closed(heartbeat(1)), failed(heartbeat(2))
+    written(path, first, second, failed(heartbeat(1)))
+    with follow(path) as follower:
+        for name in (heartbeat(1).id, heartbeat(1).trace_id, heartbeat(1).trace_id.upper()):
+            found = follower.find(name)
+            assert found is not None
+            assert found.heartbeat.id == heartbeat(1).id
+            assert Verdict.UNDELIVERED in [route.verdict for route in found.settled]
+        assert follower.find("e1.nobody.1") is follower.find("0" * 32) is None
+
+
+def test_the_last_heartbeat_and_the_last_failed_one_are_found(path):
+    with opened(path) as journal:
+        assert journal.last() is journal.last(failed_only=True) is None
+        journal.append([closed(heartbeat(1))])
+        assert journal.last(failed_only=True) is None
+        journal.append([failed(heartbeat(2)), closed(heartbeat(3))])
+        last, last_failed = journal.last(), journal.last(failed_only=True)
+        assert last is not None
+        assert last_failed is not None
+        assert (last.heartbeat.seq, last_failed.heartbeat.seq) == (3, 2)
 
 
 def test_each_heartbeat_due_in_a_time_is_returned_once_as_last_closed(path):
@@ -130,6 +211,19 @@ def test_transitions_before_a_time_are_read_in_order(path):
     with follow(path) as follower:
         rows = list(follower.transitions_before(WALL_OFFSET_S + 103))
     assert [row.wall for row in rows] == [WALL_OFFSET_S + 101, WALL_OFFSET_S + 102]
+
+
+def test_heartbeats_can_be_read_newest_first_and_in_part(path):
+    class Part(msgspec.Struct):
+        answer: str
+
+    written(path, closed(heartbeat(1)), failed(heartbeat(2)), closed(heartbeat(3)))
+    with follow(path) as follower:
+        rows = follower.heartbeats_before(4, 2, Closed)
+        assert [(position, found.heartbeat.seq) for position, found in rows] == [(3, 3), (2, 2)]
+        assert follower.heartbeats_before(2, 10, Part) == [(1, Part("accepted"))]
+        assert [position for position, _ in follower.heartbeats_before(4, 9, Part, failed=True)] == [2]
+        assert [position for position, _ in follower.heartbeats_before(4, 9, Part, failed=False)] == [3, 1]
 
 
 def test_the_rows_of_a_time_are_found_without_reading_all(path):
@@ -177,3 +271,11 @@ def test_a_heartbeat_is_in_the_period_that_begins_with_it_and_not_in_the_one_tha
         assert follower.has(heartbeat(1).id, due_wall, due_wall + 1)
         assert not follower.has(heartbeat(1).id, due_wall - 1, due_wall)
         assert not follower.has(heartbeat(2).id, due_wall, due_wall + 1)
+
+
+def test_notes_are_found_by_the_begin_of_their_names(path):
+    with opened(path) as journal, follow(path) as follower:
+        follower.write_notes({"a.1": "one", "a.2": 2, "a.3": "", "b.1": "other"})
+        assert follower.notes("a.", str) == {"1": "one", "3": ""}
+        journal.write_notes({"a.1": None, "a.3": "changed"})
+        assert follower.notes("a.", str) == {"3": "changed"}

@@ -25,6 +25,7 @@ from canary.journal import follow
 from tests.journal.journals import REPOSITORY, opened, written
 from tests.outputs.records import (
     FAR,
+    WALL_OFFSET_S,
     alarm,
     closed,
     complete_record,
@@ -38,6 +39,22 @@ from tests.outputs.records import (
 DUMPS = ["format-1.sql", "format-2.sql", "format-3.sql", "format-4.sql"]
 """Journals that released versions wrote, as SQL. They must never change."""
 WINDOW = MaintenanceWindow("w1", 1e9, 2e9, ("us-east",), "new disks")
+
+
+def test_a_closed_heartbeat_is_read_back_with_unix_times(path):
+    written(path, failed(heartbeat()))
+    with follow(path) as follower:
+        (row,) = follower.heartbeats_after(0, 10)
+    assert row.closed.at == pytest.approx(105.4 + WALL_OFFSET_S, abs=1e-5)
+    assert row.closed.heartbeat.due_at == row.closed.heartbeat.due_wall
+    assert row.closed.sent_at == pytest.approx(100.001 + WALL_OFFSET_S, abs=1e-5)
+    assert row.closed.answered_at == pytest.approx(100.003 + WALL_OFFSET_S, abs=1e-5)
+    assert [look.began_at for look in row.closed.looks] == [105.0 + WALL_OFFSET_S] * 2
+    assert [look.at for look in row.closed.looks] == [pytest.approx(105.2 + WALL_OFFSET_S, abs=1e-5)] * 2
+    assert row.closed.settled[1].at == pytest.approx(105.4 + WALL_OFFSET_S, abs=1e-5)
+    assert row.closed.settled[0].received_at == pytest.approx(100.004 + WALL_OFFSET_S, abs=1e-5)
+    assert row.closed.settled[1].received_at is None
+    assert [route.verdict for route in row.closed.settled] == [Verdict.DELIVERED, Verdict.UNDELIVERED]
 
 
 def test_all_fields_of_a_heartbeat_are_read_back(path):
@@ -68,6 +85,17 @@ def test_transitions_are_read_back_whole_and_in_order(path):
         assert follower.incidents() == [grave]
     assert [row.event for row in rows] == events
     assert [row.wall for row in rows] == [1.0, 2.0, 3.0, 4.0, 104.0, 105.0, 106.0, 107.0, 108.0, 108.0]
+
+
+def test_all_times_of_a_transition_are_stored_as_unix_time(path):
+    blind, skipped = Blind(104.0, 100.0, "no network", over=False), Skipped(FAR, 3, 100.0, 104.0, "busy")
+    written(path, alarm(), blind, skipped, ClockWrong(104.0, 100.0, "3 s ahead", over=False))
+    with follow(path) as follower:
+        page, blind, skipped, wrong = (row.event for row in follower.transitions_after(0, 10))
+    assert (wrong.at, wrong.since_at) == (104.0 + WALL_OFFSET_S, 100.0 + WALL_OFFSET_S)
+    assert (skipped.at, skipped.due_at) == (104.0 + WALL_OFFSET_S, 100.0 + WALL_OFFSET_S)
+    assert (page.at, page.onset_at) == (104.0 + WALL_OFFSET_S, 100.0 + WALL_OFFSET_S)
+    assert (blind.at, blind.since_at) == (104.0 + WALL_OFFSET_S, 100.0 + WALL_OFFSET_S)
 
 
 def test_a_row_is_small_even_with_all_names_filled_in(path):
@@ -137,3 +165,17 @@ def test_a_journal_of_an_earlier_format_gets_the_tables_and_indexes_of_a_new_one
     written(path)
     written(tmp_path / "new.journal")
     assert layout(path) == layout(tmp_path / "new.journal")
+
+
+@pytest.mark.parametrize("dump", DUMPS)
+def test_a_cursor_of_an_earlier_format_still_counts_heartbeats(path, dump):
+    old = sqlite3.connect(path)
+    old.executescript((REPOSITORY / "tests/released" / dump).read_text())
+    old.close()
+    with follow(path) as follower:
+        follower.advance_cursor("traces", 1)  # before an agent of this version has written the file
+    with opened(path) as journal:
+        journal.append([closed(heartbeat(seq)) for seq in range(9)])
+        journal.append([Stalled(float(at), 0.5) for at in range(9)])
+        assert journal.cursor("traces") == 1
+        assert journal.waiting() == {"traces": 9}

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from canary.journal import salvage
 from canary.journal.database import connect, empty_journal
-from tests.journal.journals import PAGE_BYTES, damage, written
+from tests.journal.journals import PAGE_BYTES, REPOSITORY, damage, written
 from tests.outputs.records import closed, heartbeat, incident, incident_changed, sent
 
 
@@ -113,6 +113,16 @@ def test_only_a_complete_transaction_behind_the_valid_part_of_the_log_is_lost(fr
     for pages, salt in frames:
         log += bytes(4) + pages.to_bytes(4) + salts[salt] + bytes(8 + PAGE_BYTES)
     assert salvage.has_lost_transaction(log, valid_frames=1) is is_lost
+
+
+def test_a_journal_of_the_first_format_is_copied(path):
+    with closing(sqlite3.connect(path)) as old:
+        old.executescript((REPOSITORY / "tests/released/format-1.sql").read_text())
+        old.execute("INSERT INTO cursors VALUES ('traces', 1)")
+        old.commit()
+    new, rows = copied(path)
+    assert rows == 5
+    assert new.execute("SELECT * FROM cursors").fetchall() == [("traces", 1, "heartbeats")]
 
 
 def test_new_rows_continue_after_the_cursors_of_their_own_table(path):

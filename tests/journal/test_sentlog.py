@@ -10,6 +10,22 @@ from tests.outputs.records import heartbeat
 LINES = [SentLine(heartbeat(seq), 100.5, 1e9) for seq in (1, 2, 3)]
 
 
+def test_lines_survive_until_they_are_cleared(tmp_path):
+    path = tmp_path / "log"
+    log = SentLog(path)
+    log.append(LINES[:1])
+    log.append(LINES[1:])
+    assert SentLog(path).read() == LINES
+    log.close()
+    assert path.exists()
+    log.clear()
+    assert log.read() == []
+    log.append(LINES)
+    log.clear()
+    log.close()
+    assert not path.exists()
+
+
 def test_an_incomplete_line_is_left_out(tmp_path):
     log = SentLog(tmp_path / "log")
     log.append(LINES)

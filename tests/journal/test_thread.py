@@ -12,10 +12,20 @@ from canary.journal import follow, write_journal
 from canary.journal.file import FileIntervals
 from canary.journal.thread import BACKLOG_MAX, PRUNE_EVERY, WriterLimits
 from tests.journal.journals import KEPT, child, damage, full_disk, opened, unexpected
-from tests.outputs.records import alarm, closed, failed, heartbeat, incident, incident_changed, sent
+from tests.outputs.records import alarm, closed, failed, heartbeat, incident, incident_changed, sent, settled
 from tests.proving import HANG_S
 
 OFTEN, RARELY = WriterLimits(write_every_s=0.02, retry_s=0.02), WriterLimits(write_every_s=60.0)
+
+
+async def test_only_the_event_types_of_the_journal_are_written(path):
+    with opened(path) as journal:
+        async with write_journal(journal, unexpected, *KEPT) as put:
+            for event in (sent(1), settled(heartbeat(1)), closed(heartbeat(1)), sent(2), alarm()):
+                put(event)
+        assert [row.closed.heartbeat.seq for row in journal.heartbeats_after(0, 10)] == [1]
+        assert [left.heartbeat.seq for left in journal.unsettled()] == [2]
+        assert len(journal.transitions_after(0, 10)) == 1
 
 
 async def test_an_event_is_on_disk_without_waiting_for_the_next_one_or_for_other_threads(path):

@@ -91,6 +91,15 @@ def test_the_reports_of_other_agents_take_bounded_memory(path):
     assert (bool(first.closed.failed_elsewhere), bool(last.closed.failed_elsewhere)) == (False, True)
 
 
+def test_a_heartbeat_is_unsettled_until_it_is_closed(path):
+    with opened(path) as journal:
+        journal.append([sent(1), sent(2, due_at=101.0)])
+        journal.append([closed(heartbeat(1))])
+        (left,) = journal.unsettled()
+    assert left.heartbeat == heartbeat(2, due_at=101.0)
+    assert left.sent_wall == pytest.approx(101.001 + WALL_OFFSET_S, abs=1e-5)
+
+
 def test_unsettled_heartbeats_are_returned_in_the_order_of_sending(path):
     with opened(path) as journal:
         journal.append([sent(seq, due_at=at) for seq, at in ((10, 103.0), (2, 101.0), (3, 102.0))])
@@ -130,6 +139,17 @@ def test_a_second_agent_cannot_write_the_same_journal(path):
         open_journal(path, "demo", 0.0).__enter__()
     with opened(path):
         pass
+
+
+def test_a_killed_agent_leaves_no_lock(path):
+    with child(WRITER, path) as writer:
+        writer.stdout.readline()
+        with pytest.raises(JournalError, match=str(writer.pid)):
+            open_journal(path, "demo", 0.0).__enter__()
+        writer.kill()
+        writer.wait()
+    with opened(path) as journal:
+        assert journal.last_heartbeat() > 0
 
 
 def test_a_file_that_is_not_a_journal_is_rejected_and_not_changed(path):
@@ -172,6 +192,16 @@ def began(seq):
 def of_seq(seq):
     """Return a transition at the time at which `beat(seq)` is due."""
     return Stalled(began(seq) - WALL_OFFSET_S, 0.5)
+
+
+def test_old_rows_are_deleted_and_counted(path):
+    with opened(path) as journal:
+        journal.append([closed(beat(seq)) for seq in range(1, 11)])
+        journal.append([of_seq(seq) for seq in range(1, 8)])
+        assert journal.prune(began(6), PLENTY) == 5 + 5
+        assert [row.closed.heartbeat.seq for row in journal.heartbeats_after(0, 10)] == [6, 7, 8, 9, 10]
+        assert journal.dropped() == {"heartbeats": 5, "transitions": 5}
+        assert journal.prune(began(6), PLENTY) == 0
 
 
 def test_resolved_incidents_are_deleted_after_13_months_and_open_ones_are_kept(path):

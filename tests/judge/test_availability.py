@@ -194,3 +194,8 @@ def test_the_journal_gives_the_counts_of_the_running_agent(tmp_path, timeline, h
 def test_the_journal_has_what_was_due_from_another_agent(tmp_path):
     found = read(write(tmp_path / "canary.sqlite", far_agent()))
     assert astuple(found) == pytest.approx(astuple(total(counts_of_run(far_agent().events))), abs=27)
+
+
+def test_a_journal_and_its_backup_count_once(tmp_path):
+    paths = [write(tmp_path / name, played(dead_shard)) for name in ("canary.sqlite", "backup.sqlite")]
+    assert read(*paths) == read(paths[0])

@@ -1,21 +1,25 @@
 """The metrics of an agent over a real socket: events in, Prometheus' format out."""
 
+import gc
 import re
 import socket
+import time
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 from random import Random
 
 import httpx
+import msgspec
 import pytest
 import trio
 import trio.testing
 from prometheus_client.openmetrics import parser as openmetrics
 from prometheus_client.parser import text_string_to_metric_families
 
-from canary.events import Canary, Kind, Route, Sent
+from canary.events import Aspect, Canary, Kind, Route, Sent
 from canary.journal import open_journal
+from canary.judge.batches import Successes
 from canary.outputs.monitor import (
     JOURNAL_CHECK_S,
     LOOP_CHECK_S,
@@ -25,16 +29,18 @@ from canary.outputs.monitor import (
 )
 from canary.outputs.web.http_server import EndpointError
 from canary.supervision import RECOVERED_AFTER_S, isolated, supervising
-from tests.outputs.metrics.collectors import http_collector
+from tests.outputs.metrics.collectors import grpc_collector, http_collector
 from tests.outputs.metrics.ports import free_port
 from tests.outputs.records import (
     FAR,
     SENDER,
     WALL_OFFSET_S,
     closed,
+    deliveries,
     failed,
     heartbeat,
     settled,
+    trial,
 )
 from tests.proving import HANG_S
 
@@ -94,6 +100,18 @@ async def test_events_become_metrics_and_make_the_agent_ready(watched):
         assert await sample(client, "canary_evidence", kind="undelivered") == 2.5
 
 
+async def test_an_agent_that_only_receives_is_healthy_as_long_as_it_reports_results(watched, mock_clock):
+    sender, receiver = watched.canaries
+    async with running(replace(watched, canaries=[receiver], remote_senders=[sender])) as (observe, client):
+        mock_clock.jump(31.0)
+        observe(msgspec.structs.replace(trial(None, aspect=Aspect.SESSION), at=trio.current_time()))
+        assert (await client.get("/healthz")).json() == {"ok": True, "why": "heartbeats are on schedule"}
+        assert (await client.get("/api/status")).json()["state"] != "stopped"
+        mock_clock.jump(31.0)
+        assert (await client.get("/healthz")).status_code == 503
+        assert (await client.get("/api/status")).json()["state"] == "stopped"
+
+
 @pytest.mark.parametrize(
     ("successes", "traced"), [(None, set()), (0.0, set()), (1.0, {heartbeat().trace_id})]
 )
@@ -130,6 +148,21 @@ async def test_the_backlog_and_the_losses_of_the_journal_are_metrics(watched, cl
         assert await sample(client, "canary_journal_waiting", follower="traces.failures") == 2
 
 
+async def test_the_size_of_the_journal_includes_its_write_ahead_log(watched):
+    with open_journal(watched.journal, "demo", WALL_OFFSET_S) as journal:
+        journal.append([failed(heartbeat(3))])
+        files = list(watched.journal.parent.glob("journal.sqlite*"))
+        async with running(watched) as (_, client):
+            with trio.fail_after(HANG_S):
+                while "canary_journal_size_bytes{" not in (await client.get("/metrics")).text:  # noqa: ASYNC110 - a file gives no signal
+                    await trio.sleep(0.01)
+            sizes = {file.name: file.stat().st_size for file in files}
+            assert await sample(client, "canary_journal_size_bytes") == (
+                sizes["journal.sqlite"] + sizes["journal.sqlite-wal"]
+            )
+    assert sizes["journal.sqlite-wal"] > 0
+
+
 def resident_bytes():
     return 1024 * int(re.search(r"VmRSS:\s+(\d+) kB", Path("/proc/self/status").read_text())[1])
 
@@ -143,6 +176,41 @@ async def test_loop_lag_memory_and_cpu_time_are_measured(watched, clock):
         memory = await sample(client, "process_resident_memory_bytes")
         assert memory == pytest.approx(resident_bytes(), rel=0.2)
         assert await sample(client, "process_cpu_seconds_total") > 0.01
+
+
+async def test_a_garbage_collection_is_measured_while_the_agent_runs(watched):
+    async with running(watched) as (_, client):
+        before = await sample(client, "canary_collection_pause_seconds_count")
+        gc.collect()
+        assert await sample(client, "canary_collection_pause_seconds_count") > before
+        assert 0 < await sample(client, "canary_collection_pause_seconds_sum") < HANG_S
+    callbacks = len(gc.callbacks)
+    async with running(watched):
+        assert len(gc.callbacks) == callbacks + 1
+    assert len(gc.callbacks) == callbacks
+
+
+async def test_the_state_of_the_agent_has_what_is_configured(watched):
+    view, runbook = "http://jaeger/{trace_id}", "http://wiki/{kind}"
+    configured = replace(watched, trace_view=lambda: view, runbook=runbook, instance="b")
+    async with running(configured) as (observe, client):
+        observe(Sent(heartbeat(), trio.current_time()))
+        found = (await client.get("/api/status")).json()
+    names = ("fleet", "agent", "instance", "version", "regions", "sent", "routes", "trace_view", "runbook")
+    expected = ["demo", "laptop", "b", "1.2.3", ["us-east"], 1, 1, view, runbook]
+    assert [found[name] for name in names] == expected
+    assert 0 <= found["wall"] - found["started_wall"] < HANG_S
+
+
+async def test_the_state_of_the_agent_counts_deliveries_and_successes_that_the_judge_has_joined(watched):
+    now, of = trio.current_time(), heartbeat(due_at=trio.current_time())
+    leak = msgspec.structs.replace(trial(Kind.MISDELIVERED), due_at=now, at=now)
+    async with running(watched) as (observe, client):
+        observe(deliveries(of, settled(of, FAR)))
+        observe(leak)
+        observe(Successes(Aspect.LEAK, now, now, of.id, (leak.route,), (leak.labels,)))
+        found = (await client.get("/api/status")).json()
+    assert (found["cells"][0]["reach"], found["shards"][0]["leaked"]) == (1.0, 0.5)
 
 
 @pytest.mark.parametrize(
@@ -172,6 +240,45 @@ async def test_pushed_metrics_name_the_agent_that_they_are_from(watched, several
     metric = came[0][1].resource_metrics[0].scope_metrics[0].metrics[0]
     labels = {pair.key: pair.value.string_value for pair in metric.sum.data_points[0].attributes}
     assert (metric.name, labels["fleet"]) == ("canary.heartbeats.sent", "demo")
+
+
+@pytest.mark.parametrize(
+    ("protocol", "collector"), [("http/protobuf", http_collector), ("grpc", grpc_collector)]
+)
+async def test_metrics_are_pushed_at_the_interval_over_the_protocol_and_with_the_time(
+    watched, mock_clock, protocol, collector
+):
+    collected_at = []
+    began_wall = time.time()
+    with collector() as (url, came):
+        settings = replace(
+            watched,
+            listen="",
+            push=PushConfig(url, protocol, 30.0),
+            evidence=lambda: collected_at.append(trio.current_time()) or {"us-east": {Kind.UNDELIVERED: 2.5}},
+        )
+        async with monitoring(settings):
+            await trio.testing.wait_all_tasks_blocked()
+            began_at = trio.current_time()
+            for seconds, pushes in ((29.9, 0), (0.2, 1)):
+                mock_clock.jump(seconds)
+                await trio.testing.wait_all_tasks_blocked()
+                assert len(collected_at) == pushes
+    assert collected_at == [pytest.approx(began_at + 30.1)] * 2  # the last push is at the end
+    metrics = came[-1][1].resource_metrics[0].scope_metrics[0].metrics
+    (evidence,) = (one for one in metrics if one.name == "canary.evidence")
+    assert began_wall <= evidence.gauge.data_points[0].time_unix_nano / 1e9 <= time.time()
+
+
+async def test_the_operator_reads_that_the_collector_does_not_accept_metrics(watched, mock_clock):
+    lines = []
+    with http_collector(lambda names: (503, "text/plain", b"")) as (url, _):
+        push = PushConfig(url, "http/protobuf", 60.0)
+        async with monitoring(replace(watched, listen="", push=push, say=lines.append)):
+            pass
+    assert [line.partition(";")[0] for line in lines] == [
+        "metrics: the collector does not accept them (HTTP 503)"
+    ]
 
 
 async def test_an_address_in_use_is_reported_before_anything_runs(watched):

@@ -15,6 +15,7 @@ from canary.config import Secret
 from canary.drivers import (
     Accepted,
     AttachError,
+    DirectSession,
     DriverError,
     Found,
     LookFailed,
@@ -67,6 +68,20 @@ def canary(canaries):
 # --- sessions ------------------------------------------------------------------------------------------------------
 
 
+async def test_a_session_has_its_identity_and_is_subscribed_to_every_channel(
+    driver, server, odd, canary, shard
+):
+    async with driver.attach(canary) as session:
+        assert (session.node, session.build, session.connection) == ("n1", "6.9.1 OSS", "c-1")
+    assert [(asked["channel"], asked["recoverable"]) for asked in server.asked("subscribe")] == [
+        (channel, True) for channel in shard.channels
+    ]
+    [asked] = server.asked("connect")
+    assert asked == {"token": asked["token"], "name": "canary"}
+    claims = jwt.decode(asked["token"], shard.secret.reveal(), ["HS256"], {"verify_exp": False})
+    assert claims == {"sub": canary.name, "exp": pytest.approx(odd.wall() + TOKEN_LIFE_S, abs=600)}
+
+
 async def test_behind_a_load_balancer_the_node_is_unknown(driver, server, stream, canary, beat):
     server.results["connect"] = {"client": "c-\x071", "version": "\x07"}
     canary, heartbeat = structs.replace(canary, node=""), beat(canary)
@@ -101,11 +116,38 @@ async def test_a_receipt_has_the_arrival_time_and_reports_a_corrupted_heartbeat(
     assert receipt.at == pytest.approx(said_at, abs=0.1)
 
 
+async def test_a_message_that_several_canaries_receive_has_an_arrival_time_for_each(
+    driver, server, canaries, beat, autojump_clock
+):
+    """It is decoded only once."""
+    changed = push(beat(canaries[0]))
+    changed["push"]["pub"]["data"]["text"] = "another"
+    receipts = []
+    for canary in canaries[:2]:
+        async with driver.attach(canary) as session:
+            await trio.sleep(1)
+            await server.say(changed)
+            receipts.append(await anext(session.receipts()))
+            assert receipts[-1].at == pytest.approx(trio.current_time(), abs=0.1)
+    assert [receipt.intact for receipt in receipts] == [False, False]
+    assert [receipt.body for receipt in receipts] == [changed["push"]["pub"]["data"]["canary"]] * 2
+
+
 async def test_a_session_that_is_not_read_keeps_the_last_thousand_heartbeats(driver, server, canary, beat):
     async with driver.attach(canary) as session:
         await server.say(*(push(beat(canary, seq)) for seq in range(1001)))
         await trio.testing.wait_all_tasks_blocked()
         assert (await anext(session.receipts())).heartbeat == beat(canary, 1).id
+
+
+async def test_a_frame_may_contain_several_replies(driver, server, canary, beat):
+    async with driver.attach(canary) as session:
+        await server.say(push(beat(canary, 1)), "{}", push(beat(canary, 2)))
+        receipts = session.receipts()
+        assert [(await anext(receipts)).heartbeat for _ in range(2)] == [
+            beat(canary, seq).id for seq in (1, 2)
+        ]
+    assert server.pongs == 1
 
 
 async def test_heartbeats_that_share_a_frame_reach_every_canary(driver, server, canaries, beat):
@@ -127,6 +169,26 @@ async def test_pings_are_answered_and_heartbeats_are_kept_while_the_session_is_n
         await trio.testing.wait_all_tasks_blocked()
         assert server.pongs == 1
         assert (await anext(session.receipts())).heartbeat == beat(canary, 1).id
+
+
+async def test_receipts_that_are_passed_on_at_once_are_complete_and_in_order(driver, server, canary, beat):
+    passed = []
+    async with driver.attach(canary) as session:
+        assert isinstance(session, DirectSession)
+        await server.say(push(beat(canary, 1)), push(beat(canary, 2)))
+        await trio.testing.wait_all_tasks_blocked()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(session.pass_receipts, passed.append)
+            await trio.testing.wait_all_tasks_blocked()
+            await server.say(push(beat(canary, 3)))
+            await trio.testing.wait_all_tasks_blocked()
+            nursery.cancel_scope.cancel()
+        await server.say(push(beat(canary, 4)))
+        passed.append(await anext(session.receipts()))
+        await server.close(3001)
+        with pytest.raises(SessionEnded, match="3001"):
+            await session.pass_receipts(passed.append)
+    assert [receipt.heartbeat for receipt in passed] == [beat(canary, seq).id for seq in (1, 2, 3, 4)]
 
 
 async def test_publications_of_other_clients_are_skipped(driver, server, canary, beat):
@@ -327,6 +389,19 @@ async def test_prepare_checks_the_rights_of_a_member_in_every_channel(driver, se
     assert jwt.decode(asked["token"], options={"verify_signature": False})["sub"] == member.name
 
 
+async def test_prepare_uses_the_first_address_that_answers(odd, driver, server, canaries):
+    dial = odd.dial
+
+    async def dial_the_second(host: str, port: int) -> trio.abc.HalfCloseableStream:
+        if host in canaries[0].url:
+            raise ConnectionRefusedError
+        return await dial(host, port)
+
+    odd.dial = dial_the_second
+    await driver.prepare(canaries)
+    assert len(server.asked("connect")) == 1
+
+
 async def test_a_refused_token_of_a_program_is_replaced(odd, server, shard, canary, tmp_path, mock_clock):
     mock_clock.rate = 1.0
     (tmp_path / "token").write_text(jwt.encode({"sub": canary.name}, "k" * 32))
@@ -401,6 +476,32 @@ async def test_a_failed_subscription_is_an_attach_error(driver, server, canary):
 
 
 # --- sending -------------------------------------------------------------------------------------------------------
+
+
+async def test_a_heartbeat_is_sent_to_its_channel_and_accepted_when_the_answer_arrives(
+    driver, server, canary, beat, shard, autojump_clock
+):
+    for channel in shard.channels:
+        accepted = await driver.send(canary, structs.replace(beat(canary), shape=Shape(channel)))
+        assert accepted.at == pytest.approx(trio.current_time(), abs=0.1)
+        await trio.sleep(1)
+    assert [asked["channel"] for asked in server.asked("publish")] == list(shard.channels)
+
+
+async def test_a_heartbeat_is_sent_over_the_open_session_or_else_a_new_one(driver, server, canary, beat):
+    accepted = await driver.send(canary, beat(canary, 1))
+    assert (accepted.node, accepted.build) == ("n1", "6.9.1 OSS")
+    async with driver.attach(canary) as session:
+        await driver.send(canary, beat(canary, 2))
+        assert len(server.asked("connect")) == 2
+        await server.close(3001)
+        with pytest.raises(SessionEnded):
+            await anext(session.receipts())
+        await driver.send(canary, beat(canary, 3))
+    assert len(server.asked("connect")) == 3
+    assert [asked["data"]["id"] for asked in server.asked("publish")] == [
+        beat(canary, seq).id for seq in (1, 2, 3)
+    ]
 
 
 async def test_the_end_of_a_previous_session_leaves_the_new_one_in_use(
@@ -637,6 +738,17 @@ async def test_a_program_that_issues_tokens_does_not_use_up_the_time_of_the_chat
         assert not known, "an open session needs no token"
 
 
+async def test_the_places_of_only_the_last_heartbeats_are_remembered(driver, server, canary, beat, shard):
+    beats = [beat(canary, seq) for seq in range(PAGE_MAX + 1)]
+    async with driver.attach(canary):
+        for offset, heartbeat in enumerate(beats, 1):
+            await server.say({"push": {"channel": shard.channel, "pub": publication(heartbeat, offset)}})
+        await trio.testing.wait_all_tasks_blocked()
+        for heartbeat, connections in ((beats[79], 1), (beats[80], 2)):
+            await driver.has_all(canary, [heartbeat])
+            assert len(server.asked("connect")) == connections
+
+
 async def test_the_place_of_a_heartbeat_is_forgotten_after_some_seconds(
     driver, server, canary, beat, shard, autojump_clock
 ):
@@ -668,6 +780,20 @@ async def test_a_heartbeat_is_looked_up_in_its_channel(driver, server, stream, c
     assert {asked["channel"] for asked in server.asked("history")} == {shard.channels[1]}
 
 
+async def test_the_lookups_of_a_canary_share_a_connection_until_it_was_idle_for_a_minute(
+    driver, server, stream, canaries, beat, autojump_clock
+):
+    first, second, _ = canaries
+    stream([beat(first)])
+    asked = ((first, 50), (first, 0), (second, 50), (second, 20), (first, 0), (first, 0), (second, 0))
+    for asker, pause_s in asked:
+        await driver.stored(asker, [beat(first)])
+        await trio.sleep(pause_s)
+    tokens = [asked["token"] for asked in server.asked("connect")]
+    users = [jwt.decode(token, options={"verify_signature": False})["sub"] for token in tokens]
+    assert users == [first.name, second.name, first.name]
+
+
 async def test_a_connection_for_lookups_is_replaced_if_it_ended_and_closed_with_the_driver(
     odd, server, stream, canary, beat, shard
 ):
@@ -695,6 +821,19 @@ async def test_a_connection_that_served_thousands_of_lookups_can_be_closed(
     assert (len(server.asked("connect")), server.open_connections) == (1, 0)
 
 
+async def test_a_cancelled_run_closes_all_connections_of_lookups(odd, server, stream, canaries, beat, shard):
+    """As a gate does when it has decided."""
+    stream([beat(canaries[0])])
+    with trio.CancelScope() as run:
+        async with open_driver(replace(shard, driver=CAPABILITIES, options={}), FLEET, 1.0, odd) as driver:
+            for asker in canaries:
+                await driver.stored(asker, [beat(canaries[0])])
+            assert server.open_connections == len({asker.url for asker in canaries}) > 1
+            run.cancel()
+    await trio.testing.wait_all_tasks_blocked()
+    assert server.open_connections == 0
+
+
 async def test_connections_for_lookups_are_closed_when_they_were_idle_for_a_minute(
     driver, server, stream, canaries, beat, autojump_clock
 ):
@@ -717,6 +856,16 @@ async def test_a_connection_whose_lookup_failed_is_closed_and_not_used_again(
     assert (await driver.stored(canary, [beat(canary)])).ids == {beat(canary).id}
     await trio.testing.wait_all_tasks_blocked()
     assert (len(server.asked("connect")), server.open_connections) == (2, 1)
+
+
+async def test_a_lookup_without_an_answer_fails_after_five_seconds(
+    driver, server, canary, beat, autojump_clock
+):
+    server.results["history"] = None
+    began_at = trio.current_time()
+    with pytest.raises(LookFailed, match=f"no answer from {canary.url} within 5 s"):
+        await driver.stored(canary, [beat(canary)])
+    assert trio.current_time() - began_at < 5.1
 
 
 async def test_a_search_reads_the_history_back_to_the_time_that_is_given(

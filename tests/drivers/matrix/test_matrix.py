@@ -82,6 +82,20 @@ async def test_a_heartbeat_is_accepted_received_stored_and_replayed(
     assert accepted.at < heartbeat.due_at + 0.1
 
 
+async def test_a_search_finds_the_heartbeats_in_all_rooms(driver, canaries, beat, autojump_clock):
+    sender, receiver, _ = canaries
+    there = [
+        structs.replace(beat(sender, seq, 1.6e9 + seq), shape=Shape(channel))
+        for seq, channel in enumerate(SHARD.channels)
+    ]
+    for heartbeat in there:
+        await driver.send(sender, heartbeat)
+    found = {one.id: wire.read_origin(one) for one in await driver.recent(receiver, 1.6e9)}
+    assert {name: origin.due_wall for name, origin in found.items()} == {
+        one.id: one.due_wall for one in there
+    }
+
+
 async def test_a_search_reads_only_as_far_back_as_it_must(driver, homeserver, canaries, beat, autojump_clock):
     sender, receiver, _ = canaries
     sent = [beat(sender, seq, 1.6e9 + seq) for seq in range(3 * SEARCH_PAGE)]
@@ -342,6 +356,18 @@ async def test_a_quiet_session_asks_every_two_seconds_and_is_shown_as_offline(
     assert [wanted["presence"], wanted["account_data"], wanted["room"]["ephemeral"]] == [nothing] * 3
 
 
+async def test_a_new_session_has_its_own_name_and_joins_no_room_again(
+    driver, homeserver, canaries, autojump_clock
+):
+    def joins():
+        return [request for request in homeserver.requests if "/join/" in request.url.path]
+
+    before = joins()
+    async with driver.attach(canaries[1]) as first, driver.attach(canaries[1]) as second:
+        assert first.connection != second.connection
+    assert joins() == before
+
+
 async def test_a_driver_closes_its_connections_at_the_end(opened, canaries, autojump_clock):
     async with opened() as driver:
         await driver.prepare(canaries)
@@ -356,6 +382,29 @@ async def test_a_canary_without_a_login_sends_nothing(opened, canaries, beat, au
             await driver.send(canaries[0], beat(canaries[0]))
         with pytest.raises(LookFailed, match="has not logged in"):
             await driver.stored(canaries[0], [beat(canaries[0])])
+
+
+async def test_a_session_receives_each_event_once(driver, canaries, beat, autojump_clock):
+    sender, receiver, _ = canaries
+    heartbeats = [beat(sender, seq) for seq in (1, 2, 3)]
+    async with driver.attach(receiver) as session:
+        for heartbeat in heartbeats:
+            await driver.send(sender, heartbeat)
+            assert (await anext(session.receipts())).heartbeat == heartbeat.id
+
+
+async def test_heartbeats_that_arrive_together_have_the_same_arrival_time(
+    driver, canaries, beat, autojump_clock
+):
+    sender, receiver, _ = canaries
+    sent = [structs.replace(beat(sender), shape=Shape(channel)) for channel in SHARD.channels]
+    async with driver.attach(receiver) as session:
+        for heartbeat in sent:
+            await driver.send(sender, heartbeat)
+        arrived_at = (await anext(session.receipts())).at
+        await trio.sleep(1)
+        with trio.fail_after(10):
+            assert (await anext(session.receipts())).at == arrived_at == session.alive_at
 
 
 async def test_the_proxy_of_the_shard_is_used(canaries):
@@ -697,6 +746,30 @@ async def test_an_address_without_answer_does_not_stop_the_other_canaries(
 async def test_each_session_of_a_canary_has_an_id_of_its_own(driver, canaries, autojump_clock):
     async with driver.attach(canaries[0]) as first, driver.attach(canaries[0]) as second:
         assert first.connection != second.connection
+
+
+async def test_the_heartbeats_of_one_lookup_may_be_in_different_rooms(driver, canaries, beat, autojump_clock):
+    sender, receiver, _ = canaries
+    sent = [
+        structs.replace(beat(sender, seq), shape=Shape(channel)) for seq, channel in enumerate(SHARD.channels)
+    ]
+    async with driver.attach(receiver):
+        for heartbeat in sent:
+            await driver.send(sender, heartbeat)
+        for found in (await driver.stored(receiver, sent), await driver.replayed(receiver, sent, 0.0)):
+            assert found.ids == {heartbeat.id for heartbeat in sent}
+
+
+async def test_each_answer_names_the_node_that_gave_it(opened, homeserver, canaries, beat, autojump_clock):
+    async with opened(node_header="x-served-by") as driver:
+        homeserver.headers["x-served-by"] = "pod-1"
+        await driver.prepare(canaries[:1])
+        async with driver.attach(canaries[0]) as session:
+            homeserver.headers["x-served-by"] = "pod-2"
+            assert (await driver.send(canaries[0], beat(canaries[0]))).node == "pod-2"
+            homeserver.headers["x-served-by"] = "pod-3"
+            assert (await driver.stored(canaries[0], [beat(canaries[0])])).node == "pod-3"
+            assert session.node == "pod-1"
 
 
 async def test_a_renewed_session_does_not_begin_at_an_old_position(

@@ -9,7 +9,7 @@ from contextlib import AbstractAsyncContextManager
 import pytest
 import trio
 import trustme
-from trio.testing import memory_stream_pair
+from trio.testing import lockstep_stream_pair, memory_stream_pair
 from websockets.client import ClientProtocol
 from websockets.http11 import Request
 from websockets.server import ServerProtocol
@@ -105,6 +105,27 @@ async def test_a_wall_clock_that_is_slewed_between_reads_keeps_the_timestamps():
         assert (arrival.at, arrival.stamp) == (NOW_AT + read, Stamp.USER)
 
 
+async def test_each_read_has_its_own_number():
+    far, near = await loopback()
+    with far:
+        async with ArrivalStream(near) as stream:
+            far.sendall(b"12")
+            assert await stream.receive_some(1) == b"1"
+            first = stream.arrival
+            assert await stream.receive_some(1) == b"2"
+            assert stream.arrival.read == first.read + 1
+
+
+async def test_a_stream_in_memory_gets_the_time_of_the_read():
+    near, far = memory_stream_pair()
+    stream = ArrivalStream(near)
+    await far.send_all(b"x")
+    before = trio.current_time()
+    assert await stream.receive_some() == b"x"
+    assert stream.arrival.stamp is Stamp.USER
+    assert before <= stream.arrival.at <= trio.current_time()
+
+
 async def test_a_reset_and_a_close_raise_the_errors_of_a_trio_stream():
     far, near = await loopback()
     far.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
@@ -126,6 +147,18 @@ async def test_data_and_end_of_file_pass_in_both_directions():
             assert (far.recv(16), far.recv(16)) == (b"ping", b"")
             far.shutdown(socket.SHUT_WR)
             assert await stream.receive_some() == b""
+
+
+async def test_a_sender_can_wait_until_the_other_side_reads(autojump_clock, nursery):
+    near, far = lockstep_stream_pair()
+    stream = ArrivalStream(near)
+    with trio.move_on_after(60) as waiting:
+        await stream.wait_send_all_might_not_block()
+    assert waiting.cancelled_caught
+    nursery.start_soon(far.receive_some)
+    with trio.fail_after(60):
+        await stream.wait_send_all_might_not_block()
+        await stream.send_all(b"x")
 
 
 @pytest.mark.parametrize(
@@ -205,6 +238,21 @@ def dated(port: int, tls: ssl.SSLContext | None) -> AbstractAsyncContextManager[
     scheme = "http" if tls is None else "https"
     url = f"{scheme}://127.0.0.1:{port}"
     return open_websocket(Sockets(tls), url, "/", "Chat", lambda *_: AttachError("no"))
+
+
+async def test_a_message_has_the_kernels_arrival_time(nursery, tls_pair):
+    server, client = tls_pair
+    port = await websocket_server(nursery, [[b"one"], [b"two"]], server)
+    async with dated(port, client) as websocket:
+        for expected in (b"one", b"two"):
+            before = trio.current_time()
+            await websocket.send("next")
+            data, arrival = await websocket.receive()
+            assert data == expected
+            assert arrival.stamp is Stamp.KERNEL
+            assert before < arrival.at < trio.current_time()
+            assert websocket.alive_at == arrival.at
+    nursery.cancel_scope.cancel()
 
 
 async def test_a_websocket_over_a_tls_stream_of_trio_has_the_kernels_arrival_time(nursery):

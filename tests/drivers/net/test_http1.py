@@ -113,6 +113,18 @@ def test_the_answer_to_head_has_no_body():
     assert (reader.head.status, reader.body, reader.keeps_alive) == (200, b"", False)
 
 
+def test_a_reader_reads_one_answer_after_the_other():
+    reader = read([ANSWERS["chunks"]])
+    reader.expect("GET")
+    assert (reader.head, reader.is_complete, reader.keeps_alive) == (None, False, False)
+    reader.feed(WHOLE)
+    assert (reader.head.headers, reader.body, reader.keeps_alive) == (
+        [(b"Content-Length", b"2")],
+        b"ab",
+        True,
+    )
+
+
 def test_a_closed_reader_is_freed_without_garbage_collection():
     class Watched(AnswerReader):
         pass

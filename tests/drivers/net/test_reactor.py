@@ -16,7 +16,7 @@ import trio
 import trio.lowlevel
 import trio.testing
 import trustme
-from trio.testing import memory_stream_pair
+from trio.testing import lockstep_stream_pair, memory_stream_pair
 from websockets.client import ClientProtocol
 from websockets.exceptions import ConnectionClosed
 from websockets.trio.client import connect
@@ -25,6 +25,7 @@ from websockets.uri import parse_uri
 from canary.drivers.net.arrival import Arrival
 from canary.drivers.net.reactor import (
     READ_BYTES,
+    SHARING_MAX,
     SocketLink,
     TlsLink,
     call_at,
@@ -288,6 +289,21 @@ async def test_a_stream_that_can_no_longer_be_written_is_still_read():
     assert received == [b"the last message"]
 
 
+async def test_a_stream_without_a_socket_sends_also_what_is_written_during_a_send(autojump_clock):
+    near, far = lockstep_stream_pair()  # a send lasts until the other side reads
+    async with reactor_running() as reactor:
+        link, received = reactor.link(near), b""
+        for data in (b"one", b"two", b"three"):
+            link.write(data)
+            await trio.testing.wait_all_tasks_blocked()
+        with trio.move_on_after(5):
+            while len(received) < len("onetwothree"):
+                received += await far.receive_some()
+        await link.wait_written()
+        link.close()
+    assert received == b"onetwothree"
+
+
 async def test_the_task_ends_with_its_last_connection_and_starts_again():
     async with reactor_running() as first, reactor_running() as second:
         assert first is second
@@ -312,6 +328,28 @@ async def test_timers_are_called_in_order_until_they_return_nothing(autojump_clo
         call_at(began_at + 2, timer("early", 3))
         await trio.sleep(10)
     assert called == [("early", 2), ("early", 4), ("late", 5), ("early", 6)]
+
+
+async def test_only_timers_that_are_due_at_nearly_the_same_time_are_called_together(autojump_clock):
+    called_s = []
+    began_at = trio.current_time()
+    async with reactor_running():
+        for after_s in (1.0, 1.4, 2.0):
+            call_at(began_at + after_s, lambda: called_s.append(trio.current_time() - began_at))
+        await trio.sleep(3)
+    assert called_s == pytest.approx([1.0, 1.0, 2.0])
+
+
+@pytest.mark.parametrize(("others", "joins_at"), [(0, 3.0), (1, 1.0), (SHARING_MAX, 3.0)])
+async def test_a_timer_may_join_the_next_one_while_timers_are_few(others, joins_at, autojump_clock):
+    called_s = []
+    began_at = trio.current_time()
+    async with reactor_running():
+        for _ in range(others):
+            call_at(began_at + 1.0, lambda: None)
+        call_at(began_at + 3.0, lambda: called_s.append(trio.current_time() - began_at), may_join=True)
+        await trio.sleep(4)
+    assert called_s == pytest.approx([joins_at])
 
 
 async def test_other_tasks_run_while_data_arrives_faster_than_it_is_handled(nursery):

@@ -10,6 +10,7 @@ import pytest
 import trio
 from trio.testing import memory_stream_pair
 
+from canary.drivers.net.dates import ServerDates
 from canary.drivers.net.transport import REPEATABLE, DialledTransport
 from tests.drivers.https_server import HttpsServer, new_authority
 from tests.proving import HANG_S
@@ -18,7 +19,45 @@ from tests.proving import HANG_S
 def client_of(dial, idle_s: float = 2.0) -> httpx.AsyncClient:
     headers = {"X-Tenant": "acme", "User-Agent": "acme/1"}
     transport = DialledTransport(dial, ssl.create_default_context(), lambda: headers, idle_s)
-    return httpx.AsyncClient(transport=transport, trust_env=False, timeout=HANG_S)
+    return httpx.AsyncClient(transport=transport, trust_env=False, timeout=1.0)
+
+
+def answering(nursery: trio.Nursery, closed: list[int]):
+    """Return a function that opens connections in memory, numbered from 0, which answer each call after 0.1 s.
+
+    The number of each connection that was closed is added to `closed`.
+    """
+    numbers = count()
+
+    async def answer(stream: trio.abc.HalfCloseableStream, number: int) -> None:
+        async for _ in stream:
+            await trio.sleep(0.1)
+            await stream.send_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+        closed.append(number)
+
+    async def dial(host: str, port: int) -> trio.abc.HalfCloseableStream:
+        ours, theirs = memory_stream_pair()
+        nursery.start_soon(answer, theirs, next(numbers))
+        return ours
+
+    return dial
+
+
+async def test_a_call_goes_over_the_dialled_connection_with_the_added_headers():
+    asked = []
+    ours, theirs = memory_stream_pair()
+
+    async def dial(host: str, port: int) -> trio.abc.HalfCloseableStream:
+        asked.append((host, port))
+        return ours
+
+    await theirs.send_all(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")
+    async with client_of(dial) as client:
+        assert (await client.get("http://chat.example/path")).status_code == 204
+    assert asked == [("chat.example", 80)]
+    head = bytes(await theirs.receive_some())
+    assert b"\r\nX-Tenant: acme\r\n" in head
+    assert re.findall(b"(?i)user-agent: (.*)\r", head) == [b"acme/1"]
 
 
 async def test_an_answer_may_have_large_headers():
@@ -30,6 +69,18 @@ async def test_an_answer_may_have_large_headers():
     await theirs.send_all(b"HTTP/1.1 204 No Content\r\nX-Policy: " + b"x" * 90_000 + b"\r\n\r\n")
     async with client_of(dial) as client:
         assert len((await client.get("http://chat.example/path")).headers["x-policy"]) == 90_000
+
+
+async def test_all_idle_connections_are_closed_at_the_end(nursery, autojump_clock):
+    closed = []
+    async with client_of(answering(nursery, closed)) as client:
+        for _ in range(2):
+            async with trio.open_nursery() as calls:
+                for _ in range(2):
+                    calls.start_soon(client.get, "http://chat.example")
+        assert closed == []
+    await trio.testing.wait_all_tasks_blocked()
+    assert sorted(closed) == [0, 1]
 
 
 @pytest.mark.parametrize(
@@ -123,6 +174,16 @@ async def test_a_connection_that_the_server_has_closed_is_not_used_again(nursery
             await trio.testing.wait_all_tasks_blocked(0.01)
 
 
+async def test_a_connection_that_was_idle_for_too_long_is_closed(nursery, autojump_clock):
+    closed = []
+    async with client_of(answering(nursery, closed)) as client:
+        await client.get("http://chat.example")
+        await trio.sleep(2.1)
+        await client.get("http://chat.example")
+        await trio.testing.wait_all_tasks_blocked()
+        assert closed == [0]
+
+
 @pytest.mark.parametrize(
     ("sent", "raised"), [(b"220 mail.example ESMTP\r\n", httpx.ConnectError), (b"", httpx.ConnectTimeout)]
 )
@@ -140,6 +201,20 @@ async def test_a_connection_without_tls_is_closed_if_tls_is_needed(sent, raised,
         with trio.fail_after(1):
             while await theirs.receive_some():
                 pass
+
+
+async def test_each_server_gets_its_own_calls(nursery):
+    async def serve(status: int) -> str:
+        async def answer(stream: trio.SocketStream) -> None:
+            async for _ in stream:
+                await stream.send_all(f"HTTP/1.1 {status} OK\r\nContent-Length: 0\r\n\r\n".encode())
+
+        listeners = await nursery.start(trio.serve_tcp, answer, 0)
+        return f"http://127.0.0.1:{listeners[0].socket.getsockname()[1]}"
+
+    urls = [await serve(201), await serve(202)]
+    async with client_of(trio.open_tcp_stream) as client:
+        assert [(await client.get(url)).status_code for url in urls * 2] == [201, 202] * 2
 
 
 async def test_a_connection_whose_answer_was_not_read_to_its_end_is_not_used_again(nursery):
@@ -179,6 +254,30 @@ async def test_each_of_several_cookies_is_sent_back(nursery):
         for _ in range(2):
             await client.get(url)
     assert re.findall(b"(?i)\r\ncookie: (.*)\r", heads[1]) == [b"a=1; b=2"]
+
+
+async def test_the_date_of_each_answer_is_recorded_with_the_times_of_its_request(autojump_clock):
+    ours, theirs = memory_stream_pair()
+    dates = ServerDates()
+
+    async def dial(host: str, port: int) -> trio.abc.HalfCloseableStream:
+        await trio.sleep(0.5)  # the time to connect is no part of the request
+        return ours
+
+    async def answer() -> None:
+        await theirs.receive_some()
+        await trio.sleep(0.25)
+        await theirs.send_all(b"HTTP/1.1 204 No Content\r\nDate: Wed, 09 Dec 2020 11:28:03 GMT\r\n\r\n")
+
+    transport = DialledTransport(dial, ssl.create_default_context(), dict, 2.0, dates)
+    began_at = trio.current_time()
+    async with (
+        httpx.AsyncClient(transport=transport, trust_env=False) as client,
+        trio.open_nursery() as nursery,
+    ):
+        nursery.start_soon(answer)
+        await client.get("http://chat.example:8800/path")
+    assert dates.take() == {"chat.example": (1607513283, began_at + 0.5, began_at + 0.75)}
 
 
 async def test_a_header_that_http_forbids_is_an_error_of_this_side():
@@ -233,6 +332,25 @@ async def test_an_idle_tls_connection_is_used_again_unless_the_server_has_closed
         await client.get(url)
         assert len(accepted) == 2
     nursery.cancel_scope.cancel()
+
+
+async def test_a_tls_connection_that_was_opened_ahead_carries_the_request(nursery):
+    """With TLS 1.3 the server sends session tickets after the handshake. They are not the end of the connection."""
+    server, dialled = HttpsServer(), []
+    trusted = ssl.create_default_context(cadata=server.use().decode())
+    await nursery.start(server.serve)
+
+    async def dial(host: str, port: int) -> trio.SocketStream:
+        dialled.append(host)
+        return await trio.open_tcp_stream(host, port)
+
+    transport = DialledTransport(dial, trusted, dict, 2 * HANG_S)
+    async with httpx.AsyncClient(transport=transport, trust_env=False) as client:
+        await transport.connect_ahead(httpx.URL(server.url), trio.current_time() + HANG_S)
+        await trio.testing.wait_all_tasks_blocked(0.01)
+        assert len(dialled) == 1
+        assert (await client.get(server.url)).status_code == 404
+    assert len(dialled) == 1
 
 
 @pytest.mark.parametrize(

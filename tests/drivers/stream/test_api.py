@@ -59,6 +59,18 @@ async def test_tokens_are_signed_with_the_present_secret_after_a_refusal(network
     assert jwt.decode(tokens.user(canary.name), secrets[0], ["HS256"], options)["user_id"] == canary.name
 
 
+async def test_a_new_token_is_dated_back_if_the_clock_of_the_chat_is_a_little_slow(
+    network, shard, canary, autojump_clock
+):
+    """After a revocation a token has the present time, which a chat with a slow clock refuses as the future."""
+    tokens = StreamTokenSigner(shard.secret, network)
+    for code, ago_s in ((40, 0), (41, 60)):
+        await trio.sleep(100)
+        tokens.renew(tokens.user(canary.name), code)
+        claims = jwt.decode(tokens.user(canary.name), options={"verify_signature": False})
+        assert claims["iat"] == pytest.approx(network.wall() - ago_s, abs=1)
+
+
 async def test_a_refused_token_replaces_those_of_all_canaries(network, shard, canaries, autojump_clock):
     """They were dated by the same clock, so the chat would refuse them too."""
     tokens = StreamTokenSigner(shard.secret, network)

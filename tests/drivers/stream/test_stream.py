@@ -7,12 +7,13 @@ import errno
 import json
 import ssl
 from dataclasses import replace
-from urllib.parse import urlsplit
+from urllib.parse import parse_qs, urlsplit
 
 import httpx
 import jwt
 import pytest
 import trio
+import trustme
 from msgspec import structs
 from websockets.server import ServerProtocol
 
@@ -35,9 +36,10 @@ from canary.drivers import (
 from canary.drivers.network import Sockets
 from canary.drivers.stream import CAPABILITIES, open_driver
 from canary.drivers.tokens import RETRY_S
-from canary.events import Canary, CanaryName, Heartbeat, Shape
+from canary.events import Canary, CanaryName, Heartbeat, Shape, Stamp
 from canary.testing.memory import Build
 from tests.drivers.conftest import HELLO, SHARD, require_proxy
+from tests.drivers.stream.resets import Reset
 
 CALL_S, TOKEN_LIFE_S = 5.0, 3600.0
 CHECK_EVERY_S, SILENT_CHECKS_MAX = 2.0, 2
@@ -72,6 +74,45 @@ async def test_the_name_of_a_node_comes_from_its_headers_then_from_the_configura
         assert session.node == "us-east-1"
     async with odd_driver.attach(configured) as session:
         assert (session.node, session.connection) == ("n1", "odd-1")
+
+
+async def test_headers_of_the_handshake_may_have_capital_letters_and_be_repeated(
+    odd, odd_driver, canary, autojump_clock
+):
+    async def accept(stream):
+        protocol = ServerProtocol()
+        protocol.receive_data(await stream.receive_some())
+        response = protocol.accept(protocol.events_received()[0])
+        for name, value in (("X-Chat-Node", "n7"), ("X-Chat-Build", "b1"), ("X-Chat-Build", "b2")):
+            response.headers[name] = value
+        protocol.send_response(response)
+        protocol.send_text(HELLO.encode())
+        await stream.send_all(b"".join(protocol.data_to_send()))
+        await trio.sleep_forever()
+
+    odd.websocket = accept
+    async with odd_driver.attach(canary) as session:
+        assert (session.node, session.build) == ("n7", "b1, b2")
+
+
+async def test_a_heartbeat_is_accepted_received_stored_and_replayed(
+    driver, network, canaries, beat, autojump_clock
+):
+    sender, receiver, _ = canaries
+    heartbeat = beat(sender)
+    async with driver.attach(receiver) as session:
+        accepted = await driver.send(sender, heartbeat)
+        receipt = await anext(session.receipts())
+    assert (accepted.node, accepted.build) == ("us-east-1", "good-1")
+    assert heartbeat.due_at < accepted.at < heartbeat.due_at + 0.1
+    assert (receipt.heartbeat, receipt.intact, receipt.stamp) == (heartbeat.id, True, Stamp.USER)
+    assert heartbeat.due_at < receipt.at < heartbeat.due_at + 0.1
+    assert receipt.body == wire.encode(heartbeat, "drill", 1.0)[wire.FIELD]
+    asked = [heartbeat, beat(sender, 2)]
+    stored = await driver.stored(receiver, asked)
+    replayed = await driver.replayed(receiver, asked, network.wall() - 60)
+    assert stored.ids == replayed.ids == {heartbeat.id}
+    assert stored.node == replayed.node == "us-east-2"
 
 
 async def test_the_driver_implements_the_driver_protocol(driver, autojump_clock):
@@ -202,6 +243,41 @@ async def test_a_send_is_one_post_request_with_trace_context_and_without_notific
     body = json.loads(request.content)
     assert body["message"] == wire.encode(heartbeat, "drill", 1.0)
     assert (body["message"]["silent"], body["skip_push"], body["skip_enrich_url"]) == (True, True, True)
+
+
+async def test_every_call_identifies_the_client(odd, odd_driver, shard, canary, beat, autojump_clock):
+    odd.rest = lambda request: httpx.Response(201, json={"messages": [], "events": []})
+    async with odd_driver.attach(canary):
+        await odd_driver.stored(canary, [beat(canary)])
+    for request in odd.requests:
+        assert request.url.params["api_key"] == shard.options["api_key"]
+        assert request.headers["stream-auth-type"] == "jwt"
+        assert request.headers["user-agent"].startswith("canary-fleet/")
+        assert "synthetic" in request.headers["x-stream-client"]
+    users = [request.url.params.get("user_id") for request in odd.requests]
+    assert users == [canary.name, canary.name, None], (
+        "the chat limits the calls of a user, and not those of the server"
+    )
+    options = {"verify_exp": False, "verify_iat": False}
+    read = [
+        jwt.decode(request.headers["authorization"], shard.secret.reveal(), ["HS256"], options)
+        for request in odd.requests
+    ]
+    assert read[0]["user_id"] == canary.name
+    assert read[2]["server"] is True
+    for claims in read:  # a shard whose clock is up to a minute slow accepts the token
+        assert odd.wall() - 62 < claims["iat"] < odd.wall() - 58
+        assert odd.wall() < claims["exp"] < odd.wall() + 3601
+
+
+async def test_a_watch_contains_the_connection_id_of_the_hello(odd, odd_driver, canary, autojump_clock):
+    async with odd_driver.attach(canary):
+        pass
+    assert [(watch.url.path, watch.url.params["connection_id"]) for watch in odd.requests] == [
+        ("/channels/canary/heartbeats/query", "odd-1"),
+        ("/channels/canary/heartbeats-2/query", "odd-1"),
+    ]
+    assert all(json.loads(watch.content) == {"watch": True, "state": False} for watch in odd.requests)
 
 
 async def test_a_watch_of_many_channels_asks_for_no_messages_and_only_one_member(odd, canary, autojump_clock):
@@ -361,8 +437,33 @@ async def test_a_token_is_renewed_before_it_expires(odd, odd_driver, canary, bea
     assert tokens[0] == tokens[1] != tokens[2] == tokens[3]
 
 
+async def test_a_heartbeat_is_sent_and_looked_up_in_its_channel(
+    driver, network, canaries, beat, autojump_clock
+):
+    sender, receiver, _ = canaries
+    first, second = beat(sender, 1), on_second_channel(beat(sender, 2))
+    async with driver.attach(receiver) as session:
+        for heartbeat in (first, second):
+            await driver.send(sender, heartbeat)
+            assert (await anext(session.receipts())).heartbeat == heartbeat.id
+    both, strayed = {first.id, second.id}, on_second_channel(first)
+    for asked, found in (([first, second], both), ([strayed], set()), ([second], {second.id})):
+        assert (await driver.stored(receiver, asked)).ids == found
+        assert (await driver.replayed(receiver, asked, network.wall() - 60)).ids == found
+
+
 def on_second_channel(heartbeat: Heartbeat) -> Heartbeat:
     return structs.replace(heartbeat, shape=Shape(SHARD.channels[1]))
+
+
+async def test_a_search_finds_the_newest_heartbeats_of_both_channels(driver, canaries, beat, autojump_clock):
+    sender, receiver, _ = canaries
+    now = driver._network.wall()
+    first, second = beat(sender, 1, now), on_second_channel(beat(sender, 2, now))
+    for heartbeat in (first, second):
+        await driver.send(sender, heartbeat)
+    found = {one.id: wire.read_origin(one) for one in await driver.recent(receiver, now - 5)}
+    assert {name: origin.seq for name, origin in found.items()} == {first.id: 1, second.id: 2}
 
 
 async def test_a_search_asks_for_no_more_messages_than_stream_returns(
@@ -435,6 +536,15 @@ async def test_replays_leave_room_for_a_retry_in_the_rate_limit_of_each_user(
     assert trio.current_time() - began_at < 2 * 95, "each user has a limit of its own, and uses it"
 
 
+async def test_prepare_uses_the_first_address_that_answers(network, opened, canaries, autojump_clock):
+    network.nodes["us-east-1"].up = False
+    async with opened() as driver:
+        await driver.prepare(canaries)
+        network.nodes["us-east-2"].up = network.nodes["us-east-3"].up = False
+        with pytest.raises(Unreachable, match=r"127\.1\.0\.3"):
+            await driver.prepare(canaries)
+
+
 # --- no session ---------------------------------------------------------------------------------------------------
 
 
@@ -479,11 +589,64 @@ async def test_a_connection_dropped_before_an_answer_is_unreachable(odd, odd_dri
     assert isinstance(await refusal(odd_driver, canary), Unreachable)
 
 
+async def test_a_connection_reset_before_the_handshake_is_unreachable(odd, odd_driver, canaries):
+    async def dial(host, port):
+        return Reset()
+
+    odd.dial = dial
+    for canary in canaries * 5:  # either the reader or the writer may notice the reset first
+        assert isinstance(await refusal(odd_driver, canary), Unreachable)
+
+
 async def test_a_websocket_without_hello_is_an_attach_error(driver, network, canary, autojump_clock):
     network.nodes["us-east-1"].build = Build("helloless", helloless=True)
     error = await refusal(driver, canary, violation=True)
     assert type(error) is AttachError
     assert "no hello" in str(error)
+
+
+async def test_an_altered_heartbeat_is_altered_for_every_canary(
+    odd, odd_driver, says, canaries, beat, autojump_clock
+):
+    message = wire.encode(beat(canaries[0]), "drill", 1.0) | {"text": "something else"}
+    odd.websocket = says(json.dumps({"type": "message.new", "message": message}))
+    for canary in canaries[:2]:
+        async with odd_driver.attach(canary) as session:
+            assert not (await anext(session.receipts())).intact
+
+
+async def test_a_connection_that_breaks_before_the_hello_refuses_the_canary(
+    odd, odd_driver, canary, autojump_clock
+):
+    async def accept(stream):
+        protocol = ServerProtocol()
+        protocol.receive_data(await stream.receive_some())
+        protocol.send_response(protocol.accept(protocol.events_received()[0]))
+        await stream.send_all(b"".join(protocol.data_to_send()))
+        await stream.aclose()
+
+    odd.websocket = accept
+    error = await refusal(odd_driver, canary, violation=False)
+    assert str(error) == f"{canary.url} opened a websocket and ended it: the connection broke"
+
+
+async def test_a_driver_closes_its_connections_for_calls_at_the_end(odd, canary, autojump_clock):
+    class Transport(httpx.MockTransport):
+        is_open = True
+
+        async def aclose(self):
+            self.is_open = False
+
+    transports = []
+
+    def transport():
+        transports.append(Transport(lambda _: httpx.Response(201, json={})))
+        return transports[-1]
+
+    odd.transport = transport
+    async with open_driver(SHARD, "drill", 1.0, odd) as driver, driver.attach(canary):
+        assert [one.is_open for one in transports] == [True]
+    assert [one.is_open for one in transports] == [False]
 
 
 async def test_a_watch_without_answer_is_unreachable(odd, odd_driver, canary, autojump_clock):
@@ -530,6 +693,16 @@ async def test_a_first_frame_that_is_no_hello_is_wrong_protocol(
     assert isinstance(await refusal(odd_driver, canary), WrongProtocol)
 
 
+@pytest.mark.parametrize(("status", "content"), [(200, "<html>"), (404, "<html>"), (200, "[{}]")])
+async def test_a_watch_answered_by_another_service_is_wrong_protocol(
+    odd, odd_driver, canary, status, content, autojump_clock
+):
+    odd.rest = lambda request: httpx.Response(status, text=content)
+    error = await refusal(odd_driver, canary)
+    assert isinstance(error, WrongProtocol)
+    assert str(error).startswith(f"{canary.url}/channels/canary/heartbeats/query does not speak")
+
+
 @pytest.mark.parametrize(
     ("message", "is_gone"),
     [
@@ -569,6 +742,15 @@ async def test_a_full_replay_does_not_prove_that_a_heartbeat_is_missing(
     odd.rest = lambda request: httpx.Response(201, json={"events": events})
     found = await odd_driver.replayed(canary, [there, absent], 0.0)
     assert (found.ids, found.unknown) == ({there.id}, {absent.id} if size == 2000 else set())
+
+
+async def test_a_refused_watch_is_reported_with_its_reason(odd, odd_driver, canary, autojump_clock):
+    odd.rest = lambda request: httpx.Response(
+        403, json={"code": 17, "message": "not allowed", "StatusCode": 403}
+    )
+    error = await refusal(odd_driver, canary)
+    assert type(error) is AttachError
+    assert "HTTP 403, code 17: not allowed" in str(error)
 
 
 @pytest.mark.parametrize(
@@ -615,6 +797,49 @@ async def test_a_wrong_clock_is_reported_as_the_cause(network, shard, canary, st
     assert "clock" in refused.remedy
 
 
+async def test_an_untrusted_certificate_is_wrong_protocol(shard, nursery):
+    server = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    trustme.CA().issue_cert("127.0.0.1").configure_cert(server)
+
+    async def greet(stream):
+        with pytest.raises((trio.BrokenResourceError, ssl.SSLError)):
+            await stream.do_handshake()
+        await trio.aclose_forcefully(stream)
+
+    (listener,) = await trio.open_ssl_over_tcp_listeners(0, server, host="127.0.0.1")
+    nursery.start_soon(trio.serve_listeners, greet, [listener])
+    there = at_port(listener.transport_listener, "https")
+    async with open_driver(shard, "drill", 1.0, Sockets()) as driver:
+        attaching = await refusal(driver, there)
+        with pytest.raises(WrongProtocol, match="certificate") as preparing:
+            await driver.prepare([there])
+    assert isinstance(attaching, WrongProtocol)
+    assert "certificate" in str(attaching)
+    assert "certificate" in str(preparing.value)
+
+
+async def test_https_on_an_http_port_is_reported_as_missing_tls(shard, nursery):
+    async def answer(stream):
+        await stream.receive_some()
+        await stream.send_all(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n")
+        await trio.aclose_forcefully(stream)
+
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    nursery.start_soon(trio.serve_listeners, answer, [listener])
+    there = at_port(listener, "https")
+    async with open_driver(shard, "drill", 1.0, Sockets()) as driver:
+        attaching = await refusal(driver, there)
+        with pytest.raises(WrongProtocol, match="http://"):
+            await driver.prepare([there])
+    assert isinstance(attaching, WrongProtocol)
+    assert "http://" in str(attaching)
+
+
+def at_port(listener: trio.SocketListener, scheme: str) -> Canary:
+    port = listener.socket.getsockname()[1]
+    return Canary(CanaryName("c"), "r", "s", f"{scheme}://127.0.0.1:{port}", sends=False)
+
+
 # --- the end of a session -----------------------------------------------------------------------------------------
 
 
@@ -644,6 +869,15 @@ async def test_close_code_1000_is_a_violation(driver, network, nursery, canary, 
     async with driver.attach(canary) as session:
         nursery.start_soon(network.restart, "us-east-1", 2.0, None, 1000)
         assert await ending(session, violation=True) == "the chat closed with 1000 (OK) restarting"
+
+
+async def test_a_canary_can_attach_again_after_a_restart(driver, network, canary, beat, autojump_clock):
+    good_2 = Build("good-2")
+    await network.restart("us-east-1", 2.0, good_2)
+    async with driver.attach(canary) as session:
+        assert session.build == "good-2"
+        await driver.send(canary, beat(canary))
+        assert (await anext(session.receipts())).intact
 
 
 async def test_a_half_open_connection_is_detected_within_six_seconds(driver, network, canary, autojump_clock):
@@ -882,6 +1116,65 @@ async def test_a_lookup_without_a_usable_answer_raises_look_failed(
         await odd_driver.replayed(canary, [beat(canary)], 0.0)
 
 
+async def test_a_lookup_has_a_timeout(shard, canary, network, nursery, beat, autojump_clock):
+    class Hanging(httpx.AsyncBaseTransport):
+        async def handle_async_request(self, request):
+            await trio.sleep_forever()
+
+    class Stuck:
+        dial, tls, wall = network.dial, network.tls, network.wall
+
+        def transport(self):
+            return Hanging()
+
+    async with open_driver(shard, "drill", 1.0, Stuck()) as driver:
+        started = trio.current_time()
+        with pytest.raises(LookFailed):
+            await driver.stored(canary, [beat(canary)])
+        assert trio.current_time() - started == pytest.approx(CALL_S)
+
+
+async def test_the_websocket_url_has_the_parameters_of_the_protocol(
+    odd, odd_driver, shard, canary, autojump_clock
+):
+    lines = []
+
+    async def listen(stream):
+        lines.append((await stream.receive_some()).decode())
+        await stream.aclose()
+
+    odd.websocket = listen
+    await refusal(odd_driver, canary)
+    target = urlsplit(lines[0].split(" ")[1])
+    query = {key: value for key, (value,) in parse_qs(target.query).items()}
+    assert target.path == "/connect"
+    assert json.loads(query.pop("json")) == {"user_id": canary.name, "user_details": {"id": canary.name}}
+    claims = jwt.decode(query.pop("authorization"), shard.secret.reveal(), ["HS256"], {"verify_exp": False})
+    assert claims["user_id"] == canary.name
+    agent = lines[0].partition("User-Agent: ")[2].partition("\r\n")[0]
+    assert agent.startswith("canary-fleet/")
+    assert query == {
+        "api_key": shard.options["api_key"],
+        "stream-auth-type": "jwt",
+        "X-Stream-Client": agent,
+    }
+
+
+# After a failed decoding httpx leaves generators to the garbage collector, and trio warns about them.
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning", "ignore::ResourceWarning")
+async def test_an_answer_that_cannot_be_decompressed_counts_as_none(odd, odd_driver, canary, beat):
+    odd.rest = lambda _: httpx.Response(201, headers={"content-encoding": "gzip"}, stream=Garbled())
+    with pytest.raises(SendUnanswered):
+        await odd_driver.send(canary, beat(canary))
+    with pytest.raises(LookFailed):
+        await odd_driver.stored(canary, [beat(canary)])
+
+
+class Garbled(httpx.AsyncByteStream):
+    async def __aiter__(self):
+        yield b"this is not gzip"
+
+
 # --- faults of this machine ---------------------------------------------------------------------------------------
 
 
@@ -906,6 +1199,20 @@ async def test_a_local_failure_is_an_own_fault_for_every_call_but_lookups(
             raise AssertionError("the watch cannot have been confirmed")
     with pytest.raises(LookFailed):  # for a lookup without an answer the cause does not matter
         await odd_driver.stored(canary, [beat(canary)])
+
+
+async def test_a_connection_that_fails_locally_is_an_own_fault(shard, canary, network, autojump_clock):
+    class Cut:
+        transport, tls, wall = network.transport, network.tls, network.wall
+
+        async def dial(self, host, port):
+            raise unreachable(OSError)
+
+    async with open_driver(shard, "drill", 1.0, Cut()) as driver:
+        with pytest.raises(OwnFault) as fault:
+            async with driver.attach(canary):
+                raise AssertionError("there is no way to it")
+    assert fault.value.part is Part.ROUTE
 
 
 @pytest.fixture
@@ -972,6 +1279,18 @@ async def test_tokens_stay_valid_if_the_clock_is_set_wrongly_later(
         clock.wrong_s = step_s
         await trio.sleep(TOKEN_LIFE_S)  # every token is a new one by then
         assert [await attached(driver, canary) for canary in canaries] == [True, True, True]
+
+
+@pytest.mark.parametrize("wrong_s", [-7200.0, 7200.0])
+async def test_tokens_become_valid_if_a_wrong_clock_is_corrected_later(
+    network, shard, canary, wrong_s, autojump_clock
+):
+    clock = SetClock(network, wrong_s)
+    async with open_driver(shard, "drill", 1.0, clock) as driver:
+        assert not await attached(driver, canary)
+        clock.wrong_s = 0.0
+        await trio.sleep(2)
+        assert [await attached(driver, canary) for _ in range(3)] == [True, True, True]
 
 
 async def test_tokens_use_the_clock_that_the_shard_accepts(network, shard, canary, autojump_clock):

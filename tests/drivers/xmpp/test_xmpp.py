@@ -74,6 +74,16 @@ async def test_a_heartbeat_is_accepted_and_received_by_its_sender(driver, beat, 
     assert receipt.body == wire.encode(heartbeat, "drill", 1.0)[wire.FIELD]
 
 
+async def test_a_receipt_is_dated_when_the_heartbeat_arrived_and_not_when_it_was_read(
+    driver, beat, autojump_clock
+):
+    async with driver.attach(CANARY) as session:
+        accepted = await driver.send(CANARY, beat(CANARY))
+        assert accepted.at == pytest.approx(trio.current_time(), abs=0.1)
+        await trio.sleep(1)
+        assert (await anext(session.receipts())).at <= accepted.at
+
+
 async def test_a_heartbeat_is_sent_over_the_newest_session(driver, beat, attached_apart, autojump_clock):
     """The old one ends soon when a session is renewed. The server returns each message on its own connection."""
     canary = structs.replace(CANARY, node="")
@@ -190,6 +200,13 @@ async def test_a_request_that_is_answered_several_times_does_not_end_the_session
                 await driver.stored(canary, [beat(canary, wall=1.6e9)])
             await driver.send(canary, beat(canary))
         assert len(server.connections) == 4, "the session was used"
+
+
+async def test_a_session_stays_open_on_a_quiet_server_that_acknowledges(driver, autojump_clock):
+    async with driver.attach(CANARY) as session:
+        with trio.move_on_after(120) as quiet:
+            await anext(session.receipts())
+    assert quiet.cancelled_caught
 
 
 async def test_a_session_without_acknowledgements_ends(driver, server, autojump_clock):
@@ -360,6 +377,22 @@ async def test_a_lookup_does_not_resume_or_replace_a_broken_session(driver, serv
 # --- sending ------------------------------------------------------------------------------------------------------
 
 
+async def test_a_heartbeat_is_sent_to_each_member_and_to_no_outsider(driver, server, beat, autojump_clock):
+    others = [
+        structs.replace(CANARY, name=CanaryName(name), member=name == "sylvester")
+        for name in ("sylvester", "granny")
+    ]
+    await driver.prepare([CANARY, *others])
+    async with driver.attach(CANARY):
+        await driver.send(CANARY, beat(CANARY))
+    messages = [frame for frame in server.heard if frame.startswith("<message")]
+    assert [re.search('to="([^"]*)"', message)[1] for message in messages] == [
+        "tweety@chat.test",
+        "sylvester@chat.test",
+    ]
+    assert all('<no-copy xmlns="urn:xmpp:hints">' in message for message in messages)
+
+
 def bounce(condition: str):
     def answer(message):
         return [stanza("message", f"<error><{condition}/></error>", type="error", id=message.get("id"))]
@@ -425,6 +458,20 @@ async def test_a_send_without_acknowledgement_is_unanswered(driver, server, beat
             await driver.send(CANARY, beat(CANARY))
 
 
+async def test_one_acknowledgement_may_answer_several_sends(driver, server, beat, autojump_clock):
+    asked = []
+
+    def answer_the_second(request):
+        asked.append(request)
+        return [f'<a {MANAGEMENT} h="{server.connections[-1].taken}"/>'] if len(asked) == 2 else []
+
+    async with driver.attach(CANARY):
+        server.odd["r"] = answer_the_second
+        async with trio.open_nursery() as nursery:
+            for seq in (1, 2):
+                nursery.start_soon(driver.send, CANARY, beat(CANARY, seq))
+
+
 async def test_an_acknowledgement_answers_only_the_sends_that_it_counts(driver, server, beat, autojump_clock):
     accepted = []
 
@@ -448,6 +495,21 @@ async def test_the_same_heartbeat_may_be_sent_twice_at_the_same_time(driver, bea
     async with driver.attach(CANARY), trio.open_nursery() as nursery:
         for _ in range(2):
             nursery.start_soon(driver.send, CANARY, beat(CANARY))
+
+
+async def test_a_lookup_fails_at_once_when_the_connection_breaks(
+    driver, server, beat, nursery, autojump_clock
+):
+    async with driver.attach(CANARY):
+        server.odd["iq"] = lambda _: []
+
+        async def cut():
+            await trio.sleep(1)
+            await server.connections[-1].cut()
+
+        nursery.start_soon(cut)
+        with pytest.raises(LookFailed, match="the connection broke"):
+            await driver.stored(CANARY, [beat(CANARY, wall=1.6e9)])
 
 
 async def test_a_connection_that_breaks_leaves_the_send_unanswered(
@@ -584,6 +646,15 @@ async def test_an_address_without_a_websocket_is_wrong_unless_a_retry_may_help(
         with pytest.raises(AttachError, match=words) as caught:
             await driver.prepare([CANARY])
     assert isinstance(caught.value, WrongProtocol) is is_permanent
+
+
+async def test_the_login_that_follows_a_registration_succeeds(server, autojump_clock):
+    """ejabberd bans an address after 20 failed logins. A successful login sets the count to zero."""
+    async with open_driver(SHARD, "drill", 1.0, server) as driver:
+        await driver.prepare([CANARY])
+    assert fromstring(server.heard[0]).get("to") == "chat.test"
+    kinds = [fromstring(frame).tag.rpartition("}")[2] for frame in server.heard]
+    assert kinds[:5] == ["open", "auth", "iq", "auth", "close"]
 
 
 async def test_a_new_account_that_cannot_log_in_is_reported(server, autojump_clock):
@@ -735,6 +806,22 @@ async def in_rooms(server, room):
         yield driver
 
 
+async def test_rooms_are_made_through_the_first_address_that_answers(server, room, autojump_clock):
+    dial = server.dial
+
+    async def dial_the_second(host: str, port: int) -> trio.abc.HalfCloseableStream:
+        if port == 1:
+            raise ConnectionRefusedError
+        return await dial(host, port)
+
+    server.dial = dial_the_second
+    there = structs.replace(CANARY, name=CanaryName("sylvester"), url="http://127.0.0.1:2/ws")
+    shard = replace(SHARD, options={"domain": "chat.test", "rooms": "rooms.test"})
+    async with open_driver(shard, "drill", 1.0, server) as driver:
+        await driver.prepare([CANARY, there])
+    assert "/sylvester." in next(frame for frame in server.heard if "@rooms.test" in frame)
+
+
 async def test_a_room_that_refuses_a_canary_is_reported(in_rooms, server, autojump_clock):
     def refuse(presence):
         error, place = "<error><forbidden/></error>", {"from": presence.get("to", "")}
@@ -744,6 +831,18 @@ async def test_a_room_that_refuses_a_canary_is_reported(in_rooms, server, autoju
     with pytest.raises(AttachError, match="joining the rooms failed: forbidden"):
         async with in_rooms.attach(CANARY):
             raise AssertionError("it would receive no heartbeat")
+
+
+async def test_in_a_room_a_heartbeat_is_sent_once(in_rooms, server, beat, autojump_clock):
+    async with in_rooms.attach(CANARY):
+        for channel in SHARD.channels:
+            await in_rooms.send(CANARY, structs.replace(beat(CANARY), shape=Shape(channel)))
+    messages = [frame for frame in server.heard if frame.startswith("<message")]
+    assert all('type="groupchat"' in message for message in messages)
+    assert [re.search('to="([^"]*)"', message)[1] for message in messages] == [
+        "heartbeats@rooms.test",
+        "heartbeats-2@rooms.test",
+    ]
 
 
 async def test_a_new_room_becomes_persistent_and_a_room_sends_no_old_heartbeats(
@@ -764,6 +863,19 @@ async def test_a_new_room_becomes_persistent_and_a_room_sends_no_old_heartbeats(
     joins = [frame for frame in server.heard if frame.startswith("<presence") and "/tweety." in frame]
     assert joins
     assert all('<history maxstanzas="0">' in join for join in joins)
+
+
+async def test_the_name_of_a_room_is_in_small_letters(server, room, beat, autojump_clock):
+    """A server compares addresses in this form."""
+    options = {"domain": "chat.test", "rooms": "rooms.test"}
+    async with open_driver(
+        replace(SHARD, channel="canary:Beats", options=options), "drill", 1.0, server
+    ) as driver:
+        await driver.prepare([CANARY])
+    assert {to for frame in server.heard for to in re.findall(r'to="([^"]*)/tweety', frame)} == {
+        "beats@rooms.test",
+        "beats-2@rooms.test",
+    }
 
 
 async def test_two_sessions_of_a_canary_have_different_names_in_a_room(in_rooms, server, autojump_clock):

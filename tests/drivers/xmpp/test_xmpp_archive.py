@@ -32,6 +32,20 @@ async def driver(server):
             yield driver
 
 
+@pytest.mark.parametrize("complete", ["true", "1"])
+async def test_a_lookup_finds_the_heartbeats_in_the_archive_and_no_others(
+    driver, server, beat, complete, autojump_clock
+):
+    server.complete = complete
+    there, another, missing = (beat(CANARY, seq, 1.6e9) for seq in (1, 2, 3))
+    await driver.send(CANARY, there)
+    await driver.send(CANARY, another)
+    found = await driver.stored(structs.replace(CANARY, node=""), [there, missing])
+    assert (found.ids, found.unknown, found.node) == ({there.id}, frozenset(), "n1")
+    assert any("<max>250</max>" in frame for frame in server.heard)
+    assert len(server.searches) == 1
+
+
 @pytest.mark.parametrize(
     ("condition", "reason"),
     [

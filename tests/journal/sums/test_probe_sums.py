@@ -1,19 +1,24 @@
 """Tests how the journal keeps probes and their sums."""
 
+import shutil
+import sqlite3
+from contextlib import closing
+
 import pytest
 from msgspec.structs import replace
 
 from canary.config import Objectives
-from canary.events import Availability, Change
+from canary.events import Availability, Change, trace_id
 from canary.journal import follow, open_journal
+from canary.journal.group import JournalGroup
 from canary.journal.sums import DAY, HOUR, MINUTE
-from canary.journal.sums.probes import periods_note, probe_sums_between
+from canary.journal.sums.probes import TABLE, periods_note, probe_sums_between
 from canary.outputs.report.timeline import TimeSpan
 from canary.outputs.slo.levels import level_report
 from canary.outputs.slo.period import Period
 from canary.outputs.slo.records import ObjectiveResult
 from canary.outputs.slo.render import render_badge
-from tests.journal.journals import child, opened, written
+from tests.journal.journals import REPOSITORY, child, opened, written
 from tests.outputs.probes import NODES, all_nodes, function_incident, group, probed, skipped
 from tests.outputs.records import WALL_OFFSET_S, closed, heartbeat, maintenance
 
@@ -35,6 +40,19 @@ def levels(path, begin_at, end_at):
         return {
             one.function: one for one in level_report(journal, period, Objectives(0.99), ["us-east"]).levels
         }
+
+
+def test_a_round_is_found_by_the_id_of_a_probe_of_the_round_or_of_its_trace(path):
+    edit = probed(broken=NODES)
+    written(path, edit, probed("search"), probed(due_at=160.0))
+    with follow(path) as journal:
+        for name in (edit.id, edit.id.removesuffix(".edit"), trace_id(edit.id).upper()):
+            rows = journal.round(name)
+            assert [(row.probed.function, row.failed) for row in rows] == [("edit", True), ("search", False)]
+        assert rows[0].probed.observations == edit.observations
+        assert rows[0].probed.steps[0].at == pytest.approx(WALL_OFFSET_S + 100.01, abs=1e-5)
+        assert journal.round("no id") == journal.round(heartbeat().id) == []
+        assert journal.last() is None
 
 
 def test_a_function_has_service_levels_of_its_own_and_pruning_changes_none(path, tmp_path):
@@ -101,6 +119,15 @@ def test_the_size_limit_deletes_probes_and_heartbeats_of_the_same_age_and_failur
         assert journal.probes_after(0, 1)[0].failed
 
 
+def test_a_journal_and_its_backup_count_once_and_two_halves_add_up(path, tmp_path):
+    written(path, *minutes(range(10)))
+    shutil.copy(path, tmp_path / "backup")
+    written(tmp_path / "later", *minutes(range(5, 20)))
+    with follow(path) as one, follow(tmp_path / "backup") as backup, follow(tmp_path / "later") as later:
+        assert total(JournalGroup({path: one, tmp_path: backup})) == Availability(60)
+        assert total(JournalGroup({path: one, tmp_path: later})) == Availability(120)
+
+
 def test_a_damaged_journal_keeps_probes_and_sums(path):
     written(path, *minutes(range(3)))
     with opened(path) as journal:
@@ -134,3 +161,13 @@ def test_each_probe_counts_once_after_a_kill(path):
     written(path, *minutes([0]))
     with follow(path) as journal:
         assert total(journal) == Availability(66)
+
+
+def test_a_journal_of_format_7_has_no_probes_until_an_agent_writes_some(path):
+    with closing(sqlite3.connect(path)) as old:
+        old.executescript((REPOSITORY / "tests/released/format-7.sql").read_text())
+    with follow(path) as journal:
+        assert (journal.probes_after(0, 1), journal.sum_rows(DAY, *EVER, TABLE)) == ([], [])
+    written(path, *minutes([0]))
+    with follow(path) as journal:
+        assert (total(journal), journal.last_heartbeat()) == (Availability(6), 3)

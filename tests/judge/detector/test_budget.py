@@ -7,6 +7,7 @@ from canary.events import Aspect, Kind, Route
 from canary.judge.detector.budget import (
     TOLERATED,
     WEIGHTS,
+    Budget,
     budget,
     group_names,
     groups_of,
@@ -26,6 +27,14 @@ def test_the_weights_of_a_kind_add_up_to_its_share_of_the_budget(
     assert sum(weight for groups in weights.values() for weight in groups.values()) == pytest.approx(
         WEIGHTS[kind]
     )
+
+
+def test_the_total_share_of_a_shard_is_that_of_its_groups() -> None:
+    routes = {"small": grid(1, 3, 6)["shard-0"], "large": grid(1, 20, 20)["shard-0"]}
+    whole = Budget(Detection(), routes.values())
+    for name, members in routes.items():
+        totals = {kind: sum(budget(kind, Detection(), routes)[name].values()) for kind in WEIGHTS}
+        assert whole.totals(members) == pytest.approx(totals)
 
 
 def test_the_shares_of_all_kinds_add_up_to_one() -> None:

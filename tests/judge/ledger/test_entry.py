@@ -5,6 +5,7 @@ from collections import Counter
 import pytest
 
 from canary.events import (
+    AuditDue,
     Live,
     Shape,
 )
@@ -43,7 +44,7 @@ def test_a_heartbeat_that_arrives_on_a_replaced_session_has_the_label_new():
     assert rig.lives(beat)[-1] is Live.ARRIVED
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(25))
 def test_a_plain_entry_gives_the_same_findings_as_a_state_for_each_route(seed, monkeypatch):
     """The short way of ordinary heartbeats must never decide anything else than the rules for all others."""
     plain = troubled.findings(seed)
@@ -63,3 +64,17 @@ def differences(one: list[Counter], other: list[Counter]) -> list[Counter]:
     return [
         (mine - theirs) + (theirs - mine) for mine, theirs in zip(one, other, strict=True) if mine != theirs
     ][:1]
+
+
+def test_an_ordinary_heartbeat_stays_plain_although_it_is_looked_up(monkeypatch):
+    monkeypatch.setattr(LedgerEntry, "unfold", pytest.fail)
+    rig = Rig()
+    for second in range(10):
+        beat = rig.send(answered=False)
+        rig.receive(beat, FAR)
+        rig.ack(beat, node="node-9")
+        rig.receive(beat, SENDER)
+        rig.until(second + 1)
+    rig.until(12)
+    assert sum(isinstance(finding, AuditDue) for finding in rig.findings) == 2
+    assert rig.ledger.unsettled == 0

@@ -47,6 +47,32 @@ from tests.judge.ledger_rig import (
 # --- delivered and late ----------------------------------------------------------------------------------------------
 
 
+def test_a_heartbeat_in_time_is_delivered_with_its_latency_from_the_intended_time():
+    rig = Rig()
+    beat = rig.send()
+    rig.until(0.25)
+    rig.receive(beat, SENDER, FAR)
+    assert rig.lives(beat) == [Live.EXPECTED, Live.ARRIVED]
+    assert rig.outcomes(beat)[-1].latency_s == 0.25
+    [settled] = rig.settled(beat)
+    assert (settled.verdict, settled.latency_s, settled.stamp) == (Verdict.DELIVERED, 0.25, Stamp.KERNEL)
+    assert settled.stored is None
+    assert rig.ledger.unsettled == 0
+    rig.until(60)
+    assert rig.questions() == []
+
+
+def test_the_record_of_a_heartbeat_is_written_when_all_routes_have_a_verdict():
+    rig = Rig()
+    beat = rig.send()
+    rig.receive(beat, SENDER)
+    assert rig.records(beat) == []
+    rig.receive(beat, FAR)
+    [record] = rig.records(beat)
+    assert [one.route.receiver for one in record.settled] == [SENDER, FAR]
+    assert (record.answer, record.node, record.build) == ("accepted", "node-1", "good-1")
+
+
 def test_silence_does_not_count_on_a_session_without_a_sign_of_life():
     rig = Rig(silent={FAR})
     beat = rig.send()
@@ -74,6 +100,15 @@ def test_silence_counts_from_the_first_sign_of_life_after_the_send():
     assert rig.lives(beat) == [Live.EXPECTED, Live.OVERDUE]
     rig.until(60)
     assert rig.verdicts(beat) == [Verdict.UNDELIVERED]
+
+
+def test_the_arrival_of_another_heartbeat_is_a_sign_of_life():
+    rig = Rig(silent={FAR})
+    lost = rig.send()
+    rig.until(1)
+    rig.receive(rig.send(), FAR)
+    rig.until(60)
+    assert rig.verdicts(lost) == [Verdict.UNDELIVERED]
 
 
 def test_a_heartbeat_is_not_overdue_before_the_shard_has_accepted_it():
@@ -128,6 +163,17 @@ def test_the_live_state_missed_is_final_even_if_the_heartbeat_arrives_later():
     rig.until(7)
     rig.receive(beat, FAR)
     assert rig.lives(beat) == [Live.EXPECTED, Live.OVERDUE, Live.MISSED]
+
+
+def test_a_late_arrival_that_is_observed_before_the_deadline_was_handled_is_missed_once():
+    rig = Rig()
+    beat = rig.send()
+    rig.until(4)
+    rig.now = DEADLINE + 0.1
+    rig.receive(beat, FAR)
+    rig.until(30)
+    assert rig.lives(beat) == [Live.EXPECTED, Live.OVERDUE, Live.MISSED]
+    assert rig.verdicts(beat) == [Verdict.LATE]
 
 
 # --- restart ---------------------------------------------------------------------------------------------------------
@@ -194,6 +240,23 @@ def test_a_heartbeat_of_a_sender_that_is_no_longer_planned_is_closed_at_once():
 
 
 # --- sessions -------------------------------------------------------------------------------------------
+
+
+def test_each_period_reports_a_trial_of_every_session():
+    rig = Rig(outsiders=(OUTSIDER,))
+    rig.until(0.5)
+    rig.detach(FAR)
+    beat = rig.send()
+    rig.until(2)
+    tried = [(one.route.sender, one.at, one.failed) for one in rig.trials(Aspect.SESSION)]
+    assert tried == [
+        (FAR, 1, Kind.DETACHED),
+        (SENDER, 1, None),
+        (OUTSIDER, 1, None),
+        (SENDER, 2, None),
+        (OUTSIDER, 2, None),
+    ]
+    assert rig.lives(beat) == [Live.EXPECTED, Live.EXCUSED]
 
 
 def test_a_session_that_ends_soon_after_a_stall_is_no_failed_trial():

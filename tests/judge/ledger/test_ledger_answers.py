@@ -4,8 +4,11 @@ from canary.events import (
     Aspect,
     End,
     Kind,
+    Labels,
     Live,
     Refused,
+    Route,
+    Shape,
     Trial,
     Unanswered,
     Verdict,
@@ -14,6 +17,19 @@ from tests.golden import assert_golden
 from tests.judge.ledger_rig import DEADLINE, FAR, SENDER, Rig, unanswered
 
 # --- what the shard answered -----------------------------------------------------------------------------------------
+
+
+def test_an_arrival_before_the_answer_is_reported_with_the_accepting_node_after_it():
+    rig = Rig()
+    beat = rig.send(answered=False)
+    rig.receive(beat, FAR)
+    assert rig.lives(beat) == [Live.EXPECTED]
+    rig.until(0.2)
+    rig.ack(beat, node="node-3", build="good-2")
+    [_, arrived] = rig.outcomes(beat)
+    assert arrived.live is Live.ARRIVED
+    assert arrived.labels.sender == End("us-east", "node-3", "good-2", SENDER)
+    assert rig.settled(beat)[0].labels.sender.node == "node-3"
 
 
 def test_labels_name_the_accepting_node_and_not_the_node_of_the_senders_session():
@@ -33,6 +49,18 @@ def test_labels_name_the_node_where_the_receiver_got_the_heartbeat():
     rig.attach(FAR, "node-3", "good-2")
     rig.receive(beat, FAR)
     assert rig.settled(beat)[0].labels.receiver == End("us-east", "node-3", "good-2", FAR)
+
+
+def test_a_refused_heartbeat_is_rejected_on_every_route_at_once():
+    rig = Rig()
+    beat = rig.send(answered=False)
+    rig.observe(Refused(beat.id, 0.1, "429 too many requests"))
+    for receiver in (SENDER, FAR):
+        assert rig.verdicts(beat, receiver) == [Verdict.REJECTED]
+        assert rig.lives(beat, receiver) == [Live.EXPECTED, Live.EXCUSED]
+    assert rig.settled(beat)[0].reason == "429 too many requests"
+    assert rig.ledger.unsettled == 0
+    assert rig.questions() == []
 
 
 def test_a_heartbeat_whose_sender_was_refused_is_void_at_once_and_no_trial():
@@ -128,6 +156,29 @@ def test_an_arrival_without_an_answer_counts_at_the_deadline_and_is_delivered_la
 
 
 # --- trials of the send ----------------------------------------------------------------------------------------------
+
+
+def test_an_answer_is_one_trial_of_the_send_at_the_accepting_node():
+    rig = Rig()
+    beat = rig.send(answered=False, shape=Shape(size="large"))
+    rig.until(0.2)
+    rig.ack(beat, node="node-3", build="good-2")
+    [trial] = rig.trials(Aspect.SEND)
+    end = End("us-east", "node-3", "good-2", SENDER)
+    assert trial == Trial(
+        Aspect.SEND, None, Route(SENDER, SENDER), 0, 0.2, Labels("us-east", end, end, beat.shape), beat.id
+    )
+
+
+def test_a_refusal_and_a_missing_answer_are_failed_trials_with_their_reason():
+    rig = Rig()
+    rig.observe(Refused(rig.send(answered=False).id, 0.1, "429 too many requests"))
+    unanswered(rig)
+    told = [(one.failed, one.reason, one.labels.sender.node) for one in rig.trials(Aspect.SEND)]
+    assert told == [
+        (Kind.REJECTED, "429 too many requests", "node-1"),
+        (Kind.UNACKED, "timed out", "node-1"),
+    ]
 
 
 def test_no_answer_by_the_deadline_is_one_failed_trial_even_if_the_answer_comes_later():

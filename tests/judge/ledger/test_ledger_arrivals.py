@@ -11,10 +11,23 @@ from canary.events import (
     Resumed,
     Route,
     Shape,
+    Verdict,
 )
 from tests.judge.ledger_rig import DEADLINE, FAR, OUTSIDER, SENDER, Rig, flags
 
 # --- flags -----------------------------------------------------------------------------------------------------------
+
+
+def test_a_duplicate_is_flagged_once_and_does_not_change_the_verdict():
+    rig = Rig(receivers=(FAR,))
+    beat = rig.send()
+    for _ in range(3):
+        rig.receive(beat, FAR)
+    assert flags(rig, beat) == {Flag.DUPLICATED}
+    assert rig.verdicts(beat) == [Verdict.DELIVERED, Verdict.DELIVERED]
+    assert rig.settled(beat)[-1].upgrades is Verdict.DELIVERED
+    assert len(rig.records(beat)) == 2
+    assert rig.records(beat)[-1].settled[0].flags == {Flag.DUPLICATED}
 
 
 def test_a_corrupted_heartbeat_is_flagged_even_if_only_its_second_copy_is_corrupted():
@@ -77,6 +90,36 @@ def test_a_sequence_that_restarts_with_the_agent_is_no_reordering():
 # --- trials of arrivals ------------------------------------------------------------------------------------------
 
 
+def test_each_flag_is_one_failed_trial_on_its_route():
+    rig = Rig()
+    beat = rig.send()
+    rig.until(1)
+    rig.receive(rig.send(), FAR)
+    for _ in range(3):
+        rig.receive(beat, FAR, intact=False)
+    assert rig.failed(Aspect.ARRIVAL) == [Kind.CORRUPTED, Kind.REORDERED, Kind.DUPLICATED]
+    assert {one.route for one in rig.trials(Aspect.ARRIVAL)} == {Route(SENDER, FAR)}
+    assert {one.heartbeat for one in rig.trials(Aspect.ARRIVAL)} == {beat.id}
+
+
+def test_a_flag_from_before_the_answer_is_reported_with_the_accepting_node():
+    rig = Rig()
+    beat = rig.send(answered=False)
+    rig.receive(beat, FAR, intact=False)
+    assert rig.trials(Aspect.ARRIVAL) == []
+    rig.ack(beat, node="node-3")
+    assert [one.labels.sender.node for one in rig.trials(Aspect.ARRIVAL)] == ["node-3"]
+
+
+def test_a_duplicate_before_the_answer_is_reported_after_it():
+    rig = Rig()
+    beat = rig.send(answered=False)
+    rig.receive(beat, FAR, FAR)
+    assert rig.trials(Aspect.ARRIVAL) == []
+    rig.ack(beat)
+    assert rig.failed(Aspect.ARRIVAL) == [Kind.DUPLICATED]
+
+
 def test_a_flag_without_an_answer_is_reported_at_the_deadline():
     rig = Rig()
     rig.receive(rig.send(answered=False), FAR, intact=False)
@@ -113,6 +156,17 @@ def test_a_heartbeat_that_arrives_at_an_outsider_is_a_leak():
     assert rig.settled(beat, OUTSIDER) == []
 
 
+def test_a_closed_heartbeat_without_a_leak_is_a_good_trial():
+    rig = Rig(outsiders=(OUTSIDER,))
+    beat = rig.send()
+    rig.receive(beat, SENDER)
+    assert rig.trials(Aspect.LEAK) == []
+    rig.receive(beat, FAR)
+    assert rig.failed(Aspect.LEAK) == [None]
+    rig.until(60)
+    assert rig.failed(Aspect.LEAK) == [None]
+
+
 def test_there_is_no_leak_trial_for_a_detached_outsider_or_a_refused_heartbeat():
     rig = Rig(outsiders=(OUTSIDER,))
     rig.observe(Refused(rig.send(answered=False).id, 0, "429"))
@@ -127,3 +181,12 @@ def test_a_leak_after_the_record_is_written_causes_a_new_record():
     rig.receive(beat, SENDER, FAR, OUTSIDER)
     assert rig.failed(Aspect.LEAK) == [None, Kind.MISDELIVERED]
     assert [record.leaks for record in rig.records(beat)] == [(), (OUTSIDER,)]
+
+
+def test_a_leak_before_the_answer_is_reported_with_the_accepting_node():
+    rig = Rig(outsiders=(OUTSIDER,))
+    beat = rig.send(answered=False)
+    rig.receive(beat, OUTSIDER)
+    assert rig.trials(Aspect.LEAK) == []
+    rig.ack(beat, node="node-2")
+    assert [one.labels.sender.node for one in rig.trials(Aspect.LEAK)] == ["node-2"]

@@ -17,6 +17,17 @@ from canary.judge.ledger import Ledger
 from tests.judge.ledger_rig import DEADLINE, FAR, SENDER, SESSION_DOWN_S, TIMES, Rig, canary, unanswered
 
 
+def test_silence_of_a_receiver_without_a_session_is_excused():
+    rig = Rig()
+    rig.detach(FAR)
+    beat = rig.send()
+    assert rig.lives(beat) == [Live.EXPECTED, Live.EXCUSED]
+    assert rig.outcomes(beat)[0].labels.receiver == End("us-east", "unknown", "unknown", FAR)
+    rig.until(60)
+    assert rig.verdicts(beat) == [Verdict.DETACHED]
+    assert rig.settled(beat)[0].replayed is True
+
+
 def test_a_receiver_that_never_attached_is_detached_with_unknown_labels():
     rig = Rig(receivers=(SENDER,))
     rig.ledger = Ledger([canary(SENDER, True), canary(FAR)], [Route(SENDER, FAR)], TIMES, SESSION_DOWN_S)
@@ -24,6 +35,17 @@ def test_a_receiver_that_never_attached_is_detached_with_unknown_labels():
     rig.until(60)
     assert rig.verdicts(beat) == [Verdict.DETACHED]
     assert rig.settled(beat)[0].labels.receiver == End("us-east", "unknown", "unknown", FAR)
+
+
+def test_a_session_that_ends_before_the_deadline_excuses_silence():
+    rig = Rig()
+    beat = rig.send()
+    rig.detach(FAR)
+    rig.attach(FAR, "node-3")
+    rig.until(60)
+    assert rig.lives(beat) == [Live.EXPECTED, Live.EXCUSED]
+    assert rig.verdicts(beat) == [Verdict.DETACHED]
+    assert rig.settled(beat)[0].reason == "the node went away"
 
 
 def test_a_session_that_ends_after_the_deadline_excuses_nothing():
@@ -52,6 +74,16 @@ def test_a_heartbeat_without_an_answer_that_is_not_stored_is_rejected_even_if_th
     assert rig.verdicts(beat) == [Verdict.REJECTED]
 
 
+def test_a_heartbeat_that_arrives_on_the_next_session_is_delivered():
+    rig = Rig()
+    beat = rig.send()
+    rig.detach(FAR)
+    rig.attach(FAR, "node-3")
+    rig.until(1)
+    rig.receive(beat, FAR)
+    assert rig.verdicts(beat) == [Verdict.DELIVERED]
+
+
 def test_a_heartbeat_that_is_missing_during_a_stall_of_the_agent_is_void():
     rig = Rig()
     beat = rig.send()
@@ -72,6 +104,16 @@ def test_an_arrival_during_a_stall_counts_at_the_time_given_by_the_kernel():
     rig.observe(Received(beat.id, FAR, 0.1, Stamp.KERNEL, True))
     assert rig.verdicts(beat) == [Verdict.DELIVERED]
     assert rig.settled(beat)[0].latency_s == 0.1
+
+
+def test_a_verdict_contains_the_servers_span_of_the_first_arrival():
+    rig = Rig()
+    beat = rig.send()
+    for span_id, began in (("00f067aa0ba902b7", 7.5), ("53995c3f42cd8ad8", 8.0)):
+        rig.observe(Received(beat.id, FAR, 0.1, Stamp.KERNEL, True, span_id, began))
+    assert {(one.fan_out_span_id, one.fan_out_wall) for one in rig.settled(beat)} == {
+        ("00f067aa0ba902b7", 7.5)
+    }
 
 
 def test_a_stall_replaces_the_excuses_of_an_ended_session_and_a_missing_answer():
@@ -133,3 +175,13 @@ def test_a_late_arrival_is_void_if_the_agent_stalled_during_the_send():
     rig.observe(Received(beat.id, FAR, DEADLINE + 1, Stamp.KERNEL, True))
     rig.until(60)
     assert rig.verdicts(beat) == [Verdict.VOID]
+
+
+def test_heartbeats_sent_after_a_stall_and_a_reconnect_are_expected():
+    rig = Rig()
+    rig.detach(FAR)
+    rig.stall(3)
+    rig.attach(FAR, "node-2")
+    beat = rig.send()
+    rig.until(rig.now + DEADLINE)
+    assert rig.lives(beat)[-1] is Live.MISSED

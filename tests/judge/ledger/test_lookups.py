@@ -5,14 +5,19 @@ import pytest
 from canary.events import (
     Aspect,
     CanaryName,
+    End,
     Heartbeat,
+    HeartbeatId,
     Kind,
     Live,
     Looked,
     Oracle,
+    Route,
+    Sent,
     Unanswered,
     Verdict,
 )
+from canary.judge.ledger import Ledger
 from canary.judge.ledger.lookups import AUDIT_AFTER_S, AUDIT_EVERY_S, LAST_ANSWER_S
 from canary.plan import shape_of
 from tests.golden import assert_golden
@@ -24,8 +29,10 @@ from tests.judge.ledger_rig import (
     NODES,
     PATIENCE,
     SENDER,
+    SESSION_DOWN_S,
     TIMES,
     Rig,
+    canary,
     sample,
 )
 
@@ -34,6 +41,20 @@ from tests.judge.ledger_rig import (
 
 def look_trials(rig: Rig) -> list[tuple[Kind | None, float]]:
     return [(one.failed, one.at) for one in rig.trials(Aspect.LOOK)]
+
+
+def test_a_sampled_heartbeat_is_settled_at_once_and_stays_open_until_it_is_looked_up():
+    rig = Rig()
+    beat = sample(rig)
+    assert rig.verdicts(beat) == [Verdict.DELIVERED]
+    assert len(rig.records(beat)) == 1
+    assert rig.ledger.unsettled == 1
+    rig.until(60)
+    [question] = rig.questions()
+    assert (question.heartbeat, question.at, len(question.receivers)) == (beat, AUDIT_AFTER_S, 1)
+    assert look_trials(rig) == [(None, AUDIT_AFTER_S + ANSWER_S)] * 2
+    assert rig.ledger.unsettled == 0
+    assert (len(rig.records(beat)), rig.verdicts(beat)) == (1, [Verdict.DELIVERED])
 
 
 def test_receivers_with_a_session_look_samples_up_in_turn():
@@ -78,6 +99,41 @@ def test_each_receiver_looks_up_heartbeats_of_every_shape():
     assert len(seen) == len(rig.receivers) * 2 * 2 * 2
 
 
+def test_two_senders_sample_different_heartbeats():
+    rig = Rig()
+    canaries = [canary(SENDER, True), canary(FAR, True)]
+    routes = [Route(one.name, other.name) for one in canaries for other in canaries]
+    rig.ledger = Ledger(canaries, routes, TIMES, SESSION_DOWN_S)
+    for name in (SENDER, FAR):
+        rig.attach(name, NODES[name])
+    for seq in range(2 * TIMES.audit_each):
+        for name in (SENDER, FAR):
+            beat = Heartbeat(HeartbeatId(f"e.{name}.{seq}"), name, "us-east", seq, rig.now, rig.now)
+            rig.observe(Sent(beat, rig.now))
+            rig.ack(beat)
+            rig.receive(beat, SENDER, FAR)
+        rig.until(rig.now + 1)
+    rig.until(60)
+    asked = [(question.heartbeat.sender, question.heartbeat.seq) for question in rig.questions()]
+    assert asked == [(FAR, 3), (SENDER, 4), (FAR, 7), (SENDER, 8)]
+    assert [question.receivers for question in rig.questions()] == [(FAR,), (SENDER,), (FAR,), (FAR,)]
+    assert len(rig.trials(Aspect.LOOK)) == 8
+
+
+def test_the_trial_of_a_look_up_names_the_accepting_and_the_answering_node():
+    rig = Rig()
+    beat = sample(rig)
+    rig.until(AUDIT_AFTER_S)
+    rig.attach(FAR, "node-2", "good-2")
+    rig.observe(Looked(beat.id, Oracle.STORED, True, rig.now, rig.now, "node-2", FAR))
+    rig.observe(Looked(beat.id, Oracle.REPLAYED, True, rig.now, rig.now, "node-3", FAR))
+    known, unknown = rig.trials(Aspect.LOOK)
+    assert known.route == unknown.route == Route(SENDER, FAR)
+    assert known.labels.sender == End("us-east", "node-1", "good-1", SENDER)
+    assert known.labels.receiver == End("us-east", "node-2", "good-2", FAR)
+    assert unknown.labels.receiver == End("us-east", "node-3", "unknown", FAR)
+
+
 def test_a_delivered_heartbeat_that_is_stored_late_is_stale():
     rig = Rig(store=False)
     beat = sample(rig)
@@ -118,6 +174,39 @@ def test_a_delivered_heartbeat_that_is_never_replayed_is_unreplayed():
     rig.until(60)
     assert rig.failed(Aspect.LOOK) == [None, Kind.STALE, Kind.UNREPLAYED]
     assert_golden("judge", "verdict: arrived, not in the replay", rig.settled(beat)[-1].reason)
+
+
+def test_a_missing_heartbeat_that_is_never_found_is_lost_and_not_stale():
+    rig = Rig(store=False, replay=False)
+    beat = rig.send()
+    rig.until(60)
+    assert rig.failed(Aspect.LOOK) == [Kind.LOST]
+    assert rig.trials(Aspect.LOOK)[-1].heartbeat == beat.id
+    assert len(rig.records(beat)) == 1
+
+
+def test_a_missing_heartbeat_is_stale_once_it_is_found_after_a_first_no():
+    rig = Rig(store=False, replay=False)
+    rig.send()
+    rig.until(4)
+    assert len(rig.questions()) == 2
+    assert rig.trials(Aspect.LOOK) == []
+    rig.store = rig.replay = True
+    rig.until(60)
+    assert look_trials(rig) == [(Kind.STALE, 5 + ANSWER_S)] * 2
+
+
+def test_the_trial_of_a_loss_names_the_canary_that_got_the_final_no():
+    rig = Rig(receivers=(SENDER, FAR, AFAR), store=None, replay=None)
+    beat = sample(rig)
+    rig.until(PATIENCE - 1)
+    rig.look(beat, Oracle.STORED, False, asker=FAR)
+    rig.until(PATIENCE)
+    rig.look(beat, Oracle.STORED, False, asker=AFAR)
+    assert [(one.failed, one.route.receiver) for one in rig.trials(Aspect.LOOK)] == [
+        (Kind.STALE, FAR),
+        (Kind.LOST, AFAR),
+    ]
 
 
 def test_an_overdue_heartbeat_that_arrives_is_looked_up_until_the_answers_are_final():
@@ -198,6 +287,25 @@ def test_another_receiver_continues_the_look_up_if_the_first_one_is_detached():
     assert len(rig.questions()) == asked
 
 
+def test_one_receiver_asks_all_questions_about_a_sample_as_long_as_it_has_a_session():
+    rig = Rig(receivers=(SENDER, FAR, AFAR), store=None, replay=None)
+    rig.detach(SENDER)
+    sample(rig)
+    rig.until(AUDIT_AFTER_S)
+    rig.attach(SENDER, "node-1")
+    rig.until(3 * AUDIT_EVERY_S)
+    assert len({question.receivers for question in rig.questions()}) == 1
+
+
+def test_a_missing_sample_becomes_overdue_at_the_same_time_as_any_other_heartbeat():
+    rig = Rig(receivers=(SENDER, FAR, AFAR), store=None, replay=None)
+    rig.sent = TIMES.audit_each - 1
+    beat = rig.send()
+    rig.until(3.5)
+    assert [len(question.receivers) for question in rig.questions()] == [1, 1, 3]
+    assert [(one.live, one.at) for one in rig.outcomes(beat)] == [(Live.EXPECTED, 0), (Live.OVERDUE, 3)]
+
+
 def test_a_final_no_after_the_wait_for_it_is_a_trial_and_causes_a_new_record():
     rig = Rig(store=None, replay=None)
     beat = sample(rig)
@@ -209,6 +317,27 @@ def test_a_final_no_after_the_wait_for_it_is_a_trial_and_causes_a_new_record():
 
 
 # --- the audit -------------------------------------------------------------------------------------------------------
+
+
+def test_a_missing_heartbeat_is_looked_up_from_the_pause_allowance_on():
+    rig = Rig()
+    beat = rig.send()
+    rig.receive(beat, SENDER)
+    rig.until(3)
+    [question] = rig.questions()
+    assert (question.heartbeat, question.receivers, question.at) == (beat, (FAR,), 3)
+    assert question.oracles == (Oracle.STORED, Oracle.REPLAYED)
+
+
+def test_store_and_replay_are_asked_every_second_until_they_answer_yes():
+    rig = Rig(replay=None)
+    rig.send()
+    rig.until(60)
+    first, *later = rig.questions()
+    assert first.oracles == (Oracle.STORED, Oracle.REPLAYED)
+    assert {question.oracles for question in later} == {(Oracle.REPLAYED,)}
+    times = [question.at for question in rig.questions()]
+    assert times == [3, 4, *range(DEADLINE, PATIENCE + int(LAST_ANSWER_S))]
 
 
 def test_look_ups_that_are_observed_just_before_the_deadline_do_not_hide_the_miss():

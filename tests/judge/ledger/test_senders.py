@@ -1,6 +1,6 @@
 """The receivers of each sender, and the labels of its routes."""
 
-from canary.events import Attached, Canary, CanaryName, End, Route
+from canary.events import Attached, Canary, CanaryName, Detached, End, Route
 from canary.judge.ledger.senders import senders_of
 from canary.judge.ledger.sessions import OLD_S, Sessions
 
@@ -56,7 +56,26 @@ def test_labels_follow_the_age_of_the_sessions_also_for_an_earlier_heartbeat():
     assert ages == ["new", "old", "new"]
 
 
+def test_labels_leave_out_an_outsider_without_a_session():
+    sessions, senders = fleet()
+    assert senders["a"].labelled(HERE, 1.0, sessions.changes["chat"]).is_complete
+    for name in "bx":
+        sessions.observe(Detached(CanaryName(name), 1.0, "gone"))
+    labelled = senders["a"].labelled(HERE, 2.0, sessions.changes["chat"])
+    assert (labelled.is_complete, labelled.outsiders) == (False, (Route("a", "y"),))
+    assert [one.receiver.canary for one in labelled.outsider_labels] == ["y"]
+
+
 def test_the_order_of_arrivals_is_kept_for_each_channel():
     _, senders = fleet()
     senders["a"].newest_sent_at("one")[1] = 5.0
     assert [senders["a"].newest_sent_at(channel)[1] > 0 for channel in ("one", "two")] == [True, False]
+
+
+def test_only_the_labels_of_a_renewed_session_are_made_again():
+    sessions, senders = fleet()
+    old = senders["a"].labelled(HERE, 1.0, sessions.changes["chat"])
+    sessions.observe(Attached(CanaryName("b"), 1.0, "n1", "b1", "second"))
+    new = senders["a"].labelled(HERE, 2.0, sessions.changes["chat"])
+    assert [was is now for was, now in zip(old.members, new.members, strict=True)] == [True, False]
+    assert (new.own is old.own, new.outsider_labels is old.outsider_labels) == (True, True)

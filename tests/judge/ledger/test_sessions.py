@@ -73,6 +73,28 @@ def test_no_period_begins_before_the_first_fact_about_a_session():
     assert sessions.period_ends_at == float("inf")
 
 
+def test_a_session_that_ends_fails_once_if_the_canary_is_back_soon():
+    rig = Rig()
+    rig.until(0.5)
+    rig.detach(NEAR)
+    rig.until(10)
+    rig.attach(NEAR, "node-2")
+    rig.until(12)
+    assert rig.of() == [(1, Kind.DETACHED), (11, None), (12, None)]
+    [failed] = rig.failed()
+    assert (failed.reason, failed.violation) == ("the node went away", False)
+    assert failed.labels.sender == failed.labels.receiver == End("us-east", "node-1", "good-1", NEAR)
+
+
+def test_a_session_that_ends_fails_even_if_a_new_one_begins_in_the_same_period():
+    rig = Rig()
+    rig.until(0.5)
+    rig.detach(NEAR)
+    rig.attach(NEAR)
+    rig.until(2)
+    assert rig.of() == [(1, Kind.DETACHED), (2, None)]
+
+
 def test_a_session_that_is_replaced_by_a_new_one_has_not_failed():
     rig = Rig()
     rig.until(0.5)
@@ -92,6 +114,17 @@ def test_a_canary_without_a_session_for_too_long_fails_in_every_period():
     rig.until(13)
     assert rig.of() == [(1, Kind.DETACHED), (11, Kind.DETACHED), (12, Kind.DETACHED), (13, None)]
     assert [one.reason for one in rig.failed()] == ["the node went away", *["connection refused"] * 2]
+
+
+def test_a_canary_that_never_had_a_session_is_down_at_an_unknown_node():
+    rig = Rig()
+    rig.until(DOWN_S)
+    assert rig.of(FAR) == []
+    rig.detach(FAR, "connection refused")
+    rig.until(DOWN_S + 1)
+    [trial] = rig.failed(FAR)
+    assert trial.labels.sender == trial.labels.receiver == End("us-east", "unknown", "unknown", FAR)
+    assert trial.reason == "connection refused"
 
 
 def test_a_canary_that_never_had_a_session_is_down_at_its_configured_node():

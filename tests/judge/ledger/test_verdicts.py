@@ -1,6 +1,7 @@
 """Each combination of facts about a missing heartbeat leads to its verdict."""
 
 from canary.events import (
+    Live,
     Looked,
     Oracle,
     Unanswered,
@@ -9,6 +10,25 @@ from canary.events import (
 from canary.judge.ledger.lookups import AUDIT_EVERY_S, LAST_ANSWER_S
 from tests.golden import assert_golden
 from tests.judge.ledger_rig import ANSWER_S, DEADLINE, FAR, PATIENCE, SENDER, Rig
+
+
+def test_a_missing_heartbeat_that_is_stored_and_replayed_is_undelivered():
+    rig = Rig()
+    beat = rig.send()
+    rig.until(DEADLINE)
+    [settled] = rig.settled(beat)
+    assert (settled.verdict, settled.stored, settled.replayed) == (Verdict.UNDELIVERED, True, True)
+    assert settled.at == DEADLINE
+    assert rig.lives(beat) == [Live.EXPECTED, Live.OVERDUE, Live.MISSED]
+
+
+def test_a_missing_heartbeat_that_is_stored_and_not_replayed_is_unreplayed():
+    rig = Rig(replay=False)
+    beat = rig.send()
+    rig.until(PATIENCE)
+    assert rig.verdicts(beat) == []
+    rig.until(PATIENCE + ANSWER_S)
+    assert rig.verdicts(beat) == [Verdict.UNREPLAYED]
 
 
 def test_an_accepted_heartbeat_that_is_not_stored_is_lost_after_the_audit_window():
@@ -25,6 +45,15 @@ def test_the_reason_of_a_loss_mentions_that_the_replay_has_the_heartbeat():
     beat = rig.send()
     rig.until(PATIENCE + 1)
     assert_golden("judge", "verdict: lost, and in the replay", rig.settled(beat)[0].reason)
+
+
+def test_a_store_that_lags_for_less_than_the_audit_window_has_lost_nothing():
+    rig = Rig(store=False)
+    beat = rig.send()
+    rig.until(PATIENCE - 2)
+    rig.store = True
+    rig.until(60)
+    assert rig.verdicts(beat) == [Verdict.UNDELIVERED]
 
 
 def test_a_no_before_the_end_of_the_audit_window_is_not_final():

@@ -17,6 +17,7 @@ from canary.outputs.metrics.exposition import (
     _message,
     exposition,
     negotiated,
+    prometheus_name,
 )
 from canary.outputs.metrics.histogram import Exemplar, Histogram
 
@@ -59,6 +60,15 @@ def buckets_of(histogram):
             counts[index] = count
             index += 1
     return counts
+
+
+def test_a_name_contains_the_unit_and_total():
+    assert prometheus_name(metrics.SENT) == "canary_heartbeats_sent_total"
+    assert prometheus_name(metrics.LATENCY) == "canary_delivery_latency_seconds"
+    assert prometheus_name(metrics.CPU) == "process_cpu_seconds_total"
+    assert prometheus_name(metrics.MEMORY) == "process_resident_memory_bytes"
+    assert prometheus_name(metrics.REACH) == "canary_reach_ratio"
+    assert len({prometheus_name(one) for one in metrics.INSTRUMENTS}) == len(metrics.INSTRUMENTS)
 
 
 def test_prometheus_own_parser_reads_the_text():
@@ -156,6 +166,15 @@ def test_a_native_histogram_has_each_value_in_the_right_bucket():
     assert sum(found.values()) + histogram.zero_count == len(values)
 
 
+@pytest.mark.parametrize("value", [0.004, 0.99, 1.05, 1.1, 30.0])
+def test_a_native_histogram_may_begin_with_any_bucket(value):
+    """Also with the first one above a second, whose number in the histogram is 0."""
+    (family,) = protobuf_of(latencies(value))
+    ((index, count),) = buckets_of(family.metric[0].histogram).items()
+    assert count == 1
+    assert 2.0 ** ((index - 1) / 8) < value <= 2.0 ** (index / 8)
+
+
 def test_an_empty_histogram_is_marked_as_native():
     (family,) = protobuf_of(latencies())
     assert len(family.metric[0].histogram.positive_span) == 1
@@ -222,6 +241,17 @@ def test_protobuf_has_the_latest_exemplar_of_each_bucket():
 
 def test_the_text_format_has_no_exemplars():
     assert "trace_id" not in exposition([traced_latencies()], FLEET, "text/plain")[1].decode()
+
+
+def test_openmetrics_names_a_counter_without_total():
+    counted = Family(metrics.SENT, [(("us-east", 'a"b\\c\nd'), 7)])
+    (family,) = openmetrics.text_string_to_metric_families(
+        exposition([counted], FLEET, OPENMETRICS)[1].decode()
+    )
+    assert (family.name, family.type) == ("canary_heartbeats_sent", "counter")
+    (sample,) = family.samples
+    assert (sample.name, sample.value) == ("canary_heartbeats_sent_total", 7)
+    assert sample.labels == {"fleet": "demo", "shard": "us-east", "sender": 'a"b\\c\nd'}
 
 
 # --- the choice of the format --------------------------------------------------------------------------------------

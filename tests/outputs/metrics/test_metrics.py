@@ -1,5 +1,7 @@
 """The metrics of an agent: what is counted, and that the plan bounds the labels."""
 
+from itertools import permutations
+
 import pytest
 from msgspec.structs import replace
 
@@ -33,6 +35,7 @@ from canary.events import (
 )
 from canary.judge.batches import Successes
 from canary.outputs.metrics import definitions as metrics
+from canary.outputs.metrics.definitions import MetricType
 from canary.outputs.metrics.histogram import Exemplar, Histogram
 from canary.outputs.metrics.metrics import Measurements, Metrics
 from tests.outputs.records import (
@@ -239,6 +242,18 @@ def test_trials_are_counted_by_result():
     assert counted(joined)[metrics.TRIALS] == {("us-east", "send", "ok"): 2}
 
 
+def test_measurements_become_metrics():
+    outside = Measurements({"us-east": {Kind.LOST: 12.0}}, {"traces": 3}, {"unwritten": 2}, 4096, 1.5, 10**8)
+    found = counted(outside=outside)
+    assert found[metrics.EVIDENCE] == {("us-east", "lost"): 12.0}
+    assert found[metrics.JOURNAL_WAITING] == {("traces",): 3}
+    assert found[metrics.DROPPED] == {("unwritten",): 2}
+    assert found[metrics.JOURNAL_SIZE] == {(): 4096}
+    assert counted()[metrics.JOURNAL_SIZE] == {}  # not measured yet
+    assert found[metrics.STARTED] == {(): WALL_OFFSET_S + 90.0}
+    assert (found[metrics.CPU], found[metrics.MEMORY]) == ({(): 1.5}, {(): 10**8})
+
+
 def test_no_label_has_values_that_a_shard_chooses():
     """A shard names its nodes and builds itself, and the number of ids and reasons is unbounded."""
     for instrument in metrics.INSTRUMENTS:
@@ -272,6 +287,30 @@ def test_a_histogram_is_exact_to_nine_per_cent():
         assert count == 1
         assert 2 ** (index / 8) < value * (1 + 1e-12)
         assert value <= 2 ** ((index + 1) / 8) * (1 + 1e-12)
+
+
+@pytest.mark.parametrize("values", [[0.3, 0.2, 4.0], [0.3, 0.0, 0.2], [0.0], []], ids=str)
+def test_values_that_are_counted_together_count_the_same(values):
+    one, other = Histogram(), Histogram()
+    for _ in range(2):
+        for value in values:
+            one.observe(value)
+        other.waiting += values
+        other.count_waiting()
+    assert one == other
+
+
+def test_a_histogram_has_sum_minimum_and_maximum():
+    histogram = Histogram()
+    for value in (0.5, 0.25, 0.0, 2.0):
+        histogram.observe(value)
+    assert (histogram.count, histogram.zeros, histogram.total) == (4, 1, 2.75)
+    assert (histogram.least, histogram.most) == (0.0, 2.0)
+    for values in permutations((0.5, 0.25, 2.0)):
+        histogram = Histogram()
+        for value in values:
+            histogram.observe(value)
+        assert (histogram.least, histogram.most) == (0.25, 2.0)
 
 
 def test_the_duration_of_a_send_is_taken_from_the_closed_heartbeat():
@@ -314,6 +353,15 @@ def test_latencies_link_to_the_trace_of_their_heartbeat():
     assert duration.trace_id == beat.trace_id
     assert duration.value == pytest.approx(end.answered_at - end.sent_at)
     assert duration.wall == end.answered_at + WALL_OFFSET_S
+
+
+def test_a_histogram_keeps_the_latest_exemplar_of_each_doubling():
+    histogram, newest, zero = Histogram(), Exemplar(0.3, "02", 200.0), Exemplar(0.0, "04", 50.0)
+    two = Exemplar(2.0, "05", 60.0)
+    others = Exemplar(0.4, "01", 100.0), Exemplar(0.5, "03", 150.0), Exemplar(1.5, "06", 55.0)
+    for exemplar in (others[0], newest, zero, two, *others[1:]):
+        histogram.add_exemplar(exemplar)
+    assert list(histogram.exemplars.values()) == [newest, zero, two]
 
 
 def test_a_heartbeat_whose_trace_is_not_exported_has_no_exemplar():
@@ -455,3 +503,18 @@ def test_an_incident_that_changes_is_counted_once():
     found = counted(replace(changed, incident=wide))  # an earlier run opened it
     assert found[metrics.INCIDENTS][("undelivered",)] == 0
     assert found[metrics.INCIDENTS_OPEN][("us-east", "undelivered")] == 1
+
+
+def test_histograms_are_in_seconds():
+    counting = Metrics(CANARIES, ROUTES, WALL_OFFSET_S, 90.0, "1.0")
+    end = closed(heartbeat(), settled(heartbeat(), FAR, latency_s=0.5))
+    for event in (Sent(heartbeat(), 100.25), *end.settled, end):
+        counting.observe(event)
+    totals = {
+        family.instrument: sum(value.total for _, value in family.points)
+        for family in counting.families(200.0, NOTHING)
+        if family.instrument.form is MetricType.HISTOGRAM
+    }
+    assert totals[metrics.SEND_LAG] == 0.25
+    assert totals[metrics.LATENCY] == 0.5
+    assert totals[metrics.SEND_DURATION] == pytest.approx(0.002)

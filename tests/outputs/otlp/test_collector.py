@@ -24,6 +24,7 @@ from canary.outputs.otlp.collector import (
     HttpCollector,
     _no_answer_reason,
     deliver,
+    halve_last,
     open_transport,
 )
 from canary.outputs.traces.builder import spans_of
@@ -387,6 +388,21 @@ def test_a_huge_item_is_isolated_in_two_steps():
     taken, lost, _, requests = delivered(items, lambda item: item > 4_000, size=int)
     assert (len(taken), lost) == (600, [9_000])
     assert [len(request) for request in requests if 9_000 in request] == [601, 101, 1]
+
+
+@pytest.mark.parametrize(
+    ("group", "halves"),
+    [
+        ([1, 2, 3, 4], [[3, 4], [1, 2]]),
+        ([9000, 1, 1], [[1, 1], [9000]]),
+        ([1, 1, 9000], [[9000], [1, 1]]),
+        ([9000], [[9000]]),
+    ],
+)
+def test_a_group_is_divided_by_the_size_of_its_items_and_its_first_part_is_sent_next(group, halves):
+    waiting = [[7], group]
+    assert halve_last(waiting, int) is (len(group) > 1)
+    assert waiting == [[7], *halves]
 
 
 @pytest.mark.parametrize("bad", [[0, 41, 99], range(0, 100, 7)])

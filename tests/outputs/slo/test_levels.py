@@ -10,8 +10,9 @@ from canary.journal.sums.stored import PROGRESS_NOTE, progress_of
 from canary.outputs.slo.levels import level_report
 from canary.outputs.slo.period import month_period
 from canary.outputs.slo.records import ObjectiveResult
-from tests.journal.several_agents import write
+from tests.journal.several_agents import grouped, outage_away, write
 from tests.outputs.records import FAR, closed, heartbeat, settled
+from tests.outputs.report.outages import outage
 from tests.outputs.slo.levels_rig import BEGIN_AT, TEN_MINUTES, beats, report_of
 from tests.simulated_month import BEGIN_WALL, MONTH_S, OUTAGES, PLANNED, UNWATCHED, write_month
 
@@ -19,6 +20,7 @@ from tests.simulated_month import BEGIN_WALL, MONTH_S, OUTAGES, PLANNED, UNWATCH
 @pytest.mark.parametrize(
     ("goal", "result", "used"),
     [
+        (0.9, ObjectiveResult.KEPT, 0.5),
         (0.95, ObjectiveResult.KEPT, 1.0),
         (0.99, ObjectiveResult.MISSED, 5.0),
     ],
@@ -103,6 +105,23 @@ def test_latency_is_judged_and_split_by_region_pair_and_build(tmp_path, share, r
         ("us-east", fast),
     ]
     assert [(one.build, one.latency.count) for one in level.builds] == [("good-1", 1140), ("slow-2", 60)]
+
+
+def test_two_agents_of_one_region_count_once_and_fill_each_others_gaps(tmp_path):
+    first = write(tmp_path / "first.sqlite", beats(range(420), failing=range(240, 300)))
+    second = write(tmp_path / "second.sqlite", beats(range(180, 600), failing=range(240, 300)))
+    with grouped(first, second) as journals:
+        (level,) = level_report(journals, TEN_MINUTES, Objectives(0.9)).levels
+    assert (level.uptime.deliveries.due, level.uptime.down_s) == pytest.approx((1200, 30))
+    assert level.result is ObjectiveResult.KEPT
+
+
+def test_an_incident_of_two_regions_is_listed_once_with_its_times(tmp_path):
+    paths = write(tmp_path / "us.sqlite", outage()), write(tmp_path / "sg.sqlite", outage_away())
+    with grouped(*paths) as journals:
+        (incident,) = level_report(journals, TEN_MINUTES, Objectives()).incidents
+        assert not level_report(journals, TEN_MINUTES, Objectives(), only=["asia"]).incidents
+    assert (incident.to_page_s, incident.to_resolve_s) == (4.0, 63.0)
 
 
 def test_the_availability_of_a_month_with_known_outages_is_the_true_one(tmp_path):

@@ -15,12 +15,21 @@ from tests.outputs.page.states import HEALTHY
 from tests.outputs.page.views_rig import ask
 from tests.outputs.probes import NODES, all_nodes
 from tests.outputs.records import WALL_OFFSET_S, incident
+from tests.outputs.report.html_pages import Elements
 from tests.outputs.slo.levels_rig import beats
 
 
 @pytest.fixture
 def journal(tmp_path):
     return write(tmp_path / "canary.sqlite", beats(failing=range(60, 120)))
+
+
+def test_each_of_30_days_has_a_bar(journal):
+    html = RecentLevels(journal, lambda: WALL_OFFSET_S + 86400).page(HEALTHY)
+    bars = [attributes for tag, attributes in Elements(html).found if tag == "i"]
+    assert [bar["class"] for bar in bars] == [*28 * ["d-unwatched"], "d-bad", "d-unwatched"]
+    assert bars[0]["title"] == "2023-10-17: 1 d not watched"
+    assert "0.5 min down, 23 h 5" in bars[28]["title"]
 
 
 def test_the_month_of_a_shard_is_one_figure_with_its_doubts(journal):

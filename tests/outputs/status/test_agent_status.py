@@ -5,8 +5,11 @@ import pytest
 from msgspec import structs
 
 from canary.events import (
+    Aspect,
+    Attached,
     Availability,
     Blind,
+    Canary,
     Change,
     ClockWrong,
     Detached,
@@ -15,19 +18,24 @@ from canary.events import (
     Measured,
     SentElsewhere,
     Tier,
+    Tolerated,
 )
 from canary.outputs.briefing import briefing
 from canary.outputs.live import LiveState
 from canary.outputs.status.agent_status import (
     AgentFacts,
     AgentStatus,
+    CellStatus,
     LatencyStatus,
+    PairStatus,
+    ShardStatus,
     agent_status,
     median_and_p99,
     overall_state,
 )
 from tests.golden import assert_golden
-from tests.outputs.page.states import CANARIES, HEALTHY, ROUTES, attached, heard, status_of
+from tests.outputs.console.live_events import SHARDS, canary, demonstration
+from tests.outputs.page.states import CANARIES, HEALTHY, ROUTES, VIEW, attached, heard, status_of
 from tests.outputs.records import (
     FAR,
     WALL_OFFSET_S,
@@ -36,6 +44,9 @@ from tests.outputs.records import (
     heartbeat,
     incident_changed,
     maintenance,
+    sent,
+    trial,
+    with_counts,
 )
 
 MISSED = [*attached(), *heard(1, Live.MISSED), *heard(2, Live.MISSED)]
@@ -165,6 +176,78 @@ def test_the_median_and_the_99_per_cent_quantile_are_measured_latencies():
     assert median_and_p99(range(200, 0, -1)) == (101, 199)
 
 
+def test_the_status_has_the_facts_of_the_agent_and_what_was_observed_of_its_shard():
+    canaries = [
+        structs.replace(one, region="asia" if one.name == FAR else "eu") for one in CANARIES
+    ]  # no region has the name of the shard
+    about = AgentFacts(
+        "demo", "host", "1.2.3", 7.0, canaries, ROUTES, VIEW, "http://wiki/{kind}", instance="b"
+    )
+    state = LiveState("demo", WALL_OFFSET_S)
+    leaks = [trial(failed, aspect=Aspect.LEAK) for failed in (Kind.MISDELIVERED, None, None, None)]
+    new, learned = Attached(FAR, 99.0, "us-east-2", "new", "c"), Tolerated("us-east", 0.25, 1, 4, 99.0)
+    elsewhere = SentElsewhere(heartbeat(), 100.1, 100.0, None)
+    works = [maintenance(), maintenance()]
+    works[1] = structs.replace(works[1], window=structs.replace(works[1].window, id="w2"))
+    wrong = ClockWrong(109.0, 101.0, "3 s ahead", over=False)
+    acked, *outcomes = heard(1)
+    for number, region in enumerate(("eu", "asia")):
+        ends = outcomes[number].labels
+        sender, receiver = (
+            structs.replace(end, region=at) for end, at in ((ends.sender, "eu"), (ends.receiver, region))
+        )
+        outcomes[number] = structs.replace(
+            outcomes[number], labels=structs.replace(ends, sender=sender, receiver=receiver)
+        )
+    for event in with_counts(
+        *attached(),
+        sent(),
+        acked,
+        *outcomes,
+        new,
+        learned,
+        elsewhere,
+        *leaks,
+        BLIND,
+        *works,
+        wrong,
+    ):
+        state.observe(event)
+    found = agent_status(about, state, 9.0, "stuck")
+    latency = LatencyStatus(0.004, 0.004, None)
+    assert found == AgentStatus(
+        fleet="demo",
+        agent="host",
+        version="1.2.3",
+        regions=("asia", "eu"),
+        started_wall=7.0,
+        wall=9.0,
+        state="blind",
+        text="This agent cannot judge the chat: no network. 3 s ahead.",
+        sent=1,
+        routes=2,
+        reach=1.0,
+        shards=(
+            ShardStatus(
+                "us-east", "eu", "ok", "all messages arrive in time", latency, latency, 0.25, 0.25, 1.0
+            ),
+        ),
+        pairs=(PairStatus("us-east", "eu", "asia", 1.0), PairStatus("us-east", "eu", "eu", 1.0)),
+        cells=(
+            CellStatus("us-east", "us-east-1", "good-1", "asia", "us-east-2", 1.0),
+            CellStatus("us-east", "us-east-1", "good-1", "eu", "us-east-1", 1.0),
+        ),
+        blind_since_wall=WALL_OFFSET_S + 100.0,
+        trace_view=VIEW,
+        runbook="http://wiki/{kind}",
+        maintenance=tuple(work.window for work in works),
+        instance="b",
+        clock="3 s ahead",
+        clock_since_wall=WALL_OFFSET_S + 101.0,
+        deliveries=Availability(arrived=2),
+    )
+
+
 def test_an_agent_is_named_by_its_regions_and_by_its_own_name_if_they_have_several():
     assert (HEALTHY.place, structs.replace(HEALTHY, instance="b").place) == ("us-east", "us-east (b)")
     assert structs.replace(HEALTHY, regions=("eu", "us"), instance="b").place == "eu, us (b)"
@@ -223,6 +306,40 @@ def test_maintenance_changes_no_state_and_is_listed_while_it_is_in_effect():
     assert (found.state, found.maintenance) == ("page", (window,))
     assert msgspec.json.decode(msgspec.json.encode(found), type=AgentStatus) == found
     assert status_of(maintenance(), maintenance(over=True)).maintenance == ()
+
+
+def test_each_shard_has_a_state_latencies_and_pairs_of_its_own():
+    canaries = [
+        Canary(
+            canary(shard, node, region), region, shard, "http://x", shard == region, node=f"{shard}-{node}"
+        )
+        for shard in SHARDS
+        for node in (1, 2, 3)
+        for region in SHARDS
+    ]
+    state = LiveState("demo", WALL_OFFSET_S)
+    silent = [Detached(canary("us-east", 1, region), 21.0, "closed") for region in SHARDS]
+    for event in with_counts(*demonstration(), *silent):
+        state.observe(event)
+    found = agent_status(AgentFacts("demo", "host", "1", 0.0, canaries, []), state, WALL_OFFSET_S, "")
+    assert [(shard.name, shard.region, shard.state) for shard in found.shards] == [
+        ("singapore", "singapore", "ok"),
+        ("us-east", "us-east", "page"),
+    ]
+    assert found.shards[0].text == "all messages arrive in time"
+    assert found.regions == ("singapore", "us-east")
+    for shard in found.shards:
+        assert (shard.same_region, shard.cross_region) == (
+            LatencyStatus(0.004, 0.004),
+            LatencyStatus(0.187, 0.187),
+        )
+    pairs = [(pair.sender_region, pair.receiver_region, pair.reach) for pair in found.pairs]
+    assert pairs == [
+        ("singapore", "singapore", 1.0),
+        ("singapore", "us-east", 1.0),
+        ("us-east", "singapore", 5 / 9),
+        ("us-east", "us-east", 5 / 9),
+    ]
 
 
 @pytest.mark.parametrize(("shard", "expected"), [("ok", "unknown"), ("suspect", "suspect"), ("page", "page")])

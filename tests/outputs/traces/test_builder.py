@@ -22,6 +22,19 @@ from tests.outputs.records import (
 from tests.outputs.traces.all_spans import DEMO, all_sorts
 
 
+def test_a_refused_send_is_an_error_and_has_no_reach():
+    refused = replace(
+        closed(heartbeat(), settled(heartbeat(), verdict=Verdict.REJECTED, latency_s=None)),
+        answer="403: no access",
+        node=None,
+        build=None,
+    )
+    root, send, _ = spans_of(refused, DEMO)
+    assert "canary.reach" not in root.attributes
+    assert (send.status.is_ok, send.status.description) == (False, "403: no access")
+    assert not {"canary.node", "canary.build"} & send.attributes.keys()
+
+
 def test_an_agent_exports_only_its_own_spans_of_a_heartbeat_that_another_has_sent():
     whole = spans_of(closed(heartbeat()), DEMO)
     away = (replace(one, labels=labels("sg-1", "singapore")) for one in closed(heartbeat()).settled)
@@ -93,6 +106,42 @@ def test_two_agents_that_look_up_one_heartbeat_add_spans_with_ids_of_their_own()
     assert instances == {f"laptop/{NEAR}", f"laptop/{FAR}", "laptop/third"}
 
 
+def test_all_spans_are_in_the_trace_of_the_heartbeat_below_its_root():
+    root, send, *others = spans_of(complete_record(), DEMO)
+    assert root.parent is None
+    assert all(span.parent == root.context for span in (send, *others))
+    assert root.context.trace_id == int(heartbeat().trace_id, 16)
+    assert root.context.trace_flags.sampled
+    assert send.context.span_id == int(heartbeat().send_span_id, 16)
+
+
+def test_the_resource_names_the_agent_and_leaves_out_what_is_unknown():
+    root, _ = spans_of(replace(closed(heartbeat()), settled=()), Author("demo", "laptop"))
+    found = {name: value for name, value in root.resource.attributes.items() if "sdk" not in name}
+    assert found == {
+        "service.name": "canary",
+        "service.namespace": "demo",
+        "service.instance.id": "laptop",
+        "canary.fleet": "demo",
+        "canary.shard": "us-east",
+        "messaging.system": "chat",
+    }
+    assert "canary.verdict" not in root.attributes
+    assert root.instrumentation_scope.name == "canary"
+
+
+def test_a_route_without_a_receipt_has_a_span_that_is_not_live_and_names_the_expected_receiver():
+    root, send, _, missed = spans_of(replace(failed(heartbeat()), looks=()), DEMO)
+    assert root.attributes["canary.send_lag_s"] == pytest.approx(0.001)
+    assert (send.attributes["messaging.client.id"], missed.attributes["messaging.client.id"]) == (SENDER, FAR)
+    assert (send.attributes["messaging.operation.type"], missed.attributes["messaging.operation.type"]) == (
+        "send",
+        "receive",
+    )
+    found = {name: missed.attributes[f"canary.{name}"] for name in ("live", "stored", "route.same_node")}
+    assert found == {"live": False, "stored": True, "route.same_node": False}
+
+
 def span_named(name: str, of: Closed):
     (found,) = (span for span in spans_of(of, DEMO) if span.name == name)
     return found
@@ -107,6 +156,32 @@ def test_a_leak_is_a_span_with_an_error_and_fails_the_heartbeat():
         assert (span.attributes["canary.failed"], span.attributes["canary.kind"]) == (True, "misdelivered")
     assert (root.status.is_ok, root.attributes["canary.verdict"]) == (False, "delivered")
     assert root.attributes["canary.reason"] == f"leaked to {OUTSIDER}"
+
+
+def test_a_flag_fails_the_route():
+    odd = settled(heartbeat(), flags=frozenset({Flag.DUPLICATED, Flag.CORRUPTED}))
+    root, _, receive = spans_of(closed(heartbeat(), odd), DEMO)
+    assert receive.status.description == "corrupted: messages arrive altered"
+    assert receive.attributes["canary.flags"] == ["corrupted", "duplicated"]
+    assert root.attributes["canary.kind"] == receive.attributes["canary.kind"] == "corrupted"
+    assert (root.attributes["canary.failed"], root.attributes["canary.reach"]) == (True, 1.0)
+
+
+def test_a_look_up_has_the_name_and_region_of_the_canary_that_asked():
+    away = replace(
+        settled(heartbeat(), FAR), labels=labels("us-east-2", receiver_region="singapore"), stored=False
+    )
+    look = replace(looked(heartbeat(), Oracle.STORED, found=False), asker=FAR)
+    of = closed(heartbeat(), settled(heartbeat()), away, looks=(look,))
+    audit = span_named("audit stored", of)
+    root = span_named("heartbeat", replace(of, settled=of.settled[::-1]))
+    assert root.resource.attributes["service.name"] == "canary-us-east"
+    alone = spans_of(replace(of, settled=(), remote=True), DEMO)
+    assert [span.name for span in alone] == ["heartbeat", "audit stored"]
+    assert audit.attributes["canary.asker"] == FAR
+    assert audit.resource.attributes["service.name"] == "canary-singapore"
+    assert (audit.attributes["canary.failed"], audit.attributes["canary.kind"]) == (True, "lost")
+    assert audit.status.description == "lost: not stored at us-east-2 when asked"
 
 
 def test_an_empty_look_up_is_no_error_if_the_shard_had_not_accepted_the_message():
@@ -253,6 +328,20 @@ def test_a_result_that_is_found_later_is_summed_up_in_the_first_row():
     assert summary.end_time == 115_000_000_000
 
 
+def test_the_newest_of_several_later_results_is_the_first_row():
+    before = closed(heartbeat(), *(settled(heartbeat(), to, Verdict.LOST, None) for to in (NEAR, FAR)))
+    starts, ids = [], set()
+    for number, to in enumerate((NEAR, FAR)):
+        results = list(before.settled)
+        results[number] = settled(heartbeat(), to, Verdict.LATE, 8.0, upgrades=Verdict.LOST)
+        after = replace(before, settled=tuple(results), at=110.0 + number)
+        starts.append(spans_since(after, before, DEMO)[0].start_time)
+        ids.add(spans_since(after, before, DEMO)[0].context.span_id)
+        before = after
+    assert len(ids) == 2
+    assert starts[1] < starts[0] < spans_of(before, DEMO)[0].start_time
+
+
 def test_a_failure_that_only_another_agent_sees_is_summed_up_too():
     """The root span is exported by the agent that sent the heartbeat."""
     of = replace(failed(heartbeat()), remote=True)
@@ -264,6 +353,24 @@ def test_a_failure_that_only_another_agent_sees_is_summed_up_too():
     assert ["canary.latency_error_s" in span.attributes for span in below[:2]] == [True, False]
     unknown = spans_of(replace(of, latency_error_s=None), DEMO)
     assert not any("canary.latency_error_s" in span.attributes for span in unknown)
+
+
+def test_each_agent_has_a_summary_of_the_failure_that_it_sees():
+    summaries = [
+        spans_of(
+            replace(
+                closed(
+                    heartbeat(),
+                    replace(settled(heartbeat(), FAR, Verdict.LOST, None), labels=labels("n", region)),
+                ),
+                remote=True,
+            ),
+            DEMO,
+        )[0]
+        for region in ("singapore", "eu")
+    ]
+    assert [one.resource.attributes["service.name"] for one in summaries] == ["canary-singapore", "canary-eu"]
+    assert len({one.context.span_id for one in summaries}) == 2
 
 
 def test_a_receiver_without_a_session_does_not_look_like_a_slow_success():
@@ -378,3 +485,18 @@ def test_the_spans_of_a_send_a_look_up_and_a_leak_describe_them():
         "canary.failed": True,
         "canary.kind": "misdelivered",
     }
+
+
+def test_the_node_of_a_span_is_its_peer_unless_it_is_unknown():
+    """Jaeger's pages show the peer in the row of a client span without children."""
+    of = failed(heartbeat())
+    shown = {(span.name, span.attributes.get("peer.service")) for span in spans_of(of, DEMO)[1:]}
+    assert shown == {
+        ("send", "us-east-1"),
+        ("receive", "us-east-1"),
+        ("receive", "us-east-2"),
+        ("audit stored", "us-east-2"),
+        ("audit replayed", "us-east-2"),
+    }
+    nowhere = replace(settled(heartbeat()), labels=labels("unknown"))
+    assert "peer.service" not in span_named("receive", closed(heartbeat(), nowhere)).attributes

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from rich.console import Console
 
 from canary.events import CanaryName, Closed, Verdict
-from canary.outputs.traces.waterfall import render_waterfall
+from canary.outputs.traces.waterfall import BAR_WIDTH, render_waterfall
 from tests.outputs.records import FAR, OUTSIDER, closed, complete_record, failed, heartbeat, labels, settled
 
 AWAY = CanaryName("singapore-1-a")
@@ -45,6 +45,24 @@ def test_the_failure_and_its_reason_come_first():
     assert lines[0].startswith("e1.us-east-1-a.1  shard us-east, due 2023-11-14T22:15:00.000Z")
     assert lines[1] == f"trace {heartbeat().trace_id}"
     assert lines[2].startswith("UNDELIVERED  messages do not arrive live: nothing live")
+
+
+def test_each_row_has_place_time_and_result():
+    of = failed(heartbeat())
+    assert "2 ms  accepted (good-1)" in row(of, "  send")
+    assert "3 ms  delivered" in row(of, "receive", "us-east-1")
+    assert "5.4 s  undelivered" in row(of, "receive", "us-east-2")
+    assert "200 ms  found" in row(of, "audit stored")
+    assert " 1.0 s " in row(closed(heartbeat(), settled(heartbeat(), latency_s=1.0)), "heartbeat  ")
+
+
+def test_a_bar_shows_the_time_of_its_span_and_is_never_empty():
+    of = failed(heartbeat())
+    begins = row(of, "heartbeat  ").index("█")
+    assert row(of, "receive", "us-east-2").count("█") == BAR_WIDTH
+    assert row(of, "  send")[begins] == "▏"
+    audit = row(of, "audit stored")
+    assert begins + BAR_WIDTH - 3 < audit.index("█") < begins + BAR_WIDTH
 
 
 def test_a_span_at_the_very_end_has_a_bar_in_the_last_cell():

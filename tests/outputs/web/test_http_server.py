@@ -3,6 +3,7 @@
 import itertools
 import os
 import socket
+import struct
 import subprocess
 import sys
 import time
@@ -58,6 +59,16 @@ async def test_a_page_gets_the_accept_header():
         assert dict(answer.headers) == {"content-type": "text/plain", "content-length": "33"}
 
 
+async def test_other_paths_and_methods_are_rejected_and_the_pages_listed():
+    async with served({"/metrics": told, "/healthz": told}) as client:
+        assert (await client.get("/")).text == "not found; the pages are /metrics, /healthz\n"
+        assert (await client.get("/")).status_code == 404
+        posted = await client.post("/metrics", content=b"x" * 100_000)
+        assert (posted.status_code, posted.headers["allow"]) == (405, "GET, HEAD")
+        head = await client.head("/metrics")
+        assert (head.content, head.headers["content-length"]) == (b"", str(len(b"you take */*")))
+
+
 @pytest.mark.parametrize(
     ("target", "seen"),
     [
@@ -110,6 +121,18 @@ def counting():
         return f"{next(numbers)} ".encode()
 
     return HttpStream("text/plain", next_part, (("x-is", "endless"),))
+
+
+async def test_a_site_answers_all_other_paths_with_their_query():
+    def page(request):
+        text = f"{request.path} {request.query} {request.accept}"
+        return HttpResponse(200, "text/plain", text.encode(), (("x-page", "one"),))
+
+    async with served({"/metrics": told}, site=site_of(page=page)) as client:
+        found = await client.get("/page?a=%20b", headers={"accept": "text/html"})
+        assert (found.text, found.headers["x-page"]) == ("/page a=%20b text/html", "one")
+        assert (await client.get("/metrics", headers={"accept": "x"})).text == "you take x"
+        assert (await client.get("/other")).text == "not found; the pages are /metrics\n"
 
 
 async def test_the_pages_of_a_site_require_the_password(tmp_path):
@@ -207,6 +230,19 @@ async def test_connections_from_many_addresses_have_a_common_limit(connect):
             await connect(client, local_address=f"127.0.0.{10 + number}")
         assert (await client.get("/metrics")).status_code == 200
         assert CONNECTIONS_PER_ADDRESS_MAX < file_descriptors() - before - 100 <= CONNECTIONS_MAX
+
+
+async def test_connections_that_have_ended_do_not_count(connect):
+    async with served({"/metrics": told}) as client:
+        broken = await connect(client)
+        await trio.testing.wait_all_tasks_blocked()
+        broken.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # close sends a reset
+        await broken.aclose()
+        for _ in range(CONNECTIONS_PER_ADDRESS_MAX):
+            await connect(client)
+        for _ in range(2 * CONNECTIONS_PER_ADDRESS_MAX):
+            answer = await client.get("/metrics", headers={"connection": "close"})
+            assert answer.status_code == 200
 
 
 async def test_idle_connections_do_not_close_one_that_waits_for_its_answer(connect):

@@ -133,6 +133,16 @@ async def test_a_password_that_is_replaced_while_it_is_checked_is_not_remembered
 # --- TLS -----------------------------------------------------------------------------------------------------------
 
 
+async def test_the_endpoint_uses_the_certificate(folder, authority):
+    async with served(written(folder, TLS)) as address:
+        assert (await fetched(f"https://{address}/metrics", authority)).text == "fine"
+        with pytest.raises(httpx.TransportError):
+            await fetched(f"https://{address}/metrics")  # this client does not trust the authority
+        with pytest.raises(httpx.TransportError):
+            await fetched(f"http://{address}/metrics")
+        assert (await fetched(f"https://{address}/metrics", authority)).text == "fine"
+
+
 @pytest.mark.parametrize(
     "more",
     [
