@@ -14,9 +14,11 @@ from canary.agent import Agent, run_agent
 from canary.api.spot_check import SpotCheck
 from canary.cli.actions.description_trial import detailed_errors
 from canary.cli.chat import Chat, configuration_text, parse_chat
+from canary.cli.preflight import try_shard
 from canary.config import Secret, parse
 from canary.drivers.custom.framings import PRESETS
 from canary.drivers.custom.guide import recognise
+from canary.drivers.net.pinning import PIN
 from canary.drivers.plugins import Drivers
 from canary.outputs.console.summary import diagnosis_text
 from canary.plan import make_plan, spot_check
@@ -181,6 +183,50 @@ def served():
     yield server, f"http://127.0.0.1:{port}"
     token.run_sync_soon(scope.cancel)
     thread.join()
+
+
+def at_one_address(url):
+    return re.sub("nodes = .*", f'url = "{url}"', HEAD) + PHOENIX
+
+
+@pytest.mark.slow
+def test_the_trial_of_a_file_prints_the_line_that_it_lacks(served, tmp_path):
+    server, url = served
+    server.echoes = False
+    (tmp_path / "regions.toml").write_text(at_one_address(url))
+    done = invoke("check", "--trial", cwd=tmp_path, secret=SECRET, SECRET=SECRET)
+    assert done.code == 1, done.stderr
+    assert "send.echo = false" in done.stdout
+
+
+class Unavailable:
+    async def serve(self, stream):
+        await stream.receive_some()
+        await stream.send_all(b"HTTP/1.1 503 Unavailable\r\nContent-Length: 0\r\n\r\n")
+        await stream.aclose()
+
+
+@pytest.mark.parametrize(
+    ("pods", "works"), [([Unavailable, PhoenixServer], True), ([Unavailable] * 2, False), ([], False)]
+)
+async def test_one_pod_that_works_is_enough_to_accept_a_shard(nursery, autojump_clock, pods, works):
+    servers = {f"127.0.0.{number}": pod() for number, pod in enumerate(pods, 1)}
+
+    class Pods(Network):
+        async def resolve(self, _host):
+            return list(servers)
+
+        async def dial(self, _host, port):
+            return await super().dial(PIN.get().address, port)
+
+    text = at_one_address("http://pods.test:1") + "address_per_node = true"
+    plan = make_plan(parse(text, {"SECRET": SECRET}, lambda _: "", Drivers()), Random(1))
+    assert (not await try_shard(plan, "chat", Pods(nursery, servers), 10.0)) is works
+
+
+async def test_a_chat_that_fails_at_the_start_is_no_error_of_the_description(nursery, autojump_clock):
+    text = await checked(nursery, Unavailable())
+    assert re.match("INCONCLUSIVE.*503", text, re.DOTALL), text
 
 
 def test_without_a_terminal_init_writes_the_template_of_the_recognised_preset(served, tmp_path):

@@ -5,7 +5,7 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from canary.events import Deploy, FailingUsers, Incident, Kind, Outage, Rate, Rule, Scope, Topology
+from canary.events import Deploy, Episode, FailingUsers, Incident, Kind, Outage, Rate, Rule, Scope, Topology
 from canary.functions import FUNCTIONS
 from canary.outputs.briefing import (
     Briefing,
@@ -59,7 +59,18 @@ A_TO_B = scope("sender.node=a same_node=no", senders=("a",), receivers=("b",))
 BOTH_WAYS = scope("same_node=no", senders=("a", "b"), receivers=("a", "b"))
 FOUND = Rate(0, 4)
 
+SLOW_THEN_DOWN = (
+    Episode(Kind.LATE, ONSET, ONSET + 40, False),
+    Episode(Kind.DETACHED, ONSET + 40, ONSET + 75, False, down_shards=("us",)),
+)
+
 INCIDENTS = {
+    "past: an outage after a slowdown": failure(EVERYWHERE, Kind.LATE, also=(Kind.DETACHED,), episodes=SLOW_THEN_DOWN, deliveries=Rate(18, 36), resolved_wall=ONSET + 75),
+    "past: its end is in doubt": failure(ONE_NODE, has_paused=True, last_failure_wall=ONSET + 20),
+    "past: the canary may have moved": failure(scope("receiver=door-2"), Kind.DETACHED, resolved_wall=ONSET + 75),
+    "past: an account is no longer tested": failure(scope("user=u7"), users=FailingUsers(("u7",), 24, untested=("u7",)), resolved_wall=ONSET + 75),
+    "pods: one has left": failure(ONE_NODE, left_nodes=("us-2",), resolved_wall=ONSET + 75),
+    "pods: one keeps crashing": failure(Scope((), NOTHING), Kind.DETACHED, restarting=("us-2",), is_ticket=True),
     "federation: one direction": failure(A_TO_B, topology=FEDERATED, stored=FOUND, stranded=4),
     "federation: resolved": failure(A_TO_B, topology=FEDERATED, stored=FOUND, stranded=3, resolved_wall=ONSET + 75),
     "federation: both directions, late": failure(BOTH_WAYS, Kind.LATE, topology=FEDERATED),

@@ -13,7 +13,7 @@ import pytest
 from canary.drivers import AttachError
 from canary.drivers.custom import open_driver
 from canary.drivers.custom.description import DescribedStep
-from canary.drivers.custom.messages import failure_text, http_failure_text, masked
+from canary.drivers.custom.messages import FRAME_LOG, failure_text, http_failure_text, masked
 from tests.drivers.custom.chats import ONE, described
 
 SPELLINGS = {
@@ -108,3 +108,11 @@ async def test_a_chat_that_repeats_all_secrets_gets_none_into_a_message(
                 pass
     assert "***" in caplog.text
     assert "hidden" not in f"{raised.value} {caplog.text}"
+
+
+@pytest.mark.parametrize("body", [None, "{user} {secret} {text}"])
+def test_the_author_of_a_description_sees_the_request_without_its_secret(caplog, body):
+    caplog.set_level(logging.INFO, FRAME_LOG.name)
+    step = DescribedStep("send", method="POST", url="/m", body=body)
+    text = failure_text(step, "failed", "", {"user": "ann", "secret": "sesame", "text": "hi"}, ["secret"])
+    assert text.split("; ")[1] == ("sent POST /m ann *** {text}" if body else "sent POST /m")
