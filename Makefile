@@ -80,8 +80,8 @@ properties: .venv/ready ## run the property tests with ten times as many example
 sim: .venv/ready ## simulate the whole fleet in virtual time: a thousand hours; SEEDS=n sets the number of runs, SEED=n repeats one
 	@$(BIN)/python -m tests.simulation $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),34))
 
-sim-agents: .venv/ready ## simulate whole agents for three minutes; SEEDS=n plays so many seeds instead, SEED=n repeats one
-	@$(BIN)/python -m tests.simulation.whole $(if $(SEED),--seed $(SEED),$(if $(SEEDS),--seeds $(SEEDS),--seconds 180))
+sim-agents: .venv/ready ## simulate whole agents with 80 seeds; SEEDS=n sets their number, SEED=n repeats one
+	@$(BIN)/python -m tests.simulation.whole $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),80))
 
 sim-week: .venv/ready ## simulate whole agents for a week with a deploy every hour, and check that they do not grow
 	@$(BIN)/python -m tests.simulation.whole --days 7
