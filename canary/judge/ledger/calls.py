@@ -27,6 +27,7 @@ from canary.events import (
     Trial,
     Tried,
 )
+from canary.judge.failed_calls import GAP_MAX_S
 from canary.judge.ledger.sessions import Presence
 
 
@@ -75,8 +76,8 @@ class CallJudge:
         self._down_s = down_s
         self._series: dict[tuple[str, Aspect], _Series] = {}
         """Only those with a recent failure."""
-        self._unread: set[tuple[CanaryName, Oracle]] = set()
-        """The canaries and oracles whose last read failed."""
+        self._unread: dict[tuple[CanaryName, Oracle], float] = {}
+        """The canaries and oracles whose last read failed, and when."""
         self._stalled_at = -inf
 
     def observe(self, call: Tried) -> list[Trial]:
@@ -87,9 +88,12 @@ class CallJudge:
             return []
         if call.oracle is not None:
             if call.error:
-                self._unread.add((call.canary, call.oracle))
+                self._unread[call.canary, call.oracle] = call.at
             else:
-                self._unread.discard((call.canary, call.oracle))
+                self._unread.pop((call.canary, call.oracle), None)
+                failed_at = max(self._unread.get((call.canary, oracle), -inf) for oracle in Oracle)
+                if call.at < failed_at + GAP_MAX_S:
+                    return []  # a replay that works does not show that the history works again
         held = _Held(call, _labels(presence))
         key = presence.canary.shard, call.aspect
         has_waiting_failure = key in self._series and self._series[key].held

@@ -91,3 +91,11 @@ def test_a_call_through_a_load_balancer_is_not_labelled_with_the_node_of_the_ses
     rig = Rig()
     ends = [trial.labels.receiver for canary in (ONE, TWO) for trial in rig.read(1.0, "", canary)]
     assert [(end.node, end.build) for end in ends] == [("n1", "b1"), ("unknown", "unknown")]
+
+
+def test_a_replay_is_no_success_while_the_history_fails():
+    rig = Rig()
+    rig.read(1.0)
+    rig.live_until(11.0)
+    assert rig.read(12.0, "", oracle=Oracle.REPLAYED) == []
+    assert len(rig.read(13.0, "") + rig.read(14.0, "", oracle=Oracle.REPLAYED)) == 2
