@@ -71,6 +71,9 @@ By chance, one of the hundred or so conditions reaches this once in some thousan
 STEADY_S = 4.0
 """A graver kind leads the incident, and pages again, once it has lasted so long. The last moments of a failure often look graver."""
 
+DELIVERY_ASPECTS = (Aspect.LIVE, Aspect.SEND, Aspect.SESSION)
+"""Only their failures show that a shard delivers nothing. A read can fail after the last heartbeat of a run, for example."""
+
 
 class OpenIncident:
     """An incident that is open now, with a `Symptom` for each kind of failure, such as late or lost messages."""
@@ -276,17 +279,19 @@ class OpenIncident:
 
     def evaluate(self, history: TrialHistory, lookups: LookupResults, wall: float) -> None:
         """Locate and name each symptom from the trials so far. `wall` is the present Unix time."""
-        failed_at = max(
-            (at for one in self.symptoms.values() for at in one.failure_times()[-1:]), default=-inf
-        )
-        for at in self._delivered_at.values():
-            if failed_at > at + max(self._period_s, 2 * self._delivery_gap_s) + SAME_TIME_S:
-                self._silent_at = max(self._silent_at, at + SAME_TIME_S)
+        self._note_silence()
         for symptom in self.symptoms.values():
             symptom.evaluate(lookups)
             symptom.diagnose(history, lookups, max(self._course.recovered_at, self._silent_at))
         self._find_cause()
         self.incident = replace(self.incident, counted_wall=wall)
+
+    def _note_silence(self) -> None:
+        symptoms = [one for one in self.symptoms.values() if ASPECTS[one.alarm] in DELIVERY_ASPECTS]
+        failed_at = max((at for one in symptoms for at in one.failure_times()[-1:]), default=-inf)
+        for at in self._delivered_at.values():
+            if failed_at > at + max(self._period_s, 2 * self._delivery_gap_s) + SAME_TIME_S:
+                self._silent_at = max(self._silent_at, at + SAME_TIME_S)
 
     def escalate(self, has_own_share: bool, now: float) -> list[str]:
         """Return the reason if the incident pages again. `has_own_share` is False if `current` may count other failures too."""
