@@ -1,18 +1,18 @@
 """Runs the real Jaeger for tests, which read traces over its query API."""
 
 import os
-import socket
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 import httpx
 import pytest
 
+from tests.ports import free_ports
 from tests.proving import HANG_S
 
 REPOSITORY = Path(__file__).resolve().parent.parent
@@ -78,7 +78,7 @@ class Jaeger:
 def new_jaeger(place: Path) -> Jaeger:
     """Return a Jaeger that does not run yet."""
     want_binary()
-    return Jaeger(place / "jaeger.log", dict(zip(PORTS, _free_ports(len(PORTS)), strict=True)))
+    return Jaeger(place / "jaeger.log", dict(zip(PORTS, free_ports(len(PORTS)), strict=True)))
 
 
 def want_binary() -> None:
@@ -93,13 +93,6 @@ def want_binary() -> None:
     if done.returncode != 0:
         print(done.stderr, file=sys.stderr)
         pytest.skip(f"THE TRACES ARE NOT TESTED: Jaeger cannot be built here: {done.stderr.strip()[-1500:]}")
-
-
-def _free_ports(count: int) -> list[int]:
-    """Return unused ports. All are open at the same time for a moment, so that they differ."""
-    with ExitStack() as held:
-        sockets = [held.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [each.getsockname()[1] for each in sockets]
 
 
 def _wait_ready(process: subprocess.Popen[bytes], jaeger: Jaeger) -> None:

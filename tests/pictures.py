@@ -22,7 +22,7 @@ from canary.events import EVENT_NAMES, ProbeFact
 from canary.functions import FUNCTIONS
 from canary.outputs.console.screen import ScreenState, render
 from tests.browser import Browser, browser
-from tests.outputs.metrics.ports import free_port
+from tests.ports import free_port
 from tests.proving import ROOT, Cluster, Running, canary, canary_running, cluster_running, wait_until
 
 NET = 180

@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
 from random import Random
-from socket import gethostname, socket
+from socket import gethostname
 from tempfile import TemporaryDirectory
 
 import httpx
@@ -64,6 +64,7 @@ from canary.testing.memory import BORN_WALL, GOOD, LOCAL_FANOUT, MemoryNetwork
 from tests.journal.journals import damage_results, written
 from tests.outputs.receiver import Receiver
 from tests.outputs.records import closed, failed, heartbeat, incident
+from tests.ports import free_port
 from tests.proving import HANG_S
 from tests.simulated import demo_config, one_shard, own_regions
 
@@ -292,9 +293,7 @@ async def test_objects_that_live_as_long_as_the_agent_are_not_collected(tmp_path
 async def test_an_incident_that_is_still_open_is_shown_from_the_first_moment_and_not_recorded_again(
     tmp_path, nursery
 ):
-    with socket() as free:
-        free.bind(("127.0.0.1", 0))
-        listen = f"127.0.0.1:{free.getsockname()[1]}"
+    listen = f"127.0.0.1:{free_port()}"
     config, journal = demo_config(), tmp_path / "journal.sqlite"
     network = MemoryNetwork(config.shards, 1, nursery)
     route = next(route for route in make_plan(config, Random(1)).routes if "us-east" in route.sender)

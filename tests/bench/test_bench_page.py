@@ -13,7 +13,7 @@ import httpx
 import pytest
 
 from tests.bench.figures import show
-from tests.outputs.metrics.ports import free_port
+from tests.ports import free_port
 from tests.proving import ROOT, wait_until
 from tests.rollout import write_rollout
 

@@ -1,10 +1,9 @@
 """Runs the real Prometheus and Alertmanager, with the shipped configuration and rules but shorter times."""
 
-import socket
 import subprocess
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -12,14 +11,8 @@ from typing import Any
 import httpx
 
 from tests.monitoring.promql import MONITORING, RULES, program
+from tests.ports import free_ports
 from tests.proving import wait_until
-
-
-def free_ports(count: int) -> list[int]:
-    """Return unused ports. All are open at the same time for a moment, so that they differ."""
-    with ExitStack() as held:
-        sockets = [held.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [each.getsockname()[1] for each in sockets]
 
 
 @contextmanager

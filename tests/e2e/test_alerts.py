@@ -3,7 +3,6 @@
 import json
 import re
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -29,6 +28,7 @@ from tests.e2e import quick_alerts
 from tests.outputs.alerts.alertmanager_model import AlertmanagerModel
 from tests.outputs.receiver import Receiver
 from tests.outputs.records import incident
+from tests.ports import free_ports
 from tests.proving import HANG_S, ROOT, Cluster, Running, canary, canary_running, cluster_running, wait_until
 
 pytestmark = pytest.mark.e2e
@@ -109,12 +109,6 @@ def is_ready(url: str) -> bool:
 
 def cluster_is_settled(url: str) -> bool:
     return httpx.get(f"{url}/api/v2/status").json()["cluster"]["status"] == "ready"
-
-
-def free_ports(count: int) -> list[int]:
-    with ExitStack() as held:
-        sockets = [held.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [each.getsockname()[1] for each in sockets]
 
 
 def test_amtool_accepts_the_shipped_alertmanager_configuration(tools: Path):

@@ -30,9 +30,9 @@ from canary.journal import follow, open_journal
 from canary.outputs.traces.builder import spans_of
 from canary.rehearsal.truth import DeliveryOutcome, read_truth
 from tests.outputs.collector import Collector, Fussy, GrpcCollector
-from tests.outputs.metrics.ports import free_port
 from tests.outputs.receiver import Receiver
 from tests.outputs.records import WALL_OFFSET_S, failed, heartbeat
+from tests.ports import free_port
 from tests.proving import (
     HANG_S,
     ROOT,

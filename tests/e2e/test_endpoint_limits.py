@@ -9,6 +9,7 @@ from contextlib import ExitStack
 import httpx
 import pytest
 
+from tests.ports import free_port
 from tests.proving import canary_running, cluster_running, wait_until
 
 pytestmark = pytest.mark.e2e
@@ -23,8 +24,7 @@ def test_a_hundred_idle_connections_neither_blind_the_agent_nor_keep_prometheus_
         cluster = stack.enter_context(
             cluster_running(tmp_path / "cluster", NET, "--regions", "us-east", "--nodes", 2)
         )
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            port = free.getsockname()[1]
+        port = free_port()
         config = cluster.config("[heartbeat]", 'renew = "10s"')  # renewals need file descriptors
         words = ["run", "--json", "--config", config, "--journal", tmp_path / "journal.sqlite"]
         agent = stack.enter_context(

@@ -3,7 +3,6 @@
 import asyncio
 import email
 import email.policy
-import socket
 import ssl
 import threading
 from collections.abc import Callable
@@ -12,6 +11,7 @@ from email.message import EmailMessage
 from aiosmtpd.controller import Controller
 from aiosmtpd.smtp import SMTP, AuthResult, Envelope, LoginPassword, Session
 
+from tests.ports import free_port
 from tests.proving import HANG_S
 
 ACCEPT = "250 OK"
@@ -50,9 +50,7 @@ class Mailbox:
         self._encrypted_from_start = encrypted_from_start
         self._host = host
         self._changed = threading.Condition()
-        with socket.socket() as free:
-            free.bind(("127.0.0.1", 0))
-            self._port = free.getsockname()[1]
+        self._port = free_port()
 
     @property
     def address(self) -> str:

@@ -30,7 +30,6 @@ from canary.outputs.monitor import (
 from canary.outputs.web.http_server import EndpointError
 from canary.supervision import RECOVERED_AFTER_S, isolated, supervising
 from tests.outputs.metrics.collectors import grpc_collector, http_collector
-from tests.outputs.metrics.ports import free_port
 from tests.outputs.records import (
     FAR,
     SENDER,
@@ -42,6 +41,7 @@ from tests.outputs.records import (
     settled,
     trial,
 )
+from tests.ports import free_port
 from tests.proving import HANG_S
 
 

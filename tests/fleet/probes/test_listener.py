@@ -12,6 +12,7 @@ from canary.drivers.network import Sockets
 from canary.drivers.probes import HookAnswer, Notice, Signal
 from canary.fleet.bugs import BugReporter
 from canary.fleet.probes.listener import LIMITS, CannotListen, Listener
+from tests.ports import free_port
 
 
 class Reader:
@@ -28,8 +29,7 @@ class Reader:
 
 
 def free_address():
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        return f"127.0.0.1:{taken.getsockname()[1]}"
+    return f"127.0.0.1:{free_port()}"
 
 
 @asynccontextmanager
