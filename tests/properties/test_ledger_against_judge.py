@@ -188,7 +188,11 @@ class World:
     def session_trial(
         self, canary: CanaryName, at: float, failed: Kind | None, why: Detached | None
     ) -> Trial:
-        end = self.last_end(canary, self.by(at).told)
+        told = self.by(at).told
+        if why in self.ended(canary, self.by(at - 1).told if at > 1 else 0, told):
+            place = next(place for place, seen in enumerate(self.history) if seen.fact is why)
+            told = place if self.session(canary, place) else told  # the node that has ended the session
+        end = self.last_end(canary, told)
         reason, violation = (why.reason, why.violation) if why else ("", False)
         labels = Labels("s", end, end)
         return Trial(Aspect.SESSION, failed, Route(canary, canary), at, at, labels, None, reason, violation)
