@@ -62,7 +62,7 @@ def story(run: Run) -> Iterator[tuple[float, str]]:
             f"{disruption.kind.upper()} at {disruption.place} until {disruption.until_at:.1f}",
         )
     for host in run.hosts:
-        name = host.machine.machine
+        name = host.machine.name
         yield from ((at, f"{name}: {line}") for at, line in host.said)
         for life in host.lives:
             yield life.from_at, f"{name}: an agent runs until {life.until_at:.1f}"

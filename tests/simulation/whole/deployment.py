@@ -123,10 +123,10 @@ def nodes_of(shard: str, number: int = len(NODES)) -> dict[str, str]:
     return {f"{shard}-{node}": f"{shard}-{node}" for node in NODES[:number]}
 
 
-def whole_chat() -> Config:
+def whole_chat(period_s: float) -> Config:
     """Return a configuration with all that exists in the chat."""
     shards = {shard: ShardEntry(shard, 0, nodes_of(shard), set()) for shard in SHARDS}
-    return Deployment(1.0, 180.0, [["r0"]], shards).config()
+    return Deployment(period_s, 180.0, [["r0"]], shards).config()
 
 
 def some_functions(random: Random) -> set[str]:

@@ -70,7 +70,7 @@ class Internet:
         elif self.are_destinations_down:
             response = httpx.Response(503)
         else:
-            sender, destination = PROCESS.get().machine.machine, request.url.host.removesuffix(".example")
+            sender, destination = PROCESS.get().machine.name, request.url.host.removesuffix(".example")
             notice = PROCESS.get().notices.pop(request.content, None)
             fields = (notice.incident, notice.occasion) if notice else ()
             self.alerts.append(

@@ -112,8 +112,12 @@ async def stop_all(site: Site, shard: str, lasting_s: float) -> None:
 
 
 async def replace_pod(site: Site, node: Node) -> None:
-    await site.stage.world.restart(node, site.stage.random.uniform(0.3, 2.5), node.build, GOING_AWAY)
-    site.stage.world.renew_address(node)
+    # The address changes before the node is up. Otherwise an attempt that is under way would get a session at the old one.
+    world, down_s = site.stage.world, site.stage.random.uniform(0.6, 2.5)
+    async with trio.open_nursery() as together:
+        together.start_soon(world.restart, node, down_s, node.build, GOING_AWAY)
+        await trio.sleep(down_s - 0.5)
+        world.renew_address(node)
 
 
 async def ban(site: Site, shard: str, lasting_s: float) -> None:
@@ -314,7 +318,7 @@ class WholeDisruptions(DisruptionSource):
             )
         for host in site.hosts:
             for kind, (disrupt, part) in HOST.items():
-                place = f"{host.machine.machine} {part}"
+                place = f"{host.machine.name} {part}"
                 drawn.append((Disruption(kind, place, "", NOTHING), partial(disrupt, site, host, lasting_s)))
         return drawn
 

@@ -150,7 +150,7 @@ class Driver:
     def _party(self, user: Canary) -> Party:
         node = self._world.node_of(user)
         return Party(
-            user, PROCESS.get().machine.machine, node.name, node.build.name, self._builds.get(user.name, "")
+            user, PROCESS.get().machine.name, node.name, node.build.name, self._builds.get(user.name, "")
         )
 
     @contextmanager

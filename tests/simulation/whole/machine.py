@@ -51,8 +51,7 @@ class _DatesByHost(NodeDates):
 class Machine:
     """One host, and the `canary.drivers.network.Network` of its agent."""
 
-    machine: str
-    """Its name."""
+    name: str
     world: World
     random: Random
     folder: Path
@@ -69,6 +68,8 @@ class Machine:
 
     def __post_init__(self) -> None:
         self.dates = _DatesByHost(self.world)
+        self.machine = self.name.encode().hex()
+        """Its id in the report of each heartbeat. Other agents ignore a report whose id is not hexadecimal."""
 
     def wall(self) -> float:
         return self.world.wall_at(self.world.clock.current_time()) + self.clock_error_s
@@ -124,7 +125,7 @@ def simulated_system(now: Callable[[], float], poll_s: float) -> Iterator[None]:
         patch.setattr(httpx, "AsyncClient", _HttpClient)
         patch.setattr(ssl, "create_default_context", _tls_settings)
         patch.setattr("canary.agent.Drivers", lambda: this_machine().drivers)
-        patch.setattr("canary.agent.gethostname", lambda: this_machine().machine)
+        patch.setattr("canary.agent.gethostname", lambda: this_machine().name)
         patch.setattr("canary.agent.alert_notifier", partial(alert_notifier, times=AlertTimes(poll_s=poll_s)))
         patch.setattr("canary.agent.write_journal", partial(write_journal, limits=WriterLimits(poll_s / 2)))
         patch.setattr("canary.outputs.alerts.receivers.webhook.webhook_body", _noted_body)

@@ -178,9 +178,9 @@ class Claims:
         uses = [use for use in self._between(from_at - self._period_s, at) if use.what == "session"]
         there = [use for use in uses if use.receiver.node == node]
         served = {use.receiver.machine for use in there if use.at < from_at and not use.kinds}
-        return len(served) == len(self._run.hosts) and not any(
-            use.kinds for use in there if use.at >= from_at
-        )
+        # A balancer sends no client to a dead node, so that one has no uses at all.
+        since = [use for use in there if use.at >= from_at]
+        return len(served) == len(self._run.hosts) and bool(since) and not any(use.kinds for use in since)
 
     def _false_rule(self, rule: Rule, kinds: frozenset[Kind], at: float) -> Iterator[Falsehood]:
         places = [rule.conjunctions[0]]
@@ -280,10 +280,12 @@ class Claims:
             by_place[self._known_place(use)].append(use)
         kinds = {part.kind, *part.also}
         for place, uses in by_place.items():
-            if (
-                any(self._node(node) in place for node in part.unreached_nodes)
-                and uses[-1].at < at - 2 * self._period_s
-            ):
+            times = [use.at for use in uses] + [at]
+            was_untested = any(
+                later > max(earlier + 2 * self._period_s, at - self._known_s)
+                for earlier, later in pairwise(times)
+            )
+            if was_untested and any(self._node(node) in place for node in part.unreached_nodes):
                 continue  # the message states that this node is not tested
             streak = list(takewhile(lambda use: use.kinds & kinds, reversed(uses)))
             if len({use.at for use in streak if use.at < at - known_s}) >= 3 and self._lasts(streak[0], at):
@@ -294,7 +296,7 @@ class Claims:
     def _known_place(self, use: Use) -> tuple[str, ...]:
         # Behind one address, no client can know that it has left a node without a name, or which node has refused it.
         is_known = self._shows_nodes and (
-            use.what not in ("attach", "session", "read", "replay") or not self._is_balanced
+            use.what not in ("attach", "session", "send", "read", "replay") or not self._is_balanced
         )
         return use.place[:3] if is_known else (use.what, use.sender.user.name, use.receiver.user.name)
 

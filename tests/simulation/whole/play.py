@@ -201,13 +201,13 @@ async def _simulate(
         with trio.move_on_after(STOP_MAX_S):
             for host in site.hosts:
                 await host.wait_ended()
-        run.hanging = [host.machine.machine for host in site.hosts if host.is_running]
+        run.hanging = [host.machine.name for host in site.hosts if host.is_running]
         nursery.cancel_scope.cancel()
 
 
 def _site(options: Options, clock: VirtualClock, folder: Path, nursery: trio.Nursery) -> Site:
     random = Random(f"world {options.seed}")
-    world = ShapedWorld(Random(random.random()), clock)
+    world = ShapedWorld(options.period_s, Random(random.random()), clock)
     shard = ShardEntry("s0", 0, nodes_of("s0", options.nodes), some_functions(random))
     if options.functions is not None:
         shard.functions = set(options.functions)

@@ -45,7 +45,7 @@ def failures(run: Run) -> list[str]:
 
 def stayed_up(run: Run) -> Iterator[str]:
     for host in run.hosts:
-        yield from (f"{host.machine.machine} ended {crash}" for crash in host.crashes)
+        yield from (f"{host.machine.name} ended {crash}" for crash in host.crashes)
     yield from (f"{machine} did not end after SIGTERM" for machine in run.hanging)
 
 
@@ -56,7 +56,7 @@ def had_no_bug(run: Run) -> Iterator[str]:
             if re.search(
                 r"\bbug\b|stays in effect|cannot resume(?!.*shard is no longer)|set aside what", line
             ):
-                yield f"{host.machine.machine} at {at:.0f} s: {line}"
+                yield f"{host.machine.name} at {at:.0f} s: {line}"
 
 
 def sent_once(run: Run) -> Iterator[str]:
@@ -75,7 +75,7 @@ def paged_with_cause(run: Run) -> Iterator[str]:
                 incident = event.incident
                 if event.change is Change.OPENED and not _has_cause(run, incident, at):
                     yield (
-                        f"{host.machine.machine} opened {incident.function} {incident.kind.value} on {incident.shards} at {at:.0f} s"
+                        f"{host.machine.name} opened {incident.function} {incident.kind.value} on {incident.shards} at {at:.0f} s"
                         f" without cause: {event.reason}; {incident.reason}"
                     )
 
@@ -168,7 +168,7 @@ def incidents_alerted(run: Run) -> Iterator[str]:
     alerts = run.site.internet.alerts
     closed_at = {alert.subject: alert.at if alert.closes else inf for alert in alerts}
     for host in run.hosts:
-        machine = host.machine.machine
+        machine = host.machine.name
         for life in host.lives:
             for at, event in life.changes:
                 if event.change is not Change.OPENED or _is_unwritten(run, machine, at):
@@ -194,7 +194,7 @@ def alerts_closed(run: Run) -> Iterator[str]:
         summary = alert.body.get("data", alert.body.get("payload"))["summary"]
         yield f"{alert.subject} from {alert.machine} at {alert.at:.0f} s is open {RECOVERY_MAX_S:.0f} s after the end: {summary}"
     for host in run.hosts:
-        yield from (f"{host.machine.machine}: incident {name} is open" for name in host.open_incidents())
+        yield from (f"{host.machine.name}: incident {name} is open" for name in host.open_incidents())
 
 
 # --- journals --------------------------------------------------------------------------------------------------------
@@ -204,10 +204,10 @@ def journals_open(run: Run) -> Iterator[str]:
     for host in run.hosts:
         with closing(sqlite3.connect(host.journal)) as database:
             if (damage := database.execute("PRAGMA integrity_check").fetchone()[0]) != "ok":
-                yield f"{host.machine.machine}: {damage}"
+                yield f"{host.machine.name}: {damage}"
         with follow(host.journal) as journal:
             for incident in journal.incidents(open_only=True):
-                yield f"{host.machine.machine}: incident {incident.id} is open in the journal"
+                yield f"{host.machine.name}: incident {incident.id} is open in the journal"
 
 
 def sums_true(run: Run) -> Iterator[str]:
@@ -224,11 +224,11 @@ def sums_true(run: Run) -> Iterator[str]:
                 delivered[slot_of(summed.begin_wall, MINUTE)] += summed.verdicts.get("delivered", 0)
                 availability[slot_of(summed.begin_wall, MINUTE)] += summed.deliveries
         if delivered.total() > sum(map(len, latencies.values())):
-            yield f"{host.machine.machine}: the sums have {delivered.total()} deliveries, more than the chat made"
+            yield f"{host.machine.name}: the sums have {delivered.total()} deliveries, more than the chat made"
         deadline_s = host.lives[0].plan.config.heartbeat.deadline_s
         for minute in _undisturbed_minutes(run):
             at = minute - run.site.stage.world.wall_at(0.0)
-            place = f"{host.machine.machine}: minute from {at:.0f} s"
+            place = f"{host.machine.name}: minute from {at:.0f} s"
             # Between two machines, an arrival just after the deadline may be an error of their clocks.
             in_time = sum(latency_s <= deadline_s for latency_s in of_canaries.get(minute, ()))
             nearly = sum(latency_s <= deadline_s + UNKNOWN_ERROR_S for latency_s in latencies.get(minute, ()))

@@ -23,8 +23,8 @@ class ShapedWorld(World):
 
     deployment: Deployment
 
-    def __init__(self, random: Random, clock: VirtualClock) -> None:
-        super().__init__(whole_chat(), random, clock)
+    def __init__(self, period_s: float, random: Random, clock: VirtualClock) -> None:
+        super().__init__(whole_chat(period_s), random, clock)
         self.banned: set[str] = set()
         """The accounts whose sessions and calls are refused."""
         self.pods: dict[str, Node] = {}

@@ -140,7 +140,7 @@ async def _shown_although_gone(run: Run) -> list[str]:
         for what, answer in (("status", status), ("metrics", machine.pages["/metrics"](""))):
             shown = set(re.findall(r"pod-\d+", answer.body.decode()))
             if gone := sorted(shown - machine.world.nodes.keys()):
-                failures.append(f"{machine.machine} has {', '.join(gone)} in its {what}")
+                failures.append(f"{machine.name} has {', '.join(gone)} in its {what}")
     return failures
 
 
