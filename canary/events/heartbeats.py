@@ -53,6 +53,11 @@ class Canary(Struct, frozen=True, gc=False):
     """In a shard with `address_per_node`: the name of its `Entry`. The canaries and users of the probes of one region and entry are on
     the same node, and change it together. Empty in other shards."""
 
+    @property
+    def is_balanced(self) -> bool:
+        """True if a load balancer chooses the node of each session."""
+        return not self.node and not self.entry
+
 
 class Route(Struct, frozen=True, gc=False, cache_hash=True):
     """An ordered pair of canaries: a sender and a receiver."""

@@ -59,6 +59,8 @@ class AccountTests:
             while (visit := await self._compare(user)).has_failed or (has_failed and not visit.is_judged):
                 has_failed = True
                 self._tell(visit)
+                if visit.has_failed and user.canary.is_balanced:
+                    user.replace_session()  # it may then reach another node
                 await trio.sleep(RECHECK_S)
             if has_failed:
                 self._tell(visit)

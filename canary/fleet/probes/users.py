@@ -188,12 +188,14 @@ class ProbeUser:
                 raise (DriverError if self._is_refused else NotJudged)(self.trouble)
             await trio.sleep(0.1)
 
+    def replace_session(self) -> None:
+        self._session_scope.cancel()
+
     def adopt_node(self, neighbour: "ProbeUser") -> None:
         """Take the node's own name and build from a user with a session at the same address, unless that is a load balancer."""
         session = neighbour.attached
         is_known = (self.attached.node, self.attached.build) == (session.node, session.build)
-        has_one_node = self.canary.node or self.canary.entry
-        if has_one_node and not self.keeps_session and self.trouble and not is_known:
+        if not self.canary.is_balanced and not self.keeps_session and self.trouble and not is_known:
             self.attached = structs.replace(self.attached, node=session.node, build=session.build)
 
     def ping(self) -> None:
@@ -215,4 +217,4 @@ class ProbeUser:
         finally:
             self._waits -= 1
             if self._is_silent and not self._waits:
-                self._session_scope.cancel()
+                self.replace_session()

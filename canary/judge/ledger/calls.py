@@ -164,5 +164,5 @@ class CallJudge:
 
 def _labels(presence: Presence) -> Labels:
     # Behind a load balancer, a call may reach another node than that of the session.
-    end = presence.here if presence.canary.node or presence.canary.entry else presence.nowhere
+    end = presence.nowhere if presence.canary.is_balanced else presence.here
     return Labels(presence.canary.shard, end, end)

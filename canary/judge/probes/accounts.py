@@ -13,6 +13,9 @@ from canary.probe_plan import probe_users
 CONFIRM_S = 35.0
 """A user must fail for this long while heartbeats work on its node. That is longer than a node drains."""
 
+CONFIRM_BALANCED_S = 120.0
+"""The same behind a load balancer. The user has about six sessions in this time, so a single failing node explains them rarely."""
+
 INCONCLUSIVE_MAX_S = 120.0
 """A reported user whose tests have proved nothing for this long no longer excuses its probes."""
 
@@ -42,7 +45,8 @@ class ProbeAccounts:
         self._users.survey(user.shard, visit.at)
         if _is_explained(health, user.node, visit.began_at):
             self._failing_since.pop(user.name, None)
-        is_confirmed = visit.at >= self._failing_since.setdefault(user.name, visit.at) + CONFIRM_S
+        confirm_s = CONFIRM_BALANCED_S if user.is_balanced else CONFIRM_S
+        is_confirmed = visit.at >= self._failing_since.setdefault(user.name, visit.at) + confirm_s
         can_send, can_receive = visit.can_send is not False, visit.can_receive is not False
         if not is_confirmed and user.name not in self._reported_at:
             return None if can_send or can_receive else user.shard

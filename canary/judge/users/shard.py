@@ -383,7 +383,7 @@ class ShardUsers:
 
 def is_balanced(canaries: Sequence[Canary]) -> bool:
     """Return True if the canaries of a shard cannot choose their nodes, so that a visitor need not reach that of its host."""
-    return not any(canary.node or canary.entry for canary in canaries)
+    return all(canary.is_balanced for canary in canaries)
 
 
 def hosts_among(canaries: Sequence[Canary]) -> list[Canary]:

@@ -316,9 +316,13 @@ class _Judge:
                     self._result.pages.setdefault(finding.incident.function, finding)
 
 
-def plan_of(*names: str, nodes: int = 3, rounds: int | None = None, deletes: bool = True) -> Plan:
+def plan_of(
+    *names: str, nodes: int = 3, rounds: int | None = None, deletes: bool = True, is_balanced: bool = False
+) -> Plan:
     """Return a plan that probes these functions; by default all."""
     east = shard("east", nodes)
+    if is_balanced:
+        east = replace(east, entries=tuple(replace(entry, node="") for entry in east.entries))
     driver = replace(east.driver, functions=dict.fromkeys(FUNCTIONS, Support()), deletes_probes=deletes)
     functions = tuple(row for row in FUNCTIONS.values() if row.name in (names or FUNCTIONS))
     made = plan(config(replace(east, driver=driver, functions=functions), period_s=30.0, east=("east",)))

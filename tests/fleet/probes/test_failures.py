@@ -2,6 +2,7 @@
 
 from collections import Counter
 from dataclasses import replace
+from functools import partial
 from math import inf
 
 import pytest
@@ -10,6 +11,7 @@ import trio
 from canary.drivers import SenderRefused, SendRefused, Unreachable
 from canary.drivers import probes as do
 from canary.events import Change, Kind
+from canary.probe_plan import probe_users
 from tests.fleet.probes.fake_chat import FakeChat, Run, plan_of, run
 
 BEGIN_S = 70.0
@@ -288,3 +290,21 @@ def test_users_that_fail_as_accounts_are_one_incident_that_names_them_and_no_nod
     assert opened.incident.users is not None
     assert set(result.changes[-1].incident.users.names) <= set(names)
     assert result.changes[-1].change is Change.RESOLVED
+
+
+class OneNodeIsDeaf(FakeChat):
+    """A balancer leads the first sessions of one user to a node that passes on no events, and all others to healthy nodes."""
+
+    def _emit(self, function, users, notice, key, **more) -> None:
+        sessions = Counter(name for _, name, action in self.calls if action is None)
+        deaf = {name for name in self.broken if sessions[name] <= 5}
+        super()._emit(function, set(users) - deaf, notice, key, **more)
+
+
+@pytest.mark.slow
+def test_behind_one_address_a_user_that_works_in_a_later_session_does_not_fail_as_an_account():
+    plan = plan_of("reaction", is_balanced=True)
+    chat = OneNodeIsDeaf({next(user.name for user in probe_users(plan.probes) if "probe" in user.name)})
+    result = run(plan, chat, partial(trio.sleep, 400))
+    assert result.functions(failed=True) == {"reaction"}
+    assert not [change for change in result.changes if change.incident.users]
