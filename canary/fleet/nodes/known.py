@@ -24,7 +24,7 @@ class _Node:
     was_unlisted: bool = False
     has_closed: bool = False
     is_down: bool = False
-    """It has closed a session, and then refused the next one or left the name."""
+    """It has closed a session, and then did not answer or left the name. A node that answers with an error still runs."""
 
 
 class KnownNodes:
@@ -51,7 +51,7 @@ class KnownNodes:
         if node := self._nodes.get(address):
             node.has_closed = True
 
-    def note_refusal(self, address: str) -> None:
+    def note_unreachable(self, address: str) -> None:
         if node := self._nodes.get(address):
             node.is_down = node.has_closed
 

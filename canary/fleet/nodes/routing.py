@@ -322,7 +322,8 @@ class RoutedDriver:
             occupants.note_state(canary, address, SeatState.FAILING)
         if not any(isinstance(failure, AttachError | OwnFault) for failure in _failures_of_node(error)):
             return
-        self._name.nodes.note_refusal(address)
+        if any(isinstance(failure, Unreachable) for failure in _failures_of_node(error)):
+            self._name.nodes.note_unreachable(address)
         self._name.note_failure(address)
         occupants.failed_nodes[canary.name] = node
         occupants.note_state(canary, address, SeatState.FAILING)
