@@ -5,7 +5,7 @@ if their incidents overlap in time, and the rule of `cause.py` joins them. Two i
 time are never merged, because that agent had the evidence to separate them.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 from itertools import product, starmap, zip_longest
 from math import inf
 from typing import TypeVar
@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from canary.events import (
     GRAVITY,
+    Conjunction,
     Deploy,
     FailingUsers,
     Incident,
@@ -25,6 +26,7 @@ from canary.events import (
     Scope,
 )
 from canary.judge.incident.cause import have_one_cause
+from canary.judge.incident.claims import PROPERTIES
 from canary.judge.incident.course import with_course
 from canary.judge.incident.recorded import fault_of, places_of
 from canary.judge.incident.scope import node_names
@@ -277,7 +279,15 @@ def _scope(scopes: Sequence[Scope]) -> Scope:
                 break
         else:
             rules.append(rule)
+    # All agents test all kinds of messages. If only one has found a kind that is spared, that was chance.
+    places = {words for rule in rules for words in rule.conjunctions if words}
+    rules = [rule for rule in rules if not _has_properties_within(rule.conjunctions[0], places)]
     return Scope(tuple(rules), _sum(scope.outside for scope in scopes))
+
+
+def _has_properties_within(words: Conjunction, places: Set[Conjunction]) -> bool:
+    place = tuple(literal for literal in words if literal[0] not in PROPERTIES)
+    return place != words and place in places
 
 
 def _mean_share(rates: Sequence[Rate]) -> Rate:

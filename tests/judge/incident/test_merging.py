@@ -300,3 +300,10 @@ TWO = {
 def test_two_failures_have_one_cause_or_two(reason):
     one, other = (fault_of(incident(**fields)) for fields in (ONE | TWO)[reason])
     assert have_one_cause(one, other) is have_one_cause(other, one) is (reason in ONE)
+
+
+@pytest.mark.parametrize(("further", "rules"), [(("size", "small"), 1), (("same_node", "no"), 2)])
+def test_a_kind_of_message_is_not_named_if_another_agent_sees_all_kinds_fail_there(further, rules):
+    wide, narrow = place(("sender.node", "us-1")), place(("sender.node", "us-1"), further)
+    scope = combined([incident("i1", scope=wide), incident("i2", scope=narrow)]).scope
+    assert scope.rules == (*wide.rules, *narrow.rules)[:rules]
