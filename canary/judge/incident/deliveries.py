@@ -149,7 +149,11 @@ class IncidentDeliveries:
             if trial.due_at <= last_at or trial.route not in results:
                 results[trial.route].append(trial.live is not Live.ARRIVED)
         missed = round(sum(sum(of_route) / len(of_route) for of_route in results.values()))
-        return Rate(missed, len(results)) if missed else Rate(0, 0)
+        # Each sender of the period before must have a result, or the others would count for too much.
+        before = self._history.since(Aspect.LIVE, self._onset_at(incident) - self._period_s)
+        senders = {trial.route.sender for trial in before if trial.labels.shard in incident.shards}
+        is_known = missed and senders <= {route.sender for route in results}
+        return Rate(missed, len(results)) if is_known else Rate(0, 0)
 
     def _decided_trials(self, incident: Incident, now: float) -> list[TrialRecord]:
         # A heartbeat counts when it has a result at all receivers or is overdue, because its arrivals are known before its losses.

@@ -152,7 +152,9 @@ class DiagnosedSymptom(Symptom):
         failed = [one for one in inside if one.shows(self.alarm)]
         # A heartbeat counts once at each node.
         for key in (attrgetter(f"labels.{end}.node", "due_at") for end in ("sender", "receiver") if failed):
-            rate = min(len(set(map(key, failed))) / len(set(map(key, inside))), HEALED_RATE_MAX)
+            # The successes after the last failure must not lower the rate. One is counted, because the row ends with a failure.
+            during = {key(one) for one in inside if one.due_at <= failed[-1].due_at}
+            rate = min(len(set(map(key, failed))) / (len(during) + 1), HEALED_RATE_MAX)
             last_at = dict(sorted(map(key, failed)))
             tested = {key(one) for one in trials if one.labels in near}
             clean = Counter(node for node, at in tested if at > last_at.get(node, inf))
@@ -194,13 +196,19 @@ class DiagnosedSymptom(Symptom):
         present = self.past._replace(scope=scope, reason=reason)
         missing = {trial.heartbeat: 1 for trial in self._failed_now if trial.heartbeat}
         is_looked_up = any(trial.due_at <= last_at - LOOKED_UP_S for trial in self._failed_now)
-        if self.alarm is Kind.UNDELIVERED and is_looked_up and len(missing) < self.missing_count:
-            nothing_carried = blank_incident(IncidentId(""), self.kind, 0.0)
+        has_moved = bool(scope.rules) and rule_set(scope) != rule_set(self.past.scope)
+        if self.alarm is Kind.STALE and self._failed_now:
+            present = present._replace(kind=lookups.name_stale(self._failed_now))
+        if (
+            self.alarm is Kind.UNDELIVERED
+            and (is_looked_up or has_moved)
+            and len(missing) < self.missing_count
+        ):
+            nothing_carried = blank_incident(IncidentId(""), self.alarm if has_moved else self.kind, 0.0)
             kind, stored, replayed = lookups.judge(missing, nothing_carried, self.affected)
             if (kind, bool(stored.missed)) != (self.kind, bool(self.stored.missed)):
                 unfound, stranded = lookups.count_unfound(missing), lookups.count_stranded(missing)
                 present = Diagnosis(kind, scope, "", (), stored, replayed, unfound, stranded)
-        has_moved = bool(scope.rules) and rule_set(scope) != rule_set(self.past.scope)
         if missing and (has_moved or not present.examples):
             present = present._replace(examples=tuple(missing)[:EXAMPLES_MAX])
         return present

@@ -32,6 +32,7 @@ from canary.events import (
 from canary.judge.batches import Deliveries, Expected, Successes
 from canary.judge.failed_calls import FailedCalls
 from canary.judge.incident.cause import Fault, find_faults, may_belong
+from canary.judge.incident.claims import SAME_TIME_S
 from canary.judge.incident.course import RECOUNTED, Schedule
 from canary.judge.incident.deliveries import IncidentDeliveries
 from canary.judge.incident.history import TrialChange, TrialHistory, source_of
@@ -109,6 +110,8 @@ class Incidents:
         self._schedule = Schedule(heartbeats.period_s, has_extra_trials)
         self._look_back_s = heartbeats.period_s / 1000
         self._doubt_s = heartbeats.period_s + heartbeats.deadline_s
+        self._unjudged_s = detection.session_down_s + 5 * heartbeats.period_s
+        """A canary without a session may raise no alarm for this long, because its node may only be restarting."""
         self._detection = detection
         self._proof = log(detection.page_budget_s / heartbeats.period_s)
         """Evidence that a further fault needs, as a logarithm: that of a page."""
@@ -261,9 +264,10 @@ class Incidents:
             if one is not current and set(shards) & set(one.incident.shards)
         ]
         is_unseen = self._follow_moves(current, now) or self._is_unseen(current.incident, beside, now)
-        of_course = current.follow_course(
-            now, gone_builds, self._may_still_fail(current.incident, now), is_unseen
-        )
+        absent = () if self._deliveries.are_separate else self._nodes.absent(shards, now - self._unjudged_s)
+        current.await_sessions(absent)
+        is_doubtful = bool(absent) or self._may_still_fail(current.incident, now)
+        of_course = current.follow_course(now, gone_builds, is_doubtful, is_unseen)
         current.note_outages(outages, self._nodes.last_detached_at(shards), now)
         reasons = current.describe() + of_course
 
@@ -272,7 +276,9 @@ class Incidents:
             reasons.append(f"{', '.join(sorted(builds))} was deployed")
         current.incident = replace(current.incident, deploys=deploys)
 
-        current.incident = self._deliveries.with_shares(current.incident, now, current.changed_at)
+        # The deliveries to an absent canary fail, but belong to the share only once the incident reports lost sessions.
+        if not absent or Kind.DETACHED in current.symptoms or not current.incident.deliveries.missed:
+            current.incident = self._deliveries.with_shares(current.incident, now, current.changed_at)
         share, reported = current.incident.current, current.reported.current
         is_reported = current.reported.counted_wall > 0
         if share.total and is_reported and abs(share.share - reported.share) >= SHARE_STEP:
@@ -293,16 +299,15 @@ class Incidents:
         # Lookups are too rare to show where the canaries are.
         source = Aspect.LIVE if ASPECTS[incident.kind] is Aspect.LOOK else source_of(ASPECTS[incident.kind])
         # After a move, heartbeats still arrive on the old session for some seconds.
-        trials = [one for one in self._history.since(source, recent_at) if one.due_at > last_at]
+        trials = [one for one in self._history.since(source, recent_at) if one.due_at > last_at + SAME_TIME_S]
         settled = [
             one
             for one in trials
             if abs(one.due_at - self._nodes.moved_at.get(one.route.receiver, inf)) > self._doubt_s
         ]
-        nodes, is_quiet = (
-            unreached_nodes(incident, settled) if trials else incident.unreached_nodes,
-            last_at < recent_at,
-        )
+        located = incident if incident.scope.rules else current.with_all_places
+        nodes = unreached_nodes(located, settled) if trials else incident.unreached_nodes
+        is_quiet = last_at < recent_at
         current.incident = replace(incident, unreached_nodes=nodes if is_quiet else ())
         # The users of a node that has ended its sessions have moved too.
         serving = [node for node in nodes if self._nodes.closed_at.get(node, -inf) < last_at - self._doubt_s]

@@ -36,12 +36,13 @@ class Nodes:
     def __init__(self, canaries: Iterable[Canary], down_s: float, wall_offset_s: float) -> None:
         """Count a node as down when none of its canaries has had a session for `down_s` seconds."""
         self._canaries = {canary.name: canary for canary in canaries}
-        self.balanced = {one.shard for one in self._canaries.values() if not one.node and not one.entry}
+        self.balanced = {one.shard for one in self._canaries.values() if one.is_balanced}
         """The shards in which a load balancer chooses the node of each session."""
         self._down_s = down_s
         self._wall_offset_s = wall_offset_s
         self._node_of = {name: canary.node for name, canary in self._canaries.items()}
         self._detached_at: dict[CanaryName, float] = {}
+        self._started_at = inf
         self.closed_at: dict[str, float] = {}
         """When each node last ended a session, as it does when it stops."""
         self.moved_at: dict[CanaryName, float] = {}
@@ -57,6 +58,7 @@ class Nodes:
         canary = self._canaries.get(fact.canary)
         if canary is None:
             return
+        self._started_at = min(self._started_at, fact.at)
         if isinstance(fact, Detached):
             if fact.node:
                 self._node_of[canary.name] = fact.node
@@ -144,6 +146,15 @@ class Nodes:
             (at for name, at in self._detached_at.items() if self._canaries[name].shard in shards),
             default=-inf,
         )
+
+    def absent(self, shards: Collection[str], since_at: float) -> set[CanaryName]:
+        """Return the canaries of these shards that have no session, unless they had none at `since_at` already."""
+        never_attached = dict.fromkeys(self._canaries.keys() - self._build_of.keys(), self._started_at)
+        return {
+            name
+            for name, at in (self._detached_at | never_attached).items()
+            if since_at < at < inf and self._canaries[name].shard in shards
+        }
 
     def _note_build(self, shard: str, node: str, build: str, at: float, earlier_build: str) -> None:
         before = self._builds.pop((shard, node), None)

@@ -2,7 +2,7 @@
 
 import dataclasses
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from math import inf
 
 from msgspec.structs import replace
@@ -13,6 +13,7 @@ from canary.events import (
     GRAVITY,
     Alarm,
     Aspect,
+    CanaryName,
     Conjunction,
     Episode,
     Incident,
@@ -263,6 +264,16 @@ class OpenIncident:
         """Let the recovery begin again, because the trials so far were not made where it has failed."""
         for ending in self._endings.values():
             ending.recovery.restart()
+
+    def await_sessions(self, absent: Collection[CanaryName]) -> None:
+        """Let the recovery of lost sessions begin again if one of these canaries has failed. Those that have returned prove nothing for it."""
+        symptom = self.symptoms.get(Kind.DETACHED)
+        if (
+            symptom
+            and Kind.DETACHED in self._endings
+            and any(one.receiver in absent for one in symptom.affected)
+        ):
+            self._endings[Kind.DETACHED].recovery.restart()
 
     def recovery(self, now: float) -> str | None:
         """Return the reason to close this incident, or None if it must stay open. Call `follow_course` first."""

@@ -326,7 +326,12 @@ class Symptom:
     # --- recovery
 
     def _is_affected(self, trial: TrialRecord) -> bool:
-        if self._claims and any(claim.concerns(trial) for claim in self._claims.values()):
+        # A failure in the place of another incident may have that one's cause. A success there counts for both.
+        if (
+            self._claims
+            and trial.shows(self.alarm)
+            and any(one.concerns(trial) for one in self._claims.values())
+        ):
             return False
         route = trial.route
         if route in self.affected or route.sender in self._senders or route.receiver in self._receivers:
@@ -364,7 +369,7 @@ class Symptom:
                 message = self._messages[record.heartbeat] = _AffectedMessage(record.due_at)
             message.open.add(record.route)
         elif message and record.over:
-            message.settle(record)
+            message.settle(record, affected)
             if not message.open:  # several receivers that miss the same heartbeat count once
                 del self._messages[record.heartbeat]
                 if message.missed or message.arrived:
@@ -536,8 +541,8 @@ class _AffectedMessage:
     arrived: bool = False
     missed: bool = False
 
-    def settle(self, record: TrialRecord) -> None:
+    def settle(self, record: TrialRecord, is_affected: bool) -> None:
         if record.route in self.open:
             self.open.remove(record.route)
             self.arrived |= record.live is ARRIVED
-            self.missed |= record.live is MISSED
+            self.missed |= record.live is MISSED and is_affected

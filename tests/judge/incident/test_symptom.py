@@ -14,10 +14,13 @@ from canary.config import Detection
 from canary.events import (
     Alarm,
     CanaryName,
+    End,
     HeartbeatId,
     Incident,
     IncidentId,
     Kind,
+    Labels,
+    Live,
     Oracle,
     Rate,
     Route,
@@ -25,8 +28,10 @@ from canary.events import (
     Tier,
     Verdict,
 )
+from canary.judge.incident.history import TrialRecord
 from canary.judge.incident.symptom import (
     MISSING_MAX,
+    Claim,
     LookupResults,
     Recovery,
     Symptom,
@@ -193,3 +198,19 @@ def test_a_symptom_starts_with_the_routes_and_the_reason_of_an_earlier_run():
     assert failure.affected == {route}
     assert failure.reason() == "reset"
     assert failure.recovery(1000.0, HOLD_S) is None  # there was no trial since
+
+
+@pytest.mark.parametrize("expected_on", ["n1", "n2"])
+def test_in_the_place_of_another_incident_only_successes_count_for_the_recovery(expected_on):
+    """Otherwise two incidents in one place never end. The node that accepts a heartbeat may be known only with its result."""
+    route = Route(CanaryName("ann"), CanaryName("ben"))
+    failure = Symptom(Kind.UNDELIVERED, Detection(), 0.0, replace(SAID, routes=(route,)))
+    failure.exclude(IncidentId("other"), Claim(((("sender.node", "n2"),),)), ())
+    for name, live in zip(names(), (Live.ARRIVED, Live.MISSED, Live.ARRIVED), strict=False):
+        expected, settled_on = (
+            Labels("s", End("r", node, "b"), End("r", "n3", "b")) for node in (expected_on, "n2")
+        )
+        before = TrialRecord(name, route, 1.0, expected, Live.EXPECTED)
+        failure.note(None, before)
+        failure.note(before, replace(before, labels=settled_on, live=live))
+    assert failure.ending(2.0).recovery.clean == 2

@@ -7,7 +7,7 @@ from canary.testing.memory import GOOD, LOCAL_FANOUT, Build
 from tests.simulation.disruptions import BROKEN, GOING_AWAY
 from tests.simulation.whole.deployment import ChatShape
 from tests.simulation.whole.messages import messages_true
-from tests.simulation.whole.play import Run, simulated
+from tests.simulation.whole.play import WARM_UP_S, Run, simulated
 from tests.simulation.whole.scripts import options
 
 pytestmark = pytest.mark.slow
@@ -59,6 +59,102 @@ def test_each_message_is_true(script):
     with simulated(options(agents=1, nodes=3, period_s=2.0, resolve_hold_s=120.0), script) as run:
         assert run.site.internet.alerts
         assert list(messages_true(run)) == []
+
+
+async def one_node_returns_before_a_reload(run: Run) -> None:
+    world = run.site.stage.world
+    async with trio.open_nursery() as together:
+        together.start_soon(world.restart, world.nodes["s0-1"], 60.0, GOOD, BROKEN)
+        together.start_soon(world.restart, world.nodes["s0-2"], 150.0, GOOD, BROKEN)
+        await trio.sleep(62.0)
+        run.hosts[0].reload()
+
+
+async def run_on(run: Run, node: str, build: Build, lasting_s: float) -> None:
+    run.site.stage.world.nodes[node].build = build
+    await trio.sleep(lasting_s)
+    run.site.stage.world.nodes[node].build = GOOD
+
+
+async def loss_in_the_store_and_then_in_the_replay(run: Run) -> None:
+    await run_on(run, "s0-1", Build(unstored=1.0), 40.0)
+    await run_on(run, "s0-3", Build(unreplayed=1.0), 120.0)
+
+
+async def lateness_and_then_loss_elsewhere(run: Run) -> None:
+    await run_on(run, "s0-3", Build(delay_s=(7.0, 7.0)), 45.0)
+    await run_on(run, "s0-1", Build(dropped=1.0), 90.0)
+
+
+@pytest.mark.parametrize(
+    ("script", "changes"),
+    [
+        (one_node_returns_before_a_reload, {"chat": ChatShape(access="pods"), "nodes": 2}),
+        (loss_in_the_store_and_then_in_the_replay, {}),
+        (lateness_and_then_loss_elsewhere, {}),
+    ],
+    ids=lambda value: getattr(value, "__name__", ""),
+)
+def test_each_message_is_true_in_other_deployments(script, changes):
+    usual = {"agents": 1, "nodes": 3, "period_s": 2.0, "resolve_hold_s": 60.0}
+    with simulated(options(**usual | changes), script) as run:
+        assert run.site.internet.alerts
+        assert list(messages_true(run)) == []
+
+
+def test_an_outage_that_is_not_certain_yet_is_no_part_of_the_share_of_a_small_loss():
+    async def script(run: Run) -> None:
+        async with trio.open_nursery() as together:
+            together.start_soon(run_on, run, "s0-2", Build(deaf_to_unicode=True), 90.0)
+            await trio.sleep(80.0)
+            await run.source.play_kind("all down", 100.0)
+
+    with simulated(options(agents=1, nodes=3, period_s=2.0, chat=ChatShape(access="pods")), script) as run:
+        said = [alert.incident for alert in run.site.internet.alerts if alert.incident]
+        assert {one.current.share > 0.5 for one in said if not one.outages} == {False}
+
+
+def test_a_node_that_has_healed_is_not_named_beside_one_that_still_fails():
+    async def script(run: Run) -> None:
+        async with trio.open_nursery() as together:
+            for node, lasting_s in (("s0-1", 150.0), ("s0-2", 45.0)):
+                together.start_soon(run_on, run, node, Build(delay_s=(7.0, 7.0)), lasting_s)
+
+    with simulated(options(agents=1, nodes=3), script) as run:
+        changes = run.hosts[0].lives[0].changes
+        named = [
+            (at, rule.sender_nodes)
+            for at, one in changes
+            if one.incident.is_failing
+            for rule in one.incident.scope.rules
+        ]
+        assert WARM_UP_S + 45 < max(at for at, nodes in named if "s0-2" in nodes) < WARM_UP_S + 45 + 35
+
+
+def test_an_agent_in_another_region_names_the_node_behind_a_balancer():
+    async def script(run: Run) -> None:
+        node = next(
+            node
+            for node in run.site.stage.world.in_service("s0")
+            if any(one.canary.sends for one in node.sessions)
+        )
+        await run_on(run, node.name, Build(dropped=1.0), 25.0)
+
+    with simulated(
+        options(nodes=3, period_s=2.0, renew_s=180.0, chat=ChatShape(access="balancer")), script
+    ) as run:
+        (life,) = run.hosts[1].lives
+        assert any(rule.sender_nodes for _, one in life.changes for rule in one.incident.scope.rules)
+
+
+def test_a_pod_that_refuses_an_account_again_and_again_is_not_restarting():
+    async def script(run: Run) -> None:
+        for _ in range(8):
+            await run.source.play_kind("user banned", 5.0)
+            await trio.sleep(20.0)
+
+    with simulated(options(agents=1, chat=ChatShape(access="pods")), script) as run:
+        assert not [one for one in run.site.internet.alerts if one.incident and one.incident.restarting]
 
 
 @pytest.mark.parametrize("returns", [True, False])
