@@ -118,11 +118,13 @@ class LookupResults:
         return kind, stored, replayed
 
     def name_stale(self, trials: Collection[TrialRecord]) -> Kind:
-        """Return the kind of first lookups that found nothing. They are stale while their heartbeats appear late, or still may."""
+        """Return the kind of first lookups that found nothing. They are stale while most of their heartbeats appear late, or still may."""
         missing = {trial.heartbeat for trial in trials if trial.heartbeat}
         unstored = missing & self.unfound.keys()
         oracle = Oracle.STORED if unstored else Oracle.REPLAYED
-        if any(self.answers.get((one, oracle)) for one in unstored or missing):
+        # A repair may bring back the last few, which does not make those before them late.
+        appeared = sum(bool(self.answers.get((one, oracle))) for one in unstored or missing)
+        if appeared > sum(trial.failed.keys() != {Kind.STALE} for trial in trials):
             return Kind.STALE
         if not unstored and any(self.answers.get((one, Oracle.STORED)) for one in missing):
             return Kind.UNREPLAYED  # a client that reconnects now misses them, and the history has them

@@ -396,7 +396,7 @@ class OpenIncident:
         # A brief symptom does not take the name from another one, and does not lose it either.
         episodes = self.incident.episodes
         lasting = [one for one in symptoms if one is self._named_after or not is_brief(one.kind, episodes)]
-        return min(lasting or symptoms, key=lambda symptom: GRAVITY.index(symptom.kind))
+        return min(lasting or symptoms, key=lambda one: (GRAVITY.index(one.kind), not one.past.scope.rules))
 
     def _lasted_s(self, symptom: Symptom) -> float:
         return self._last_wall(symptom) - max(

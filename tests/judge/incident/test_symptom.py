@@ -214,3 +214,17 @@ def test_in_the_place_of_another_incident_only_successes_count_for_the_recovery(
         failure.note(None, before)
         failure.note(before, replace(before, labels=settled_on, live=live))
     assert failure.ending(2.0).recovery.clean == 2
+
+
+@pytest.mark.parametrize(
+    ("missing", "appeared", "kind"), [(3, 1, Kind.UNREPLAYED), (0, 1, Kind.STALE), (1, 3, Kind.STALE)]
+)
+def test_first_lookups_are_stale_if_most_of_their_heartbeats_appear_later(missing, appeared, kind):
+    route, end = Route(CanaryName("ann"), CanaryName("ben")), End("r", "n1", "b")
+    lookups, trials = LookupResults(), []
+    for name, has_appeared in zip(names(), [False] * missing + [True] * appeared, strict=False):
+        lookups.answer(name, Oracle.STORED, True)
+        lookups.answer(name, Oracle.REPLAYED, has_appeared)
+        failed = {Kind.STALE: ""} if has_appeared else {Kind.STALE: "", Kind.UNREPLAYED: ""}
+        trials.append(TrialRecord(name, route, 1.0, Labels("s", end, end), None, failed))
+    assert lookups.name_stale(trials) is kind
