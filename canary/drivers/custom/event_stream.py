@@ -61,7 +61,8 @@ async def open_event_stream(
                         reached.status = head.status
             except trio.TooSlowError:
                 silence = f"{url} accepts connections, but began no event stream within {HELLO_S:g} s"
-                raise Unreachable(f"{silence}; the server may hang, or {BUFFERED}") from None
+                causes = f"{BUFFERED}, or the server may hang, or send its headers only with the first event"
+                raise Unreachable(f"{silence}; {causes}") from None
             except httpx.LocalProtocolError as error:
                 raise InvalidRequest(str(error)) from None
             except (*BROKEN, httpx.RemoteProtocolError) as error:

@@ -431,7 +431,7 @@ async def test_a_frame_can_replace_the_pings_of_the_websocket(prepared, autojump
 @pytest.mark.parametrize(
     ("head", "error", "words"),
     [
-        (b"", Unreachable, "a proxy may buffer"),
+        (b"", Unreachable, "a proxy may buffer.*headers only with the first event"),
         (b"401 No\r\nContent-Length: 7\r\n\r\nexpired", Unauthorized, "HTTP 401 expired"),
         (b"200 OK\r\nContent-Type: text/html\r\n\r\n", WrongProtocol, "text/event-stream"),
         (b"302 Found\r\nLocation: /in\r\nContent-Length: 0\r\n\r\n", WrongProtocol, "redirects"),
