@@ -1,5 +1,6 @@
 """A stream of Server-Sent Events, with the methods of a websocket that a session needs."""
 
+import zlib
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing
 
@@ -8,7 +9,7 @@ import trio
 from websockets.exceptions import ConnectionClosed
 
 from canary.drivers import SessionEnded, Unreachable, WrongProtocol
-from canary.drivers.calls import InvalidRequest
+from canary.drivers.calls import ANSWER_BYTES_MAX, InvalidRequest
 from canary.drivers.custom.accounts import CHAT
 from canary.drivers.custom.framings.sse import EventReader
 from canary.drivers.logins import limit_in
@@ -22,7 +23,8 @@ from canary.drivers.text import READ_CHARS_MAX
 from canary.drivers.websocket import HELLO_S, REDIRECTS, UNREAD_MAX, OnMessage, Refusal, raise_if_bug
 
 CONTENT_TYPE = "text/event-stream"
-HEADERS = {"Accept": CONTENT_TYPE, "Accept-Encoding": "identity", "Cache-Control": "no-cache"}
+HEADERS = {"Accept": CONTENT_TYPE, "Accept-Encoding": "gzip", "Cache-Control": "no-cache"}
+"""Browsers accept gzip too, and a proxy may buffer only the streams that it compresses."""
 
 BUFFERED = "a proxy may buffer it"
 
@@ -95,6 +97,9 @@ class EventStream:
         """When data last arrived, also a comment."""
         self._link = link
         self._answer = AnswerReader()
+        self._gzip = zlib.decompressobj(zlib.MAX_WBITS | 16)
+        self._other_body = b""
+        """The beginning of an answer that is no stream."""
         self._events = EventReader()
         self._cut_checks = 0
         self._end: Exception | None = None
@@ -114,23 +119,25 @@ class EventStream:
             assert self._end is not None
             raise self._link.failure or self._end
         self.headers = httpx.Headers(answer.head.headers)
-        return answer.head, bytes(answer.body)
+        return answer.head, self._other_body
 
     def _receive(self, data: bytes, arrival: Arrival) -> None:
         answer, events = self._answer, list[bytes]()
         self.received_at = arrival.at
         try:
             answer.feed(data)
-            if answer.body and answer.head is not None and _is_stream(answer.head):
-                events.extend(self._events.feed(bytes(answer.body)))
-                answer.body.clear()
+            if answer.head is not None and (part := self._take_body(answer.head)):
+                if _is_stream(answer.head):
+                    events.extend(self._events.feed(part))
+                else:
+                    self._other_body += part
                 if not self._events.is_within_event:
                     self._cut_checks = 0
-            if answer.is_complete or len(answer.body) > READ_CHARS_MAX:
+            if answer.is_complete or self._gzip.eof or len(self._other_body) > READ_CHARS_MAX:
                 self._end = StreamClosed("the chat ended the event stream")
         except httpx.RemoteProtocolError as error:
             self._end = error
-        except ValueError as error:
+        except (ValueError, zlib.error) as error:
             self._end = StreamClosed(str(error), violation=True)
         for number, event in enumerate(events, 1):
             self._on_message(event, arrival if number == len(events) else arrival.coalesced())
@@ -138,6 +145,16 @@ class EventStream:
             self._link.close()
             self._on_end()
         self._changed.wake()
+
+    def _take_body(self, head: Head) -> bytes:
+        """Remove what has arrived of the body, and return it decompressed. Raises ValueError and zlib.error."""
+        part = bytes(self._answer.body)
+        self._answer.body.clear()
+        if head.by_name.get("content-encoding", "").lower() == "gzip":
+            part = self._gzip.decompress(part, ANSWER_BYTES_MAX)
+            if self._gzip.unconsumed_tail:
+                raise ValueError(f"a part of the event stream expands to over {ANSWER_BYTES_MAX >> 20} MiB")
+        return part
 
     def check_buffering(self) -> None:
         """Raise SessionEnded if a proxy passes on only full buffers. Call it at each check of the session.

@@ -2,6 +2,7 @@
 
 import json
 import re
+import zlib
 from base64 import b64decode
 from contextlib import suppress
 from typing import Any
@@ -205,15 +206,17 @@ class StreamApp:
 
     head = b"200 OK\r\nContent-Type: text/event-stream; charset=utf-8\r\nTransfer-Encoding: chunked\r\n\r\n"
     holds_back = False
+    compresses = False
+    flush = zlib.Z_SYNC_FLUSH
 
     def __init__(self) -> None:
         self.streams: list[trio.abc.Stream] = []
         self.subscribed: set[trio.abc.Stream] = set()
+        self.compressors: dict[trio.abc.Stream, Any] = {}
 
     async def serve(self, stream: trio.abc.Stream) -> None:
         self.streams.append(stream)
-        await stream.receive_some()
-        await stream.send_all(b"HTTP/1.1 " + self.head)
+        await stream.send_all(b"HTTP/1.1 " + self.head_for(stream, await stream.receive_some()))
         if self.head == StreamApp.head:
             await self.write(
                 stream, b'event: hello\ndata: {"id":\ndata: %d}\n\n' % self.streams.index(stream)
@@ -221,9 +224,17 @@ class StreamApp:
         await stream.receive_some()
         self.subscribed.discard(stream)
 
+    def head_for(self, stream: trio.abc.Stream, request: bytes) -> bytes:
+        if not self.compresses or b"accept-encoding: gzip" not in request.lower():
+            return self.head
+        self.compressors[stream] = zlib.compressobj(wbits=31)
+        return self.head.replace(b"\r\n", b"\r\nContent-Encoding: gzip\r\n", 1)
+
     async def write(self, stream: trio.abc.Stream, data: bytes) -> None:
+        if compressor := self.compressors.get(stream):
+            data = compressor.compress(data) + compressor.flush(self.flush)
         with suppress(trio.BrokenResourceError):
-            await stream.send_all(b"%x\r\n%b\r\n" % (len(data), data))
+            await stream.send_all(b"%x\r\n%b\r\n" % (len(data), data) if data else b"")
 
     async def rest(self, request: httpx.Request) -> httpx.Response:
         if request.url.path == "/subscribe":

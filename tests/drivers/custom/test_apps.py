@@ -1,5 +1,6 @@
 """Whole sessions with the applications of `apps.py`, in virtual time."""
 
+import zlib
 from base64 import b64encode
 from collections import Counter
 from contextlib import asynccontextmanager
@@ -405,6 +406,29 @@ async def test_an_event_stream_is_dead_only_if_it_is_silent_while_heartbeats_pas
                 await received(session, 15)
 
 
+async def test_a_proxy_that_buffers_only_what_it_compresses_is_noticed(prepared, autojump_clock, beat):
+    app = StreamApp()
+    app.compresses = True
+    async with prepared(app, EVENTS) as driver:
+        await require_one_delivery_each(driver, beat)
+        async with driver.attach(ONE) as session:
+            app.flush = zlib.Z_NO_FLUSH
+            await driver.send(ONE, beat(ONE, 5))
+            assert await received(session, 10) == []
+
+
+@pytest.mark.parametrize("is_valid", [True, False])
+async def test_gzip_that_is_huge_or_invalid_ends_the_session(prepared, autojump_clock, is_valid):
+    app = StreamApp()
+    app.compresses = True
+    async with prepared(app, EVENTS) as driver, driver.attach(ONE) as session:
+        if not is_valid:
+            app.compressors.clear()
+        await app.write(app.streams[-1], b"\xff" * ((9 << 20) if is_valid else 9))
+        with pytest.raises(SessionEnded, match="8 MiB" if is_valid else "decompressing"):
+            await received(session)
+
+
 async def test_a_stream_that_stops_only_within_events_is_buffered(prepared, autojump_clock):
     async def deliver(parts):
         for part in parts:
@@ -433,6 +457,11 @@ async def test_a_frame_can_replace_the_pings_of_the_websocket(prepared, autojump
     [
         (b"", Unreachable, "a proxy may buffer.*headers only with the first event"),
         (b"401 No\r\nContent-Length: 7\r\n\r\nexpired", Unauthorized, "HTTP 401 expired"),
+        (
+            b"401 No\r\nContent-Encoding: gzip\r\n\r\n" + zlib.compress(b"old", wbits=31),
+            Unauthorized,
+            "401 old",
+        ),
         (b"200 OK\r\nContent-Type: text/html\r\n\r\n", WrongProtocol, "text/event-stream"),
         (b"302 Found\r\nLocation: /in\r\nContent-Length: 0\r\n\r\n", WrongProtocol, "redirects"),
     ],
