@@ -105,7 +105,11 @@ class Claims:
         """Return True if trials that differ from `place` only in `literal` have worked while those of `place` failed."""
         wider = tuple(other for other in place if other != literal)
         near = {labels for labels in {trial.labels for trial in trials} if matches(wider, labels)}
-        inside = self._results(trials, {labels for labels in near if matches(place, labels)})
+        covered = {labels for labels in near if matches(place, labels)}
+        ends = {labels.receiver for labels in covered}
+        if literal[0] == "session" and len(ends) == 1 and ends.pop().node == UNKNOWN:
+            return False  # a newer session of this canary may be on another node
+        inside = self._results(trials, covered)
         rest = self._results(
             trials, {one for one in near if not any(covers(rule, one) for rule in scope.rules)}
         )

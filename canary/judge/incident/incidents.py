@@ -294,27 +294,32 @@ class Incidents:
         is_known = incident.is_failing or incident.unreached_nodes
         if not is_known or self._deliveries.are_separate or not self._nodes.balanced >= set(incident.shards):
             return False
-        last_at = (incident.last_failure_wall or inf) - self._wall_offset_s
-        recent_at = now - self._doubt_s - self._schedule.period_s
+        last_at, recent_at = current.last_failure_at(now), now - self._doubt_s - self._schedule.period_s
+        located = incident if incident.scope.rules else current.with_all_places
+        source = source_of(ASPECTS[incident.kind])
         # Lookups are too rare to show where the canaries are.
-        source = Aspect.LIVE if ASPECTS[incident.kind] is Aspect.LOOK else source_of(ASPECTS[incident.kind])
+        frequent = Aspect.LIVE if source is Aspect.LOOK else source
+        trials = self._history.since(frequent, max(recent_at, last_at + SAME_TIME_S))
         # After a move, heartbeats still arrive on the old session for some seconds.
-        trials = [one for one in self._history.since(source, recent_at) if one.due_at > last_at + SAME_TIME_S]
         settled = [
             one
             for one in trials
             if abs(one.due_at - self._nodes.moved_at.get(one.route.receiver, inf)) > self._doubt_s
         ]
-        located = incident if incident.scope.rules else current.with_all_places
         nodes = unreached_nodes(located, settled) if trials else incident.unreached_nodes
-        is_quiet = last_at < recent_at
-        current.incident = replace(incident, unreached_nodes=nodes if is_quiet else ())
-        # The users of a node that has ended its sessions have moved too.
-        serving = [node for node in nodes if self._nodes.closed_at.get(node, -inf) < last_at - self._doubt_s]
-        if not serving or not incident.is_failing or now > last_at + UNREACHED_S:
+        current.incident = replace(incident, unreached_nodes=nodes if last_at < recent_at else ())
+        if not incident.is_failing or now > last_at + UNREACHED_S:
             return False
-        current.forget_successes()
-        return is_quiet
+        untested = nodes
+        if source is not frequent:  # a canary may be back, and no lookup has tested its node yet
+            untested += unreached_nodes(located, self._history.since(source, last_at + SAME_TIME_S))
+        # The users of a node that has ended its sessions have moved too.
+        serving = {
+            node for node in untested if self._nodes.closed_at.get(node, -inf) < last_at - self._doubt_s
+        }
+        if serving:
+            current.forget_successes()
+        return not serving.isdisjoint(current.incident.unreached_nodes)
 
     def _is_unseen(self, incident: Incident, beside: Sequence[Incident], now: float) -> bool:
         """Return True if the outage of another incident hides the failure, or if its calls work while their verdicts are held."""

@@ -46,7 +46,7 @@ from canary.judge.incident.history import ARRIVED, TrialChange, TrialHistory, Tr
 from canary.judge.incident.lookups import LASTING_S, LookupResults
 from canary.judge.incident.plain import blank_incident, with_alarm
 from canary.judge.incident.recovery import STOPPED_S
-from canary.judge.incident.scope import add_region, covers, matches, remove_region, rule_set, spell
+from canary.judge.incident.scope import RuleSet, add_region, covers, matches, remove_region, rule_set, spell
 from canary.judge.incident.symptom import OVERTAKEN_S, Claim, Symptom
 
 CELLS_PER_S = 500
@@ -189,6 +189,11 @@ class OpenIncident:
             self._episodes.changed_wall - self._wall_offset_s,
         )
 
+    def last_failure_at(self, now: float) -> float:
+        """Return when the last failure was due, also if that was in an earlier run, or came after `follow_course`."""
+        known_at = (self.incident.last_failure_wall or -inf) - self._wall_offset_s
+        return max(known_at, *(one.ending(now).last_failure_at for one in self.symptoms.values()))
+
     def note_outages(self, outages: tuple[Outage, ...], down_since_at: float, now: float) -> None:
         """Record which nodes of its shards are down now, and when the last session there was lost.
 
@@ -204,7 +209,7 @@ class OpenIncident:
         if outages:
             if self._outages and outages != self._outages:
                 self._outages_changed_at = now
-            self.symptoms[Kind.DETACHED].include_nodes({node for one in outages for node in one.down})
+            self.symptoms[Kind.DETACHED].include_nodes(_down_nodes(outages))
             self._outages, self._outages_seen_at, self._down_since_at = outages, now, down_since_at
             self._worst_outages = max(self._worst_outages, outages, key=_extent)
         elif (
@@ -336,6 +341,8 @@ class OpenIncident:
             outages = self._outages if any(one.alarm is Kind.DETACHED for one in present) else ()
             leader = self._leading(present, outages)
             shown, past_kinds = {one.alarm: one.present for one in present}, set[Kind]()
+            if outages:
+                shown[Kind.DETACHED] = self._without_returned_nodes(shown[Kind.DETACHED])
         else:
             outages = self._worst_outages
             shown, past_kinds = {kind: one.past for kind, one in self.symptoms.items()}, self._carried_kinds
@@ -363,6 +370,16 @@ class OpenIncident:
         # The change from the present to the past is no news beside the recovery.
         is_news = before.is_failing or not self.reported.is_failing
         return list(self._changes(before, leader, silence)) if is_news else []
+
+    def _without_returned_nodes(self, diagnosis: Diagnosis) -> Diagnosis:
+        # A node counts as down before its sessions have failed trials. Until then, the scope is that of the node that was down before.
+        returned = _down_nodes(self._worst_outages) - _down_nodes(self._outages)
+        rules = [
+            one
+            for one in diagnosis.scope.rules
+            if not one.receiver_nodes or set(one.receiver_nodes) - returned
+        ]
+        return diagnosis._replace(scope=replace(diagnosis.scope, rules=tuple(rules)))
 
     def _present(self) -> list[DiagnosedSymptom]:
         if not self.incident.is_failing:
@@ -428,7 +445,7 @@ class OpenIncident:
 
     def _changes(self, before: Incident, gravest: Symptom, silence: Symptom | None) -> Iterator[str]:
         after = self.incident
-        has_moved = rule_set(before.scope) != rule_set(after.scope) or before.earlier != after.earlier
+        has_moved = _places(before) != _places(after) or before.earlier != after.earlier
         if has_moved and after.scope.rules:
             yield "the failure is " + ", and ".join(spell(rule.conjunctions[0]) for rule in after.scope.rules)
         if before.kind != after.kind:
@@ -647,8 +664,23 @@ def _stops_all_sends(diagnosis: Diagnosis) -> bool:
     )
 
 
+def _places(incident: Incident) -> tuple[RuleSet, set[tuple[str, ...]]]:
+    # A rule about a build stays the same while the build moves to other nodes.
+    nodes = {
+        rule.sender_nodes if name == "sender.build" else rule.receiver_nodes
+        for rule in incident.scope.rules
+        for name, _ in rule.conjunctions[0]
+        if name.endswith(".build")
+    }
+    return rule_set(incident.scope), nodes
+
+
 def _has_lookups(said: Incident) -> bool:
     return said.stored.total + said.replayed.total > 0
+
+
+def _down_nodes(outages: Sequence[Outage]) -> set[str]:
+    return {node for outage in outages for node in outage.down}
 
 
 def _extent(outages: Sequence[Outage]) -> tuple[int, int]:

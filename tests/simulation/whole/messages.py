@@ -89,9 +89,13 @@ class Claims:
         self._shows_nodes = run.options.chat.names_nodes or not self._is_balanced
         self._known_s = KNOWN_S + self._period_s
         self._uses = defaultdict[str, list[Use]](list)
+        self._failed_elsewhere = list[Use]()
+        """A rule may name the nodes of a shard that fails too, and has not paged in this incident."""
         for use in uses:
             if shard_in_chat(use.sender.user.shard) in self._shards:
                 self._uses[use.function].append(use)
+            elif use.kinds:
+                self._failed_elsewhere.append(use)
 
     def falsehoods(self, at: float) -> Iterator[Falsehood]:
         """Yield what is false if the message is read at this time."""
@@ -133,7 +137,8 @@ class Claims:
         if (since_at := self._down_since(at)) and not self._is_told(at, _is_outage):
             yield Falsehood("phase", "no outage", f"every node is down since {since_at:.0f} s")
         if incident.users:
-            for name in incident.users.names:
+            # No account can be tested in a chat that is down.
+            for name in () if self._is_told(at, _is_outage) else incident.users.names:
                 if truth := self._refutation(at, lambda use, name=name: _is_ban_of(use, name)):
                     yield Falsehood("place", f"the account {name} fails", truth)
             return
@@ -190,7 +195,12 @@ class Claims:
         ]
         places += [(("sender.node", node),) for node in rule.sender_nodes]
         places += [(("receiver.node", node),) for node in rule.receiver_nodes]
+        elsewhere = [
+            use for use in self._failed_elsewhere if at - EVIDENCE_S < use.at < at and use.kinds & kinds
+        ]
         for place in places:
+            if place and any(self._fits(use, place) for use in elsewhere):
+                continue
             if truth := self._refutation(
                 at, lambda use, place=place: use.kinds & kinds and self._fits(use, place)
             ):
@@ -277,7 +287,10 @@ class Claims:
         known_s = self._known_s if part.function == TEXT else EVIDENCE_S
         by_place = defaultdict[tuple[str, ...], list[Use]](list)
         for use in self._between(-inf, at, part.function):
-            by_place[self._known_place(use)].append(use)
+            if (
+                part.users or use.cause != BANNED or not self._run.options.chat.users
+            ):  # accounts are judged apart
+                by_place[self._known_place(use)].append(use)
         kinds = {part.kind, *part.also}
         for place, uses in by_place.items():
             times = [use.at for use in uses] + [at]
@@ -349,6 +362,21 @@ class Claims:
         if incident.function != TEXT or incident.has_stopped or "%" not in self._message.data["summary"]:
             return
         said = (incident.current if incident.current.total else incident.deliveries).share
+        # The agent's rounds may begin with any sender.
+        failing = [
+            one for shift in (0, 1 / 3, 2 / 3) for one in self._failing_rounds(at - shift * self._period_s)
+        ]
+        if not failing:
+            return  # then the phase decides
+        low, high = min(low for low, _ in failing), max(high for _, high in failing)
+        if not max(low - SHARE_ERROR, low / 3) <= said <= high + SHARE_ERROR:
+            yield Falsehood(
+                "share",
+                f"{said:.0%} fail",
+                f"{low:.0%} to {high:.0%} did in the last rounds that had failures",
+            )
+
+    def _failing_rounds(self, at: float) -> list[tuple[float, float]]:
         begins = [at - n * self._period_s for n in range(int(self._known_s / self._period_s) + 5, -3, -1)]
         failing = []
         for life in (life for host in self._run.hosts for life in host.lives):
@@ -360,15 +388,7 @@ class Claims:
             # A fault of some messages, such as the large ones, leaves clean rounds, which belong to its share.
             if any(before[1] and not this[1] for before, this in pairwise(ranges)) and failing:
                 failing.append((0.0, 0.0))
-        if not failing:
-            return  # then the phase decides
-        low, high = min(low for low, _ in failing), max(high for _, high in failing)
-        if not max(low - SHARE_ERROR, low / 3) <= said <= high + SHARE_ERROR:
-            yield Falsehood(
-                "share",
-                f"{said:.0%} fail",
-                f"{low:.0%} to {high:.0%} did in the last rounds that had failures",
-            )
+        return failing
 
     def _share_range(self, plan: Plan, from_at: float) -> tuple[float, float]:
         """Return the share of an agent's deliveries that failed in one round: without the routes that had no session, and with them."""

@@ -38,6 +38,8 @@ from tests.simulation.whole.stores import Stores
 WARM_UP_S = 15.0
 EVIDENCE_S = 45.0
 """How long after a disruption its last evidence may come: a deadline of a probe or the audit window, and the wait for a session."""
+POD_EVIDENCE_S = 120.0
+"""With pods, a failed probe waits this much longer for a restart that would explain it."""
 RECOVERY_MAX_S = 3600.0
 """The limit from the last disruption to the end of the last alert. It allows for the proof that a small loss is over."""
 STOP_MAX_S = 60.0
@@ -233,7 +235,7 @@ def _site(options: Options, clock: VirtualClock, folder: Path, nursery: trio.Nur
 
 async def _recover(run: Run) -> None:
     """Wait until no incident and no alert is open. A check after the run decides whether that took too long."""
-    await trio.sleep(EVIDENCE_S)
+    await trio.sleep(EVIDENCE_S + (POD_EVIDENCE_S if run.options.chat.access == "pods" else 0))
     with trio.move_on_after(RECOVERY_MAX_S):
         while all(host.is_running for host in run.hosts) and (  # noqa: ASYNC110 - there is no event to wait for
             run.site.internet.open_alerts() or any(host.open_incidents() for host in run.hosts)

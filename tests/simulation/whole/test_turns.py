@@ -86,9 +86,29 @@ async def lateness_and_then_loss_elsewhere(run: Run) -> None:
     await run_on(run, "s0-1", Build(dropped=1.0), 90.0)
 
 
+async def one_node_dies_when_another_returns(run: Run) -> None:
+    world = run.site.stage.world
+    for name, down_s in (("s0-1", 80.0), ("s0-2", 100.0)):
+        await world.restart(world.nodes[name], down_s, GOOD, BROKEN)
+
+
+async def outage_after_the_canaries_have_left_a_node(run: Run) -> None:
+    world = run.site.stage.world
+    nodes = world.in_service("s0")
+    broken = next(node for node in nodes if any(one.canary.sends for one in node.sessions))
+    broken.build = Build(dropped=1.0)
+    await trio.sleep(25.0)
+    world.in_service = lambda shard: [node for node in nodes if node is not broken]
+    await trio.sleep(120.0)
+    broken.build = GOOD
+    await run.source.play_kind("all down", 60.0)
+    world.in_service = lambda shard: nodes
+
+
 @pytest.mark.parametrize(
     ("script", "changes"),
     [
+        (one_node_dies_when_another_returns, {"chat": ChatShape(access="pods")}),
         (one_node_returns_before_a_reload, {"chat": ChatShape(access="pods"), "nodes": 2}),
         (loss_in_the_store_and_then_in_the_replay, {}),
         (lateness_and_then_loss_elsewhere, {}),
@@ -129,6 +149,13 @@ def test_a_node_that_has_healed_is_not_named_beside_one_that_still_fails():
             for rule in one.incident.scope.rules
         ]
         assert WARM_UP_S + 45 < max(at for at, nodes in named if "s0-2" in nodes) < WARM_UP_S + 45 + 35
+
+
+def test_an_outage_is_in_the_present_tense_although_the_canaries_have_left_a_failing_node():
+    chosen = options(agents=1, nodes=3, period_s=2.0, chat=ChatShape(access="balancer"))
+    with simulated(chosen, outage_after_the_canaries_have_left_a_node) as run:
+        down = next(one.incident for _, one in run.hosts[0].lives[0].changes if one.incident.down_shards)
+        assert (down.has_stopped, down.unreached_nodes) == (False, ())
 
 
 def test_an_agent_in_another_region_names_the_node_behind_a_balancer():
