@@ -11,6 +11,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
+import yaml
 
 from tests.deploy.control_plane import BIN, ControlPlane, Object, control_plane_running
 from tests.deploy.kustomize import KUBERNETES, build
@@ -97,6 +98,14 @@ def test_each_address_of_an_agent_in_the_configuration_leads_to_one_pod(plane, f
     urls = config["agent"]["peers"] if len(folders) > 1 else [config["probes"]["url"]]
     wanted = {(url.hostname.partition(".")[0], url.port) for url in map(urlsplit, urls)}
     wait_until(lambda: wanted <= served())
+
+
+def test_the_service_of_the_gate_leads_to_its_pod(started):
+    plane = started.new_namespace("observability")
+    for thing in yaml.safe_load_all((ROOT / "docs/howto/gate_server.yaml").read_text()):
+        plane.create(thing)
+    plane.run(*wait_until(plane.pods))
+    wait_until(lambda: any(one["endpoints"] for one in plane.all("discovery.k8s.io/v1", "EndpointSlice")))
 
 
 def test_a_cron_job_skips_a_run_while_one_is_active_and_does_not_repeat_a_failed_one(plane):
