@@ -11,6 +11,7 @@ from math import inf
 
 from canary.events import (
     ORACLE_TEXTS,
+    UNKNOWN,
     Acked,
     Alarm,
     Alive,
@@ -180,7 +181,7 @@ class LogBuilder:
                 if self._sessions.attach(event):
                     self._attached[event.node, event.build] += 1
             case Detached():
-                node = self._sessions.nodes.get(event.canary, "its node")
+                node = self._sessions.nodes.get(event.canary, UNKNOWN)
                 self._sessions.detach(event)
                 endings = self._detached.setdefault(node, {})
                 if event.violation or event.canary not in endings:
