@@ -152,7 +152,7 @@ class DiagnosedSymptom(Symptom):
         failed = [one for one in inside if one.shows(self.alarm)]
         # A heartbeat counts once at each node.
         for key in (attrgetter(f"labels.{end}.node", "due_at") for end in ("sender", "receiver") if failed):
-            # The successes after the last failure must not lower the rate. One is counted, because the row ends with a failure.
+            # The rate is that until the last failure, plus one success. Further ones would lower it for as long as the node works.
             during = {key(one) for one in inside if one.due_at <= failed[-1].due_at}
             rate = min(len(set(map(key, failed))) / (len(during) + 1), HEALED_RATE_MAX)
             last_at = dict(sorted(map(key, failed)))

@@ -271,14 +271,10 @@ class OpenIncident:
             ending.recovery.restart()
 
     def await_sessions(self, absent: Collection[CanaryName]) -> None:
-        """Let the recovery of lost sessions begin again if one of these canaries has failed. Those that have returned prove nothing for it."""
-        symptom = self.symptoms.get(Kind.DETACHED)
-        if (
-            symptom
-            and Kind.DETACHED in self._endings
-            and any(one.receiver in absent for one in symptom.affected)
-        ):
-            self._endings[Kind.DETACHED].recovery.restart()
+        """Let the recovery of lost sessions begin again while a canary that has failed is `absent`. The others prove nothing for it."""
+        symptom, ending = self.symptoms.get(Kind.DETACHED), self._endings.get(Kind.DETACHED)
+        if symptom and ending and any(route.receiver in absent for route in symptom.affected):
+            ending.recovery.restart()
 
     def recovery(self, now: float) -> str | None:
         """Return the reason to close this incident, or None if it must stay open. Call `follow_course` first."""
