@@ -54,11 +54,14 @@ class FailedCalls:
                 row.has_ended = True
 
     def since(self, began_at: float, ended_at: float) -> set[tuple[CanaryName, Aspect]]:
-        """Return the canary and the aspect of the failed calls that began and ended after these times."""
+        """Return the canary and the aspect of the calls that failed after `ended_at`.
+
+        Those that began by `began_at` are left out once the next call has worked.
+        """
         return {
             (canary, aspect)
             for (canary, aspect, _), row in self._rows.items()
-            if row.began_at > began_at and row.last_at > ended_at
+            if row.last_at > ended_at and (row.began_at > began_at or not row.has_ended)
         }
 
     def have_stopped(self, canaries: Collection[CanaryName], at: float) -> bool:

@@ -3,6 +3,7 @@
 import pytest
 
 from canary.events import Aspect, Attached, Detached, Kind, Tried
+from canary.judge.failed_calls import FailedCalls
 from tests.judge.incident.stories import OFFSET_S, Story, alone, passages
 from tests.places import own_region_per_node
 
@@ -64,3 +65,11 @@ def test_a_stale_lookup_is_the_last_failure_unless_a_lookup_has_worked_before_it
     story.play(2)
     (paged,) = story.incidents.recount(story.now + 60)
     assert paged.incident.last_failure_wall - OFFSET_S == 17
+
+
+def test_a_call_that_began_during_an_incident_keeps_it_in_doubt_until_the_next_one_works():
+    calls = FailedCalls()
+    calls.observe(Tried("ann", Aspect.READ, 5.0, 10.0, "no answer"))
+    assert calls.since(began_at=12.0, ended_at=2.0) == {("ann", Aspect.READ)}
+    calls.observe(Tried("ann", Aspect.READ, 14.0, 14.1))
+    assert calls.since(began_at=12.0, ended_at=2.0) == set()
