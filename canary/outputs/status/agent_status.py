@@ -216,9 +216,6 @@ class AgentStatus(Struct, frozen=True):
         shown = shown_state(self.incidents)
         return BLIND if shown != PAGE and self.blind_since_wall is not None else shown
 
-    def acknowledgement_of(self, incident: Incident) -> Acknowledgement | None:
-        return next((one for one in self.acknowledgements if one.is_about(incident)), None)
-
     @property
     def notes(self) -> list[str]:
         """The sentences that are shown below `text`: maintenance, acknowledged faults of agents, and what is not tested."""
