@@ -242,7 +242,7 @@ class Cluster:
 
 
 class Client:
-    """A client with one websocket. `hello` is the first event; `next` and `until` read the following ones."""
+    """A client with one websocket. `hello` is the first event; `next`, `next_event` and `until` read the following ones."""
 
     def __init__(
         self,
@@ -283,6 +283,12 @@ class Client:
     def next(self, timeout_s: float = ANSWER_WITHIN_S) -> dict[str, Any]:
         return json.loads(self.socket.recv(timeout=timeout_s))
 
+    def next_event(self, timeout_s: float = ANSWER_WITHIN_S) -> dict[str, Any]:
+        """Return the next frame that is no health check. A node sends those at any moment of a test."""
+        while (frame := self.next(timeout_s))["type"] == "health.check":
+            pass
+        return frame
+
     def until(self, **expected: Any) -> list[dict[str, Any]]:
         """Read events up to the first one with these fields, and return all that were read.
 
@@ -290,7 +296,7 @@ class Client:
         """
         read = []
         while True:
-            read.append(self.next())
+            read.append(self.next_event())
             if all(_field(read[-1], key) == value for key, value in expected.items()):
                 return read
 
@@ -299,7 +305,7 @@ class Client:
         read = []
         while True:
             try:
-                read.append(self.next())
+                read.append(self.next_event())
             except ConnectionClosed as closed:
                 return read, closed.rcvd.code if closed.rcvd else 1006
 

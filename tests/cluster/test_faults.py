@@ -6,7 +6,6 @@ from pathlib import Path
 
 import httpx
 import pytest
-from websockets.exceptions import ConnectionClosed
 
 from cluster import control
 
@@ -63,8 +62,7 @@ def states(cluster):
 def test_a_killed_node_is_down_until_it_is_healed(broken, fault, answers, connected, name):
     client = connected(broken, name("alice"), 2)
     assert fault("kill", "us-east-2")["state"] == "killed"
-    with pytest.raises(ConnectionClosed):
-        client.next()
+    assert client.close_code() == 1006
     assert not answers(2)
     assert states(broken) == {"us-east-2": "killed"}
     broken.request("heal", targets=["us-east-2"])

@@ -145,7 +145,7 @@ def test_leak_delivers_messages_to_a_client_outside_the_channel(
     assert outsider.until(message=sent)[-1]["type"] == "message.new"
     assert conversation.received_ids(conversation.far) == [sent]
     with pytest.raises(TimeoutError):
-        safe.next(SILENCE_S)
+        safe.next_event(SILENCE_S)
     assert until(lambda: conversation.log_lines("hand", message=sent, connection=outsider.connection))
 
 
@@ -245,7 +245,7 @@ def test_deaf_answers_pings_but_delivers_no_events(start_conversation):
     sent = conversation.send()
     assert conversation.received_ids(conversation.near) == [sent]
     with pytest.raises(TimeoutError):
-        conversation.far.next(SILENCE_S)
+        conversation.far.next_event(SILENCE_S)
     assert answers_ping(conversation.far)
     assert not conversation.log_lines("hand", connection=conversation.far.connection)
 

@@ -94,8 +94,7 @@ def test_a_client_in_another_region_sees_the_delay_between_regions(shared, conne
 
     def round_trip_s(client) -> float:
         began_at = time.monotonic()
-        client.socket.send("[]")
-        client.next()
+        assert client.socket.ping().wait(HANG_S)
         return time.monotonic() - began_at
 
     assert round_trip_s(far) >= 0.170
@@ -112,7 +111,7 @@ def test_a_client_behind_a_stalled_link_receives_its_messages_after_healing(shar
     try:
         message = shared.send(user, 1, channel, text="x").json()["message"]["id"]
         with pytest.raises(TimeoutError):
-            far.next(timeout_s=0.5)
+            far.next_event(timeout_s=0.5)
     finally:
         shared.events("fault", "wan", *link, "--heal")
     assert far.until(message=message)[-1]["type"] == "message.new"
