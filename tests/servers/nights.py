@@ -127,8 +127,9 @@ NIGHTS = {
     ),
     "nginx-reload": Night(behind_nginx, [Act("nginx reloaded", RELOADED, 40, set())], pages=0),
     "nginx-redis": Night(behind_nginx, [REDIS_REFUSES]),
+    # The canaries on n2 may reconnect before a page. Then only reads show the fault, after a minute.
     "nginx-frozen": Night(
-        behind_nginx, [Act("n2 frozen", N2_FROZEN, 50, SILENCE, wrong_advice=("its database",))]
+        behind_nginx, [Act("n2 frozen", N2_FROZEN, 100, SILENCE, wrong_advice=("its database",))]
     ),
     # nginx gives a node that has failed one request in 10 s, until one is complete. A websocket is not.
     "nginx-restart": Night(behind_nginx, [ALL_KILLED], heals_s=30),
