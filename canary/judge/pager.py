@@ -3,6 +3,7 @@
 The judge of the heartbeats has one `Pager`, and so has the judge of each function.
 """
 
+from collections import defaultdict, deque
 from collections.abc import Callable, Mapping, Sequence
 from math import inf
 
@@ -11,6 +12,7 @@ from msgspec.structs import replace
 from canary.config import Detection, Heartbeats
 from canary.events import (
     Alarm,
+    Aspect,
     Attached,
     Canary,
     Delayed,
@@ -40,8 +42,13 @@ from canary.judge.incident.open_incident import alarm_kind_of
 from canary.judge.incident.owner import Owner
 from canary.judge.incident.plain import PlainFailures
 
-SLOW_READ_S = 90.0
-"""Reads count as slow, and not as failing, if one has succeeded this long before the last failure. They pause for up to a minute."""
+FAILED_READS_KEPT_S = 90.0
+"""Longer than the pause of a minute that failing reads may take."""
+SLOW_SHARE_MIN = 1 / 3
+"""Reads count as slow, and not as failing, if this share of the latest failed ones did get an answer.
+
+One is not enough, because a read that hangs gets its answer at the repair. Half is too much, because the first reads give up too early.
+"""
 
 
 class Pager:
@@ -110,8 +117,8 @@ class Pager:
         self._topologies = topologies or {}
         self._wall_offset_s = owner.wall_offset_s
         self._shard_of = {canary.name: canary.shard for canary in canaries}
-        self._slow_reads: dict[str, Tried] = {}
-        """The latest one on each shard."""
+        self._failed_reads = defaultdict[str, deque[Tried]](deque)
+        """The latest ones on each shard, also those that were only slow."""
 
     def observe(self, fact: Fact) -> None:
         """Process a lookup, a renewal, a change of a session, or a delay of the agent. Other facts are ignored."""
@@ -123,8 +130,11 @@ class Pager:
             self.detector.delay(fact.at, fact.lasted_s)
         elif isinstance(fact, Tried) and fact.canary in self._shard_of:
             self._diagnosis.call(Incidents.observe, fact)
-            if fact.is_slow:
-                self._slow_reads[self._shard_of[fact.canary]] = fact
+            if fact.error and fact.aspect is Aspect.READ:
+                reads = self._failed_reads[self._shard_of[fact.canary]]
+                reads.append(fact)
+                while reads[0].at < fact.at - FAILED_READS_KEPT_S:
+                    reads.popleft()
 
     def count(self, measured: Measured) -> None:
         """Count deliveries for the shares of the failures."""
@@ -214,9 +224,12 @@ class Pager:
         """Return how long reads take, if they are the failure and do succeed."""
         if failure.kind is not Kind.UNREADABLE:
             return None
-        since_at = failure.onset_wall + failure.duration_s - self._wall_offset_s - SLOW_READ_S
-        reads = [self._slow_reads[shard] for shard in failure.shards if shard in self._slow_reads]
-        return max((read.at - read.began_at for read in reads if read.at >= since_at), default=None)
+        onset_at = failure.onset_wall - self._wall_offset_s
+        reads = [
+            read for shard in failure.shards for read in self._failed_reads[shard] if read.at >= onset_at
+        ]
+        slow_s = [read.at - read.began_at for read in reads if read.is_slow]
+        return slow_s[-1] if slow_s and len(slow_s) >= SLOW_SHARE_MIN * len(reads) else None
 
 
 def earliest(*deadlines: float | None) -> float | None:

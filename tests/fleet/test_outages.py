@@ -204,6 +204,24 @@ def test_reads_that_succeed_after_8_s_are_called_slow():
 
 
 @pytest.mark.slow
+def test_reads_that_hang_until_the_repair_are_not_called_slow():
+    async def timeline(simulation: Simulation) -> None:
+        network = simulation.network
+        await trio.sleep(8)
+        network.paths, network.broken = (HISTORY, REPLAY), NODES
+        await until(simulation.incidents, 120)
+        await trio.sleep(60)
+        network.slow_s, calls = 7.0, network.calls[HISTORY]
+        await until(lambda: network.calls[HISTORY] > calls, 90)
+        network.broken = ()
+        await trio.sleep(60)
+
+    simulation = simulate(timeline, network=Gateway)
+    assert any(call.is_slow for call in simulation.of(Tried))
+    assert {change.incident.late_s for change in simulation.incidents()} == {None}
+
+
+@pytest.mark.slow
 def test_a_failing_store_gets_no_more_reads_than_a_healthy_one_and_its_incident_resolves():
     async def timeline(simulation: Simulation) -> None:
         network = simulation.network
