@@ -34,6 +34,7 @@ from canary.judge.detector.promise import promises
 from tests.cli.virtual_time import invoke_in_virtual_time
 from tests.outputs.receiver import Receiver
 from tests.outputs.records import closed, failed, heartbeat
+from tests.ports import free_port
 from tests.proving import (
     ROOT,
     Cluster,
@@ -680,8 +681,7 @@ def test_a_second_signal_ends_a_run_without_waiting_for_verdicts(regions, tmp_pa
 
 @pytest.fixture
 def port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        return int(taken.getsockname()[1])
+    return free_port()
 
 
 @pytest.mark.slow

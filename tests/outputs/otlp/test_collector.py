@@ -32,6 +32,7 @@ from tests.outputs.collector import Collector
 from tests.outputs.collector import GrpcCollector as GrpcReceiver
 from tests.outputs.metrics.collectors import grpc_collector, http_collector
 from tests.outputs.records import failed, heartbeat
+from tests.ports import free_port
 
 ACCEPTED, REFUSED, UNAVAILABLE = ExportOutcome
 SPANS = spans_of(failed(heartbeat()), Author("demo", "laptop", "1.0"))
@@ -250,9 +251,7 @@ def test_traces_are_sent_through_the_proxy_of_the_environment(monkeypatch, recei
     """This proxy refuses connections, or does not answer."""
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_TIMEOUT", "0.3")
     with socket.create_server(("127.0.0.1", 0)) as listener, receiver() as behind:
-        proxy = f"http://127.0.0.1:{listener.getsockname()[1]}"
-        if not is_silent:
-            listener.close()
+        proxy = f"http://127.0.0.1:{listener.getsockname()[1] if is_silent else free_port()}"
         for name in ("NO_PROXY", "no_proxy", "http_proxy"):
             monkeypatch.delenv(name, raising=False)
         monkeypatch.setenv("HTTP_PROXY", proxy)

@@ -18,6 +18,7 @@ from canary.outputs.web.web_config import WebAccess
 from tests.outputs.metrics.web_configs import PASSWORD, TLS, USERS, write_certificate, written
 from tests.outputs.page.states import HEALTHY
 from tests.outputs.records import incident
+from tests.ports import free_port
 from tests.proving import HANG_S
 
 pytestmark = pytest.mark.usefixtures("mock_clock")  # it stands still, so no timeout comes before an answer
@@ -43,12 +44,10 @@ async def test_agents_are_asked_independently_and_listed_in_the_given_order(serv
     mock_clock.autojump_threshold = 0.5  # time stands still while the others answer
     monkeypatch.setenv("HTTP_PROXY", "http://127.0.0.1:1")
     monkeypatch.setenv("NO_PROXY", "127.0.0.1")
-    with socket.create_server(("127.0.0.1", 0)) as silent, socket.create_server(("127.0.0.1", 0)) as closed:
-        gone = closed.getsockname()[1]
-        closed.close()
+    with socket.create_server(("127.0.0.1", 0)) as silent:
         urls = [
             await serve(page(200, json_text(HEALTHY).encode())),
-            f"http://me:secret@127.0.0.1:{gone}",
+            f"http://me:secret@127.0.0.1:{free_port()}",
             f"http://127.0.0.1:{silent.getsockname()[1]}",
             await serve(page(200, b'{"fleet": 1}')),
             await serve({}),
