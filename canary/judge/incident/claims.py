@@ -53,9 +53,12 @@ class Claims:
     def __init__(self, kind: Kind, tolerated: float, carried: Scope) -> None:
         self._kind, self._tolerated = kind, tolerated
         self._shown: set[Conjunction] = {words for rule in carried.rules for words in rule.conjunctions}
+        self._senders: Set[str] = frozenset()
 
-    def forget(self) -> None:
+    def forget(self, earlier: Iterable[TrialRecord]) -> None:
+        """Begin again. A failure is not everywhere until each sender of the `earlier` trials has been tested."""
         self._shown.clear()
+        self._senders = {trial.route.sender for trial in earlier}
 
     def with_shown_properties(self, scope: Scope, cells: Cells, trials: Sequence[TrialRecord]) -> Scope:
         """Return `scope`, which explains `cells`. If it names properties that are not shown, return the explanation without them."""
@@ -96,6 +99,8 @@ class Claims:
 
     def _is_everywhere(self, trials: Sequence[TrialRecord]) -> bool:
         """Return True if each node has failed at each end. Without their names, that is known only if nearly all trials fail."""
+        if not self._senders <= {trial.route.sender for trial in trials}:
+            return False
         failed, ends = [trial for trial in trials if trial.shows(self._kind)], _named_ends(trials)
         return _named_ends(failed) == ends if ends else len(failed) >= MOST * len(trials)
 

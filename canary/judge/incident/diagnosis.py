@@ -80,7 +80,7 @@ class DiagnosedSymptom(Symptom):
             self._diagnosed = rule_set(self.scope)
             if self._begin_at < begin_at <= trials[-1].due_at:
                 self._begin_at = begin_at
-                self._shown.forget()  # a relapse may be anywhere
+                self._shown.forget(self._window(history, -inf))  # a relapse may be anywhere
             cells = self.rates_by_labels()
             self.located = self._shown.with_shown_properties(self.scope, cells, trials)
             shown = self._shown.shown_part(self.located, cells, trials)

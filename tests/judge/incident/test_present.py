@@ -126,6 +126,13 @@ def test_a_relapse_of_all_nodes_names_no_single_one(first):
     assert {len(scope_nodes(one.scope)) for one in relapsed} == {0}
 
 
+def test_a_relapse_of_one_node_is_not_everywhere():
+    played = night({3: [REFUSING] * 3, 15: [GOOD] * 3, 45: [GOOD, REFUSING, GOOD]}, until=55)
+    relapsed = [one.incident for one in played.incidents() if one.at > 45 and one.incident.is_failing]
+    assert not any(() in best_conjunctions(one.scope) for one in relapsed)
+    assert scope_nodes(relapsed[-1].scope) == ["us-east-2"]
+
+
 def test_reads_that_go_on_failing_keep_an_incident_from_recovering():
     plan = plan_with([], period_s=2.0)
     fleet = ProbedFleet(plan, fails(TEXT, "lost", 3, 20, "sender.node=n1"))
