@@ -6,7 +6,7 @@ A `Fault` is a failure at a place. `have_one_cause` compares two faults of the h
 When in doubt the answer is one cause, because an incident too many wakes an operator for nothing.
 """
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence, Set
 from dataclasses import dataclass, replace
 from math import inf, log
@@ -273,11 +273,16 @@ def _fault(kind: Kind, rule: Rule, place: Place, trials: Iterable[TrialRecord], 
 
 
 def usual_reason(kind: Kind, trials: Iterable[TrialRecord]) -> str:
-    """Return the most frequent error text of this kind of failure, or an empty string. Texts that `read_alike` count together."""
+    """Return the most frequent error text of this kind of failure, or an empty string. Texts that `read_alike` count together.
+
+    Of equally frequent ones it is the later. The first may only be the restart with which a faulty build arrived.
+    """
     texts = Counter(text for trial in trials if (text := trial.failed.get(kind)))
-    words = {text: tuple(_plain_words(text)) for text in texts}
-    alike = Counter(words[text] for text in texts.elements())
-    return max(texts, key=lambda text: (alike[words[text]], texts[text]), default="")
+    alike = defaultdict[tuple[str, ...], Counter[str]](Counter)
+    for text, times in texts.items():
+        alike[tuple(_plain_words(text))][text] = times
+    usual = max(reversed(alike.values()), key=Counter.total, default=None)
+    return usual.most_common(1)[0][0] if usual else ""
 
 
 def onset_of(kind: Kind, trials: Iterable[TrialRecord], loss: float, tolerated: float) -> float:
