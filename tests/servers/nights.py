@@ -119,6 +119,9 @@ NIGHTS = {
         on_synapse, [Act("all killed", lambda chat: chat.killed(*WORKERS), 25, SESSIONS, is_total=True)]
     ),
     "ejabberd-read-only": Night(on_ejabberd, [Act("PostgreSQL read-only", READ_ONLY, 50, {"stale", "lost"})]),
+    "ejabberd-database": Night(
+        on_ejabberd, [Act("PostgreSQL stopped", NO_DATABASE, 70, SILENCE)], heals_s=30
+    ),
     "ejabberd-killed": Night(on_ejabberd, [NODE_KILLED]),
     "ejabberd-split": Night(
         on_ejabberd,
@@ -129,11 +132,14 @@ NIGHTS = {
     "nginx-redis": Night(behind_nginx, [REDIS_REFUSES]),
     # The canaries on n2 may reconnect before a page. Then only reads show the fault, after a minute.
     "nginx-frozen": Night(
-        behind_nginx, [Act("n2 frozen", N2_FROZEN, 100, SILENCE, wrong_advice=("its database",))]
+        behind_nginx, [Act("n2 frozen", N2_FROZEN, 100, SILENCE, wrong_advice=("the store",))]
     ),
     # nginx gives a node that has failed one request in 10 s, until one is complete. A websocket is not.
     "nginx-restart": Night(behind_nginx, [ALL_KILLED], heals_s=30),
     "socketio-redis": Night(on_socketio, [REDIS_REFUSES]),
+    "socketio-frozen-redis": Night(
+        on_socketio, [Act("Redis frozen", frozen(lambda chat: chat.processes["redis"]), 60, SILENCE)]
+    ),
     "socketio-frozen": Night(on_socketio, [NODE_FROZEN]),
     "socketio-worse": Night(on_socketio, [NODE_KILLED, ALL_KILLED], pages=2),
     "centrifugo-redis": Night(on_centrifugo, [Act("Redis stopped", NO_REDIS, 45, SENDS | SILENCE)]),

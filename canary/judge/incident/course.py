@@ -43,6 +43,8 @@ class Ending(NamedTuple):
     """True while a trial that may have failed waits for its deadline. It would look like a relapse."""
     gap_s: float = 0.0
     """A long time between two of its failures. Twice that occurs about once in a hundred gaps."""
+    given_up_at: float = -inf
+    """When the agent stopped waiting for the trial that failed last. A lost session shows at once, a hanging send after its deadline."""
 
 
 RARE_S = 60.0
@@ -92,7 +94,11 @@ class Course:
         One that can no longer be tested, such as lateness in a chat that is down, is not present. It is not over either.
         """
         # After a repair, the kinds end within seconds of each other. The last one must not become the news.
-        if ending.last_failure_at >= min(newest_at, max(newest_at - STOPPED_S / 2, self.recovered_at)):
+        ended_at = max(ending.last_failure_at, ending.given_up_at)
+        if (
+            ending.last_failure_at >= min(newest_at, self.recovered_at)
+            and ended_at >= newest_at - STOPPED_S / 2
+        ):
             return True
         silent_max_s = STOPPED_S + max(self._schedule.period_s, 2 * ending.gap_s)
         is_recent = ending.last_failure_at > max(newest_at - silent_max_s, self.recovered_at)
@@ -131,14 +137,13 @@ class Course:
             ending.recovery.is_rolled_back = is_rolled_back
 
         latest = [one.recovery for one in endings if one.last_failure_at >= last_at - END_TOGETHER_S]
-        has_waited = now - self._seen_at >= self._wait_s()
+        quiet_s = now - max(self._seen_at, *(one.given_up_at for one in endings))
+        has_waited = quiet_s >= self._wait_s()
         has_stopped = has_waited and any(one.clean if is_rolled_back else one.has_stopped for one in latest)
         is_certain = has_stopped and not any(one.is_awaited for one in endings)
         if has_failed or not (is_certain or incident.recovering):
             is_unseen = is_unseen or (incident.has_paused and not has_failed)
-            has_paused = is_unseen or (
-                now - self._seen_at >= STOPPED_S and any(one.has_paused for one in latest)
-            )
+            has_paused = is_unseen or (quiet_s >= STOPPED_S and any(one.has_paused for one in latest))
             return replace(incident, last_failure_wall=last_wall, recovering=None, has_paused=has_paused)
         if not incident.recovering:
             self.recovered_at = now - STOPPED_S

@@ -70,6 +70,9 @@ CUT_SHORT_S = 6.0
 
 A rollback ends the sessions of a node before the deadline of its last heartbeats. They count for the duration only."""
 
+GIVEN_UP_S = 6.0
+"""A failed trial has hung for at most this long. A later verdict, such as that of a lookup, says nothing about the time in between."""
+
 UNSETTLED_MAX = 50
 """Stale lookups that are kept. Those of one audit window are needed."""
 
@@ -155,6 +158,8 @@ class Symptom:
         """When the last heartbeat that has arrived on an affected route was due."""
         self._cut_short_at = -inf
         """When the last failure was due that counts only for the duration."""
+        self._ended_at = self._given_up_at = -inf
+        """The last failure at the latest call of `ending`, and when it became known."""
         self._unsettled = deque[TrialRecord](maxlen=UNSETTLED_MAX)
         """Stale lookups during the failure. After a repair they find their messages, and so never get this kind."""
         self._rescoped_at = -inf
@@ -387,8 +392,10 @@ class Symptom:
         until_at = max(self._recovery.failed_at, self._rescoped_at) if self.alarm is Kind.LATE else inf
         stale_at = [trial.due_at for trial in self._unsettled if self._is_affected(trial)]
         last_at = max(self._last_failure_at(until_at), self._cut_short_at, *stale_at)
+        if last_at != self._ended_at:
+            self._ended_at, self._given_up_at = last_at, min(now, last_at + GIVEN_UP_S)
         is_awaited = any(one.due_at < self._arrived_at - OVERTAKEN_S for one in self._messages.values())
-        return Ending(last_at, self._recovery, is_awaited, self._long_gap_s())
+        return Ending(last_at, self._recovery, is_awaited, self._long_gap_s(), self._given_up_at)
 
     def _long_gap_s(self) -> float:
         # The second longest of the latest gaps. The longest one may be the pause before a relapse.
