@@ -15,6 +15,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from canary.events import ASPECTS, UNKNOWN, Conjunction, Kind, Labels, Literal, Rate, Scope
+from canary.judge.incident.escalation import NEARLY_ALL
 from canary.judge.incident.history import TrialRecord
 from canary.judge.incident.scope import Cells, contrast, covers, explain, matches, rated
 
@@ -34,8 +35,6 @@ CLEAR_CUT, PARTIAL = 2.7, 5.0
 """The evidence that a node needs if all its trials fail, and that any other claim needs, as logarithms. The first is two against two.
 
 Each heartbeat counts once, because a single lost one fails at all its receivers."""
-
-MOST = 0.8
 
 SAME_TIME_S = 0.05
 """Trials whose due times differ by less than this are simultaneous, such as the probes of one round."""
@@ -102,7 +101,7 @@ class Claims:
         if not self._senders <= {trial.route.sender for trial in trials}:
             return False
         failed, ends = [trial for trial in trials if trial.shows(self._kind)], _named_ends(trials)
-        return _named_ends(failed) == ends if ends else len(failed) >= MOST * len(trials)
+        return _named_ends(failed) == ends if ends else len(failed) >= NEARLY_ALL * len(trials)
 
     def _has_controls(
         self, place: Conjunction, literal: Literal, scope: Scope, trials: Sequence[TrialRecord]

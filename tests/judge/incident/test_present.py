@@ -1,11 +1,12 @@
 """An open incident describes what fails now, and afterwards its past. A whole fleet meets faults that turn into others."""
 
 from dataclasses import replace
+from itertools import count
 
 import pytest
 import trio
 
-from canary.events import Aspect, Incident, Kind, Tried
+from canary.events import UNKNOWN, Aspect, Incident, Kind, Tried
 from canary.functions import TEXT
 from canary.judge.incident.diagnosis import last_change
 from canary.outputs.briefing import is_down
@@ -14,6 +15,7 @@ from canary.outputs.briefing.suspects import best_conjunctions, scope_nodes
 from canary.testing.memory import BORN_WALL, GOOD, Build
 from tests.judge.incident.stories import Story
 from tests.judge.probed_fleet import ProbedFleet, fails, plan_with
+from tests.places import alone, one_region_per_node
 from tests.simulated import Simulation, one_shard, simulate, with_period
 
 LOCAL, SLOW, REFUSING = Build(local_fanout=True), Build(delay_s=(2.0, 2.0)), Build(refused=1.0)
@@ -107,15 +109,60 @@ def test_of_two_kinds_that_end_together_the_last_is_no_news():
     assert {len(change.incident.also) for change in story.play(15)} == {1}
 
 
+def hanging_sends(story: Story, seconds: int, every_s: int = 1) -> list[Incident]:
+    """Play a time in which each send fails 5 s after it was due."""
+    changes = []
+    for second in range(seconds):
+        for route, labels in {} if second % every_s else alone(story.places, story.builds).items():
+            story.tell(Aspect.SEND, Kind.UNACKED, route, labels, due_at=story.now - 5)
+        changes += story.play(1)
+    return [change.incident for change in changes]
+
+
+def test_hanging_sends_end_together_with_reads_that_fail_at_once():
+    story = Story(now=10.0, tries={Aspect.READ: lambda _: Kind.UNREADABLE})
+    hanging_sends(story, 10)
+    for kind in (Kind.UNACKED, Kind.UNREADABLE):
+        story.page(story.places[0].shard, 5, kind=kind)
+    hanging_sends(story, 10)
+    story.tries = {Aspect.SEND: lambda _: None}
+    assert {change.incident.kind for change in story.play(15)} == {Kind.UNACKED}
+
+
+def test_sessions_that_have_returned_are_no_pause_while_sends_still_time_out():
+    story = Story(now=10.0, tries={Aspect.SESSION: lambda _: Kind.DETACHED if story.now < 25 else None})
+    hanging_sends(story, 10)
+    for kind in (Kind.UNACKED, Kind.DETACHED):
+        story.page(story.places[0].shard, 5, kind=kind)
+    assert not any(one.has_stopped for one in hanging_sends(story, 20, every_s=4))
+
+
+@pytest.mark.parametrize(("of_seven", "places"), [(7, [()]), (6, [])])
+def test_without_names_all_nodes_are_affected_only_if_nearly_all_calls_fail(of_seven, places):
+    story = Story([replace(place, node=UNKNOWN) for place in one_region_per_node()])
+    story.builds, numbers = lambda _: UNKNOWN, count()
+    story.tries = {Aspect.READ: lambda _: Kind.UNREADABLE if next(numbers) % 7 < of_seven else None}
+    story.play(14)
+    incident = story.page(story.places[0].shard, 0, kind=Kind.UNREADABLE).incident
+    assert best_conjunctions(incident.scope) == places
+
+
+def test_of_two_equally_frequent_errors_the_later_is_quoted():
+    story = Story(tries={Aspect.SESSION: lambda _: Kind.DETACHED})
+    story.reason = lambda now: "the chat closed with 1001" if now < 2 else "no hello"
+    story.play(4)
+    assert story.page(story.places[0].shard, 0, kind=Kind.DETACHED).incident.reason == "no hello"
+
+
 @pytest.mark.parametrize(
     ("before", "total"),
     [([REFUSING, GOOD, GOOD], REFUSING), ([LOCAL] * 3, Build(dropped=1.0))],
 )
 def test_a_total_failure_inside_an_incident_pages_at_most_5_s_later_than_alone(before, total):
-    alone = night({70: [total] * 3}, until=90, period_s=5.0).incidents()[0]
+    by_itself = night({70: [total] * 3}, until=90, period_s=5.0).incidents()[0]
     inside = night({20: before, 70: [total] * 3}, until=100, period_s=5.0).incidents()
     page = next(change for change in inside if change.incident.escalations)
-    assert 70 < page.at <= alone.at + 5
+    assert 70 < page.at <= by_itself.at + 5
     assert scope_nodes(page.incident.scope) == []
 
 
