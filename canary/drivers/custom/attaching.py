@@ -421,4 +421,6 @@ def _handshake_error(status: int, text: str) -> AttachError:
     if status >= 500 or status in (408, 429):
         return Unreachable(text)
     # Action Cable answers 404 to an origin that it does not allow.
-    return WrongProtocol(f"{text}; check `preset`, `connect.path` and `connect.origin`")
+    return WrongProtocol(
+        f"{text}; if this has never worked, check `preset`, `connect.path` and `connect.origin`"
+    )

@@ -198,7 +198,7 @@ def _where(incident: Incident) -> str:
     places = place_sentences(incident.scope, incident.kind, is_over, incident.function, is_federated)
     if is_over and names_a_canary(incident.scope) and not scope_nodes(incident.scope):
         return _sentences(
-            places, "If that user has reconnected to another node, the first one may still fail."
+            places, "If a test user has reconnected to another node, the first one may still fail."
         )
     if not nodes_down or is_on_a_link(incident.scope):
         return places or in_tense("The place [is not known yet|was not found].", is_over)

@@ -5,6 +5,7 @@ from msgspec.structs import replace
 from canary.backoff import names_rate_limit
 from canary.events import Incident, Kind, Rate, Rule, Scope, Topology
 from canary.functions import TEXT
+from canary.judge.incident.escalation import NEARLY_ALL
 from canary.lists import list_text
 from canary.outputs.briefing.federation import federation_step, rooms_step
 from canary.outputs.briefing.functions import described_parts, function_wording
@@ -33,12 +34,11 @@ _BY_A_DESCRIPTION = frozenset({Kind.UNDELIVERED, Kind.LOST, Kind.UNACKED, Kind.C
 _BY_ONE_NODE = frozenset({Kind.UNDELIVERED, Kind.REJECTED, Kind.UNACKED, Kind.UNREADABLE})
 """The kinds of failure whose usual step would lead away from a single broken node, which an unknown place may be."""
 
-_BY_SHARED_PARTS = frozenset({Kind.UNDELIVERED, Kind.LATE, Kind.REJECTED, Kind.UNACKED})
+_BY_SHARED_PARTS = frozenset({Kind.UNDELIVERED, Kind.LATE, Kind.REJECTED, Kind.UNACKED, Kind.DETACHED})
 """The kinds of failure whose step names the parts that the driver's server usually has."""
 
 _DESCRIPTION_STEP = (
-    "if the description of this chat has worked before, read the chat's logs; "
-    "else look for a mistake in it with `canary check --frames`"
+    f"{SHARED_STEP}; if canary's description of this chat is new, test it with `canary check --frames`"
 )
 
 
@@ -107,11 +107,11 @@ def _step_without_deploy(incident: Incident) -> str:
     if is_down(incident) and is_federated:
         return "check that the homeservers run"
     if is_down(incident):
-        return WORDINGS[Kind.DETACHED].everywhere
+        return _with_shared_parts(WORDINGS[Kind.DETACHED].everywhere, incident.topology)
     nodes_down = [node for outage in incident.outages if not outage.is_total for node in outage.down]
     if nodes_down and is_federated:
         return f"read the logs of {names_text(nodes_down)}"
-    if nodes_down:
+    if nodes_down and incident.current.share < NEARLY_ALL:  # else the other nodes fail too
         return f"{_drain(nodes_down)}, then read {agreeing('its', 'their', nodes_down)} logs"
     if incident.function == TEXT:
         step = topology_step(

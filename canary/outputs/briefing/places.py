@@ -1,13 +1,13 @@
 """Words the scope of a failure for a briefing: the nodes by name, and equal explanations as one sentence."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 from canary.events import ASPECTS, UNKNOWN, Aspect, Conjunction, Incident, Kind, Rate, Rule, Scope
 from canary.functions import TEXT
 from canary.outputs.briefing.federation import direction_words, has_only_remote_receivers, is_between_servers
 from canary.outputs.briefing.functions import function_symptom, is_local, nouns_text
-from canary.outputs.briefing.suspects import end_nodes, explanations, is_link
-from canary.outputs.briefing.wordings import WORDINGS, in_tense, names_text
+from canary.outputs.briefing.suspects import ENDS, end_nodes, explanations, is_link, scope_nodes
+from canary.outputs.briefing.wordings import WORDINGS, agreeing, in_tense, names_text
 from canary.outputs.scope_words import REGION_RELATIONS, RELATIONS, property_words, relation_words
 from canary.outputs.text import EXPLANATIONS_MAX, one_line, percent
 
@@ -25,7 +25,7 @@ def place_sentences(
 ) -> str:
     """Return a sentence for each fault of the scope, such as `Messages sent through us-2 do not arrive`."""
     sentences = []
-    for rule in scope.rules:
+    for rule in _joined(scope.rules, kind) if function == TEXT and not is_federated else scope.rules:
         if not rule.conjunctions:
             continue
         if function == TEXT and is_federated and is_between_servers(rule, kind):
@@ -37,9 +37,29 @@ def place_sentences(
     return " ".join(dict.fromkeys(sentences))
 
 
+def _joined(rules: Sequence[Rule], kind: Kind) -> Iterator[Rule]:
+    """Yield one rule for those that differ only in the node or test user that they name. Its conditions are alternatives."""
+    alike: dict[object, list[Rule]] = {}
+    for rule in (one for one in rules if one.conjunctions):
+        keys = tuple(key for words in explanations(rule) for key, _ in words)
+        is_one_end = len(keys) == 1 and keys[0].removesuffix(".node") in ENDS and not _has_share(rule, kind)
+        alike.setdefault(keys if is_one_end else rule, []).append(rule)
+    for first, *others in alike.values():
+        if not others:
+            yield first
+            continue
+        words = tuple(sorted(one.conjunctions[0][0] for one in (first, *others)))
+        nodes = tuple(scope_nodes(Scope((first, *others), first.inside)))
+        yield Rule((words if words[0][0] in ENDS else ((words[0][0], UNKNOWN),),), first.inside, nodes, nodes)
+
+
 def is_partial(inside: Rate) -> bool:
     """Return True if only a part of the trials in a place fail, so that a sentence about it gives the share."""
     return 0 < inside.share < MOST
+
+
+def _has_share(rule: Rule, kind: Kind) -> bool:
+    return ASPECTS[kind] in (Aspect.LIVE, Aspect.SEND) and is_partial(rule.inside)
 
 
 def _sentence(clause: str) -> str:
@@ -54,10 +74,11 @@ def _end_text(rule: Rule, conjunction: Conjunction, end: str, with_noun: bool = 
     """
     values = dict(conjunction)
     nodes = end_nodes(rule, conjunction, end)
-    if end in values:
+    if users := [value for key, value in conjunction if key == end]:
         # Behind one address, other canaries may meet that node too.
-        place = f"{names_text(nodes)} (seen only" if nodes else "an unknown node (seen"
-        return f"{place} by test user {values[end]})"
+        unknown = agreeing("an unknown node", "one or more unknown nodes", users)
+        place = f"{names_text(nodes)} (seen only" if nodes else f"{unknown} (seen"
+        return f"{place} by test {agreeing('user', 'users', users)} {names_text(users)})"
     if nodes and with_noun:
         noun = "node" if len(nodes) == 1 else "nodes"
         return f"{noun} {names_text(nodes)}"
@@ -105,7 +126,7 @@ def _clause(rule: Rule, conjunction: Conjunction, kind: Kind, is_over: bool) -> 
         return f"clients {_client_words(values, senders or receivers)} {suffers}"
 
     words = ["messages", *property_words(conjunction)]
-    if ASPECTS[kind] in (Aspect.LIVE, Aspect.SEND) and is_partial(rule.inside):
+    if _has_share(rule, kind):
         words.insert(0, f"{percent(rule.inside.share)} of")
     if senders:
         words.append(f"sent through {senders}")

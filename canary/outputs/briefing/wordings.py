@@ -96,7 +96,7 @@ WORDINGS = {
     ),
     Kind.DETACHED: KindWording(
         suffers="[cannot|could not] stay connected",
-        everywhere="check that the nodes run, and any proxy in front of them",
+        everywhere="check the nodes, any proxy in front of them, and the services that they use",
         counted=DO_NOT_ARRIVE,
         is_about_clients=True,
     ),
@@ -109,7 +109,7 @@ WORDINGS = {
     ),
     Kind.UNREADABLE: KindWording(
         suffers="[cannot|could not] load earlier messages",
-        everywhere="check that the chat can read from its database",
+        everywhere="check the store of the messages, and any proxy in front of the nodes",
         effect="It is not known whether new messages are stored.",
         is_about_clients=True,
     ),
