@@ -25,7 +25,7 @@ SHARES = pytest.StashKey[list[Share]]()
 def pytest_collection(session: pytest.Session) -> bool:
     """Find the files without importing them."""
     shares = defaultdict(list)
-    for file in _files(session.perform_collect(genitems=False)):
+    for file in session.perform_collect(genitems=False):
         shares[share_of(file.nodeid)].append(file)
     session.stash[SHARES] = [shares[name] for name in sorted(shares, key=rank_of)]
     return True
@@ -43,11 +43,14 @@ def _files(nodes: Sequence[pytest.Collector | pytest.Item]) -> Iterator[pytest.M
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
-    """Keep `-m` from selecting among folders and files. It is applied to their tests later."""
+    """Replace folders by their files, and keep `-m` from selecting among these. It is applied to their tests later.
+
+    After this hook, pytest discards the fixtures in the `conftest.py` of each given folder that has not been collected.
+    """
     folders = [one for one in items if isinstance(one, pytest.Collector)]
     items[:] = [one for one in items if isinstance(one, pytest.Item)]
     yield
-    items += folders
+    items += _files(folders)
 
 
 def pytest_runtestloop(session: pytest.Session) -> bool:
