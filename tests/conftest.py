@@ -133,6 +133,13 @@ def drivers_searched_once() -> Iterator[None]:
         yield
 
 
+@pytest.fixture
+def rough_promises(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Estimate the times of alerts from few simulated losses. The usual number takes most of the time of `canary config`."""
+    monkeypatch.setattr("canary.judge.detector.promise.RUNS", 2)
+    monkeypatch.setattr("canary.judge.detector.promise.RUNS_MIN", 2)
+
+
 class ByPlace(LoadScopeScheduling):
     def _split_scope(self, nodeid: str) -> str:
         return share_of(nodeid)

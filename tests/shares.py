@@ -5,7 +5,7 @@ TOGETHER = ("tests/cluster/", "tests/sdk/")
 
 FIRST = (
     "tests/cluster/",
-    "tests/test_cli.py",
+    "tests/cli/test_on_cluster.py",
     "tests/test_agent.py",
     "tests/outputs/traces/test_exporter.py",
     "tests/judge/incident/",

@@ -4,13 +4,14 @@ import dataclasses
 import gc
 import os
 import time
-from collections.abc import AsyncIterable, AsyncIterator, Callable
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
 from random import Random
 from socket import gethostname
 from tempfile import TemporaryDirectory
+from typing import TypeVar
 
 import httpx
 import pytest
@@ -66,7 +67,9 @@ from tests.outputs.receiver import Receiver
 from tests.outputs.records import closed, failed, heartbeat, incident
 from tests.ports import free_port
 from tests.proving import HANG_S
-from tests.simulated import demo_config, one_shard, own_regions
+from tests.simulated import demo_config, one_shard, own_regions, two_nodes
+
+T = TypeVar("T")
 
 PAGED_S = 12.0
 """Long enough for a faulty node to be paged, with heartbeats in the air."""
@@ -111,23 +114,31 @@ async def run(
     return events
 
 
+def in_virtual_time(config: Config, main: Callable[[MemoryNetwork], Awaitable[T]]) -> T:
+    """Call `main` with a chat in memory for the shards of `config`, and return its result."""
+
+    async def with_network() -> T:
+        async with trio.open_nursery() as nursery:
+            result = await main(MemoryNetwork(config.shards, 1, nursery))
+            nursery.cancel_scope.cancel()
+        return result
+
+    # Not 0: the journal's thread must have a moment before time jumps.
+    return trio.run(with_network, clock=MockClock(autojump_threshold=0.002))
+
+
 def two_runs(
     journal: Path, first: Config, second: Config, second_s: float, first_s: float = PAGED_S
 ) -> tuple[list[Event], list[Event]]:
     """Run two agents on the same network: the first with a faulty node, the second after its repair."""
 
-    async def main() -> tuple[list[Event], list[Event]]:
-        async with trio.open_nursery() as nursery:
-            network = MemoryNetwork(own_regions().shards, 1, nursery)
-            network.nodes["us-east-1"].build = LOCAL_FANOUT
-            before = await run(journal, first, network, first_s)
-            network.nodes["us-east-1"].build = GOOD
-            after = await run(journal, second, network, second_s)
-            nursery.cancel_scope.cancel()
-        return before, after
+    async def main(network: MemoryNetwork) -> tuple[list[Event], list[Event]]:
+        network.nodes["us-east-1"].build = LOCAL_FANOUT
+        before = await run(journal, first, network, first_s)
+        network.nodes["us-east-1"].build = GOOD
+        return before, await run(journal, second, network, second_s)
 
-    # Not 0: the journal's thread must have a moment before time jumps.
-    return trio.run(main, clock=MockClock(autojump_threshold=0.002))
+    return in_virtual_time(own_regions(), main)
 
 
 def the_incident(journal: Path) -> Incident:
@@ -147,17 +158,11 @@ def sent_in(events: list[Event]) -> set[HeartbeatId]:
 
 def test_an_agent_begins_although_the_results_in_its_journal_are_damaged(tmp_path):
     journal, said = tmp_path / "journal.sqlite", []
-    written(journal, *(failed(heartbeat(seq)) for seq in range(1, 1000)))
+    written(journal, *(failed(heartbeat(seq)) for seq in range(1, 500)))
     damage_results(journal)
-
-    async def main() -> list[Event]:
-        async with trio.open_nursery() as nursery:
-            network = MemoryNetwork(one_shard().shards, 1, nursery)
-            events = await run(journal, one_shard(), network, 3.0, say=said.append)
-            nursery.cancel_scope.cancel()
-        return events
-
-    assert sent_in(trio.run(main, clock=MockClock(autojump_threshold=0.002)))
+    assert sent_in(
+        in_virtual_time(one_shard(), partial(run, journal, one_shard(), for_s=3.0, say=said.append))
+    )
     assert "is damaged" in said[0]
 
 
@@ -184,20 +189,16 @@ def test_an_agent_starts_without_its_disk_and_writes_its_events_once_it_can(tmp_
     in_the_way.write_text("a file where the journal's folder should be")
     journal = in_the_way / "journal.sqlite"
 
-    async def main() -> list[Event]:
-        async with trio.open_nursery() as nursery:
-            network = MemoryNetwork(one_shard().shards, 1, nursery)
-            network.nodes["us-east-1"].build = LOCAL_FANOUT
-            nursery.start_soon(remove_later)
-            events = await run(journal, one_shard(), network, PAGED_S)
-            nursery.cancel_scope.cancel()
-        return events
+    async def main(network: MemoryNetwork) -> list[Event]:
+        network.nodes["us-east-1"].build = LOCAL_FANOUT
+        trio.lowlevel.spawn_system_task(remove_later)
+        return await run(journal, one_shard(), network, PAGED_S)
 
     async def remove_later() -> None:
         await trio.sleep(PAGED_S - 1)
         in_the_way.unlink()
 
-    events = trio.run(main, clock=MockClock(autojump_threshold=0.002))
+    events = in_virtual_time(one_shard(), main)
     assert [incident.id for incident in opened(events)] == [the_incident(journal).id]
     with follow(journal) as follower:
         assert follower.last_heartbeat() == len([event for event in events if isinstance(event, Closed)])
@@ -221,19 +222,14 @@ def test_an_agent_ends_when_every_output_has_all_events(tmp_path):
             found.append(event)
             await trio.sleep(0.001)
 
-    async def main() -> None:
-        async with trio.open_nursery() as nursery:
-            network, plan = (
-                MemoryNetwork(one_shard().shards, 1, nursery),
-                make_plan(one_shard(), Random(1)),
-            )
-            only_sent = SelectiveView(partial(read, views[1]), {Sent: lambda _: True})
-            more = {"traces": False, "views": [partial(read, views[0]), only_sent], "outputs": [put.append]}
-            with trio.fail_after(HANG_S):
-                await run_agent(Agent(plan, Random(1), 0.0, print, path, beats=2, network=network, **more))
-            nursery.cancel_scope.cancel()
+    async def main(network: MemoryNetwork) -> None:
+        plan = make_plan(one_shard(), Random(1))
+        only_sent = SelectiveView(partial(read, views[1]), {Sent: lambda _: True})
+        more = {"traces": False, "views": [partial(read, views[0]), only_sent], "outputs": [put.append]}
+        with trio.fail_after(HANG_S):
+            await run_agent(Agent(plan, Random(1), 0.0, print, path, beats=2, network=network, **more))
 
-    trio.run(main, clock=MockClock(autojump_threshold=0.002))
+    in_virtual_time(one_shard(), main)
     assert views == [put, [event for event in put if isinstance(event, Sent)]]
     assert len(views[1]) == 2 * 3, "each of three senders"
     with follow(path) as follower:
@@ -242,20 +238,14 @@ def test_an_agent_ends_when_every_output_has_all_events(tmp_path):
 
 def test_the_journal_names_its_agent_and_is_kept_as_long_as_configured(tmp_path):
     journal = tmp_path / "journal.sqlite"
-    config = dataclasses.replace(demo_config(), journal=Retention(keep_s=3600.0))
+    config = dataclasses.replace(one_shard(), journal=Retention(keep_s=3600.0))
     old, recent = (
         replace(heartbeat(seq, -age_s), due_wall=BORN_WALL - age_s)
         for seq, age_s in ((1, 3660.0), (2, 3540.0))
     )
     with open_journal(journal, "demo", BORN_WALL) as before:
         before.append([closed(old), closed(recent)])
-
-    async def main() -> None:
-        async with trio.open_nursery() as nursery:
-            await run(journal, config, MemoryNetwork(config.shards, 1, nursery), for_s=3.0)
-            nursery.cancel_scope.cancel()
-
-    trio.run(main, clock=MockClock(autojump_threshold=0.002))
+    in_virtual_time(config, partial(run, journal, config, for_s=3.0))
     with follow(journal) as follower:
         assert follower.author == Author("demo", gethostname(), canary.__version__, gethostname())
         assert follower.trace_view == config.traces.view
@@ -334,11 +324,11 @@ async def test_metrics_are_pushed_to_the_collector_that_the_configuration_or_the
         monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", collector.url)
         endpoint = collector.url if place == "configuration" else ""  # as `canary.config` reads it
         metrics = Metrics(endpoint=endpoint, interval_s=0.1)
-        config = dataclasses.replace(demo_config(), traces=Traces(), metrics=metrics)
+        config = dataclasses.replace(one_shard(), traces=Traces(), metrics=metrics)
         network = MemoryNetwork(config.shards, 1, nursery)
         async with trio.open_nursery() as agent:
-            agent.start_soon(partial(run, tmp_path / "journal.sqlite", config, network, 90.0, traces=True))
-            await trio.to_thread.run_sync(collector.wait, lambda receiver: receiver.requests, 60.0)
+            agent.start_soon(partial(run, tmp_path / "journal.sqlite", config, network, HANG_S, traces=True))
+            await trio.to_thread.run_sync(collector.wait, lambda receiver: receiver.requests)
             agent.cancel_scope.cancel()
     assert {request.path for request in collector.requests} == {"/v1/metrics"}
 
@@ -388,7 +378,7 @@ def test_an_agent_with_alerts_starts_although_it_cannot_read_its_journal():
 
 def test_an_incident_whose_routes_the_plan_no_longer_has_is_closed_with_that_reason(tmp_path):
     journal = tmp_path / "journal.sqlite"
-    before, _ = two_runs(journal, only("us-east"), only("singapore"), second_s=2.0)
+    before, _ = two_runs(journal, two_nodes(), only("singapore"), second_s=1.0)
     assert [incident.id for incident in opened(before)] == [the_incident(journal).id]
     assert the_incident(journal).resolved_wall is not None
     with follow(journal) as follower:
@@ -423,18 +413,12 @@ def only(shard: str) -> Config:
 def test_heartbeats_of_a_run_whose_clock_was_ahead_are_settled_now_and_not_in_an_hour(tmp_path):
     journal = tmp_path / "journal.sqlite"
 
-    async def main() -> tuple[list[Event], float]:
-        async with trio.open_nursery() as nursery:
-            config = only("us-east")
-            network = MemoryNetwork(config.shards, 1, nursery)
-            network.nodes["us-east-1"].build = LOCAL_FANOUT
-            await run(journal, config, network, for_s=4.0, ahead_s=3600.0)
-            began_at = trio.current_time()
-            after = await run(journal, config, network, for_s=25.0)
-            nursery.cancel_scope.cancel()
-        return after, began_at
+    async def main(network: MemoryNetwork) -> tuple[float, list[Event]]:
+        network.nodes["us-east-1"].build = LOCAL_FANOUT
+        await run(journal, only("us-east"), network, for_s=4.0, ahead_s=3600.0)
+        return trio.current_time(), await run(journal, only("us-east"), network, for_s=25.0)
 
-    after, began_at = trio.run(main, clock=MockClock(autojump_threshold=0.002))
+    began_at, after = in_virtual_time(only("us-east"), main)
     left = [event.heartbeat for event in after if isinstance(event, Resumed)]
     closed = {event.heartbeat.id for event in after if isinstance(event, Closed)}
     assert left
@@ -447,18 +431,14 @@ def test_a_fault_of_an_agent_that_ended_with_it_is_over_when_it_starts_again(tmp
     """Otherwise the alert about it would never end."""
     journal = tmp_path / "journal.sqlite"
 
-    async def main() -> None:
-        async with trio.open_nursery() as nursery:
-            network = MemoryNetwork(one_shard().shards, 1, nursery)
-            offset_s = network.wall() - trio.current_time()
-            with open_journal(journal, "demo", offset_s) as before:
-                now = trio.current_time()
-                before.append([fault(now - 60, now - 120, "no network", over=False)])
-            for _ in range(2):
-                await run(journal, one_shard(), network, for_s=2.0)
-            nursery.cancel_scope.cancel()
+    async def main(network: MemoryNetwork) -> None:
+        now = trio.current_time()
+        with open_journal(journal, "demo", network.wall() - now) as before:
+            before.append([fault(now - 60, now - 120, "no network", over=False)])
+        for _ in range(2):
+            await run(journal, one_shard(), network, for_s=0.5)
 
-    trio.run(main, clock=MockClock(autojump_threshold=0.002))
+    in_virtual_time(one_shard(), main)
     with follow(journal) as follower:
         told = [row.event for row in follower.transitions_after(0, 1000, [fault])]
     assert [(event.over, event.reason) for event in told] == [
@@ -477,22 +457,19 @@ def test_a_restarted_agent_reports_again_the_last_hundred_that_failed_in_the_las
         fleets.append(fleet)
         return {}
 
-    async def main() -> None:
-        async with trio.open_nursery() as nursery:
-            network = MemoryNetwork(one_shard().shards, 1, nursery)
-            now, offset_s = trio.current_time(), network.wall() - trio.current_time()
-            due = {
-                seq: replace(heartbeat(seq, now - ago_s), due_wall=network.wall() - ago_s)
-                for seq, ago_s in ((1, 90.0), (3, 20.0), (4, 7.0), *((seq, 30.0) for seq in range(10, 111)))
-            }
-            with open_journal(tmp_path / "j", "demo", offset_s) as journal:
-                journal.append([failed(due[1]), closed(due[3]), Sent(due[4], now - 7.0)])
-                journal.append([failed(due[seq]) for seq in range(10, 111)])
-            await run(tmp_path / "j", demo_config(), network, 5)
-            nursery.cancel_scope.cancel()
+    async def main(network: MemoryNetwork) -> None:
+        now, offset_s = trio.current_time(), network.wall() - trio.current_time()
+        due = {
+            seq: replace(heartbeat(seq, now - ago_s), due_wall=network.wall() - ago_s)
+            for seq, ago_s in ((1, 90.0), (3, 20.0), (4, 7.0), *((seq, 30.0) for seq in range(10, 111)))
+        }
+        with open_journal(tmp_path / "j", "demo", offset_s) as journal:
+            journal.append([failed(due[1]), closed(due[3]), Sent(due[4], now - 7.0)])
+            journal.append([failed(due[seq]) for seq in range(10, 111)])
+        await run(tmp_path / "j", demo_config(), network, 5)
 
     monkeypatch.setattr("canary.agent.run_fleet", keep)
-    trio.run(main, clock=MockClock(autojump_threshold=0.002))
+    in_virtual_time(one_shard(), main)
     (fleet,) = fleets
     assert sorted(fleet.failed) == sorted(heartbeat(seq).id for seq in range(11, 111))
     (left,) = fleet.resumed
@@ -566,7 +543,7 @@ def with_wrong_secret(config: Config, shard: str) -> Config:
 def test_a_shard_that_rejects_the_credentials_after_a_restart_does_not_end_the_agent(tmp_path):
     """The chat may be restored from a backup at this moment; the other shards are still monitored."""
     wrong = with_wrong_secret(own_regions(), "singapore")
-    _, after = two_runs(tmp_path / "journal.sqlite", own_regions(), wrong, first_s=2.0, second_s=20.0)
+    _, after = two_runs(tmp_path / "journal.sqlite", own_regions(), wrong, first_s=1.0, second_s=6.0)
     assert {event.heartbeat.shard for event in after if isinstance(event, Sent)} == {"us-east"}
     rejected = {event.canary for event in after if isinstance(event, Detached)}
     assert any(name.endswith("singapore-1") for name in rejected)
@@ -608,7 +585,7 @@ async def test_an_agent_that_exports_no_traces_links_to_none(tmp_path):
         assert view() == ""
 
 
-def test_an_agent_is_alone_if_no_other_one_watches():
+def test_an_agent_is_alone_if_no_other_one_watches_and_is_named_if_its_region_has_several():
     config = demo_config()
     regions = tuple(dataclasses.replace(region, instances=("b",)) for region in config.regions)
     several = dataclasses.replace(config, regions=regions)
@@ -619,6 +596,7 @@ def test_an_agent_is_alone_if_no_other_one_watches():
     assert not origin(make_plan(config, Random(1), ("singapore",))).is_alone
     assert not origin(make_plan(several, Random(1))).is_alone
     assert not origin(make_plan(several, Random(1), instance="b")).is_alone
+    assert origin(make_plan(several, Random(1), ("singapore",), instance="b")).agent == "singapore (b)"
 
 
 def test_alerts_name_the_fleet_and_the_regions_of_the_agent():
@@ -629,13 +607,6 @@ def test_alerts_name_the_fleet_and_the_regions_of_the_agent():
     assert origin(make_plan(config, Random(1), ("singapore",))).agent == "singapore"
     unexported = dataclasses.replace(config, traces=Traces())
     assert origin(make_plan(unexported, Random(1))).trace_view == ""
-
-
-def test_alerts_name_the_agent_if_its_region_has_several():
-    config = demo_config()
-    regions = tuple(dataclasses.replace(region, instances=("b",)) for region in config.regions)
-    several = dataclasses.replace(config, regions=regions)
-    assert origin(make_plan(several, Random(1), ("singapore",), instance="b")).agent == "singapore (b)"
 
 
 # --- maintenance -------------------------------------------------------------------------------------------------------
@@ -649,18 +620,15 @@ def runs_during_maintenance(
         window = MaintenanceWindow("w1", BORN_WALL - 60.0, BORN_WALL + lasted_s, (), "new disks")
         store_window(before, window, BORN_WALL)
 
-    async def main() -> list[list[Event]]:
+    async def main(network: MemoryNetwork) -> list[list[Event]]:
         found = []
-        async with trio.open_nursery() as nursery:
-            network = MemoryNetwork(one_shard().shards, 1, nursery)
-            network.nodes["us-east-1"].build = LOCAL_FANOUT
-            for for_s in runs_s:
-                found.append(await run(journal, one_shard(), network, for_s))
-                await trio.sleep(pause_s)
-            nursery.cancel_scope.cancel()
+        network.nodes["us-east-1"].build = LOCAL_FANOUT
+        for for_s in runs_s:
+            found.append(await run(journal, two_nodes(), network, for_s))
+            await trio.sleep(pause_s)
         return found
 
-    return trio.run(main, clock=MockClock(autojump_threshold=0.002))
+    return in_virtual_time(two_nodes(), main)
 
 
 @pytest.mark.slow

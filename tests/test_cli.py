@@ -1,21 +1,17 @@
 """Tests the command `canary` as users run it: arguments, output and exit codes, with real sockets.
 
-Most commands run in the process of the test. At least one test of each command starts a real process.
+Most commands run in the process of the test. `tests/cli/test_on_cluster.py` has those that need a chat.
 """
 
-import http.server
 import json
-import os
 import re
-import shlex
 import signal
 import socket
 import ssl
 import tempfile
-import threading
 import time
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -30,23 +26,17 @@ from canary.cli import cli
 from canary.cli.actions.gate import _CandidateWarning
 from canary.events import Acked, Attached, CanaryName, HeartbeatId
 from canary.journal import open_journal
-from canary.judge.detector.promise import promises
 from tests.cli.virtual_time import invoke_in_virtual_time
 from tests.outputs.receiver import Receiver
 from tests.outputs.records import closed, failed, heartbeat
 from tests.ports import free_port
 from tests.proving import (
     ROOT,
-    Cluster,
     Done,
-    Json,
     canary,
     canary_running,
-    cluster_running,
     invoke,
-    wait_until,
 )
-from tests.terminal import terminal
 
 NET = 70
 SECRET = "a secret that must never be seen anywhere"
@@ -70,20 +60,6 @@ secret_env = "CHAT_SECRET"
 us-east-1 = "http://127.0.0.1:1"
 us-east-2 = "http://127.0.0.1:1"
 """
-
-
-@pytest.fixture(scope="module", autouse=True)
-def promises_simulated_once():
-    """Most configurations here differ in nothing that the times of alerts depend on. Simulating these is most of `canary config`."""
-    known = {}
-
-    def remembered(plan, random):
-        key = repr((plan.config.heartbeat, plan.config.detection, plan.routes, plan.loads))
-        return known.get(key) or known.setdefault(key, promises(plan, random))
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("canary.cli.actions.config.promises", remembered)
-        yield
 
 
 @pytest.fixture
@@ -114,40 +90,34 @@ def flat(text: str) -> str:
 # --- the configuration file -----------------------------------------------------------------------------------
 
 
-@pytest.fixture(scope="module")
-def shown_plan(tmp_path_factory: pytest.TempPathFactory) -> Done:
-    """Return the result of `canary config --details` for GOOD."""
-    path = tmp_path_factory.mktemp("config") / "regions.toml"
-    path.write_text(GOOD)
-    return on(path, "config", "--details")
+OPTIONAL = """
+[agent]
+control = ["https://example.com"]
+
+[maintenance.nightly]
+start = "02:30"
+duration = "45m"
+time_zone = "Asia/Tokyo"
+why = "backup"
+"""
 
 
-def test_config_shows_the_expected_detection_times_and_false_alarm_rates(shown_plan):
-    shown = flat(shown_plan.stdout)
+def test_config_shows_the_times_of_alerts_the_control_target_and_the_next_maintenance_in_utc(regions):
+    done = on(regions(text=GOOD + OPTIONAL), "config", "--details")
+    shown = flat(done.stdout)
     # the time for a complete loss: half a period, two more heartbeats, the pause allowance, and the time that counts as silence
     assert "all 1.9 / 2.4 5.9 / 6.4" in shown
     assert all(f"{share} " in shown for share in ("66%", "20%", "5%", "1%"))
     assert "at most one PAGE in 30 d and one SUSPECT in 1 h" in shown
-
-
-def test_config_shows_the_next_recurring_maintenance_in_utc(regions):
-    table = 'start = "02:30"\nduration = "45m"\ntime_zone = "Asia/Tokyo"\nwhy = "backup"\n'
-    path = regions(text=f"{GOOD}\n[maintenance.nightly]\n{table}")
-    done = on(path, "config", "--details")
+    assert "only while https://example.com can be reached" in shown
     assert re.search(
         r"\nplanned  \S+ 17:30:00Z to \S+ 18:15:00Z  all shards\n  backup \[nightly-\d{8}\]\n$", done.stdout
     )
-    assert on(path, "config", "--json").json["maintenance"][-1]["why"] == "backup"
 
 
-def test_config_shows_the_control_target(regions):
-    place = regions(text=GOOD + '\n[agent]\ncontrol = ["https://example.com"]\n')
-    assert "only while https://example.com can be reached" in flat(on(place, "config", "--details").stdout)
-    assert on(place, "config", "--json").json["control"] == ["https://example.com"]
-
-
+@pytest.mark.usefixtures("rough_promises")
 def test_config_prints_the_plan_as_json(regions):
-    plan = on(regions(), "config", "--json").json
+    plan = on(regions(text=GOOD + OPTIONAL), "config", "--json").json
     members = [one["name"] for one in plan["canaries"] if one["member"]]
     assert members == ["us-east-at-us-east-1", "us-east-at-us-east-2"]
     assert len(plan["routes"]) == 4
@@ -155,8 +125,10 @@ def test_config_prints_the_plan_as_json(regions):
     assert plan["false_alarms"] == {"suspect_every_s": 3600, "page_every_s": 30 * 86400}
     (promise,) = plan["promises"]
     assert (promise["shards"], promise["routes"], len(promise["flagged"])) == (["us-east"], 4, 15)
+    assert (plan["control"], plan["maintenance"][-1]["why"]) == (["https://example.com"], "backup")
 
 
+@pytest.mark.usefixtures("rough_promises")
 def test_config_shows_the_further_agents_of_a_region_and_their_usage_together(regions):
     place = regions(('watches = ["us-east"]', 'watches = ["us-east"]\ninstances = ["b"]'))
     first = flat(on(place, "config", "--details").stdout)
@@ -177,6 +149,7 @@ def test_config_shows_the_further_agents_of_a_region_and_their_usage_together(re
     ]
 
 
+@pytest.mark.usefixtures("rough_promises")
 def test_config_names_the_region_whose_agents_it_counts(regions):
     place = regions(
         (
@@ -235,6 +208,8 @@ def test_a_secret_in_the_configuration_file_is_refused_and_not_printed(regions):
         (["check", "--max-p95", "fast"], '"fast" is not a duration; write it like "500ms"'),
         (["check", "--max-p99", "0s"], "--max-p99 must be more than zero, such as 300ms"),
         (["check", "--watch", "--quiet"], "--quiet applies to a single check, not to --watch"),
+        (["check", "--quiet", "--json"], "use --quiet or --json, not both"),
+        (["alerts", "--test"], "no alert destination is configured; add a table [alerts.NAME]"),
         (["run", "--region", "mars"], "there is no region `mars`; there are us-east"),
         (["run", "--shard", "mars"], "there is no shard `mars`; there are us-east"),
         (["config", "--shard", "mars"], "there is no shard `mars`; there are us-east"),
@@ -290,50 +265,6 @@ def test_the_help_of_each_command_shows_an_example_and_the_exit_codes(command):
 # --- shards that do not answer or are another service ----------------------------------------------------------------
 
 
-class Plain(http.server.BaseHTTPRequestHandler):
-    """A web server without a chat service."""
-
-    protocol_version = "HTTP/1.1"
-    status = 404
-
-    def do_POST(self) -> None:
-        body = b"<html>a page</html>"
-        self.send_response(self.status)
-        self.send_header("content-length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, *_: object) -> None:
-        pass
-
-
-class Friendly(Plain):
-    """A web server that answers every request with 200."""
-
-    status = 200
-
-
-class Quiet(http.server.ThreadingHTTPServer):
-    daemon_threads = True
-
-    def handle_error(self, *_: object) -> None:
-        """Ignore clients that disconnect or do not use TLS."""
-
-
-@contextmanager
-def web_server(handler: type[Plain], tls: bool = False) -> Iterator[int]:
-    with Quiet(("127.0.0.1", 0), handler) as server:
-        if tls:
-            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-            trustme.CA().issue_cert("127.0.0.1").configure_cert(context)
-            server.socket = context.wrap_socket(
-                server.socket, server_side=True, do_handshake_on_connect=False
-            )
-        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
-        yield server.server_port
-        server.shutdown()
-
-
 async def busy_proxy(stream: trio.SocketStream) -> None:
     """Answer as a proxy whose chat service is down."""
     page = b"<html>a page</html>"
@@ -376,21 +307,24 @@ NOT_OURS = "does not speak Stream Chat's protocol"
 
 
 @pytest.mark.parametrize(
-    ("server", "scheme", "complaint"),
+    ("status", "has_tls", "scheme", "complaint"),
     [
-        pytest.param(partial(web_server, Plain), "http", f"{NOT_OURS}: HTTP 404", id="404"),
-        pytest.param(partial(web_server, Friendly), "http", f"{NOT_OURS}: HTTP 200", id="200"),
-        pytest.param(partial(web_server, Plain), "https", "does not speak TLS", id="no TLS"),
-        pytest.param(partial(web_server, Plain, tls=True), "https", "its certificate fails", id="own CA"),
+        pytest.param(404, False, "http", f"{NOT_OURS}: HTTP 404", id="404"),
+        pytest.param(200, False, "http", f"{NOT_OURS}: HTTP 200", id="200"),
+        pytest.param(404, False, "https", "does not speak TLS", id="no TLS"),
+        pytest.param(404, True, "https", "its certificate fails", id="own CA"),
     ],
 )
-def test_a_shard_with_another_protocol_is_reported_in_one_line(regions, server, scheme, complaint):
-    with server() as port:
-        door = f"{scheme}://127.0.0.1:{port}"
-        done = on(regions(text=GOOD.replace("http://127.0.0.1:1", door)), "check")
+def test_a_shard_with_another_protocol_is_reported_in_one_line(regions, status, has_tls, scheme, complaint):
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    trustme.CA().issue_cert("127.0.0.1").configure_cert(tls)
+    with Receiver(lambda _: status, tls=tls if has_tls else None) as server:
+        server.body = b"<html>a page</html>"
+        url = f"{scheme}://{server.url.partition('://')[2]}"
+        done = on(regions(text=GOOD.replace("http://127.0.0.1:1", url)), "check")
     assert done.code == 2
     (line,) = done.complaints
-    assert door in line
+    assert url in line
     assert complaint in line
 
 
@@ -399,13 +333,6 @@ def test_a_shard_that_does_not_answer_in_http_is_reported_in_one_line(regions):
     assert done.code == 2
     (line,) = done.complaints
     assert f"127.0.0.1:{port}/users {NOT_OURS}: its answer begins with b'SSH-2.0" in line
-
-
-def test_a_check_of_an_unreachable_shard_is_inconclusive_and_gives_the_reason(regions):
-    done = on(regions(), "check", run=invoke_in_virtual_time)
-    assert done.code == 3
-    assert "INCONCLUSIVE us-east-at-us-east-1-check has no session (and 3 more)" in flat(done.stdout)
-    assert "no answer from http://127.0.0.1:1/users" in flat(done.stdout)
 
 
 @pytest.mark.parametrize(
@@ -438,14 +365,10 @@ def test_a_rehearsal_whose_address_is_in_use_is_reported_in_one_line(regions, tm
 # --- journals --------------------------------------------------------------------------------------------------------
 
 
-def run_with_journal(path: Path, journal: Path) -> Done:
-    return on(path, "run", "--for", "1s", "--journal", journal)
-
-
 def test_a_journal_that_cannot_be_written_is_reported_in_one_line(regions, tmp_path):
     (tmp_path / "file").write_text("in the way of a directory")
     journal = tmp_path / "file" / "journal.sqlite"
-    done = run_with_journal(regions(), journal)
+    done = on(regions(), "run", "--for", "1s", "--journal", journal)
     assert done.code == 2
     assert done.complaints == [f"cannot write the journal {journal}: File exists"]
 
@@ -488,180 +411,6 @@ def test_an_unknown_heartbeat_is_reported_in_one_line(journal, tmp_path):
     assert invoke("trace", cwd=tmp_path / "..").code == 2
 
 
-# --- a real shard ----------------------------------------------------------------------------------------------------
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Yield a cluster with one region of three nodes."""
-    place = tmp_path_factory.mktemp("cli") / "cluster"
-    with cluster_running(place, NET, "--regions", "us-east", "--nodes", 3) as cluster:
-        yield cluster
-
-
-def at(
-    cluster: Cluster, path: Path, *words: object, run: Callable[..., Done] = invoke, **options: Any
-) -> Done:
-    return run(*words, "--config", path, secret=cluster.secret, **options)
-
-
-def test_a_check_of_a_healthy_shard_measures_every_route_and_exits_with_0(cluster):
-    path = cluster.config("[heartbeat]", f'deadline = "{DEADLINE_S:g}s"')
-    done = at(cluster, path, "check", "--json", run=canary)
-    assert done.code == 0
-    assert done.json["health"] == "healthy"
-    assert (
-        done.json["heartbeats"] == done.json["delivered"] == 2 * 9
-    )  # two heartbeats of each sender, on nine routes
-    assert {(cell["sender_node"], cell["receiver_node"]) for cell in done.json["cells"]} == {
-        (f"us-east-{sender}", f"us-east-{receiver}") for sender in (1, 2, 3) for receiver in (1, 2, 3)
-    }
-    assert done.stderr == ""
-    assert done.json["took_s"] < DEADLINE_S, "the check waited although all heartbeats had arrived"
-
-
-def test_a_quiet_check_of_a_healthy_shard_prints_nothing_and_writes_its_report(cluster, tmp_path):
-    """Cron runs commands without a terminal and mails everything that they print."""
-    report = tmp_path / "check.xml"
-    done = at(cluster, cluster.config(), "check", "--quiet", "--junit", report, TMPDIR=str(tmp_path))
-    assert (done.code, done.stdout, done.stderr) == (0, "", "")
-    assert (
-        'tests="10" failures="0" errors="0" skipped="0"' in report.read_text()
-    )  # nine cells and the diagnosis
-    assert list(tmp_path.iterdir()) == [report]
-
-
-@pytest.mark.slow
-def test_a_check_on_a_terminal_shows_progress_and_then_only_the_result(cluster):
-    with terminal("check", "--config", cluster.config()) as shown:
-        assert shown.wait_ended() == 0
-    during, result = shown.text.rsplit("shard us-east", 1)
-    assert "attached 0 of 6 canaries" in during
-    assert "waiting: us-east-at-us-east-1-check: no answer yet" in during
-    assert "of 18 deliveries in time" in during
-    assert "heartbeats delivered" not in result
-    assert "HEALTHY  Every delivery was in time" in result
-
-
-@pytest.mark.slow
-def test_sigterm_ends_a_check_and_deletes_its_temporary_files(cluster, tmp_path):
-    place = tmp_path / "temporary"
-    place.mkdir()
-    environ = {"TMPDIR": str(place)}
-    with canary_running(
-        "check", "--config", cluster.config(), out=tmp_path / "out", environ=environ
-    ) as check:
-        wait_until(lambda: list(place.glob("canary-check-*/journal.sqlite")))
-        assert check.end(signal.SIGTERM) == 130
-    assert list(place.iterdir()) == []
-
-
-@pytest.mark.slow
-def test_a_check_above_its_latency_limit_exits_with_4_and_keeps_the_trace(cluster, tmp_path, monkeypatch):
-    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    done = at(cluster, cluster.config(), "check", "--max-p95", "0.1ms", "--json")
-    assert (done.code, done.json["health"]) == (4, "slow")
-    (latency,) = done.json["latencies"]
-    assert latency["latency_ms"] > latency["limit_ms"] == 0.1
-    assert latency["deliveries"] >= latency["deliveries_min"] == 20
-    _, _, command = done.json["next_step"].partition("See its trace: canary ")
-    assert "DELIVERED" in invoke(*shlex.split(command)).stdout
-
-
-@pytest.mark.slow
-def test_ctrl_c_ends_a_check_and_prints_what_is_known(cluster):
-    with terminal("check", "--heartbeats", 1000, "--config", cluster.config()) as shown:
-        wait_until(lambda: re.search(r"[1-9]\d* of 9000 deliveries in time", shown.text))
-        shown.press_ctrl_c()
-        assert shown.wait_ended() == 130
-        known = r"INCONCLUSIVE Interrupted: [1-9]\d* of 9000 deliveries were judged, all in time\."
-        wait_until(lambda: re.search(known, flat(shown.text)))
-
-
-@pytest.mark.slow
-def test_an_interrupted_check_prints_json_too(cluster, tmp_path):
-    words = ["check", "--heartbeats", 1000, "--json", "--config", cluster.config()]
-    with canary_running(*words, out=tmp_path / "out", environ={"TMPDIR": str(tmp_path)}) as check:
-        wait_until(lambda: list(tmp_path.glob("canary-check-*/journal.sqlite")))
-        assert check.end(signal.SIGINT) == 130
-    result = json.loads(check.out.read_text())
-    assert (result["interrupted"], result["health"]) == (True, "inconclusive")
-
-
-@pytest.mark.slow
-def test_a_repeated_check_shows_one_table_and_ends_with_a_summary(cluster):
-    with terminal("check", "--watch", "--config", cluster.config()) as shown:
-        wait_until(lambda: "2 checks since" in shown.text)
-        shown.press_ctrl_c()
-        assert shown.wait_ended() == 0
-        summary = r"HEALTHY Every delivery was in time, on every route \(18 of 18\)\. \d checks since [\d:]+Z: \d healthy\.$"
-        wait_until(lambda: re.search(summary, flat(shown.text)))
-
-
-def test_a_wrong_secret_is_reported_in_one_line(cluster, tmp_path):
-    wrong = tmp_path / "secret"
-    wrong.write_text(SECRET)
-    done = at(cluster, cluster.config(secret_file=wrong), "check")
-    assert done.code == 2
-    (line,) = done.complaints
-    assert "the secret of shard `us-east` is not the one of this `api_key`" in line
-    assert SECRET not in line
-
-
-@pytest.mark.parametrize(
-    ("hours", "complaint"),
-    [
-        pytest.param(-2, "this machine's clock is slow by an hour or more: set it", id="expired"),
-        pytest.param(2, "this machine's clock is fast: set it", id="not yet valid"),
-    ],
-)
-def test_an_expired_token_is_reported_as_a_wrong_clock_of_this_machine(
-    cluster, monkeypatch, hours, complaint
-):
-    """Tokens are created when they are needed, so only a wrong clock causes an expired one."""
-    real = time.time
-    monkeypatch.setattr(time, "time", lambda: real() + hours * 3600)
-    done = at(cluster, cluster.config(), "check")
-    assert done.code == 2
-    (line,) = done.complaints
-    assert complaint in line
-
-
-@pytest.mark.slow
-def test_a_check_of_a_shard_with_a_dead_node_fails_and_names_the_clients_without_a_session(cluster):
-    path = cluster.config()
-    os.kill(cluster.nodes("us-east")["us-east-3"]["pid"], signal.SIGKILL)
-    try:
-        done = at(cluster, path, "check", "--json")
-    finally:
-        cluster.order("deploy", "--build", "good-1", "--pause", "0s")
-    assert done.code == 1
-    assert done.json["health"] == "failing"
-    assert list(done.json["troubles"]) == ["us-east-at-us-east-3-check", "us-east-outside-us-east-3-check"]
-    assert "us-east-at-us-east-3-check has no session" in done.json["diagnosis"]
-    assert done.json["silent_nodes"] == [{"shard": "us-east", "node": "us-east-3"}]
-    assert "unknown" not in {cell["receiver_node"] for cell in done.json["cells"]}
-    assert done.json["delivered"] >= 2 * 4  # between the two nodes that are alive
-
-
-@pytest.mark.slow
-def test_a_repeated_check_exits_with_the_worst_result(cluster, tmp_path):
-    with canary_running(
-        "check", "--watch", "--json", "--config", cluster.config(), out=tmp_path / "out"
-    ) as check:
-
-        def results() -> list[Json]:
-            return [json.loads(line) for line in check.out.read_text().split("\n")[:-1]]
-
-        wait_until(lambda: any(result["health"] == "healthy" for result in results()))
-        cluster.order("deploy", "--build", "local-fanout", "--pause", "0s")
-        try:
-            wait_until(lambda: results()[-1]["health"] == "failing")
-        finally:
-            cluster.order("deploy", "--build", "good-1", "--pause", "0s")
-        assert check.end(signal.SIGINT) == 1
-
-
 @pytest.mark.slow
 def test_a_second_signal_ends_a_run_without_waiting_for_verdicts(regions, tmp_path):
     """After the first signal the run waits for the verdicts on open heartbeats."""
@@ -679,18 +428,14 @@ def test_a_second_signal_ends_a_run_without_waiting_for_verdicts(regions, tmp_pa
 # --- the HTTP endpoint of an agent -----------------------------------------------------------------------------------------
 
 
-@pytest.fixture
-def port() -> int:
-    return free_port()
-
-
 @pytest.mark.slow
 def test_an_agent_whose_shard_is_down_is_healthy_and_ready_and_serves_metrics_of_the_failure(
-    regions, tmp_path, port
+    regions, tmp_path
 ):
     """If it were unhealthy, it would be restarted, or no longer scraped, just when its metrics show a failure."""
     words = ["run", "--json", "--config", regions(), "--journal", tmp_path / "journal.sqlite"]
     environ = {"CHAT_SECRET": SECRET}
+    port = free_port()
     listening = ("--listen", f"127.0.0.1:{port}")
     with canary_running(*words, *listening, out=tmp_path / "run.jsonl", environ=environ) as running:
         running.wait_event("skipped")
@@ -777,72 +522,19 @@ def test_invalid_options_of_a_gate_are_refused(regions, words, complaint):
     assert complaint in flat(done.stderr)
 
 
-@pytest.mark.slow
-def test_a_gate_that_rolls_back_keeps_its_journal_and_names_the_command_for_a_trace(cluster, tmp_path):
-    path = cluster.config()
-    cluster.order("deploy", "--build", "local-fanout", "--node", "us-east-2", "--pause", "0s")
-    try:
-        words = ["gate", "--candidate", "local-fanout", "--journal", tmp_path / "gate.sqlite"]
-        done = at(cluster, path, *words)
-    finally:
-        cluster.order("deploy", "--build", "good-1", "--pause", "0s")
-    assert done.code == 1, done.stdout
-    named = [line.split() for line in done.stdout.splitlines() if line.startswith("its trace: canary trace ")]
-    shown = [invoke(*words[3:]) for words in named]
-    assert any("UNDELIVERED" in one.stdout for one in shown), done.stdout
-
-
 def test_a_gate_without_a_reachable_shard_is_inconclusive_after_its_timeout(regions, tmp_path):
     report = tmp_path / "gate.xml"
-    done = on(
-        regions(),
-        "gate",
-        "--candidate",
-        "x",
-        "--timeout",
-        "2s",
-        "--json",
-        "--junit",
-        report,
-        run=invoke_in_virtual_time,
-    )
-    assert done.code == 3
-    assert (done.json["answer"], done.json["reason"], done.json["exit"]) == (
-        "inconclusive",
-        "no-candidate",
-        3,
-    )
+    words = ["gate", "--candidate", "x", "--timeout", "2s", "--json", "--junit", report]
+    done = on(regions(), *words, run=invoke_in_virtual_time)
+    assert done.code == done.json["exit"] == 3
+    assert (done.json["answer"], done.json["reason"]) == ("inconclusive", "no-candidate")
     assert done.json["took_s"] >= 2
     assert 'error type="no-candidate"' in report.read_text()
 
 
-@pytest.mark.slow
-def test_a_gate_promotes_a_good_build_on_the_real_cluster(cluster, tmp_path):
-    """A loss of 20 % is ruled out quickly."""
-    report = tmp_path / "gate.xml"
-    words = ["gate", "--candidate", "good-1", "--exclude-loss", "20%", "--junit", report, "--json"]
-    done = at(cluster, cluster.config(), *words, run=canary)
-    assert done.code == 0
-    assert (done.json["answer"], done.json["reason"]) == ("promote", "loss-excluded")
-    assert {(path["stratum"]["accepted"], path["stratum"]["same_node"]) for path in done.json["strata"]} == {
-        ("good-1", True),
-        ("good-1", False),
-    }
-    assert 'failures="0" errors="0" skipped="1"' in report.read_text(), "no build to compare the latency with"
-
-
 def test_a_report_that_cannot_be_written_does_not_change_the_exit_code(regions):
-    done = on(
-        regions(),
-        "gate",
-        "--candidate",
-        "x",
-        "--timeout",
-        "1s",
-        "--junit",
-        "/nowhere/gate.xml",
-        run=invoke_in_virtual_time,
-    )
+    words = ["gate", "--candidate", "x", "--timeout", "1s", "--junit", "/nowhere/gate.xml"]
+    done = on(regions(), *words, run=invoke_in_virtual_time)
     assert done.code == 3
     assert done.complaints == ["cannot write /nowhere/gate.xml: No such file or directory"]
     assert done.stdout.splitlines()[-1].startswith("INCONCLUSIVE: no heartbeat passed a node that runs x")
@@ -893,16 +585,13 @@ def test_alert_destinations_are_listed_without_their_urls(regions):
     assert (done.code, done.stdout) == (0, "hook: webhook\nchat: slack\n")
 
 
-def test_alerts_without_a_destination_is_an_error_with_the_remedy(regions):
-    done = on(regions(), "alerts", "--test")
-    assert done.code == 2
-    assert "no alert destination is configured; add a table [alerts.NAME]" in done.stderr
-
-
-def test_config_needs_the_secrets_of_alert_destinations_and_check_does_not(regions):
+def test_config_needs_the_secrets_of_alert_destinations_and_a_check_of_an_unreachable_shard_does_not(regions):
     place = regions(text=ALERTED.replace("{url}", "http://127.0.0.1:1"))
     assert "the environment variable CHAT is not set" in on(place, "config").stderr
-    assert "CHAT" not in on(place, "check", run=invoke_in_virtual_time).stderr
+    done = on(place, "check", run=invoke_in_virtual_time)
+    assert (done.code, "CHAT" in done.stderr) == (3, False)
+    assert "INCONCLUSIVE us-east-at-us-east-1-check has no session (and 3 more)" in flat(done.stdout)
+    assert "no answer from http://127.0.0.1:1/users" in flat(done.stdout)
 
 
 @pytest.mark.slow
@@ -951,12 +640,6 @@ def test_a_check_without_a_temporary_directory_names_the_remedy(regions, monkeyp
         "canary: cannot write a temporary directory (No such file or directory); "
         "set TMPDIR, or name a file with --journal\n"
     )
-
-
-def test_a_check_refuses_quiet_together_with_json(regions):
-    done = on(regions(), "check", "--quiet", "--json")
-    assert done.code == 2
-    assert "use --quiet or --json, not both" in done.stderr
 
 
 def test_a_quiet_check_that_is_not_healthy_prints_only_the_diagnosis_and_the_next_step(regions):

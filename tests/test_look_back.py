@@ -1,6 +1,7 @@
 """`canary incidents ID` and `canary report` as a user runs them."""
 
 import sqlite3
+import webbrowser
 from contextlib import closing
 from pathlib import Path
 
@@ -10,7 +11,7 @@ from canary.journal import follow, open_journal
 from tests.journal.several_agents import outage_away, write
 from tests.outputs.records import WALL_OFFSET_S, closed, heartbeat
 from tests.outputs.report.outages import VIEW, export_all, outage_journal
-from tests.proving import canary, invoke
+from tests.proving import invoke
 
 
 @pytest.fixture
@@ -27,21 +28,18 @@ def calm(tmp_path: Path) -> Path:
     return path
 
 
-def test_the_page_is_opened_in_the_browser(journal, tmp_path):
-    browser = tmp_path / "browser"
-    browser.write_text(f'#!/bin/sh\necho "$1" > {tmp_path}/opened\n')
-    browser.chmod(0o755)
-    done = canary("report", "--open", "--journal", journal, cwd=tmp_path, BROWSER=str(browser))
-    assert done.code == 0, done.stderr
-    assert done.complaints[1:] == ["Written to report.html."]
+def test_the_page_is_opened_in_the_browser_or_else_its_path_is_shown(journal, tmp_path, monkeypatch):
+    script = tmp_path / "browser"
+    script.write_text(f'#!/bin/sh\necho "$1" > {tmp_path}/opened\n')
+    script.chmod(0o755)
+    for program, said in (
+        (script, "Written to report.html."),
+        ("false", f"No browser was found. Open {tmp_path}/report.html"),
+    ):
+        monkeypatch.setattr(webbrowser, "open", webbrowser.GenericBrowser(str(program)).open)
+        done = invoke("report", "--open", "--journal", journal, cwd=tmp_path)
+        assert (done.code, done.complaints[1:]) == (0, [said])
     assert (tmp_path / "opened").read_text() == f"{(tmp_path / 'report.html').as_uri()}\n"
-
-
-def test_a_machine_without_a_browser_shows_the_path_of_the_page(journal, tmp_path, monkeypatch):
-    monkeypatch.setattr("webbrowser.open", lambda _: False)
-    done = invoke("report", "--open", "--journal", journal, cwd=tmp_path)
-    assert done.code == 0, done.stderr
-    assert done.complaints[1:] == [f"No browser was found. Open {tmp_path}/report.html"]
 
 
 def test_a_report_covers_the_selected_incident_or_period(journal, calm, tmp_path):

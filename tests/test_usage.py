@@ -17,6 +17,8 @@ from canary.usage import usage_of
 from tests.proving import invoke
 from tests.simulated import one_shard, simulate
 
+pytestmark = pytest.mark.usefixtures("rough_promises")
+
 NODES = [f"n{number}=http://127.0.0.{number}:1" for number in (1, 2, 3)]
 OFFLINE = ("--offline", "--driver", "stream", "--api-key", "key", "--secret-env", "SECRET")
 INIT = ("init", *NODES, *OFFLINE)

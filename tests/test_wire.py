@@ -5,9 +5,10 @@ import unicodedata
 from hashlib import blake2b
 from itertools import product
 from math import inf
+from string import ascii_lowercase, digits
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec import structs
 
@@ -24,8 +25,7 @@ from canary.events import (
 )
 
 FLEET = "drill"
-unhurried = settings(deadline=None, max_examples=60, suppress_health_check=[HealthCheck.too_slow])
-"""No deadline, because the machine may run other test suites too."""
+thorough = settings(max_examples=3 * settings().max_examples)
 HEARTBEAT = Heartbeat(
     id=wire.heartbeat_id("e1", "us-east-1", 42),
     sender=CanaryName("us-east-1"),
@@ -35,7 +35,7 @@ HEARTBEAT = Heartbeat(
     due_wall=1607513280.25,
 )
 
-names = st.from_regex(r"[a-z0-9]([a-z0-9-]{0,20}[a-z0-9])?", fullmatch=True)
+names = st.text(ascii_lowercase + digits + "-", min_size=1, max_size=22)
 SHAPES = [Shape("c:h", size, text) for size, text in product(("small", "large"), ("ascii", "unicode"))]
 heartbeats = st.builds(
     lambda epoch, sender, shard, seq, at, wall, shape: Heartbeat(
@@ -110,32 +110,23 @@ def test_unicode_texts_have_several_scripts_and_are_normalised():
     assert {len(letter.encode()) for letter in text} == {1, 2, 3, 4}
 
 
-@unhurried
-@given(heartbeats)
-def test_an_encoded_heartbeat_is_recognised_as_intact(heartbeat):
-    assert wire.recognise(message(heartbeat), FLEET) == wire.Recognised(heartbeat.id, intact=True)
-
-
-@unhurried
-@given(heartbeats, jsons)
-def test_fields_that_the_shard_adds_to_the_message_are_ignored(heartbeat, extra):
-    answered = {**message(heartbeat), "created_at": extra, "html": extra, "user": extra}
-    assert wire.recognise(answered, FLEET) == wire.Recognised(heartbeat.id, intact=True)
-
-
-@unhurried
-@given(heartbeats, st.randoms(use_true_random=False))
-def test_the_order_of_fields_does_not_matter(heartbeat, random):
+@thorough
+@given(heartbeats, jsons, st.randoms(use_true_random=False))
+def test_a_heartbeat_is_intact_in_any_order_of_its_fields_and_beside_those_of_the_shard(
+    heartbeat, extra, random
+):
     encoded = message(heartbeat)
     items = list(encoded[wire.FIELD].items())
     random.shuffle(items)
-    assert wire.recognise({**encoded, wire.FIELD: dict(items)}, FLEET).intact
+    answered = {**encoded, wire.FIELD: dict(items), "created_at": extra, "html": extra, "user": extra}
+    for received in (encoded, answered):
+        assert wire.recognise(received, FLEET) == wire.Recognised(heartbeat.id, intact=True)
 
 
 ALTERABLE = ["version", "seq", "period_ms", "due_ns", "traceparent", "digest"]
 
 
-@unhurried
+@thorough
 @given(st.sampled_from(["id", "text"]), st.text())
 def test_a_changed_id_or_text_is_detected(field, value):
     altered = message()
@@ -145,7 +136,7 @@ def test_a_changed_id_or_text_is_detected(field, value):
     assert wire.recognise(altered, FLEET) == wire.Recognised(altered["id"], intact=False)
 
 
-@unhurried
+@thorough
 @given(st.sampled_from(ALTERABLE), jsons)
 def test_a_changed_field_is_detected(field, value):
     altered = message()
@@ -162,7 +153,7 @@ def test_a_missing_field_is_detected(field):
     assert wire.recognise(altered, FLEET) == wire.Recognised(HEARTBEAT.id, intact=False)
 
 
-@unhurried
+@thorough
 @given(st.text(min_size=1).filter(lambda name: name not in message()[wire.FIELD]), jsons)
 def test_an_additional_field_is_detected(field, value):
     altered = message()
@@ -187,19 +178,19 @@ def test_only_a_heartbeat_of_this_fleet_has_a_due_time():
     assert wire.due_wall(message(), "another") == wire.due_wall({}, FLEET) == inf
 
 
-@unhurried
+@thorough
 @given(jsons)
 def test_an_invalid_due_time_raises_nothing(due):
     assert isinstance(wire.due_wall({wire.FIELD: {"fleet": FLEET, "due_ns": due}}, FLEET), float)
 
 
-@unhurried
+@thorough
 @given(jsons, jsons, jsons)
 def test_invalid_messages_are_not_recognised_and_raise_nothing(name, text, body):
     assert wire.recognise({"id": name, "text": text, wire.FIELD: body}, FLEET) is None
 
 
-@unhurried
+@thorough
 @given(jsons, st.dictionaries(st.text(), jsons))
 def test_an_invalid_message_of_this_fleet_is_not_intact_and_raises_nothing(text, body):
     junk = {"id": "e1.x.1", "text": text, wire.FIELD: {**body, "fleet": FLEET}}
@@ -411,8 +402,8 @@ def test_a_heartbeat_with_impossible_fields_has_no_origin(changed: dict):
     assert wire.read_origin(wire.Recognised(HeartbeatId("e1.42"), True, message()[wire.FIELD])) is None
 
 
-@unhurried
-@given(st.text(max_size=60) | st.from_regex(r"[0-9a-z ;%-]{0,60}", fullmatch=True))
+@thorough
+@given(st.text(max_size=60) | st.text(ascii_lowercase + digits + " ;%-", max_size=60))
 def test_any_text_in_place_of_a_report_is_read_or_ignored(text: str):
     read = wire.read_origin(wire.Recognised(HEARTBEAT.id, True, {**message()[wire.FIELD], "report": text}))
     assert read is not None

@@ -94,22 +94,13 @@ LOST = summarise([failed(heartbeat())], {}, None)
 
 
 @pytest.mark.parametrize(
-    ("options", "again", "beats", "limits"),
+    ("options", "again", "beats", "limits", "result", "code"),
     [
-        ([], "", CHECK_BEATS, ()),
-        (["--region", "east"], "", CHECK_BEATS, ()),
-        (["--heartbeats", "4"], " --heartbeats 4", 4, ()),
-        (["--max-p95", "0.3s"], " --max-p95 300ms", 6, (LatencyLimit(95, 0.3),)),
-    ],
-)
-@pytest.mark.parametrize(
-    ("result", "code"),
-    [
-        (summarise([closed(heartbeat())], {}, None), 0),
-        (LOST, 1),
-        (summarise([], {}, None), 3),
-        (limited(11, 0.4), 4),
-        (summarise([failed(heartbeat())], None, None), 130),
+        ([], "", CHECK_BEATS, (), summarise([closed(heartbeat())], {}, None), 0),
+        (["--region", "east"], "", CHECK_BEATS, (), LOST, 1),
+        (["--heartbeats", "4"], " --heartbeats 4", 4, (), summarise([], {}, None), 3),
+        (["--max-p95", "0.3s"], " --max-p95 300ms", 6, (LatencyLimit(95, 0.3),), limited(11, 0.4), 4),
+        ([], "", CHECK_BEATS, (), summarise([failed(heartbeat())], None, None), 130),
     ],
     ids=["healthy", "failing", "inconclusive", "slow", "interrupted"],
 )

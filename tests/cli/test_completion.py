@@ -61,10 +61,12 @@ def in_fish(place: Path, line: str) -> list[str]:
     ]
 
 
-SHELLS = [
-    pytest.param(in_bash, id="bash"),
-    pytest.param(in_fish, marks=pytest.mark.e2e, id="fish"),
-]
+def in_process(place: Path, line: str) -> list[str]:
+    asked = {"_CANARY_COMPLETE": "bash_complete", "COMP_WORDS": line, "COMP_CWORD": str(line.count(" "))}
+    return [one.removeprefix("plain,") for one in invoke(cwd=place, **asked).stdout.split()]
+
+
+FISH = pytest.param(in_fish, marks=pytest.mark.e2e)
 
 
 @pytest.mark.parametrize(
@@ -89,17 +91,16 @@ SHELLS = [
     ],
 )
 def test_the_tab_key_completes_a_word(place, line, offered):
-    asked = {"_CANARY_COMPLETE": "bash_complete", "COMP_WORDS": line, "COMP_CWORD": str(line.count(" "))}
-    assert {one.removeprefix("plain,") for one in invoke(cwd=place, **asked).stdout.split()} == offered
+    assert set(in_process(place, line)) == offered
 
 
-@pytest.mark.parametrize("complete", SHELLS)
+@pytest.mark.parametrize("complete", [in_bash, FISH])
 def test_a_shell_passes_the_whole_line(complete: Callable[[Path, str], list[str]], place):
     assert complete(place, "canary check --config other.toml --shard ") == ["mars"]
     assert complete(place, "canary check --config nowhere.toml --shard ") == []
 
 
-@pytest.mark.parametrize("complete", SHELLS)
+@pytest.mark.parametrize("complete", [in_process, FISH])
 def test_the_tab_key_completes_the_example_heartbeats_of_incidents_and_their_trace_ids(complete, place):
     opened = incident()
     with open_journal(place / "canary.sqlite", "test", WALL_OFFSET_S) as journal:

@@ -35,6 +35,7 @@ def test_twenty_shards_with_the_usual_warnings_fit_a_terminal_of_80_by_24(tmp_pa
     assert "Warning: No control target is set" in words
 
 
+@pytest.mark.usefixtures("rough_promises")
 def test_the_details_of_a_complete_configuration_have_each_function_and_no_warning(tmp_path):
     more = '[agent]\ncontrol = ["https://example.com"]\n[alerts.oncall]\nkind = "alertmanager"\nurl = "http://127.0.0.1:1"\n'
     (tmp_path / "regions.toml").write_text(fleet_text(1) + more)

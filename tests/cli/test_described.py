@@ -37,9 +37,6 @@ class Network(OddNetwork):
         self.websocket = self._servers[host].serve if self._servers else self.websocket
         return await super().dial(host, port)
 
-    def for_shard(self, _):
-        return self
-
 
 async def checked(nursery, server, description=PHOENIX, at=None):
     """Return the diagnosis of a spot check. `server` serves all three nodes, except the hosts in `at`."""
@@ -60,7 +57,12 @@ async def checked(nursery, server, description=PHOENIX, at=None):
 async def test_a_check_suggests_the_key_that_mends_it(nursery, autojump_clock, trait, value, advice, remedy):
     server = PhoenixServer()
     setattr(server, trait, value)
-    assert re.match(f"FAILING.*{advice}", await checked(nursery, server), re.DOTALL)
+    failing = await checked(nursery, server)
+    assert re.match(f"FAILING.*{advice}", failing, re.DOTALL)
+    if trait == "previews":  # damaged messages are not called available
+        ((count, total),) = re.findall(r"DUPLICATED.*\((\d+) of (\d+) deliveries", failing)
+        assert f"{total} of {total} deliveries in time, but {count} duplicated" in failing
+        assert "100%" not in failing
     mended = await checked(nursery, server, PHOENIX + remedy)
     assert mended.startswith("HEALTHY")
     assert advice not in mended
@@ -97,15 +99,6 @@ async def test_a_node_that_refuses_the_login_is_not_blamed_on_the_bus(nursery, a
     assert "message bus" not in text
 
 
-async def test_damaged_messages_are_not_called_available(nursery, autojump_clock):
-    server = PhoenixServer()
-    server.previews = True
-    text = await checked(nursery, server)
-    ((count, total),) = re.findall(r"DUPLICATED.*\((\d+) of (\d+) deliveries", text)
-    assert f"{total} of {total} deliveries in time, but {count} duplicated" in text
-    assert "100%" not in text
-
-
 async def test_a_changed_text_is_shown_as_sent_and_as_received(nursery, autojump_clock):
     class Shouting(PhoenixServer):
         def publish(self, sender, topic, event, payload):
@@ -116,14 +109,11 @@ async def test_a_changed_text_is_shown_as_sent_and_as_received(nursery, autojump
     assert re.match('FAILING  CORRUPTED.*sent "heartbeat.*received "HEARTBEAT', text, re.DOTALL), text
 
 
-def test_with_one_region_no_shard_needs_to_name_it():
-    text = HEAD.replace('region = "here"\n', "") + PHOENIX
-    assert parse(text, {"SECRET": SECRET}, str, Drivers()).shards[0].region == "here"
-
-
-def test_a_file_with_only_a_shard_is_complete():
+def test_a_shard_names_its_region_only_if_there_are_several():
     text = HEAD[HEAD.index("[shards") :].replace('region = "here"\n', "") + PHOENIX
     assert parse(text, {"SECRET": SECRET}, str, Drivers()).region("here").watches == ("chat",)
+    one_region = f'[regions.eu]\nwatches = ["chat"]\n{text}'
+    assert parse(one_region, {"SECRET": SECRET}, str, Drivers()).shards[0].region == "eu"
 
 
 async def test_a_check_without_any_session_prints_the_failed_step(nursery, autojump_clock):
@@ -229,6 +219,7 @@ async def test_a_chat_that_fails_at_the_start_is_no_error_of_the_description(nur
     assert re.match("INCONCLUSIVE.*503", text, re.DOTALL), text
 
 
+@pytest.mark.usefixtures("rough_promises")
 def test_without_a_terminal_init_writes_the_template_of_the_recognised_preset(served, tmp_path):
     server, url = served
     server.token = None

@@ -25,6 +25,8 @@ from tests.cli.virtual_time import SleeplessTime
 from tests.outputs.records import WALL_OFFSET_S, failed, heartbeat
 from tests.outputs.report.outages import outage
 
+pytestmark = pytest.mark.usefixtures("rough_promises")
+
 SHARDS = ("us-east", "eu", "eu-1", "eu-2")
 SECRET = "s" * 32
 CONFIG = f"""\

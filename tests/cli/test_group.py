@@ -45,12 +45,13 @@ def test_a_command_imports_only_what_it_needs(words, environ, unneeded):
         "import sys\nfrom canary.cli import main\nsys.argv[0] = 'canary'\n"
         "try:\n    main()\nfinally:\n    print(*sys.modules, file=sys.stderr)"
     )
-    command = [sys.executable, "-c", code, *words]
+    command = [sys.executable, "-W", "default::DeprecationWarning", "-c", code, *words]
     done = subprocess.run(command, capture_output=True, text=True, cwd=ROOT, env=os.environ | environ)
     loaded = set(done.stderr.splitlines()[-1].split())
     assert not environ or "click.shell_completion" in loaded
     assert "canary.cli" in loaded
     assert not loaded & unneeded
+    assert "DeprecationWarning: canary" not in done.stderr, "it imports a module or a name by its old path"
 
 
 @pytest.mark.parametrize("name", sorted(COMMANDS.keys() - {"completion"}))

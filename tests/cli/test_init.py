@@ -1,9 +1,6 @@
-"""`canary init` writes a working configuration for a chat, and `canary check URL` needs none."""
+"""`canary init` writes a valid configuration. `test_on_cluster.py` tries it on a running chat."""
 
-import os
 import re
-import tomllib
-from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 
@@ -18,100 +15,7 @@ from tests.drivers.centrifugo.server import Server
 from tests.drivers.conftest import OddNetwork
 from tests.drivers.matrixserver import Homeserver, InMemory
 from tests.drivers.xmppserver import XmppServer
-from tests.outputs.collector import Collector
-from tests.proving import ROOT, Cluster, canary, cluster_running, invoke, wait_until
-from tests.terminal import terminal
-
-NET = 200
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    place = tmp_path_factory.mktemp("init") / "cluster"
-    with cluster_running(place, NET, "--regions", "us-east", "--nodes", 1) as cluster:
-        yield cluster
-
-
-@pytest.fixture
-def chat(cluster: Cluster) -> list[str]:
-    """Return the arguments that describe the cluster, except for its secret."""
-    return [cluster.nodes("us-east")["us-east-1"]["url"], "--api-key", cluster.ready["api_key"]]
-
-
-def test_three_commands_lead_to_a_verdict(cluster, chat, tmp_path):
-    """The first command is `pip install`."""
-    done = invoke(
-        "init", *chat, "--secret-file", cluster.ready["secret_file"], cwd=tmp_path, secret=cluster.secret
-    )
-    assert done.code == 0, done.stderr
-    assert "\n  canary check" in done.stdout
-    assert done.stdout.splitlines()[-1].startswith("No alert destination is set yet")
-    assert [path.name for path in tmp_path.iterdir()] == ["regions.toml"]
-    shard = tomllib.loads((tmp_path / "regions.toml").read_text())["shards"]["chat"]
-    assert set(shard["functions"]) == Drivers()["stream"].functions.keys() - {"webhook"}, done.stderr
-    assert (shard["channels"], shard["keep_heartbeats"]) == (24, "1d")
-    assert "\n  login: Stream has no login" in done.stderr
-    done = invoke(
-        "check", "--only", "edit,search", cwd=tmp_path, secret=cluster.secret
-    )  # the README types the whole check
-    assert done.code == 0, done.stderr
-    assert "HEALTHY" in done.stdout
-    assert "All checked functions work (2)." in " ".join(done.stdout.split())
-
-
-@pytest.mark.parametrize("status", [200, 401])
-def test_the_collector_is_written_only_if_it_accepts_traces(cluster, chat, tmp_path, status):
-    words = [*chat, "--secret-file", cluster.ready["secret_file"], "--functions", "text"]
-    with Collector(lambda spans: status) as collector:
-        done = invoke("init", *words, "--otlp", collector.endpoint, cwd=tmp_path)
-    written = [tomllib.loads(path.read_text())["traces"]["endpoint"] for path in tmp_path.iterdir()]
-    assert (done.code, written) == ((0, [collector.endpoint]) if status == 200 else (2, []))
-
-
-def test_a_check_of_an_address_needs_no_configuration(cluster, chat, tmp_path):
-    done = invoke(
-        "check",
-        *chat,
-        "--secret-env",
-        "CHAT",
-        "--json",
-        cwd=tmp_path,
-        CHAT=cluster.secret,
-        secret=cluster.secret,
-    )
-    assert done.code == 0, done.stderr
-    assert done.json["delivered"] == 2 * 9
-    assert list(tmp_path.iterdir()) == []
-
-
-@pytest.mark.slow
-def test_on_a_terminal_init_asks_for_what_is_missing_and_hides_the_secret(cluster, chat, tmp_path):
-    path = tmp_path / "mine.toml"
-    answers = [
-        ("as clients use it", chat[0]),
-        ("Driver", "stream"),
-        ("(api_key)", chat[2]),
-        ("Secret (not shown)", "a wrong secret that is long enough"),
-        ("Try again?", ""),
-        ("as clients use it", ""),
-        ("Driver", ""),
-        ("(api_key)", ""),
-        ("Enter keeps the last one", cluster.secret),
-        ("collector", ""),
-    ]
-    with terminal("init", "--config", path, "--functions", "text") as shown:
-        read = 0
-        for question, answer in answers:
-            wait_until(lambda question=question, read=read: question in shown.text[read:])
-            read = shown.text.index(question, read) + len(question)
-            os.write(shown.master, f"{answer}\n".encode())
-        assert shown.wait_ended() == 0, shown.text
-    assert cluster.secret not in shown.text
-    secret = tmp_path / "mine.secret"
-    assert secret.stat().st_mode & 0o777 == 0o600
-    assert secret.read_text().strip() == cluster.secret
-    assert 'secret_file = "mine.secret"' in path.read_text()
-    assert "functions = []" in path.read_text()
+from tests.proving import ROOT, canary, invoke
 
 
 class ToHomeserver(InMemory):
@@ -141,14 +45,6 @@ async def test_the_test_connection_to_centrifugo_subscribes_to_the_channels_of_a
         "canary:heartbeats-check",
         "canary:heartbeats-check-2",
     }
-
-
-def test_a_wrong_secret_leaves_no_file(chat, tmp_path):
-    done = invoke("init", *chat, "--secret-env", "CHAT", cwd=tmp_path, CHAT="x" * 40)
-    assert done.code == 2
-    assert "is not the one of this `api_key`" in done.complaints[1]
-    assert done.complaints[-1] == "no configuration was written"
-    assert list(tmp_path.iterdir()) == []
 
 
 def test_environment_variables_replace_the_default_files(tmp_path):

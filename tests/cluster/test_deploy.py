@@ -123,7 +123,13 @@ def builds(cluster, region):
     return [(node["build"], node["state"]) for node in nodes]
 
 
-def test_regions_are_deployed_and_rolled_back_in_parallel(shared):
+def test_regions_are_deployed_in_parallel_and_a_node_closes_its_websockets_and_keeps_its_messages(
+    shared, connected, name
+):
+    user = name("alice")
+    channel = shared.make_channel(user)
+    message = shared.send(user, 1, channel, text="before").json()["message"]["id"]
+    sockets = [connected(shared, user, node) for node in (1, 2, 3)]
     try:
         events = shared.events("deploy", "--build", "good-2", "--pause", "0.1s")
         for region in ("us-east", "singapore"):
@@ -133,19 +139,6 @@ def test_regions_are_deployed_and_rolled_back_in_parallel(shared):
         order = [event["region"] for event in events if event["event"] == "drain"]
         assert set(order[:2]) == {"us-east", "singapore"}
         assert events[-1] == {"event": "done", "ok": True}
-    finally:
-        shared.events("rollback", "--pause", "0")
-    assert builds(shared, "us-east") == builds(shared, "singapore") == [("good-1", "ready")] * 3
-
-
-def test_a_redeployed_node_closes_its_websockets_with_1001_and_keeps_its_messages(shared, connected, name):
-    user = name("alice")
-    channel = shared.make_channel(user)
-    message = shared.send(user, 1, channel, text="before").json()["message"]["id"]
-    sockets = [connected(shared, user, node) for node in (1, 2, 3)]
-    try:
-        events = shared.events("deploy", "--build", "good-2", "--region", "us-east", "--pause", "0")
-        assert sum(event["event"] == "healthy" for event in events) == 3
         assert [client.close_code() for client in sockets] == [1001, 1001, 1001]
         back = connected(shared, user, 1)
         assert back.hello["connection_id"].startswith("us-east-1.good-2.")
@@ -154,7 +147,8 @@ def test_a_redeployed_node_closes_its_websockets_with_1001_and_keeps_its_message
         state = shared.watch(back, channel, node=2).json()
         assert [found["id"] for found in state["messages"]] == [message]
     finally:
-        shared.events("rollback", "--region", "us-east", "--pause", "0")
+        shared.events("rollback", "--pause", "0")
+    assert builds(shared, "us-east") == builds(shared, "singapore") == [("good-1", "ready")] * 3
 
 
 def test_a_rollback_stops_a_deploy_in_progress(shared):
@@ -188,27 +182,17 @@ def drained(events):
     return [event["node"] for event in events if event["event"] == "drain"]
 
 
-def test_a_refused_build_is_rolled_back_and_reaches_no_other_node(shared):
-    code, events = gated(shared, "echo it loses messages; exit 1")
-    assert code == 1
-    assert drained(events) == ["us-east-1", "us-east-1"]
-    (answer,) = [event for event in events if event["event"] == "gated"]
-    assert (answer["node"], answer["build"], answer["code"]) == ("us-east-1", "good-2", 1)
-    assert answer["said"] == "it loses messages"
-    assert events[-1]["reason"] == "refused"
-    for region in ("us-east", "singapore"):
-        assert builds(shared, region) == [("good-1", "ready")] * 3
-    again = shared.run("rollback")
-    assert "nothing was deployed" in again.stderr
-
-
-def test_a_build_refused_in_the_second_region_is_rolled_back_in_both(shared):
-    code, events = gated(shared, 'test "$CLUSTER_NODE" != singapore-1')
-    assert code == 1
+def test_a_build_refused_in_the_second_region_reaches_no_further_node_and_is_rolled_back_in_both(shared):
+    code, events = gated(shared, 'echo it loses messages; test "$CLUSTER_NODE" != singapore-1')
+    assert (code, events[-1]["reason"]) == (1, "refused")
     nodes = [f"us-east-{number}" for number in (1, 2, 3)]
     assert drained(events) == [*nodes, "singapore-1", *nodes, "singapore-1"]
+    *_, answer = [event for event in events if event["event"] == "gated"]
+    assert (answer["node"], answer["build"], answer["code"]) == ("singapore-1", "good-2", 1)
+    assert answer["said"] == "it loses messages"
     for region in ("us-east", "singapore"):
         assert builds(shared, region) == [("good-1", "ready")] * 3
+    assert "nothing was deployed" in shared.run("rollback").stderr
 
 
 def test_any_other_exit_code_of_the_gate_holds_the_deploy_until_a_rollback(shared):

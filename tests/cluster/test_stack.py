@@ -66,14 +66,6 @@ def test_a_signal_stops_the_cluster_and_leaves_nothing_behind(start, tmp_path, l
     leaves_nothing(up, 45)
 
 
-def test_with_until_eof_the_cluster_stops_when_its_standard_input_ends(start, tmp_path, leaves_nothing):
-    up = start(tmp_path / "state", "--net", 45, *SMALL, "--until-eof", stdin=subprocess.PIPE)
-    up.wait_ready()
-    up.process.stdin.close()
-    assert up.ended() == 0
-    leaves_nothing(up, 45)
-
-
 def test_down_stops_the_cluster_and_keeps_the_directory_given_with_log(
     start, run_cli, tmp_path, leaves_nothing
 ):
@@ -127,9 +119,10 @@ def test_up_can_reuse_the_state_directory_of_a_crashed_cluster(start, until, tmp
 
 
 def test_a_node_that_dies_is_reported_and_a_deploy_restarts_it_or_fails_with_the_reason(
-    start, run_cli, tmp_path
+    start, run_cli, tmp_path, leaves_nothing
 ):
-    up = start(tmp_path / "state", "--net", 45, *SMALL)
+    """The cluster then stops by `--until-eof`."""
+    up = start(tmp_path / "state", "--net", 45, *SMALL, "--until-eof", stdin=subprocess.PIPE)
     os.kill(up.wait_ready()["regions"]["lone"]["nodes"]["lone-1"]["pid"], signal.SIGKILL)
     assert up.process.stdout is not None
     event = json.loads(up.process.stdout.readline())
@@ -144,11 +137,20 @@ def test_a_node_that_dies_is_reported_and_a_deploy_restarts_it_or_fails_with_the
     done = run_cli("deploy", "--build", "good-1", "--state", up.state)
     assert done.returncode == 1
     assert "ended while starting: FileNotFoundError" in done.stdout
-    up.process.terminate()
+    up.process.stdin.close()
     assert up.ended() == 0
+    leaves_nothing(up, 45)
 
 
 # Refused options: one line on standard error, exit code 2 ---------------------------------------------------
+
+
+@pytest.fixture
+def run_here():
+    """Return a function that runs a command in this process, and undo what `up` changes there before it refuses to start."""
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    yield run_cluster
+    resource.setrlimit(resource.RLIMIT_NOFILE, limits)
 
 
 def refused(run_cli, tmp_path, *arguments, **options):
@@ -160,25 +162,23 @@ def refused(run_cli, tmp_path, *arguments, **options):
     return done.stderr
 
 
-def test_a_port_in_use_is_reported(run_cli, tmp_path):
+def test_a_port_in_use_is_reported(run_here, tmp_path):
     with socket.create_server(("127.48.0.1", 4222)):
-        error_output = refused(run_cli, tmp_path, "--net", 47, *SMALL)
+        error_output = refused(run_here, tmp_path, "--net", 47, *SMALL)
     assert "127.48.0.1:4222 is in use" in error_output
     assert "--net N" in error_output
 
 
-def test_a_second_cluster_in_the_same_state_directory_is_refused(shared, run_cli):
-    done = run_cli("up", "--state", shared.up.state, "--net", 47, *SMALL)
+def test_a_second_cluster_in_the_same_state_directory_is_refused(shared, run_here):
+    done = run_here("up", "--state", shared.up.state, "--net", 47, *SMALL)
     assert done.returncode == 2
     assert "a cluster is already running" in done.stderr
     assert shared.run("status").returncode == 0
 
 
-def test_a_missing_nats_server_is_reported(run_cli, tmp_path):
-    (tmp_path / "bare").mkdir()
-    (tmp_path / "bare/sitecustomize.py").write_text("import shutil\nshutil.which = lambda *_, **__: None\n")
-    env = {**os.environ, "PYTHONPATH": str(tmp_path / "bare")}
-    error_output = refused(run_cli, tmp_path, "--net", 47, *SMALL, env=env)
+def test_a_missing_nats_server_is_reported(run_here, tmp_path, monkeypatch):
+    monkeypatch.setattr("shutil.which", lambda *_, **__: None)
+    error_output = refused(run_here, tmp_path, "--net", 47, *SMALL)
     assert "nats-server not found" in error_output
     for way in ("apt-get install", "brew install", "go install", "https://"):
         assert way in error_output
@@ -205,25 +205,20 @@ def test_a_limit_of_too_few_open_files_is_reported(run_cli, tmp_path):
     [
         (("--regions", "US East"), "bad region name 'US East'"),
         (("--regions", "a,b,a"), "a region is named twice"),
+        (("--build", "nonsense"), "unknown build 'nonsense'; there are good-1, good-2, local-fanout"),
         (("--nodes", 0), "between 1 and 9 nodes"),
         (("--net", 240), "--net must be between"),
         (("--wan-jitter-ms", 100), "--wan-jitter-ms must be between 0 and the delay"),
     ],
 )
-def test_invalid_options_are_refused(tmp_path, arguments, error_output):
-    # These are refused before `up` changes its process, so they need none of their own.
-    assert error_output in refused(run_cluster, tmp_path, *arguments)
+def test_invalid_options_are_refused(run_here, tmp_path, arguments, error_output):
+    assert error_output in refused(run_here, tmp_path, *arguments)
 
 
-def test_an_unknown_build_is_refused(run_cli, tmp_path):
-    error_output = refused(run_cli, tmp_path, "--build", "nonsense")
-    assert "unknown build 'nonsense'; there are good-1, good-2, local-fanout" in error_output
-
-
-def test_a_directory_with_other_files_is_left_unchanged(run_cli, tmp_path):
+def test_a_directory_with_other_files_is_left_unchanged(run_here, tmp_path):
     (tmp_path / "thesis.txt").write_text("years of work")
     for command in ("up", "down"):
-        done = run_cli(command, "--state", tmp_path)
+        done = run_here(command, "--state", tmp_path)
         assert done.returncode == 2
         assert "not a cluster's state" in done.stderr
     assert (tmp_path / "thesis.txt").exists()

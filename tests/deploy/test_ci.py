@@ -2,33 +2,26 @@
 
 import re
 import shlex
-import subprocess
-import sys
-from pathlib import Path
 
+import check_jsonschema
 import pytest
 import yaml
+from click.testing import CliRunner
 
 from canary.cli import cli
 from tests.deploy.manifests import DEPLOY
-from tests.proving import HANG_S
 
 GITHUB, GITLAB = DEPLOY / "ci/github-actions.yml", DEPLOY / "ci/gitlab-ci.yml"
-SCHEMAS = {GITHUB.name: "vendor.github-workflows", GITLAB.name: "vendor.gitlab-ci"}
 
 
-def matches_schema(path: Path) -> bool:
-    words = ["--builtin-schema", SCHEMAS[path.name]]
-    words += ["--data-transform", "gitlab-ci"] if path.name == GITLAB.name else []
-    command = [Path(sys.executable).parent / "check-jsonschema", *words, path]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=HANG_S)
-    assert done.returncode in (0, 1), done.stdout + done.stderr
-    return done.returncode == 0
-
-
-@pytest.mark.parametrize("path", [GITHUB, GITLAB], ids=lambda path: path.name)
-def test_a_job_matches_the_schema(path):
-    assert matches_schema(path)
+@pytest.mark.parametrize(
+    ("path", "options"),
+    [(GITHUB, ["vendor.github-workflows"]), (GITLAB, ["vendor.gitlab-ci", "--data-transform", "gitlab-ci"])],
+    ids=["GitHub", "GitLab"],
+)
+def test_a_job_matches_the_schema(path, options):
+    done = CliRunner().invoke(check_jsonschema.main, ["--builtin-schema", *options, str(path)])
+    assert done.exit_code == 0, done.output
 
 
 def test_every_github_action_is_pinned_to_a_commit():

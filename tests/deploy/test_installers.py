@@ -85,15 +85,6 @@ def test_a_failed_build_leaves_no_file(clone):
     assert list((clone.place / ".linters/bin").iterdir()) == []
 
 
-def test_jaeger_is_built_with_its_release_number(clone):
-    module = "github.com/jaegertracing/jaeger"
-    (checksum,) = re.findall(r'checksum="(.*)"', (ROOT / "tools/jaeger.py").read_text())
-    done = clone.run("tools/jaeger.py", "install", GO_SUM=checksum)
-    assert done.returncode == 0, done.stderr
-    assert f"-ldflags -s -w -X {module}/internal/version.latestVersion=v2.12.0 -o" in clone.go_commands[1]
-    assert (clone.place / ".jaeger/bin/jaeger").exists()
-
-
 @pytest.mark.parametrize(
     ("release", "installed"), [("intact", ["released"]), ("changed", []), ("missing", ["built\n"])]
 )
@@ -116,6 +107,9 @@ def test_jaeger_is_downloaded_if_its_checksum_fits_and_built_if_there_is_no_down
         server.shutdown()
     assert done.returncode == (0 if installed else 1), done.stderr
     assert [path.read_text() for path in clone.place.glob(".jaeger/bin/*")] == installed
+    if release == "missing":
+        version = "github.com/jaegertracing/jaeger/internal/version.latestVersion=v2.12.0"
+        assert f"-ldflags -s -w -X {version} -o" in clone.go_commands[1]
 
 
 def test_an_installer_that_fails_names_other_ways(clone):

@@ -7,8 +7,10 @@ import sys
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -17,12 +19,12 @@ from tests.proving import HANG_S, ROOT, wait_until
 GATE = """\
 #!/bin/sh
 echo "$@" >> {log}
-sleep 0.3
+while test "$3" = good -a -e {log}.hold; do sleep 0.02; done
 test "$3" = broken && exit 70
 echo '{{"answer": "'$3'"}}'
 case $3 in good) exit 0;; bad) exit 1;; *) exit 3;; esac
 """
-"""A stand-in for `canary gate`, whose answer depends on the name of the candidate. It counts its calls."""
+"""A stand-in for `canary gate`, whose answer depends on the name of the candidate. It counts its calls, and a file can hold up one answer."""
 
 
 @pytest.fixture
@@ -67,10 +69,16 @@ def test_a_gate_that_fails_to_run_is_inconclusive(server):
 
 
 def test_concurrent_requests_for_one_candidate_share_a_gate(server, tmp_path):
-    with ThreadPoolExecutor(4) as askers:
-        answers = list(askers.map(lambda _: ask(f"{server}/good"), range(4)))
-    assert {code for code, _ in answers} == {200}
-    assert len((tmp_path / "asked").read_text().splitlines()) == 1
+    (hold := tmp_path / "asked.hold").touch()
+    connections = [HTTPConnection(urlsplit(server).netloc, timeout=HANG_S) for _ in range(4)]
+    for connection in connections:
+        connection.request("GET", "/good")
+    ask(f"{server}/")  # the server accepts requests in their order, so those wait by now
+    hold.unlink()
+    for connection in connections:
+        with closing(connection), connection.getresponse() as answer:
+            assert answer.status == 200
+    assert (tmp_path / "asked").read_text().count("good") == 1
 
 
 def test_a_path_that_is_not_a_build_starts_no_gate(server, tmp_path):

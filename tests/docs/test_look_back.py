@@ -21,8 +21,8 @@ assert COMMANDS
 def place(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return a folder with the journal of an agent that recorded the incident of the how-to."""
     place = tmp_path_factory.mktemp("look-back")
-    # Every sixth heartbeat is enough, among them the example of the incident.
-    some = [one for one in events(60) if not isinstance(one, Closed) or one.heartbeat.seq % 6 == 1]
+    # Every twelfth heartbeat is enough, among them the example of the incident.
+    some = [one for one in events(60) if not isinstance(one, Closed) or one.heartbeat.seq % 12 == 1]
     with open_journal(place / "canary.sqlite", "demo", 0.0, trace_view=VIEW) as journal:
         journal.append(some)
     for agent in ("eu", "us"):

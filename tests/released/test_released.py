@@ -1,6 +1,5 @@
 """All imports, arguments, commands, keys, metrics and attributes of the released versions still work."""
 
-import subprocess
 import sys
 import warnings
 from dataclasses import replace
@@ -109,11 +108,3 @@ def test_an_old_argument_is_renamed_or_ignored():
     old = accepting({"retries": 2, "**limits": None}, connect)
     assert old(None, "url", 5, "token") == ("url", "token", 1.0)
     assert old(None, "url", retries=5, max_queue=16, timeout_s=2.0) == ("url", "", 2.0)
-
-
-def test_canary_itself_uses_no_old_path():
-    ran = subprocess.run(
-        [sys.executable, "-W", "error::DeprecationWarning:canary", "-c", "import canary.cli, canary.agent"],
-        capture_output=True,
-    )
-    assert ran.returncode == 0, ran.stderr

@@ -1,0 +1,320 @@
+"""`canary check`, `canary gate` and `canary init` on one real cluster."""
+
+import json
+import os
+import re
+import shlex
+import signal
+import tempfile
+import time
+import tomllib
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from canary.drivers.plugins import Drivers
+from tests.outputs.collector import Collector
+from tests.proving import Cluster, Done, Json, canary, canary_running, cluster_running, invoke, wait_until
+from tests.terminal import terminal
+
+NET = 200
+SECRET = "a secret that must never be seen anywhere"
+DEADLINE_S = 100.0
+"""A deadline of heartbeats that is reached only by a command which waits for it without need."""
+
+
+def flat(text: str) -> str:
+    return " ".join(text.split())
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """Yield a cluster with one region of three nodes."""
+    place = tmp_path_factory.mktemp("cli") / "cluster"
+    with cluster_running(place, NET, "--regions", "us-east", "--nodes", 3) as cluster:
+        yield cluster
+
+
+def at(
+    cluster: Cluster, path: Path, *words: object, run: Callable[..., Done] = invoke, **options: Any
+) -> Done:
+    return run(*words, "--config", path, secret=cluster.secret, **options)
+
+
+def test_a_check_of_a_healthy_shard_measures_every_route_and_exits_with_0(cluster):
+    path = cluster.config("[heartbeat]", f'deadline = "{DEADLINE_S:g}s"')
+    done = at(cluster, path, "check", "--json", run=canary)
+    assert done.code == 0
+    assert done.json["health"] == "healthy"
+    assert (
+        done.json["heartbeats"] == done.json["delivered"] == 2 * 9
+    )  # two heartbeats of each sender, on nine routes
+    assert {(cell["sender_node"], cell["receiver_node"]) for cell in done.json["cells"]} == {
+        (f"us-east-{sender}", f"us-east-{receiver}") for sender in (1, 2, 3) for receiver in (1, 2, 3)
+    }
+    assert done.stderr == ""
+    assert done.json["took_s"] < DEADLINE_S, "the check waited although all heartbeats had arrived"
+
+
+def test_a_quiet_check_of_a_healthy_shard_prints_nothing_and_writes_its_report(cluster, tmp_path):
+    """Cron runs commands without a terminal and mails everything that they print."""
+    report = tmp_path / "check.xml"
+    done = at(cluster, cluster.config(), "check", "--quiet", "--junit", report, TMPDIR=str(tmp_path))
+    assert (done.code, done.stdout, done.stderr) == (0, "", "")
+    assert (
+        'tests="10" failures="0" errors="0" skipped="0"' in report.read_text()
+    )  # nine cells and the diagnosis
+    assert list(tmp_path.iterdir()) == [report]
+
+
+@pytest.mark.slow
+def test_a_check_on_a_terminal_shows_progress_and_then_only_the_result(cluster):
+    with terminal("check", "--config", cluster.config()) as shown:
+        assert shown.wait_ended() == 0
+    during, result = shown.text.rsplit("shard us-east", 1)
+    assert "attached 0 of 6 canaries" in during
+    assert "waiting: us-east-at-us-east-1-check: no answer yet" in during
+    assert "of 18 deliveries in time" in during
+    assert "heartbeats delivered" not in result
+    assert "HEALTHY  Every delivery was in time" in result
+
+
+@pytest.mark.slow
+def test_sigterm_ends_a_check_and_deletes_its_temporary_files(cluster, tmp_path):
+    place = tmp_path / "temporary"
+    place.mkdir()
+    environ = {"TMPDIR": str(place)}
+    with canary_running(
+        "check", "--config", cluster.config(), out=tmp_path / "out", environ=environ
+    ) as check:
+        wait_until(lambda: list(place.glob("canary-check-*/journal.sqlite")))
+        assert check.end(signal.SIGTERM) == 130
+    assert list(place.iterdir()) == []
+
+
+@pytest.mark.slow
+def test_a_check_above_its_latency_limit_exits_with_4_and_keeps_the_trace(cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    done = at(cluster, cluster.config(), "check", "--max-p95", "0.1ms", "--json")
+    assert (done.code, done.json["health"]) == (4, "slow")
+    (latency,) = done.json["latencies"]
+    assert latency["latency_ms"] > latency["limit_ms"] == 0.1
+    assert latency["deliveries"] >= latency["deliveries_min"] == 20
+    _, _, command = done.json["next_step"].partition("See its trace: canary ")
+    assert "DELIVERED" in invoke(*shlex.split(command)).stdout
+
+
+@pytest.mark.slow
+def test_ctrl_c_ends_a_check_and_prints_what_is_known(cluster):
+    with terminal("check", "--heartbeats", 1000, "--config", cluster.config()) as shown:
+        wait_until(lambda: re.search(r"[1-9]\d* of 9000 deliveries in time", shown.text))
+        shown.press_ctrl_c()
+        assert shown.wait_ended() == 130
+        known = r"INCONCLUSIVE Interrupted: [1-9]\d* of 9000 deliveries were judged, all in time\."
+        wait_until(lambda: re.search(known, flat(shown.text)))
+
+
+@pytest.mark.slow
+def test_an_interrupted_check_prints_json_too(cluster, tmp_path):
+    words = ["check", "--heartbeats", 1000, "--json", "--config", cluster.config()]
+    with canary_running(*words, out=tmp_path / "out", environ={"TMPDIR": str(tmp_path)}) as check:
+        wait_until(lambda: list(tmp_path.glob("canary-check-*/journal.sqlite")))
+        assert check.end(signal.SIGINT) == 130
+    result = json.loads(check.out.read_text())
+    assert (result["interrupted"], result["health"]) == (True, "inconclusive")
+
+
+@pytest.mark.slow
+def test_a_repeated_check_shows_one_table_and_ends_with_a_summary(cluster):
+    with terminal("check", "--watch", "--config", cluster.config()) as shown:
+        wait_until(lambda: "2 checks since" in shown.text)
+        shown.press_ctrl_c()
+        assert shown.wait_ended() == 0
+        summary = r"HEALTHY Every delivery was in time, on every route \(18 of 18\)\. \d checks since [\d:]+Z: \d healthy\.$"
+        wait_until(lambda: re.search(summary, flat(shown.text)))
+
+
+def test_a_wrong_secret_is_reported_in_one_line(cluster, tmp_path):
+    wrong = tmp_path / "secret"
+    wrong.write_text(SECRET)
+    done = at(cluster, cluster.config(secret_file=wrong), "check")
+    assert done.code == 2
+    (line,) = done.complaints
+    assert "the secret of shard `us-east` is not the one of this `api_key`" in line
+    assert SECRET not in line
+
+
+@pytest.mark.parametrize(
+    ("hours", "complaint"),
+    [
+        pytest.param(-2, "this machine's clock is slow by an hour or more: set it", id="expired"),
+        pytest.param(2, "this machine's clock is fast: set it", id="not yet valid"),
+    ],
+)
+def test_an_expired_token_is_reported_as_a_wrong_clock_of_this_machine(
+    cluster, monkeypatch, hours, complaint
+):
+    """Tokens are created when they are needed, so only a wrong clock causes an expired one."""
+    real = time.time
+    monkeypatch.setattr(time, "time", lambda: real() + hours * 3600)
+    done = at(cluster, cluster.config(), "check")
+    assert done.code == 2
+    (line,) = done.complaints
+    assert complaint in line
+
+
+@pytest.mark.slow
+def test_a_check_of_a_shard_with_a_dead_node_fails_and_names_the_clients_without_a_session(cluster):
+    path = cluster.config()
+    os.kill(cluster.nodes("us-east")["us-east-3"]["pid"], signal.SIGKILL)
+    try:
+        done = at(cluster, path, "check", "--json")
+    finally:
+        cluster.order("deploy", "--build", "good-1", "--pause", "0s")
+    assert done.code == 1
+    assert done.json["health"] == "failing"
+    assert list(done.json["troubles"]) == ["us-east-at-us-east-3-check", "us-east-outside-us-east-3-check"]
+    assert "us-east-at-us-east-3-check has no session" in done.json["diagnosis"]
+    assert done.json["silent_nodes"] == [{"shard": "us-east", "node": "us-east-3"}]
+    assert "unknown" not in {cell["receiver_node"] for cell in done.json["cells"]}
+    assert done.json["delivered"] >= 2 * 4  # between the two nodes that are alive
+
+
+@pytest.mark.slow
+def test_a_repeated_check_exits_with_the_worst_result(cluster, tmp_path):
+    with canary_running(
+        "check", "--watch", "--json", "--config", cluster.config(), out=tmp_path / "out"
+    ) as check:
+
+        def results() -> list[Json]:
+            return [json.loads(line) for line in check.out.read_text().split("\n")[:-1]]
+
+        wait_until(lambda: any(result["health"] == "healthy" for result in results()))
+        cluster.order("deploy", "--build", "local-fanout", "--pause", "0s")
+        try:
+            wait_until(lambda: results()[-1]["health"] == "failing")
+        finally:
+            cluster.order("deploy", "--build", "good-1", "--pause", "0s")
+        assert check.end(signal.SIGINT) == 1
+
+
+@pytest.mark.slow
+def test_a_gate_that_rolls_back_keeps_its_journal_and_names_the_command_for_a_trace(cluster, tmp_path):
+    path = cluster.config()
+    cluster.order("deploy", "--build", "local-fanout", "--node", "us-east-2", "--pause", "0s")
+    try:
+        words = ["gate", "--candidate", "local-fanout", "--journal", tmp_path / "gate.sqlite"]
+        done = at(cluster, path, *words)
+    finally:
+        cluster.order("deploy", "--build", "good-1", "--pause", "0s")
+    assert done.code == 1, done.stdout
+    named = [line.split() for line in done.stdout.splitlines() if line.startswith("its trace: canary trace ")]
+    shown = [invoke(*words[3:]) for words in named]
+    assert any("UNDELIVERED" in one.stdout for one in shown), done.stdout
+
+
+@pytest.mark.slow
+def test_a_gate_promotes_a_good_build_on_the_real_cluster(cluster, tmp_path):
+    """A loss of 20 % is ruled out quickly."""
+    report = tmp_path / "gate.xml"
+    words = ["gate", "--candidate", "good-1", "--exclude-loss", "20%", "--junit", report, "--json"]
+    done = at(cluster, cluster.config(), *words, run=canary)
+    assert done.code == 0
+    assert (done.json["answer"], done.json["reason"]) == ("promote", "loss-excluded")
+    assert {(path["stratum"]["accepted"], path["stratum"]["same_node"]) for path in done.json["strata"]} == {
+        ("good-1", True),
+        ("good-1", False),
+    }
+    assert 'failures="0" errors="0" skipped="1"' in report.read_text(), "no build to compare the latency with"
+
+
+@pytest.fixture
+def chat(cluster: Cluster) -> list[str]:
+    """Return the arguments that describe the cluster, except for its secret."""
+    return [cluster.nodes("us-east")["us-east-1"]["url"], "--api-key", cluster.ready["api_key"]]
+
+
+def test_three_commands_lead_to_a_verdict(cluster, chat, tmp_path):
+    """The first command is `pip install`."""
+    done = invoke(
+        "init", *chat, "--secret-file", cluster.ready["secret_file"], cwd=tmp_path, secret=cluster.secret
+    )
+    assert done.code == 0, done.stderr
+    assert "\n  canary check" in done.stdout
+    assert done.stdout.splitlines()[-1].startswith("No alert destination is set yet")
+    assert [path.name for path in tmp_path.iterdir()] == ["regions.toml"]
+    shard = tomllib.loads((tmp_path / "regions.toml").read_text())["shards"]["chat"]
+    assert set(shard["functions"]) == Drivers()["stream"].functions.keys() - {"webhook"}, done.stderr
+    assert (shard["channels"], shard["keep_heartbeats"]) == (24, "1d")
+    assert "\n  login: Stream has no login" in done.stderr
+    done = invoke(
+        "check", "--only", "edit,search", cwd=tmp_path, secret=cluster.secret
+    )  # the README types the whole check
+    assert done.code == 0, done.stderr
+    assert "HEALTHY" in done.stdout
+    assert "All checked functions work (2)." in " ".join(done.stdout.split())
+
+
+@pytest.mark.parametrize("status", [200, 401])
+def test_the_collector_is_written_only_if_it_accepts_traces(cluster, chat, tmp_path, status):
+    words = [*chat, "--secret-file", cluster.ready["secret_file"], "--functions", "text"]
+    with Collector(lambda spans: status) as collector:
+        done = invoke("init", *words, "--otlp", collector.endpoint, cwd=tmp_path)
+    written = [tomllib.loads(path.read_text())["traces"]["endpoint"] for path in tmp_path.iterdir()]
+    assert (done.code, written) == ((0, [collector.endpoint]) if status == 200 else (2, []))
+
+
+def test_a_check_of_an_address_needs_no_configuration(cluster, chat, tmp_path):
+    done = invoke(
+        "check",
+        *chat,
+        "--secret-env",
+        "CHAT",
+        "--json",
+        cwd=tmp_path,
+        CHAT=cluster.secret,
+        secret=cluster.secret,
+    )
+    assert done.code == 0, done.stderr
+    assert done.json["delivered"] == 2 * 9
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.slow
+def test_on_a_terminal_init_asks_for_what_is_missing_and_hides_the_secret(cluster, chat, tmp_path):
+    path = tmp_path / "mine.toml"
+    answers = [
+        ("as clients use it", chat[0]),
+        ("Driver", "stream"),
+        ("(api_key)", chat[2]),
+        ("Secret (not shown)", "a wrong secret that is long enough"),
+        ("Try again?", ""),
+        ("as clients use it", ""),
+        ("Driver", ""),
+        ("(api_key)", ""),
+        ("Enter keeps the last one", cluster.secret),
+        ("collector", ""),
+    ]
+    with terminal("init", "--config", path, "--functions", "text") as shown:
+        read = 0
+        for question, answer in answers:
+            wait_until(lambda question=question, read=read: question in shown.text[read:])
+            read = shown.text.index(question, read) + len(question)
+            os.write(shown.master, f"{answer}\n".encode())
+        assert shown.wait_ended() == 0, shown.text
+    assert cluster.secret not in shown.text
+    secret = tmp_path / "mine.secret"
+    assert secret.stat().st_mode & 0o777 == 0o600
+    assert secret.read_text().strip() == cluster.secret
+    assert 'secret_file = "mine.secret"' in path.read_text()
+    assert "functions = []" in path.read_text()
+
+
+def test_a_wrong_secret_leaves_no_file(chat, tmp_path):
+    done = invoke("init", *chat, "--secret-env", "CHAT", cwd=tmp_path, CHAT="x" * 40)
+    assert done.code == 2
+    assert "is not the one of this `api_key`" in done.complaints[1]
+    assert done.complaints[-1] == "no configuration was written"
+    assert list(tmp_path.iterdir()) == []
