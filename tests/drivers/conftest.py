@@ -3,7 +3,7 @@
 import socket
 import ssl
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from urllib.parse import parse_qsl, urlsplit
@@ -157,6 +157,9 @@ class OddNetwork:
         self.nursery.start_soon(self.websocket, far)
         return near
 
+    def for_shard(self, _):
+        return self
+
     def transport(self):
         def answer(request: httpx.Request) -> httpx.Response:
             self.requests.append(request)
@@ -175,14 +178,16 @@ HELLO = '{"type": "health.check", "connection_id": "odd-1", "me": {"id": "x"}}'
 
 
 def websocket_that_says(
-    *frames: str,
+    *frames: str | bytes,
     hello: str | None = HELLO,
     heard: list[str] | None = None,
     asked: list[dict[str, str]] | None = None,
+    headers: Iterable[tuple[str, str]] = (),
 ) -> Handler:
     """Return a handler for a websocket that sends a hello and the frames, then only answers pings, as any server does.
 
     Received frames are added to `heard`, and the parameters in the URL of each handshake to `asked`.
+    `headers` are added to its answer.
     """
 
     async def handler(stream: trio.abc.HalfCloseableStream) -> None:
@@ -193,9 +198,15 @@ def websocket_that_says(
                 if isinstance(event, Request):
                     if asked is not None:
                         asked.append(dict(parse_qsl(urlsplit(event.path).query)))
-                    protocol.send_response(protocol.accept(event))
+                    response = protocol.accept(event)
+                    for name, value in headers:
+                        response.headers[name] = value
+                    protocol.send_response(response)
                     for frame in (*([hello] if hello is not None else []), *frames):
-                        protocol.send_text(frame.encode())
+                        if isinstance(frame, bytes):
+                            protocol.send_binary(frame)
+                        else:
+                            protocol.send_text(frame.encode())
                 elif heard is not None and protocol.state is State.OPEN:
                     heard.append(event.data.decode(errors="replace"))
             for data in protocol.data_to_send():

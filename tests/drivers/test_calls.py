@@ -28,7 +28,7 @@ from tests.proving import HANG_S
 ANSWER_BYTES_MAX = 8 * 2**20
 """The limits are written as numbers here, so that a changed one fails a test."""
 
-LARGE = gzip.compress(bytes(64 * 2**20), 1)
+LARGE = gzip.compress(bytes(48 * 2**20), 1)
 
 
 def answer(body: bytes = b"{}", status: str = "200 OK", *headers: str) -> bytes:
@@ -82,7 +82,6 @@ async def errors(calls: Calls, canary: Canary) -> list[DriverError]:
 @pytest.mark.parametrize(
     ("sent", "text"),
     [
-        pytest.param(answer(LARGE, "200 OK", "Content-Encoding: gzip"), "larger than 8 MiB", id="packed"),
         pytest.param(answer(bytes(ANSWER_BYTES_MAX + 1)), "larger than 8 MiB", id="large"),
         pytest.param(
             answer(b"not gzip", "200 OK", "Content-Encoding: gzip"), "its answer is invalid", id="not gzip"
@@ -186,10 +185,12 @@ async def test_a_large_answer_is_not_unpacked_into_memory(serve, calls):
     there = await serve(answer(LARGE, "200 OK", "Content-Encoding: gzip"))
     tracemalloc.start()
     try:
-        await errors(calls, there)
+        raised = await errors(calls, there)
         assert tracemalloc.get_traced_memory()[1] < 5 * ANSWER_BYTES_MAX
     finally:
         tracemalloc.stop()
+    assert [type(error) for error in raised] == [WrongProtocol, SendUnanswered, LookFailed]
+    assert all("larger than 8 MiB" in str(error) for error in raised)
 
 
 async def test_the_largest_allowed_answer_is_returned(serve, calls):

@@ -52,19 +52,17 @@ READERS = {
 }
 
 
-def least_cpu_s(read, count):
-    times = []
-    for _ in range(3):
-        began = time.process_time()
-        read(count)
-        times.append(time.process_time() - began)
-    return min(times)
+def cpu_s(read, count):
+    began = time.process_time()
+    read(count)
+    return time.process_time() - began
 
 
 @pytest.mark.parametrize("name", READERS)
 def test_the_cost_is_linear(name):
     # A quadratic cost grows a hundredfold. The constant covers a coarse clock.
-    assert least_cpu_s(READERS[name], 5000) < 35 * least_cpu_s(READERS[name], 500) + 0.05
+    limit_s = 35 * min(cpu_s(READERS[name], 500) for _ in range(3)) + 0.05
+    assert any(cpu_s(READERS[name], 5000) < limit_s for _ in range(3))
 
 
 @pytest.mark.parametrize(

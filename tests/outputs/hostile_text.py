@@ -80,24 +80,18 @@ from tests.outputs.records import (
 
 SURROGATE = "\ud800"
 HOSTILE = (
-    "[/var/lib/chat/log]",  # Rich markup: closes a tag that is not open
-    "[bold red on white]",
-    "[link=http://evil.example]",
-    ":warning:",
-    "\x1b[2J\x1b]0;title\x07",  # escape sequences: clear the screen, set the window's title
-    "\x9b2J",
-    "\x00\x08",
+    "[/var/lib/chat/log][bold red on white]",  # Rich markup: the first closes a tag that is not open
+    "[link=http://evil.example]:warning:",
+    "\x1b[2J\x1b]0;title\x07\x9b2J\x00\x08",  # escape sequences: clear the screen, set the window's title
     "</style></title><script>alert(1)</script>",
     "\"' onload='alert(2)",
     "\r\n# heading\n\n- item\n\n",
     "\n\n    code\n```\n",
     "**bold** _it_ `code` ~~gone~~",
-    "![image](http://evil.example)",
     "<http://evil.example>",
-    "| cell |\\",
-    "\x0b\x0c\x1c\x85\u2028\u2029",  # line ends for `str.splitlines`
-    "\u202e\u2066\u200f",  # marks that reverse the direction of what follows
-    "{0.__class__} {} %s",
+    "![image](http://evil.example)| cell |\\",
+    # Line ends for `str.splitlines`, marks that reverse the direction of what follows, and fields of formats.
+    "\x0b\x0c\x1c\x85\u2028\u2029\u202e\u2066\u200f{0.__class__} {} %s",
 )
 """Each is shorter than 40 characters, because a report shortens texts from outside and merges those that are equal then."""
 texts = st.lists(st.sampled_from(HOSTILE), min_size=1, max_size=4).map("".join)

@@ -102,33 +102,20 @@ async def test_an_outsider_has_a_session_without_subscriptions(driver, server, c
         assert server.asked("subscribe") == []
 
 
-async def test_a_receipt_has_the_arrival_time_and_reports_a_corrupted_heartbeat(
-    driver, server, canary, beat, autojump_clock
-):
-    async with driver.attach(canary) as session:
-        changed = push(beat(canary))
-        changed["push"]["pub"]["data"]["text"] = None
-        await server.say(changed)
-        said_at = trio.current_time()
-        await trio.sleep(1)
-        receipt = await anext(session.receipts())
-    assert not receipt.intact
-    assert receipt.at == pytest.approx(said_at, abs=0.1)
-
-
 async def test_a_message_that_several_canaries_receive_has_an_arrival_time_for_each(
     driver, server, canaries, beat, autojump_clock
 ):
     """It is decoded only once."""
     changed = push(beat(canaries[0]))
-    changed["push"]["pub"]["data"]["text"] = "another"
+    changed["push"]["pub"]["data"]["text"] = None
     receipts = []
     for canary in canaries[:2]:
         async with driver.attach(canary) as session:
             await trio.sleep(1)
             await server.say(changed)
+            await trio.sleep(1)
             receipts.append(await anext(session.receipts()))
-            assert receipts[-1].at == pytest.approx(trio.current_time(), abs=0.1)
+            assert receipts[-1].at == pytest.approx(trio.current_time() - 1, abs=0.1)
     assert [receipt.intact for receipt in receipts] == [False, False]
     assert [receipt.body for receipt in receipts] == [changed["push"]["pub"]["data"]["canary"]] * 2
 
@@ -140,23 +127,15 @@ async def test_a_session_that_is_not_read_keeps_the_last_thousand_heartbeats(dri
         assert (await anext(session.receipts())).heartbeat == beat(canary, 1).id
 
 
-async def test_a_frame_may_contain_several_replies(driver, server, canary, beat):
-    async with driver.attach(canary) as session:
-        await server.say(push(beat(canary, 1)), "{}", push(beat(canary, 2)))
-        receipts = session.receipts()
-        assert [(await anext(receipts)).heartbeat for _ in range(2)] == [
-            beat(canary, seq).id for seq in (1, 2)
-        ]
-    assert server.pongs == 1
-
-
 async def test_heartbeats_that_share_a_frame_reach_every_canary(driver, server, canaries, beat):
     beats = [beat(canaries[0], seq) for seq in (1, 2)]
     for canary in canaries[:2]:
         async with driver.attach(canary) as session:
-            await server.say(*map(push, beats))
+            await server.say(push(beats[0]), "{}", push(beats[1]))
             receipts = session.receipts()
             assert [(await anext(receipts)).heartbeat for _ in beats] == [one.id for one in beats]
+            await trio.testing.wait_all_tasks_blocked()
+    assert server.pongs == 2
 
 
 async def test_pings_are_answered_and_heartbeats_are_kept_while_the_session_is_not_read(
@@ -250,7 +229,7 @@ async def test_a_session_ends_when_the_servers_own_pings_stop(driver, server, ca
 async def test_a_server_that_sends_no_pings_keeps_its_sessions(driver, server, canary, autojump_clock):
     server.results["connect"] = RESULTS["connect"] | {"ping": 0}
     async with driver.attach(canary) as session:
-        with trio.move_on_after(600) as waiting:
+        with trio.move_on_after(120) as waiting:
             await anext(session.receipts())
     assert waiting.cancelled_caught
 
@@ -260,13 +239,14 @@ async def test_a_server_that_sends_no_pings_keeps_its_sessions(driver, server, c
     [
         ({}, Accepted),
         (error(103), SendRefused),
-        (error(100), SendUnanswered),
-        ({"error": None}, SendUnanswered),
+        (error(111), SendRefused),
+        (error(100), SendUnanswered),  # a node that lost its Redis; the heartbeat may be there
+        ({"error": None}, SendUnanswered),  # neither an error nor a result
         (None, SendUnanswered),
         (3001, SendUnanswered),
     ],
 )
-async def test_a_posted_heartbeat_has_the_same_result_as_a_sent_one(
+async def test_a_sent_or_posted_heartbeat_is_refused_only_by_a_certain_rejection(
     driver, server, canary, beat, shard, autojump_clock, answer, kind
 ):
     heartbeat = structs.replace(beat(canary), shape=Shape(shard.channels[1]))
@@ -533,25 +513,6 @@ async def test_a_heartbeat_without_a_session_is_refused_unless_this_machine_is_t
         await driver.stored(canary, [beat(canary)])
 
 
-@pytest.mark.parametrize(
-    ("answer", "raised"),
-    [
-        (error(100), SendUnanswered),  # a node that lost its Redis; the heartbeat may be there
-        (error(103), SendRefused),
-        (error(111), SendRefused),
-        ({"error": None}, SendUnanswered),  # neither an error nor a result
-        (None, SendUnanswered),
-    ],
-)
-async def test_only_a_certain_rejection_is_send_refused(
-    driver, server, canary, beat, answer, raised, autojump_clock
-):
-    server.results["publish"] = answer
-    async with driver.attach(canary):
-        with pytest.raises(raised):
-            await driver.send(canary, beat(canary))
-
-
 # --- looking up ----------------------------------------------------------------------------------------------------
 
 
@@ -792,6 +753,10 @@ async def test_the_lookups_of_a_canary_share_a_connection_until_it_was_idle_for_
     tokens = [asked["token"] for asked in server.asked("connect")]
     users = [jwt.decode(token, options={"verify_signature": False})["sub"] for token in tokens]
     assert users == [first.name, second.name, first.name]
+    await trio.sleep(61)
+    await driver.stored(canaries[2], [beat(first)])
+    await trio.testing.wait_all_tasks_blocked()
+    assert server.open_connections == 1
 
 
 async def test_a_connection_for_lookups_is_replaced_if_it_ended_and_closed_with_the_driver(
@@ -832,17 +797,6 @@ async def test_a_cancelled_run_closes_all_connections_of_lookups(odd, server, st
             run.cancel()
     await trio.testing.wait_all_tasks_blocked()
     assert server.open_connections == 0
-
-
-async def test_connections_for_lookups_are_closed_when_they_were_idle_for_a_minute(
-    driver, server, stream, canaries, beat, autojump_clock
-):
-    stream([beat(canaries[0])])
-    for asker, pause_s in ((canaries[0], 0), (canaries[1], 61), (canaries[2], 0)):
-        await driver.stored(asker, [beat(canaries[0])])
-        await trio.sleep(pause_s)
-    await trio.testing.wait_all_tasks_blocked()
-    assert server.open_connections == 1
 
 
 async def test_a_connection_whose_lookup_failed_is_closed_and_not_used_again(

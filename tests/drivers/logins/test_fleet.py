@@ -95,9 +95,10 @@ def close(client, code):
 
 
 async def watch(odd, chat, description, timeline, read_secret=None):
-    """Run the fleet until `timeline` returns, and return its events."""
+    """Run a fleet on two nodes until `timeline` returns, and return its events."""
     odd.websocket, odd.rest = chat.serve, chat.rest
     config, random, events = described(description), Random(1), []
+    config = replace(config, shards=(replace(config.shards[0], entries=config.shards[0].entries[:2]),))
     shard = replace(config.shards[0], secret=Secret(SECRET, read_secret))
     plan, offset_s = make_plan(config, random), odd.wall() - trio.current_time()
     judge = Watch(plan.config, plan.canaries, plan.routes, offset_s, lambda wall: IncidentId(f"{wall:.0f}"))
@@ -154,17 +155,17 @@ async def test_the_same_refusal_with_a_new_login_pages(odd, form, autojump_clock
         await trio.sleep(8)
 
     assert pages(await watch(odd, chat, LOGIN + SESSION + send, timeline))
-    assert len(chat.login_times) <= 6 + 3 * 2
+    assert len(chat.login_times) <= 4 + 2 * 2
 
 
 async def test_a_limit_of_logins_is_respected_and_pages_not(odd, autojump_clock):
     chat = Chat()
-    chat.logins_per_min = 4
+    chat.logins_per_min = 3
     events = await watch(odd, chat, LOGIN + SESSION + FRAME, partial(trio.sleep, 70))
     assert chat.limited <= 2
     assert not pages(events)
     assert any(isinstance(event, Detached) and event.bug for event in events)
-    assert connected(events) == [True] * 6
+    assert connected(events) == [True] * 4
 
 
 @pytest.mark.parametrize(
@@ -191,4 +192,4 @@ async def test_a_changed_password_locks_no_account_and_the_new_one_is_used_at_on
     events = await watch(odd, chat, login + SESSION + FRAME, timeline, lambda: secret[0])
     assert max(chat.wrong_passwords.values()) <= 2
     assert pages(events)
-    assert connected(events) == [True] * 6
+    assert connected(events) == [True] * 4

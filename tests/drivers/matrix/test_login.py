@@ -496,17 +496,12 @@ async def test_a_missing_or_invalid_token_is_reported_with_the_remedy(
             Unauthorized, match=r"M_UNKNOWN_TOKEN.*; the access token of the canary .* is not valid"
         ):
             await driver.prepare(canaries[:1])
-
-
-async def test_the_token_of_a_locked_user_is_reported_with_the_remedy(
-    opened, homeserver, canaries, autojump_clock
-):
-    homeserver.odd = lambda request: refused(403, "M_FORBIDDEN")
-    async with opened(secret=Secret(listed(homeserver, *canaries)), login="tokens") as driver:
+    homeserver.odd = lambda request: refused(403, "M_FORBIDDEN")  # the user is locked
+    async with opened(secret=Secret(some), login="tokens") as driver:
         with pytest.raises(
             Unauthorized, match=r"M_FORBIDDEN.*; the access token of the canary .* is not valid"
         ):
-            await driver.prepare(canaries)
+            await driver.prepare(canaries[:2])
 
 
 async def test_an_outsider_with_the_user_of_a_member_is_refused(opened, homeserver, canaries, autojump_clock):

@@ -288,7 +288,7 @@ async def test_a_replay_begins_shortly_before_the_oldest_heartbeat(
             heartbeats.append(beat(sender, seq, wall=float(seq)))
             await trio.sleep(0.1)
             await driver.send(sender, heartbeats[-1])
-            await anext(session.receipts())
+            assert (await anext(session.receipts())).heartbeat == heartbeats[-1].id, "each arrives once"
             await trio.sleep(1.5)
         found = await driver.replayed(receiver, heartbeats[:2:-1], 0.0)
     assert found.ids == {heartbeat.id for heartbeat in heartbeats[3:]}
@@ -384,20 +384,11 @@ async def test_a_canary_without_a_login_sends_nothing(opened, canaries, beat, au
             await driver.stored(canaries[0], [beat(canaries[0])])
 
 
-async def test_a_session_receives_each_event_once(driver, canaries, beat, autojump_clock):
-    sender, receiver, _ = canaries
-    heartbeats = [beat(sender, seq) for seq in (1, 2, 3)]
-    async with driver.attach(receiver) as session:
-        for heartbeat in heartbeats:
-            await driver.send(sender, heartbeat)
-            assert (await anext(session.receipts())).heartbeat == heartbeat.id
-
-
-async def test_heartbeats_that_arrive_together_have_the_same_arrival_time(
+async def test_heartbeats_in_different_rooms_may_arrive_together_and_be_looked_up_together(
     driver, canaries, beat, autojump_clock
 ):
     sender, receiver, _ = canaries
-    sent = [structs.replace(beat(sender), shape=Shape(channel)) for channel in SHARD.channels]
+    sent = [structs.replace(beat(sender, seq), shape=Shape(room)) for seq, room in enumerate(SHARD.channels)]
     async with driver.attach(receiver) as session:
         for heartbeat in sent:
             await driver.send(sender, heartbeat)
@@ -405,6 +396,8 @@ async def test_heartbeats_that_arrive_together_have_the_same_arrival_time(
         await trio.sleep(1)
         with trio.fail_after(10):
             assert (await anext(session.receipts())).at == arrived_at == session.alive_at
+        for found in (await driver.stored(receiver, sent), await driver.replayed(receiver, sent, 0.0)):
+            assert found.ids == {heartbeat.id for heartbeat in sent}
 
 
 async def test_the_proxy_of_the_shard_is_used(canaries):
@@ -741,23 +734,6 @@ async def test_an_address_without_answer_does_not_stop_the_other_canaries(
             pass
         with pytest.raises(Unreachable):
             await driver.prepare([canaries[0], structs.replace(canaries[1], url=canaries[0].url)])
-
-
-async def test_each_session_of_a_canary_has_an_id_of_its_own(driver, canaries, autojump_clock):
-    async with driver.attach(canaries[0]) as first, driver.attach(canaries[0]) as second:
-        assert first.connection != second.connection
-
-
-async def test_the_heartbeats_of_one_lookup_may_be_in_different_rooms(driver, canaries, beat, autojump_clock):
-    sender, receiver, _ = canaries
-    sent = [
-        structs.replace(beat(sender, seq), shape=Shape(channel)) for seq, channel in enumerate(SHARD.channels)
-    ]
-    async with driver.attach(receiver):
-        for heartbeat in sent:
-            await driver.send(sender, heartbeat)
-        for found in (await driver.stored(receiver, sent), await driver.replayed(receiver, sent, 0.0)):
-            assert found.ids == {heartbeat.id for heartbeat in sent}
 
 
 async def test_each_answer_names_the_node_that_gave_it(opened, homeserver, canaries, beat, autojump_clock):

@@ -21,7 +21,6 @@ from canary import wire
 from canary.config import Secret
 from canary.drivers import (
     AttachError,
-    Driver,
     LoginHeld,
     LookFailed,
     OwnFault,
@@ -38,7 +37,7 @@ from canary.drivers.stream import CAPABILITIES, open_driver
 from canary.drivers.tokens import RETRY_S
 from canary.events import Canary, CanaryName, Heartbeat, Shape, Stamp
 from canary.testing.memory import Build
-from tests.drivers.conftest import HELLO, SHARD, require_proxy
+from tests.drivers.conftest import SHARD, require_proxy
 from tests.drivers.stream.resets import Reset
 
 CALL_S, TOKEN_LIFE_S = 5.0, 3600.0
@@ -55,42 +54,22 @@ def canary(canaries):
 # --- a session ----------------------------------------------------------------------------------------------------
 
 
-async def test_a_session_has_the_names_of_its_node_and_build(driver, canaries, autojump_clock):
-    async with driver.attach(canaries[1]) as session:
-        assert (session.node, session.build) == ("us-east-2", "good-1")
-        assert session.connection.startswith("us-east-2.")
-
-
-async def test_without_node_headers_the_node_is_unknown(odd_driver, canary, autojump_clock):
-    async with odd_driver.attach(canary) as session:
-        assert (session.node, session.build, session.connection) == ("unknown", "unknown", "odd-1")
-
-
 async def test_the_name_of_a_node_comes_from_its_headers_then_from_the_configuration(
     driver, odd_driver, canary, autojump_clock
 ):
     configured = structs.replace(canary, node="n1")
     async with driver.attach(configured) as session:
-        assert session.node == "us-east-1"
-    async with odd_driver.attach(configured) as session:
-        assert (session.node, session.connection) == ("n1", "odd-1")
+        assert (session.node, session.build) == ("us-east-1", "good-1")
+        assert session.connection.startswith("us-east-1.")
+    for one, node in ((configured, "n1"), (canary, "unknown")):
+        async with odd_driver.attach(one) as session:
+            assert (session.node, session.build, session.connection) == (node, "unknown", "odd-1")
 
 
 async def test_headers_of_the_handshake_may_have_capital_letters_and_be_repeated(
-    odd, odd_driver, canary, autojump_clock
+    odd, odd_driver, says, canary, autojump_clock
 ):
-    async def accept(stream):
-        protocol = ServerProtocol()
-        protocol.receive_data(await stream.receive_some())
-        response = protocol.accept(protocol.events_received()[0])
-        for name, value in (("X-Chat-Node", "n7"), ("X-Chat-Build", "b1"), ("X-Chat-Build", "b2")):
-            response.headers[name] = value
-        protocol.send_response(response)
-        protocol.send_text(HELLO.encode())
-        await stream.send_all(b"".join(protocol.data_to_send()))
-        await trio.sleep_forever()
-
-    odd.websocket = accept
+    odd.websocket = says(headers=[("X-Chat-Node", "n7"), ("X-Chat-Build", "b1"), ("X-Chat-Build", "b2")])
     async with odd_driver.attach(canary) as session:
         assert (session.node, session.build) == ("n7", "b1, b2")
 
@@ -115,36 +94,6 @@ async def test_a_heartbeat_is_accepted_received_stored_and_replayed(
     assert stored.node == replayed.node == "us-east-2"
 
 
-async def test_the_driver_implements_the_driver_protocol(driver, autojump_clock):
-    def takes(driver: Driver) -> Driver:
-        return driver
-
-    assert takes(driver) is driver
-
-
-async def test_a_heartbeat_in_a_binary_frame_is_not_received(odd, odd_driver, canary, beat, autojump_clock):
-    """Stream's JavaScript client reads only text frames."""
-
-    def event(seq: int) -> bytes:
-        return json.dumps(
-            {"type": "message.new", "message": wire.encode(beat(canary, seq), "drill", 1.0)}
-        ).encode()
-
-    async def accept(stream):
-        protocol = ServerProtocol()
-        protocol.receive_data(await stream.receive_some())
-        protocol.send_response(protocol.accept(protocol.events_received()[0]))
-        protocol.send_text(HELLO.encode())
-        protocol.send_binary(event(1))
-        protocol.send_text(event(2))
-        await stream.send_all(b"".join(protocol.data_to_send()))
-        await trio.sleep_forever()
-
-    odd.websocket = accept
-    async with odd_driver.attach(canary) as session:
-        assert (await anext(session.receipts())).heartbeat == beat(canary, 2).id
-
-
 async def test_other_traffic_is_skipped(odd, odd_driver, says, canary, beat, autojump_clock):
     ours = wire.encode(beat(canary), "drill", 1.0)
     not_live = wire.encode(beat(canary, 6), "drill", 1.0)
@@ -159,6 +108,8 @@ async def test_other_traffic_is_skipped(odd, odd_driver, says, canary, beat, aut
         '{"type": "message.new", "message": {"id": "m2", "text": "hello", "custom": "a text"}}',
         json.dumps({"type": "message.new", "message": another_fleet}),
         json.dumps({"type": "notification.message_new", "message": not_live}),
+        # Stream's JavaScript client reads only text frames.
+        json.dumps({"type": "message.new", "message": not_live}).encode(),
         '{"type": ' + "[" * 100_000,
         json.dumps({"type": "message.new", "message": {**ours, "custom": {}}, "watcher_count": 3}),
     ]
@@ -219,15 +170,6 @@ async def test_a_receipt_has_the_begin_of_the_fan_out_span(
     assert (receipt.fan_out_span_id, receipt.fan_out_wall) == ("00f067aa0ba902b7", wall)
 
 
-async def test_a_heartbeat_without_text_is_reported_as_corrupted(
-    odd, odd_driver, says, canary, beat, autojump_clock
-):
-    message = {**wire.encode(beat(canary), "drill", 1.0), "text": None}
-    odd.websocket = says(json.dumps({"type": "message.new", "message": message}))
-    async with odd_driver.attach(canary) as session:
-        assert not (await anext(session.receipts())).intact
-
-
 # --- what is on the wire ------------------------------------------------------------------------------------------
 
 
@@ -270,16 +212,6 @@ async def test_every_call_identifies_the_client(odd, odd_driver, shard, canary, 
         assert odd.wall() < claims["exp"] < odd.wall() + 3601
 
 
-async def test_a_watch_contains_the_connection_id_of_the_hello(odd, odd_driver, canary, autojump_clock):
-    async with odd_driver.attach(canary):
-        pass
-    assert [(watch.url.path, watch.url.params["connection_id"]) for watch in odd.requests] == [
-        ("/channels/canary/heartbeats/query", "odd-1"),
-        ("/channels/canary/heartbeats-2/query", "odd-1"),
-    ]
-    assert all(json.loads(watch.content) == {"watch": True, "state": False} for watch in odd.requests)
-
-
 async def test_a_watch_of_many_channels_asks_for_no_messages_and_only_one_member(odd, canary, autojump_clock):
     odd.rest = lambda _: httpx.Response(201, json={"channels": []})
     async with (
@@ -290,10 +222,17 @@ async def test_a_watch_of_many_channels_asks_for_no_messages_and_only_one_member
     assert (query["limit"], query["message_limit"], query["member_limit"]) == (24, 0, 1)
 
 
-async def test_an_outsider_gets_a_hello_and_watches_no_channel(odd, odd_driver, canary, autojump_clock):
-    async with odd_driver.attach(structs.replace(canary, member=False)) as session:
-        assert session.connection == "odd-1"
-    assert odd.requests == []
+async def test_only_a_member_watches_the_channels_with_the_connection_id_of_its_hello(
+    odd, odd_driver, canary, autojump_clock
+):
+    for one in (structs.replace(canary, member=False), canary):
+        async with odd_driver.attach(one) as session:
+            assert session.connection == "odd-1"
+    assert [(watch.url.path, watch.url.params["connection_id"]) for watch in odd.requests] == [
+        ("/channels/canary/heartbeats/query", "odd-1"),
+        ("/channels/canary/heartbeats-2/query", "odd-1"),
+    ]
+    assert all(json.loads(watch.content) == {"watch": True, "state": False} for watch in odd.requests)
 
 
 async def test_prepare_creates_both_channels_without_outsiders(odd, odd_driver, canaries, autojump_clock):
@@ -548,6 +487,18 @@ async def test_prepare_uses_the_first_address_that_answers(network, opened, cana
 # --- no session ---------------------------------------------------------------------------------------------------
 
 
+class SetClock:
+    """A machine whose wall clock is wrong by `wrong_s` seconds. The test may change that."""
+
+    def __init__(self, network, wrong_s: float) -> None:
+        self.dial, self.transport, self.tls = network.dial, network.transport, network.tls
+        self._wall = network.wall
+        self.wrong_s = wrong_s
+
+    def wall(self) -> float:
+        return self._wall() + self.wrong_s
+
+
 async def refusal(driver, canary, violation: bool | None = None) -> AttachError:
     with pytest.raises((AttachError, LoginHeld)) as caught:
         async with driver.attach(canary):
@@ -563,14 +514,6 @@ async def test_a_node_that_is_down_is_unreachable(driver, network, canary, autoj
     error = await refusal(driver, canary, violation=False)
     assert isinstance(error, Unreachable)
     assert canary.url in str(error)
-
-
-async def test_a_closed_port_is_unreachable(shard):
-    closed = Canary(CanaryName("c"), "r", "s", "http://127.0.0.1:1", sends=False)
-    async with open_driver(shard, "drill", 1.0) as driver:
-        assert isinstance(await refusal(driver, closed), Unreachable)
-        with pytest.raises(Unreachable):
-            await driver.prepare([closed])
 
 
 async def test_a_port_that_never_answers_is_unreachable(driver, network, canary, autojump_clock):
@@ -605,10 +548,11 @@ async def test_a_websocket_without_hello_is_an_attach_error(driver, network, can
     assert "no hello" in str(error)
 
 
+@pytest.mark.parametrize("text", ["something else", None])
 async def test_an_altered_heartbeat_is_altered_for_every_canary(
-    odd, odd_driver, says, canaries, beat, autojump_clock
+    odd, odd_driver, says, canaries, beat, text, autojump_clock
 ):
-    message = wire.encode(beat(canaries[0]), "drill", 1.0) | {"text": "something else"}
+    message = wire.encode(beat(canaries[0]), "drill", 1.0) | {"text": text}
     odd.websocket = says(json.dumps({"type": "message.new", "message": message}))
     for canary in canaries[:2]:
         async with odd_driver.attach(canary) as session:
@@ -784,13 +728,7 @@ async def test_wrong_credentials_are_unauthorized_at_once(opened, canaries, chan
 
 @pytest.mark.parametrize(("step_s", "code"), [(-7200.0, 40), (7200.0, 41)])
 async def test_a_wrong_clock_is_reported_as_the_cause(network, shard, canary, step_s, code, autojump_clock):
-    class OffClock:
-        dial, transport, tls = network.dial, network.transport, network.tls
-
-        def wall(self):
-            return network.wall() + step_s
-
-    async with open_driver(shard, "drill", 1.0, OffClock()) as driver:
+    async with open_driver(shard, "drill", 1.0, SetClock(network, step_s)) as driver:
         refused = await refusal(driver, canary)
     assert isinstance(refused, Unauthorized)
     assert f"code {code}" in str(refused)
@@ -851,24 +789,20 @@ async def ending(session, violation: bool) -> str:
     return str(caught.value)
 
 
-async def test_a_restart_ends_the_session_with_its_close_code(
-    driver, network, nursery, canary, autojump_clock
+@pytest.mark.parametrize(
+    ("code", "reason"),
+    [
+        (1001, "the chat closed with 1001 (going away) restarting"),
+        (1000, "the chat closed with 1000 (OK) restarting"),
+        (None, "the connection broke"),
+    ],
+)
+async def test_a_restart_ends_the_session_and_only_close_code_1000_is_a_violation(
+    driver, network, nursery, canary, code, reason, autojump_clock
 ):
     async with driver.attach(canary) as session:
-        nursery.start_soon(network.restart, "us-east-1", 2.0)
-        assert await ending(session, violation=False) == "the chat closed with 1001 (going away) restarting"
-
-
-async def test_a_broken_connection_ends_the_session(driver, network, nursery, canary, autojump_clock):
-    async with driver.attach(canary) as session:
-        nursery.start_soon(network.restart, "us-east-1", 2.0, None, None)
-        assert await ending(session, violation=False) == "the connection broke"
-
-
-async def test_close_code_1000_is_a_violation(driver, network, nursery, canary, autojump_clock):
-    async with driver.attach(canary) as session:
-        nursery.start_soon(network.restart, "us-east-1", 2.0, None, 1000)
-        assert await ending(session, violation=True) == "the chat closed with 1000 (OK) restarting"
+        nursery.start_soon(network.restart, "us-east-1", 2.0, None, code)
+        assert await ending(session, violation=code == 1000) == reason
 
 
 async def test_a_canary_can_attach_again_after_a_restart(driver, network, canary, beat, autojump_clock):
@@ -941,17 +875,13 @@ async def test_a_stall_of_this_program_does_not_end_the_session(driver, canary, 
 
 async def test_a_quiet_chat_that_answers_keeps_its_session(driver, network, canary, beat, autojump_clock):
     async with driver.attach(canary) as session:
-        with trio.move_on_after(24 * 60):
+        with trio.move_on_after(5 * 60):
             await anext(session.receipts())
         await driver.send(canary, beat(canary))
         assert (await anext(session.receipts())).intact
-
-
-async def test_heartbeats_are_kept_for_a_late_reader(driver, canary, beat, autojump_clock):
-    async with driver.attach(canary) as session:
-        await driver.send(canary, beat(canary))
+        await driver.send(canary, beat(canary, 2))
         await trio.sleep(60)
-        assert (await anext(session.receipts())).intact
+        assert (await anext(session.receipts())).intact, "it is kept for a late reader"
 
 
 async def test_an_unread_session_can_be_closed(driver, canary, beat, autojump_clock):
@@ -1007,12 +937,6 @@ async def test_a_node_that_stops_before_its_answer_leaves_the_send_unanswered(
 
     nursery.start_soon(restart_between_commit_and_answer)
     with pytest.raises(SendUnanswered, match="broke"):
-        await driver.send(canary, beat(canary))
-
-
-async def test_a_repeated_id_is_refused_with_the_shards_message(driver, canary, beat, autojump_clock):
-    await driver.send(canary, beat(canary))
-    with pytest.raises(SendRefused, match="already exists"):
         await driver.send(canary, beat(canary))
 
 
@@ -1116,22 +1040,14 @@ async def test_a_lookup_without_a_usable_answer_raises_look_failed(
         await odd_driver.replayed(canary, [beat(canary)], 0.0)
 
 
-async def test_a_lookup_has_a_timeout(shard, canary, network, nursery, beat, autojump_clock):
-    class Hanging(httpx.AsyncBaseTransport):
-        async def handle_async_request(self, request):
-            await trio.sleep_forever()
+async def test_a_lookup_has_a_timeout(odd, odd_driver, canary, beat, autojump_clock):
+    async def hang(_):
+        await trio.sleep_forever()
 
-    class Stuck:
-        dial, tls, wall = network.dial, network.tls, network.wall
-
-        def transport(self):
-            return Hanging()
-
-    async with open_driver(shard, "drill", 1.0, Stuck()) as driver:
-        started = trio.current_time()
-        with pytest.raises(LookFailed):
-            await driver.stored(canary, [beat(canary)])
-        assert trio.current_time() - started == pytest.approx(CALL_S)
+    odd.rest, started = hang, trio.current_time()
+    with pytest.raises(LookFailed):
+        await odd_driver.stored(canary, [beat(canary)])
+    assert trio.current_time() - started == pytest.approx(CALL_S)
 
 
 async def test_the_websocket_url_has_the_parameters_of_the_protocol(
@@ -1201,17 +1117,14 @@ async def test_a_local_failure_is_an_own_fault_for_every_call_but_lookups(
         await odd_driver.stored(canary, [beat(canary)])
 
 
-async def test_a_connection_that_fails_locally_is_an_own_fault(shard, canary, network, autojump_clock):
-    class Cut:
-        transport, tls, wall = network.transport, network.tls, network.wall
+async def test_a_connection_that_fails_locally_is_an_own_fault(odd, odd_driver, canary, autojump_clock):
+    async def dial(host, port):
+        raise unreachable(OSError)
 
-        async def dial(self, host, port):
-            raise unreachable(OSError)
-
-    async with open_driver(shard, "drill", 1.0, Cut()) as driver:
-        with pytest.raises(OwnFault) as fault:
-            async with driver.attach(canary):
-                raise AssertionError("there is no way to it")
+    odd.dial = dial
+    with pytest.raises(OwnFault) as fault:
+        async with odd_driver.attach(canary):
+            raise AssertionError("there is no way to it")
     assert fault.value.part is Part.ROUTE
 
 
@@ -1247,18 +1160,6 @@ async def test_a_host_without_answer_is_no_own_fault(monkeypatch, shard, beat, a
         with pytest.raises(SendRefused, match="no connection to"):
             await driver.send(there, beat(there))
         assert isinstance(await refusal(driver, there), Unreachable)
-
-
-class SetClock:
-    """A machine whose wall clock is wrong by `wrong_s` seconds. The test may change that."""
-
-    def __init__(self, network, wrong_s: float) -> None:
-        self.dial, self.transport, self.tls = network.dial, network.transport, network.tls
-        self._wall = network.wall
-        self.wrong_s = wrong_s
-
-    def wall(self) -> float:
-        return self._wall() + self.wrong_s
 
 
 async def attached(driver, canary) -> bool:

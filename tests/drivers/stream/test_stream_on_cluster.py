@@ -1,6 +1,5 @@
 """The Stream Chat driver on the proving ground's cluster: three nodes, real sockets, the kernel's clock."""
 
-import sys
 import time
 from collections import Counter
 from contextlib import asynccontextmanager
@@ -107,15 +106,6 @@ async def test_heartbeats_between_all_pairs_of_nodes_are_delivered_stored_and_re
         assert sum(receipt.stamp is Stamp.KERNEL for receipt in receipts) > len(receipts) / 2
 
 
-async def test_a_repeated_id_is_refused(shard, canaries):
-    async with open_driver(shard, FLEET, PERIOD_S) as driver:
-        await driver.prepare(canaries)
-        heartbeat = beat(canaries[0], 1, shard.channels)
-        await driver.send(canaries[0], heartbeat)
-        with pytest.raises(SendRefused, match="already exists"):
-            await driver.send(canaries[1], heartbeat)
-
-
 @pytest.mark.parametrize(
     ("changed", "remedy"),
     [({"options": {"api_key": "another"}}, "api_key"), ({"secret": Secret("x" * 40)}, "secret_env")],
@@ -127,6 +117,15 @@ async def test_wrong_credentials_are_reported_with_the_matching_remedy(shard, ca
         with pytest.raises(Unauthorized, match=remedy):
             async with driver.attach(canaries[0]):
                 raise AssertionError("there is no session to have")
+
+
+async def test_a_repeated_id_is_refused(shard, canaries):
+    async with open_driver(shard, FLEET, PERIOD_S) as driver:
+        await driver.prepare(canaries)
+        heartbeat = beat(canaries[0], 1, shard.channels)
+        await driver.send(canaries[0], heartbeat)
+        with pytest.raises(SendRefused, match="already exists"):
+            await driver.send(canaries[1], heartbeat)
 
 
 # --- one node on another build -----------------------------------------------------------------------------------
@@ -254,15 +253,9 @@ async def test_a_session_on_a_good_node_passes_every_check(shard, canaries):
 async def test_without_the_secret_users_prepare_and_look_up_with_the_tokens_of_a_program(
     shard, canaries, tmp_path
 ):
-    """The program alone has the secret. New names, so that neither users nor channels exist yet."""
-    secret = tmp_path / "secret"
-    secret.write_text(shard.secret.reveal())
-    code = "import jwt, sys; print(jwt.encode({'user_id': sys.argv[2]}, open(sys.argv[1]).read()))"
-    command = (sys.executable, "-W", "ignore", "-c", code, str(secret), "{user}")
-    issued = replace(shard, secret=Secret(""), token_command=command, channel="canary:issued")
-    sender, receiver, outsider = (
-        structs.replace(canary, name=CanaryName(f"issued-{canary.name}")) for canary in canaries
-    )
+    """New names, so that neither users nor channels exist yet."""
+    sender, receiver, outsider = users = renamed(canaries, "issued")
+    issued = replace(without_secret(shard, users, tmp_path), channel="canary:issued")
     outsider = structs.replace(outsider, member=False)
     async with open_driver(issued, FLEET, PERIOD_S) as driver:
         for _ in range(2):  # as after a restart

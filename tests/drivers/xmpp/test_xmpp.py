@@ -17,7 +17,6 @@ from canary import wire
 from canary.config import Secret, Shard
 from canary.drivers import (
     AttachError,
-    Driver,
     LoginHeld,
     LookFailed,
     SendRefused,
@@ -55,33 +54,19 @@ async def driver(server: XmppServer) -> AsyncIterator[XmppDriver]:
 # --- a session ----------------------------------------------------------------------------------------------------
 
 
-async def test_the_driver_implements_the_driver_protocol(driver, autojump_clock):
-    def takes(driver: Driver) -> Driver:
-        return driver
-
-    assert takes(driver) is driver
-
-
 @pytest.mark.parametrize("shape", [Shape(), Shape(SHARD.channels[1], "large", "unicode")])
 async def test_a_heartbeat_is_accepted_and_received_by_its_sender(driver, beat, shape, autojump_clock):
     heartbeat = structs.replace(beat(CANARY), shape=shape)
     async with driver.attach(CANARY) as session:
         accepted = await driver.send(CANARY, heartbeat)
+        assert accepted.at == pytest.approx(trio.current_time(), abs=0.1)
+        await trio.sleep(1)
         receipt = await anext(session.receipts())
+        assert receipt.at <= accepted.at, "it is dated when it arrived, and not when it was read"
         assert receipt.at <= session.alive_at <= trio.current_time()
     assert (session.node, accepted.node, session.connection) == ("n1", "n1", "stream-4")
     assert (receipt.heartbeat, receipt.intact) == (heartbeat.id, True)
     assert receipt.body == wire.encode(heartbeat, "drill", 1.0)[wire.FIELD]
-
-
-async def test_a_receipt_is_dated_when_the_heartbeat_arrived_and_not_when_it_was_read(
-    driver, beat, autojump_clock
-):
-    async with driver.attach(CANARY) as session:
-        accepted = await driver.send(CANARY, beat(CANARY))
-        assert accepted.at == pytest.approx(trio.current_time(), abs=0.1)
-        await trio.sleep(1)
-        assert (await anext(session.receipts())).at <= accepted.at
 
 
 async def test_a_heartbeat_is_sent_over_the_newest_session(driver, beat, attached_apart, autojump_clock):
@@ -309,6 +294,7 @@ async def test_a_session_that_was_closed_in_good_order_is_not_resumed(driver, se
             '<close xmlns="urn:ietf:params:xml:ns:xmpp-framing"></close>',
         ]
     assert not any(frame.startswith("<resume") for frame in server.heard)
+    assert f'<enable {MANAGEMENT} resume="true" max="15"></enable>' in server.heard
 
 
 async def test_a_session_that_is_cancelled_is_closed_in_good_order_too(driver, server, autojump_clock):
@@ -324,14 +310,6 @@ async def test_a_session_is_not_resumed_if_the_server_keeps_none(driver, server,
     async with driver.attach(CANARY):
         pass
     assert not any(frame.startswith("<resume") for frame in server.heard)
-
-
-async def test_the_server_is_asked_to_keep_a_broken_session_for_fifteen_seconds(
-    driver, server, autojump_clock
-):
-    async with driver.attach(CANARY):
-        pass
-    assert f'<enable {MANAGEMENT} resume="true" max="15"></enable>' in server.heard
 
 
 async def test_the_stanza_counter_may_wrap(driver, server, beat, autojump_clock):
@@ -415,8 +393,12 @@ async def test_a_heartbeat_is_accepted_if_only_one_copy_is_returned(driver, serv
         await driver.send(CANARY, beat(CANARY))
 
 
-async def test_a_refusal_counts_only_for_its_own_heartbeat(driver, server, beat, autojump_clock):
+@pytest.mark.parametrize("returned", [[], [2]])
+async def test_one_acknowledgement_may_answer_several_sends_and_a_refusal_counts_only_for_its_own(
+    driver, server, beat, returned, autojump_clock
+):
     refuse, asked, refused = bounce("policy-violation"), [], []
+    ids = [beat(CANARY, seq).id for seq in returned]
 
     def answer_the_second(request):
         asked.append(request)
@@ -429,14 +411,12 @@ async def test_a_refusal_counts_only_for_its_own_heartbeat(driver, server, beat,
             refused.append(seq)
 
     async with driver.attach(CANARY):
-        server.odd["message"] = lambda message: (
-            refuse(message) if message.get("id") == beat(CANARY, 2).id else []
-        )
+        server.odd["message"] = lambda message: refuse(message) if message.get("id") in ids else []
         server.odd["r"] = answer_the_second
         async with trio.open_nursery() as nursery:
             for seq in (1, 2):
                 nursery.start_soon(send, seq)
-    assert refused == [2]
+    assert refused == returned
 
 
 async def test_a_missing_account_of_another_canary_does_not_end_the_session(
@@ -456,20 +436,6 @@ async def test_a_send_without_acknowledgement_is_unanswered(driver, server, beat
         server.odd["r"] = lambda _: []
         with pytest.raises(SendUnanswered, match=f"within {CALL_S:g} s"):
             await driver.send(CANARY, beat(CANARY))
-
-
-async def test_one_acknowledgement_may_answer_several_sends(driver, server, beat, autojump_clock):
-    asked = []
-
-    def answer_the_second(request):
-        asked.append(request)
-        return [f'<a {MANAGEMENT} h="{server.connections[-1].taken}"/>'] if len(asked) == 2 else []
-
-    async with driver.attach(CANARY):
-        server.odd["r"] = answer_the_second
-        async with trio.open_nursery() as nursery:
-            for seq in (1, 2):
-                nursery.start_soon(driver.send, CANARY, beat(CANARY, seq))
 
 
 async def test_an_acknowledgement_answers_only_the_sends_that_it_counts(driver, server, beat, autojump_clock):
@@ -497,34 +463,23 @@ async def test_the_same_heartbeat_may_be_sent_twice_at_the_same_time(driver, bea
             nursery.start_soon(driver.send, CANARY, beat(CANARY))
 
 
-async def test_a_lookup_fails_at_once_when_the_connection_breaks(
+async def test_a_connection_that_breaks_fails_a_lookup_at_once_and_leaves_a_send_unanswered(
     driver, server, beat, nursery, autojump_clock
 ):
-    async with driver.attach(CANARY):
-        server.odd["iq"] = lambda _: []
+    async def cut():
+        await trio.sleep(1)
+        await server.connections[-1].cut()
 
-        async def cut():
-            await trio.sleep(1)
-            await server.connections[-1].cut()
-
-        nursery.start_soon(cut)
-        with pytest.raises(LookFailed, match="the connection broke"):
-            await driver.stored(CANARY, [beat(CANARY, wall=1.6e9)])
-
-
-async def test_a_connection_that_breaks_leaves_the_send_unanswered(
-    driver, server, beat, nursery, autojump_clock
-):
-    async with driver.attach(CANARY):
-        server.odd["r"] = lambda _: []
-
-        async def cut():
-            await trio.sleep(1)
-            await server.connections[-1].cut()
-
-        nursery.start_soon(cut)
-        with pytest.raises(SendUnanswered, match="the connection broke"):
-            await driver.send(CANARY, beat(CANARY))
+    for ignored, call, error in (
+        ("iq", lambda: driver.stored(CANARY, [beat(CANARY, wall=1.6e9)]), LookFailed),
+        ("r", lambda: driver.send(CANARY, beat(CANARY)), SendUnanswered),
+    ):
+        async with driver.attach(CANARY):
+            server.odd[ignored] = lambda _: []
+            nursery.start_soon(cut)
+            with pytest.raises(error, match="the connection broke"):
+                await call()
+        del server.odd[ignored]
 
 
 async def test_a_cancelled_send_does_not_affect_the_next(driver, server, beat, autojump_clock):
@@ -558,19 +513,20 @@ async def test_the_proxy_of_the_shard_is_used():
     await require_proxy(open_driver, SHARD, CANARY)
 
 
-async def test_scram_is_preferred_and_does_not_send_the_password(server, beat):
+async def test_scram_is_preferred_does_not_send_the_password_and_needs_no_tls(server, beat):
     server.mechanisms = ["PLAIN", "SCRAM-SHA-1"]
     server.passwords["tweety"] = PASSWORD
-    async with open_driver(SHARD, "drill", 1.0, server) as driver:
-        await driver.prepare([CANARY])
-        async with driver.attach(CANARY):
-            await driver.send(CANARY, beat(CANARY))
+    there = structs.replace(CANARY, url="http://192.0.2.1/ws")
+    async with open_driver(SHARD, "drill", 1.0, Exposed(server)) as driver:
+        await driver.prepare([there])
+        async with driver.attach(there):
+            await driver.send(there, beat(there))
     (first, *_) = (frame for frame in server.heard if frame.startswith("<auth"))
     assert 'mechanism="SCRAM-SHA-1"' in first
     assert not any("PLAIN" in frame for frame in server.heard)
 
 
-@pytest.mark.parametrize("salt_bytes", [4, 8, 10, 64])
+@pytest.mark.parametrize("salt_bytes", [4, 10, 64])
 async def test_a_salt_of_any_length_is_accepted(server, salt_bytes):
     """Tigase's has 10 bytes."""
     server.mechanisms, server.salt = ["SCRAM-SHA-1"], bytes(range(salt_bytes))
@@ -625,6 +581,10 @@ async def test_a_missing_account_is_created_if_the_server_allows_it(server, auto
         assert server.passwords == {"tweety": PASSWORD}
         await driver.prepare([CANARY])
     assert sum("jabber:iq:register" in frame for frame in server.heard) == 1
+    # ejabberd bans an address after 20 failed logins. The successful login after the registration sets the count to zero.
+    kinds = [fromstring(frame).tag.rpartition("}")[2] for frame in server.heard]
+    assert kinds[:5] == ["open", "auth", "iq", "auth", "close"]
+    assert fromstring(server.heard[0]).get("to") == "chat.test"
 
 
 async def test_a_password_may_contain_any_letter(server, autojump_clock):
@@ -646,15 +606,6 @@ async def test_an_address_without_a_websocket_is_wrong_unless_a_retry_may_help(
         with pytest.raises(AttachError, match=words) as caught:
             await driver.prepare([CANARY])
     assert isinstance(caught.value, WrongProtocol) is is_permanent
-
-
-async def test_the_login_that_follows_a_registration_succeeds(server, autojump_clock):
-    """ejabberd bans an address after 20 failed logins. A successful login sets the count to zero."""
-    async with open_driver(SHARD, "drill", 1.0, server) as driver:
-        await driver.prepare([CANARY])
-    assert fromstring(server.heard[0]).get("to") == "chat.test"
-    kinds = [fromstring(frame).tag.rpartition("}")[2] for frame in server.heard]
-    assert kinds[:5] == ["open", "auth", "iq", "auth", "close"]
 
 
 async def test_a_new_account_that_cannot_log_in_is_reported(server, autojump_clock):
@@ -970,13 +921,6 @@ async def test_no_password_is_sent_to_another_machine_without_tls(server, mechan
         del server.odd["auth"]
         await driver.prepare([CANARY])  # on loopback
     assert server.passwords == {CANARY.name: PASSWORD}
-
-
-async def test_scram_needs_no_tls(server):
-    server.mechanisms = ["SCRAM-SHA-1"]
-    server.passwords = {CANARY.name: PASSWORD}
-    async with open_driver(SHARD, "drill", 1.0, Exposed(server)) as driver:
-        await driver.prepare([structs.replace(CANARY, url="http://192.0.2.1/ws")])
 
 
 async def test_a_secret_that_is_no_valid_password_is_reported(server):

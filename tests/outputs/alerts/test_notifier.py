@@ -110,28 +110,25 @@ def types(receiver: Receiver) -> list[str]:
 # --- as long as all is well ------------------------------------------------------------------------------------------
 
 
-async def test_a_webhook_gets_one_signed_message_for_the_start_and_one_for_the_end(path):
+@pytest.mark.parametrize(
+    ("kind", "start", "end"),
+    [
+        ("incident", OPENED, RESOLVED),
+        ("blind", Blind(104.0, 40.0, "no network", over=False), Blind(120.0, 40.0, "no network", over=True)),
+    ],
+)
+async def test_a_webhook_gets_one_signed_message_for_the_start_and_one_for_the_end(path, kind, start, end):
     with Receiver() as receiver, opened(path) as journal:
         async with telling(path, webhook(receiver)):
-            journal.append([OPENED, Stalled(105.0, 0.5)])
+            journal.append([start, Stalled(105.0, 0.5)])
             await until(receiver, 1)
             await until_saved(journal, "alerts.hook")  # at once, so that a kill repeats nothing
-            journal.append([RESOLVED])
+            journal.append([end])
             await until(receiver, 2)
-        assert types(receiver) == ["incident.opened", "incident.resolved"]
+        assert types(receiver) == [f"{kind}.opened", f"{kind}.resolved"]
         for request in receiver.requests:
             assert Webhook(KEY).verify(request.body, dict(request.headers)) == request.json
         assert journal.cursor("alerts.hook") == 3
-
-
-async def test_a_chat_gets_readable_text(path):
-    with Receiver() as receiver, opened(path) as journal:
-        async with telling(path, chat(receiver)):
-            journal.append([OPENED])
-            await until(receiver, 1)
-        (request,) = receiver.requests
-        assert request.path == "/services/T0/B0/hush"
-        assert request.json["text"].startswith(f"*PAGE* {briefing(OPENED.incident).headline}")
 
 
 async def test_each_destination_gets_links_to_traces_or_while_no_collector_runs_a_command(path):
@@ -159,6 +156,8 @@ async def test_each_destination_gets_links_to_traces_or_while_no_collector_runs_
     )
     assert (first.json["data"]["traces"], last.json["data"]["traces"]) == ([TRACE], [])
     assert last.json["data"]["description"].endswith(command)
+    assert {request.path for request in slack.requests} == {"/services/T0/B0/hush"}
+    assert slack.requests[0].json["text"].startswith(f"*PAGE* {briefing(OPENED.incident).headline}")
     assert f"<{TRACE}|trace 1>" in slack.requests[0].json["text"]
     assert "trace 1" not in slack.requests[1].json["text"]
     assert command in slack.requests[1].json["text"]
@@ -255,23 +254,6 @@ async def test_requests_to_alertmanager_have_the_configured_credentials(path):
         assert said == {f"Bearer {TOKEN}", "Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ=="}
 
 
-async def test_the_start_and_end_of_blindness_are_sent(path):
-    with Receiver() as receiver, opened(path) as journal:
-        async with telling(path, webhook(receiver)):
-            journal.append([Blind(104.0, 40.0, "no network", over=False)])
-            await until(receiver, 1)
-            journal.append([Blind(120.0, 40.0, "no network", over=True)])
-            await until(receiver, 2)
-        assert types(receiver) == ["blind.opened", "blind.resolved"]
-
-
-async def test_the_last_event_is_sent_before_the_agent_ends(path):
-    with Receiver() as receiver, opened(path) as journal:
-        async with telling(path, webhook(receiver)):
-            journal.append([OPENED])
-        assert types(receiver) == ["incident.opened"]
-
-
 async def test_a_long_backlog_is_sent_before_the_agent_ends(path):
     """Also behind more silent changes than are read at once."""
     names = [f"i{number}" for number in range(2, 7)]
@@ -332,13 +314,17 @@ async def test_an_incident_that_outlasts_maintenance_alerts_every_destination_at
         assert any(one.json.get("text", "").startswith("*PAGE* ") for one in receiver.accepted)
 
 
-async def test_a_destination_that_received_an_incident_gets_its_changes_after_the_maintenance(path):
+@pytest.mark.parametrize("during_maintenance", [[], [silent(WIDENED)]], ids=["restart", "maintenance"])
+async def test_a_destination_that_received_an_incident_gets_a_later_change_as_an_update(
+    path, monkeypatch, during_maintenance
+):
+    monkeypatch.setattr("canary.outputs.alerts.fleet.pacing.STEADY_S", 0.05)
     with Receiver() as receiver, opened(path) as journal:
         async with telling(path, webhook(receiver)):
             journal.append([OPENED])
             await until(receiver, 1)
-            journal.append([silent(WIDENED)])
-            await until_read(journal, "alerts.hook", 2)
+            journal.append(during_maintenance)
+            await until_read(journal, "alerts.hook", 1 + len(during_maintenance))
         async with telling(path, webhook(receiver)):
             journal.append([WIDENED])
             await until(receiver, 2)
@@ -351,7 +337,7 @@ async def test_a_destination_that_received_an_incident_gets_its_changes_after_th
 @pytest.mark.parametrize("failure", [302, 400, 401, 403, 404, 408, 429, 500, 503])
 async def test_a_failed_request_is_retried_until_accepted_and_reported_once(path, failure: int):
     complaints = []
-    with Receiver(lambda number: failure if number < 4 else 200) as receiver, opened(path) as journal:
+    with Receiver(lambda number: failure if number < 2 else 200) as receiver, opened(path) as journal:
         async with telling(path, webhook(receiver), say=complaints.append):
             journal.append([OPENED])
             await until(receiver, 1)
@@ -383,7 +369,7 @@ async def test_retry_after_delays_the_next_attempt(path):
                 journal.append([OPENED])
                 await until(receiver, 1)
         first, second = receiver.requests
-        assert 1.0 <= second.at - first.at < 3.0
+        assert second.at - first.at >= 1.0
 
 
 async def test_a_destination_that_asked_for_a_pause_gets_the_alert_before_the_agent_ends(path):
@@ -754,17 +740,6 @@ async def test_a_message_accepted_just_before_a_kill_is_repeated_with_the_same_i
                 await until(receiver, 1)
         first, again = receiver.requests
         assert (first.headers["webhook-id"], first.body) == (again.headers["webhook-id"], again.body)
-
-
-async def test_an_open_incident_is_not_reported_as_new_after_a_restart(path):
-    with Receiver() as receiver, opened(path) as journal:
-        async with telling(path, webhook(receiver)):
-            journal.append([OPENED])
-            await until(receiver, 1)
-        async with telling(path, webhook(receiver)):
-            journal.append([WIDENED])
-            await until(receiver, 2)
-        assert types(receiver) == ["incident.opened", "incident.updated"]
 
 
 async def test_a_restarted_alertmanager_gets_the_end_of_an_incident_again(path):

@@ -149,7 +149,7 @@ def test_one_failure_is_one_notification_and_one_end_after_the_last_agent_has_se
     assert last < found[1][1] <= last + REFRESH_S + ALERT_EXPIRES_S + group_interval
 
 
-@settings(max_examples=40, deadline=None)
+@settings(max_examples=2 * settings().max_examples)
 @given(
     st.lists(st.tuples(st.integers(0, 200), st.integers(260, 900)), min_size=2, max_size=3),
     st.integers(201, 2100),

@@ -19,7 +19,7 @@ from canary.outputs.page.views import Views
 from canary.outputs.web.http_server import bind, serve_pages
 from canary.supervision import RESTART_FIRST_S, supervising
 from tests.outputs.page.states import HEALTHY
-from tests.outputs.report.outages import journal_of, outage
+from tests.outputs.report.outages import outage_journal
 from tests.proving import HANG_S
 
 HTML = {"accept": "text/html,application/xhtml+xml"}
@@ -44,17 +44,16 @@ class InProcess:
 
 @asynccontextmanager
 async def served(place, status=lambda: HEALTHY, process=InProcess):
-    with journal_of(place, outage()):
-        site = PageSite(status, place / "canary.sqlite", print, update_s=0.05, open_process=process)
-        listener = bind("127.0.0.1:0")
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(site.run)
-            pages = {"/metrics": lambda _: HttpResponse(200, "text/plain", b"")}
-            nursery.start_soon(serve_pages, listener, pages, print, None, site.answer)
-            url = "http://{}:{}".format(*listener.getsockname())
-            async with httpx.AsyncClient(base_url=url, timeout=HANG_S) as client:
-                yield client
-            nursery.cancel_scope.cancel()
+    site = PageSite(status, outage_journal(place), print, update_s=0.05, open_process=process)
+    listener = bind("127.0.0.1:0")
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(site.run)
+        pages = {"/metrics": lambda _: HttpResponse(200, "text/plain", b"")}
+        nursery.start_soon(serve_pages, listener, pages, print, None, site.answer)
+        url = "http://{}:{}".format(*listener.getsockname())
+        async with httpx.AsyncClient(base_url=url, timeout=HANG_S) as client:
+            yield client
+        nursery.cancel_scope.cancel()
 
 
 async def test_any_client_gets_the_page(tmp_path):
@@ -160,10 +159,10 @@ async def test_all_viewers_share_one_rendering_that_stops_when_the_last_one_leav
                 for next_parts in viewers:
                     await next_parts()
             assert len(calls) - before <= 8
-        await trio.sleep(0.3)
-        before = len(calls)
-        await trio.sleep(0.3)
-        assert len(calls) == before
+        with trio.fail_after(HANG_S):
+            while len(calls) > before:
+                before = len(calls)
+                await trio.sleep(0.3)
 
 
 async def test_a_viewer_waits_while_the_page_cannot_be_rendered(tmp_path, capsys):

@@ -53,6 +53,7 @@ from tests.outputs.report.outages import (
     built,
     journal_of,
     outage,
+    outage_journal,
     outage_report,
     plain_outage_report,
 )
@@ -132,7 +133,7 @@ def test_an_open_incident_lasts_until_the_last_heartbeat_that_could_not_be_sent(
 
 
 def test_the_worst_moment_of_a_month_is_not_the_begin_of_a_step_of_its_chart(tmp_path):
-    with journal_of(tmp_path, outage()) as journal:
+    with follow(outage_journal(tmp_path)) as journal:
         worst = last_report(journal, 30 * 86400.0).worst_moment
     assert 100 <= worst.wall - WALL_OFFSET_S < 150
     assert worst.deliveries.share == 70 / 120  # half of the deliveries failed for 50 s of this minute
@@ -321,6 +322,6 @@ def test_an_incident_that_began_after_the_period_is_left_out(tmp_path):
 def test_records_that_the_journal_lost_are_reported(tmp_path):
     path = tmp_path / "canary.sqlite"
     with open_journal(path, "test", WALL_OFFSET_S) as journal:
-        journal.append(outage(), lost=3)
+        journal.append([incident_changed()], lost=3)
     with follow(path) as follower:
         assert incident_report(follower, follower.incidents()[-1]).dropped == {"unwritten": 3}

@@ -6,6 +6,7 @@ from textwrap import fill
 from msgspec.structs import replace
 
 from canary.events import Availability, Detached, Rate, Recovering, Skipped, Stalled, Verdict
+from canary.journal import follow
 from canary.outputs.report.page import render_page
 from canary.outputs.report.reading import incident_report, last_report
 from canary.outputs.report.report import ExampleHeartbeat
@@ -22,7 +23,7 @@ from tests.outputs.records import (
     settled,
 )
 from tests.outputs.report.html_pages import Elements, words_of
-from tests.outputs.report.outages import built, journal_of, outage, plain_outage_report
+from tests.outputs.report.outages import built, journal_of, outage, outage_journal, plain_outage_report
 
 
 def test_the_page_of_a_period_shows_all_incidents_shards_agents_and_examples():
@@ -57,7 +58,7 @@ def test_an_incident_lasts_to_its_last_failure_and_has_its_worst_and_mean_share(
     )
     whole = replace(whole, recovering=Recovering(whole.last_failure_wall, WALL_OFFSET_S + 269.0))
     whole = replace(whole, parts=(whole, replace(whole, function="edit", recovering=None)))
-    with journal_of(tmp_path, outage()) as journal:
+    with follow(outage_journal(tmp_path)) as journal:
         report = incident_report(journal, whole)
     facts = {fact.name: fact.value for fact in report.impact()}
     assert [facts[name] for name in ("lasted", "failed at its worst", "failed on average")] == [

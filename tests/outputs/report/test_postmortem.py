@@ -6,7 +6,6 @@ from canary.events import Detached, Kind, Rate, Rule, Scope, Stalled, Verdict
 from canary.outputs.report.postmortem import render_postmortem
 from tests.golden import assert_golden
 from tests.outputs.records import FAR, NEAR, closed, heartbeat, settled
-from tests.outputs.report.html_pages import hostile
 from tests.outputs.report.outages import attached, outage_report, plain_outage_report
 
 
@@ -50,9 +49,5 @@ def test_the_timeline_is_in_order_and_begins_with_the_cause_not_with_the_page(tm
     assert rows == sorted(rows, key=lambda row: row.split(" | ")[0])
 
 
-def test_text_from_outside_stays_text(tmp_path):
-    text = render_postmortem(hostile(tmp_path))
-    assert "<script" not in text.replace("\\<script", "")
-    assert "<img" not in text.replace("\\<img", "")
+def test_a_backtick_in_the_name_of_the_fleet_ends_no_code_span():
     assert " of fleet `a'b'`." in render_postmortem(replace(plain_outage_report(), fleet="a`b`"))
-    assert list(sections(text))[1:] == list(sections(render_postmortem(plain_outage_report())))[1:]

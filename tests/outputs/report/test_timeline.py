@@ -53,7 +53,7 @@ def test_faults_of_the_agent_have_lanes_and_a_total(tmp_path):
 def test_a_long_log_keeps_its_beginning_and_its_end_and_counts_the_rest(tmp_path):
     flapping = [
         event
-        for number in range(1000)
+        for number in range(2 * STORY_ENTRIES_MAX)
         for event in (
             Detached(FAR, 105.0 + number / 20, f"reason {number}"),
             attached(FAR, 105.02 + number / 20, "us-east-2", f"build-{number}"),
@@ -64,7 +64,7 @@ def test_a_long_log_keeps_its_beginning_and_its_end_and_counts_the_rest(tmp_path
     assert report.untold > 0
     assert {"page", "resolved", "ok"} <= {told.mark for told in report.story}
     assert len(report.tried.detached) <= 7
-    assert report.tried.detached["others"] > 900
+    assert report.tried.detached["others"] > STORY_ENTRIES_MAX
 
 
 # --- without a journal: 400 s, so that a gap of one second is just visible -----------------------------------------

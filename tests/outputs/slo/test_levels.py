@@ -17,22 +17,17 @@ from tests.outputs.slo.levels_rig import BEGIN_AT, TEN_MINUTES, beats, report_of
 from tests.simulated_month import BEGIN_WALL, MONTH_S, OUTAGES, PLANNED, UNWATCHED, write_month
 
 
-@pytest.mark.parametrize(
-    ("goal", "result", "used"),
-    [
-        (0.9, ObjectiveResult.KEPT, 0.5),
-        (0.95, ObjectiveResult.KEPT, 1.0),
-        (0.99, ObjectiveResult.MISSED, 5.0),
-    ],
-)
-def test_a_minute_in_which_half_fails_uses_half_a_minute_of_the_budget(tmp_path, goal, result, used):
-    report = report_of(tmp_path, beats(failing=range(90, 150)), Objectives(goal))
-    (level,) = report.levels
-    assert (level.shard, level.function, report.result) == ("us-east", "text", result)
-    assert (level.uptime.availability, level.uptime.down_s) == pytest.approx((0.95, 30.0))
-    budget = level.availability_budget
-    assert (budget.allowed_s, budget.used_share) == pytest.approx((600 * (1 - goal), used))
-    assert budget.left_s == pytest.approx(600 * (1 - goal) - 30, abs=1e-6)
+def test_a_minute_in_which_half_fails_uses_half_a_minute_of_the_budget(tmp_path):
+    with follow(write(tmp_path / "canary.sqlite", beats(failing=range(90, 150)))) as journal:
+        reports = {goal: level_report(journal, TEN_MINUTES, Objectives(goal)) for goal in (0.9, 0.95, 0.99)}
+    assert [report.result.name for report in reports.values()] == ["KEPT", "KEPT", "MISSED"]
+    for (goal, report), used in zip(reports.items(), (0.5, 1.0, 5.0), strict=True):
+        (level,) = report.levels
+        assert (level.shard, level.function) == ("us-east", "text")
+        assert (level.uptime.availability, level.uptime.down_s) == pytest.approx((0.95, 30.0))
+        budget = level.availability_budget
+        assert (budget.allowed_s, budget.used_share) == pytest.approx((600 * (1 - goal), used))
+        assert budget.left_s == pytest.approx(600 * (1 - goal) - 30, abs=1e-6)
 
 
 def test_a_period_that_was_not_watched_enough_is_not_kept(tmp_path):
@@ -85,8 +80,7 @@ def test_planned_work_is_counted_apart(tmp_path):
     assert level.planned.availability == pytest.approx(0.75, abs=0.01)
 
 
-@pytest.mark.parametrize(("share", "result"), [(0.9, ObjectiveResult.KEPT), (0.99, ObjectiveResult.MISSED)])
-def test_latency_is_judged_and_split_by_region_pair_and_build(tmp_path, share, result):
+def test_latency_is_judged_and_split_by_region_pair_and_build(tmp_path):
     events = beats(range(540))
     for second in range(540, 600):
         of = heartbeat(second + 1, BEGIN_AT + second)
@@ -97,8 +91,12 @@ def test_latency_is_judged_and_split_by_region_pair_and_build(tmp_path, share, r
         )
         slow = replace(slow, labels=replace(slow.labels, sender=sender, receiver=receiver))
         events.append(closed(of, settled(of), slow))
-    (level,) = report_of(tmp_path, events, Objectives(latency_s=0.5, latency_share=share)).levels
-    assert (level.result, level.latency_budget.reached) == (result, pytest.approx(0.95))
+    with follow(write(tmp_path / "canary.sqlite", events)) as journal:
+        for share, result in ((0.9, ObjectiveResult.KEPT), (0.99, ObjectiveResult.MISSED)):
+            (level,) = level_report(
+                journal, TEN_MINUTES, Objectives(latency_s=0.5, latency_share=share)
+            ).levels
+            assert (level.result, level.latency_budget.reached) == (result, pytest.approx(0.95))
     slow, fast = pytest.approx(0.8, rel=0.05), pytest.approx(0.004, rel=0.05)
     assert [(one.receiver_region, one.latency.p99_s) for one in level.region_pairs] == [
         ("eu", slow),

@@ -1,5 +1,8 @@
 """The bars and the badge that an agent serves."""
 
+import shutil
+from pathlib import Path
+
 import pytest
 from msgspec.structs import replace
 
@@ -19,9 +22,14 @@ from tests.outputs.report.html_pages import Elements
 from tests.outputs.slo.levels_rig import beats
 
 
+@pytest.fixture(scope="module")
+def written(tmp_path_factory):
+    return write(tmp_path_factory.mktemp("recent") / "canary.sqlite", beats(failing=range(60, 120)))
+
+
 @pytest.fixture
-def journal(tmp_path):
-    return write(tmp_path / "canary.sqlite", beats(failing=range(60, 120)))
+def journal(written, tmp_path):
+    return Path(shutil.copy(written, tmp_path))
 
 
 def test_each_of_30_days_has_a_bar(journal):

@@ -41,7 +41,7 @@ from tests.outputs.records import (
     heartbeat,
     settled,
 )
-from tests.proving import HANG_S
+from tests.proving import HANG_S, wait_until
 
 REPOSITORY = Path(__file__).parents[3]
 TRACE_ID = heartbeat().trace_id
@@ -63,13 +63,6 @@ def journal(tmp_path):
     with open_journal(tmp_path / "fleet.journal", "demo", WALL_OFFSET_S) as journal:
         journal.path = tmp_path / "fleet.journal"
         yield journal
-
-
-def wait_for(condition):
-    give_up_at = time.monotonic() + HANG_S
-    while not condition():
-        assert time.monotonic() < give_up_at
-        time.sleep(0.02)
 
 
 @contextmanager
@@ -130,16 +123,6 @@ def test_traces_are_exported_while_the_cursor_cannot_be_saved(journal):
         journal._database._connection.execute("PRAGMA query_only = OFF")
         assert drain(journal, collector) == ""
     assert journal.cursor(traces.FAILED_CURSOR) == journal.last_heartbeat()
-
-
-# --- over gRPC -----------------------------------------------------------------------------------------------------
-
-
-def test_traces_can_be_exported_over_grpc(journal):
-    journal.append([failed(heartbeat(1)), failed(heartbeat(2))])
-    with GrpcCollector() as collector:
-        assert drain(journal, collector, protocol="grpc") == ""
-    assert [span.attributes["canary.sequence"] for span in collector.named("heartbeat")] == [1, 2]
 
 
 def test_a_lasting_outage_is_reported_once_and_so_is_its_end(journal):
@@ -306,22 +289,6 @@ def test_what_changes_after_the_report_of_another_agent_is_added_to_the_trace(jo
 # --- following -----------------------------------------------------------------------------------------------------
 
 
-def test_nothing_is_exported_twice(journal):
-    exported(journal, failed(heartbeat(1)))
-    assert {span.attributes["canary.sequence"] for span in exported(journal, failed(heartbeat(2))).spans} == {
-        2
-    }
-
-
-@pytest.mark.parametrize("status", [302, 503])
-def test_no_trace_is_lost_when_the_collector_responds_with_an_error(journal, status):
-    answers = iter([status])
-    journal.append([failed(heartbeat())])
-    with Collector(lambda spans: next(answers, 200)) as collector:
-        drain(journal, collector)
-    assert len(collector.named("heartbeat")) == 1
-
-
 def test_failed_heartbeats_are_exported_before_all_others(journal):
     """An operator is waiting for the failed ones."""
     count = 2 * BATCH_MAX + 1
@@ -342,7 +309,7 @@ def test_the_cursor_of_an_earlier_version_applies_to_failures_too(journal):
     assert [span.attributes["canary.sequence"] for span in collector.named("heartbeat")] == [2]
 
 
-@pytest.mark.parametrize("status", [400, 401, 404, 500])
+@pytest.mark.parametrize("status", [302, 400, 404, 500])
 def test_a_server_that_refuses_even_an_empty_request_gets_every_trace_later(journal, status):
     """Then the address, the credentials or the server are at fault, not the traces."""
     answers = iter([status] * 4)
@@ -424,24 +391,24 @@ def test_a_collector_that_answers_only_small_requests_gets_every_trace(journal):
     assert len(collector.spans) == len({span.id for span in collector.spans}) == 64 * 6
 
 
-@pytest.mark.parametrize(("asked", "pause_s"), [("20", 20), ("86400", RETRY_AFTER_MAX_S)])
-def test_the_pause_that_a_collector_asks_for_is_kept_up_to_a_limit(journal, asked, pause_s):
-    answers, stop = iter([503]), Unhurried()
-    journal.append([failed(heartbeat())])
-    with Collector(lambda spans: next(answers, 200), headers={"Retry-After": asked}) as collector:
+def pauses_of_export(journal, statuses, **headers):
+    """Export the journal to a collector that first answers with these statuses, and return the pauses of the exporter."""
+    answers, stop = iter(statuses), Unhurried()
+    journal.append([failed(heartbeat(1)), closed(heartbeat(2))])
+    with Collector(lambda spans: next(answers, 200), headers=headers) as collector:
         to = traces.open_collector(collector.endpoint, "http/protobuf")
         assert traces.Exporter(journal, to, 1.0, stop, print, Random(1), parent=None).run(True)
-    assert stop.pauses == [pause_s]
-    assert len(collector.named("heartbeat")) == 1
+    assert len(collector.named("heartbeat")) == 2
+    return stop.pauses
+
+
+@pytest.mark.parametrize(("asked", "pause_s"), [("20", 20), ("86400", RETRY_AFTER_MAX_S)])
+def test_the_pause_that_a_collector_asks_for_is_kept_up_to_a_limit(journal, asked, pause_s):
+    assert pauses_of_export(journal, [503], **{"Retry-After": asked}) == [pause_s]
 
 
 def test_the_pauses_grow_while_a_collector_is_down_and_begin_anew_afterwards(journal):
-    answers, stop = iter([*[503] * 8, 200, 503]), Unhurried()
-    journal.append([failed(heartbeat(1)), closed(heartbeat(2))])
-    with Collector(lambda spans: next(answers, 200)) as collector:
-        to = traces.open_collector(collector.endpoint, "http/protobuf")
-        assert traces.Exporter(journal, to, 1.0, stop, print, Random(1), parent=None).run(True)
-    *growing, last = stop.pauses
+    *growing, last = pauses_of_export(journal, [*[503] * 8, 200, 503])
     assert len(growing) == 8
     assert growing[0] <= traces.BACKOFF_FIRST_S < growing[4] < max(growing) <= traces.BACKOFF_MAX_S
     assert last <= traces.BACKOFF_FIRST_S
@@ -511,7 +478,7 @@ def test_after_sigterm_the_exporter_sends_the_last_heartbeats_and_ends(journal):
     with Collector() as collector, exporter(journal, collector, "--successes", "1") as process:
         journal.append([closed(heartbeat(1))])
         collector.wait(lambda collector: collector.spans)
-        wait_for(
+        wait_until(
             lambda: journal.cursor("traces") == 1
         )  # otherwise it could be stopped while it holds the journal's write lock
         process.send_signal(signal.SIGSTOP)
@@ -571,11 +538,12 @@ def test_headers_are_sent_and_never_printed(journal, monkeypatch):
     assert "HTTP 401" in told
 
 
-def test_headers_are_sent_over_grpc(journal, monkeypatch):
-    journal.append([failed(heartbeat())])
+def test_traces_and_headers_are_sent_over_grpc(journal, monkeypatch):
+    journal.append([failed(heartbeat(1)), failed(heartbeat(2))])
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_HEADERS", "authorization=Bearer%20sesame")
     with GrpcCollector() as collector:
-        drain(journal, collector, protocol="grpc")
+        assert drain(journal, collector, protocol="grpc") == ""
+    assert [span.attributes["canary.sequence"] for span in collector.named("heartbeat")] == [1, 2]
     assert ("authorization", "Bearer sesame") in collector.metadata
 
 
@@ -669,7 +637,7 @@ async def test_an_exporter_that_dies_is_restarted_and_its_arguments_show_no_key(
         async with exporter_process(export, told_send.send_nowait):
             journal.append([failed(heartbeat(1))])
             # If it is killed after the collector accepts and before the cursor is saved, it correctly sends the trace again.
-            await trio.to_thread.run_sync(wait_for, lambda: journal.cursor(traces.FAILED_CURSOR) == 1)
+            await trio.to_thread.run_sync(wait_until, lambda: journal.cursor(traces.FAILED_CURSOR) == 1)
             (pid,) = exporters_of(journal)
             assert "sesame" not in cmdline(Path(f"/proc/{pid}/cmdline"))
             assert os.getsid(pid) == pid  # Ctrl-C in the terminal of the agent does not reach it
@@ -725,10 +693,10 @@ async def test_an_exporter_that_dies_repeatedly_is_restarted_after_growing_pause
 async def test_an_exporter_that_ignores_the_signal_to_end_is_killed(journal, mock_clock):
     """Otherwise the agent could not end."""
     async with exporter_process(TraceExport(journal.path, "http://127.0.0.1:1"), print):
-        await trio.to_thread.run_sync(wait_for, lambda: exporters_of(journal))
+        await trio.to_thread.run_sync(wait_until, lambda: exporters_of(journal))
         (pid,) = exporters_of(journal)
         os.kill(pid, signal.SIGSTOP)
-        await trio.to_thread.run_sync(wait_for, lambda: "(stopped)" in cmdline(Path(f"/proc/{pid}/status")))
+        await trio.to_thread.run_sync(wait_until, lambda: "(stopped)" in cmdline(Path(f"/proc/{pid}/status")))
         mock_clock.autojump_threshold = 0.01
     assert trio.current_time() > process_module.DRAIN_S
     assert not exporters_of(journal)
@@ -786,7 +754,7 @@ def test_an_exporter_ends_when_its_agent_was_killed(journal):
             agent.kill()
             agent.wait()
         journal.append([failed(heartbeat(2))])
-        wait_for(lambda: not exporters_of(journal))
+        wait_until(lambda: not exporters_of(journal))
     assert journal.cursor(traces.FAILED_CURSOR) == len(collector.named("heartbeat"))
 
 

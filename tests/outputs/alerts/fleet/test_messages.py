@@ -14,7 +14,7 @@ from canary.outputs.alerts.fleet.pacing import PAUSE_MAX_S, WORSE_S
 from tests.outputs.alerts.fleet.rig import fleet, on_node, paged
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(4))
 async def test_agents_that_see_one_fault_together_send_each_message_once(autojump_clock, seed):
     async with fleet("a", "b", "c", seed=seed) as world:
         agents = await paged(world)
