@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any
 from canary.journal.database import JournalDamaged, JournalError, JournalTimeout, JournalUnwritable
 from canary.journal.reader import Follower, follow
 from canary.journal.rows import Author, ClosedRow, Transition, TransitionRow, Unsettled
-from canary.journal.writer import Journal, open_journal
 
 if TYPE_CHECKING:
     from canary.journal.thread import write_journal
+    from canary.journal.writer import Journal, open_journal
 
 __all__ = [
     "Author",
@@ -33,7 +33,11 @@ __all__ = [
 
 
 def __getattr__(name: str) -> Any:
-    # Programs that only read a journal do not need trio, which takes longer to import than everything else here.
+    # Programs that only read a journal need neither trio nor the judge. Each takes longer to import than everything else here.
+    if name in ("Journal", "open_journal"):
+        from canary.journal import writer
+
+        return getattr(writer, name)
     if name == "write_journal":
         from canary.journal.thread import write_journal
 
