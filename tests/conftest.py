@@ -18,6 +18,7 @@ from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 from xdist.scheduler import LoadScopeScheduling
 
 from tests.shares import rank_of, share_of
@@ -88,6 +89,9 @@ def pytest_collection(session: pytest.Session) -> Iterator[None]:
     An agent ends with `gc.unfreeze`, after which each full collection would take 0.3 s. So agents in this process do not freeze the heap.
     """
     gc.disable()
+    if session.config.getoption("--hypothesis-profile", None) is None:
+        # Hypothesis takes examples from the constants of all imported modules. They would depend on the files that ran before.
+        providers.is_local_module_file = lambda _: False
     if session.config.pluginmanager.has_plugin("tests.workers"):
         import_module("canary.agent")  # once for all workers
     try:
