@@ -56,7 +56,7 @@ endurance: .venv/ready ## reload and stop real agents while nodes restart; COUNT
 	@CANARY_ENDURANCE=$(COUNTS) $(BIN)/pytest -q -s tests/e2e/test_endurance.py
 
 # The tests of the parts that use libraries, without those that take long.
-LOWEST_TESTS := $(addprefix tests/,test_api.py test_events.py test_wire.py journal/test_rows.py journal/sums cli/test_examples.py cli/test_options.py \
+LOWEST_TESTS := $(addprefix tests/,test_api.py test_events.py test_wire.py journal/test_rows.py journal/sums cli/test_examples.py cli/test_on_cluster.py cli/test_options.py \
 	drivers/centrifugo drivers/custom drivers/test_tokens.py drivers/xmpp/test_xmpp.py outputs/console/test_screen.py outputs/metrics outputs/otlp \
 	outputs/page/test_runbooks.py outputs/page/test_views.py outputs/traces/test_builder.py cluster/test_protocol.py cluster/test_rest.py)
 

@@ -711,6 +711,7 @@ def test_the_stream_chat_driver_passes_every_check_on_a_real_cluster(tmp_path):
             ("http://127.0.0.1:1", "--config", "regions.toml"),
             "give either the URLs of the server, or --config",
         ),
+        (("--config", "regions.toml", "--set", "api_key=x"), "cannot be combined with --config"),
         (("http://127.0.0.1:1", "--shard", "x"), "--shard needs --config"),
         (("http://127.0.0.1:1", "--set", "api_key"), "write KEY=VALUE"),
         (("http://127.0.0.1:1", "--set", "secret_file=x"), "KEY is an option of the driver"),

@@ -18,7 +18,7 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 from canary.cli import cli
-from canary.events import Change, IncidentChanged
+from canary.events import Change, Closed, IncidentChanged
 from canary.journal import open_journal
 from canary.journal.maintenance import agent_notes
 from tests.cli.virtual_time import SleeplessTime
@@ -86,6 +86,7 @@ def journals(tmp_path_factory: pytest.TempPathFactory) -> Path:
         if isinstance(one, IncidentChanged)
         else one
         for one in outage()
+        if not isinstance(one, Closed) or one.heartbeat.seq % 10 == 0
     ]
     recent = heartbeat(999, time.time() - WALL_OFFSET_S - 60)
     events.append(failed(replace(recent, id="5f2c.us-east-at-us-east-1.42")))

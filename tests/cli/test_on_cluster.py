@@ -1,4 +1,4 @@
-"""`canary check`, `canary gate` and `canary init` on one real cluster."""
+"""The commands `check`, `gate`, `init` and `driver-check`, and a check from Python, on one real cluster."""
 
 import json
 import os
@@ -9,11 +9,14 @@ import tempfile
 import time
 import tomllib
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from canary.api import Health, check, check_async
+from canary.drivers import Unauthorized
 from canary.drivers.plugins import Drivers
 from tests.outputs.collector import Collector
 from tests.proving import Cluster, Done, Json, canary, canary_running, cluster_running, invoke, wait_until
@@ -88,9 +91,9 @@ def test_sigterm_ends_a_check_and_deletes_its_temporary_files(cluster, tmp_path)
     environ = {"TMPDIR": str(place)}
     with canary_running(
         "check", "--config", cluster.config(), out=tmp_path / "out", environ=environ
-    ) as check:
+    ) as running:
         wait_until(lambda: list(place.glob("canary-check-*/journal.sqlite")))
-        assert check.end(signal.SIGTERM) == 130
+        assert running.end(signal.SIGTERM) == 130
     assert list(place.iterdir()) == []
 
 
@@ -119,10 +122,10 @@ def test_ctrl_c_ends_a_check_and_prints_what_is_known(cluster):
 @pytest.mark.slow
 def test_an_interrupted_check_prints_json_too(cluster, tmp_path):
     words = ["check", "--heartbeats", 1000, "--json", "--config", cluster.config()]
-    with canary_running(*words, out=tmp_path / "out", environ={"TMPDIR": str(tmp_path)}) as check:
+    with canary_running(*words, out=tmp_path / "out", environ={"TMPDIR": str(tmp_path)}) as running:
         wait_until(lambda: list(tmp_path.glob("canary-check-*/journal.sqlite")))
-        assert check.end(signal.SIGINT) == 130
-    result = json.loads(check.out.read_text())
+        assert running.end(signal.SIGINT) == 130
+    result = json.loads(running.out.read_text())
     assert (result["interrupted"], result["health"]) == (True, "inconclusive")
 
 
@@ -186,10 +189,10 @@ def test_a_check_of_a_shard_with_a_dead_node_fails_and_names_the_clients_without
 def test_a_repeated_check_exits_with_the_worst_result(cluster, tmp_path):
     with canary_running(
         "check", "--watch", "--json", "--config", cluster.config(), out=tmp_path / "out"
-    ) as check:
+    ) as running:
 
         def results() -> list[Json]:
-            return [json.loads(line) for line in check.out.read_text().split("\n")[:-1]]
+            return [json.loads(line) for line in running.out.read_text().split("\n")[:-1]]
 
         wait_until(lambda: any(result["health"] == "healthy" for result in results()))
         cluster.order("deploy", "--build", "local-fanout", "--pause", "0s")
@@ -197,7 +200,7 @@ def test_a_repeated_check_exits_with_the_worst_result(cluster, tmp_path):
             wait_until(lambda: results()[-1]["health"] == "failing")
         finally:
             cluster.order("deploy", "--build", "good-1", "--pause", "0s")
-        assert check.end(signal.SIGINT) == 1
+        assert running.end(signal.SIGINT) == 1
 
 
 @pytest.mark.slow
@@ -318,3 +321,33 @@ def test_a_wrong_secret_leaves_no_file(chat, tmp_path):
     assert "is not the one of this `api_key`" in done.complaints[1]
     assert done.complaints[-1] == "no configuration was written"
     assert list(tmp_path.iterdir()) == []
+
+
+def test_a_check_from_python_in_another_thread_returns_its_result_and_prints_nothing(
+    cluster, capfd, tmp_path
+):
+    with ThreadPoolExecutor() as pool:
+        result = pool.submit(check, cluster.config(), shards=["us-east"], journal=tmp_path / "kept").result()
+    assert (result.health, result.delivered, result.availability) == (Health.HEALTHY, 2 * 9, 1.0)
+    assert (tmp_path / "kept").exists()
+    assert capfd.readouterr() == ("", "")
+
+
+async def test_a_wrong_secret_is_raised_in_python_without_a_group(cluster, tmp_path):
+    (tmp_path / "secret").write_text("x" * 40)
+    with pytest.raises(Unauthorized):
+        await check_async(cluster.config(secret_file=tmp_path / "secret"))
+
+
+def test_driver_check_reports_the_selected_checks_and_one_that_cannot_be_tested_does_not_fail(
+    cluster, tmp_path
+):
+    """A webhook needs a listener, which the configuration does not have."""
+    words = ["--only", "prepare", "--only", "function-webhook", "--junit", tmp_path / "driver.xml"]
+    done = at(cluster, cluster.config(), "driver-check", *words)
+    assert (done.code, done.complaints) == (0, ["1 of 1: prepare", "the functions"])
+    assert "prepare passed" in flat(done.stdout)
+    assert flat(done.stdout).endswith(
+        "driver stream: 1 of 2 checks passed, 0 failed, 1 cannot be tested here"
+    )
+    assert 'tests="2" failures="0" errors="0" skipped="1"' in (tmp_path / "driver.xml").read_text()
