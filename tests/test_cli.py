@@ -172,11 +172,6 @@ def test_config_names_the_region_whose_agents_it_counts(regions):
             id="TOML syntax",
         ),
         pytest.param(
-            ("[regions.us-east]", "[shards.us-east]\n[regions.us-east]"),
-            "line 10: not TOML: Cannot declare ('shards', 'us-east') twice (column 16)",
-            id="duplicate shard",
-        ),
-        pytest.param(
             ('period = "1s"', 'period = "250ms"'),
             "2 senders / 0.25 s = 8 live messages/s to every client; the limit is 5. A period of 0.4s keeps it",
             id="a plan that breaks a limit",

@@ -54,10 +54,6 @@ def test_only_the_shards_own_region_sends_and_every_watching_region_listens():
         f"east-at-east-{node}" for node in (1, 2, 3)
     }
     assert set(made.routes_of("east")) | set(made.routes_of("west")) == set(made.routes)
-
-
-def test_no_route_leads_from_one_shard_to_another():
-    made = plan(TWO)
     shard_of = {canary.name: canary.shard for canary in made.canaries}
     assert all(shard_of[route.sender] == shard_of[route.receiver] for route in made.routes)
 
@@ -82,20 +78,13 @@ def test_an_agent_judges_the_routes_that_end_at_its_canaries():
     assert {route.receiver for route in made.routes} == own
     assert {canary.name for canary in made.remote_senders} == {route.sender for route in made.routes} - own
     assert len(made.routes_of("east")) == len(made.routes_of("west")) == 9
+    assert {canary.name for canary in made.remote_receivers} == {f"east-at-west-{node}" for node in (1, 2, 3)}
+    assert plan(TWO).remote_senders == plan(TWO).remote_receivers == ()
 
 
 def test_an_agent_ignores_the_senders_of_shards_that_it_does_not_watch():
     separate = config(shard("east"), shard("west"), east=("east",), west=("west",))
     assert plan(separate, "west").remote_senders == ()
-
-
-def test_a_plan_names_the_canaries_of_other_agents_that_receive_its_messages():
-    made = plan(TWO, "west")
-    assert {canary.name for canary in made.remote_receivers} == {f"east-at-west-{node}" for node in (1, 2, 3)}
-
-
-def test_a_plan_of_all_regions_has_no_remote_senders_or_receivers():
-    assert plan(TWO).remote_senders == plan(TWO).remote_receivers == ()
 
 
 def test_the_senders_of_other_agents_count_against_the_limit_of_a_shard():
@@ -124,11 +113,6 @@ def test_without_the_secret_all_agents_add_their_canaries_as_the_same_creator_of
 def test_a_shard_on_which_no_region_sends_is_left_out():
     unsent = replace(TWO, regions=(TWO.regions[1],))
     assert {canary.shard for canary in plan(unsent, "west").canaries} == {"west"}
-
-
-def test_canary_names_are_unique():
-    names = [canary.name for canary in plan(TWO).canaries]
-    assert len(set(names)) == len(names)
 
 
 @pytest.mark.parametrize("outsiders", [0, 3])
@@ -312,6 +296,7 @@ def test_the_shards_own_region_has_one_outsider_on_every_entry_and_no_route_incl
     assert not names & {end for route in made.routes for end in (route.sender, route.receiver)}
     assert not names & made.phase_s.keys()
     assert made.routes == plan(TWO).routes
+    assert {one.shard for one in plan(TWO, "west", outsiders=True).canaries if not one.member} == {"west"}
 
 
 def test_an_outsider_uses_the_address_that_a_node_has_for_its_region():
@@ -328,11 +313,6 @@ def test_all_canaries_with_outsiders_have_names_of_their_own_in_a_check_too():
 
 def test_a_plan_has_outsiders_by_default():
     assert make_plan(TWO, Random(1)) == plan(TWO, outsiders=True) != plan(TWO)
-
-
-def test_a_region_has_no_outsiders_on_the_shards_of_other_regions():
-    made = plan(TWO, "west", outsiders=True)
-    assert {canary.shard for canary in made.canaries if not canary.member} == {"west"}
 
 
 # --- shapes -------------------------------------------------------------------------------------------------------
@@ -419,10 +399,7 @@ def test_a_spot_check_shares_no_users_and_no_channels_with_the_running_agents():
     }
     assert len(checking.routes) == len(watching.routes)
     assert places(checking) == places(watching)
-
-
-def test_a_spot_check_has_every_heartbeat_looked_up():
-    assert plan(spot_check(TWO)).config.heartbeat.audit_each == 1
+    assert checking.config.heartbeat.audit_each == 1, "every heartbeat is looked up"
 
 
 def test_a_spot_check_from_another_region_sends_from_that_region():

@@ -101,15 +101,14 @@ def test_the_configuration_file_has_priority_over_the_variables():
         ),
         ('"key"', "key", "line 5: not TOML: Invalid value (column 11)"),
         (
-            'api_key = "key"',
-            'driver = "straem"',
-            "line 5: shards.east.driver: must be one of stream; did you mean `stream`?",
+            "[shards.east]",
+            "[regions.east]",
+            "line 4: not TOML: Cannot declare ('regions', 'east') twice (column 14)",
         ),
         (
             'api_key = "key"',
-            f'api_key = "key"\nchannel = "canary:{"h" * 70}"',
-            'line 6: shards.east.channel: must read `type:id`, such as "canary:heartbeats", '
-            "with an id of at most 55 letters",
+            'driver = "straem"',
+            "line 5: shards.east.driver: must be one of stream; did you mean `stream`?",
         ),
         (
             '"key"',
@@ -159,6 +158,8 @@ def test_each_key_has_its_type_and_default_in_the_reference():
     found = keys(TEXT.replace(NODES, 'url = "http://a"'), {"stream": CAPABILITIES})
     expected = {
         "fleet": Key("a name of a-z, 0-9 and `-`", "canary"),
+        "heartbeat.period": Key("a duration", 1.0),
+        "shards.east.driver": Key("one of stream", "stream"),
         "heartbeat.audit_each": Key("a whole number from 1 on", 5),
         "traces.successes": Key("a number from 0 to 1", 0.1),
         "metrics.protocol": Key("one of http/protobuf, grpc", "http/protobuf"),
@@ -169,6 +170,7 @@ def test_each_key_has_its_type_and_default_in_the_reference():
         "shards.east.ca_file": Key("a path, as seen from this file", ""),
     }
     assert {path: found[path] for path in expected} == expected
+    assert found["shards.east.api_key"].default is None
 
 
 def test_the_error_about_a_missing_secret_of_the_demo_names_the_command_that_creates_it():
@@ -415,15 +417,6 @@ def test_variables_give_lists(written: str, value: str):
     assert config.regions[0].instances == ("b", "c")
 
 
-def test_a_variable_that_is_not_set_is_reported_with_its_place():
-    with pytest.raises(ConfigError) as invalid:
-        read(TEXT.replace('"key"', '"${KEY}"'))
-    assert str(invalid.value) == (
-        "line 5: shards.east.api_key: the environment variable KEY is not set; "
-        "set it, or write `$${KEY}` for the text itself"
-    )
-
-
 @pytest.mark.parametrize(
     ("place", "problem"),
     [('"http://10.0.0.1"', '"${NAME}" is not a URL'), ('"east"', "there is no shard `${NAME}`")],
@@ -494,6 +487,7 @@ def test_the_sections_about_the_agent_can_be_read_without_the_secrets_of_the_sha
 
 def test_a_shard_has_two_channels_unless_it_names_a_number():
     assert shard_with("", {}).channels == ("canary:heartbeats", "canary:heartbeats-2")
+    assert shard_with('channel = "team:c"').channels == ("team:c", "team:c-2")
     assert shard_with("channels = 1", {}).channels == ("canary:heartbeats",)
     assert shard_with("channels = 24", {}).channels[-2:] == ("canary:heartbeats-23", "canary:heartbeats-24")
 

@@ -18,13 +18,11 @@ from canary.config import (
     Destination,
     Detection,
     Heartbeats,
-    Key,
     Metrics,
     OwnHealth,
     Retention,
     Secret,
     Traces,
-    keys,
     parse,
     seconds,
 )
@@ -95,6 +93,7 @@ def test_a_missing_key_has_its_default():
     assert config.agent == OwnHealth((), 60.0)
     assert config.shard("east").region == "east"
     assert config.region("east").watches == ("east",)
+    assert config.alerts == Alerts()
 
 
 def test_the_defaults_are_those_that_fleets_rely_on():
@@ -157,12 +156,6 @@ def test_the_default_renewal_interval_of_sessions_grows_with_a_long_heartbeat_pe
 def test_a_session_is_not_renewed_before_it_was_used(renew: str):
     told = problems(f'[heartbeat]\nperiod = "2s"\nrenew = "{renew}"\n{SMALL}')
     assert "line 3: heartbeat.renew: must be at least 10 periods" in told
-
-
-def test_a_shard_has_two_channels_and_the_first_is_as_configured():
-    assert read(SMALL).shard("east").channels == ("canary:heartbeats", "canary:heartbeats-2")
-    named = changed('api_key = "key"', 'api_key = "key"\nchannel = "team:c"')
-    assert read(named).shard("east").channels == ("team:c", "team:c-2")
 
 
 def test_a_channels_name_leaves_room_for_those_derived_from_it():
@@ -279,11 +272,6 @@ def test_a_duration_is_a_number_with_its_unit(text: str, value: float):
         ),
         (
             'api_key = "key"',
-            'api_key = "key"\ndriver = "straem"',
-            "line 6: shards.east.driver: must be one of stream; did you mean `stream`?",
-        ),
-        (
-            'api_key = "key"',
             'api_key = "key"\nchannel = "heartbeats"',
             'line 6: shards.east.channel: must read `type:id`, such as "canary:heartbeats", '
             "with an id of at most 55 letters",
@@ -397,13 +385,6 @@ def test_a_share_may_be_at_the_lower_end_of_its_range():
     assert read(top("detection", "tolerated_loss = 1e-6")).detection.tolerated_loss == 1e-6
 
 
-def test_the_keys_of_the_file_are_listed_with_type_and_default():
-    found = keys(SMALL, DRIVERS)
-    assert found["heartbeat.period"] == Key("a duration", 1.0)
-    assert found["shards.east.driver"] == Key("one of stream", "stream")
-    assert found["shards.east.api_key"].default is None
-
-
 @pytest.mark.parametrize("count", [0, -1, CANARIES_MAX + 1])
 def test_the_number_of_canaries_behind_a_load_balancer_is_limited(count: int):
     nodes = SMALL[SMALL.index("[shards.east.nodes]") :]
@@ -411,14 +392,11 @@ def test_the_number_of_canaries_behind_a_load_balancer_is_limited(count: int):
     assert problems(text) == [f"line 9: shards.east.canaries: must be from 1 to {CANARIES_MAX}"]
 
 
-def test_an_empty_file_lacks_regions_and_shards():
-    assert problems("") == ["shards: missing"]
-
-
 def test_an_empty_table_is_an_error_with_its_name():
     text = SMALL[: SMALL.index("[shards.east.nodes]")] + "nodes = {}\n"
     assert problems(text) == ["line 8: shards.east.nodes: names no node"]
     assert "line 1: regions: is empty" in problems("regions = {}\n" + SMALL[SMALL.index("[shards") :])
+    assert problems("") == ["shards: missing"]
 
 
 def test_a_value_in_place_of_a_table_is_one_error():
@@ -441,13 +419,6 @@ def test_a_node_name_belongs_to_one_shard():
     assert problems(text) == [
         "line 15: shards.west.nodes.east-1: duplicate name: shard `east` has a node of this name"
     ]
-
-
-def test_a_syntax_error_is_one_error_with_its_line():
-    [error] = problems(changed('api_key = "key"', "api_key = key"))
-    assert error.startswith("line 5: not TOML: ")
-    [error] = problems(changed("[shards.east]", "[regions.east]"))
-    assert error.startswith("line 4: not TOML: Cannot declare")
 
 
 def test_all_errors_are_reported_at_once_in_the_order_of_the_file():
@@ -636,10 +607,6 @@ def mistakes(text: str) -> list[str]:
     found = problems(SMALL + text, TOLD)
     assert all(problem.startswith("line ") for problem in found)
     return [problem.partition(": ")[2] for problem in found]
-
-
-def test_a_configuration_without_alerts_has_no_destinations():
-    assert read(SMALL).alerts == Alerts()
 
 
 def test_alertmanager_webhook_and_slack_destinations_are_read():

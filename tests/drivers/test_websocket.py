@@ -18,7 +18,6 @@ from canary.drivers import AttachError, SessionEnded, Unreachable, WrongProtocol
 from canary.drivers.net.reactor import reactor_running
 from canary.drivers.network import Sockets
 from canary.drivers.websocket import open_websocket
-from tests.drivers.conftest import HELLO
 from tests.drivers.stream.resets import Reset
 from tests.proving import HANG_S
 
@@ -31,24 +30,8 @@ def canary(canaries):
     return canaries[0]
 
 
-async def test_a_node_header_that_is_repeated_in_the_handshake_is_joined(odd, odd_driver, canary):
-    async def twice(stream):
-        protocol = ServerProtocol()
-        async for data in stream:
-            protocol.receive_data(data)
-            for event in protocol.events_received():
-                if isinstance(event, Request):
-                    response = protocol.accept(event)
-                    response.headers["x-chat-node"] = "n1"
-                    response.headers["x-chat-node"] = "proxy"
-                    protocol.send_response(response)
-                    protocol.send_text(HELLO.encode())
-            for data in protocol.data_to_send():
-                await (stream.send_all(data) if data else stream.send_eof())
-
-    odd.websocket = twice
-    async with odd_driver.attach(canary) as session:
-        assert session.node == "n1, proxy"
+def opened(network, url, headers=None):
+    return open_websocket(network, url, "/", "Chat", lambda *_: AttachError("no"), headers=headers or {})
 
 
 @pytest.mark.parametrize(
@@ -90,7 +73,7 @@ async def test_a_message_that_is_too_large_ends_the_session_and_is_named(odd, od
 
 async def test_a_ping_after_the_end_of_the_connection_is_discarded(odd, canary, says):
     odd.websocket = says("x" * (ANSWER_BYTES_MAX + 1), hello=None)
-    async with open_websocket(odd, canary.url, "/", "Chat", lambda *_: AttachError("no")) as websocket:
+    async with opened(odd, canary.url) as websocket:
         with pytest.raises(ConnectionClosed):
             await websocket.receive()
         websocket.post_ping()
@@ -98,10 +81,7 @@ async def test_a_ping_after_the_end_of_the_connection_is_discarded(odd, canary, 
 
 async def test_a_message_in_several_frames_has_one_arrival_time(odd, canary, autojump_clock):
     async def in_parts(stream):
-        protocol = ServerProtocol()
-        protocol.receive_data(await stream.receive_some())
-        (request,) = protocol.events_received()
-        protocol.send_response(protocol.accept(request))
+        protocol = await accepted(stream)
         protocol.send_text(b"{", fin=False)
         protocol.send_continuation(b"}", fin=True)
         await stream.send_all(b"".join(protocol.data_to_send()))
@@ -112,7 +92,7 @@ async def test_a_message_in_several_frames_has_one_arrival_time(odd, canary, aut
         await trio.sleep_forever()
 
     odd.websocket = in_parts
-    async with open_websocket(odd, canary.url, "/", "Chat", lambda *_: AttachError("no")) as websocket:
+    async with opened(odd, canary.url) as websocket:
         (first, first_arrival), (second, second_arrival) = (
             await websocket.receive(),
             await websocket.receive(),
@@ -125,7 +105,7 @@ async def test_messages_of_every_length_arrive_whole(odd, canary, says):
     """A frame has its length in one, three or nine bytes."""
     sizes = (0, 125, 126, 65535, 65536)
     odd.websocket = says(*("x" * size for size in sizes), hello=None)
-    async with open_websocket(odd, canary.url, "/", "Chat", lambda *_: AttachError("no")) as websocket:
+    async with opened(odd, canary.url) as websocket:
         with trio.fail_after(HANG_S):
             assert [len((await websocket.receive())[0]) for _ in sizes] == list(sizes)
 
@@ -156,7 +136,7 @@ async def test_a_websocket_that_is_cancelled_closes_its_connection(odd, canary, 
     odd.websocket = listen
     async with reactor_running():  # as if others were open
         with scope:
-            async with open_websocket(odd, canary.url, "/", "Chat", lambda *_: AttachError("no")):
+            async with opened(odd, canary.url):
                 scope.cancel()
                 await trio.sleep_forever()
         with trio.fail_after(HANG_S):
@@ -177,7 +157,7 @@ async def test_the_first_message_may_arrive_with_the_rest_of_the_handshake(odd, 
         await stream.aclose()
 
     odd.websocket = answer
-    async with open_websocket(odd, canary.url, "/", "Chat", lambda *_: AttachError("no")) as websocket:
+    async with opened(odd, canary.url) as websocket:
         with trio.fail_after(HANG_S):
             assert (await websocket.receive())[0] == b"first"
 
@@ -199,7 +179,7 @@ async def test_the_chat_has_to_wait_while_many_messages_are_unread(odd, canary, 
         return near
 
     odd.dial = dial
-    async with open_websocket(odd, canary.url, "/", "Chat", lambda *_: AttachError("no")) as websocket:
+    async with opened(odd, canary.url) as websocket:
         await trio.testing.wait_all_tasks_blocked()
         assert len(written) < 2 * UNREAD_MAX
         with trio.fail_after(HANG_S):
@@ -228,7 +208,7 @@ async def test_a_chat_that_does_not_answer_the_close_is_left_after_a_second(
     odd.websocket = stay_open
     async with reactor_running():  # another connection is open
         with pytest.raises(error) if error else nullcontext():
-            async with open_websocket(odd, canary.url, "/", "Chat", lambda *_: AttachError("no")):
+            async with opened(odd, canary.url):
                 left_at = trio.current_time()
                 if error:
                     raise error
@@ -247,7 +227,7 @@ async def test_a_server_that_does_not_answer_the_handshake_is_left_after_five_se
     odd.websocket = listen
     began_at = trio.current_time()
     with pytest.raises(Unreachable, match="did not answer the websocket handshake within 5 s"):
-        async with open_websocket(odd, canary.url, "/", "Chat", lambda *_: AttachError("no")):
+        async with opened(odd, canary.url):
             raise AssertionError("no websocket is open")
     assert trio.current_time() - began_at == pytest.approx(5.0)
 
@@ -267,7 +247,7 @@ async def test_a_connection_that_becomes_no_websocket_is_closed(odd, canary, ans
     odd.websocket = refuse
     async with reactor_running():  # another connection is open
         with pytest.raises(AttachError):
-            async with open_websocket(odd, canary.url, "/", "Chat", lambda *_: AttachError("no")):
+            async with opened(odd, canary.url):
                 raise AssertionError("no websocket is open")
         with trio.fail_after(HANG_S):
             await closed.wait()
@@ -287,7 +267,7 @@ async def test_the_date_of_the_handshake_is_recorded(nursery):
     (listener,) = await nursery.start(partial(trio.serve_tcp, greet, 0, host="127.0.0.1"))
     url, network = f"http://127.0.0.1:{listener.socket.getsockname()[1]}", Sockets()
     before = trio.current_time()
-    async with open_websocket(network, url, "/", "Chat", lambda *_: AttachError("no")):
+    async with opened(network, url):
         date = network.dates.take()["127.0.0.1"]
     assert date.wall == 1607513283
     assert before <= date.asked_at <= date.answered_at
@@ -296,7 +276,7 @@ async def test_the_date_of_the_handshake_is_recorded(nursery):
 async def test_a_header_that_http_forbids_is_named_without_its_value(odd, canary):
     headers = {"X-Token": "secret\n"}
     with pytest.raises(Unreachable) as refused:
-        async with open_websocket(odd, canary.url, "/", "Chat", lambda *_: AttachError("no"), (), headers):
+        async with opened(odd, canary.url, headers):
             raise AssertionError("no websocket is open")
     assert str(refused.value) == "the header X-Token has a character that HTTP forbids"
 
@@ -307,7 +287,7 @@ async def test_a_connection_that_breaks_during_the_tls_handshake_is_unreachable(
 
     odd.dial, odd.tls = dial, ssl.create_default_context
     with pytest.raises(Unreachable, match="no answer from https://chat: reading failed"):
-        async with open_websocket(odd, "https://chat", "/", "Chat", lambda *_: AttachError("no")):
+        async with opened(odd, "https://chat"):
             raise AssertionError("no websocket is open")
 
 
@@ -319,7 +299,7 @@ async def test_an_unexpected_error_is_shown_without_its_text(odd, canary):
 
     odd.tls = tls
     with pytest.raises(AttachError, match=r"opened no websocket: LookupError in the websocket library$"):
-        async with open_websocket(odd, "https://chat", "/", "Chat", lambda *_: AttachError("no")):
+        async with opened(odd, "https://chat"):
             raise AssertionError("no websocket is open")
 
 

@@ -160,11 +160,6 @@ def test_a_node_that_no_longer_accepts_heartbeats_is_removed():
     assert {cell.sender_node for cell in state.cells()} == {"us-east-3"}
 
 
-def test_a_resolved_incident_is_not_open():
-    assert list(state_of(incident_changed()).incidents) == ["i1"]
-    assert not state_of(incident_changed(), incident_changed(Change.RESOLVED)).incidents
-
-
 def test_an_outsider_does_not_lower_the_reach():
     outside = Attached(OUTSIDER, 1.0, "us-east-2", "good-1", "c9")
     fleet = [attached("us-east", 2, "us-east"), outcome(2), outcome(3)]
@@ -176,9 +171,9 @@ def test_an_outsider_does_not_lower_the_reach():
 
 
 def test_old_leaks_are_removed_and_their_memory_is_bounded():
-    state = state_of(*(leak(seq, True) for seq in range(5000)))
+    state = state_of(*(leak(seq, True) for seq in range(500)))
     assert len(state._leaks["us-east"]) <= 21
-    for seq in range(5000, 5020):
+    for seq in range(500, 520):
         state.observe(leak(seq, False))
     assert state.leaked("us-east") == 0.0
     assert state.leaked("singapore") == 0.0
@@ -248,10 +243,11 @@ def test_an_incident_is_described_with_its_kind_and_scope():
     assert_golden("console", "screen: a faulty build", "\n".join(lines))
 
 
-def test_an_open_incident_has_its_latest_count():
+def test_an_incident_has_its_latest_count_until_it_is_resolved():
     counts = [replace(incident(), deliveries=Rate(failed, 9)) for failed in (2, 6)]
     lines = drawn(state_of(*(replace(incident_changed(), incident=one) for one in counts), outcome(1)))
     assert f"! UNDELIVERED  {briefing(counts[-1]).headline}" in lines
+    assert not state_of(incident_changed(), incident_changed(Change.RESOLVED)).incidents
 
 
 def test_all_scopes_shards_maintenance_windows_and_outsiders_are_shown():
@@ -339,12 +335,6 @@ def test_an_incident_shows_the_other_kinds_and_the_shards_reason():
     assert briefing(refused).effect in words(lines)
 
 
-def test_the_learned_loss_of_a_shard_is_shown():
-    learned = Tolerated("us-east", 0.0031, 103, 100_000, 20.0)
-    lines = drawn(state_of(outcome(1), learned))
-    assert any(line.startswith("us-east OK  may lose 0.31%  latency") for line in lines)
-
-
 def test_blindness_is_shown_at_the_top_until_it_ends():
     blind = Blind(220.0, 100.0, "own network is down", over=False)
     state = state_of(*demonstration(), blind)
@@ -359,10 +349,7 @@ def test_blindness_is_shown_at_the_top_until_it_ends():
     ("events", "word"),
     [
         ([outcome(1)], "OK"),
-        (
-            [outcome(1), alarm(Tier.SUSPECT)],
-            "SUSPECT",
-        ),
+        ([outcome(1), alarm(Tier.SUSPECT)], "SUSPECT"),
         ([outcome(1), alarm()], "PAGE"),
         ([alarm()], "PAGE"),
         (

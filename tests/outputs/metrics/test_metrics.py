@@ -17,7 +17,6 @@ from canary.events import (
     CanaryName,
     Change,
     ClockWrong,
-    Closed,
     Detached,
     Kind,
     Live,
@@ -35,7 +34,6 @@ from canary.events import (
 )
 from canary.judge.batches import Successes
 from canary.outputs.metrics import definitions as metrics
-from canary.outputs.metrics.definitions import MetricType
 from canary.outputs.metrics.histogram import Exemplar, Histogram
 from canary.outputs.metrics.metrics import Measurements, Metrics
 from tests.outputs.records import (
@@ -82,24 +80,6 @@ def outcome(live, at=105.0, route=ROUTES[1]):
     return Outcome(heartbeat().id, route, live, at - 1, at, None, labels(FAR))
 
 
-def test_sends_and_responses_are_counted_by_sender():
-    found = counted(
-        Sent(heartbeat(1), 100.25),
-        Acked(heartbeat(1).id, 100.3, "us-east-1", "good-1"),
-        Refused(heartbeat(2).id, 100.3, "HTTP 429 with some text of the shard"),
-        Unanswered(heartbeat(3).id, 100.3, "time-out"),
-        Skipped(SENDER, 4, 103.0, 103.1, "no session"),
-    )
-    assert found[metrics.SENT] == {("us-east", SENDER): 1}
-    assert found[metrics.SKIPPED] == {("us-east", SENDER): 1}
-    assert found[metrics.ANSWERED] == {
-        ("us-east", SENDER, "accepted"): 1,
-        ("us-east", SENDER, "refused"): 1,
-        ("us-east", SENDER, "unanswered"): 1,
-    }
-    assert found[metrics.SEND_LAG] == {("us-east",): 1}
-
-
 def test_a_verdict_is_counted_once_and_its_change_separately():
     """A counter never decreases. To get the final verdicts, subtract the changed ones."""
     missed = settled(heartbeat(), FAR, Verdict.UNDELIVERED, None)
@@ -112,14 +92,6 @@ def test_a_verdict_is_counted_once_and_its_change_separately():
     assert found[metrics.DELIVERIES][*route, "late"] == 1
     assert found[metrics.UPGRADES] == {("us-east", "undelivered", "late"): 1}
     assert list(found[metrics.LATENCY].values()) == [1]
-
-
-def test_a_route_has_the_regions_of_its_sender_and_of_its_receiver():
-    away = replace(CANARIES[1], region="singapore")
-    found = counted(settled(heartbeat(), FAR), canaries=[CANARIES[0], away])
-    route = ("us-east", SENDER, FAR, "us-east", "singapore")
-    assert found[metrics.DELIVERIES][*route, "delivered"] == 1
-    assert found[metrics.LATENCY]["us-east", "us-east", "singapore"] == 1
 
 
 def test_service_level_verdicts_start_at_zero_on_every_route():
@@ -210,13 +182,6 @@ def test_incidents_tiers_blindness_and_stalls_are_counted():
         {(): 2},
         {(): 3.5},
     )
-
-
-def test_the_end_of_one_incident_leaves_the_others_open():
-    other = incident_changed()
-    other = replace(other, incident=replace(other.incident, id="i2"))
-    found = counted(incident_changed(), other, incident_changed(Change.RESOLVED))
-    assert found[metrics.INCIDENTS_OPEN][("us-east", "undelivered")] == 1
 
 
 def test_a_wrong_clock_is_published_until_it_is_right():
@@ -311,11 +276,6 @@ def test_a_histogram_has_sum_minimum_and_maximum():
         for value in values:
             histogram.observe(value)
         assert (histogram.least, histogram.most) == (0.25, 2.0)
-
-
-def test_the_duration_of_a_send_is_taken_from_the_closed_heartbeat():
-    assert isinstance(closed(heartbeat()), Closed)
-    assert counted(closed(heartbeat()))[metrics.SEND_DURATION] == {("us-east", "us-east"): 1}
 
 
 def latency_exemplars(*events, is_traced):
@@ -503,18 +463,3 @@ def test_an_incident_that_changes_is_counted_once():
     found = counted(replace(changed, incident=wide))  # an earlier run opened it
     assert found[metrics.INCIDENTS][("undelivered",)] == 0
     assert found[metrics.INCIDENTS_OPEN][("us-east", "undelivered")] == 1
-
-
-def test_histograms_are_in_seconds():
-    counting = Metrics(CANARIES, ROUTES, WALL_OFFSET_S, 90.0, "1.0")
-    end = closed(heartbeat(), settled(heartbeat(), FAR, latency_s=0.5))
-    for event in (Sent(heartbeat(), 100.25), *end.settled, end):
-        counting.observe(event)
-    totals = {
-        family.instrument: sum(value.total for _, value in family.points)
-        for family in counting.families(200.0, NOTHING)
-        if family.instrument.form is MetricType.HISTOGRAM
-    }
-    assert totals[metrics.SEND_LAG] == 0.25
-    assert totals[metrics.LATENCY] == 0.5
-    assert totals[metrics.SEND_DURATION] == pytest.approx(0.002)

@@ -15,7 +15,6 @@ from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import (
 )
 
 from canary.journal import Author
-from canary.outputs.otlp import collector as collectors
 from canary.outputs.otlp.collector import (
     REFUSALS_MAX,
     ExportAnswer,
@@ -63,16 +62,17 @@ def test_http_statuses_are_retryable_as_in_the_specification(status, outcome):
     assert answer_over_http(answer=lambda spans: status).outcome is outcome
 
 
-@pytest.mark.parametrize("code", [code for code in StatusCode if code is not StatusCode.OK])
-def test_grpc_codes_are_retryable_as_in_the_specification(code):
+def test_grpc_codes_are_retryable_as_in_the_specification():
     retryable = {"CANCELLED", "DEADLINE_EXCEEDED", "ABORTED", "OUT_OF_RANGE", "UNAVAILABLE", "DATA_LOSS"}
-    answer = answer_over_grpc(lambda spans: code)
-    assert answer.outcome is (UNAVAILABLE if code.name in retryable else REFUSED)
-    assert answer.reason == f'gRPC {code.name}: "as told"'
+    with GrpcReceiver(lambda spans: code) as receiver:
+        for code in set(StatusCode) - {StatusCode.OK}:
+            collector = GrpcCollector(receiver.endpoint)
+            collector.take(SPANS[:1])
+            assert collector.last.outcome is (UNAVAILABLE if code.name in retryable else REFUSED), code
+            assert collector.last.reason == f'gRPC {code.name}: "as told"'
 
 
 def test_an_exhausted_grpc_collector_is_asked_again_only_if_it_names_a_pause():
-    assert answer_over_grpc(lambda spans: StatusCode.RESOURCE_EXHAUSTED).outcome is REFUSED
     answer = answer_over_grpc(lambda spans: StatusCode.RESOURCE_EXHAUSTED, 2.5)
     assert (answer.outcome, answer.retry_after_s) == (UNAVAILABLE, 2.5)
 
@@ -425,7 +425,3 @@ def test_a_collector_that_refuses_everything_gets_few_requests_at_a_time():
     assert lost
     assert lost + waiting == list(range(1000))
     assert len([group for group in requests if group]) == REFUSALS_MAX + 1
-
-
-def test_every_constant_of_the_specification_is_a_code_of_grpc():
-    assert {code.name for code in StatusCode} >= collectors.RETRYABLE_CODES

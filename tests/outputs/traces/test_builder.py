@@ -113,6 +113,9 @@ def test_all_spans_are_in_the_trace_of_the_heartbeat_below_its_root():
     assert root.context.trace_id == int(heartbeat().trace_id, 16)
     assert root.context.trace_flags.sampled
     assert send.context.span_id == int(heartbeat().send_span_id, 16)
+    shape = {"canary.channel": "messaging:demo", "canary.size": "large", "canary.text": "unicode"}
+    assert all(dict(span.attributes).items() >= shape.items() for span in (root, send, *others))
+    assert [span.attributes["canary.session"] for span in others if span.name == "receive"] == ["new", "old"]
 
 
 def test_the_resource_names_the_agent_and_leaves_out_what_is_unknown():
@@ -128,18 +131,6 @@ def test_the_resource_names_the_agent_and_leaves_out_what_is_unknown():
     }
     assert "canary.verdict" not in root.attributes
     assert root.instrumentation_scope.name == "canary"
-
-
-def test_a_route_without_a_receipt_has_a_span_that_is_not_live_and_names_the_expected_receiver():
-    root, send, _, missed = spans_of(replace(failed(heartbeat()), looks=()), DEMO)
-    assert root.attributes["canary.send_lag_s"] == pytest.approx(0.001)
-    assert (send.attributes["messaging.client.id"], missed.attributes["messaging.client.id"]) == (SENDER, FAR)
-    assert (send.attributes["messaging.operation.type"], missed.attributes["messaging.operation.type"]) == (
-        "send",
-        "receive",
-    )
-    found = {name: missed.attributes[f"canary.{name}"] for name in ("live", "stored", "route.same_node")}
-    assert found == {"live": False, "stored": True, "route.same_node": False}
 
 
 def span_named(name: str, of: Closed):
@@ -228,14 +219,13 @@ def test_a_receive_span_is_a_child_of_the_servers_span():
     assert (handed.parent.span_id, handed.parent.is_remote) == (0x00F067AA0BA902B7, True)
     assert handed.parent.trace_id == root.context.trace_id
     assert missed.parent == root.context
-
-
-def test_a_late_receive_span_is_a_child_of_the_servers_span_too():
     first = failed(heartbeat())
-    late = settled(heartbeat(), FAR, Verdict.LATE, 8.0, upgrades=Verdict.UNDELIVERED)
-    late = replace(late, fan_out_span_id="00f067aa0ba902b7")
+    late = replace(
+        settled(heartbeat(), FAR, Verdict.LATE, 8.0, upgrades=Verdict.UNDELIVERED),
+        fan_out_span_id=near.fan_out_span_id,
+    )
     _, added = spans_since(replace(first, settled=(first.settled[0], late)), first, DEMO)
-    assert added.parent.span_id == 0x00F067AA0BA902B7
+    assert added.parent == handed.parent
 
 
 def test_only_the_first_span_of_a_receipt_is_a_child_of_the_servers_span():

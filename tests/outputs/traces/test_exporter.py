@@ -36,7 +36,6 @@ from tests.outputs.records import (
     SENDER,
     WALL_OFFSET_S,
     closed,
-    complete_record,
     failed,
     heartbeat,
     settled,
@@ -228,13 +227,6 @@ def test_a_failed_heartbeat_is_one_trace_with_all_its_spans(journal):
     (stored,), (replayed,) = told.named("audit stored"), told.named("audit replayed")
     assert stored.attributes["canary.found"] is True
     assert stored.id != replayed.id
-
-
-def test_every_span_has_the_size_text_and_channel_of_the_heartbeat(journal):
-    told = exported(journal, complete_record())
-    shape = {"canary.channel": "messaging:demo", "canary.size": "large", "canary.text": "unicode"}
-    assert all(span.attributes.items() >= shape.items() for span in told.spans)
-    assert [span.attributes["canary.session"] for span in told.named("receive")] == ["new", "old"]
 
 
 # --- which ones ----------------------------------------------------------------------------------------------------

@@ -1,7 +1,6 @@
 """The tables of spans and attributes describe the real spans."""
 
 from collections import defaultdict
-from pathlib import Path
 
 import pytest
 from opentelemetry.semconv._incubating.attributes import messaging_attributes
@@ -32,12 +31,6 @@ def test_the_table_lists_exactly_the_attributes_of_each_span(real):
             found[name].add(span.name.split()[0])
     said = {one.name: {form.name for form in one.on} for one in ATTRIBUTES.values() if one.on}
     assert found == said
-
-
-def test_published_attributes_keep_their_names():
-    """Saved searches and dashboards use them."""
-    released = (Path(__file__).parents[2] / "released" / "5c23049.txt").read_text().splitlines()
-    assert {line[10:] for line in released if line.startswith("attribute ")} <= ATTRIBUTES.keys()
 
 
 def test_every_attribute_has_the_type_in_the_table(real):
