@@ -31,6 +31,7 @@ from canary.config import (
     Secret,
     Traces,
 )
+from canary.config.alerts import installed_receivers
 from canary.drivers import Unauthorized
 from canary.events import (
     Blind,
@@ -369,6 +370,7 @@ def test_an_agent_with_alerts_starts_although_it_cannot_read_its_journal():
                 pass
             journal.parent.chmod(0o755)
             (journal.parent / locked).chmod(0o700)
+        installed_receivers()  # imports them now: the other user may not be allowed to read the modules
         os.seteuid(65534)
         try:
             trio.run(main)

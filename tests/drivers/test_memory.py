@@ -46,12 +46,6 @@ class Fleet:
     def ids(self, canary):
         return [receipt.heartbeat for receipt in self.heard[canary.name]]
 
-    async def lost_to_the_oracles(self):
-        asker = self.canaries[2]
-        stored = await self.driver.stored(asker, self.beats)
-        replayed = await self.driver.replayed(asker, self.beats, self.network.wall() - 3600)
-        return len(self.sent) - len(stored.ids), len(self.sent) - len(replayed.ids)
-
 
 @pytest.fixture
 async def fleet(driver, network, canaries, beat, nursery):
