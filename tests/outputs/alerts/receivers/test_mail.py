@@ -409,8 +409,8 @@ async def test_a_server_that_refuses_the_connection_is_tried_again(nursery):
 async def test_a_server_has_more_time_to_accept_the_whole_message():
     """It may have accepted the message when the client gives up, and would then get it twice."""
     with Mailbox() as mailbox:
-        mailbox.answer = lambda *_: time.sleep(1.3) or ACCEPT
-        assert await sent(destination(mailbox), command_s=1.0) == AttemptResult()
+        mailbox.answer = lambda *_: time.sleep(3.3) or ACCEPT
+        assert await sent(destination(mailbox), command_s=3.0) == AttemptResult()
 
 
 @pytest.mark.parametrize(
