@@ -23,6 +23,7 @@ from canary.journal.database import (
     check_is_file,
     connect,
     create_tables,
+    empty_database,
     empty_journal,
     errors_of_reading,
     errors_of_writing,
@@ -110,7 +111,7 @@ class JournalFile(Database):
 
         `meta` maps names to values, such as the version of canary. They are written to the file whenever it is opened.
         """
-        super().__init__(path, empty_journal())
+        super().__init__(path, empty_database())
         self.reports: list[str] = []
         """Lines for the operator about files that were replaced."""
         self._meta, self._intervals = meta, intervals
