@@ -357,8 +357,8 @@ class Detector:
     def _evaluate_other_kinds(self, shard: ShardState, now: float) -> Iterator[Alarm]:
         # Each further kind must reach the budget by itself. A kind that pages already ends only with its incident.
         page_cutoff = self._page_cutoff(now)
-        for kind, rounds in shard.evidence(page_cutoff).items():
-            if kind not in shard.paging and rounds >= self._page_rounds:
+        for kind, rounds in shard.evidence_without_page(page_cutoff).items():
+            if rounds >= self._page_rounds:
                 yield shard.change(Tier.PAGE, now, page_cutoff, {kind: rounds})
 
     def _reset(self, shard: ShardState, at: float) -> Alarm:

@@ -340,6 +340,13 @@ class ShardState:
         self.catch_up()
         return {Kind.UNDELIVERED: self._live.evidence(self._rounds, cutoff)} | self._trials.evidence()
 
+    def evidence_without_page(self, cutoff: SilenceCutoff) -> _RoundsByKind:
+        """Return `evidence` for the kinds that do not page yet."""
+        self.catch_up()
+        # Silence is by far the most expensive kind to evaluate, most of all while it pages.
+        evidence = self._trials.evidence() if Kind.UNDELIVERED in self.paging else self.evidence(cutoff)
+        return {kind: rounds for kind, rounds in evidence.items() if kind not in self.paging}
+
     def change(self, tier: Tier, now: float, cutoff: SilenceCutoff, evidence: _RoundsByKind) -> Alarm:
         was, self.tier = self.tier, tier
         # The alarm names the strongest kind of failure, and the routes where it occurs.
