@@ -5,7 +5,6 @@ from collections.abc import AsyncIterator, Callable, Set
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from math import inf
-from random import Random
 
 import pytest
 import trio
@@ -19,8 +18,6 @@ from canary.drivers.stream import open_driver
 from canary.events import (
     Attached,
     Blind,
-    Canary,
-    CanaryName,
     Detached,
     HeartbeatId,
     Settled,
@@ -30,7 +27,6 @@ from canary.events import (
     Verdict,
 )
 from canary.fleet.bugs import NO_THREAD, BugReporter
-from canary.fleet.client import Client
 from canary.fleet.sender import InFlight
 from canary.testing.memory import Build
 from tests.fleet.planned import PlannedDriver, PlannedSession
@@ -189,19 +185,13 @@ def test_sends_that_fail_by_a_bug_are_no_evidence_against_the_shard(singapore, c
 async def test_a_canary_whose_session_fails_by_a_bug_opens_another_one(
     nursery, autojump_clock, reading, closing, reason, reports
 ):
-    facts, lines = [], []
-
-    async def tell(fact: object) -> None:
-        facts.append(fact)
-
-    canary = Canary(CanaryName("c"), "here", "chat", "http://127.0.0.1", sends=False)
+    lines = []
     driver = PlannedDriver(PlannedSession(5, reading, "first"), PlannedSession(), closing=closing)
-    client = Client(canary, driver, tell, None, Random(1), 1000.0, bugs=BugReporter(lines.append))
-    nursery.start_soon(client.keep_session)
+    nursery.start_soon(driver.client(1000.0, bugs=BugReporter(lines.append)).keep_session)
     await trio.sleep(20)
-    assert [type(fact) for fact in facts] == [Attached, Detached, Attached]
-    assert facts[1].reason.startswith(reason)
-    assert facts[1].bug is (reason != "closed")
+    assert driver.kinds() == [Attached, Detached, Attached]
+    assert driver.facts[1].reason.startswith(reason)
+    assert driver.facts[1].bug is (reason != "closed")
     assert len(lines) == reports
 
 
@@ -216,16 +206,12 @@ async def test_a_replaced_session_is_closed_if_its_state_cannot_be_read_because_
             raise BUG
 
     driver = PlannedDriver(Broken(connection="old"), Broken(connection="new"))
-
-    async def ignore(fact: object) -> None: ...
-
-    canary = Canary(CanaryName("c"), "here", "chat", "http://127.0.0.1", sends=False)
     in_flight, bugs = InFlight(100.0, 100.0), BugReporter(lines.append)
     in_flight.add(HeartbeatId("e.c.1"), trio.current_time())
-    nursery.start_soon(Client(canary, driver, ignore, None, Random(1), 20.0, in_flight, bugs).keep_session)
+    nursery.start_soon(driver.client(20.0, in_flight=in_flight, bugs=bugs).keep_session)
     await trio.sleep(25)
     assert [line.partition(" failed ")[0] for line in lines] == ["the replaced session of canary c"]
-    assert driver.open_sessions == 1
+    assert len(driver.open) == 1
 
 
 # --- the report --------------------------------------------------------------------------------------------------

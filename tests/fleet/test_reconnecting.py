@@ -1,45 +1,25 @@
 """How soon a canary connects again, and what it reports of a session on which nothing arrives. In virtual time."""
 
 import itertools
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from random import Random
 
 import pytest
 import trio
 
-from canary.drivers import AttachError, OwnFault, Part, Receipt, SessionEnded
-from canary.events import (
-    Alive,
-    Attached,
-    Canary,
-    CanaryName,
-    Detached,
-    Fact,
-    HeartbeatId,
-    Received,
-    Stamp,
-    Tried,
-)
-from canary.fleet.client import Client
-from tests.fleet.planned import PlannedDriver, PlannedSession
+from canary.drivers import AttachError, OwnFault, Part, Receipt
+from canary.events import Alive, Attached, Detached, Received, Tried
+from tests.fleet.planned import CANARY, PlannedDriver, PlannedSession
 
 BACKOFF_FIRST_S, BACKOFF_MAX_S = 0.1, 2.0
 """The limits are written as numbers here, so that a changed one fails a test."""
 
-CANARY = Canary(CanaryName("c"), "here", "chat", "http://127.0.0.1", sends=False)
 SESSION_S = 10.0
 
 
 async def attempts(refusals: int, lasting_s: float, session_s: float = SESSION_S) -> list[float]:
     """Return the times between the attempts of a canary to connect."""
     driver = PlannedDriver(*refusals * [AttachError("not yet")], PlannedSession(session_s))
-
-    async def ignore(fact: Fact) -> None:
-        pass
-
     with trio.move_on_after(lasting_s):
-        await Client(CANARY, driver, ignore, None, Random(1), 1e6).keep_session()
+        await driver.client().keep_session()
     return [after - before for before, after in itertools.pairwise(driver.attempts)]
 
 
@@ -63,41 +43,21 @@ async def test_after_a_session_the_first_pause_is_short_again(autojump_clock):
 async def test_a_canary_opens_no_third_session_if_the_old_one_ends_while_the_new_one_opens(
     nursery, autojump_clock
 ):
-    attempts, renewing = [], trio.Event()
-
-    class Ending(PlannedSession):
-        async def receipts(self) -> AsyncIterator[Receipt]:
-            await renewing.wait()
-            await trio.sleep(self.lasts_s)
-            raise SessionEnded("the connection broke")
-            yield
-
-    class Driver:
-        @asynccontextmanager
-        async def attach(self, canary: Canary) -> AsyncIterator[PlannedSession]:
-            attempts.append(canary)
-            if len(attempts) == 2:
-                renewing.set()
-                await trio.sleep(5.0)
-            yield Ending(1.0 if len(attempts) == 1 else 1e6)
-
-    async def ignore(fact: Fact) -> None: ...
-
-    client = Client(CANARY, Driver(), ignore, None, Random(1), 100.0)
+    ends = trio.Event()
+    driver = PlannedDriver(PlannedSession(0.0, begins=ends), PlannedSession(opens_s=5.0))
+    client = driver.client(100.0, first_renewal_s=1.0)
     nursery.start_soon(client.keep_session)
-    await renewing.wait()
     await trio.sleep(2.0)
+    assert (client.attached, len(driver.attempts)) == (True, 2)
+    ends.set()
+    await trio.sleep(1.0)
     assert not client.attached
     await trio.sleep(18.0)
-    assert client.attached
-    assert len(attempts) == 2
+    assert (client.attached, len(driver.attempts)) == (True, 2)
 
 
 async def test_each_new_reason_for_a_lost_connection_is_reported_once(nursery, autojump_clock):
-    told, admitted, own = [], [], OwnFault("no file descriptor", Part.MACHINE)
-
-    async def tell(fact: Fact) -> None:
-        told.append((fact.reason, fact.violation) if isinstance(fact, Detached) else type(fact))
+    admitted, own = [], OwnFault("no file descriptor", Part.MACHINE)
 
     async def admit(fault: OwnFault) -> None:
         admitted.append(fault)
@@ -105,8 +65,9 @@ async def test_each_new_reason_for_a_lost_connection_is_reported_once(nursery, a
     odd = AttachError("no greeting", violation=True)
     plan = odd, odd, own, PlannedSession(SESSION_S), AttachError("refused"), PlannedSession()
     driver = PlannedDriver(*plan, closing=AttachError("the connection could not be closed"))
-    nursery.start_soon(Client(CANARY, driver, tell, admit, Random(1), 1e6).keep_session)
+    nursery.start_soon(driver.client(admit=admit).keep_session)
     await trio.sleep(2 * SESSION_S)
+    told = [(one.reason, one.violation) if isinstance(one, Detached) else type(one) for one in driver.facts]
     assert told == [
         ("no greeting", True),
         ("no file descriptor", False),
@@ -121,46 +82,21 @@ async def test_each_new_reason_for_a_lost_connection_is_reported_once(nursery, a
 async def test_a_renewal_that_fails_is_reported_without_ending_the_session_and_the_next_one_follows(
     nursery, autojump_clock
 ):
-    told = []
-
-    async def tell(fact: Fact) -> None:
-        told.append(fact.error if isinstance(fact, Tried) else type(fact))
-
     driver = PlannedDriver(
         PlannedSession(), AttachError("refused"), PlannedSession(), closing=AttachError("not closed")
     )
-    nursery.start_soon(Client(CANARY, driver, tell, None, Random(1), SESSION_S).keep_session)
+    nursery.start_soon(driver.client(SESSION_S).keep_session)
     await trio.sleep(2 * SESSION_S)
+    told = [fact.error if isinstance(fact, Tried) else type(fact) for fact in driver.facts]
     assert told == [Attached, "refused", Attached, ""]
 
 
 async def test_only_the_first_renewal_is_early_if_the_plan_says_so(nursery, autojump_clock):
-    async def ignore(fact: Fact) -> None:
-        pass
-
     driver = PlannedDriver(PlannedSession())
-    nursery.start_soon(
-        Client(CANARY, driver, ignore, None, Random(1), 1000.0, first_renewal_s=5.0).keep_session
-    )
+    nursery.start_soon(driver.client(1000.0, first_renewal_s=5.0).keep_session)
     await trio.sleep(1010)
     opened, first, second = driver.attempts
     assert (first - opened <= 5.0, second - first) == (True, pytest.approx(1000.0))
-
-
-class SilentSession:
-    """A session on which data arrived once, `after_s` seconds from now, and perhaps a heartbeat 0.8 s after it was opened."""
-
-    node, build, connection = "n", "b", "s"
-
-    def __init__(self, after_s: float, has_heartbeat: bool) -> None:
-        self.alive_at = trio.current_time() + after_s
-        self.has_heartbeat = has_heartbeat
-
-    async def receipts(self) -> AsyncIterator[Receipt]:
-        await trio.sleep(0.8)
-        if self.has_heartbeat:
-            yield Receipt(HeartbeatId("e.c.1"), trio.current_time(), Stamp.KERNEL, intact=True)
-        await trio.sleep_forever()
 
 
 @pytest.mark.parametrize(
@@ -168,17 +104,14 @@ class SilentSession:
 )
 async def test_a_sign_of_life_is_reported_once(after_s, has_heartbeat, is_reported, autojump_clock):
     """A repetition would look like new data from a chat that has fallen silent. A new session and a heartbeat are signs too."""
-    told = []
 
     class Reader:
         def read_receipt(self, receipt: Receipt) -> str:
             return "what the heartbeat says of its sender"
 
-    async def tell(fact: Fact) -> None:
-        told.append(fact if isinstance(fact, str) else type(fact))
-
-    driver = PlannedDriver(SilentSession(10.0 + after_s, has_heartbeat))
-    client = Client(CANARY, driver, tell, None, Random(1), 1e6, reader=Reader())
+    session = PlannedSession(receipt_s=0.8 if has_heartbeat else None, silent_since_at=10.0 + after_s)
+    driver = PlannedDriver(session)
+    client = driver.client(reader=Reader())
     await trio.sleep(10.0)
     assert client.sign_of_life() is None
     opened_at = trio.current_time()
@@ -186,6 +119,7 @@ async def test_a_sign_of_life_is_reported_once(after_s, has_heartbeat, is_report
         await client.keep_session()
     assert client.sign_of_life() == (Alive(CANARY.name, opened_at + after_s) if is_reported else None)
     assert client.sign_of_life() is None
+    told = [fact if isinstance(fact, str) else type(fact) for fact in driver.facts]
     assert told[1:] == (["what the heartbeat says of its sender", Received] if has_heartbeat else [])
 
 
@@ -197,11 +131,7 @@ async def test_the_next_heartbeat_names_the_node_and_build_of_the_session(autoju
         def attach(self, node: str, build: str) -> None:
             named.append((node, build))
 
-    async def ignore(fact: Fact) -> None: ...
-
-    client = Client(
-        CANARY, PlannedDriver(PlannedSession(SESSION_S)), ignore, None, Random(1), 1e6, history=History()
-    )
+    client = PlannedDriver(PlannedSession(SESSION_S)).client(history=History())
     with trio.move_on_after(SESSION_S + 1.0):
         await client.keep_session()
     assert named == 2 * [("n", "b")], "each session names them"
