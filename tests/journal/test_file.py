@@ -464,18 +464,18 @@ def test_an_agent_continues_the_incidents_of_a_journal_that_it_can_only_read(pat
 # --- two agents ------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("link", [os.symlink, os.link])
-def test_a_second_agent_cannot_write_the_same_journal_under_another_name(path, tmp_path, link):
+def test_a_second_agent_cannot_write_the_same_journal_under_another_name(path, tmp_path):
     other = tmp_path / "elsewhere"
     other.mkdir()
     with child(WRITER, path) as running:
         running.stdout.readline()
-        link(path, other / "journal")
-        for name in (other / "journal", other / ".." / path.name):
+        os.symlink(path, other / "symbolic")
+        os.link(path, other / "hard")
+        for name in (path, other / "symbolic", other / "hard", other / ".." / path.name):
             with pytest.raises(JournalError) as refused:
                 open_journal(name, "demo", 0.0).__enter__()
             # A hard link has another lock file, so the process is not known.
-            process = "unknown" if link is os.link and name.name == "journal" else running.pid
+            process = "unknown" if name.name == "hard" else running.pid
             assert str(refused.value) == (
                 f"another agent (process {process}) writes the journal {name}; "
                 "stop it, or give this agent a journal of its own with --journal"

@@ -35,9 +35,23 @@ from tests.outputs.records import (
 from tests.outputs.report.outages import outage
 
 
+@pytest.fixture(scope="module")
+def both(tmp_path_factory) -> tuple[Path, Path]:
+    """Return the journals of an outage. A test that writes them takes `copies`."""
+    folder = tmp_path_factory.mktemp("both")
+    return write(folder / "us.sqlite", outage()), write(folder / "sg.sqlite", outage_away())
+
+
 @pytest.fixture
-def both(tmp_path: Path) -> tuple[Path, Path]:
-    return write(tmp_path / "us.sqlite", outage()), write(tmp_path / "sg.sqlite", outage_away())
+def copies(both, tmp_path: Path) -> tuple[Path, ...]:
+    return tuple(Path(shutil.copy(path, tmp_path)) for path in both)
+
+
+@pytest.fixture(scope="module")
+def reported(both):
+    with grouped(*both) as group:
+        (merged,) = group.incidents()
+        return merged, incident_report(group, merged)
 
 
 def test_a_heartbeat_of_two_journals_is_one_with_the_receivers_of_both(both):
@@ -50,10 +64,8 @@ def test_a_heartbeat_of_two_journals_is_one_with_the_receivers_of_both(both):
                 assert (one.remote, one.answer, one.latency_error_s) == (False, "accepted", 0.001)
 
 
-def test_one_report_counts_the_deliveries_of_both_agents_once(both):
-    with grouped(*both) as group:
-        (merged,) = group.incidents()
-        report = incident_report(group, merged)
+def test_one_report_counts_the_deliveries_of_both_agents_once(reported):
+    merged, report = reported
     # From 100 to 163: one heartbeat a second for three receivers. Two of them miss 50.
     assert report.tried.heartbeats == Rate(50, 63)
     assert report.tried.deliveries == Rate(100, 189)
@@ -63,9 +75,8 @@ def test_one_report_counts_the_deliveries_of_both_agents_once(both):
     assert report.agents == ("us-east", "singapore")
 
 
-def test_the_timeline_names_the_agent_of_each_alarm_explanation_and_fault(both):
-    with grouped(*both) as group:
-        report = incident_report(group, group.incidents()[0])
+def test_the_timeline_names_the_agent_of_each_alarm_explanation_and_fault(reported):
+    _, report = reported
     assert [lane.name for lane in report.alarms] == ["us-east (singapore)", "us-east (us-east)"]
     assert [lane.name for lane in report.explained] == ["incident (singapore)", "incident (us-east)"]
     assert [lane.name for lane in report.agent] == ["stalled (singapore)"]
@@ -108,8 +119,8 @@ def test_events_come_in_the_order_of_their_time_with_their_agents(both):
     assert {row.event.incident.id for row in rows if isinstance(row.event, IncidentChanged)} == {"i1"}
 
 
-def test_the_newest_and_the_newest_failed_heartbeat_have_the_receivers_of_both(both):
-    with grouped(*both) as group:
+def test_the_newest_and_the_newest_failed_heartbeat_have_the_receivers_of_both(copies):
+    with grouped(*copies) as group:
         last, failed_one = group.last(), group.last(failed_only=True)
         assert last is not None
         assert failed_one is not None
@@ -117,8 +128,8 @@ def test_the_newest_and_the_newest_failed_heartbeat_have_the_receivers_of_both(b
         assert len(failed_one.settled) == 3
         assert group.find(failed_one.heartbeat.trace_id) == failed_one
         assert group.find("e1.nobody.1") is None
-    write(both[1], [seen_away(heartbeat(300, 300.0))])
-    for paths in (both, both[::-1]):
+    write(copies[1], [seen_away(heartbeat(300, 300.0))])
+    for paths in (copies, copies[::-1]):
         with grouped(*paths) as group:
             assert group.last().heartbeat.seq == 300
 
@@ -170,12 +181,12 @@ def test_the_incident_of_one_agent_is_unchanged(tmp_path):
         assert group.incidents() == follower.incidents()
 
 
-def test_rows_that_two_agents_lost_are_added_and_those_of_a_backup_are_not(both, tmp_path):
-    for path, lost in zip(both, (3, 4), strict=True):
+def test_rows_that_two_agents_lost_are_added_and_those_of_a_backup_are_not(copies, tmp_path):
+    for path, lost in zip(copies, (3, 4), strict=True):
         with open_journal(path, "test", WALL_OFFSET_S, "host") as journal:
             journal.append([], lost=lost)
-    backup = Path(shutil.copy(both[0], tmp_path / "backup.sqlite"))
-    with grouped(*both, backup) as group:
+    backup = Path(shutil.copy(copies[0], tmp_path / "backup.sqlite"))
+    with grouped(*copies, backup) as group:
         assert group.dropped() == {"unwritten": 7}
 
 
@@ -199,8 +210,8 @@ def test_a_group_has_the_fleets_of_all_agents_and_the_first_page_for_traces(tmp_
         assert (group.fleet, group.trace_view) == ("one, two", "http://b/{trace_id}")
 
 
-def test_a_headline_mentions_that_one_of_several_agents_was_blind(tmp_path):
+def test_a_headline_mentions_that_one_of_several_agents_was_blind(copies):
     blind = [Blind(at, 110.0, "no network", over=over) for at, over in ((120.0, False), (140.0, True))]
-    paths = write(tmp_path / "us.sqlite", outage()), write(tmp_path / "sg.sqlite", [*outage_away(), *blind])
-    with grouped(*paths) as group:
+    write(copies[1], blind)
+    with grouped(*copies) as group:
         assert last_report(group, 200.0).headline.endswith(", and the agents were blind for 30 s.")

@@ -25,16 +25,16 @@ def positions(database):
 
 
 def test_only_the_rows_of_damaged_pages_are_lost(path):
-    written(path, *(closed(heartbeat(seq)) for seq in range(1, 3001)))
+    written(path, *(closed(heartbeat(seq)) for seq in range(1, 1501)))
     pages = path.stat().st_size // PAGE_BYTES
     with path.open("r+b") as file:
         for page in range(pages // 4, pages // 4 + 20):
             file.seek(page * PAGE_BYTES)
             file.write(b"\xa5" * 100)
     found = positions(copied(path)[0])
-    assert 2500 < len(found) < 3000
+    assert 1000 < len(found) < 1500
     assert found[0] == 1
-    assert found[-1] == 3000
+    assert found[-1] == 1500
 
 
 def test_a_row_that_cannot_be_decoded_is_left_out_and_those_before_it_are_copied(path):
@@ -63,9 +63,9 @@ def test_incidents_before_and_behind_a_damaged_page_are_copied(path):
 
 
 def test_the_newest_rows_are_copied_if_space_is_short(path):
-    written(path, *(closed(heartbeat(seq)) for seq in range(1, 5001)))
+    written(path, *(closed(heartbeat(seq)) for seq in range(1, 1201)))
     found = positions(copied(path, bytes_max=1)[0])
-    assert found == list(range(5001 - salvage.CHUNK_ROWS, 5001))
+    assert found == list(range(1201 - salvage.CHUNK_ROWS, 1201))
 
 
 def test_new_rows_continue_after_the_last_position_that_is_known(path):

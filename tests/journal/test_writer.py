@@ -118,7 +118,7 @@ def test_an_unsettled_heartbeat_has_times_on_the_clock_of_the_new_run(path):
         assert left.sent_wall == pytest.approx(due_wall + 0.001, abs=1e-5)
 
 
-def test_kill_9_loses_nothing_that_was_written(path):
+def test_kill_9_loses_nothing_that_was_written_and_leaves_no_lock(path):
     with child(WRITER, path) as writer:
         last = 0
         while last < 200:
@@ -139,17 +139,6 @@ def test_a_second_agent_cannot_write_the_same_journal(path):
         open_journal(path, "demo", 0.0).__enter__()
     with opened(path):
         pass
-
-
-def test_a_killed_agent_leaves_no_lock(path):
-    with child(WRITER, path) as writer:
-        writer.stdout.readline()
-        with pytest.raises(JournalError, match=str(writer.pid)):
-            open_journal(path, "demo", 0.0).__enter__()
-        writer.kill()
-        writer.wait()
-    with opened(path) as journal:
-        assert journal.last_heartbeat() > 0
 
 
 def test_a_file_that_is_not_a_journal_is_rejected_and_not_changed(path):
