@@ -1,8 +1,9 @@
 """Makes fleets and the losses that they count under a fault, for the tests that locate faults."""
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from functools import lru_cache
 from random import Random
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -21,8 +22,7 @@ Loss = Callable[[Labels], float]
 """Returns the share of heartbeats that a route with these labels loses, from 0 to 1."""
 
 
-@dataclass(frozen=True)
-class Place:
+class Place(NamedTuple):
     """A client: the region in which it runs, the node to which it connects, and the shard of that node."""
 
     name: str
@@ -56,14 +56,16 @@ def both_regions_per_node() -> list[Place]:
 
 def passages(places: Sequence[Place], builds: Callable[[Place], str]) -> dict[Route, Labels]:
     """Return every route of a fleet with its labels. `builds` gives the build of the node at a place."""
+    return _passages(tuple((place, builds(place)) for place in places)).copy()
 
-    def end(place: Place) -> End:
-        return End(place.region, place.node, builds(place), place.name)
 
+@lru_cache(maxsize=8)
+def _passages(builds: tuple[tuple[Place, str], ...]) -> dict[Route, Labels]:
+    ends = {place: End(place.region, place.node, build, place.name) for place, build in builds}
     return {
-        Route(CanaryName(a.name), CanaryName(b.name)): Labels(a.shard, end(a), end(b))
-        for a in places
-        for b in places
+        Route(CanaryName(a.name), CanaryName(b.name)): Labels(a.shard, ends[a], ends[b])
+        for a in ends
+        for b in ends
         if a.sends and a.shard == b.shard
     }
 
@@ -143,3 +145,8 @@ NEW_BUILD_TO_OTHER_NODE = frozenset({"sender.build=B", "same_node=no"})
 def own_region_per_node() -> list[Place]:
     """Return the clients of `both_regions_per_node` that are in the region of their shard. 18 routes, which take half the time."""
     return [place for place in both_regions_per_node() if place.sends]
+
+
+def only_shard_us() -> list[Place]:
+    """Return the clients of `own_region_per_node` on the shard `us`. 9 routes, for faults that need no second shard."""
+    return own_region_per_node()[:3]

@@ -10,7 +10,7 @@ from canary.judge.availability import counts_of_run, total
 from canary.outputs.briefing import briefing, is_down
 from canary.outputs.briefing.suspects import scope_nodes, suspected_builds
 from canary.testing.builds import Build
-from tests.simulated import Simulation, simulate
+from tests.simulated import Simulation, simulate, two_nodes
 
 
 @pytest.mark.slow
@@ -41,7 +41,7 @@ def test_messages_that_the_store_has_not_returned_are_not_called_stored():
         await run.network.restart("us-east-2", 1.0, Build("lost", dropped=1.0, unstored=1.0))
         await trio.sleep(12)
 
-    incidents = [change.incident for change in simulate(timeline).incidents()]
+    incidents = [change.incident for change in simulate(timeline, config=two_nodes()).incidents()]
     assert incidents
     assert all(
         incident.stored.missed or incident.unfound or incident.kind is Kind.LOST for incident in incidents

@@ -89,7 +89,7 @@ def test_a_shard_whose_preparation_fails_by_a_bug_is_tried_again_and_the_others_
     async def timeline(simulation: Simulation) -> None:
         await trio.sleep(8)
         singapore.is_broken = False
-        await trio.sleep(8)
+        await trio.sleep(4)
 
     singapore.is_broken = True
     simulation = simulate(timeline, config=own_regions())
@@ -113,7 +113,7 @@ def test_bugs_in_sessions_sends_and_lookups_of_one_shard_leave_the_others_monito
         await trio.sleep(8)
         simulation.network.nodes["singapore-2"].build = Build("good")
         singapore.is_broken = False
-        await trio.sleep(10)
+        await trio.sleep(4)
 
     simulation = simulate(timeline, config=own_regions())
     assert {one.verdict for one in of_shard(simulation, "us-east")} == {Verdict.DELIVERED}

@@ -45,7 +45,7 @@ from canary.wire import heartbeat_id
 from tests.simulated import Simulation, demo_config, fleet_on, one_shard, own_regions, simulate, two_nodes
 
 RENEW_S = 20.0
-RENEWING_S = 100
+RENEWING_S = 90
 """A run of this length has more heartbeats than the canaries remember."""
 
 ATTACH_PATIENCE_S, COPIES_MAX, OVERLAP_S = 5.0, 256, 1.0
@@ -118,7 +118,7 @@ def test_canaries_connect_once_a_shard_that_was_down_at_the_start_is_up():
         await trio.sleep(8)
         for node in down:
             node.up = True
-        await trio.sleep(15)
+        await trio.sleep(5)
 
     simulation = simulate(timeline, config=own_regions())
     first: dict[str, float] = {}
@@ -329,7 +329,7 @@ async def _send_one_way(for_s: float = 4.0, renew_s: float = 180.0, build: Build
 
 def test_a_slow_heartbeat_of_another_agent_may_arrive_over_a_replaced_session():
     slow = Build("slow", delay_s=(2.0, 2.0))
-    _, asia = trio.run(partial(_send_one_way, 25.0, RENEW_S, slow), clock=MockClock(autojump_threshold=0))
+    _, asia = trio.run(partial(_send_one_way, 12.0, 10.0, slow), clock=MockClock(autojump_threshold=0))
     assert len(asia.of(Attached)) > len(asia.plan.canaries)
     assert set(asia.verdicts()) == {Verdict.DELIVERED}
 
@@ -561,9 +561,9 @@ def test_a_lack_of_file_descriptors_is_reported_as_the_agents_own_fault():
     async def timeline(simulation: Simulation) -> None:
         await trio.sleep(3)
         simulation.network.error = OSError(errno.EMFILE, "Too many open files")
-        await trio.sleep(15)
+        await trio.sleep(8)
         simulation.network.error = None
-        await trio.sleep(10)
+        await trio.sleep(4)
 
     simulation = simulate(timeline, config=two_nodes(), network=Failing)
     assert {stalled.reason for stalled in simulation.of(Stalled)} == {
@@ -584,7 +584,7 @@ def test_an_agent_without_file_descriptors_at_the_start_waits_and_reports_it():
         simulation.network.error = OSError(errno.EMFILE, "Too many open files")
         await trio.sleep(8)
         simulation.network.error = None
-        await trio.sleep(10)
+        await trio.sleep(4)
 
     simulation = simulate(timeline, config=two_nodes(), network=Failing)
     assert simulation.of(Stalled)

@@ -84,7 +84,7 @@ def test_heartbeats_that_were_due_while_the_agent_was_stopped_are_skipped_and_no
         simulation.jump(4.0)
         await trio.sleep(4)
 
-    simulation = simulate(timeline)
+    simulation = simulate(timeline, config=two_nodes())
     assert {event.reason for event in simulation.of(Skipped)} == {"the agent was late"}
     assert all(event.at - event.heartbeat.due_at <= 0.5 for event in simulation.of(Sent))
     for sender in simulation.plan.phase_s:

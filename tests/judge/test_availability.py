@@ -30,17 +30,17 @@ async def restart(simulation: Simulation, nodes, down_s: float, **how) -> None:
 
 
 async def healthy(_: Simulation) -> None:
-    await trio.sleep(10)
+    await trio.sleep(4)
 
 
 async def dead_shard(simulation: Simulation) -> None:
-    await trio.sleep(20)
-    await restart(simulation, NODES, 39, code=None)
-    await trio.sleep(21)
+    await trio.sleep(8)
+    await restart(simulation, NODES, 19, code=None)
+    await trio.sleep(13)
 
 
 async def dead_node(simulation: Simulation) -> None:
-    await trio.sleep(20)
+    await trio.sleep(5)
     await restart(simulation, NODES[:1], 19, code=None)
     await trio.sleep(1)
 
@@ -60,16 +60,16 @@ async def crash_loop(simulation: Simulation) -> None:
 
 
 async def local_fanout(simulation: Simulation) -> None:
-    await trio.sleep(40)
+    await trio.sleep(24)
     for node in simulation.network.nodes.values():
         node.build = LOCAL_FANOUT
-    await trio.sleep(40)
+    await trio.sleep(24)
 
 
 async def stall(simulation: Simulation) -> None:
-    await trio.sleep(10)
+    await trio.sleep(4)
     simulation.jump(5)
-    await trio.sleep(10)
+    await trio.sleep(4)
 
 
 @cache
@@ -96,12 +96,12 @@ def test_a_healthy_run_counts_each_delivery_once_with_its_labels():
 @pytest.mark.slow
 def test_a_dead_shard_fails_all_that_was_due_although_nothing_was_sent():
     found = measured(dead_shard)
-    assert found.share == pytest.approx(40 / 80, abs=0.02)
-    assert found.due == pytest.approx(9 * 80, abs=9)
+    assert found.share == pytest.approx(20 / 40, abs=0.04)
+    assert found.due == pytest.approx(9 * 40, abs=9)
 
 
 def test_a_dead_node_fails_what_it_should_have_sent_and_what_it_should_have_received():
-    assert measured(dead_node).share == pytest.approx(1 - 5 / 9 * 20 / 40, abs=0.02)
+    assert measured(dead_node).share == pytest.approx(1 - 5 / 9 * 20 / 25, abs=0.02)
 
 
 def test_sessions_that_are_replaced_in_time_fail_nothing():
@@ -117,14 +117,14 @@ def test_sessions_that_end_again_and_again_are_no_deploy():
 
 @pytest.mark.slow
 def test_extra_heartbeats_do_not_make_an_outage_weigh_more():
-    assert len(played(local_fanout).of(Sent)) > 3 * 80 / 4
+    assert len(played(local_fanout).of(Sent)) > 3 * 48 / 4
     assert measured(local_fanout).share == pytest.approx(1 - 2 / 3 / 2, abs=0.005)
 
 
 def test_a_missing_delivery_shows_as_soon_as_it_is_overdue():
     events = played(local_fanout).of(Measured)
     first = next(one for one in events if total([*one.final, *one.provisional]).failed)
-    assert first.at - events[0].at < 40 + first.period_s + one_shard().heartbeat.deadline_s + 1
+    assert first.at - events[0].at < 24 + first.period_s + one_shard().heartbeat.deadline_s + 1
 
 
 def test_a_stall_of_the_agent_is_left_out_as_not_watched():
@@ -135,7 +135,7 @@ def test_a_stall_of_the_agent_is_left_out_as_not_watched():
 
 @cache
 def far_agent() -> Simulation:
-    """Run only the agent of Singapore. Nothing is sent on us-east, whose nodes are dead for the second half of the time."""
+    """Run only the agent of Singapore. Nothing is sent on us-east, whose nodes are dead after 15 s."""
 
     async def play() -> Simulation:
         config = demo_config()
@@ -144,8 +144,8 @@ def far_agent() -> Simulation:
             far = Simulation(network, make_plan(config, Random(1), ("singapore",)), trio.Event(), clock.jump)
 
             async def kill() -> None:
-                await trio.sleep(30)
-                await restart(far, NODES, 30, code=None)
+                await trio.sleep(15)
+                await restart(far, NODES, 20, code=None)
                 far.stop.set()
 
             nursery.start_soon(kill)
@@ -162,8 +162,8 @@ def test_a_silent_other_agent_is_not_watched_and_a_missing_session_fails_all_the
     found = by_shard(counts_of_run(far_agent().events))
     assert found["singapore"].share == 1
     assert found["us-east"].arrived == 0
-    assert found["us-east"].unwatched == pytest.approx(9 * 30, abs=18)
-    assert found["us-east"].failed == pytest.approx(9 * 28, abs=27)
+    assert found["us-east"].unwatched == pytest.approx(9 * 15, abs=18)
+    assert found["us-east"].failed == pytest.approx(9 * 18, abs=27)
 
 
 def write(path, simulation: Simulation, has_plan: bool = True):

@@ -199,13 +199,13 @@ def test_a_bug_in_the_judge_of_a_function_leaves_it_unjudged_and_the_others_judg
 
 
 def test_after_a_bug_a_function_continues_its_incident_its_sessions_and_the_maintenance(plant):
-    fleet = edit_fleet(fails("edit", "lost", 10, 400))
+    fleet = edit_fleet(fails("edit", "lost", 10, 200))
     fleet.put(TEXT, MaintenanceChanged(MaintenanceWindow("w", 0.0, 9e9, (), "upgrade"), False, 0.0))
-    plant(fleet, FunctionWatch, "advance", begin=202, end=210, where=is_edit)
-    fleet.run(1000)
+    plant(fleet, FunctionWatch, "advance", begin=102, end=110, where=is_edit)
+    fleet.run(500)
     assert fleet.bugs == ["judge of edit on chat"]
     assert fleet.history() == [Change.OPENED, Change.RESOLVED]
-    assert fleet.changes[-1].at > 400
+    assert fleet.changes[-1].at > 200
     assert {event.incident.maintenance for event in fleet.changes} == {"upgrade"}
     edits = [result.id for result in fleet.results if result.function == "edit"]
     assert len(edits) == len(set(edits))
@@ -213,9 +213,9 @@ def test_after_a_bug_a_function_continues_its_incident_its_sessions_and_the_main
 
 
 def test_a_function_pages_although_the_incident_code_has_a_bug(plant):
-    fleet = edit_fleet(fails("typing", "lost", 10, 300))
+    fleet = edit_fleet(fails("typing", "lost", 10, 150))
     plant(fleet, Incidents, "advance")
-    assert fleet.run(900).history() == [Change.OPENED, Change.RESOLVED]
+    assert fleet.run(600).history() == [Change.OPENED, Change.RESOLVED]
     assert {(event.incident.function, event.incident.is_ticket) for event in fleet.changes} == {
         ("typing", True)
     }
@@ -247,6 +247,6 @@ def test_facts_about_unknown_users_and_functions_are_ignored():
 
 @pytest.mark.parametrize("functions", [[], ["typing"]])
 def test_a_carried_incident_of_a_function_that_is_not_probed_does_not_keep_text_from_paging(functions):
-    (incident,) = edit_fleet(fails("edit", "lost", 10)).run(200).opened
+    (incident,) = edit_fleet(fails("edit", "lost", 10)).run(70).opened
     fleet = ProbedFleet(plan_with(functions), fails(TEXT, "lost", 1), [incident]).run(10)
     assert [opened.function for opened in fleet.opened] == [TEXT]

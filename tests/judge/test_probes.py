@@ -1,6 +1,7 @@
 """The judge of an agent that probes functions, in virtual time."""
 
 from dataclasses import replace
+from functools import cache
 from statistics import fmean
 
 import pytest
@@ -21,6 +22,7 @@ from canary.events import (
     Excused,
     Heartbeat,
     HeartbeatId,
+    Incident,
     Kind,
     MaintenanceChanged,
     MaintenanceWindow,
@@ -54,6 +56,15 @@ PROBE = HeartbeatId("e.probe-n1.0.edit")
 
 def without_text(*functions: str, fault: Fault) -> ProbedFleet:
     return ProbedFleet(plan_with(functions, period_s=1e5), fault, silent=[TEXT])
+
+
+@cache
+def open_incident() -> Incident:
+    """Return an incident about edits, as an earlier run has left it."""
+    fleet = without_text("edit", fault=fails("edit", "lost", 10))
+    fleet.run_until(Change.OPENED, 200)
+    (incident,) = fleet.opened
+    return incident
 
 
 def by_hand(*facts: object, until: float = 20.0, fleet: ProbedFleet | None = None) -> ProbedFleet:
@@ -210,24 +221,25 @@ def test_a_function_that_stops_is_named_and_located_within_three_minutes(fate, w
 
 
 def test_a_restarted_agent_continues_the_incident_in_the_judge_of_its_function():
-    (incident,) = without_text("edit", fault=fails("edit", "lost", 10)).run(200).opened
+    incident = open_incident()
     plan = plan_with(["typing", "edit"], period_s=1e5)
     assert can_continue(incident, plan)
     assert not can_continue(incident, plan_with(["typing"]))
-    fleet = ProbedFleet(plan, fails("edit", "lost", 0, 300), [incident], silent=[TEXT]).run(900)
+    fleet = ProbedFleet(plan, fails("edit", "lost", 0, 150), [incident], silent=[TEXT])
+    fleet.run_until(Change.RESOLVED, 750)
     assert not fleet.opened
     assert {(one.incident.id, one.incident.function) for one in fleet.changes} == {(incident.id, "edit")}
     assert fleet.changes[-1].change is Change.RESOLVED
-    assert fleet.changes[-1].at > 300
+    assert fleet.changes[-1].at > 150
 
 
 def test_maintenance_holds_the_alert_of_a_function_back():
     fleet = without_text("edit", fault=fails("edit", "lost", 10))
-    window = MaintenanceWindow("w", 0.0, 250.0, (), "upgrade")
+    window = MaintenanceWindow("w", 0.0, 150.0, (), "upgrade")
     fleet.put(TEXT, MaintenanceChanged(window, False, 0.0))
-    fleet.put(TEXT, MaintenanceChanged(window, True, 250.0))
-    assert [one.maintenance for one in fleet.run(312).opened] == ["upgrade"]
-    assert 250 <= fleet.changes[-1].incident.paged_wall <= 312
+    fleet.put(TEXT, MaintenanceChanged(window, True, 150.0))
+    assert [one.maintenance for one in fleet.run(212).opened] == ["upgrade"]
+    assert 150 <= fleet.changes[-1].incident.paged_wall <= 212
 
 
 @pytest.mark.parametrize("bug", [False, True, None])
@@ -254,10 +266,12 @@ def test_the_rates_of_false_pages_add_up_to_the_budget_and_a_healthy_function_is
 
 @pytest.mark.parametrize("fate", ["lost", "refused"])
 def test_while_text_fails_its_incident_is_the_only_one(fate):
-    fleet = ProbedFleet(plan_with(["edit"], period_s=5.0), fails("text edit", fate, 50.5, 260)).run(500)
+    fleet = ProbedFleet(plan_with(["edit"], period_s=5.0), fails("text edit", fate, 50.5, 180))
+    fleet.run_until(Change.RESOLVED, 420)
+    fleet.run(fleet.now + 30)
     assert [one.function for one in fleet.opened] == [TEXT]
     assert fleet.changes[-1].change is Change.RESOLVED
-    during = [seen for one in fleet.results if 70 < one.due_at < 260 for seen in one.observations]
+    during = [seen for one in fleet.results if 70 < one.due_at < 180 for seen in one.observations]
     assert {(one.is_judged, one.cause) for one in during} == {(False, Excuse.TEXT_FAILS)}
 
 
@@ -273,7 +287,7 @@ def test_a_suspicion_that_outlasts_a_short_loss_of_text_does_not_excuse_probes()
     def fault(*route: object) -> str:
         return fails("text", "lost", 10, 15, "receiver.node=n2")(*route) or fails("edit", "lost", 20)(*route)  # type: ignore[arg-type]
 
-    fleet = ProbedFleet(plan_with(["edit"], period_s=2.0), fault).run(200)
+    fleet = ProbedFleet(plan_with(["edit"], period_s=2.0), fault).run(120)
     assert [one.tier for one in fleet.findings if isinstance(one, Alarm)] == [Tier.SUSPECT]
     assert [one.function for one in fleet.opened] == ["edit"]
 
@@ -299,7 +313,9 @@ def test_a_rolling_deploy_in_which_every_restart_fails_probes_pages_no_one_and_f
 
     plan = plan_with(["login"], period_s=1e5)
     plan = replace(plan, probes=(replace(plan.probes[0], function=replace(FUNCTIONS["login"], period_s=10)),))
-    assert ProbedFleet(plan, fault, silent=[TEXT]).run(450).opened
+    without_restarts = ProbedFleet(plan, fault, silent=[TEXT])
+    without_restarts.run_until(Change.OPENED, 450)
+    assert without_restarts.opened
     fleet = ProbedFleet(plan, fault, silent=[TEXT])
     for at, node in restarts:
         restart(fleet, next(canary for canary in plan.canaries if canary.node == node), at)
@@ -351,10 +367,9 @@ def test_a_failed_connection_makes_the_canaries_try_one():
 
 
 def test_an_unreadable_history_excuses_only_the_functions_that_read_it():
-    (incident,) = without_text("edit", fault=fails("edit", "refused", 10)).run(200).opened
     plan = plan_with(["edit", "history"], period_s=1e5)
-    unreadable = structs.replace(incident, function=TEXT, kind=Kind.UNREADABLE, routes=plan.routes[:1])
-    fleet = ProbedFleet(plan, fails("edit history", "refused", 0), [unreadable], silent=[TEXT]).run(200)
+    unreadable = structs.replace(open_incident(), function=TEXT, kind=Kind.UNREADABLE, routes=plan.routes[:1])
+    fleet = ProbedFleet(plan, fails("edit history", "refused", 0), [unreadable], silent=[TEXT]).run(120)
     assert [one.function for one in fleet.opened] == ["edit"]
     assert all(seen.failed for one in fleet.results for seen in one.observations)
 
@@ -371,7 +386,9 @@ def test_a_failed_lookup_excuses_the_functions_that_read_only_until_it_could_hav
 @pytest.mark.parametrize("function", ["edit", "typing"])
 def test_the_promised_delay_of_a_function_is_the_mean_of_the_real_ones(function):
     plan, begins = plan_with([function], period_s=1e5), (54.0, 59.5, 65.0)
-    fleets = [ProbedFleet(plan, fails(function, "lost", begin), silent=[TEXT]).run(140) for begin in begins]
+    fleets = [ProbedFleet(plan, fails(function, "lost", begin), silent=[TEXT]) for begin in begins]
+    for fleet in fleets:
+        fleet.run_until(Change.OPENED, 140)
     real_s = fmean(fleet.changes[0].at - begin for fleet, begin in zip(fleets, begins, strict=True))
     (promised,) = function_delays(plan)
     assert promised.mean_s == pytest.approx(real_s, abs=6)

@@ -63,7 +63,7 @@ def test_a_seed_gives_the_same_history_in_every_process():
 
 @pytest.fixture(scope="module")
 def played() -> Run:
-    options = replace(draw(3), hours=1.5, period_s=30.0, unit_s=30.0, shards=1, regions=1, outsiders=False)
+    options = replace(draw(3), hours=0.75, period_s=30.0, unit_s=30.0, shards=1, regions=1, outsiders=False)
     return simulate(replace(options, kinds=frozenset({"local fan-out"}), gap_rounds=5.0, crowd=0.0))
 
 

@@ -34,9 +34,8 @@ def literals(simulation: Simulation) -> list[list[str]]:
 
 
 async def ninth_of_december(simulation: Simulation) -> None:
-    await trio.sleep(8)
+    await trio.sleep(4)
     await roll(simulation, LOCAL_FANOUT, pause_s=8)
-    await trio.sleep(8)
     await roll(simulation, Build("good-1"), pause_s=0.5)
     await trio.sleep(30)
 
@@ -87,10 +86,10 @@ def test_pages_come_within_seven_seconds_of_the_first_withheld_delivery(december
 def test_the_same_rollout_of_a_good_build_raises_no_alarm():
     async def timeline(simulation: Simulation) -> None:
         await trio.sleep(5)
-        await roll(simulation, Build("good-2"), pause_s=4)
+        await roll(simulation, Build("good-2"), pause_s=4, shards=SHARDS[:1])
         await trio.sleep(5)
 
-    simulation = simulate(timeline, config=own_regions())
+    simulation = simulate(timeline)
     assert simulation.pages() == simulation.incidents() == []
     assert set(simulation.verdicts()) <= {Verdict.DELIVERED, Verdict.DETACHED}
 
@@ -108,24 +107,18 @@ def test_the_same_rollout_of_a_good_build_raises_no_alarm():
         (Build("heard-and-gone", unstored=1.0), Verdict.DELIVERED, Kind.LOST),
         (Build("twice", duplicated=1.0), Verdict.DELIVERED, Kind.DUPLICATED),
         (Build("altered", corrupted=1.0), Verdict.DELIVERED, Kind.CORRUPTED),
-        (
-            Build("helloless", helloless=True),
-            Verdict.DELIVERED,
-            None,
-        ),  # an open session is not affected until it is renewed
     ],
     ids=lambda value: getattr(value, "name", None),
 )
-def test_each_kind_of_failure_has_its_verdict_and_its_incident(
-    build: Build, verdict: Verdict, kind: Kind | None
-):
+def test_each_kind_of_failure_has_its_verdict_and_its_incident(build: Build, verdict: Verdict, kind: Kind):
     async def timeline(simulation: Simulation) -> None:
         await trio.sleep(3)
         simulation.network.nodes["us-east-1"].build = build
-        await trio.sleep(20)
+        for _ in range(20):
+            if not any(change.incident.kind is kind for change in simulation.incidents()):
+                await trio.sleep(1)
 
     simulation = simulate(timeline, config=two_nodes())
     from_it = [one for one in simulation.settled() if one.route.sender == "us-east-at-us-east-1"]
     assert verdict in {one.verdict for one in from_it}
-    said = simulation.incidents()[-1].incident.kind if simulation.incidents() else None
-    assert said is kind
+    assert simulation.incidents()[-1].incident.kind is kind

@@ -102,6 +102,13 @@ class Story:
         sessions = (session for node in self.world.nodes.values() for session in node.sessions)
         return Counter(session.node for session in sessions if session.canary.member)
 
+    async def until_incident(self, within_s: int) -> None:
+        """Wait until five seconds after an incident has opened, or for `within_s`."""
+        with trio.move_on_after(within_s):
+            while not self.of(IncidentChanged):  # noqa: ASYNC110 - virtual time
+                await trio.sleep(1)
+            await trio.sleep(5)
+
     async def replace(self, address: str, build: Build = GOOD, closes_after_s: float = 0.0) -> None:
         self.world.start_node("chat", build)
         self.world.listed.remove(address)
@@ -185,7 +192,7 @@ def test_a_node_that_stays_in_the_name_and_does_not_answer_is_down(nodes):
         await trio.sleep(12)
         node = min(story.canaries_by_node())
         story.world.stop_node(story.addresses[int(node.removeprefix("pod-")) - 1])
-        await trio.sleep(55)
+        await story.until_incident(55)
         assert [outage.down for outage in story.incident().outages] == [(node,)]
 
     play(script, nodes)
@@ -194,7 +201,7 @@ def test_a_node_that_stays_in_the_name_and_does_not_answer_is_down(nodes):
 def test_a_new_node_that_never_answers_is_called_by_its_address_and_no_other_is_blamed():
     async def script(story):
         story.world.listed.add("10.9.9.9")
-        await trio.sleep(60)
+        await story.until_incident(60)
 
     story = play(script)
     assert [outage.down for outage in story.incident().outages] == [("10.9.9.9",)]
@@ -260,7 +267,7 @@ def test_a_name_without_addresses_is_an_outage_until_it_has_them_again(nodes_sto
         story.world.listed.clear()
         for address in story.addresses * nodes_stop:
             story.world.stop_node(address)
-        await trio.sleep(55)
+        await story.until_incident(55)
         opened = story.of(IncidentChanged)[0].incident
         assert (opened.kind, [outage.is_total for outage in opened.outages]) == (Kind.DETACHED, [True])
         assert opened.reason == "no node is ready: chat has no address"
@@ -287,7 +294,7 @@ def test_a_rollout_behind_an_answer_that_is_30_s_old_is_no_incident(gap_s):
 
 def waiting(seconds: float):
     async def script(story):
-        await trio.sleep(seconds)
+        await story.until_incident(seconds)
 
     return script
 

@@ -229,13 +229,13 @@ def test_a_pause_of_the_shard_within_the_allowance_is_suspect_and_does_not_page(
 @pytest.mark.parametrize("slow", [False, True], ids=["a pause", "slow for good"])
 def test_heartbeats_that_one_pause_held_up_count_as_late_once(slow: bool) -> None:
     """After a pause within the allowance, all its heartbeats arrive late at once. That must not page."""
-    clockwork = Clockwork(Rig(grid(1, 3, 6), Heartbeats(1, 10, 7)), Random(3))
+    clockwork = Clockwork(Rig(grid(1, 3, 3), Heartbeats(1, 10, 7)), Random(3))
     clockwork.run(250)  # until the normal latency is learned
     if slow:
         clockwork.latency_s = lambda: 6.8
     else:
         clockwork.held_until = lambda route, at: max(at, 256.8) if at >= 250 else at
-    alarms = clockwork.run(280)
+    alarms = clockwork.run(280, stop=Tier.PAGE)
     assert [alarm.kind for alarm in alarms if alarm.tier is Tier.PAGE] == ([Kind.LATE] if slow else [])
 
 
@@ -313,8 +313,8 @@ def test_a_page_ends_only_when_its_incident_is_resolved() -> None:
     rig = Rig(grid(2, 1, 2))
     for _ in range(3):
         rig.play_round(set(rig.shard_of))
-    for _ in range(3000):
-        rig.play_round(set())
+    rig.rest(3000)
+    rig.play_round(set())
     assert [rig.detector.evidence(shard).tier for shard in rig.routes] == [Tier.PAGE, Tier.PAGE]
     (over,) = rig.detector.observe(resolved("shard-1", 4000))
     assert (over.shard, over.was, over.tier, over.at) == ("shard-1", Tier.PAGE, Tier.OK, 4000)

@@ -28,6 +28,7 @@ from tests.places import (
     alone,
     both_regions_per_node,
     local_fanout,
+    only_shard_us,
     own_region_per_node,
     passages,
     rollout,
@@ -98,12 +99,12 @@ def test_two_silences_in_one_shard_are_two_incidents() -> None:
 def test_each_of_two_incidents_ends_with_its_own_fault() -> None:
     story = two_silences()
     story.loss = any_of(to_node("us-2"))
-    story.play(60, evaluate_every=5)
+    story.play(40, evaluate_every=5)
     (left,) = scopes(story)
     assert left == frozenset({"receiver.node=us-2"})
     assert story.incidents.paging == {"us": {Kind.UNDELIVERED}}
     story.loss = any_of()
-    story.play(60, evaluate_every=5)
+    story.play(40, evaluate_every=5)
     assert scopes(story) == []
     assert story.incidents.paging == {}
     assert opened(story) == 2
@@ -112,7 +113,7 @@ def test_each_of_two_incidents_ends_with_its_own_fault() -> None:
 def test_a_fault_that_returns_while_another_lasts_has_a_new_incident() -> None:
     story = two_silences()
     story.loss = any_of(to_node("us-2"))
-    story.play(60, evaluate_every=5)
+    story.play(40, evaluate_every=5)
     story.loss = any_of(from_node("us-0"), to_node("us-2"))
     began_at = story.now
     story.play(12)
@@ -188,11 +189,11 @@ def test_two_incidents_continue_after_a_restart_and_end_one_after_the_other() ->
     assert opened(story) == 0
     assert {change.incident.id for change in story.changes} <= {one.id for one in carried}
     story.loss = any_of(to_node("us-2"))
-    story.play(60, evaluate_every=5)
+    story.play(40, evaluate_every=5)
     ended = [change.incident for change in story.changes if change.change is Change.RESOLVED]
     assert [frozenset({"sender.node=us-0"}) in said(one.scope)[0] for one in ended] == [True]
     story.loss = any_of()
-    story.play(60, evaluate_every=5)
+    story.play(40, evaluate_every=5)
     assert story.incidents.paging == {}
     assert opened(story) == 0
 
@@ -211,7 +212,7 @@ def test_an_open_incident_of_an_earlier_version_that_holds_two_faults_continues_
     assert opened(story) == 1
     assert (latest(story)[-1].kind, latest(story)[-1].shards) == (Kind.DUPLICATED, ("sg",))
     story.loss, story.tries = any_of(), {}
-    story.play(60, evaluate_every=5)
+    story.play(40, evaluate_every=5)
     ended = [change.incident.id for change in story.changes if change.change is Change.RESOLVED]
     assert old.id in ended
 
@@ -241,15 +242,15 @@ def test_a_rollout_that_breaks_two_shards_one_node_after_the_other_is_one_incide
     story.play(1)
     story.page("sg", onset_at=10)
     for stage in (2, 3):
-        story.play(30)
+        story.play(30, evaluate_every=3)
         story.builds = rollout(stage)
-    story.play(30)
+    story.play(30, evaluate_every=3)
     assert opened(story) == 1
     assert story.incident.shards == ("us", "sg")
 
 
 def test_a_rollout_in_a_shard_that_names_no_build_is_one_incident() -> None:
-    story = Story(own_region_per_node())
+    story = Story(only_shard_us())
     story.builds = lambda place: "unknown"
     story.loss = any_of(to_node("us-0"))
     story.play(6)
@@ -263,11 +264,12 @@ def test_a_rollout_in_a_shard_that_names_no_build_is_one_incident() -> None:
 def test_a_dead_node_is_one_incident_with_any_kinds_of_failure() -> None:
     dead = "us-0"
     story = Story(
+        own_region_per_node(),
         tries={
             Aspect.SESSION: lambda labels: Kind.DETACHED if to_node(dead)(labels) else None,
             Aspect.SEND: lambda labels: Kind.UNACKED if from_node(dead)(labels) else None,
             Aspect.LOOK: lambda labels: Kind.STALE if to_node(dead)(labels) else None,
-        }
+        },
     )
     story.loss = any_of(from_node(dead))
     story.play(6)
@@ -438,5 +440,5 @@ def test_an_incident_of_an_earlier_run_is_resolved_although_its_shard_fails_else
     story.play(30)
     assert story.incidents.paging == {"us": {Kind.UNDELIVERED}}
     story.excused, story.loss = any_of(), any_of()
-    story.play(60, evaluate_every=5)
+    story.play(40, evaluate_every=5)
     assert story.incidents.paging == {}

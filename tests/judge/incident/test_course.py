@@ -26,7 +26,7 @@ from canary.outputs.briefing import briefing, has_other_advice
 from canary.outputs.log.entries import LogBuilder
 from tests.judge.incident.stories import OFFSET_S, Story
 from tests.judge.probed_fleet import Fault, ProbedFleet, fails, plan_with
-from tests.places import own_region_per_node
+from tests.places import only_shard_us, own_region_per_node
 
 PLAN = plan_with([], period_s=2.0)
 
@@ -49,7 +49,7 @@ def recoveries(changes: list[IncidentChanged]) -> int:
 
 
 def with_deploys(
-    deploys: Mapping[str, Sequence[tuple[float, str]]], *faults: Fault, until: float = 240
+    deploys: Mapping[str, Sequence[tuple[float, str]]], *faults: Fault, until: float
 ) -> list[IncidentChanged]:
     """Play these faults. `deploys` has the times at which each node gets a build; before the first it runs v1."""
     fleet = ProbedFleet(PLAN, any_of(*faults))
@@ -69,10 +69,10 @@ def with_deploys(
 
 
 @cache
-def rollout_and_rollback(ends_at: float = 100) -> list[IncidentChanged]:
+def rollout_and_rollback(ends_at: float = 100, until: float = 225) -> list[IncidentChanged]:
     """One node gets a build and fails from 10 s, and all three from 40 s. It is rolled back at 100 s."""
     deploys = {node: ((at, "b7"), (100.0, "v1")) for node, at in (("n1", 9.9), ("n2", 39.9), ("n3", 39.9))}
-    return with_deploys(deploys, between_nodes(10, ends_at, "n1"), between_nodes(40, ends_at))
+    return with_deploys(deploys, between_nodes(10, ends_at, "n1"), between_nodes(40, ends_at), until=until)
 
 
 def test_the_headline_has_the_share_that_fails_now():
@@ -106,7 +106,7 @@ def test_a_page_before_the_first_whole_period_has_the_share_of_the_single_heartb
 
 
 def test_a_page_after_one_overdue_heartbeat_has_its_share_and_does_not_blame_all_nodes():
-    story = Story(own_region_per_node()[:3])
+    story = Story(only_shard_us())
     story.play(20)
     story.loss = lambda labels: float(labels.sender.node == "us-0" != labels.receiver.node)
     story.excused = lambda labels: story.now < 22 and labels.sender.node != "us-0"
@@ -186,7 +186,8 @@ def test_from_a_rollback_until_the_next_test_the_step_is_to_wait_and_that_is_no_
 
 
 def test_a_rollback_that_has_not_helped_is_no_longer_advised():
-    before, after = (state_at(rollout_and_rollback(ends_at=135), at) for at in (99, 130))
+    changes = rollout_and_rollback(ends_at=135, until=130)
+    before, after = (state_at(changes, at) for at in (99, 130))
     assert briefing(before).next_step == "Next: roll back b7."
     assert briefing(after).next_step == (
         "Next: check how the nodes pass messages to each other; the rollback of b7 has not helped."
@@ -199,7 +200,7 @@ ON_ALL_NODES = dict.fromkeys(("n1", "n2", "n3"), FORWARD_FIX)
 
 
 def test_a_fix_that_makes_it_worse_is_named_at_once_with_the_build_to_return_to():
-    changes = with_deploys(ON_ALL_NODES, between_nodes(30, 100), fails(TEXT, "lost", 100, 160))
+    changes = with_deploys(ON_ALL_NODES, between_nodes(30, 100), fails(TEXT, "lost", 100, 160), until=185)
     brief = briefing(state_at(changes, 115))
     assert brief.next_step == "Next: roll back b8 to v1."
     assert "n1 got build b8 1 min 10 s later" in brief.changed
@@ -208,7 +209,7 @@ def test_a_fix_that_makes_it_worse_is_named_at_once_with_the_build_to_return_to(
 
 
 def test_a_fix_that_changes_nothing_is_not_called_a_rollback():
-    changes = with_deploys({"n1": FORWARD_FIX}, between_nodes(30, 160, "n1"))
+    changes = with_deploys({"n1": FORWARD_FIX}, between_nodes(30, 160, "n1"), until=130)
     assert briefing(state_at(changes, 130)).next_step == "Next: roll back b8 to v1."
 
 
@@ -221,13 +222,14 @@ def test_a_fix_that_fails_on_its_first_node_continues_the_incident_if_the_old_bu
         between_nodes(30, 100, "n1"),
         between_nodes(50, rolled_back_at, "n2"),
         fails(TEXT, "lost", 100, 160, "sender.node=n1"),
+        until=175,
     )
     assert len({change.incident.id for change in changes}) == incidents
     assert any(briefing(change.incident).next_step.startswith("Next: roll back b8") for change in changes)
 
 
 def test_a_fix_that_works_is_not_suspected():
-    changes = with_deploys(ON_ALL_NODES, between_nodes(30, 100))
+    changes = with_deploys(ON_ALL_NODES, between_nodes(30, 100), until=175)
     assert {deploy.build for change in changes for deploy in change.incident.deploys} == {"b7"}
 
 
@@ -252,8 +254,8 @@ def test_a_relapse_continues_the_incident_and_is_no_news_beside_its_first_failur
 
 
 def test_a_failure_that_comes_and_goes_is_called_recovering_only_twice():
-    fault = any_of(*(between_nodes(begin, begin + 10) for begin in range(10, 170, 30)))
-    assert recoveries(ProbedFleet(PLAN, fault).run(195).changes) == 2
+    fault = any_of(*(between_nodes(begin, begin + 10) for begin in range(10, 110, 30)))
+    assert recoveries(ProbedFleet(PLAN, fault).run(135).changes) == 2
 
 
 @pytest.mark.parametrize("returns", [False, True])
@@ -268,7 +270,7 @@ def test_a_restarted_agent_keeps_the_recovery_until_something_fails(returns):
 
 @pytest.mark.parametrize(("later_s", "pages_again"), [(5, False), (40, True)])
 def test_a_much_graver_kind_pages_again_unless_it_began_with_the_milder_one(later_s, pages_again):
-    story = Story(own_region_per_node(), tries={Aspect.ARRIVAL: lambda labels: Kind.DUPLICATED})
+    story = Story(only_shard_us(), tries={Aspect.ARRIVAL: lambda labels: Kind.DUPLICATED})
     story.play(4)
     mild = story.page("us", onset_at=0, kind=Kind.DUPLICATED).incident
     story.play(later_s - 4)
@@ -317,7 +319,7 @@ def test_the_log_has_the_growth_the_recovery_and_the_end_without_every_count():
 
 def test_a_settled_incident_with_many_cells_is_evaluated_less_often_and_still_recovers_at_once(monkeypatch):
     def play() -> tuple[int, float]:
-        story, counted = Story(), set()
+        story, counted = Story(only_shard_us()), set()
         story.loss = lambda labels: float(labels.sender.node == "us-0" and story.now < 60)
         story.play(6)
         story.page("us", onset_at=0)
@@ -334,7 +336,7 @@ def test_a_settled_incident_with_many_cells_is_evaluated_less_often_and_still_re
 
 
 def test_the_rate_inside_the_scope_decides_the_recovery_if_the_alarm_has_that_of_a_wider_place():
-    story = Story(own_region_per_node())
+    story = Story(only_shard_us())
     story.loss = lambda labels: float(labels.sender.node == "us-1")
     story.play(10)
     story.loss = lambda labels: 0.0

@@ -17,15 +17,16 @@ FAILING, CLEAN, UNWATCHED = (
 )
 
 
-def after(seconds: list[Availability]) -> Incident:
-    """Return the incident after these counts, one in each second from its onset."""
+def after(seconds: list[Availability], every_s: int = 1) -> Incident:
+    """Return the incident after these counts, one in each second from its onset. It is evaluated every `every_s`."""
     deliveries, state = IncidentDeliveries(Heartbeats(), 0.0, (), TrialHistory()), INCIDENT
     for second, counts in enumerate(seconds):
         due_at, now = second + 0.5, second + 4.5
         deliveries.observe(Measured(now, 1.0, (Counted(due_at, GROUP, counts),), ()), [state])
         if counts.failed:
             state = replace(state, last_failure_wall=due_at)
-        state = deliveries.with_shares(state, now)
+        if second % every_s == 0:
+            state = deliveries.with_shares(state, now)
     return state
 
 
@@ -36,4 +37,4 @@ def test_an_agent_that_measures_nothing_any_more_has_no_share_that_fails_now():
 
 
 def test_an_incident_that_still_fails_does_not_say_that_nothing_fails():
-    assert after([FAILING] * 20 + [CLEAN] * int(KEPT_S + 30)).current.missed > 0
+    assert after([FAILING] * 20 + [CLEAN] * int(KEPT_S + 30), every_s=10).current.missed > 0

@@ -28,9 +28,11 @@ from tests.golden import assert_golden
 from tests.judge.incident.stories import OFFSET_S, Story
 from tests.places import (
     NEW_BUILD_TO_OTHER_NODE,
+    Place,
     alone,
     both_regions_per_node,
     local_fanout,
+    only_shard_us,
     own_region_per_node,
     passages,
     rollout,
@@ -40,9 +42,9 @@ from tests.places import (
 # --- the life of an incident ---------------------------------------------------------------------------------------
 
 
-def a_rollout_begun() -> Story:
-    """Simulate ten good seconds, then seven with the first node of both shards on a bad build, then a page."""
-    story = Story()
+def a_rollout_begun(places: Callable[[], list[Place]] = both_regions_per_node) -> Story:
+    """Simulate ten good seconds, then seven with the first node of each shard on a bad build, then a page."""
+    story = Story(places())
     story.play(10)
     story.builds, story.loss = rollout(1), local_fanout
     story.play(7)
@@ -72,7 +74,7 @@ def test_an_incident_opens_with_kind_scope_onset_routes_and_examples() -> None:
 
 
 def test_an_incident_states_the_time_of_its_counts_and_time_alone_is_no_update() -> None:
-    story = a_rollout_begun()
+    story = a_rollout_begun(only_shard_us)
     assert story.changes[0].incident.counted_wall == OFFSET_S + 17
     story.play(20)
     for before, after in pairwise(story.changes):
@@ -118,7 +120,7 @@ def test_a_shard_that_fails_long_after_the_first_is_counted_from_its_own_onset()
     story.loss = lambda labels: float(labels.shard == "us")
     story.play(6)
     story.page("us", onset_at=0)
-    story.play(100, evaluate_every=5)
+    story.play(100, evaluate_every=20)
     story.loss = lambda labels: 1.0
     story.play(6)
     story.page("sg", onset_at=106)
@@ -127,7 +129,7 @@ def test_a_shard_that_fails_long_after_the_first_is_counted_from_its_own_onset()
 
 
 def test_the_stages_of_a_rollout_become_earlier_scopes() -> None:
-    story = a_rollout_begun()
+    story = a_rollout_begun(own_region_per_node)
     story.play(6)
     story.builds = rollout(2)
     story.play(10)
@@ -141,7 +143,7 @@ def test_the_stages_of_a_rollout_become_earlier_scopes() -> None:
 
 
 def test_a_new_scope_must_be_found_twice_in_a_row() -> None:
-    story = a_rollout_begun()
+    story = a_rollout_begun(own_region_per_node)
     story.builds = rollout(2)
     changed_at = [change.at for change in story.play(10) if change.incident.earlier]
     # The first misses of the second stage are overdue 3 s after it began.
@@ -158,7 +160,9 @@ def test_an_overdue_heartbeat_that_arrives_is_no_longer_counted_as_missing() -> 
         if live is Live.MISSED:
             story.incidents.observe(replace(outcome, live=Live.ARRIVED, at=4.0, latency_s=4.0))
     story.waiting, story.loss = [], lambda labels: 0.0
-    (resolved,) = [change for change in story.play(200, evaluate_every=5) if change.change is Change.RESOLVED]
+    (resolved,) = [
+        change for change in story.play(140, evaluate_every=10) if change.change is Change.RESOLVED
+    ]
     assert resolved.incident.examples == ()
 
 
@@ -438,7 +442,7 @@ def test_an_incident_is_resolved_after_the_hold_time_without_a_miss() -> None:
     story = a_rollout_begun()
     story.play(10)
     story.builds, story.loss = rollout(0), lambda labels: 0.0
-    resolved = resolution(story.play(140))
+    resolved = resolution(story.play(125))
     # The hold time begins when the last lost heartbeat was due, at 26.
     assert resolved.at == pytest.approx(26 + 120, abs=1.5)
     assert resolved.incident.resolved_wall == OFFSET_S + resolved.at
@@ -449,17 +453,17 @@ def test_an_incident_is_resolved_after_the_hold_time_without_a_miss() -> None:
 
 def test_a_shard_that_joins_late_must_recover_too() -> None:
     """When the second shard pages, the clean messages of the first one no longer count."""
-    story = a_rollout_begun()
+    story = a_rollout_begun(own_region_per_node)
     story.play(10)
     story.builds, story.loss = rollout(0), lambda labels: 0.0
-    story.play(100, evaluate_every=5)
+    story.play(100, evaluate_every=20)
     story.page("sg", onset_at=120)
     story.excused = lambda labels: True
-    assert all(change.change is not Change.RESOLVED for change in story.play(200, evaluate_every=5))
+    assert all(change.change is not Change.RESOLVED for change in story.play(200, evaluate_every=20))
 
 
 def test_a_failure_that_returns_during_the_hold_time_keeps_the_incident_open() -> None:
-    story = a_rollout_begun()
+    story = a_rollout_begun(only_shard_us)
     story.play(10)
     story.loss = lambda labels: 0.0
     story.play(117)
@@ -469,11 +473,11 @@ def test_a_failure_that_returns_during_the_hold_time_keeps_the_incident_open() -
     assert story.incident.id != resolved.incident.id
     story.play(10)
     story.loss = lambda labels: 0.0
-    assert resolution(story.play(300, evaluate_every=5)).incident.id == story.incident.id
+    assert resolution(story.play(300, evaluate_every=20)).incident.id == story.incident.id
 
 
 def test_a_small_loss_needs_more_clean_messages_to_resolve() -> None:
-    story = Story(own_region_per_node())
+    story = Story(only_shard_us())
     story.loss = lambda labels: 0.03 * (labels.sender.node == "us-1")
     story.play(200, evaluate_every=5)
     story.page("us", onset_at=0, loss=0.03)
@@ -488,15 +492,15 @@ def test_a_small_loss_needs_more_clean_messages_to_resolve() -> None:
 
 
 def test_excused_heartbeats_do_not_resolve_an_incident() -> None:
-    story = a_rollout_begun()
+    story = a_rollout_begun(only_shard_us)
     story.excused = lambda labels: True
-    assert all(change.change is not Change.RESOLVED for change in story.play(400, evaluate_every=5))
+    assert all(change.change is not Change.RESOLVED for change in story.play(400, evaluate_every=20))
     story.excused, story.loss = (lambda labels: False), lambda labels: 0.0
     assert resolution(story.play(60))
 
 
 def test_a_miss_resets_the_count_of_clean_messages() -> None:
-    story = Story(own_region_per_node())
+    story = Story(only_shard_us())
     story.loss = lambda labels: 0.05 * (labels.sender.node == "us-1")
     story.play(200, evaluate_every=5)
     story.page("us", onset_at=0, loss=0.05)
@@ -505,7 +509,7 @@ def test_a_miss_resets_the_count_of_clean_messages() -> None:
     story.loss = lambda labels: float(labels.sender.node == "us-1")
     story.play(1)
     story.loss = lambda labels: 0.0
-    resolved = resolution(story.play(650, evaluate_every=5))
+    resolved = resolution(story.play(650, evaluate_every=10))
     # After one miss in 130 messages the loss seems smaller, so the weights of the sequential test decide: 597 clean messages.
     assert 550 < resolved.at - 331 < 650
 
@@ -528,10 +532,10 @@ def test_the_hold_time_doubles_each_time_a_failure_returns_up_to_32_times() -> N
 
 
 def test_an_incident_continues_after_a_restart_under_its_id_and_is_resolved() -> None:
-    first = a_rollout_begun()
+    first = a_rollout_begun(only_shard_us)
     first.play(5)
     carried = first.incident
-    story = Story(own_region_per_node(), carried=(carried,), now=500)
+    story = Story(only_shard_us(), carried=(carried,), now=500)
     story.builds, story.loss = rollout(1), local_fanout
     story.play(10)
     story.builds = rollout(2)
@@ -546,8 +550,8 @@ def test_an_incident_continues_after_a_restart_under_its_id_and_is_resolved() ->
 
 
 def test_an_incident_that_ended_during_a_restart_is_resolved_by_clean_messages() -> None:
-    first = a_rollout_begun()
-    story = Story(carried=(first.incident,), now=500)
+    first = a_rollout_begun(only_shard_us)
+    story = Story(only_shard_us(), carried=(first.incident,), now=500)
     resolved = resolution(story.play(140))
     assert resolved.at == pytest.approx(500 + 121, abs=1)
     assert resolved.incident.scope == first.incident.scope
@@ -555,9 +559,10 @@ def test_an_incident_that_ended_during_a_restart_is_resolved_by_clean_messages()
 
 
 def test_a_continued_incident_without_a_failure_rate_is_resolved_as_soon_as_others() -> None:
-    incident = a_rollout_begun().incident
+    incident = a_rollout_begun(only_shard_us).incident
     rules = tuple(replace(rule, inside=Rate(0, 0)) for rule in incident.scope.rules)
-    story = Story(carried=(replace(incident, scope=replace(incident.scope, rules=rules)),), now=500)
+    carried = replace(incident, scope=replace(incident.scope, rules=rules))
+    story = Story(only_shard_us(), carried=(carried,), now=500)
     assert resolution(story.play(140)).at == pytest.approx(500 + 121, abs=1)
 
 
@@ -565,7 +570,7 @@ def test_a_continued_incident_without_a_failure_rate_is_resolved_as_soon_as_othe
 def test_a_graver_kind_renames_an_incident_only_if_it_lasts(missing_s: int, kind: Kind) -> None:
     """While a store recovers, a few messages do not arrive."""
     story = failing(Kind.UNACKED)
-    story.play(100, evaluate_every=5)
+    story.play(100, evaluate_every=20)
     story.tries[Aspect.SEND] = lambda labels: None
     began_at = story.now
     story.loss = lambda labels: float(labels.sender.node == "us-0" and story.now < began_at + missing_s)
@@ -576,14 +581,14 @@ def test_a_graver_kind_renames_an_incident_only_if_it_lasts(missing_s: int, kind
 
 
 def test_late_messages_stay_late_when_the_agent_is_restarted() -> None:
-    first = Story(own_region_per_node(), late=True)
+    first = Story(only_shard_us(), late=True)
     first.loss = lambda labels: float(labels.receiver.node == "us-0")
     first.play(10)
     first.page("us", onset_at=0)
     first.play(20)
     assert first.incident.kind is Kind.LATE
     # Until the first heartbeats of the new run arrive, their verdict is `undelivered`.
-    second = Story(own_region_per_node(), carried=(first.incident,), now=40.0)
+    second = Story(only_shard_us(), carried=(first.incident,), now=40.0)
     second.loss = first.loss
     second.play(9)
     second.late = True
@@ -595,8 +600,8 @@ def test_late_messages_stay_late_when_the_agent_is_restarted() -> None:
 
 
 def failing(kind: Kind) -> Story:
-    """Simulate a failure of this kind on everything at us-0, and the page of its shard."""
-    story = Story(detection=Detection(resolve_hold_s=20))
+    """Simulate a failure of this kind on everything at us-0 in a fleet with one shard, and the page."""
+    story = Story(both_regions_per_node()[:6], detection=Detection(resolve_hold_s=20))
     story.tries = {ASPECTS[kind]: from_us_0(kind)}
     story.play(10)
     story.page("us", onset_at=0, kind=kind)
@@ -612,7 +617,7 @@ def failing(kind: Kind) -> Story:
 def test_each_kind_is_resolved_by_good_trials_of_its_own_after_the_hold_time(kind: Kind) -> None:
     story = failing(kind)
     story.tries[ASPECTS[kind]] = lambda labels: None
-    resolved = resolution(story.play(60))
+    resolved = resolution(story.play(25))
     # Two canaries send on us-0, one of them by plan; 25 good trials refute a quarter of what was lost.
     assert resolved.at == pytest.approx(12 + 20, abs=2)
     assert resolved.incident.kind is kind
@@ -623,15 +628,15 @@ def test_each_kind_is_resolved_by_good_trials_of_its_own_after_the_hold_time(kin
 def test_an_incident_stays_open_without_further_trials(kind: Kind) -> None:
     story = failing(kind)
     del story.tries[ASPECTS[kind]]
-    assert all(change.change is not Change.RESOLVED for change in story.play(200, evaluate_every=5))
+    assert all(change.change is not Change.RESOLVED for change in story.play(200, evaluate_every=50))
     story.tries[ASPECTS[kind]] = lambda labels: None
-    assert resolution(story.play(60))
+    assert resolution(story.play(30, evaluate_every=5))
 
 
 def test_good_trials_on_other_routes_do_not_resolve_an_incident() -> None:
     story = failing(Kind.REJECTED)
     places, story.tries = story.places, {}
-    for _ in range(100):
+    for _ in range(60):
         story.play(1)
         for route, labels in alone(places, story.builds).items():
             if labels.sender.node != "us-0":
@@ -660,7 +665,7 @@ def test_an_incident_is_resolved_when_the_last_of_its_kinds_is_over() -> None:
 
 def test_a_shard_that_is_late_as_rarely_as_in_health_has_recovered() -> None:
     """Two arrivals in three were late. Afterwards one in a hundred is, which is the normal share above q99."""
-    story = Story(own_region_per_node(), detection=Detection(resolve_hold_s=20))
+    story = Story(only_shard_us(), detection=Detection(resolve_hold_s=20))
     share = 0.66
     story.tries = {Aspect.ARRIVAL: lambda labels: Kind.LATE if story.random.random() < share else None}
     story.play(60, evaluate_every=5)
@@ -673,7 +678,7 @@ def test_a_shard_that_is_late_as_rarely_as_in_health_has_recovered() -> None:
 
 def test_without_an_affected_route_the_whole_shard_must_recover() -> None:
     """Latency drifts within the learned q99: the detector pages, but no single trial failed."""
-    story = Story(detection=Detection(resolve_hold_s=20))
+    story = Story(own_region_per_node(), detection=Detection(resolve_hold_s=20))
     story.play(5)
     opened = story.page("us", onset_at=0, kind=Kind.LATE)
     assert (opened.incident.scope.rules, opened.incident.routes) == ((), ())
@@ -685,15 +690,15 @@ def test_without_an_affected_route_the_whole_shard_must_recover() -> None:
 
 
 def test_an_unmeasured_shard_recovers_once_heartbeats_have_counted_for_the_hold_time() -> None:
-    story = Story(own_region_per_node(), detection=Detection(resolve_hold_s=20))
+    story = Story(only_shard_us(), detection=Detection(resolve_hold_s=20))
     story.excused = lambda labels: labels.shard == "us"
     story.play(60, evaluate_every=5)
     story.page("us", onset_at=0, kind=Kind.UNMEASURED)
-    story.play(100, evaluate_every=5)
+    story.play(100, evaluate_every=10)
     story.excused = lambda labels: labels.shard == "us" and labels.receiver.node == "us-2"
     story.play(2)
     story.excused = lambda labels: labels.shard == "us"
-    story.play(100, evaluate_every=5)
+    story.play(100, evaluate_every=10)
     assert story.symptoms()
     story.excused = lambda labels: labels.shard == "us" and labels.receiver.node == "us-2"
     assert resolution(story.play(60)).at == pytest.approx(262 + 20, abs=2)
@@ -707,27 +712,27 @@ def test_an_incident_keeps_its_kinds_and_its_reason_after_a_restart() -> None:
     first.page("us", onset_at=13, kind=Kind.STALE)
     carried = first.incident
     assert (carried.kind, carried.also) == (Kind.REJECTED, (Kind.STALE,))
-    story = Story(carried=(carried,), now=500, tries={Aspect.SEND: from_us_0(Kind.REJECTED)})
+    story = Story(first.places, carried=(carried,), now=500, tries={Aspect.SEND: from_us_0(Kind.REJECTED)})
     # The other kinds page again if they persist. Their scopes were not stored.
     assert story.incidents.paging == {"us": {Kind.REJECTED}}
-    story.play(150, evaluate_every=5)
+    story.play(150, evaluate_every=10)
     (kept,) = {change.incident for change in story.changes} or {carried}
     assert (kept.kind, kept.also, kept.reason) == (Kind.REJECTED, (), "HTTP 503: down")
     assert kept.kinds == carried.kinds
     story.tries[Aspect.SEND] = lambda labels: None
-    ended = resolution(story.play(140, evaluate_every=5)).incident
+    ended = resolution(story.play(140, evaluate_every=10)).incident
     assert (ended.id, ended.kind, ended.also) == (carried.id, Kind.REJECTED, (Kind.STALE,))
     assert (ended.reason, ended.routes) == ("HTTP 503: down", carried.routes)
 
 
 def test_after_a_restart_an_incident_of_kind_lost_is_resolved_by_heartbeats_that_arrive() -> None:
-    first = Story(own_region_per_node(), stored=False, replayed=False)
+    first = Story(only_shard_us(), stored=False, replayed=False)
     first.loss = lambda labels: float(labels.shard == "us")
     first.play(4)
     first.page("us", onset_at=0)
     first.play(20)
     assert first.incident.kind is Kind.LOST
-    story = Story(own_region_per_node(), carried=(first.incident,), now=500)
+    story = Story(only_shard_us(), carried=(first.incident,), now=500)
     assert story.incidents.paging == {"us": {Kind.UNDELIVERED}}
     assert resolution(story.play(140, evaluate_every=5)).incident.kind is Kind.LOST
     assert story.incidents.paging == {}
@@ -772,7 +777,7 @@ def test_a_shard_with_ever_new_node_names_does_not_fill_the_memory() -> None:
     numbers: Iterator[int] = count()
     story.builds = lambda place: f"B{next(numbers)}"
     story.loss = lambda labels: 1.0
-    story.play(120, evaluate_every=40)
+    story.play(120, evaluate_every=60)
     assert len(story.symptoms()[Kind.UNDELIVERED]._counts) == CELLS_MAX
 
 

@@ -105,7 +105,7 @@ def test_functions_are_one_incident_if_they_begin_together_or_share_a_build_or_a
 
 def test_one_build_that_breaks_three_functions_opens_recovers_and_resolves_once():
     plan = plan_with(["edit", "delete", "read_marker", "search"], period_s=1e5)
-    fleet = ProbedFleet(plan, fails("edit delete read_marker", "lost", 10, 200), silent=[TEXT]).run(500)
+    fleet = ProbedFleet(plan, fails("edit delete read_marker", "lost", 10, 200), silent=[TEXT]).run(380)
     assert [one.change for one in fleet.changes if one.change is not UPDATED] == [OPENED, RESOLVED]
     opened, last = fleet.changes[0].incident, fleet.changes[-1].incident
     assert briefing(opened).headline.startswith("chat: edits, deletions and read markers do not arrive")

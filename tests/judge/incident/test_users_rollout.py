@@ -10,7 +10,7 @@ from canary.outputs.briefing import briefing
 from tests.judge.probed_fleet import ProbedFleet, plan_with
 
 SPARES = tuple(CanaryName(f"spare-{number}") for number in range(21))
-PLAN = replace(plan_with([]), spare_users={"chat": SPARES})
+PLAN = replace(plan_with([], period_s=2.0), spare_users={"chat": SPARES})
 NODE_OF = {canary.name: canary.node for canary in PLAN.canaries}
 DEAF = PLAN.canaries[0].name
 
@@ -71,6 +71,6 @@ def test_the_incident_of_the_first_node_goes_on_as_that_of_the_users(fleet):
 
 def test_the_node_pages_again_if_it_then_fails_for_all_accounts(fleet):
     fleet.roll("b7", "n2", "n3")
-    fleet.run(200).dead = "n1"
-    _, second = fleet.run(260).opened
+    fleet.run(120).dead = "n1"
+    _, second = fleet.run(180).opened
     assert second.users is None
