@@ -25,6 +25,7 @@ from canary.events import (
     Incident,
     IncidentChanged,
     IncidentId,
+    Oracle,
     Probed,
     ProbeFact,
     ProbesDue,
@@ -59,6 +60,7 @@ def plan_with(
     shards: int = 1,
     period_s: float = 1.0,
     detection: Detection = Detection(),  # noqa: B008
+    oracles: tuple[Oracle, ...] = (),
 ) -> Plan:
     """Return a plan with one prober on each node, which is also the receiver there. The first shard has the nodes n1, n2 and so on."""
     names = ["chat", *(f"chat{number}" for number in range(2, shards + 1))]
@@ -68,7 +70,7 @@ def plan_with(
         detection,
         Traces(),
         tuple(
-            _shard(name, [f"n{10 * place + node}" for node in range(1, nodes + 1)])
+            _shard(name, [f"n{10 * place + node}" for node in range(1, nodes + 1)], oracles)
             for place, name in enumerate(names)
         ),
         (Region("us", tuple(names)),),
@@ -84,9 +86,9 @@ def plan_with(
     return replace(make_plan(config, Random(1), outsiders=False), probes=tuple(groups))
 
 
-def _shard(name: str, nodes: Sequence[str]) -> Shard:
+def _shard(name: str, nodes: Sequence[str], oracles: tuple[Oracle, ...]) -> Shard:
     entries = tuple(Entry(node, f"http://{node}", {}, node) for node in nodes)
-    return Shard(name, "us", replace(CAPABILITIES, oracles=()), {}, Secret(""), "messaging:c", entries)
+    return Shard(name, "us", replace(CAPABILITIES, oracles=oracles), {}, Secret(""), "messaging:c", entries)
 
 
 def fails(functions: str, fate: str, begin: float, end: float = inf, where: str = "") -> Fault:

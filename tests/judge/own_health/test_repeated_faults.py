@@ -1,15 +1,15 @@
 """No rhythm of faults of the agent hides a dead node: it pages, or the agent reports that it is blind."""
 
-from dataclasses import replace
 from itertools import count
 
 import pytest
 
-from canary.config import Detection, Heartbeats
+from canary.config import Detection
 from canary.events import Attached, Blind, Detached, Fact, Finding, IncidentChanged, IncidentId, Kind, Stalled
 from canary.judge.watch import Watch
-from tests.judge.small_fleet import CANARIES, CONFIG, NAMES, ROUTES
+from tests.judge.probed_fleet import plan_with
 
+NAMES = [canary.name for canary in plan_with([]).canaries]
 FAULTS = {
     "stall": lambda at: [Stalled(at, 1.5)],
     "clock step": lambda at: [Stalled(at, 0.0)],
@@ -20,9 +20,8 @@ FAULTS = {
 
 def seconds_until_alert(facts: list[Fact], period_s: float, session_down_s: float) -> float | None:
     """Return when the first alert about a node that dies at the time 0 is due, given the faults of the agent."""
-    timing, detection = Heartbeats(period_s=period_s), Detection(session_down_s=session_down_s)
-    config = replace(CONFIG, heartbeat=timing, detection=detection)
-    watch = Watch(config, CANARIES, ROUTES, 0.0, lambda wall: IncidentId(f"{wall:.0f}"))
+    plan = plan_with([], period_s=period_s, detection=Detection(session_down_s=session_down_s))
+    watch = Watch(plan.config, plan.canaries, plan.routes, 0.0, lambda wall: IncidentId(f"{wall:.0f}"))
     for name in NAMES:
         watch.observe(Attached(name, 0.0, f"n-{name}", "good-1", "c"))
     watch.observe(Detached(NAMES[0], 0.0, "refused"))
