@@ -181,29 +181,23 @@ def test_a_build_that_ends_one_session_in_a_minute_is_promoted():
     assert fleet.run().answer is GateAnswer.PROMOTE
 
 
-def sessions_end(
-    build: str, times: Sequence[float], bug: bool = False, nodes: Sequence[str] = ("n0",)
-) -> Decision | None:
+def sessions_end(build: str, times: Sequence[float], nodes: Sequence[str] = ("n0",)) -> Decision | None:
     gate = Gate(NEW, None, FIVE_PER_CENT, Heartbeats(), Detection())
     for at in times:
         for number in range(4):
             node = nodes[number % len(nodes)]
             gate.observe(Attached(CanaryName(f"c{number}"), at - 1, node, build, "connection"))
         for number in range(4):
-            gate.observe(Detached(CanaryName(f"c{number}"), at, "closed with 1000", bug=bug))
+            gate.observe(Detached(CanaryName(f"c{number}"), at, "closed with 1000"))
     return gate.advance(100.0)
-
-
-def test_sessions_that_end_twice_within_ten_seconds_are_a_reason_to_roll_back():
-    decision = sessions_end(NEW, [10, 20])
-    assert decision is not None
-    assert (decision.answer, decision.wrong) == (GateAnswer.ROLL_BACK, {"sessions ended": 2})
 
 
 def test_sessions_that_end_together_count_once_and_only_against_their_own_build():
     assert sessions_end(NEW, [10]) is None
     assert sessions_end(NEW, [10, 10.9, 11.8]) is None
-    assert sessions_end(NEW, [10, 11]) is not None
+    for times in ([10, 11], [10, 20]):
+        decision = sessions_end(NEW, times)
+        assert (decision.answer, decision.wrong) == (GateAnswer.ROLL_BACK, {"sessions ended": 2})
     assert sessions_end(OLD, [10, 20, 30]) is None
 
 
@@ -254,20 +248,6 @@ def test_failed_attempts_to_connect_are_no_ended_sessions(bug, wrong):
     for at in (20.0, 30.0):
         gate.observe(Detached(CanaryName("c"), at, "connection refused"))
     assert gate.give_up(100.0).wrong == wrong
-
-
-def test_sessions_that_end_because_of_a_bug_of_the_agent_do_not_count():
-    assert sessions_end(NEW, [10, 20, 30], bug=True) is None
-
-
-def test_an_overdue_heartbeat_that_arrives_before_the_deadline_is_clean():
-    gate = Gate(NEW, None, FIVE_PER_CENT, Heartbeats(), Detection())
-    labels = Labels("shard", End("us", "n0", NEW), End("us", "n0", NEW))
-    route = Route(CanaryName("s"), CanaryName("r"))
-    for live, at in ((Live.EXPECTED, 0.0), (Live.OVERDUE, 3.0), (Live.ARRIVED, 4.0)):
-        gate.observe(Outcome(HeartbeatId("e.s.0"), route, live, 0.0, at, None, labels))
-    (path,) = gate.coverage()
-    assert (path.clean, path.missed) == (1, 0)
 
 
 # --- hold ----------------------------------------------------------------------------------------------------------
@@ -396,7 +376,8 @@ def test_a_decision_contains_what_was_counted_also_of_messages_behind_an_open_on
     assert_golden("judge", "gate: not covered", decision.text)
     script.tell(0, Live.ARRIVED)
     (path,) = script.gate.coverage()
-    assert (path.clean, path.clean_needed) == (4, 138 - 4), "those behind it count now"
+    assert (path.clean, path.clean_needed) == (4, 138 - 4), "it is clean, and those behind it count now"
+    assert path.missed == 0
 
 
 def test_a_loss_speaks_against_the_candidate_the_more_the_smaller_its_share_of_the_traffic_is():

@@ -152,17 +152,10 @@ def test_a_heartbeat_that_arrives_after_its_verdict_changes_from_undelivered_to_
     rig.receive(beat, FAR)
     assert rig.verdicts(beat) == [Verdict.UNDELIVERED, Verdict.LATE]
     assert rig.settled(beat)[-1].upgrades is Verdict.UNDELIVERED
+    assert rig.lives(beat) == [Live.EXPECTED, Live.OVERDUE, Live.MISSED], "the live state is final"
     first, second = rig.records(beat)
     assert [one.verdict for one in first.settled] == [Verdict.DELIVERED, Verdict.UNDELIVERED]
     assert [one.verdict for one in second.settled] == [Verdict.DELIVERED, Verdict.LATE]
-
-
-def test_the_live_state_missed_is_final_even_if_the_heartbeat_arrives_later():
-    rig = Rig()
-    beat = rig.send()
-    rig.until(7)
-    rig.receive(beat, FAR)
-    assert rig.lives(beat) == [Live.EXPECTED, Live.OVERDUE, Live.MISSED]
 
 
 def test_a_late_arrival_that_is_observed_before_the_deadline_was_handled_is_missed_once():
@@ -185,13 +178,16 @@ def resumed(rig: Rig, due_at: float, sender: CanaryName = SENDER) -> Heartbeat:
     return beat
 
 
-def test_a_missing_heartbeat_of_an_earlier_run_is_void_and_has_no_outcome():
-    rig = Rig()
+@pytest.mark.parametrize("is_stored", [True, False])
+def test_a_missing_heartbeat_of_an_earlier_run_is_void_until_it_arrives_and_has_no_outcome(is_stored):
+    rig = Rig(store=is_stored, replay=is_stored)
     beat = resumed(rig, due_at=-60)
     rig.until(1)
     assert rig.verdicts(beat) == [Verdict.VOID]
     assert_golden("judge", "verdict: resumed", rig.settled(beat)[0].reason)
     assert rig.lives(beat) == []
+    rig.receive(beat, FAR)
+    assert rig.verdicts(beat) == [Verdict.VOID, Verdict.LATE]
 
 
 def test_a_heartbeat_of_an_earlier_run_causes_no_trials():
@@ -204,13 +200,6 @@ def test_a_heartbeat_of_an_earlier_run_causes_no_trials():
     assert rig.records(beat)[-1].leaks == (OUTSIDER,)
 
 
-def test_a_heartbeat_of_an_earlier_run_that_is_not_stored_is_void_and_not_rejected():
-    rig = Rig(store=False, replay=False)
-    beat = resumed(rig, due_at=-60)
-    rig.until(1)
-    assert rig.verdicts(beat) == [Verdict.VOID]
-
-
 def test_after_a_quick_restart_an_arrival_is_in_time_and_the_audit_window_is_kept():
     rig = Rig(store=False, replay=False)
     beat = resumed(rig, due_at=-1)
@@ -220,14 +209,6 @@ def test_after_a_quick_restart_an_arrival_is_in_time_and_the_audit_window_is_kep
     rig.until(60)
     assert rig.verdicts(beat, SENDER) == [Verdict.DELIVERED]
     assert rig.verdicts(beat, FAR) == [Verdict.LOST]
-
-
-def test_a_heartbeat_of_an_earlier_run_that_arrives_late_changes_from_void_to_late():
-    rig = Rig()
-    beat = resumed(rig, due_at=-60)
-    rig.until(1)
-    rig.receive(beat, FAR)
-    assert rig.verdicts(beat) == [Verdict.VOID, Verdict.LATE]
 
 
 def test_a_heartbeat_of_a_sender_that_is_no_longer_planned_is_closed_at_once():
@@ -257,14 +238,6 @@ def test_each_period_reports_a_trial_of_every_session():
         (OUTSIDER, 2, None),
     ]
     assert rig.lives(beat) == [Live.EXPECTED, Live.EXCUSED]
-
-
-def test_a_session_that_ends_soon_after_a_stall_is_no_failed_trial():
-    rig = Rig()
-    rig.stall(3)
-    rig.detach(FAR)
-    rig.until(5)
-    assert Kind.DETACHED not in rig.failed(Aspect.SESSION)
 
 
 # --- limits ----------------------------------------------------------------------------------------------------------

@@ -1,5 +1,7 @@
 """What the shard answers to a send decides the verdict and the trial of that send."""
 
+import pytest
+
 from canary.events import (
     Aspect,
     End,
@@ -42,38 +44,22 @@ def test_labels_name_the_accepting_node_and_not_the_node_of_the_senders_session(
     assert rig.settled(beat)[0].labels.sender.node == "node-2"
 
 
-def test_labels_name_the_node_where_the_receiver_got_the_heartbeat():
-    rig = Rig()
-    beat = rig.send()
-    rig.detach(FAR)
-    rig.attach(FAR, "node-3", "good-2")
-    rig.receive(beat, FAR)
-    assert rig.settled(beat)[0].labels.receiver == End("us-east", "node-3", "good-2", FAR)
-
-
-def test_a_refused_heartbeat_is_rejected_on_every_route_at_once():
+@pytest.mark.parametrize(
+    ("excused", "verdict", "trials"), [(False, Verdict.REJECTED, [Kind.REJECTED]), (True, Verdict.VOID, [])]
+)
+def test_a_refused_heartbeat_is_rejected_on_every_route_at_once_unless_it_is_excused(
+    excused, verdict, trials
+):
     rig = Rig()
     beat = rig.send(answered=False)
-    rig.observe(Refused(beat.id, 0.1, "429 too many requests"))
+    rig.observe(Refused(beat.id, 0.1, "429 too many requests", excused=excused))
     for receiver in (SENDER, FAR):
-        assert rig.verdicts(beat, receiver) == [Verdict.REJECTED]
+        assert rig.verdicts(beat, receiver) == [verdict]
         assert rig.lives(beat, receiver) == [Live.EXPECTED, Live.EXCUSED]
     assert rig.settled(beat)[0].reason == "429 too many requests"
     assert rig.ledger.unsettled == 0
     assert rig.questions() == []
-
-
-def test_a_heartbeat_whose_sender_was_refused_is_void_at_once_and_no_trial():
-    rig = Rig()
-    beat = rig.send(answered=False)
-    rig.observe(Refused(beat.id, 0.1, "429 too many requests", excused=True))
-    for receiver in (SENDER, FAR):
-        assert rig.verdicts(beat, receiver) == [Verdict.VOID]
-        assert rig.lives(beat, receiver) == [Live.EXPECTED, Live.EXCUSED]
-    assert rig.settled(beat)[0].reason == "429 too many requests"
-    assert rig.ledger.unsettled == 0
-    assert rig.questions() == []
-    assert not [one for one in rig.findings if isinstance(one, Trial) and one.aspect is Aspect.SEND]
+    assert rig.failed(Aspect.SEND) == trials
 
 
 def test_a_refused_heartbeat_that_arrives_is_delivered():
@@ -102,13 +88,6 @@ def test_a_heartbeat_without_an_answer_that_is_not_stored_is_rejected():
     assert_golden("judge", "verdict: unanswered and not stored", rig.settled(beat)[0].reason)
 
 
-def test_a_heartbeat_without_any_answer_is_unacked():
-    rig = Rig(store=None, replay=None)
-    beat = unanswered(rig)
-    rig.until(60)
-    assert rig.verdicts(beat) == [Verdict.UNACKED]
-
-
 def test_a_heartbeat_without_an_answer_that_arrives_is_delivered():
     rig = Rig()
     beat = rig.send(answered=False)
@@ -122,6 +101,7 @@ def test_a_late_arrival_at_one_receiver_changes_the_other_routes_from_unacked_to
     rig = Rig(store=None, replay=None)
     beat = unanswered(rig)
     rig.until(60)
+    assert rig.verdicts(beat, FAR) == [Verdict.UNACKED]
     rig.receive(beat, SENDER)
     assert rig.verdicts(beat, FAR) == [Verdict.UNACKED, Verdict.UNDELIVERED]
 

@@ -1,5 +1,7 @@
 """Duplicate, corrupted, reordered and leaked heartbeats are flagged and reported as failed trials."""
 
+import pytest
+
 from canary.events import (
     Aspect,
     End,
@@ -102,22 +104,14 @@ def test_each_flag_is_one_failed_trial_on_its_route():
     assert {one.heartbeat for one in rig.trials(Aspect.ARRIVAL)} == {beat.id}
 
 
-def test_a_flag_from_before_the_answer_is_reported_with_the_accepting_node():
+@pytest.mark.parametrize(("copies", "kind"), [(1, Kind.CORRUPTED), (2, Kind.DUPLICATED)])
+def test_a_flag_from_before_the_answer_is_reported_with_the_accepting_node(copies, kind):
     rig = Rig()
     beat = rig.send(answered=False)
-    rig.receive(beat, FAR, intact=False)
+    rig.receive(beat, *[FAR] * copies, intact=kind is not Kind.CORRUPTED)
     assert rig.trials(Aspect.ARRIVAL) == []
     rig.ack(beat, node="node-3")
-    assert [one.labels.sender.node for one in rig.trials(Aspect.ARRIVAL)] == ["node-3"]
-
-
-def test_a_duplicate_before_the_answer_is_reported_after_it():
-    rig = Rig()
-    beat = rig.send(answered=False)
-    rig.receive(beat, FAR, FAR)
-    assert rig.trials(Aspect.ARRIVAL) == []
-    rig.ack(beat)
-    assert rig.failed(Aspect.ARRIVAL) == [Kind.DUPLICATED]
+    assert [(one.failed, one.labels.sender.node) for one in rig.trials(Aspect.ARRIVAL)] == [(kind, "node-3")]
 
 
 def test_a_flag_without_an_answer_is_reported_at_the_deadline():

@@ -74,14 +74,15 @@ def test_a_heartbeat_without_an_answer_that_is_not_stored_is_rejected_even_if_th
     assert rig.verdicts(beat) == [Verdict.REJECTED]
 
 
-def test_a_heartbeat_that_arrives_on_the_next_session_is_delivered():
+def test_a_heartbeat_that_arrives_on_the_next_session_is_delivered_at_the_node_of_that_session():
     rig = Rig()
     beat = rig.send()
     rig.detach(FAR)
-    rig.attach(FAR, "node-3")
+    rig.attach(FAR, "node-3", "good-2")
     rig.until(1)
     rig.receive(beat, FAR)
     assert rig.verdicts(beat) == [Verdict.DELIVERED]
+    assert rig.settled(beat)[0].labels.receiver == End("us-east", "node-3", "good-2", FAR)
 
 
 def test_a_heartbeat_that_is_missing_during_a_stall_of_the_agent_is_void():

@@ -28,10 +28,14 @@ class Rig:
     """The sessions of two canaries, with a period of one second. Only the near canary has a session from the start."""
 
     now: float = 0.0
+    far_node: str = ""
     tried: list[Trial] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        canaries = [Canary(name, "us-east", "s", f"http://{name}", sends=False) for name in (NEAR, FAR)]
+        canaries = [
+            Canary(name, "us-east", "s", f"http://{name}", sends=False, node=node)
+            for name, node in ((NEAR, ""), (FAR, self.far_node))
+        ]
         self.sessions = Sessions(canaries, period_s=1.0, down_s=DOWN_S)
         self.attach(NEAR)
 
@@ -116,23 +120,16 @@ def test_a_canary_without_a_session_for_too_long_fails_in_every_period():
     assert [one.reason for one in rig.failed()] == ["the node went away", *["connection refused"] * 2]
 
 
-def test_a_canary_that_never_had_a_session_is_down_at_an_unknown_node():
-    rig = Rig()
+@pytest.mark.parametrize(("configured", "node"), [("", "unknown"), ("us-east-2", "us-east-2")])
+def test_a_canary_that_never_had_a_session_is_down_at_its_configured_node_or_an_unknown_one(configured, node):
+    rig = Rig(far_node=configured)
     rig.until(DOWN_S)
     assert rig.of(FAR) == []
     rig.detach(FAR, "connection refused")
     rig.until(DOWN_S + 1)
     [trial] = rig.failed(FAR)
-    assert trial.labels.sender == trial.labels.receiver == End("us-east", "unknown", "unknown", FAR)
+    assert trial.labels.sender == trial.labels.receiver == End("us-east", node, "unknown", FAR)
     assert trial.reason == "connection refused"
-
-
-def test_a_canary_that_never_had_a_session_is_down_at_its_configured_node():
-    canary = Canary(FAR, "us-east", "s", "http://far", sends=False, node="us-east-2")
-    sessions = Sessions([canary], period_s=1.0, down_s=DOWN_S)
-    sessions.observe(Detached(FAR, 0.0, "connection refused"))
-    [trial] = sessions.advance(DOWN_S + 1)
-    assert trial.labels.receiver == End("us-east", "us-east-2", "unknown", FAR)
 
 
 @pytest.mark.parametrize(

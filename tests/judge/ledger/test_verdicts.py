@@ -31,15 +31,6 @@ def test_a_missing_heartbeat_that_is_stored_and_not_replayed_is_unreplayed():
     assert rig.verdicts(beat) == [Verdict.UNREPLAYED]
 
 
-def test_an_accepted_heartbeat_that_is_not_stored_is_lost_after_the_audit_window():
-    rig = Rig(store=False, replay=False)
-    beat = rig.send()
-    rig.until(PATIENCE + ANSWER_S)
-    [settled] = rig.settled(beat)
-    assert (settled.verdict, settled.stored, settled.replayed) == (Verdict.LOST, False, False)
-    assert settled.at == PATIENCE + ANSWER_S
-
-
 def test_the_reason_of_a_loss_mentions_that_the_replay_has_the_heartbeat():
     rig = Rig(store=False, replay=True)
     beat = rig.send()
@@ -90,11 +81,13 @@ def test_a_stall_of_the_agent_does_not_shorten_the_time_for_the_store():
     assert rig.verdicts(beat) == [Verdict.UNDELIVERED]
 
 
-def test_a_later_yes_of_the_store_replaces_the_verdict_lost():
+def test_an_accepted_heartbeat_that_is_not_stored_is_lost_after_the_audit_window_until_a_later_yes():
     rig = Rig(store=False, replay=False)
     beat = rig.send()
     rig.until(20)
-    assert rig.verdicts(beat) == [Verdict.LOST]
+    [settled] = rig.settled(beat)
+    assert (settled.verdict, settled.stored, settled.replayed) == (Verdict.LOST, False, False)
+    assert settled.at == PATIENCE + ANSWER_S
     rig.look(beat, Oracle.STORED, True)
     assert rig.verdicts(beat) == [Verdict.LOST, Verdict.UNREPLAYED]
     assert rig.settled(beat)[-1].upgrades is Verdict.LOST
