@@ -8,8 +8,7 @@ import pytest
 import trio
 from msgspec import UNSET
 
-from canary.drivers import Found, LookFailed, LookForbidden, LookImpossible, OwnFault
-from canary.drivers.stream import open_driver
+from canary.drivers import Found, LookFailed, LookForbidden, LookImpossible
 from canary.events import (
     AuditDue,
     Canary,
@@ -25,7 +24,8 @@ from canary.fleet.auditor import keep_auditing
 from canary.fleet.bugs import BugReporter
 from canary.fleet.client import Client
 from canary.plan import make_plan
-from canary.testing.memory import Build, MemoryNetwork
+from canary.testing.memory import Build
+from tests.fleet.planned import PlannedDriver, PlannedSession
 from tests.simulated import Simulation, demo_config, simulate
 
 CONFIRM_S, REPLAY_MARGIN_S = 1.0, 5.0
@@ -36,7 +36,7 @@ def test_the_first_receiver_of_a_request_sends_the_lookup_and_is_named_in_the_an
     async def timeline(simulation: Simulation) -> None:
         await trio.sleep(2)
         simulation.network.nodes["us-east-1"].build = Build("lossy", dropped=1.0)
-        await trio.sleep(8)
+        await trio.sleep(4)
 
     simulation = simulate(timeline)
     named: dict[HeartbeatId, set[str]] = {}
@@ -65,66 +65,41 @@ class RecordingLookups:
     stored = replayed = look
 
 
-@pytest.fixture
-async def auditing(nursery):
-    """Return a function that sends lookup requests to the auditor of us-east and returns which canary asked for what.
+async def auditing(receivers: list[list[str]], away: tuple[str, ...] = (), stuck: str = ""):
+    """Send lookup requests to the auditor of us-east, and return which canary asked for what.
 
     Each item of `receivers` is one request. Canaries in `away` have no session.
     """
-    config = demo_config()
-    shard = config.shards[0]
-    network = MemoryNetwork(config.shards, 1, nursery)
-    canaries = [canary for canary in make_plan(config, Random(1)).canaries if canary.shard == shard.name]
+    canaries = [
+        canary for canary in make_plan(demo_config(), Random(1)).canaries if canary.shard == "us-east"
+    ]
     canaries.sort(key=lambda canary: canary.member)  # outsiders first: none of them may be chosen
-
-    async def tell(fact: object) -> None:
-        pass
-
-    async def admit(fault: OwnFault) -> bool:
-        raise AssertionError("no fault of this machine is expected")
-
-    async with open_driver(shard, "drill", 1.0, network) as driver:
-        await driver.prepare(canaries)
-
-        async def ask(
-            receivers: list[list[str]], away: tuple[str, ...] = (), stuck: str = "", for_s: float = 1
-        ):
-            lookups = RecordingLookups(stuck)
-            clients = [Client(canary, driver, tell, admit, Random(1), 100.0) for canary in canaries]
-            async with trio.open_nursery() as sessions:
-                for client in clients:
-                    if client.canary.name not in away:
-                        sessions.start_soon(client.keep_session)
-                        await client.wait_attached()
-                requests, due = trio.open_memory_channel(1000)
-                sessions.start_soon(keep_auditing, lookups, clients, due, tell)
-                for number, names in enumerate(receivers):
-                    heartbeat = Heartbeat(
-                        HeartbeatId(f"h{number}"), canaries[-1].name, shard.name, number, 0, 0
-                    )
-                    requests.send_nowait(AuditDue(heartbeat, tuple(names), (Oracle.STORED,), 0))
-                await trio.sleep(for_s)
-                sessions.cancel_scope.cancel()
-            return lookups.asked
-
-        yield ask
+    lookups, driver = RecordingLookups(stuck), PlannedDriver(PlannedSession())
+    clients = [driver.client(canary=canary) for canary in canaries]
+    async with trio.open_nursery() as sessions:
+        for client in clients:
+            if client.canary.name not in away:
+                sessions.start_soon(client.keep_session)
+                await client.wait_attached()
+        requests, due = trio.open_memory_channel(1000)
+        sessions.start_soon(keep_auditing, lookups, clients, due, driver.tell)
+        for number, names in enumerate(receivers):
+            heartbeat = Heartbeat(HeartbeatId(f"h{number}"), canaries[-1].name, "us-east", number, 0, 0)
+            requests.send_nowait(AuditDue(heartbeat, tuple(names), (Oracle.STORED,), 0))
+        await trio.sleep(1)
+        sessions.cancel_scope.cancel()
+    return lookups.asked
 
 
-async def test_lookups_by_one_canary_are_sent_together(auditing, autojump_clock):
-    one, two = "us-east-at-us-east-1", "singapore-at-us-east-2"
-    asked = await auditing([[one, two], [two], [one]])
-    assert sorted(asked) == [(two, ["h1"]), (one, ["h0", "h2"])]
-
-
-async def test_the_lookup_of_a_receiver_without_a_session_is_sent_by_the_next_receiver(
-    auditing, autojump_clock
+async def test_the_lookup_of_a_receiver_without_a_session_is_sent_by_the_next_receiver_together_with_its_own(
+    autojump_clock,
 ):
     one, two, three = (f"us-east-at-us-east-{node}" for node in (1, 2, 3))
     asked = await auditing([[one, two], [one, three], [two]], away=(one,))
     assert sorted(asked) == [(two, ["h0", "h2"]), (three, ["h1"])]
 
 
-async def test_another_member_sends_the_lookup_if_no_receiver_has_a_session(auditing, autojump_clock):
+async def test_another_member_sends_the_lookup_if_no_receiver_has_a_session(autojump_clock):
     one = "us-east-at-us-east-1"
     ((asker, ids),) = await auditing([[one]], away=(one,))
     assert asker != one
@@ -132,7 +107,7 @@ async def test_another_member_sends_the_lookup_if_no_receiver_has_a_session(audi
     assert ids == ["h0"]
 
 
-async def test_the_first_receiver_sends_the_lookup_if_no_canary_has_a_session(auditing, autojump_clock):
+async def test_the_first_receiver_sends_the_lookup_if_no_canary_has_a_session(autojump_clock):
     nodes = [f"us-east-at-us-east-{node}" for node in (1, 2, 3)]
     everyone = tuple(
         f"{region}-at-us-east-{node}" for region in ("us-east", "singapore") for node in (1, 2, 3)
@@ -140,13 +115,13 @@ async def test_the_first_receiver_sends_the_lookup_if_no_canary_has_a_session(au
     assert await auditing([[nodes[1], nodes[2]]], away=everyone) == [(nodes[1], ["h0"])]
 
 
-async def test_an_unanswered_lookup_does_not_delay_those_of_other_canaries(auditing, autojump_clock):
+async def test_an_unanswered_lookup_does_not_delay_those_of_other_canaries(autojump_clock):
     one, two = "us-east-at-us-east-1", "us-east-at-us-east-2"
     asked = await auditing([[one], [two]], stuck=one)
     assert sorted(asked) == [(one, ["h0"]), (two, ["h1"])]
 
 
-async def test_more_lookups_than_one_canary_can_send_are_dropped(auditing, autojump_clock):
+async def test_more_lookups_than_one_canary_can_send_are_dropped(autojump_clock):
     """The judge requests them again."""
     one, two = "us-east-at-us-east-1", "us-east-at-us-east-2"
     first, second = sorted(await auditing([*[[one]] * 800, [two]]))

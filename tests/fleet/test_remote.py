@@ -3,7 +3,6 @@
 import pytest
 import trio
 from msgspec.structs import replace
-from trio.testing import MockClock
 
 from canary import wire
 from canary.drivers import LookFailed, Receipt
@@ -40,106 +39,91 @@ def arrived(message: Heartbeat, at: float, **changed: object) -> Receipt:
     return Receipt(seen.id, at, Stamp.KERNEL, seen.intact, "", seen.body)
 
 
-def run(main) -> None:
-    trio.run(main, clock=MockClock(autojump_threshold=0))
+def local_clock() -> MachineClock:
+    return MachineClock(World(), OFFSET_S)
 
 
-def test_a_report_has_the_results_of_the_senders_earlier_heartbeats():
-    async def main() -> None:
-        clock = MachineClock(World(), OFFSET_S)
-        history, reader = SendHistory(clock), RemoteReader("far", clock)
-        history.attach("far-1", "good-1")
-        history.add_report(heartbeat(0), 0.0)
-        history.answer(0, Refused(heartbeat(0).id, 0.05, "too many"))
-        history.add_report(heartbeat(1), 1.125)
-        history.answer(1, Acked(heartbeat(1).id, 1.25, "far-2", "good-2"))
-        history.skip(2, 2.0)
-        history.add_report(heartbeat(3), 3.0)
-        found = reader.read_receipt(arrived(history.add_report(heartbeat(4), 4.25), at=4.5))
-        assert found is not None
-        assert (found.seq, found.at, found.due_at, found.period_s, found.error_s) == (4, 4.5, 4.0, 1.0, 0.0)
-        report = found.report
-        assert report is not None
-        assert (report.node, report.build, report.lag_s) == ("far-2", "good-2", 0.25)
-        assert [(one.ago_s, one.answer) for one in report.earlier] == [
-            (1.0, SendAnswer.WAITING),
-            (2.0, SendAnswer.SKIPPED),
-            (3.0, SendAnswer.ACCEPTED),
-            (4.0, SendAnswer.REFUSED),
-        ]
-        accepted = report.earlier[2]
-        assert (accepted.lag_s, accepted.answered_s) == (0.125, 0.25)
-        assert (accepted.node, accepted.build) == ("far-2", "good-2")
-
-    run(main)
+async def test_a_report_has_the_results_of_the_senders_earlier_heartbeats(autojump_clock):
+    clock = local_clock()
+    history, reader = SendHistory(clock), RemoteReader("far", clock)
+    history.attach("far-1", "good-1")
+    history.add_report(heartbeat(0), 0.0)
+    history.answer(0, Refused(heartbeat(0).id, 0.05, "too many"))
+    history.add_report(heartbeat(1), 1.125)
+    history.answer(1, Acked(heartbeat(1).id, 1.25, "far-2", "good-2"))
+    history.skip(2, 2.0)
+    history.add_report(heartbeat(3), 3.0)
+    found = reader.read_receipt(arrived(history.add_report(heartbeat(4), 4.25), at=4.5))
+    assert found is not None
+    assert (found.seq, found.at, found.due_at, found.period_s, found.error_s) == (4, 4.5, 4.0, 1.0, 0.0)
+    report = found.report
+    assert report is not None
+    assert (report.node, report.build, report.lag_s) == ("far-2", "good-2", 0.25)
+    assert [(one.ago_s, one.answer) for one in report.earlier] == [
+        (1.0, SendAnswer.WAITING),
+        (2.0, SendAnswer.SKIPPED),
+        (3.0, SendAnswer.ACCEPTED),
+        (4.0, SendAnswer.REFUSED),
+    ]
+    accepted = report.earlier[2]
+    assert (accepted.lag_s, accepted.answered_s) == (0.125, 0.25)
+    assert (accepted.node, accepted.build) == ("far-2", "good-2")
 
 
-def test_a_report_covers_a_limited_number_of_consecutive_heartbeats():
-    async def main() -> None:
-        history = SendHistory(MachineClock(World(), OFFSET_S))
-        for seq in range(40):
-            history.skip(seq, float(seq))
-        assert len(history.add_report(heartbeat(40), 40.0).report.earlier) == EARLIER_MAX
-        assert history.add_report(heartbeat(42), 42.0).report.earlier == ()  # 41 is not known yet
-        history.answer(0, Acked(heartbeat(0).id, 43.0, "far-1", "good-1"))  # a late answer is no error
-
-    run(main)
+async def test_a_report_covers_a_limited_number_of_consecutive_heartbeats(autojump_clock):
+    history = SendHistory(local_clock())
+    for seq in range(40):
+        history.skip(seq, float(seq))
+    assert len(history.add_report(heartbeat(40), 40.0).report.earlier) == EARLIER_MAX
+    assert history.add_report(heartbeat(42), 42.0).report.earlier == ()  # 41 is not known yet
+    history.answer(0, Acked(heartbeat(0).id, 43.0, "far-1", "good-1"))  # a late answer is no error
 
 
 @pytest.mark.parametrize(("sender_s", "receiver_s"), [(7.0, 7.0), (7.0, 0.0), (0.0, 7.0)])
-def test_a_clock_that_was_set_since_the_start_is_reported(sender_s: float, receiver_s: float):
-    async def main() -> None:
-        far, near = World(), World()
-        sending, receiving = MachineClock(far, OFFSET_S), MachineClock(near, OFFSET_S)
-        far.step_s, near.step_s = sender_s, receiver_s
-        found = RemoteReader("far", receiving).read_receipt(
-            arrived(SendHistory(sending).add_report(heartbeat(0), 0.0), at=0.1)
+async def test_a_clock_that_was_set_since_the_start_is_reported(
+    sender_s: float, receiver_s: float, autojump_clock
+):
+    far, near = World(), World()
+    sending, receiving = MachineClock(far, OFFSET_S), MachineClock(near, OFFSET_S)
+    far.step_s, near.step_s = sender_s, receiver_s
+    found = RemoteReader("far", receiving).read_receipt(
+        arrived(SendHistory(sending).add_report(heartbeat(0), 0.0), at=0.1)
+    )
+    assert found is not None
+    assert found.report is not None
+    assert found.report.step_s == pytest.approx(sender_s, abs=1e-5)
+    assert found.step_s == pytest.approx(sender_s - receiver_s, abs=1e-5)
+
+
+async def test_a_report_contains_by_how_much_heartbeats_of_the_other_agent_arrive_too_early(autojump_clock):
+    near, far = World(), World()
+    near.machine, far.machine = "aa", "bb"
+    far.ahead_s = 3.0
+    clocks = [MachineClock(world, OFFSET_S + world.ahead_s, 5.0, {SENDER: "far"}) for world in (near, far)]
+    for clock, other in (clocks, clocks[::-1]):
+        sent = replace(heartbeat(0), due_wall=other.wall(0.0))
+        found = RemoteReader("far", clock).read_receipt(
+            arrived(SendHistory(other).add_report(sent, 0.0), at=0.1)
         )
         assert found is not None
-        assert found.report is not None
-        assert found.report.step_s == pytest.approx(sender_s, abs=1e-5)
-        assert found.step_s == pytest.approx(sender_s - receiver_s, abs=1e-5)
-
-    run(main)
-
-
-def test_a_report_contains_by_how_much_heartbeats_of_the_other_agent_arrive_too_early():
-    async def main() -> None:
-        near, far = World(), World()
-        near.machine, far.machine = "aa", "bb"
-        far.ahead_s = 3.0
-        clocks = [
-            MachineClock(world, OFFSET_S + world.ahead_s, 5.0, {SENDER: "far"}) for world in (near, far)
-        ]
-        for clock, other in (clocks, clocks[::-1]):
-            sent = replace(heartbeat(0), due_wall=other.wall(0.0))
-            found = RemoteReader("far", clock).read_receipt(
-                arrived(SendHistory(other).add_report(sent, 0.0), at=0.1)
-            )
-            assert found is not None
-            clock.observe(found)
-        assert clocks[0].early == (("bb", pytest.approx(2.9)),)
-        assert clocks[1].early == ()
-        again = SendHistory(clocks[0]).add_report(replace(heartbeat(1), due_wall=clocks[0].wall(1.0)), 1.0)
-        found = RemoteReader("far", clocks[1]).read_receipt(arrived(again, at=1.1))
-        assert found is not None
-        clocks[1].observe(found)
-        await trio.sleep(1.1)
-        assert clocks[1].check() == []
-        await trio.sleep(5.5)
-        (wrong,) = clocks[1].check()
-        assert "2.9 s ahead of that of the agent in far" in wrong.reason
-
-    run(main)
+        clock.observe(found)
+    assert clocks[0].early == (("bb", pytest.approx(2.9)),)
+    assert clocks[1].early == ()
+    again = SendHistory(clocks[0]).add_report(replace(heartbeat(1), due_wall=clocks[0].wall(1.0)), 1.0)
+    found = RemoteReader("far", clocks[1]).read_receipt(arrived(again, at=1.1))
+    assert found is not None
+    clocks[1].observe(found)
+    await trio.sleep(1.1)
+    assert clocks[1].check() == []
+    await trio.sleep(5.5)
+    (wrong,) = clocks[1].check()
+    assert "2.9 s ahead of that of the agent in far" in wrong.reason
 
 
-def test_an_altered_heartbeat_reports_nothing():
-    async def main() -> None:
-        clock = MachineClock(World(), OFFSET_S)
-        receipt = arrived(SendHistory(clock).add_report(heartbeat(0), 0.0), at=0.1, text="another text")
-        assert RemoteReader("far", clock).read_receipt(receipt) is None
-
-    run(main)
+async def test_an_altered_heartbeat_reports_nothing(autojump_clock):
+    clock = local_clock()
+    receipt = arrived(SendHistory(clock).add_report(heartbeat(0), 0.0), at=0.1, text="another text")
+    assert RemoteReader("far", clock).read_receipt(receipt) is None
 
 
 class Store:
@@ -157,41 +141,32 @@ class Store:
         return self.found
 
 
-def test_a_search_reports_each_heartbeat_that_the_store_has():
-    async def main() -> None:
-        store, reader = (
-            Store(heartbeat(7), heartbeat(8)),
-            RemoteReader("far", MachineClock(World(), OFFSET_S)),
-        )
-        found = await StoreSearch(store, reader, BugReporter()).find(SearchDue("far", 7.0, 9.0), [ASKER])
-        assert [(one.seq, one.arrived) for one in found] == [(7, False), (8, False)]
-        assert store.since_wall == OFFSET_S + 7.0 - SEARCH_MARGIN_S
-
-    run(main)
+async def test_a_search_reports_each_heartbeat_that_the_store_has(autojump_clock):
+    store, reader = (
+        Store(heartbeat(7), heartbeat(8)),
+        RemoteReader("far", local_clock()),
+    )
+    found = await StoreSearch(store, reader, BugReporter()).find(SearchDue("far", 7.0, 9.0), [ASKER])
+    assert [(one.seq, one.arrived) for one in found] == [(7, False), (8, False)]
+    assert store.since_wall == OFFSET_S + 7.0 - SEARCH_MARGIN_S
 
 
-def test_a_search_without_an_answer_or_by_a_driver_that_has_none_finds_nothing():
-    async def main() -> None:
-        reader = RemoteReader("far", MachineClock(World(), OFFSET_S))
-        for driver, askers in ((Store(fails=True), [ASKER]), (object(), [ASKER]), (Store(heartbeat(7)), [])):
-            search = StoreSearch(driver, reader, BugReporter(pytest.fail))
-            assert await search.find(SearchDue("far", 7.0, 9.0), askers) == []
-
-    run(main)
+async def test_a_search_without_an_answer_or_by_a_driver_that_has_none_finds_nothing(autojump_clock):
+    reader = RemoteReader("far", local_clock())
+    for driver, askers in ((Store(fails=True), [ASKER]), (object(), [ASKER]), (Store(heartbeat(7)), [])):
+        search = StoreSearch(driver, reader, BugReporter(pytest.fail))
+        assert await search.find(SearchDue("far", 7.0, 9.0), askers) == []
 
 
-def test_a_search_that_fails_by_a_bug_is_reported_and_finds_nothing():
+async def test_a_search_that_fails_by_a_bug_is_reported_and_finds_nothing(autojump_clock):
     class Broken:
         async def recent(self, asker: Canary, since_wall: float) -> list:
             raise KeyError
 
-    async def main() -> None:
-        reader, said = RemoteReader("far", MachineClock(World(), OFFSET_S)), []
-        search = StoreSearch(Broken(), reader, BugReporter(said.append))
-        assert await search.find(SearchDue("far", 7.0, 9.0), [ASKER]) == []
-        assert ["a search in shard far failed because of a bug" in line for line in said] == [True]
-
-    run(main)
+    reader, said = RemoteReader("far", local_clock()), []
+    search = StoreSearch(Broken(), reader, BugReporter(said.append))
+    assert await search.find(SearchDue("far", 7.0, 9.0), [ASKER]) == []
+    assert ["a search in shard far failed because of a bug" in line for line in said] == [True]
 
 
 class EstimatedClock(MachineClock):
@@ -204,62 +179,51 @@ class EstimatedClock(MachineClock):
         self.machine, self.error_s = machine, error_s
 
 
-def test_the_errors_of_two_clocks_are_added_unless_both_are_of_one_machine():
-    async def main() -> None:
-        def error_s(sending: MachineClock, receiving: MachineClock) -> float | None:
-            receipt = arrived(SendHistory(sending).add_report(heartbeat(0), 0.0), at=0.1)
-            found = RemoteReader("far", receiving).read_receipt(receipt)
-            assert found is not None
-            return found.error_s
+async def test_the_errors_of_two_clocks_are_added_unless_both_are_of_one_machine(autojump_clock):
+    def error_s(sending: MachineClock, receiving: MachineClock) -> float | None:
+        receipt = arrived(SendHistory(sending).add_report(heartbeat(0), 0.0), at=0.1)
+        found = RemoteReader("far", receiving).read_receipt(receipt)
+        assert found is not None
+        return found.error_s
 
-        here, there = EstimatedClock("a1", 0.25), EstimatedClock("b2", 0.5)
-        assert error_s(there, here) == 0.75
-        assert error_s(here, EstimatedClock("a1", 0.5)) == 0.0
-        assert error_s(EstimatedClock("", 0.5), EstimatedClock("", 0.25)) == 0.75  # unknown machines
-        assert error_s(there, EstimatedClock("a1", None)) is None
-        assert error_s(EstimatedClock("b2", None), here) is None
-
-    run(main)
+    here, there = EstimatedClock("a1", 0.25), EstimatedClock("b2", 0.5)
+    assert error_s(there, here) == 0.75
+    assert error_s(here, EstimatedClock("a1", 0.5)) == 0.0
+    assert error_s(EstimatedClock("", 0.5), EstimatedClock("", 0.25)) == 0.75  # unknown machines
+    assert error_s(there, EstimatedClock("a1", None)) is None
+    assert error_s(EstimatedClock("b2", None), here) is None
 
 
-def test_searches_at_the_same_time_are_made_by_different_canaries():
+async def test_searches_at_the_same_time_are_made_by_different_canaries(autojump_clock):
     """A node that does not answer delays only the search through it."""
 
-    async def main() -> None:
-        asked: list[str] = []
+    asked: list[str] = []
 
-        class SlowStore(Store):
-            async def recent(self, asker: Canary, since_wall: float) -> list:
-                asked.append(asker.name)
-                await trio.sleep(1)
-                return self.found
+    class SlowStore(Store):
+        async def recent(self, asker: Canary, since_wall: float) -> list:
+            asked.append(asker.name)
+            await trio.sleep(1)
+            return self.found
 
-        other = Canary(CanaryName("near-2"), "near", "far", "http://far-2", sends=False)
-        reader = RemoteReader("far", MachineClock(World(), OFFSET_S))
-        search = StoreSearch(SlowStore(heartbeat(7)), reader, BugReporter())
-        async with trio.open_nursery() as nursery:
-            for _ in range(3):
-                nursery.start_soon(search.find, SearchDue("far", 7.0, 9.0), [ASKER, other])
-        assert sorted(asked) == ["near-1", "near-2"]
-        assert len(await search.find(SearchDue("far", 7.0, 9.0), [ASKER])) == 1
-
-    run(main)
+    other = Canary(CanaryName("near-2"), "near", "far", "http://far-2", sends=False)
+    reader = RemoteReader("far", local_clock())
+    search = StoreSearch(SlowStore(heartbeat(7)), reader, BugReporter())
+    async with trio.open_nursery() as nursery:
+        for _ in range(3):
+            nursery.start_soon(search.find, SearchDue("far", 7.0, 9.0), [ASKER, other])
+    assert sorted(asked) == ["near-1", "near-2"]
+    assert len(await search.find(SearchDue("far", 7.0, 9.0), [ASKER])) == 1
 
 
-def test_names_from_another_agent_have_no_control_characters():
-    async def main() -> None:
-        clock = MachineClock(World(), OFFSET_S)
-        history = SendHistory(clock)
-        history.attach("far\x1b[2J", "good\n1")
-        history.add_report(heartbeat(0), 0.0)
-        history.answer(0, Acked(heartbeat(0).id, 0.05, "n\x1b[2J", "b\n1"))
-        found = RemoteReader("far", clock).read_receipt(
-            arrived(history.add_report(heartbeat(1), 1.0), at=1.1)
-        )
-        assert found is not None
-        assert found.report is not None
-        (earlier,) = found.report.earlier
-        names = (found.report.node, found.report.build, earlier.node, earlier.build)
-        assert all(name and name.isprintable() for name in names)
-
-    run(main)
+async def test_names_from_another_agent_have_no_control_characters(autojump_clock):
+    clock = local_clock()
+    history = SendHistory(clock)
+    history.attach("far\x1b[2J", "good\n1")
+    history.add_report(heartbeat(0), 0.0)
+    history.answer(0, Acked(heartbeat(0).id, 0.05, "n\x1b[2J", "b\n1"))
+    found = RemoteReader("far", clock).read_receipt(arrived(history.add_report(heartbeat(1), 1.0), at=1.1))
+    assert found is not None
+    assert found.report is not None
+    (earlier,) = found.report.earlier
+    names = (found.report.node, found.report.build, earlier.node, earlier.build)
+    assert all(name and name.isprintable() for name in names)

@@ -28,6 +28,7 @@ from canary.fleet.sender import InFlight, Sender
 from canary.testing.memory import GOOD, Build
 from tests.simulated import Simulation, demo_config, simulate, two_nodes
 
+CANARY = Canary(CanaryName("one"), "r", "s", "http://n1", sends=True)
 HOLD_MAX_S = 60.0
 """The limits are written as numbers here, so that a changed one fails a test."""
 
@@ -67,12 +68,8 @@ async def test_a_sender_ends_although_it_is_late(autojump_clock):
     """A busy machine may keep an agent behind its schedule for as long as it runs."""
     told, stop = [], trio.Event()
 
-    async def tell(fact: object) -> None:
-        told.append(fact)
-
-    canary = Canary(CanaryName("a"), "here", "chat", "http://127.0.0.1", sends=True)
-    sender = Sender(canary, None, tell, tell, InFlight(5.0, 3.0), lambda: False, BugReporter())
-    timetable = Timetable("e1", trio.current_time() - 100.0, 0.0, 1.0, ("canary:a", "canary:b"), beats=50)
+    sender = sender_on(None, told, has_session=lambda: False)
+    timetable = timetable_from(trio.current_time() - 100.0, 1.0, beats=50)
     stop.set()
     await sender.keep_sending(timetable, 0.0, stop)
     assert told == []
@@ -130,12 +127,9 @@ async def test_a_heartbeat_is_skipped_if_it_is_late_by_half_of_the_time_until_th
     """Extra heartbeats follow each other sooner."""
     facts, began_at = [], trio.current_time()
 
-    async def tell(fact) -> None:
-        facts.append(fact)
-
-    sender = sender_on(Limited(0.0), tell)
+    sender = sender_on(Limited(0.0), facts)
     sender.is_suspect = is_suspect
-    timetable = Timetable("e1", began_at, 0.0, 5.0, ("canary:a", "canary:b"), beats=2, speedup=5)
+    timetable = timetable_from(began_at, 5.0, beats=2, speedup=5)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(sender.keep_sending, timetable, 0.0, trio.Event())
         await trio.sleep(4.5)
@@ -151,15 +145,12 @@ async def test_a_connection_that_fails_is_a_refusal_unless_this_machine_caused_i
         async def send(self, canary, heartbeat) -> Accepted:
             raise OwnFault("no route to the host", Part.HOST)
 
-    async def tell(fact) -> None:
-        facts.append(fact)
-
     async def admit(fault: OwnFault) -> bool:
         await trio.sleep(0.5)  # until a control target has answered, or none
         return is_own
 
-    timetable = Timetable("e1", began_at := trio.current_time(), 0.0, 1.0, ("canary:a", "canary:b"), beats=1)
-    await sender_on(Chat(), tell, admit).keep_sending(timetable, 0.0, trio.Event())
+    timetable = timetable_from(began_at := trio.current_time(), 1.0, beats=1)
+    await sender_on(Chat(), facts, admit).keep_sending(timetable, 0.0, trio.Event())
     assert [(type(fact), fact.at - began_at) for fact in facts] == [(Sent, 0.0), (Refused, 0.5)][: 2 - is_own]
 
 
@@ -182,20 +173,27 @@ async def test_receivers_in_other_agents_learn_what_became_of_each_heartbeat(aut
                 raise OwnFault("no file descriptor", Part.MACHINE)
             return Accepted(trio.current_time() - 0.25, "n1", "b1")  # the answer waited for this program
 
-    async def tell(_) -> None: ...
-
     async def admit(fault: OwnFault) -> bool:
         return True
 
-    sender = sender_on(Chat(), tell, admit, lambda: trio.current_time() > began_at, History())
-    timetable = Timetable("e1", began_at - 0.25, 0.0, 1.0, ("canary:a", "canary:b"), beats=3)
+    sender = sender_on(Chat(), [], admit, lambda: trio.current_time() > began_at, History())
+    timetable = timetable_from(began_at - 0.25, 1.0, beats=3)
     await sender.keep_sending(timetable, 0.0, trio.Event())
     assert noted == [(0, Skipped, -0.25), (1, Refused, 0.75), (2, Acked, 1.5)]
 
 
-def sender_on(chat, tell, admit=None, has_session=lambda: True, history=None) -> Sender:
-    canary = Canary(CanaryName("one"), "r", "s", "http://n1", sends=True)
-    return Sender(canary, chat, tell, admit, InFlight(5.0, 3.0), has_session, BugReporter(), history)
+def sender_on(
+    chat, facts: list, admit=None, has_session=lambda: True, history=None, in_flight=None
+) -> Sender:
+    async def tell(fact) -> None:
+        facts.append(fact)
+
+    in_flight = in_flight or InFlight(5.0, 3.0)
+    return Sender(CANARY, chat, tell, admit, in_flight, has_session, BugReporter(pytest.fail), history)
+
+
+def timetable_from(at: float, period_s: float = 1.0, **options) -> Timetable:
+    return Timetable("e1", at, 0.0, period_s, ("canary:a", "canary:b"), **options)
 
 
 def test_a_timetable_with_an_end_ends_with_a_regular_heartbeat():
@@ -225,13 +223,8 @@ class Limited:
 async def facts_of(chat: Limited, lasts_s: int, in_flight: InFlight | None = None) -> list:
     facts = []
 
-    async def tell(fact) -> None:
-        facts.append(fact)
-
-    canary = Canary(CanaryName("one"), "r", "s", "http://n1", sends=True)
-    in_flight = in_flight or InFlight(5.0, 3.0)
-    sender = Sender(canary, chat, tell, None, in_flight, lambda: True, BugReporter())
-    timetable = Timetable("e1", trio.current_time(), 0.0, 1.0, ("canary:a", "canary:b"), beats=lasts_s)
+    sender = sender_on(chat, facts, in_flight=in_flight)
+    timetable = timetable_from(trio.current_time(), 1.0, beats=lasts_s)
     await sender.keep_sending(timetable, 0.0, trio.Event())
     return facts
 
@@ -284,14 +277,9 @@ async def test_a_sender_over_its_rate_limit_sends_no_extra_heartbeats(autojump_c
                 raise SenderRefused("the access token was no longer valid")
             return await super().send(canary, heartbeat)
 
-    async def tell(_) -> None: ...
-
-    canary = Canary(CanaryName("one"), "r", "s", "http://n1", sends=True)
-    sender = Sender(canary, Chat(5.0), tell, None, InFlight(5.0, 3.0), lambda: True, BugReporter())
+    sender = sender_on(Chat(5.0), [])
     sender.is_suspect = True
-    timetable = Timetable(
-        "e1", began_at := trio.current_time(), 0.0, 5.0, ("canary:a", "canary:b"), beats=5, speedup=5
-    )
+    timetable = timetable_from(began_at := trio.current_time(), 5.0, beats=5, speedup=5)
     await sender.keep_sending(timetable, 0.0, trio.Event())
     assert [at - began_at for at in sent] == [0.0, 1.0, 5.0, 10.0, 15.0, 20.0]
 
@@ -304,13 +292,8 @@ async def test_extra_heartbeats_begin_and_end_between_two_regular_ones(autojump_
             sent.append((heartbeat.seq, heartbeat.due_at - began_at))
             return Accepted(trio.current_time(), "n1", "b1")
 
-    async def tell(_) -> None: ...
-
-    canary = Canary(CanaryName("one"), "r", "s", "http://n1", sends=True)
-    sender = Sender(canary, Chat(), tell, None, InFlight(5.0, 3.0), lambda: True, BugReporter())
-    timetable = Timetable(
-        "e1", began_at := trio.current_time(), 0.0, 5.0, ("canary:a", "canary:b"), speedup=5
-    )
+    sender = sender_on(Chat(), [])
+    timetable = timetable_from(began_at := trio.current_time(), 5.0, speedup=5)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(sender.keep_sending, timetable, 0.5, stop)
         for is_suspect, at in (
@@ -407,14 +390,10 @@ async def test_no_heartbeat_waits_for_a_handshake(period_s, connections, nursery
             _, at = await super().send(canary, self.request(canary, "POST", "/message"))
             return Accepted(at, "n1", "b1")
 
-    async def tell(fact) -> None:
-        facts.append(fact)
-
-    canary = Canary(CanaryName("one"), "r", "s", "http://n1", sends=True)
     async with aclosing(Chat(FarNetwork(), "Chat")) as chat:
-        await chat.attach(canary, chat.request(canary, "POST", "/watch"))
-        sender = Sender(canary, chat, tell, None, InFlight(5.0, 3.0), lambda: True, BugReporter(pytest.fail))
-        timetable = Timetable("e1", trio.current_time(), 0.0, period_s, ("canary:a", "canary:b"), beats=20)
+        await chat.attach(CANARY, chat.request(CANARY, "POST", "/watch"))
+        sender = sender_on(chat, facts)
+        timetable = timetable_from(trio.current_time(), period_s, beats=20)
         await sender.keep_sending(timetable, period_s / 2, trio.Event())
     due = [fact.heartbeat.due_at for fact in facts if isinstance(fact, Sent)]
     assert len(due) == 20
