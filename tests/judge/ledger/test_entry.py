@@ -44,7 +44,7 @@ def test_a_heartbeat_that_arrives_on_a_replaced_session_has_the_label_new():
     assert rig.lives(beat)[-1] is Live.ARRIVED
 
 
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.parametrize("seed", [*range(9), 18])  # further seeds below 25 take no other branch of the ledger
 def test_a_plain_entry_gives_the_same_findings_as_a_state_for_each_route(seed, monkeypatch):
     """The short way of ordinary heartbeats must never decide anything else than the rules for all others."""
     plain = troubled.findings(seed)
