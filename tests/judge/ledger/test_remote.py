@@ -15,6 +15,7 @@ from canary.events import (
     EarlierSend,
     HeartbeatId,
     Received,
+    Resumed,
     SearchDue,
     SendAnswer,
     SenderReport,
@@ -25,6 +26,7 @@ from canary.events import (
 from canary.judge.ledger.remote import (
     CLOCK_DOUBT_S,
     CLOCKS_MAX,
+    HELD_MAX,
     NODE_WITHIN_S,
     SEARCH_AFTER_S,
     SEARCH_IDLE_S,
@@ -223,6 +225,19 @@ def test_an_arrival_before_the_heartbeat_is_known_is_kept_for_the_ledger():
     arrival = Received(name, HERE, 3.1, Stamp.KERNEL, intact=False)
     assert rig.observe(arrival) == []
     assert rig.discover(3, at=4.6)[-1] == arrival
+
+
+def test_of_too_many_arrivals_of_unknown_heartbeats_the_oldest_is_forgotten():
+    rig = Rig()
+    for seq in range(3, 4 + HELD_MAX):
+        rig.observe(Received(HeartbeatId(f"a1.{SENDER}.{seq}"), HERE, 3.1, Stamp.KERNEL, intact=False))
+    assert [isinstance(rig.discover(seq)[-1], Received) for seq in (3, 4)] == [False, True]
+
+
+def test_a_heartbeat_that_an_earlier_run_has_expected_is_not_expected_again():
+    (sent, _), rig = Rig().discover(3), Rig()
+    rig.observe(Resumed(sent.heartbeat, BEGIN))
+    assert rig.discover(3) == []
 
 
 def test_a_heartbeat_from_before_the_first_session_is_not_expected():
