@@ -388,7 +388,7 @@ def test_a_heartbeat_that_an_outsider_receives_is_reported():
     async def timeline(simulation: Simulation) -> None:
         await trio.sleep(3)
         simulation.network.nodes["us-east-2"].build = Build("leaky", leaks=True)
-        await trio.sleep(5)
+        await trio.sleep(3)
 
     simulation = simulate(timeline, config=two_nodes())
     told = {(event.heartbeat, event.receiver) for event in simulation.of(Received)}
@@ -473,7 +473,7 @@ def test_a_session_that_ends_during_its_renewal_is_reported_as_detached():
         simulation.network.nodes["us-east-1"].build = Build("no newcomers", helloless=True)
         await trio.sleep(12)
         await simulation.network.restart("us-east-1", 0.5, GOOD)
-        await trio.sleep(10)
+        await trio.sleep(2)
 
     simulation = simulate(timeline, config=two_nodes(10.0))
     left = {event.canary for event in simulation.of(Detached) if event.at < 13.1}

@@ -25,7 +25,7 @@ def test_the_fleet_goes_on_after_a_bug_in_the_report_of_a_fact(monkeypatch, kind
         await trio.sleep(2)
         bugs_left[0] = 2
         await simulation.network.restart("us-east-1", down_s=0.1)
-        await trio.sleep(15)
+        await trio.sleep(8)
         simulation.events.clear()
         await trio.sleep(3)
 

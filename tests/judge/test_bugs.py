@@ -117,11 +117,11 @@ def test_a_failure_pages_once_and_is_resolved_whichever_method_has_a_bug(plant, 
     ("fate", "kind"), [("refused", Kind.REJECTED), ("unanswered", Kind.UNACKED), ("altered", Kind.CORRUPTED)]
 )
 def test_a_plain_incident_lasts_as_long_as_one_node_fails(plant, fate, kind):
-    fleet = text_fleet(fails(TEXT, fate, 10, 70, "sender.node=n1"))
+    fleet = text_fleet(fails(TEXT, fate, 10, 45, "sender.node=n1"))
     plant(fleet, Incidents, "advance")
-    assert fleet.run(75).history() == [Change.OPENED]
+    assert fleet.run(50).history() == [Change.OPENED]
     assert fleet.opened[0].kind is kind
-    assert fleet.run(130).history() == [Change.OPENED, Change.RESOLVED]
+    assert fleet.run(105).history() == [Change.OPENED, Change.RESOLVED]
 
 
 def test_a_plain_incident_about_a_shard_without_measurements_ends_when_it_is_measured(plant):

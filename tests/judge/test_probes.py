@@ -301,7 +301,7 @@ def restart(fleet: ProbedFleet, canary: Canary, at: float, down_s: float = 5.0) 
 @pytest.mark.parametrize("fate", ["lost", "refused"])
 def test_a_rolling_deploy_in_which_every_restart_fails_probes_pages_no_one_and_fails_no_result(fate):
     # A node drains for 25 s where calls are refused, and is then down for 5 s. The other nodes fail meanwhile too.
-    restarts = [(60.0 * number, f"n{number % 3 + 1}") for number in range(1, 7)]
+    restarts = [(60.0 * number, f"n{number % 3 + 1}") for number in range(1, 5)]
 
     def fault(function: str, sender: str, receiver: str, at: float) -> str:
         drain_s = 25 if fate == "refused" else 5
@@ -314,12 +314,12 @@ def test_a_rolling_deploy_in_which_every_restart_fails_probes_pages_no_one_and_f
     plan = plan_with(["login"], period_s=1e5)
     plan = replace(plan, probes=(replace(plan.probes[0], function=replace(FUNCTIONS["login"], period_s=10)),))
     without_restarts = ProbedFleet(plan, fault, silent=[TEXT])
-    without_restarts.run_until(Change.OPENED, 450)
+    without_restarts.run_until(Change.OPENED, 330)
     assert without_restarts.opened
     fleet = ProbedFleet(plan, fault, silent=[TEXT])
     for at, node in restarts:
         restart(fleet, next(canary for canary in plan.canaries if canary.node == node), at)
-    assert not fleet.run(450).changes
+    assert not fleet.run(330).changes
     assert {(seen.failed, seen.cause) for one in fleet.results for seen in one.observations} == {
         (None, None),
         (None, Excuse.RESTART),

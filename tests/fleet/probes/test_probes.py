@@ -142,7 +142,7 @@ def test_a_function_that_is_switched_off_has_a_remedy_and_no_failure(action):
     ids=["target", "preparation"],
 )
 def test_a_step_of_no_function_skips_the_probes_and_is_reported_by_one_of_them_if_it_keeps_failing(chat):
-    result = run(plan_of(*ON_TARGET), chat, 420)
+    result = run(plan_of(*ON_TARGET, nodes=2), chat, 420)
     assert not any(
         seen.is_judged for one in result.probed if one.due_at < 2 * PERIOD_S for seen in one.observations
     )
@@ -227,7 +227,7 @@ def test_sessions_that_die_after_a_minute_of_idleness_page_within_ten_minutes_an
         chat.broken.add("idle_session")
         await trio.sleep(540)
 
-    result = run(plan_of("edit", "idle_session"), chat, timeline)
+    result = run(plan_of("edit", "idle_session", nodes=2), chat, timeline)
     assert list(result.pages) == ["idle_session"]
     assert result.functions(failed=True) == {"idle_session"}
 

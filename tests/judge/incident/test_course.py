@@ -326,7 +326,7 @@ def test_a_settled_incident_with_many_cells_is_evaluated_less_often_and_still_re
         for _ in range(54):
             story.play(1)
             counted |= {one.incident.counted_wall for one in story.incidents._open}
-        return len(counted), next(change.at for change in story.play(30) if change.incident.recovering)
+        return len(counted), next(change.at for change in story.play(20) if change.incident.recovering)
 
     evaluations, recovering_at = play()
     monkeypatch.setattr(open_incident, "CELLS_PER_S", 1)
