@@ -33,6 +33,7 @@ from canary.fleet import Fleet, run_fleet
 from canary.judge.watch import Watch
 from canary.plan import make_plan
 from canary.testing.memory import GOOD, LOCAL_FANOUT, Build
+from tests.simulated import with_period
 from tests.simulation.chat import Chat, World
 from tests.simulation.clock import VirtualClock
 from tests.simulation.play import run_seeded
@@ -124,13 +125,15 @@ def play(
     line: str = "",
     memory: FleetMemory | None = None,
     before: Callable[[World], None] = lambda world: None,
+    period_s: float = 2.0,
 ) -> Story:
     """Run three canaries until `script` returns, which begins after 3 s, or until they have sent `beats` heartbeats.
 
     The name lists `nodes` that work, and the addresses `dead`. `line` is added to the shard's table. `before` is called
-    before the start.
+    before the start. Tests for false alarms set `period_s` to 1, since more heartbeats then meet each gap.
     """
-    config, clock, stories = config_with(f'url = "http://chat"\n{line}'), VirtualClock(), list[Story]()
+    config = with_period(config_with(f'url = "http://chat"\n{line}'), period_s)
+    clock, stories = VirtualClock(), list[Story]()
 
     async def main() -> None:
         world, plan = World(config, Random(1), clock), make_plan(config, Random(1))
@@ -169,7 +172,7 @@ def test_nodes_that_leave_the_name_and_then_close_are_no_failure(closes_after_s)
             await trio.sleep(3)
         assert story.canaries_by_node() == {"pod-4": 1, "pod-5": 1, "pod-6": 1}
 
-    story = play(script)
+    story = play(script, period_s=1.0)
     assert story.of(Alarm) == story.of(Refused) == []
     # A node that drains loses its canary without a gap.
     assert {event.bug for event in story.of(Detached)} == (set() if closes_after_s else {True})
@@ -236,7 +239,7 @@ def test_a_canary_with_a_spare_account_follows_its_seat_and_visits_move_no_seat(
         assert story.of(Detached)[-1].at < trio.current_time() - 12
         assert story.node_of("here-at-chat-door-1") in {"pod-4", "pod-5", "pod-6"}
 
-    play(script, line="users = 6")
+    play(script, line="users = 6", period_s=1.0)
 
 
 def test_a_dead_first_address_does_not_keep_the_others_from_being_watched():
@@ -254,7 +257,7 @@ def test_while_the_resolver_fails_the_last_answer_holds():
         await trio.sleep(3)
         assert story.canaries_by_node() == {"pod-1": 1, "pod-2": 1, "pod-3": 1}
 
-    story = play(script)
+    story = play(script, period_s=1.0)
     assert story.of(IncidentChanged) == []
     assert story.said == [
         "canary: chat does not resolve (Temporary failure in name resolution); its last addresses stay in use"
@@ -289,7 +292,7 @@ def test_a_rollout_behind_an_answer_that_is_30_s_old_is_no_incident(gap_s):
         story.world.listed = {story.world.start_node("chat") for _ in range(3)}
         await trio.sleep(15)
 
-    assert play(script).of(IncidentChanged) == []
+    assert play(script, period_s=1.0).of(IncidentChanged) == []
 
 
 def waiting(seconds: float):
@@ -338,7 +341,7 @@ def test_two_caches_that_list_a_new_node_in_turn_and_not_are_no_ticket():
             await trio.sleep(4)
             story.world.listed ^= {address}
 
-    assert not any(event.returned for event in play(script, nodes=2).of(NodesListed))
+    assert not any(event.returned for event in play(script, nodes=2, period_s=1.0).of(NodesListed))
 
 
 def test_after_a_restart_a_canary_returns_to_the_faulty_node_among_many():
@@ -381,7 +384,7 @@ def test_a_spot_check_warns_of_the_nodes_that_it_has_not_tested():
     async def script(story):
         await trio.sleep(10)
 
-    story = play(script, nodes=5, beats=12)
+    story = play(script, nodes=5, beats=12, period_s=1.0)
     assert len({event.node for event in story.of(Attached)}) == 3
     assert story.said == [
         "canary: chat lists 5 nodes, and only 3 of them were tested; raise `canaries` of shard chat to test all"
