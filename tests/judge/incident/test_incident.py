@@ -665,7 +665,7 @@ def test_an_incident_is_resolved_when_the_last_of_its_kinds_is_over() -> None:
 
 def test_a_shard_that_is_late_as_rarely_as_in_health_has_recovered() -> None:
     """Two arrivals in three were late. Afterwards one in a hundred is, which is the normal share above q99."""
-    story = Story(only_shard_us(), detection=Detection(resolve_hold_s=20))
+    story = Story(own_region_per_node(), detection=Detection(resolve_hold_s=20))
     share = 0.66
     story.tries = {Aspect.ARRIVAL: lambda labels: Kind.LATE if story.random.random() < share else None}
     story.play(60, evaluate_every=5)
