@@ -139,7 +139,7 @@ def test_sessions_that_have_returned_are_no_pause_while_sends_still_time_out():
 
 @pytest.mark.parametrize(("of_seven", "places"), [(7, [()]), (6, [])])
 def test_without_names_all_nodes_are_affected_only_if_nearly_all_calls_fail(of_seven, places):
-    story = Story([replace(place, node=UNKNOWN) for place in one_region_per_node()])
+    story = Story([place._replace(node=UNKNOWN) for place in one_region_per_node()])
     story.builds, numbers = lambda _: UNKNOWN, count()
     story.tries = {Aspect.READ: lambda _: Kind.UNREADABLE if next(numbers) % 7 < of_seven else None}
     story.play(14)
