@@ -277,7 +277,7 @@ def usual_reason(kind: Kind, trials: Iterable[TrialRecord]) -> str:
 
     Of equally frequent ones it is the later. The first may only be the restart with which a faulty build arrived.
     """
-    texts = Counter(text for trial in trials if (text := trial.failed.get(kind)))
+    texts = Counter(text for trial in trials if trial.failed and (text := trial.failed.get(kind)))
     alike = defaultdict[tuple[str, ...], Counter[str]](Counter)
     for text, times in texts.items():
         alike[tuple(_plain_words(text))][text] = times

@@ -148,19 +148,23 @@ class DiagnosedSymptom(Symptom):
         wider = tuple(literal for literal in rule.conjunctions[0] if not literal[0].endswith(".build"))
         near = {labels for labels in {one.labels for one in trials} if matches(wider, labels)}
         covered = {labels for labels in near if covers(rule, labels)}
-        inside = [one for one in trials if one.labels in covered]
+        tested = [one for one in trials if one.labels in near]
+        inside = [one for one in tested if one.labels in covered]
         failed = [one for one in inside if one.shows(self.alarm)]
         # A heartbeat counts once at each node.
         for key in (attrgetter(f"labels.{end}.node", "due_at") for end in ("sender", "receiver") if failed):
+            failures = set(map(key, failed))
+            last_at = dict(sorted(failures))
+            first_at = min(last_at.values())
+            later = {key(one) for one in tested if one.due_at > first_at}
+            clean = Counter(node for node, at in later if at > last_at.get(node, inf))
+            if not clean:
+                continue
             # The rate is that until the last failure, plus one success. Further ones would lower it for as long as the node works.
             during = {key(one) for one in inside if one.due_at <= failed[-1].due_at}
-            rate = min(len(set(map(key, failed))) / (len(during) + 1), HEALED_RATE_MAX)
-            last_at = dict(sorted(map(key, failed)))
-            tested = {key(one) for one in trials if one.labels in near}
-            clean = Counter(node for node, at in tested if at > last_at.get(node, inf))
-            yield from (
-                (one.route, one.due_at) for one in failed if clean[key(one)[0]] * -log(1 - rate) >= DIFFERENT
-            )
+            rate = min(len(failures) / (len(during) + 1), HEALED_RATE_MAX)
+            healed = {node for node, count in clean.items() if count * -log(1 - rate) >= DIFFERENT}
+            yield from ((one.route, one.due_at) for one in failed if key(one)[0] in healed)
 
     def _present_scope(
         self, whole: Scope, latest: Sequence[TrialRecord], newest: Sequence[TrialRecord]

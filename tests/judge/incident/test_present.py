@@ -47,6 +47,12 @@ def state(simulation: Simulation, at: float) -> Incident:
     return [change.incident for change in simulation.incidents() if change.at <= at][-1]
 
 
+def relapse(first: list[Build], again: list[Build]) -> list[Incident]:
+    """Return the failing states of an incident from its relapse on."""
+    played = night({3: first, 15: [GOOD] * 3, 45: again}, until=58)
+    return [one.incident for one in played.incidents() if one.at > 45 and one.incident.is_failing]
+
+
 def test_an_outage_inside_a_slowdown_pages_again_and_has_its_own_times():
     played = night({10: [SLOW] * 3, 40: [DOWN] * 3, 56: [GOOD] * 3}, until=75)
     slow, down, over = (state(played, at) for at in (39, 54, 75))
@@ -80,11 +86,9 @@ def test_nodes_that_fail_after_the_first_one_keep_the_incident_failing():
     assert "us-east-3" not in scope_nodes(state(played, 55).scope)
 
 
-def test_a_relapse_has_its_own_share_or_none():
-    played = night({3: [LOCAL] * 3, 15: [GOOD] * 3, 45: [LOCAL] * 3}, until=60)
-    relapsed = [
-        change.incident for change in played.incidents() if change.at > 45 and change.incident.is_failing
-    ]
+def test_a_relapse_has_its_own_place_and_share_or_none():
+    relapsed = relapse([LOCAL] * 3, [LOCAL] * 3)
+    assert {len(scope_nodes(one.scope)) for one in relapsed} == {0}
     assert {round(one.current.share, 2) for one in relapsed if one.current.total} == {0.67}
     assert {rule.inside.share for one in relapsed for rule in one.scope.rules} == {1.0}
     assert relapsed[-1].escalations == 0
@@ -159,23 +163,20 @@ def test_of_two_equally_frequent_errors_the_later_is_quoted():
     [([REFUSING, GOOD, GOOD], REFUSING), ([LOCAL] * 3, Build(dropped=1.0))],
 )
 def test_a_total_failure_inside_an_incident_pages_at_most_5_s_later_than_alone(before, total):
-    by_itself = night({70: [total] * 3}, until=90, period_s=5.0).incidents()[0]
-    inside = night({20: before, 70: [total] * 3}, until=100, period_s=5.0).incidents()
+    by_itself = night({45: [total] * 3}, until=62, period_s=5.0).incidents()[0]
+    inside = night({5: before, 45: [total] * 3}, until=67, period_s=5.0).incidents()
     page = next(change for change in inside if change.incident.escalations)
-    assert 70 < page.at <= by_itself.at + 5
+    assert 45 < page.at <= by_itself.at + 5
     assert scope_nodes(page.incident.scope) == []
 
 
-@pytest.mark.parametrize("first", [[LOCAL] * 3, [LOCAL, GOOD, GOOD]])
-def test_a_relapse_of_all_nodes_names_no_single_one(first):
-    played = night({3: first, 15: [GOOD] * 3, 45: [LOCAL] * 3}, until=60)
-    relapsed = [one.incident for one in played.incidents() if one.at > 45 and one.incident.is_failing]
+def test_a_relapse_of_all_nodes_does_not_name_the_one_that_failed_first():
+    relapsed = relapse([LOCAL, GOOD, GOOD], [LOCAL] * 3)
     assert {len(scope_nodes(one.scope)) for one in relapsed} == {0}
 
 
 def test_a_relapse_of_one_node_is_not_everywhere():
-    played = night({3: [REFUSING] * 3, 15: [GOOD] * 3, 45: [GOOD, REFUSING, GOOD]}, until=55)
-    relapsed = [one.incident for one in played.incidents() if one.at > 45 and one.incident.is_failing]
+    relapsed = relapse([REFUSING] * 3, [GOOD, REFUSING, GOOD])
     assert not any(() in best_conjunctions(one.scope) for one in relapsed)
     assert scope_nodes(relapsed[-1].scope) == ["us-east-2"]
 
