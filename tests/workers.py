@@ -15,8 +15,8 @@ import pytest
 
 from tests.shares import rank_of, share_of
 
-WORKERS = 4
-"""Twice the cores of a small machine, because many tests wait for processes and timers."""
+WORKERS = 6
+"""Three times the cores of a small machine, because many tests wait for processes and timers."""
 
 Share = list[pytest.Module]
 SHARES = pytest.StashKey[list[Share]]()
