@@ -48,9 +48,12 @@ def _joined(rules: Sequence[Rule], kind: Kind) -> Iterator[Rule]:
         if not others:
             yield first
             continue
-        words = tuple(sorted(one.conjunctions[0][0] for one in (first, *others)))
+        key, _ = first.conjunctions[0][0]
+        conditions = tuple(sorted(one.conjunctions[0][0] for one in (first, *others)))
+        if key not in ENDS:
+            conditions = ((key, UNKNOWN),)  # `end_nodes` then takes the names from the rule's lists of nodes
         nodes = tuple(scope_nodes(Scope((first, *others), first.inside)))
-        yield Rule((words if words[0][0] in ENDS else ((words[0][0], UNKNOWN),),), first.inside, nodes, nodes)
+        yield Rule((conditions,), first.inside, sender_nodes=nodes, receiver_nodes=nodes)
 
 
 def is_partial(inside: Rate) -> bool:
