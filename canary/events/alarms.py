@@ -1,5 +1,7 @@
 """Findings that can lead to an alert: alarms of the detector, incidents, and faults of the agent itself."""
 
+from collections.abc import Callable, Iterable
+
 from msgspec import Struct
 from msgspec.structs import force_setattr, replace
 
@@ -76,6 +78,11 @@ class Rate(Struct, frozen=True, gc=False):
     def share(self) -> float:
         return self.missed / self.total if self.total else 0.0
 
+    @staticmethod
+    def sum_of(rates: Iterable["Rate"]) -> "Rate":
+        listed = list(rates)
+        return Rate(sum(rate.missed for rate in listed), sum(rate.total for rate in listed))
+
 
 class Rule(Struct, frozen=True, gc=False):
     """A description of messages that fail, by what they have in common, such as `sender.node=us-1`.
@@ -108,6 +115,19 @@ class Scope(Struct, frozen=True, gc=False):
     """One rule for each separate fault of the shard."""
     outside: Rate
     """The failure rate of the messages that no rule describes."""
+
+    @property
+    def places(self) -> tuple[Conjunction, ...]:
+        """The most useful conjunction of each rule."""
+        return tuple(rule.conjunctions[0] for rule in self.rules if rule.conjunctions)
+
+    @property
+    def builds(self) -> list[str]:
+        """The builds that the rules name, each once."""
+        return list(dict.fromkeys(build for rule in self.rules for build in rule.builds))
+
+    def only(self, is_kept: Callable[[Rule], object]) -> "Scope":
+        return replace(self, rules=tuple(filter(is_kept, self.rules)))
 
 
 class Change(Word):
@@ -320,6 +340,10 @@ class Incident(Struct, frozen=True, gc=False):
     @property
     def down_shards(self) -> tuple[str, ...]:
         return tuple(outage.shard for outage in self.outages if outage.is_total)
+
+    @property
+    def down_nodes(self) -> list[str]:
+        return [node for outage in self.outages for node in outage.down]
 
     @property
     def phase(self) -> Phase:

@@ -279,7 +279,7 @@ class LiveState:
         nodes = {node for canary, node in self.last_nodes.items() if self._is_node_to_blame.get(canary)}
         # A node that has never answered is named only by an incident.
         for incident in self.incidents.values():
-            nodes.update(node for outage in incident.outages for node in outage.down)
+            nodes.update(incident.down_nodes)
         return sorted(nodes - set(self.sessions.values()) - {""})
 
     def reach(self) -> float | None:

@@ -8,7 +8,7 @@ When in doubt the answer is one cause, because an incident too many wakes an ope
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence, Set
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from math import inf, log
 
 from canary.events import ASPECTS, UNKNOWN, Alarm, End, Kind, Labels, Rate, Route, Rule
@@ -95,10 +95,7 @@ class Fault:
 
 
 def place_of(rule: Rule, labels: Collection[Labels]) -> Place:
-    """Return the nodes, canaries and builds of those `labels` that meet `rule`, such as `sender.node=us-1`.
-
-    `labels` are those of all recent trials.
-    """
+    """Return the place of those `labels` that meet `rule`. They are the labels of all recent trials."""
     words = rule.conjunctions[0]
     named = {name.partition(".")[0] for name, _ in words} & {"sender", "receiver"}
     inside = [one for one in labels if covers(rule, one)]
@@ -176,8 +173,7 @@ def follows_accounts(fault: Fault, of_accounts: Fault) -> bool:
 
     A build that breaks a canary's account first pages for one node, because the account still works on the others.
     """
-    is_at_accounts = all(_touches(route, of_accounts.place.accounts) for route in fault.routes)
-    return bool(fault.routes) and is_at_accounts and {fault.kind, *fault.kinds} <= BY_ACCOUNTS
+    return _is_at(fault, of_accounts.place.accounts) and {fault.kind, *fault.kinds} <= BY_ACCOUNTS
 
 
 def may_belong(alarm: Alarm, shards: Collection[str], kinds: Collection[Kind]) -> bool:
@@ -207,14 +203,13 @@ def _look_alike(one: Fault, other: Fault) -> bool:
 
 def _is_outage_around(one: Fault, other: Fault) -> bool:
     # A server that is cut off from the others answers no request, and every message to or from its clients is missing.
-    return one.kind in OUTAGES and (
-        one.place.contains(other.place)
-        or (bool(other.routes) and all(_touches(route, one.place.canaries) for route in other.routes))
+    return one.kind in OUTAGES and (one.place.contains(other.place) or _is_at(other, one.place.canaries))
+
+
+def _is_at(fault: Fault, canaries: Set[str]) -> bool:
+    return bool(fault.routes) and all(
+        one.sender in canaries or one.receiver in canaries for one in fault.routes
     )
-
-
-def _touches(route: Route, canaries: Set[str]) -> bool:
-    return route.sender in canaries or route.receiver in canaries
 
 
 def read_alike(one: str, other: str) -> bool:
@@ -231,11 +226,7 @@ def _plain_words(text: str) -> list[str]:
 
 
 def find_faults(
-    kind: Kind,
-    trials: Sequence[TrialRecord],
-    labels: Collection[Labels],
-    tolerated: float,
-    known: Rate,
+    kind: Kind, trials: Sequence[TrialRecord], labels: Collection[Labels], tolerated: float, known: Rate
 ) -> list[Fault]:
     """Find out where failures of one kind occur, and return one `Fault` for each place, such as a node.
 
@@ -247,29 +238,24 @@ def find_faults(
             often than others.
     """
     scope = explain(cells_of(kind, trials), tolerated, ASPECTS[kind])
-    return [
-        replace(
-            _fault(kind, rule, place_of(rule, labels), trials, tolerated),
+    faults = []
+    for rule in scope.rules:
+        inside = [trial for trial in trials if covers(rule, trial.labels)]
+        failed = [trial for trial in inside if trial.shows(kind)]
+        fault = Fault(
+            kind=kind,
+            rule=rule,
+            place=place_of(rule, labels),
+            onset_at=onset_of(kind, inside, rule.inside.share, tolerated),
+            reason=usual_reason(kind, failed),
+            last_at=max((trial.due_at for trial in failed), default=-inf),
+            shards=tuple(dict.fromkeys(trial.labels.shard for trial in failed)),
+            routes=tuple(dict.fromkeys(trial.route for trial in failed)),
             evidence=gain(rule.inside, tolerated),
             distinctness=contrast(rule.inside, scope.outside if scope.outside.total else known),
         )
-        for rule in scope.rules
-    ]
-
-
-def _fault(kind: Kind, rule: Rule, place: Place, trials: Iterable[TrialRecord], tolerated: float) -> Fault:
-    inside = [trial for trial in trials if covers(rule, trial.labels)]
-    failed = [trial for trial in inside if trial.shows(kind)]
-    return Fault(
-        kind=kind,
-        rule=rule,
-        place=place,
-        onset_at=onset_of(kind, inside, rule.inside.share, tolerated),
-        reason=usual_reason(kind, failed),
-        last_at=max((trial.due_at for trial in failed), default=-inf),
-        shards=tuple(dict.fromkeys(trial.labels.shard for trial in failed)),
-        routes=tuple(dict.fromkeys(trial.route for trial in failed)),
-    )
+        faults.append(fault)
+    return faults
 
 
 def usual_reason(kind: Kind, trials: Iterable[TrialRecord]) -> str:

@@ -8,7 +8,6 @@ the difference between before and after is the evidence.
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Sequence, Set
-from operator import attrgetter
 from statistics import fmean
 from typing import NamedTuple
 
@@ -17,7 +16,7 @@ from msgspec.structs import replace
 from canary.events import ASPECTS, UNKNOWN, Conjunction, Kind, Labels, Literal, Rate, Scope
 from canary.judge.incident.escalation import NEARLY_ALL
 from canary.judge.incident.history import TrialRecord
-from canary.judge.incident.scope import Cells, contrast, covers, explain, matches, rated
+from canary.judge.incident.scope import Cells, contrast, explain, matches, outside, rated
 
 PROPERTIES = ("session", "size", "text", "channel")
 ENDS = ("sender", "sender.node", "receiver", "receiver.node", "same_node")
@@ -61,10 +60,8 @@ class Claims:
 
     def with_shown_properties(self, scope: Scope, cells: Cells, trials: Sequence[TrialRecord]) -> Scope:
         """Return `scope`, which explains `cells`. If it names properties that are not shown, return the explanation without them."""
-        places = [rule.conjunctions[0] for rule in scope.rules]
-        ignored = {
-            name for one in places for name in _properties(one) if not self._is_shown(one, scope, trials)
-        }
+        unshown = [one for one in scope.places if _properties(one) and not self._is_shown(one, scope, trials)]
+        ignored = {name for one in unshown for name in _properties(one)}
         return explain(cells, self._tolerated, ASPECTS[self._kind], ignored) if ignored else scope
 
     def shown_part(self, scope: Scope, cells: Cells, trials: Sequence[TrialRecord]) -> Scope:
@@ -114,24 +111,19 @@ class Claims:
         if literal[0] == "session" and len(ends) == 1 and ends.pop().node == UNKNOWN:
             return False  # a newer session of this canary may be on another node
         inside = self._results(trials, covered)
-        rest = self._results(
-            trials, {one for one in near if not any(covers(rule, one) for rule in scope.rules)}
-        )
+        rest = self._results(trials, outside(scope.places, near))
 
         inside_rate, rest_rate = _rate(inside), _rate(rest)
         rest_fails = rest_rate.missed > STRAY_SHARE * inside_rate.missed
         if place in self._shown and not rest_fails:
             return True
 
-        following = {
-            bisect_left(rest, one.due_at - SAME_TIME_S, key=attrgetter("due_at"))
-            for one in inside
-            if one.share
-        }
+        rest_at = [one.due_at for one in rest]
+        following = {bisect_left(rest_at, one.due_at - SAME_TIME_S) for one in inside if one.share}
         controls = [rest[number].share for number in following if number < len(rest)]
-        if len(controls) < CONTROLS_MIN[literal[0]] or fmean(controls) > REST_SHARE_MAX * fmean(
-            one.share for one in inside
-        ):
+        if len(controls) < CONTROLS_MIN[literal[0]]:
+            return False
+        if fmean(controls) > REST_SHARE_MAX * fmean(one.share for one in inside):
             return False
         if rest_fails:
             # The rest fails too, so its quiet times must not count for it.

@@ -95,10 +95,8 @@ class Course:
         """
         # After a repair, the kinds end within seconds of each other. The last one must not become the news.
         ended_at = max(ending.last_failure_at, ending.given_up_at)
-        if (
-            ending.last_failure_at >= min(newest_at, self.recovered_at)
-            and ended_at >= newest_at - STOPPED_S / 2
-        ):
+        has_failed_since_recovery = ending.last_failure_at >= min(newest_at, self.recovered_at)
+        if has_failed_since_recovery and ended_at >= newest_at - STOPPED_S / 2:
             return True
         silent_max_s = STOPPED_S + max(self._schedule.period_s, 2 * ending.gap_s)
         is_recent = ending.last_failure_at > max(newest_at - silent_max_s, self.recovered_at)
@@ -194,10 +192,9 @@ def _recovering(records: Sequence[Incident]) -> Recovering | None:
     states = [record.recovering for record in records if record.recovering]
     if not states or any(record.is_failing for record in records):
         return None
+    last_wall = max(record.last_failure_wall or 0.0 for record in records)
     return Recovering(
-        since_wall=max(
-            *(state.since_wall for state in states), *(one.last_failure_wall or 0.0 for one in records)
-        ),
+        since_wall=max(last_wall, *(state.since_wall for state in states)),
         resolves_wall=max(state.resolves_wall for state in states),
         gone_builds=tuple(sorted({build for state in states for build in state.gone_builds})),
     )

@@ -95,12 +95,17 @@ class IncidentDeliveries:
 
         `current` counts only deliveries from `changed_at` on, when the failure last changed or returned.
         """
+        begin_at = self._begin_at(incident)
+
+        def period_of(at: float) -> int:
+            return int((at - begin_at) // self._period_s)
+
         # Only whole periods count, so that each sender has the same weight. They must be old enough for a missing delivery to be
         # overdue, because a success is known earlier.
-        whole_periods = self._period_of(incident, self._measured_at - self._allowance_s)
+        whole_periods = period_of(self._measured_at - self._allowance_s)
         periods = defaultdict[int, Availability](Availability)
         for count in self._own(incident, (*self._final, *self._provisional)):
-            if (number := self._period_of(incident, count.due_at)) < whole_periods:
+            if (number := period_of(count.due_at)) < whole_periods:
                 periods[number] += count.deliveries
         last_due, *earlier_due = (periods[whole_periods - back].due for back in (1, 2, 3))
         if last_due < min(earlier_due):
@@ -108,14 +113,14 @@ class IncidentDeliveries:
             del periods[whole_periods]
 
         last_at = (incident.last_failure_wall or inf) - self._wall_offset_s
-        last_period = self._period_of(incident, min(last_at, self._measured_at))
+        last_period = period_of(min(last_at, self._measured_at))
         within = (counts for number, counts in periods.items() if number <= last_period)
         mean = _rate(sum(within, self._older.get(incident.id, Availability())))
-        first_period = ceil(max(changed_at - 2 * ROUNDING_S - self._begin_at(incident), 0) / self._period_s)
+        first_period = ceil(max(changed_at - 2 * ROUNDING_S - begin_at, 0) / self._period_s)
         unchanged = {number: counts for number, counts in periods.items() if number >= first_period}
         if not self.are_separate and self._first_due_at < inf:
             # Only some senders were due in the first period of this run.
-            unchanged.pop(self._period_of(incident, self._first_due_at), None)
+            unchanged.pop(period_of(self._first_due_at), None)
         current = self._latest(unchanged, whole_periods, Rate(0, 0) if first_period else incident.current)
         if last_at < self._measured_at - KEPT_S:  # the older counts include the time after it
             mean = incident.deliveries
@@ -174,10 +179,6 @@ class IncidentDeliveries:
     def _own(self, incident: Incident, counts: Iterable[Counted]) -> list[Counted]:
         begin_at = self._begin_at(incident)
         return [one for one in counts if one.due_at >= begin_at and one.group.shard in incident.shards]
-
-    def _period_of(self, incident: Incident, at: float) -> int:
-        """Return the number of whole periods from the begin of the incident's counts to `at`."""
-        return int((at - self._begin_at(incident)) // self._period_s)
 
     def _begin_at(self, incident: Incident) -> float:
         onset_at = self._onset_at(incident)

@@ -9,12 +9,11 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from math import inf, log
 from operator import attrgetter
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from canary.config import Detection
-from canary.events import ASPECTS, HeartbeatId, Incident, IncidentId, Kind, Rate, Route, Rule, Scope
+from canary.events import ASPECTS, Incident, Kind, Rate, Route, Rule, Scope
 from canary.judge.incident.cause import read_alike, usual_reason
 from canary.judge.incident.claims import SAME_TIME_S, Claims
 from canary.judge.incident.history import TrialHistory, TrialRecord, cells_of
@@ -44,21 +43,8 @@ ERROR_S = 5.0
 """The present error is the most frequent one of this time before the last failure."""
 
 
-class Diagnosis(NamedTuple):
-    """The fields of an `Incident` that describe one kind of failure."""
-
-    kind: Kind
-    scope: Scope
-    reason: str
-    examples: tuple[HeartbeatId, ...]
-    stored: Rate
-    replayed: Rate
-    unfound: int
-    stranded: int
-
-
 class DiagnosedSymptom(Symptom):
-    """A symptom with its `present` and its `past`. Call `diagnose` after `evaluate`."""
+    """A symptom with a record of its `present` and one of its `past`. Call `diagnose` after `evaluate`."""
 
     def __init__(self, alarm: Kind, detection: Detection, since: float, said: Incident) -> None:
         super().__init__(alarm, detection, since, said)
@@ -88,13 +74,9 @@ class DiagnosedSymptom(Symptom):
             healed = {key for rule in shown.rules for key in self._healed(rule, trials)}
             latest = [one for one in latest if (one.route, one.due_at) not in healed]
             self._failed_now = [trial for trial in latest if trial.shows(self.alarm)]
-            present_scope = self._present_scope(
-                shown, latest, [one for one in latest if one.due_at >= changed_at]
-            )
+            present_scope = self._present_scope(shown, latest, changed_at)
             if healed:  # so it is not everywhere
-                present_scope = replace(
-                    present_scope, rules=tuple(one for one in present_scope.rules if one.conjunctions[0])
-                )
+                present_scope = present_scope.only(lambda rule: rule.conjunctions[0])
             for rule in present_scope.rules:
                 self.affected.update(one.route for one in self._failed_now if covers(rule, one.labels))
             past_scope = next((one for one in (shown, past_scope) if one.rules), present_scope)
@@ -105,9 +87,10 @@ class DiagnosedSymptom(Symptom):
         """Let the routes that have failed at these nodes decide the recovery too."""
         self.affected.update(one.route for one in self._failed_now if one.labels.receiver.node in nodes)
 
-    def _whole(self, scope: Scope) -> Diagnosis:
-        lookups = self.stored, self.replayed, self.unfound, self.stranded
-        return Diagnosis(self.kind, scope, self.reason(), self.examples(), *lookups)
+    def _whole(self, scope: Scope) -> Incident:
+        return replace(
+            self.looked_up, kind=self.kind, scope=scope, reason=self.reason(), examples=self.examples()
+        )
 
     def _window(self, history: TrialHistory, begin_at: float) -> list[TrialRecord]:
         # It ends with the last failure, because successes are known earlier than failures.
@@ -166,12 +149,10 @@ class DiagnosedSymptom(Symptom):
             healed = {node for node, count in clean.items() if count * -log(1 - rate) >= DIFFERENT}
             yield from ((one.route, one.due_at) for one in failed if key(one)[0] in healed)
 
-    def _present_scope(
-        self, whole: Scope, latest: Sequence[TrialRecord], newest: Sequence[TrialRecord]
-    ) -> Scope:
+    def _present_scope(self, whole: Scope, latest: Sequence[TrialRecord], changed_at: float) -> Scope:
         """Return the scope of the whole time if it still fits the `latest` trials, and else their own.
 
-        That must be shown by the `newest` ones, during which no route has changed.
+        That must be shown by those from `changed_at` on, during which no route has changed.
         """
         cells = cells_of(self.alarm, latest)
         scope = rated(whole, cells)
@@ -179,42 +160,36 @@ class DiagnosedSymptom(Symptom):
         if fit(scope) < -DIFFERENT:  # else no scope can fit much better
             found = explain(cells, self.tolerated, ASPECTS[self.alarm])
             if fit(found) > fit(scope) + DIFFERENT:
+                newest = [one for one in latest if one.due_at >= changed_at]
                 found = self._shown.with_shown_properties(found, cells, newest)
                 found = self._shown.shown_part(found, cells, newest)
                 scope = found if fit(found) > fit(scope) else scope
         if rule_set(scope) == rule_set(whole) and all(map(_is_unchanged, whole.rules, scope.rules)):
             return whole
-        return replace(scope, rules=tuple(rule for rule in scope.rules if rule.inside.missed))
+        return scope.only(lambda rule: rule.inside.missed)
 
-    def _present(self, scope: Scope, lookups: LookupResults) -> Diagnosis:
+    def _present(self, scope: Scope, lookups: LookupResults) -> Incident:
         last_at = max((trial.due_at for trial in self._failed_now), default=inf)
         newest = [trial for trial in self._failed_now if trial.due_at >= last_at - ERROR_S]
         reason, before = usual_reason(self.alarm, newest) or self.past.reason, self.present.reason
         # A text that differs only in its numbers is no news, while the routes that had it still fail.
-        if (
-            before
-            and read_alike(reason, before)
-            and any(one.failed.get(self.alarm) == before for one in self._failed_now)
-        ):
+        still_occurs = any(one.failed.get(self.alarm) == before for one in self._failed_now)
+        if before and read_alike(reason, before) and still_occurs:
             reason = before
-        present = self.past._replace(scope=scope, reason=reason)
-        missing = {trial.heartbeat: 1 for trial in self._failed_now if trial.heartbeat}
+        present = replace(self.past, scope=scope, reason=reason)
+        missing = dict.fromkeys(trial.heartbeat for trial in self._failed_now if trial.heartbeat)
         is_looked_up = any(trial.due_at <= last_at - LOOKED_UP_S for trial in self._failed_now)
         has_moved = bool(scope.rules) and rule_set(scope) != rule_set(self.past.scope)
+        may_differ = (is_looked_up or has_moved) and len(missing) < self.missing_count
         if self.alarm is Kind.STALE and self._failed_now:
-            present = present._replace(kind=lookups.name_stale(self._failed_now))
-        if (
-            self.alarm is Kind.UNDELIVERED
-            and (is_looked_up or has_moved)
-            and len(missing) < self.missing_count
-        ):
-            nothing_carried = blank_incident(IncidentId(""), self.alarm if has_moved else self.kind, 0.0)
-            kind, stored, replayed = lookups.judge(missing, nothing_carried, self.affected)
-            if (kind, bool(stored.missed)) != (self.kind, bool(self.stored.missed)):
-                unfound, stranded = lookups.count_unfound(missing), lookups.count_stranded(missing)
-                present = Diagnosis(kind, scope, "", (), stored, replayed, unfound, stranded)
+            present = replace(present, kind=lookups.name_stale(self._failed_now))
+        elif self.alarm is Kind.UNDELIVERED and may_differ:
+            blank = blank_incident(present.id, self.alarm if has_moved else self.kind, 0.0)
+            found = lookups.describe(missing, blank, self.affected)
+            if (found.kind, bool(found.stored.missed)) != (present.kind, bool(present.stored.missed)):
+                present = replace(found, scope=scope)
         if missing and (has_moved or not present.examples):
-            present = present._replace(examples=tuple(missing)[:EXAMPLES_MAX])
+            present = replace(present, examples=tuple(missing)[:EXAMPLES_MAX])
         return present
 
 

@@ -37,9 +37,8 @@ class Escalation:
 
     def is_total(self, incident: Incident) -> bool:
         """Return True if nothing works, and a page has stated that."""
-        return min(incident.current.share, self._share or 0.0) >= NEARLY_ALL or set(
-            incident.shards
-        ) <= self._down & set(incident.down_shards)
+        is_down = set(incident.shards) <= self._down & set(incident.down_shards)
+        return is_down or min(incident.current.share, self._share or 0.0) >= NEARLY_ALL
 
     def graver(self, severity: int, after_onset_s: float, now: float) -> bool:
         """Note a failure with a higher `severity` than so far, which began so long after the onset. Return True if it pages."""
@@ -70,9 +69,8 @@ class Escalation:
         self._far_more_since = min(self._far_more_since, now) if is_far_more(share, self._share) else inf
         has_worked = max(delivered_at.values(), default=-inf) > self._paged_at
         is_total = share >= NEARLY_ALL > self._share
-        return (
-            has_worked and (is_total or now >= self._far_more_since + FAR_MORE_S) and self._page(now, share)
-        )
+        has_lasted = now >= self._far_more_since + FAR_MORE_S
+        return has_worked and (is_total or has_lasted) and self._page(now, share)
 
     def _page(self, now: float, share: float | None = None) -> bool:
         self._paged_at, self._share, self._far_more_since = now, share, inf

@@ -2,22 +2,13 @@
 
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Iterable, Mapping
+from itertools import count
+from operator import attrgetter
 from types import MappingProxyType
 
 from msgspec import Struct
-from msgspec.structs import replace
 
-from canary.events import (
-    Aspect,
-    HeartbeatId,
-    Kind,
-    Labels,
-    Live,
-    Outcome,
-    Rate,
-    Route,
-    Trial,
-)
+from canary.events import Aspect, HeartbeatId, Kind, Labels, Live, Outcome, Rate, Route, Trial
 from canary.judge.batches import Deliveries, Expected, Successes
 
 RECENT_MAX = 20_000
@@ -134,25 +125,17 @@ class _Postponed:
 
 
 class TrialHistory:
-    """The recent trials, to find out when a failure began. Each is kept at least until its result is final.
-
-    `kept` replaces `RECENT_MAX`.
-    """
+    """Keeps each trial at least until its result is final. `kept` replaces `RECENT_MAX`."""
 
     def __init__(self, kept: int | None = None) -> None:
         self._kept = kept or RECENT_MAX
-        self._heartbeats = _Memory()
-        self._trials = {aspect: _Memory() for aspect in Aspect}
-        self._numbered = 0
+        self._records = {aspect: _Memory() for aspect in Aspect}
+        self._numbers = count()
         self._postponed = {aspect: _Postponed(self._kept) for aspect in Aspect}
-        self._postponed[Aspect.ARRIVAL] = self._postponed[Aspect.LIVE]  # they share their records
-        self._deliveries = _Postponed(self._kept)
+        self._postponed[Aspect.ARRIVAL] = self._postponed[LIVE]  # they share their records
 
     def postpone(self, event: Outcome | Trial) -> None:
-        """Store a trial without processing it. Methods that read the trials process it first.
-
-        Use this while no shard fails, because the trials are needed only during a failure.
-        """
+        """Store a trial, and process it only when the trials are read. Use this while no shard fails."""
         if isinstance(event, Trial):
             self._postponed[event.aspect].add(event, 1)
         elif event.live is not EXPECTED:  # what is only expected shows nothing
@@ -161,34 +144,24 @@ class TrialHistory:
     def postpone_all(self, event: Expected | Deliveries | Successes) -> None:
         """Store several trials, as `postpone` does."""
         if isinstance(event, Deliveries):
-            self._deliveries.add(event, len(event.places))
+            self._postponed[LIVE].add(event, len(event.places))
         elif isinstance(event, Successes):
             self._postponed[event.aspect].add(event, len(event.routes))
 
     def forget(self, before_at: float) -> None:
         """Drop the trials from before this time."""
-        for postponed in (*self._postponed.values(), self._deliveries):
+        for postponed in self._postponed.values():
             postponed.forget(before_at)
-        for memory in (self._heartbeats, *self._trials.values()):
+        for memory in self._records.values():
             while memory and next(iter(memory.values())).due_at < before_at:
                 memory.popitem(last=False)
 
     def _memory(self, source: Aspect) -> _Memory:
-        # Returns the records of one type of check, with those of the postponed events.
-        memory = self._heartbeats if source is LIVE else self._trials[source]
-        if not self._postponed[source].size and not (source is LIVE and self._deliveries.size):
-            return memory
-        postponed = self._postponed[source].take()
-        if source is LIVE:
-            postponed += self._deliveries.take()
-        for event in sorted(postponed, key=lambda event: event.due_at):
-            if isinstance(event, Outcome):
-                self._add_outcome(event, memory)
-            elif source is LIVE:
-                self._add_fault(event, memory)
-            else:
-                self._add_trial(event, memory)
-        return memory
+        """Return the records of one aspect, with those of the postponed events."""
+        if self._postponed[source].size:
+            for event in sorted(self._postponed[source].take(), key=attrgetter("due_at")):
+                self._add(source, event)
+        return self._records[source]
 
     def of(self, source: Aspect) -> Iterable[TrialRecord]:
         """Return the recent trials of one aspect, oldest first."""
@@ -206,56 +179,32 @@ class TrialHistory:
                 break
         return found[::-1]
 
-    def outcome(self, event: Outcome) -> TrialChange:
-        """Store whether a heartbeat has arrived at one receiver. Returns the same as `trial`, with the aspect `Aspect.LIVE`."""
-        return self._add_outcome(event, self._memory(LIVE))
+    def add(self, event: Outcome | Trial) -> TrialChange:
+        """Store a result. That of a trial can change: a lookup that found nothing, for example, may be repeated."""
+        source = LIVE if isinstance(event, Outcome) else source_of(event.aspect)
+        self._memory(source)  # the postponed events come first
+        return self._add(source, event)
 
-    def trial(self, event: Trial) -> TrialChange:
-        """Store a trial, and return its aspect, its previous record (or None) and its new record.
+    outcome = trial = add  # the names in released versions
 
-        The result of a trial can change: a lookup that found nothing, for example, may be repeated.
-        """
-        memory = self._memory(source_of(event.aspect))
-        return (
-            self._add_fault(event, memory)
-            if event.aspect is Aspect.ARRIVAL
-            else self._add_trial(event, memory)
-        )
-
-    def _add_outcome(self, event: Outcome, memory: _Memory) -> TrialChange:
-        key = event.heartbeat, event.route
+    def _add(self, source: Aspect, event: Outcome | Trial) -> TrialChange:
+        memory = self._records[source]
+        key: _Key = event.heartbeat, event.route
+        if isinstance(event, Trial) and source is not LIVE:
+            key = _lookup_key(event, memory) if source is Aspect.LOOK else (None, next(self._numbers))
         before = memory.get(key)
         failed = before.failed if before else _NOTHING
-        after = TrialRecord(event.heartbeat, event.route, event.due_at, event.labels, event.live, failed)
-        self._keep(memory, key, after)
-        return LIVE, before, after
-
-    def _add_fault(self, event: Trial, memory: _Memory) -> TrialChange:
-        # The heartbeat may settle before or after this event. The labels of the event are the right ones: they name the session on
-        # which the heartbeat arrived.
-        key = event.heartbeat, event.route
-        before = memory.get(key)
-        record = before or TrialRecord(event.heartbeat, event.route, event.due_at, event.labels, Live.ARRIVED)
-        after = replace(record, labels=event.labels, failed=_with_failure(event, record.failed))
-        self._keep(memory, key, after)
-        return Aspect.LIVE, before, after
-
-    def _add_trial(self, event: Trial, memory: _Memory) -> TrialChange:
-        key = _lookup_key(event, memory) if event.aspect is Aspect.LOOK else self._new_key()
-        before = memory.get(key)
-        failed = _with_failure(event, before.failed if before else _NOTHING)
-        after = TrialRecord(event.heartbeat, event.route, event.due_at, event.labels, None, failed)
-        self._keep(memory, key, after)
-        return event.aspect, before, after
-
-    def _keep(self, memory: _Memory, key: _Key, record: TrialRecord) -> None:
-        memory[key] = record
+        live = before.live if before else ARRIVED if source is LIVE else None
+        if isinstance(event, Outcome):
+            live = event.live
+        elif event.failed:
+            failed = {event.failed: event.reason, **failed}
+        # The latest event has the right labels: a fault names the session on which its heartbeat arrived.
+        after = TrialRecord(event.heartbeat, event.route, event.due_at, event.labels, live, failed)
+        memory[key] = after
         while len(memory) > self._kept and next(iter(memory.values())).over:
             memory.popitem(last=False)
-
-    def _new_key(self) -> _Key:
-        self._numbered += 1
-        return None, self._numbered
+        return source, before, after
 
 
 def _lookup_key(event: Trial, lookups: _Memory) -> _Key:
@@ -269,13 +218,6 @@ def _lookup_key(event: Trial, lookups: _Memory) -> _Key:
     return event.heartbeat, number
 
 
-def _with_failure(event: Trial, failed: Mapping[Kind, str]) -> Mapping[Kind, str]:
-    return {event.failed: event.reason, **failed} if event.failed else failed
-
-
 def source_of(aspect: Aspect) -> Aspect:
-    """Return the aspect under which `TrialHistory` keeps a check.
-
-    The faults of an arrival are kept in the record of the heartbeat, under LIVE.
-    """
+    """Return the aspect under which `TrialHistory` keeps a trial. The faults of an arrival are in the record of its heartbeat."""
     return Aspect.LIVE if aspect is Aspect.ARRIVAL else aspect

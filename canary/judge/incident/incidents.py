@@ -35,7 +35,7 @@ from canary.judge.incident.cause import Fault, find_faults, may_belong
 from canary.judge.incident.claims import SAME_TIME_S
 from canary.judge.incident.course import RECOUNTED, Schedule
 from canary.judge.incident.deliveries import IncidentDeliveries
-from canary.judge.incident.history import TrialChange, TrialHistory, source_of
+from canary.judge.incident.history import TrialHistory, source_of
 from canary.judge.incident.lookups import LookupResults
 from canary.judge.incident.nodes import Nodes, unreached_nodes
 from canary.judge.incident.open_incident import OpenIncident
@@ -70,7 +70,6 @@ REFIRE_S = 1800.0
 
 HOLD_DOUBLINGS_MAX = 5
 """Limit of these doublings: 32 times the usual time. So a shard that keeps failing and recovering pages once, not each time."""
-
 
 KEPT_S, KEPT_PERIODS = 6 * 3600.0, 500
 """Trials, lookups and deploys are forgotten after the longer of these two times. No alarm looks back further for its onset."""
@@ -143,9 +142,7 @@ class Incidents:
             if isinstance(event, Trial) and self._proves_nothing(event):
                 return []
             if self._open:
-                self._note(
-                    self._history.outcome(event) if isinstance(event, Outcome) else self._history.trial(event)
-                )
+                self._note(event)
             else:
                 self._history.postpone(event)
         elif isinstance(event, Settled):
@@ -177,18 +174,12 @@ class Incidents:
         """Process a batch, as `observe` does for each of its events."""
         if not self._open:
             self._history.postpone_all(event)
-        elif isinstance(event, Successes):
-            for trial in event.events():
-                self._note(self._history.trial(trial))
         else:
-            for outcome in event.outcomes():
-                self._note(self._history.outcome(outcome))
+            for one in event.events() if isinstance(event, Successes) else event.outcomes():
+                self._note(one)
 
     def advance(self, now: float) -> list[IncidentChanged]:
-        """Evaluate the open incidents, and return an event for each one that opens, changes or ends.
-
-        Before `next_deadline` the result is empty.
-        """
+        """Return an event for each incident that opens, changes or ends. Before `next_deadline` there is none."""
         if now >= self._forget_at:
             self._forget(now)
         if not self._open or now < self._evaluated_at + EVALUATE_S:
@@ -199,10 +190,7 @@ class Incidents:
         return changes
 
     def recount(self, now: float) -> list[IncidentChanged]:
-        """Return an update with the reason `RECOUNTED` for each open incident whose reported evidence is outdated.
-
-        Call it after `advance`.
-        """
+        """After `advance`, return an update with the reason `RECOUNTED` for each incident whose reported evidence is outdated."""
         return [
             self._report(current, Change.UPDATED, RECOUNTED, now)
             for current in self._open
@@ -210,10 +198,7 @@ class Incidents:
         ]
 
     def next_deadline(self) -> float | None:
-        """Return the time at which `advance`, which updates the open incidents, must be called next.
-
-        The result is None if no incident is open.
-        """
+        """Return when to call `advance` next, or None if no incident is open."""
         return self._evaluated_at + EVALUATE_S if self._open else None
 
     @property
@@ -241,7 +226,8 @@ class Incidents:
         if not self._open:  # an open incident counts the lookups of all its heartbeats
             self._lookups.forget(before_at)
 
-    def _note(self, step: TrialChange) -> None:
+    def _note(self, event: Outcome | Trial) -> None:
+        step = self._history.add(event)
         for current in self._open:
             current.note(step)
 
@@ -339,7 +325,7 @@ class Incidents:
         if not incident.is_failing or incident.last_failure_wall is None or self._deliveries.are_separate:
             return False
         last_at, paging = incident.last_failure_wall - self._wall_offset_s, self.paging
-        named = {name for rule in incident.scope.rules for name, _ in rule.conjunctions[0]}
+        named = {name for place in incident.scope.places for name, _ in place}
         # A session returns within a period after its last failure, and gets its first heartbeat within another.
         tested_s = inf if named & {"sender", "receiver"} else 2 * self._schedule.period_s + OVERTAKEN_S
         if now < last_at + min(tested_s, MOVED_S):

@@ -1,21 +1,12 @@
 """Names the failure of missing heartbeats by the results of their lookups in the store and in the replay."""
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-from canary.events import (
-    FAILED,
-    HeartbeatId,
-    Incident,
-    Kind,
-    Looked,
-    Oracle,
-    Rate,
-    Route,
-    Settled,
-    Verdict,
-)
+from msgspec.structs import replace
+
+from canary.events import FAILED, HeartbeatId, Incident, Kind, Looked, Oracle, Rate, Route, Settled, Verdict
 from canary.judge.incident.history import TrialRecord
 
 MISSING_MAX = 10_000
@@ -23,7 +14,6 @@ MISSING_MAX = 10_000
 
 LASTING_S = 30
 """A kind of failure that has lasted so long is not brief, however long the incident has lasted."""
-
 
 _Name = TypeVar("_Name")
 _Value = TypeVar("_Value")
@@ -62,14 +52,7 @@ class LookupResults:
         elif event.found is False and event.oracle is Oracle.STORED:
             _remember(self.unfound, event.heartbeat, None)
 
-    def count_unfound(self, missing: Iterable[HeartbeatId]) -> int:
-        return sum(one in self.unfound and (one, Oracle.STORED) not in self.answers for one in missing)
-
-    def count_stranded(self, missing: Iterable[HeartbeatId]) -> int:
-        return sum(heartbeat in self.stranded for heartbeat in missing)
-
     def answer(self, heartbeat: HeartbeatId, oracle: Oracle, found: bool) -> None:
-        """Record whether a lookup in `oracle` found the heartbeat."""
         _remember(self.answers, (heartbeat, oracle), found)
 
     def settle(self, event: Settled) -> None:
@@ -83,20 +66,24 @@ class LookupResults:
         if event.replayed is not None:
             self.answer(event.heartbeat, Oracle.REPLAYED, event.replayed)
 
+    def describe(
+        self, missing: Collection[HeartbeatId], carried: Incident, routes: Collection[Route]
+    ) -> Incident:
+        """Return `carried` with the kind that `judge` finds, and with all counts of lookups."""
+        kind, stored, replayed = self.judge(missing, carried, routes)
+        unfound = sum(one in self.unfound and (one, Oracle.STORED) not in self.answers for one in missing)
+        stranded = carried.stranded + sum(one in self.stranded for one in missing)
+        return replace(
+            carried, kind=kind, stored=stored, replayed=replayed, unfound=unfound, stranded=stranded
+        )
+
     def judge(
-        self,
-        missing: Mapping[HeartbeatId, int],
-        carried: Incident,
-        routes: Collection[Route] | None = None,
+        self, missing: Collection[HeartbeatId], carried: Incident, routes: Collection[Route] | None = None
     ) -> tuple[Kind, Rate, Rate]:
-        """Return why the `missing` heartbeats did not arrive, by the majority of their lookups.
+        """Return why the `missing` heartbeats did not arrive, by most of their lookups, and how many the store and the replay lack.
 
-        The result is the kind of failure, how many of those looked up are not in the store, and the same for the replay.
-
-        Args:
-            carried: the incident as it was recorded before an interruption, possibly by an earlier run. Its numbers of lookups
-                are added to the new ones, and its kind is returned if nothing is known.
-            routes: the routes whose results count, or None for all.
+        The lookups of `carried`, the record of an earlier run, are added, and its kind is returned if nothing is known. Only the
+        verdicts of `routes` count, if they are given.
         """
         stored = self._absent(missing, Oracle.STORED, carried.stored)
         replayed = self._absent(missing, Oracle.REPLAYED, carried.replayed)
@@ -130,10 +117,8 @@ class LookupResults:
             return Kind.UNREPLAYED  # a client that reconnects now misses them, and the history has them
         return Kind.LOST if any(Kind.LOST in trial.failed for trial in trials) else Kind.STALE
 
-    def _absent(self, missing: Mapping[HeartbeatId, int], oracle: Oracle, carried: Rate) -> Rate:
-        answers = [
-            self.answers[heartbeat, oracle] for heartbeat in missing if (heartbeat, oracle) in self.answers
-        ]
+    def _absent(self, missing: Collection[HeartbeatId], oracle: Oracle, carried: Rate) -> Rate:
+        answers = [self.answers[one, oracle] for one in missing if (one, oracle) in self.answers]
         return Rate(carried.missed + answers.count(False), carried.total + len(answers))
 
 

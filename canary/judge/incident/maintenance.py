@@ -1,11 +1,7 @@
 """Decides whether people are alerted about an incident, or whether maintenance holds the alert back.
 
-During a maintenance window (a period of planned work) the judge works as always: incidents open, change and are
-recorded. Only the alerts about the shards of the window wait. An incident that still fails after the window is
-reported then. One whose failures all lie within it causes no alert.
-
-The decision is stored in the incident itself (`Incident.maintenance`), so that every output and a restarted agent find
-it there. This module is pure: it gets the windows and the time as arguments.
+The judge works as always during a maintenance window. Only the alerts about its shards wait: an incident that still fails afterwards is
+reported then. The decision is stored in `Incident.maintenance`, where every output and a restarted agent find it.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -51,13 +47,8 @@ def coming_windows(
 
 def _windows_of(recurring: RecurringMaintenance, now_wall: float) -> Iterator[MaintenanceWindow]:
     for begin in begins(recurring, now_wall):
-        yield MaintenanceWindow(
-            f"{recurring.name}-{begin:%Y%m%d}",
-            begin.timestamp(),
-            begin.timestamp() + recurring.duration_s,
-            recurring.shards,
-            recurring.why,
-        )
+        name, wall = f"{recurring.name}-{begin:%Y%m%d}", begin.timestamp()
+        yield MaintenanceWindow(name, wall, wall + recurring.duration_s, recurring.shards, recurring.why)
 
 
 class CurrentMaintenance(dict[str, MaintenanceWindow]):
@@ -80,16 +71,10 @@ class CurrentMaintenance(dict[str, MaintenanceWindow]):
 
 
 class AlertHold:
-    """Decides for each change of an incident whether an alert is sent or held back because of maintenance.
-
-    Pass each `MaintenanceChanged` event to `observe`, and each change of an incident to `mark`, which adds the decision
-    to it. Call `advance` at the time that `next_deadline` returns, to get the alerts that need not be held back any
-    longer.
-    """
+    """Pass each `MaintenanceChanged` event to `observe` and each change of an incident to `mark`. Call `advance` at `next_deadline`."""
 
     def __init__(self, carried: Sequence[Incident], wall_offset_s: float) -> None:
-        # `carried` are the incidents that an earlier run left open. `wall_offset_s` is Unix time minus monotonic time, in
-        # seconds.
+        # `carried` are the incidents that an earlier run left open.
         self._windows = CurrentMaintenance()
         self._ended: list[MaintenanceChanged] = []
         """The latest ends of windows."""
@@ -124,11 +109,7 @@ class AlertHold:
         return windows.reason(incident.shards)
 
     def mark(self, changed: IncidentChanged) -> IncidentChanged:
-        """Decide whether an alert about an incident is sent or held back. Return a copy of `changed` with the decision.
-
-        If the alert is held back because of maintenance, the incident's field `maintenance` has the reason. Otherwise
-        this field is empty, and `paged_wall` is the Unix time of the first alert about the incident.
-        """
+        """Return `changed` with the fields `maintenance` and `paged_wall` of its incident set."""
         incident = changed.incident
         before = self._open.pop(incident.id, None)
         paged_wall = before.alerted_wall if before else None
@@ -145,10 +126,7 @@ class AlertHold:
         return replace(changed, incident=incident)
 
     def advance(self, now: float) -> list[IncidentChanged]:
-        """Return an event for each open incident whose alert is now due, because its maintenance has ended.
-
-        `now` is in monotonic seconds.
-        """
+        """Return an event for each open incident whose alert is now due, because its maintenance has ended."""
         if self._check_at is None or now < self._check_at:
             return []
         self._check_at = None
@@ -156,8 +134,5 @@ class AlertHold:
         return [self.mark(IncidentChanged(incident, Change.UPDATED, ENDED, now)) for incident in due]
 
     def next_deadline(self) -> float | None:
-        """Return the time at which `advance` must be called, because alerts that were held back may then be due.
-
-        The time is in monotonic seconds. The result is None if no call is needed.
-        """
+        """Return when to call `advance` next, or None if no call is needed."""
         return self._check_at

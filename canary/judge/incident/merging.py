@@ -7,24 +7,12 @@ time are never merged, because that agent had the evidence to separate them.
 
 from collections.abc import Callable, Iterable, Iterator, Sequence, Set
 from itertools import product, starmap, zip_longest
-from math import inf
 from typing import TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from canary.events import (
-    GRAVITY,
-    Conjunction,
-    Deploy,
-    FailingUsers,
-    Incident,
-    IncidentId,
-    Outage,
-    Rate,
-    Rule,
-    Scope,
-)
+from canary.events import GRAVITY, Conjunction, Deploy, Incident, IncidentId, Outage, Rate, Rule, Scope
 from canary.judge.incident.cause import have_one_cause
 from canary.judge.incident.claims import PROPERTIES
 from canary.judge.incident.course import with_course
@@ -62,13 +50,12 @@ def merge_incidents(records: Iterable[AgentIncident]) -> list[MergedIncident]:
 
     If an agent has several records of one incident, such as from a journal and its backup, the latest one counts.
     """
+    latest = {(one.agent, one.incident.id): one for one in sorted(records, key=_progress)}
     groups: list[list[AgentIncident]] = []
     current: list[list[AgentIncident]] = []
-    for record in sorted(
-        _latest(records), key=lambda record: (record.incident.onset_wall, record.incident.id)
-    ):
+    for record in sorted(latest.values(), key=lambda one: (one.incident.onset_wall, one.incident.id)):
         # The records come in the order of their onsets, so a group that has ended gets no further ones.
-        current = [group for group in current if _end_of(group) >= record.incident.onset_wall]
+        current = [group for group in current if any(_overlap(record, one) for one in group)]
         fitting = [group for group in current if _belongs(record, group)]
         if fitting:
             max(fitting, key=lambda group: _likeness(record, group)).append(record)
@@ -78,39 +65,22 @@ def merge_incidents(records: Iterable[AgentIncident]) -> list[MergedIncident]:
     return list(_merged(groups))
 
 
-def _latest(records: Iterable[AgentIncident]) -> Iterable[AgentIncident]:
-    latest: dict[tuple[str, IncidentId], AgentIncident] = {}
-    for record in records:
-        key = record.agent, record.incident.id
-        if key not in latest or _age(record.incident) > _age(latest[key].incident):
-            latest[key] = record
-    return latest.values()
-
-
-def _age(incident: Incident) -> tuple[bool, float]:
-    return incident.resolved_wall is not None, incident.counted_wall
+def _progress(record: AgentIncident) -> tuple[bool, float]:
+    return record.incident.resolved_wall is not None, record.incident.counted_wall
 
 
 # --- one cause or two ------------------------------------------------------------------------------------------------
 
 
-def _end_of(group: Sequence[AgentIncident]) -> float:
-    return max(_end_wall(record.incident) for record in group)
-
-
-def _end_wall(incident: Incident) -> float:
-    return inf if incident.resolved_wall is None else incident.resolved_wall
-
-
-def _overlap(one: Incident, other: Incident) -> bool:
-    return one.onset_wall <= _end_wall(other) and other.onset_wall <= _end_wall(one)
+def _overlap(later: AgentIncident, earlier: AgentIncident) -> bool:
+    end_wall = earlier.incident.resolved_wall
+    return end_wall is None or later.incident.onset_wall <= end_wall
 
 
 def _belongs(record: AgentIncident, group: Sequence[AgentIncident]) -> bool:
-    near = [other for other in group if _overlap(record.incident, other.incident)]
-    return all(other.agent != record.agent for other in near) and any(
-        are_one_incident(record.incident, other.incident) for other in near
-    )
+    near = [other for other in group if _overlap(record, other)]
+    is_of_new_agent = all(other.agent != record.agent for other in near)
+    return is_of_new_agent and any(are_one_incident(record.incident, other.incident) for other in near)
 
 
 def _likeness(record: AgentIncident, group: Sequence[AgentIncident]) -> tuple[bool, bool, bool, float]:
@@ -180,22 +150,16 @@ def _escalations(records: Sequence[Incident]) -> int:
     # An agent that sees only the graver of two failures has no escalation in its own record.
     first = min(records, key=lambda record: record.onset_wall)
     later = [record for record in records if record.onset_wall > first.onset_wall + LATER_S]
-    has_graver = not first.is_ticket and any(
-        one.severity > first.severity and not one.is_ticket for one in later
-    )
-    return max(first.escalations + has_graver, *(record.escalations for record in records))
+    has_graver = any(one.severity > first.severity and not one.is_ticket for one in later)
+    own = first.escalations + (has_graver and not first.is_ticket)
+    return max(own, *(record.escalations for record in records))
 
 
 def _worst(records: Sequence[Incident]) -> Rate:
     if not any(record.worst.total for record in records):
         return Rate(0, 0)
     worst = _mean_share([record.worst if record.worst.total else record.deliveries for record in records])
-    return max(worst, _sum(record.deliveries for record in records), key=lambda rate: rate.share)
-
-
-def _users(records: Sequence[Incident]) -> FailingUsers | None:
-    found = [record.users for record in records if record.users]
-    return max(found, key=lambda users: len(users.names), default=None)
+    return max(worst, Rate.sum_of(record.deliveries for record in records), key=lambda rate: rate.share)
 
 
 def _of_one_function(incidents: Sequence[Incident]) -> Incident:
@@ -205,6 +169,7 @@ def _of_one_function(incidents: Sequence[Incident]) -> Incident:
     gravest = min(described, key=lambda one: (not one.down_shards, GRAVITY.index(one.kind)))
     # Rates of different kinds count different things, such as deliveries and sessions.
     alike = [incident for incident in described if incident.kind is gravest.kind]
+    users = [incident.users for incident in described if incident.users]
     kinds = {kind for incident in described for kind in (incident.kind, *incident.also)}
     return replace(
         with_course(gravest, incidents),
@@ -219,12 +184,12 @@ def _of_one_function(incidents: Sequence[Incident]) -> Incident:
         reason=next((incident.reason for incident in (gravest, *described) if incident.reason), ""),
         counted_wall=min(incident.counted_wall for incident in alike),
         is_ticket=all(incident.is_ticket for incident in incidents),
-        deliveries=_sum(incident.deliveries for incident in incidents),
+        deliveries=Rate.sum_of(incident.deliveries for incident in incidents),
         current=_mean_share([incident.current for incident in incidents]),
         cleared_builds=_union(incidents, lambda incident: incident.cleared_builds),
         withdrawn_builds=_union(incidents, lambda incident: incident.withdrawn_builds),
         worst=_worst(incidents),
-        users=_users(described),
+        users=max(users, key=lambda one: len(one.names), default=None),
         late_s=max(incident.late_s or 0.0 for incident in incidents) or None,
         unfound=max(incident.unfound for incident in alike),
         stranded=max(incident.stranded for incident in alike),
@@ -244,9 +209,8 @@ def _first_deploys(incidents: Sequence[Incident]) -> tuple[Deploy, ...]:
 def _common_outages(incidents: Sequence[Incident]) -> tuple[Outage, ...]:
     # A node that one agent reaches is not down, so the smallest outage of each shard counts.
     smallest: dict[str, Outage] = {}
-    for outage in sorted(
-        _union(incidents, lambda one: one.outages), key=lambda one: (one.is_total, len(one.down))
-    ):
+    outages = _union(incidents, lambda incident: incident.outages)
+    for outage in sorted(outages, key=lambda one: (one.is_total, len(one.down))):
         smallest.setdefault(outage.shard, outage)
     return tuple(smallest.values())
 
@@ -261,10 +225,7 @@ def _in_turn(lists: Sequence[Sequence[T]]) -> tuple[T, ...]:
 
 
 def _scope(scopes: Sequence[Scope]) -> Scope:
-    """Merge the descriptions of several agents that say which messages fail, and add up their failure rates.
-
-    A description has conditions, such as `sender.node=us-1`, with a failure rate for each. Equal conditions are merged.
-    """
+    """Merge the rules of several agents that have a conjunction in common, and add up their failure rates."""
     rules: list[Rule] = []
     for rule in (rule for scope in scopes for rule in scope.rules):
         for number, known in enumerate(rules):
@@ -272,7 +233,7 @@ def _scope(scopes: Sequence[Scope]) -> Scope:
             if common:
                 rules[number] = Rule(
                     common,
-                    _sum([known.inside, rule.inside]),
+                    Rate.sum_of([known.inside, rule.inside]),
                     node_names(known.sender_nodes + rule.sender_nodes),
                     node_names(known.receiver_nodes + rule.receiver_nodes),
                 )
@@ -281,8 +242,8 @@ def _scope(scopes: Sequence[Scope]) -> Scope:
             rules.append(rule)
     # All agents test all kinds of messages. If only one has found a kind that is spared, that was chance.
     places = {words for rule in rules for words in rule.conjunctions if words}
-    rules = [rule for rule in rules if not _has_properties_within(rule.conjunctions[0], places)]
-    return Scope(tuple(rules), _sum(scope.outside for scope in scopes))
+    scope = Scope(tuple(rules), Rate.sum_of(scope.outside for scope in scopes))
+    return scope.only(lambda rule: not _has_properties_within(rule.conjunctions[0], places))
 
 
 def _has_properties_within(words: Conjunction, places: Set[Conjunction]) -> bool:
@@ -295,8 +256,3 @@ def _mean_share(rates: Sequence[Rate]) -> Rate:
     known = [rate for rate in rates if rate.total]
     total = max((rate.total for rate in known), default=0)
     return Rate(round(sum(rate.share for rate in known) * total), total * len(known))
-
-
-def _sum(rates: Iterable[Rate]) -> Rate:
-    listed = list(rates)
-    return Rate(sum(rate.missed for rate in listed), sum(rate.total for rate in listed))

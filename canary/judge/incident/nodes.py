@@ -137,15 +137,12 @@ class Nodes:
 
     def outages(self, shards: Collection[str], now: float) -> tuple[Outage, ...]:
         """Return the nodes that are down now, for each of these shards that has any."""
-        outages = [self._outage(shard, now) for shard in shards]
-        return tuple(outage for outage in outages if outage is not None)
+        return tuple(outage for shard in shards if (outage := self._outage(shard, now)))
 
     def last_detached_at(self, shards: Collection[str]) -> float:
         """Return when the last canary that has no session on these shards lost it, or -inf if all have one."""
-        return max(
-            (at for name, at in self._detached_at.items() if self._canaries[name].shard in shards),
-            default=-inf,
-        )
+        lost_at = (at for name, at in self._detached_at.items() if self._canaries[name].shard in shards)
+        return max(lost_at, default=-inf)
 
     def absent(self, shards: Collection[str], since_at: float) -> set[CanaryName]:
         """Return the canaries of these shards that have no session, unless they had none at `since_at` already."""
@@ -167,19 +164,14 @@ class Nodes:
 
     def _outage(self, shard: str, now: float) -> Outage | None:
         # All nodes without a name count as one, whose name is empty.
-        up, long_detached, named = set[str](), set[str](), set[str]()
-        for name, canary in self._canaries.items():
-            if canary.shard != shard:
-                continue
-            node = self._node_of[name]
-            if node:
-                named.add(node)
-            if name not in self._detached_at:
-                up.add(node)
-            elif self._detached_at[name] <= now - self._down_s:
-                long_detached.add(node)
-        if long_detached <= up:
+        node_of = {name: self._node_of[name] for name, one in self._canaries.items() if one.shard == shard}
+        up = {node for name, node in node_of.items() if name not in self._detached_at}
+        long_lost = {
+            node for name, node in node_of.items() if self._detached_at.get(name, inf) <= now - self._down_s
+        }
+        if long_lost <= up:
             return None
+        named = set(node_of.values()) - {""}
         # Nodes that fail together lose their sessions some seconds apart, so one lasting loss confirms the others.
         down = named - up
         if up and not down:
@@ -212,12 +204,7 @@ def _further_deploys(
     # The last deploy of each node that has replaced a suspected build by a new one, and has not ended the failure. Such a build may
     # have the same fault or a worse one. Only the return to an earlier build shows that the deploys were not the cause.
     earlier = {deploy.was for deploy in first.values()}
-    proven = {
-        build
-        for rule in incident.scope.rules
-        for build in rule.builds
-        if rule.inside.missed >= PROVEN_FAILURES
-    }
+    proven = incident.scope.only(lambda rule: rule.inside.missed >= PROVEN_FAILURES).builds
     further = {}
     for deploy in known:
         before = first.get((deploy.shard, deploy.node))
@@ -230,8 +217,7 @@ def _further_deploys(
 
 def _suspect_builds(incident: Incident, before_onset: Collection[Deploy]) -> set[str]:
     # The builds that the scope names, unless they were replaced before the onset, and the build that was deployed last before it.
-    builds = {build for rule in incident.scope.rules for build in rule.builds}
-    builds -= {deploy.was for deploy in before_onset}
+    builds = set(incident.scope.builds) - {deploy.was for deploy in before_onset}
     if before_onset:
         builds.add(max(before_onset, key=attrgetter("wall")).build)
     return builds

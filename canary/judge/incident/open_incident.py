@@ -2,7 +2,7 @@
 
 import dataclasses
 from collections import deque
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from math import inf
 
 from msgspec.structs import replace
@@ -19,7 +19,6 @@ from canary.events import (
     Incident,
     IncidentId,
     Kind,
-    Labels,
     Outage,
     Rate,
     Rule,
@@ -39,14 +38,14 @@ from canary.judge.incident.cause import (
 )
 from canary.judge.incident.claims import SAME_TIME_S
 from canary.judge.incident.course import RECOVERING, RELAPSE, Course, Ending, Schedule, recount_s
-from canary.judge.incident.diagnosis import DiagnosedSymptom, Diagnosis
+from canary.judge.incident.diagnosis import DiagnosedSymptom
 from canary.judge.incident.episodes import Episodes, is_brief
 from canary.judge.incident.escalation import LATER_S, NEARLY_ALL, Escalation
 from canary.judge.incident.history import ARRIVED, TrialChange, TrialHistory, TrialRecord
 from canary.judge.incident.lookups import LASTING_S, LookupResults
 from canary.judge.incident.plain import blank_incident, with_alarm
 from canary.judge.incident.recovery import STOPPED_S
-from canary.judge.incident.scope import RuleSet, add_region, covers, matches, remove_region, rule_set, spell
+from canary.judge.incident.scope import RuleSet, add_region, covers, outside, remove_region, rule_set, spell
 from canary.judge.incident.symptom import OVERTAKEN_S, Claim, Symptom
 
 CELLS_PER_S = 500
@@ -113,6 +112,8 @@ class OpenIncident:
         self._silent_at = -inf
         """When a shard last stopped to deliver anything. Single routes need several periods to show such a change."""
         self._endings: dict[Kind, Ending] = {}
+        self._newest_at = -inf
+        """When the last failure among them was due."""
         self._named_after: DiagnosedSymptom | None = None
         """The symptom that describes the whole time of the incident."""
         self._cause: Fault | None = None
@@ -133,22 +134,15 @@ class OpenIncident:
                 incident,
                 scope=remove_region(incident.scope, region_of),
                 earlier=tuple(remove_region(scope, region_of) for scope in incident.earlier),
+                unfound=0,  # their lookups have ended with that run
             )
             self.symptoms[source] = DiagnosedSymptom(source, detection, -inf, found)
             self._own_rules[source] = list(found.scope.rules)
 
     def join(
-        self,
-        alarm: Alarm,
-        since: float,
-        past: Sequence[TrialRecord],
-        incidents: Sequence["OpenIncident"],
+        self, alarm: Alarm, since: float, past: Sequence[TrialRecord], incidents: Sequence["OpenIncident"]
     ) -> None:
-        """Add an alarm to the incident.
-
-        `past` are the recent checks. Those that were due at `since` or later are counted, unless another of the open
-        `incidents` has them.
-        """
+        """Add an alarm. The recent trials in `past` count from `since` on, unless another of the open `incidents` has them."""
         symptom = self.symptoms.get(alarm.kind)
         if symptom is None:
             blank = blank_incident(self.incident.id, alarm.kind, self.incident.opened_wall)
@@ -201,10 +195,8 @@ class OpenIncident:
         """
         if Kind.DETACHED not in self._endings:
             return
-        steady_at = STEADY_S + (
-            down_since_at if _extent(outages) > _extent(self._outages) else self._outages_seen_at
-        )
-        if self._outages and outages not in ((), self._outages) and now < steady_at:
+        changed_at = down_since_at if _extent(outages) > _extent(self._outages) else self._outages_seen_at
+        if self._outages and outages not in ((), self._outages) and now < changed_at + STEADY_S:
             return  # a further node may only be restarting, and canaries return to a repaired chat one by one
         if outages:
             if self._outages and outages != self._outages:
@@ -212,10 +204,7 @@ class OpenIncident:
             self.symptoms[Kind.DETACHED].include_nodes(_down_nodes(outages))
             self._outages, self._outages_seen_at, self._down_since_at = outages, now, down_since_at
             self._worst_outages = max(self._worst_outages, outages, key=_extent)
-        elif (
-            max(one.last_failure_at for one in self._endings.values())
-            > self._outages_seen_at + self._period_s
-        ):
+        elif self._newest_at > self._outages_seen_at + self._period_s:
             self._outages = ()  # the nodes are back, so they do not explain what has failed since
 
     def is_outdated(self, wall: float) -> bool:
@@ -249,8 +238,8 @@ class OpenIncident:
         before, cleared = self.incident.recovering, self.incident.cleared_builds
         withdrawn, had_paused = self.incident.withdrawn_builds, self.incident.has_paused
         self._endings = {kind: symptom.ending(now) for kind, symptom in self.symptoms.items()}
-        last_at = max(one.last_failure_at for one in self._endings.values())
-        if self._outages and last_at - self._period_s < self._outages_seen_at < now - 2 * STOPPED_S:
+        self._newest_at = max(one.last_failure_at for one in self._endings.values())
+        if self._outages and self._newest_at - self._period_s < self._outages_seen_at < now - 2 * STOPPED_S:
             is_unseen = True  # the nodes that were down have had sessions since
         endings = [one._replace(is_awaited=one.is_awaited or is_doubtful) for one in self._endings.values()]
         self.incident = self._course.follow(self.incident, endings, now, self._hold_s, gone_builds, is_unseen)
@@ -367,25 +356,15 @@ class OpenIncident:
         is_news = before.is_failing or not self.reported.is_failing
         return list(self._changes(before, leader, silence)) if is_news else []
 
-    def _without_returned_nodes(self, diagnosis: Diagnosis) -> Diagnosis:
+    def _without_returned_nodes(self, failure: Incident) -> Incident:
         # A node counts as down before its sessions have failed trials. Until then, the scope is that of the node that was down before.
         returned = _down_nodes(self._worst_outages) - _down_nodes(self._outages)
-        rules = [
-            one
-            for one in diagnosis.scope.rules
-            if not one.receiver_nodes or set(one.receiver_nodes) - returned
-        ]
-        return diagnosis._replace(scope=replace(diagnosis.scope, rules=tuple(rules)))
+        scope = failure.scope.only(lambda one: not one.receiver_nodes or set(one.receiver_nodes) - returned)
+        return replace(failure, scope=scope)
 
     def _present(self) -> list[DiagnosedSymptom]:
-        if not self.incident.is_failing:
-            return []
-        newest_at = max(self._endings[kind].last_failure_at for kind in self.symptoms)
-        return [
-            one
-            for kind, one in self.symptoms.items()
-            if self._course.is_present(self._endings[kind], newest_at)
-        ]
+        endings = self._endings.items() if self.incident.is_failing else ()
+        return [self.symptoms[kind] for kind, one in endings if self._course.is_present(one, self._newest_at)]
 
     def _own(self, symptoms: list[DiagnosedSymptom]) -> list[DiagnosedSymptom]:
         # A symptom that seems to have another cause is only listed.
@@ -396,14 +375,7 @@ class OpenIncident:
             return self.symptoms[Kind.DETACHED]
         own = [one for one in present if _stops_all_sends(one.present)] or self._own(present)
         steady = [one for one in own if self._lasted_s(one) >= STEADY_S]
-        return min(
-            steady or own,
-            key=lambda one: (
-                -severity_of(one.present.kind),
-                GRAVITY.index(one.present.kind),
-                _evidence_rank(one),
-            ),
-        )
+        return min(steady or own, key=_rank)
 
     def _gravest(self, symptoms: Sequence[DiagnosedSymptom]) -> DiagnosedSymptom:
         # A brief symptom does not take the name from another one, and does not lose it either.
@@ -412,9 +384,8 @@ class OpenIncident:
         return min(lasting or symptoms, key=lambda one: (GRAVITY.index(one.kind), not one.past.scope.rules))
 
     def _lasted_s(self, symptom: Symptom) -> float:
-        return self._last_wall(symptom) - max(
-            symptom.onset_at + self._wall_offset_s, self.incident.onset_wall
-        )
+        onset_wall = max(symptom.onset_at + self._wall_offset_s, self.incident.onset_wall)
+        return self._last_wall(symptom) - onset_wall
 
     def _last_wall(self, symptom: Symptom) -> float:
         last_at = self._endings[symptom.alarm].last_failure_at
@@ -436,14 +407,13 @@ class OpenIncident:
         begin_wall = self._down_since_at + self._wall_offset_s if down else self._begin_wall(symptom)
         begin_wall = max(begin_wall, self.incident.onset_wall)
         last_wall = max(last_wall, begin_wall)
-        places = tuple(rule.conjunctions[0] for rule in present.scope.rules)
-        return Episode(present.kind, begin_wall, last_wall, True, places, present.reason, down)
+        return Episode(present.kind, begin_wall, last_wall, True, present.scope.places, present.reason, down)
 
     def _changes(self, before: Incident, gravest: Symptom, silence: Symptom | None) -> Iterator[str]:
         after = self.incident
         has_moved = _places(before) != _places(after) or before.earlier != after.earlier
         if has_moved and after.scope.rules:
-            yield "the failure is " + ", and ".join(spell(rule.conjunctions[0]) for rule in after.scope.rules)
+            yield "the failure is " + ", and ".join(map(spell, after.scope.places))
         if before.kind != after.kind:
             yield f"{after.kind.value}, so far {before.kind.value}: {gravest.evidence()}"
         elif (
@@ -463,19 +433,16 @@ class OpenIncident:
     # --- the cause
 
     def places(self, kind: Kind) -> tuple[Conjunction, ...]:
-        """Return the places where this kind of failure occurs, such as `sender.node=us-1`.
-
-        A place can consist of several conditions, which must all be true.
-        """
+        """Return the places where this kind of failure occurs, such as `sender.node=us-1`."""
         found = [rule.conjunctions[0] for rule in self._own_rules.get(kind, ())]
         return tuple(dict.fromkeys([*found, *sorted(self._taken_over.get(kind, ()))]))
 
     def has_cause_of(self, fault: Fault) -> bool:
         """Return True if `fault` probably has the same cause as this incident, such as the same broken node."""
-        known = [self._cause] if self._cause else []
-        if known and self._has_replaced(known[0], fault):
-            return True
-        return any(have_one_cause(own, fault) for own in (*known, *self._like_it.values()))
+        if self._cause is None:
+            return False
+        known = self._cause, *self._like_it.values()
+        return self._has_replaced(self._cause, fault) or any(have_one_cause(own, fault) for own in known)
 
     def _has_replaced(self, cause: Fault, fault: Fault) -> bool:
         # A failure that takes the place of the cause on its nodes continues the incident: a fix that fails in another way, or a node
@@ -502,32 +469,24 @@ class OpenIncident:
         ]
         if not faults:
             return
-        last = self._cause
-        if last is None:
-            self._cause = faults[0]
-        else:
+        if last := self._cause:
             self._cause = max(faults, key=lambda fault: (share_a_place(last, fault), fault.kind is last.kind))
-        own = [self._cause, *self._like_it.values()]
-        self._own_rules = {
-            kind: [
-                fault.rule
-                for fault in faults
-                if fault.kind is kind
-                and (
-                    fault is self._cause
-                    or self._has_replaced(self._cause, fault)
-                    or any(share_a_place(known, fault) for known in own)
-                    or not self._carried_places.isdisjoint(fault.rule.conjunctions)
-                )
-            ]
-            for kind in self.symptoms
-        }
+        else:
+            self._cause = faults[0]
+        self._own_rules = {}
+        for fault in faults:
+            if (
+                fault is self._cause
+                or self._has_replaced(self._cause, fault)
+                or any(share_a_place(known, fault) for known in (self._cause, *self._like_it.values()))
+                or not self._carried_places.isdisjoint(fault.rule.conjunctions)
+            ):
+                self._own_rules.setdefault(fault.kind, []).append(fault.rule)
 
     def other_faults(self, history: TrialHistory, now: float, proof: float) -> list[Fault]:
         """Return the faults in `history` that were counted in this incident, but certainly have another cause.
 
-        `proof` is the evidence needed for each fault: the natural logarithm of the likelihood ratio of failure to normal
-        operation.
+        `proof` is the `Fault.evidence` that each needs.
         """
         if self.incident.escalations and self._escalation.is_total(self.incident):
             return []  # it has paged for this already
@@ -564,34 +523,32 @@ class OpenIncident:
             return []
         recent = history.since(symptom.source, now - RECENT_S)
         # Mostly there are none, and then only the failed trials need a look.
-        failed = [
-            trial for trial in recent if (trial.live is not ARRIVED or trial.failed) and trial.shows(kind)
-        ]
-        foreign = _outside(own, failed)
-        if not foreign or not any(trial.labels in foreign and symptom.is_counted(trial) for trial in failed):
+        failed = [one for one in recent if (one.live is not ARRIVED or one.failed) and one.shows(kind)]
+        foreign = outside(own, {trial.labels for trial in failed})
+        if not any(trial.labels in foreign and symptom.is_counted(trial) for trial in failed):
             return []
-        inside, outside = list[TrialRecord](), list[TrialRecord]()
-        foreign = _outside(own, recent)
+        inside, elsewhere = list[TrialRecord](), list[TrialRecord]()
+        foreign = outside(own, {trial.labels for trial in recent})
         for trial in filter(symptom.is_counted, recent):
-            (outside if trial.labels in foreign else inside).append(trial)
+            (elsewhere if trial.labels in foreign else inside).append(trial)
         if self._cause and self._cause.kind is kind:
             # So far the error texts of all faults were counted together.
             self._cause = dataclasses.replace(self._cause, reason=usual_reason(kind, inside))
         results = [result for trial in inside if (result := trial.shows(kind)) is not None]
         known = Rate(sum(results), len(results))
-        return find_faults(kind, outside, symptom.labels(), symptom.tolerated, known)
+        return find_faults(kind, elsewhere, symptom.labels(), symptom.tolerated, known)
 
     def paging_shards_of(self, fault: Fault) -> list[str]:
         """Return the shards of `fault` on which its kind of failure pages in this incident."""
         symptom = self.symptoms.get(fault.kind)
-        if symptom is None:
-            return []
-        return [shard for shard in fault.shards if shard in symptom.shards]
+        return [shard for shard in fault.shards if symptom and shard in symptom.shards]
 
     def give_up(self, fault: Fault, owner: "OpenIncident", past: Sequence[TrialRecord]) -> None:
         """Move one fault from this incident to `owner`, and compute the failure rates again from `past`, oldest trial first."""
         symptom = self.symptoms[fault.kind]
-        owner.take_over(fault)
+        taken_over = owner._taken_over.setdefault(fault.kind, deque(maxlen=LIKE_MAX))
+        if fault.rule.conjunctions[0] not in taken_over:
+            taken_over.append(fault.rule.conjunctions[0])
         symptom.exclude(owner.incident.id, Claim(owner.places(fault.kind), self.places(fault.kind)), past)
         # What is left of a kind without a place here, such as a session that a restart ended, is followed by the other incident.
         has_place = bool(self.places(fault.kind))
@@ -618,11 +575,6 @@ class OpenIncident:
             if onset_at < inf:
                 self.incident = replace(self.incident, onset_wall=onset_at + self._wall_offset_s)
 
-    def take_over(self, fault: Fault) -> None:
-        places = self._taken_over.setdefault(fault.kind, deque(maxlen=LIKE_MAX))
-        if fault.rule.conjunctions[0] not in places:
-            places.append(fault.rule.conjunctions[0])
-
     def exclude(self, other: "OpenIncident", history: TrialHistory, keeps: bool) -> None:
         """Stop counting the trials in the place of the incident `other`, so that no failure is counted twice.
 
@@ -640,24 +592,15 @@ class OpenIncident:
             symptom.stop_excluding(other, at)
 
 
-def _outside(places: Iterable[Conjunction], trials: Iterable[TrialRecord]) -> set[Labels]:
-    # The labels of those trials that are in none of these places.
-    left = {trial.labels for trial in trials}
-    for place in places:
-        left = {labels for labels in left if not matches(place, labels)}
-    return left
-
-
-def _evidence_rank(symptom: Symptom) -> tuple[bool, bool]:
+def _rank(symptom: DiagnosedSymptom) -> tuple[int, int, bool, bool]:
     # Of two symptoms with one name, all heartbeats show more than a sample of lookups, and final answers more than first ones.
-    return symptom.source is Aspect.LOOK, symptom.alarm is Kind.STALE
+    kind = symptom.present.kind
+    return -severity_of(kind), GRAVITY.index(kind), symptom.source is Aspect.LOOK, symptom.alarm is Kind.STALE
 
 
-def _stops_all_sends(diagnosis: Diagnosis) -> bool:
-    rules = diagnosis.scope.rules if ASPECTS[diagnosis.kind] is Aspect.SEND else ()
-    return any(
-        rule.inside.share >= NEARLY_ALL and dict(rule.conjunctions[0]).keys() <= {"shard"} for rule in rules
-    )
+def _stops_all_sends(failure: Incident) -> bool:
+    total = failure.scope.only(lambda rule: rule.inside.share >= NEARLY_ALL)
+    return ASPECTS[failure.kind] is Aspect.SEND and any(dict(one).keys() <= {"shard"} for one in total.places)
 
 
 def _places(incident: Incident) -> tuple[RuleSet, set[tuple[str, ...]]]:

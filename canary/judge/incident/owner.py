@@ -117,9 +117,7 @@ class Owner:
             self._functions.setdefault(probed.shard, {})[probed.function.name] = probed.function
         self._open: list[_Group] = []
         for incident in carried:
-            self._continue(
-                incident, [incident] if incident.function == TEXT else continued_parts(incident, probes)
-            )
+            self._continue(incident, probes)
         self._hold = AlertHold([group.reported for group in self._open if group.reported], wall_offset_s)
 
     @property
@@ -171,8 +169,8 @@ class Owner:
         due = (self._hold.next_deadline(), *(group.due_at for group in self._open))
         return min((at for at in due if at is not None and at < inf), default=None)
 
-    def _continue(self, incident: Incident, failures: Sequence[Incident]) -> None:
-        if failures:
+    def _continue(self, incident: Incident, probes: Sequence[ProbeGroup]) -> None:
+        if failures := [incident] if incident.function == TEXT else continued_parts(incident, probes):
             ended = [part for part in incident.parts if part.resolved_wall is not None]
             group = _Group(incident.id, [*failures, *ended], incident)
             if len(failures) < len(incident.open_parts):
@@ -215,20 +213,17 @@ class Owner:
         if failure.users:
             return is_far_more(failure.current.share, group.paged_share)
         if before := group.failures.get(failure.id):
-            return failure.escalations > before.escalations and (
-                len(group.failures) == 1 or group.is_graver(failure)
-            )
-        function = self._functions.get(failure.shards[0], {}).get(failure.function)
+            has_escalated = failure.escalations > before.escalations
+            return has_escalated and (len(group.failures) == 1 or group.is_graver(failure))
+        functions, others = self._functions.get(failure.shards[0], {}), group.failures.values()
+        function = functions.get(failure.function)
         if function is None or not group.is_graver(failure):
             return False
-        functions, others = self._functions[failure.shards[0]], group.failures.values()
-        is_later = not any(
-            begin_together(fault_of(failure, functions), fault_of(one, functions)) for one in others
-        )
+        fault = fault_of(failure, functions)
+        is_later = not any(begin_together(fault, fault_of(one, functions)) for one in others)
         # A result that comes after the deadline looks missing at first, so this function may only be late like another one.
-        may_be_late = failure.kind is Kind.UNDELIVERED and any(
-            (one.late_s or 0.0) > function.deadline_s for one in others
-        )
+        late_s = max(one.late_s or 0.0 for one in others)
+        may_be_late = failure.kind is Kind.UNDELIVERED and late_s > function.deadline_s
         return is_later and not may_be_late
 
     def _changes(self, group: _Group, now: float) -> Iterator[IncidentChanged]:

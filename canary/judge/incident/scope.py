@@ -13,7 +13,7 @@ Of many channels, those that stand out form one condition, `channel=a,b,c`, howe
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence, Set
 from functools import reduce
 from heapq import nlargest
 from itertools import combinations
@@ -126,7 +126,6 @@ def explain(
     fail at the same rate everywhere, there is one rule without a condition. If nothing stands out, there is no rule.
 
     Args:
-        cells: the number of failed trials and of all trials, for each combination of labels.
         tolerated_loss: the failure rate, 0 to 1, of a healthy shard.
         aspect: decides which labels are compared.
         ignored: attributes that are not compared.
@@ -140,7 +139,7 @@ def explain(
         for part in table.parts(extension, RULES_MAX - len(rules)):
             rules.append(Rule(tuple(sorted(table.descriptions(part), key=_preference)), table.rate(part)))
             table.remove(part)  # the next rule is found in the cells that are left
-    if not rules and _lossy_everywhere(table.all, tolerated_loss):
+    if not rules and gain(table.all, tolerated_loss) > log(len(ATTRIBUTES)) + 0.5 * log(table.all.total):
         return Scope((Rule(((),), table.all),), Rate(0, 0))
     return rated(Scope(tuple(rules), table.all), counted)
 
@@ -207,29 +206,23 @@ class _Table:
             self.remove(part)
         is_rest_clean = not self.all.missed
         self._keep_only(left)
-        is_exact = is_rest_clean and len(found) > 1 and all(self._describe(part) for part in found)
+        is_exact = is_rest_clean and len(found) > 1 and all(self.descriptions(part) for part in found)
         return found if is_exact else [extension]
 
     def _score(self, extension: int, depth: int) -> float:
         # How much better two failure rates, inside and outside these cells, fit the data than a single rate: the logarithm of a
         # likelihood ratio, less a price for each of the `depth` conditions that describe the cells.
-        inside = Rate(_count(extension, self._missed), _count(extension, self._total))
-        outside = Rate(self.all.missed - inside.missed, self.all.total - inside.total)
-        share, other_share = inside.share, outside.share
+        inside = self.rate(extension)
+        rest = Rate(self.all.missed - inside.missed, self.all.total - inside.total)
+        share, other_share = inside.share, rest.share
         if share <= other_share:
             return -inf
         apart = _log_likelihood(inside, share)
-        apart += _log_likelihood(outside, max(other_share, self._tolerated_loss))
+        apart += _log_likelihood(rest, max(other_share, self._tolerated_loss))
         return apart - self._single_rate - depth * self._price
 
     def descriptions(self, extension: int) -> list[Conjunction]:
-        """Return the shortest conjunctions that hold in exactly these cells."""
-        found = self._describe(extension)
-        assert found, "an extension was found without a conjunction"
-        return found
-
-    def _describe(self, extension: int) -> list[Conjunction]:
-        # Like `descriptions`, but the result is empty if no conjunction is short enough.
+        """Return the shortest conjunctions that hold in exactly these cells. There are some for each result of `best`."""
         wider = {words: cells for words, cells in self._literals.items() if extension & ~cells == 0}
         for depth in range(1, DEPTH_MAX + 1):
             found = [
@@ -284,46 +277,35 @@ def _heartbeats_by_channel(cells: Cells) -> dict[str, Rate]:
         receivers.setdefault(labels.receiver.canary, []).append(rate)
     found: dict[str, list[Rate]] = {}
     for (channel, _), receivers in received.items():
-        rates = [_sum(parts) for parts in receivers.values()]
+        rates = [Rate.sum_of(parts) for parts in receivers.values()]
         found.setdefault(channel, []).append(
             Rate(max(one.missed for one in rates), max(one.total for one in rates))
         )
-    return {channel: _sum(rates) for channel, rates in found.items() if channel}
+    return {channel: Rate.sum_of(rates) for channel, rates in found.items() if channel}
 
 
 def _broken_channels(rates: Mapping[str, Rate]) -> set[str]:
     # Returns the worst channels if they fail more often than the others. The price is the number of sets of this size, one of which
     # chance would make look bad. In a spot check a channel has only one or two heartbeats. There it is enough that a few channels have
     # nothing but failures and the others have none: any other label would fit worse.
-    whole, failing = _sum(rates.values()), {name for name, rate in rates.items() if rate.missed}
+    whole, failing = Rate.sum_of(rates.values()), {name for name, rate in rates.items() if rate.missed}
     if len(failing) <= RULES_MAX and all(rates[name].missed == rates[name].total for name in failing):
         return failing
     worst = sorted((name for name in rates if rates[name].missed > 1), key=lambda name: -rates[name].share)
     best, best_score = set[str](), CHANNELS_MARGIN
     for size in range(1, len(worst) + 1):
-        inside = _sum(rates[name] for name in worst[:size])
-        outside = Rate(whole.missed - inside.missed, whole.total - inside.total)
-        score = contrast(inside, outside) - log(comb(len(rates), size)) - 0.5 * log(whole.total)
+        inside = Rate.sum_of(rates[name] for name in worst[:size])
+        rest = Rate(whole.missed - inside.missed, whole.total - inside.total)
+        score = contrast(inside, rest) - log(comb(len(rates), size)) - 0.5 * log(whole.total)
         if score > best_score:
             best, best_score = set(worst[:size]), score
     return best
 
 
-def _bits(places: Iterable[int], size: int) -> int:
-    """Return an int with the given bits set, such as 0b101 for the places 0 and 2. `size` is the number of bits."""
-    # Parsing a binary number is faster than setting one bit after the other.
-    written, one = bytearray(b"0") * size, ord("1")
-    for place in places:
-        written[place] = one
-    return int(written[::-1], 2)
-
-
 def _planes(numbers: list[int]) -> list[int]:
-    digits = max(numbers, default=0).bit_length()
-    return [
-        _bits([place for place, number in enumerate(numbers) if number >> digit & 1], len(numbers))
-        for digit in reversed(range(digits))
-    ]
+    # Parsing a binary number is faster than setting one bit after the other.
+    digits = reversed(range(max(numbers, default=0).bit_length()))
+    return [int("".join(["01"[number >> digit & 1] for number in reversed(numbers)]), 2) for digit in digits]
 
 
 def _count(extension: int, planes: list[int]) -> int:
@@ -339,26 +321,14 @@ def _log_likelihood(rate: Rate, share: float) -> float:
     return hits + ((rate.total - rate.missed) * log(1 - share) if rate.missed < rate.total else 0.0)
 
 
-def _lossy_everywhere(rate: Rate, tolerated_loss: float) -> bool:
-    if rate.share <= tolerated_loss:
-        return False
-    return gain(rate, tolerated_loss) > log(len(ATTRIBUTES)) + 0.5 * log(rate.total)
-
-
 def gain(rate: Rate, tolerated_loss: float) -> float:
-    """Return the evidence that trials fail more often than at `tolerated_loss`, the rate (0 to 1) of a healthy shard.
-
-    It is the natural logarithm of the likelihood ratio of the observed rate to `tolerated_loss`.
-    """
+    """Return the log-likelihood ratio of the observed rate to `tolerated_loss`, the rate (0 to 1) of a healthy shard."""
     return _log_likelihood(rate, max(rate.share, tolerated_loss)) - _log_likelihood(rate, tolerated_loss)
 
 
 def contrast(one: Rate, other: Rate) -> float:
-    """Return the evidence that two groups of trials have different failure rates.
-
-    It is the natural logarithm of the likelihood ratio of two separate rates to one common rate.
-    """
-    both = _sum([one, other])
+    """Return the log-likelihood ratio of two separate failure rates to one common rate."""
+    both = Rate.sum_of([one, other])
     apart = _log_likelihood(one, one.share) + _log_likelihood(other, other.share)
     return apart - _log_likelihood(both, both.share)
 
@@ -370,24 +340,15 @@ def fit(scope: Scope) -> float:
 
 
 def rated(scope: Scope, cells: Cells) -> Scope:
-    """Return a copy of `scope` with its failure rates, also that of all other trials, and its nodes computed from `cells`.
-
-    `cells` has the number of failed trials and of all trials for each combination of labels. A rule gets the sum of all
-    combinations that meet it.
-    """
+    """Return `scope` with its failure rates and its nodes computed from `cells`. A cell counts for the first rule that it meets."""
     left, rules = dict(cells), []
     for rule in scope.rules:
         inside = [labels for labels in left if covers(rule, labels)]
         failed = [labels for labels in inside if left[labels].missed and rule.conjunctions[0]]
-        rules.append(
-            Rule(
-                rule.conjunctions,
-                _sum(left.pop(labels) for labels in inside),
-                node_names(labels.sender.node for labels in failed),
-                node_names(labels.receiver.node for labels in failed),
-            )
-        )
-    return Scope(tuple(rules), _sum(left.values()))
+        senders = node_names(labels.sender.node for labels in failed)
+        receivers = node_names(labels.receiver.node for labels in failed)
+        rules.append(Rule(rule.conjunctions, Rate.sum_of(map(left.pop, inside)), senders, receivers))
+    return Scope(tuple(rules), Rate.sum_of(left.values()))
 
 
 def node_names(nodes: Iterable[str]) -> tuple[str, ...]:
@@ -412,11 +373,12 @@ def matches(conjunction: Conjunction, labels: Labels) -> bool:
     return True
 
 
-def rule_set(scope: Scope) -> RuleSet:
-    """Return the conditions of `scope` without the failure rates, to compare two scopes.
+def outside(places: Sequence[Conjunction], labels: Set[Labels]) -> set[Labels]:
+    return {one for one in labels if not any(matches(place, one) for place in places)}
 
-    There is one set for each fault. The conditions of a set describe the same trials in different ways.
-    """
+
+def rule_set(scope: Scope) -> RuleSet:
+    """Return the equivalent conjunctions of each rule without the failure rates, to compare two scopes."""
     return tuple(frozenset(rule.conjunctions) for rule in scope.rules)
 
 
@@ -447,7 +409,7 @@ def add_region(scope: Scope, region_of: Mapping[str, str]) -> Scope:
     """
     rules = []
     for rule in scope.rules:
-        regional = _regional(rule, region_of)
+        regional = _regional(rule.conjunctions, region_of)
         is_known = regional is None or regional in rule.conjunctions
         rules.append(rule if is_known else replace(rule, conjunctions=(regional, *rule.conjunctions)))
     return replace(scope, rules=tuple(rules))
@@ -458,24 +420,17 @@ def remove_region(scope: Scope, region_of: Mapping[str, str]) -> Scope:
     rules = []
     for rule in scope.rules:
         rest = rule.conjunctions[1:]
-        is_added = bool(rest) and rule.conjunctions[0] == _regional(
-            replace(rule, conjunctions=rest), region_of
-        )
+        is_added = bool(rest) and rule.conjunctions[0] == _regional(rest, region_of)
         rules.append(replace(rule, conjunctions=rest) if is_added else rule)
     return replace(scope, rules=tuple(rules))
 
 
-def _regional(rule: Rule, region_of: Mapping[str, str]) -> Conjunction | None:
-    # Returns None unless the first explanation of the rule is a whole remote shard.
-    match rule.conjunctions:
+def _regional(conjunctions: Sequence[Conjunction], region_of: Mapping[str, str]) -> Conjunction | None:
+    # Returns None unless the first explanation is a whole remote shard.
+    match conjunctions:
         case ((("shard", shard),), *_) if shard in region_of:
             return ("receiver.region", region_of[shard]), ("shard", shard)
     return None
-
-
-def _sum(rates: Iterable[Rate]) -> Rate:
-    listed = list(rates)
-    return Rate(sum(rate.missed for rate in listed), sum(rate.total for rate in listed))
 
 
 def _written(literal: Literal) -> int:

@@ -1,12 +1,10 @@
 """One kind of failure within an incident: where its trials fail, what it is called, and whether it is over.
 
-A `Symptom` counts trials by route and labels. From these counts `canary/judge/incident/scope.py` finds where the failure is.
-Heartbeats that are missing on the live path were looked up in the store and in the replay, and the results decide
-what their failure is called.
+A `Symptom` counts trials by route and labels, from which `scope.py` finds the place. The lookups of missing heartbeats give the name.
 """
 
 from collections import deque
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field, replace
 from heapq import nlargest
 from itertools import islice, pairwise
@@ -44,16 +42,7 @@ from canary.judge.incident.history import (
 )
 from canary.judge.incident.lookups import MISSING_MAX, LookupResults
 from canary.judge.incident.recovery import ODDS_TO_RESOLVE, Recovery, tolerated_share
-from canary.judge.incident.scope import (
-    RuleSet,
-    carried_loss,
-    covers,
-    explain,
-    loss_of,
-    matches,
-    rated,
-    rule_set,
-)
+from canary.judge.incident.scope import RuleSet, carried_loss, explain, loss_of, matches, rated, rule_set
 
 CELLS_MAX = 4000
 """Upper limit of combinations of route and labels. It protects the memory from a shard that reports new node names without end.
@@ -131,9 +120,8 @@ class Symptom:
         """The name of the failure. For `undelivered` and `stale` alarms the results of the lookups may change it, for example to `lost`."""
         self.source = source_of(ASPECTS[alarm])
         self.scope, self.earlier = said.scope, said.earlier
-        self.stored, self.replayed = said.stored, said.replayed
-        self.unfound = 0
-        self.stranded = said.stranded
+        self.looked_up = said
+        """`said` with the counts of all lookups so far."""
         self.affected = set(said.routes)
         """Routes that failed inside the scope. Their trials decide when the failure is over."""
         self._senders, self._receivers = set[CanaryName](), set[CanaryName]()
@@ -235,7 +223,7 @@ class Symptom:
         """Stop counting the trials that `claim` assigns to the incident `other`, and compute the failure rate again from `past`."""
         if self._claims.get(other) == claim:
             return
-        recent, failed_before = list(past), set(self._failed_routes())
+        recent, failed_before = list(past), self._failed_routes()
         for trial in recent:
             self._count(trial, -1)
         self._claims.pop(other, None)
@@ -244,7 +232,7 @@ class Symptom:
             del self._claims[next(iter(self._claims))]
         for trial in recent:
             self._count(trial, +1)
-        self.affected -= failed_before - set(self._failed_routes())
+        self.affected -= failed_before - self._failed_routes()
         self._narrow_scope()
 
     def stop_excluding(self, other: IncidentId, at: float) -> None:
@@ -253,10 +241,7 @@ class Symptom:
             self._claims[other] = replace(claim, until_at=at)
 
     def is_counted(self, trial: TrialRecord) -> bool:
-        """Return True if this trial is included in the rate of this failure.
-
-        It is not if it was due before the failure began, or if it belongs to a failure with another cause.
-        """
+        """Return False if this trial was due before the failure began, or belongs to a failure with another cause."""
         if trial.due_at < self._counted_from(trial.labels.shard):
             return False
         return not self._claims or not any(claim.takes(trial) for claim in self._claims.values())
@@ -277,7 +262,6 @@ class Symptom:
         return {labels for (_, labels), (_, total) in self._counts.items() if total}
 
     def fails_in(self, shard: str) -> bool:
-        """Return True if at least one trial of this shard has shown this kind of failure."""
         return any(failed and labels.shard == shard for (_, labels), (failed, _) in self._counts.items())
 
     def _counted_from(self, shard: str) -> float:
@@ -332,11 +316,8 @@ class Symptom:
 
     def _is_affected(self, trial: TrialRecord) -> bool:
         # A failure in the place of another incident may have that one's cause. A success there counts for both.
-        if (
-            self._claims
-            and trial.shows(self.alarm)
-            and any(one.concerns(trial) for one in self._claims.values())
-        ):
+        claims = self._claims.values()
+        if claims and trial.shows(self.alarm) and any(one.concerns(trial) for one in claims):
             return False
         route = trial.route
         if route in self.affected or route.sender in self._senders or route.receiver in self._receivers:
@@ -429,25 +410,23 @@ class Symptom:
     # --- name and scope
 
     def evaluate(self, audit: LookupResults) -> None:
-        """Update `kind`, `scope` and the `affected` routes from all trials so far.
-
-        `audit` has which of the missing heartbeats are in the store and in the replay.
-        """
+        """Update `kind`, `scope` and the `affected` routes from all trials so far."""
         self.has_news = self._has_new_failure
         before = rule_set(self.scope)
         self.scope, self.earlier = self._scope()
         if rule_set(self.scope) != before:
             self._rescoped_at = max((one.due_at for one in self._failures.values()), default=-inf)
-        self.affected.update(self._failing_routes())
+        places = self.scope.places or [()]
+        for (route, labels), (failed, _) in self._counts.items():
+            if failed and route not in self.affected and any(matches(one, labels) for one in places):
+                self.affected.add(route)
         if self.has_news:
             self._recovery.locate(loss_of(self.scope))
         if self.alarm is Kind.UNDELIVERED:
-            found, self.stored, self.replayed = audit.judge(self._missing, self._said, self.affected)
-            self.unfound = audit.count_unfound(self._missing)
-            self.stranded = self._said.stranded + audit.count_stranded(self._missing)
+            self.looked_up = audit.describe(self._missing, self._said, self.affected)
             # The first results arrive one by one. So a new kind, like a new scope, must be found twice in a row.
-            self.kind = found if found is self._kind_found else self.kind
-            self._kind_found = found
+            self.kind = self.looked_up.kind if self.looked_up.kind is self._kind_found else self.kind
+            self._kind_found = self.looked_up.kind
         elif self.alarm is Kind.STALE:
             self.kind = audit.name_stale(self._failures.values())
         if self.source is Aspect.LOOK:
@@ -475,9 +454,7 @@ class Symptom:
     def _narrow_scope(self) -> None:
         # Removes the rules of another incident from the scope. This is no new scope, so it is not kept among the earlier ones.
         found = explain(self.rates_by_labels(), self.tolerated, ASPECTS[self.alarm])
-        if found.rules and {rule.conjunctions[0] for rule in found.rules} <= {
-            rule.conjunctions[0] for rule in self.scope.rules
-        }:
+        if found.rules and set(found.places) <= set(self.scope.places):
             self.scope, self._candidate = found, rule_set(found)
 
     def rates_by_labels(self) -> dict[Labels, Rate]:
@@ -492,26 +469,15 @@ class Symptom:
     def _ends(self) -> tuple[set[CanaryName], set[CanaryName]]:
         # Only a sample of heartbeats is looked up. If the scope names only one end of a route, it was chance which canary was at the other
         # end, so all routes of the named canaries count for the recovery.
-        names = " ".join(name for rule in self.scope.rules for name, _ in rule.conjunctions[0])
+        names = " ".join(name for place in self.scope.places for name, _ in place)
         if "same_" in names or ("sender" in names and "receiver" in names):
             return set(), set()
         if "receiver" in names:
             return set(), {route.receiver for route in self.affected}
         return {route.sender for route in self.affected}, set()
 
-    def _failed_routes(self) -> Iterator[Route]:
-        return (route for (route, _), (failed, _) in self._counts.items() if failed)
-
-    def _failing_routes(self) -> Iterator[Route]:
-        # Yields those that are not yet in `affected`.
-        rules = self.scope.rules
-        for (route, labels), (failed, _) in self._counts.items():
-            if (
-                failed
-                and route not in self.affected
-                and (not rules or any(covers(one, labels) for one in rules))
-            ):
-                yield route
+    def _failed_routes(self) -> set[Route]:
+        return {route for (route, _), (failed, _) in self._counts.items() if failed}
 
     def examples(self) -> tuple[HeartbeatId, ...]:
         """Return the ids of the first few messages that failed, and of the last one."""
@@ -528,12 +494,8 @@ class Symptom:
 
         For heartbeats that did not arrive, it has the lookups instead: `3 of 3 not in the store, 0 of 3 not in the replay`.
         """
-        looked_up = {"store": self.stored, "replay": self.replayed}
-        found = [
-            f"{rate.missed} of {rate.total} not in the {name}"
-            for name, rate in looked_up.items()
-            if rate.total
-        ]
+        rates = {"store": self.looked_up.stored, "replay": self.looked_up.replayed}
+        found = [f"{one.missed} of {one.total} not in the {name}" for name, one in rates.items() if one.total]
         if self.alarm is Kind.UNDELIVERED and found:
             return ", ".join(found)
         failed = sum(cell[0] for cell in self._counts.values())

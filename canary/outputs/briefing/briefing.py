@@ -27,7 +27,6 @@ from canary.outputs.briefing.suspects import (
     is_on_a_link,
     names_a_canary,
     node_count,
-    scope_builds,
     scope_nodes,
 )
 from canary.outputs.briefing.users import users_sentence
@@ -80,16 +79,14 @@ def briefing(incident: Incident, shown_s: float = 0.0) -> Briefing:
     `shown_s` is the length of the period that the reader has in view. From a day on, the onset has its date.
     """
     is_over = incident.has_stopped
-    where = _where(incident)
+    where = [_where(incident)]
     if incident.recovering:
-        where = _sentences(f"Before that, {failure_clause(incident, shown_s)}.", where)
+        where.insert(0, f"Before that, {failure_clause(incident, shown_s)}.")
     if left := incident.left_nodes:
         verb = agreeing("is", "are", left)
-        where = _sentences(where, f"{names_text(left)} {verb} no longer listed in DNS, and so not tested.")
+        where.append(f"{names_text(left)} {verb} no longer listed in DNS, and so not tested.")
     if unreached := incident.unreached_nodes:
-        where = _sentences(
-            where, f"The test users have moved, so canary cannot test {names_text(unreached)}."
-        )
+        where.append(f"The test users have moved, so canary cannot test {names_text(unreached)}.")
     # The leader of several functions may be recovering while another one still fails.
     leading = described_parts(incident)[0]
     # Failing users point to a build only if they have failed on its first nodes alone, which an earlier scope shows.
@@ -98,7 +95,7 @@ def briefing(incident: Incident, shown_s: float = 0.0) -> Briefing:
     deploys = _deploy_sentences(deploys_in_scope(leading), incident.onset_wall)
     return Briefing(
         headline=headline(incident, shown_s),
-        where=where,
+        where=_sentences(*where),
         changed=deploys or _builds_sentence(leading.scope, is_over or bool(untested_rollback(leading))),
         effect=_effect(incident),
         next_step=step_sentence(leading.kind, incident_step(leading)) if incident.is_failing else "",
@@ -138,13 +135,8 @@ def briefing_gist(incident: Incident) -> object:
     lookups = _store_lookups(incident)
     has_further_loss = bool(share_clause(incident)) and not WORDINGS[incident.kind].share_is_symptom
     return (
-        (
-            (incident.phase, incident.has_paused, incident.unreached_nodes),
-            incident.kind,
-            incident.also,
-            incident.reason,
-            has_further_loss and not is_down(incident),
-        ),
+        (incident.phase, incident.has_paused, incident.unreached_nodes),
+        (incident.kind, incident.also, incident.reason, has_further_loss and not is_down(incident)),
         (incident.shards, incident.outages, incident.users, incident.restarting, scope_nodes(incident.scope)),
         [(explanations(rule), is_partial(rule.inside)) for rule in incident.scope.rules if rule.conjunctions],
         (deploys_in_scope(incident), incident.withdrawn_builds, incident.cleared_builds),
@@ -165,7 +157,7 @@ def has_other_advice(incident: Incident, earlier: Incident) -> bool:
 
 
 def _advice(incident: Incident) -> tuple[object, ...]:
-    nodes = {*scope_nodes(incident.scope), *(node for outage in incident.outages for node in outage.down)}
+    nodes = {*scope_nodes(incident.scope), *incident.down_nodes}
     kinds = {part.kind for part in incident.by_function}
     return kinds, nodes, is_down(incident), incident_step(incident)
 
@@ -186,7 +178,7 @@ def _where(incident: Incident) -> str:
         return users_sentence(incident.users, is_over)
     if len(incident.by_function) > 1:
         return parts_place_sentences(described_parts(incident), is_over)
-    nodes_down = [node for outage in incident.outages for node in outage.down]
+    nodes_down = incident.down_nodes
     if is_down(incident):
         clause = in_tense("No client [can|could] connect", is_over)
         return f"{clause} to {names_text(nodes_down, 'or')}." if nodes_down else f"{clause}."
@@ -205,9 +197,8 @@ def _where(incident: Incident) -> str:
 
     verb = in_tense(agreeing("[is|was]", "[are|were]", nodes_down), is_over)
     outage = f"{names_text(nodes_down)} {verb} down: {len(nodes_down)} of {node_count(incident)} nodes."
-    if incident.kind is Kind.DETACHED and (
-        not is_over or set(scope_nodes(incident.scope)) <= set(nodes_down)
-    ):
+    names_other_nodes = is_over and not set(scope_nodes(incident.scope)) <= set(nodes_down)
+    if incident.kind is Kind.DETACHED and not names_other_nodes:
         return outage  # a sentence about the lost sessions on these nodes would only repeat it
     return _sentences(outage, places)
 
@@ -225,16 +216,14 @@ def _deploy_sentences(deploys: Sequence[Deploy], onset_wall: float) -> str:
 
 
 def _relative_time(before_s: int) -> str:
-    if before_s > 0:
-        return f"{duration_text(before_s)} before"
-    if before_s < 0:
-        return f"{duration_text(-before_s)} later"
-    return "at that time"
+    if not before_s:
+        return "at that time"
+    return f"{duration_text(abs(before_s))} {'before' if before_s > 0 else 'later'}"
 
 
 def _builds_sentence(scope: Scope, is_over: bool) -> str:
     """Return a sentence such as `us-2 runs build b2`, if all faults of the scope name the same build."""
-    nodes, builds = scope_nodes(scope), scope_builds(scope)
+    nodes, builds = scope_nodes(scope), scope.builds
     has_one_build = len(builds) == 1 and all(rule.builds for rule in scope.rules)
     if not nodes or not has_one_build:
         return ""

@@ -1,10 +1,10 @@
 """Words the first line of a briefing: what fails now, that it has stopped, or how much failed and for how long."""
 
-from canary.events import Incident, Kind, Recovering, Scope
+from canary.events import Incident, Kind, Scope
 from canary.functions import DO_NOT_ARRIVE, TEXT
 from canary.outputs.briefing.functions import function_symptom, functions_symptom, nouns_text
 from canary.outputs.briefing.past import clock_text, since_wall
-from canary.outputs.briefing.suspects import best_conjunctions, is_down, is_link, node_count
+from canary.outputs.briefing.suspects import is_down, is_link, node_count
 from canary.outputs.briefing.users import users_symptom
 from canary.outputs.briefing.wordings import WORDINGS, agreeing, in_tense, names_text
 from canary.outputs.text import duration_text, percent
@@ -12,20 +12,14 @@ from canary.outputs.text import duration_text, percent
 
 def headline(incident: Incident, shown_s: float) -> str:
     """Return the headline, with the shards. `shown_s` is as for `briefing`."""
-    if incident.recovering:
-        return f"{names_text(incident.shards)}: {_outlook(incident, incident.recovering, shown_s)}"
-    if is_down(incident):
-        return failure_clause(incident, shown_s)
-    return f"{names_text(incident.shards)}: {failure_clause(incident, shown_s)}"
+    clause = _state_clause(incident, shown_s)
+    names_shards = is_down(incident) and not incident.recovering
+    return clause if names_shards else f"{names_text(incident.shards)}: {clause}"
 
 
 def short_headline(incident: Incident) -> str:
     """Return the headline for a list that has the name of a shard above it. It omits the shard if there is only one."""
-    if len(incident.shards) > 1:
-        return headline(incident, 0.0)
-    if incident.recovering:
-        return _outlook(incident, incident.recovering, 0.0)
-    return failure_clause(incident, 0.0)
+    return headline(incident, 0.0) if len(incident.shards) > 1 else _state_clause(incident, 0.0)
 
 
 def failure_clause(incident: Incident, shown_s: float) -> str:
@@ -36,9 +30,8 @@ def failure_clause(incident: Incident, shown_s: float) -> str:
     shards = names_text(incident.shards)
     verb = in_tense(agreeing("[is|was]", "[are|were]", incident.shards), incident.has_stopped)
     nodes = node_count(incident)
-    if nodes > 1:
-        return f"{shards} {verb} down: {nodes} of {nodes} nodes, {when}"
-    return f"{shards} {verb} down, {when}"
+    extent = f": {nodes} of {nodes} nodes" if nodes > 1 else ""
+    return f"{shards} {verb} down{extent}, {when}"
 
 
 def symptom_text(kind: Kind, is_over: bool = False, function: str = TEXT) -> str:
@@ -80,7 +73,7 @@ def _has_mixed_share(incident: Incident) -> bool:
 
 def _regions_clause(scope: Scope) -> str:
     # Without it, a cut link would read like an outage of the shards for everyone.
-    conjunctions = best_conjunctions(scope)
+    conjunctions = scope.places
     if not conjunctions or not all(map(is_link, conjunctions)):
         return ""
     regions = {dict(words).get("receiver.region", "") for words in conjunctions}
@@ -111,7 +104,9 @@ def _symptom_and_share(incident: Incident) -> str:
     return f"{symptom}; {share}"
 
 
-def _outlook(incident: Incident, recovering: Recovering, shown_s: float) -> str:
+def _state_clause(incident: Incident, shown_s: float) -> str:
+    if not (recovering := incident.recovering):
+        return failure_clause(incident, shown_s)
     # Messages may fail on the shard while its functions recover, so these are named.
     what = "" if incident.function == TEXT else f" of {nouns_text(incident.by_function)}"
     clause = f"no failure{what} since {clock_text(recovering.since_wall, shown_s)}"

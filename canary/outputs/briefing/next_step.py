@@ -10,13 +10,11 @@ from canary.lists import list_text
 from canary.outputs.briefing.federation import federation_step, rooms_step
 from canary.outputs.briefing.functions import described_parts, function_wording
 from canary.outputs.briefing.suspects import (
-    best_conjunctions,
     deploys_in_scope,
     explanations,
     is_down,
     is_on_a_link,
     names_a_canary,
-    scope_builds,
     scope_nodes,
     suspected_builds,
 )
@@ -54,10 +52,8 @@ def incident_step(incident: Incident) -> str:
     if incident.restarting:
         return f"read the logs of {names_text(incident.restarting)} from before the last restart"
     if incident.users:
-        builds = suspected_builds(incident)
-        return (
-            f"roll back {names_text(builds)}; if that does not help, {USERS_STEP}" if builds else USERS_STEP
-        )
+        suspects = names_text(suspected_builds(incident))
+        return f"roll back {suspects}; if that does not help, {USERS_STEP}" if suspects else USERS_STEP
     if gone := untested_rollback(incident):
         return f"wait for the next test; {names_text(gone)} {agreeing('is', 'are', gone)} gone"
     if incident.has_paused and not names_a_canary(incident.scope):  # that may only have left its node
@@ -82,7 +78,7 @@ def _without_builds(rule: Rule) -> Rule:
 
 def untested_rollback(incident: Incident) -> list[str]:
     """Return the suspected builds if all are gone, and no test has shown yet whether that has helped. Else none."""
-    builds = _builds_to_remove(incident) or scope_builds(incident.scope)
+    builds = _builds_to_remove(incident) or incident.scope.builds
     return builds if set(builds) <= set(incident.withdrawn_builds) else []
 
 
@@ -113,12 +109,10 @@ def _step_without_deploy(incident: Incident) -> str:
         return f"read the logs of {names_text(nodes_down)}"
     if nodes_down and incident.current.share < NEARLY_ALL:  # else the other nodes fail too
         return f"{_drain(nodes_down)}, then read {agreeing('its', 'their', nodes_down)} logs"
-    if incident.function == TEXT:
-        step = topology_step(
-            incident.scope, incident.kind, incident.topology, incident.stored, incident.stranded
-        )
-        return step or _place_step(incident.scope) or _shard_step(incident)
-    return _function_step(incident)
+    if incident.function != TEXT:
+        return _function_step(incident)
+    step = topology_step(incident.scope, incident.kind, incident.topology, incident.stored, incident.stranded)
+    return step or _place_step(incident.scope) or _shard_step(incident)
 
 
 def _shard_step(incident: Incident) -> str:
@@ -144,7 +138,7 @@ def _with_shared_parts(step: str, topology: Topology) -> str:
 
 
 def _is_between_nodes(scope: Scope) -> bool:
-    return any(("same_node", "no") in words for words in best_conjunctions(scope))
+    return any(("same_node", "no") in words for words in scope.places)
 
 
 def topology_step(scope: Scope, kind: Kind, topology: Topology, stored: Rate, stranded: int) -> str:
@@ -152,9 +146,8 @@ def topology_step(scope: Scope, kind: Kind, topology: Topology, stored: Rate, st
     if is_on_a_link(scope):
         return ""
     if topology.is_federated:
-        return federation_step(
-            scope, kind, has_reached_receivers=stored.total > stored.missed and not stranded
-        )
+        has_reached_receivers = stored.total > stored.missed and not stranded
+        return federation_step(scope, kind, has_reached_receivers)
     return rooms_step(scope, kind, topology)
 
 
@@ -164,7 +157,6 @@ def scope_step(scope: Scope, kind: Kind) -> str:
 
 
 def _place_step(scope: Scope) -> str:
-    conjunctions = best_conjunctions(scope)
     if is_on_a_link(scope):
         return "check the network between the regions, and whether the shard works from its own region"
     if any(len(explanations(rule)) > 1 for rule in scope.rules if rule.conjunctions):
@@ -173,11 +165,11 @@ def _place_step(scope: Scope) -> str:
         # Only `canary.judge.users` can blame an account, after it has tried it on other nodes.
         nodes = scope_nodes(scope)
         return f"read the logs of {names_text(nodes)}" if nodes else "test each node behind the address"
-    properties = [words for conjunction in conjunctions for words in property_words(conjunction)]
+    properties = [words for conjunction in scope.places for words in property_words(conjunction)]
     if properties:
         return f"check what the chat does differently with messages {list_text(properties)}"
 
-    nodes, builds = scope_nodes(scope), scope_builds(scope)
+    nodes, builds = scope_nodes(scope), scope.builds
     steps = []
     if len(nodes) == 1 or (nodes and not builds):  # several nodes with a faulty build may be all nodes
         steps.append(_drain(nodes))
@@ -192,12 +184,10 @@ def _function_step(incident: Incident) -> str:
     steps = []
     if nodes := scope_nodes(incident.scope):
         steps.append(f"read the logs of {names_text(nodes)}")
-    if builds := scope_builds(incident.scope):
+    if builds := incident.scope.builds:
         steps.append(_roll_back_if_new(builds))
-    return ", and ".join(steps) or _function_check(incident)
-
-
-def _function_check(incident: Incident) -> str:
+    if steps:
+        return ", and ".join(steps)
     if incident.is_rate_limited:
         return "check the chat's rate limiter and the limits of this account; canary keeps to the documented limit"
     if incident.kind is Kind.LATE:

@@ -83,8 +83,7 @@ def _end_text(rule: Rule, conjunction: Conjunction, end: str, with_noun: bool = 
         place = f"{names_text(nodes)} (seen only" if nodes else f"{unknown} (seen"
         return f"{place} by test {agreeing('user', 'users', users)} {names_text(users)})"
     if nodes and with_noun:
-        noun = "node" if len(nodes) == 1 else "nodes"
-        return f"{noun} {names_text(nodes)}"
+        return f"{agreeing('node', 'nodes', nodes)} {names_text(nodes)}"
     if nodes:
         return names_text(nodes)
     build = values.get(f"{end}.build", UNKNOWN)
@@ -139,8 +138,9 @@ def _clause(rule: Rule, conjunction: Conjunction, kind: Kind, is_over: bool) -> 
     nothing_arrives = kind is Kind.UNDELIVERED and rule.inside.share >= MOST
     is_at_all_other_nodes = _OTHER_NODE in conjunction and not receivers and not is_link(conjunction)
     if nothing_arrives and is_at_all_other_nodes:
-        is_one_node = len(end_nodes(rule, conjunction, "sender")) == 1
-        own_node = "that node" if is_one_node else "the node that accepted them"
+        own_node = agreeing(
+            "that node", "the node that accepted them", end_nodes(rule, conjunction, "sender")
+        )
         words.append(in_tense(f"[reach|reached] only clients of {own_node}", is_over))
     else:
         words += _receiver_words(conjunction, ASPECTS[kind], senders, receivers)
@@ -167,9 +167,7 @@ def _receiver_words(conjunction: Conjunction, aspect: Aspect, senders: str, rece
     other_end = relations[0].other_end if relations else ""
 
     words = []
-    if (
-        other_end and receivers and not senders
-    ):  # the receivers have names, so the relation describes the senders
+    if other_end and receivers and not senders:  # so the relation describes the senders
         words.append(f"sent through {other_end}")
     if place := receivers or other_end:
         words.append(f"{_BEFORE_RECEIVERS.get(aspect, 'to clients of')} {place}")
@@ -220,14 +218,10 @@ def _probe_place(rule: Rule, kind: Kind, function: str) -> str:
         receivers = receivers or relation.other_end
 
     words = []
-    if senders and is_at_one_end:
-        words.append(f"at {senders}")
-    elif senders and receivers:
-        words.append(f"from {senders} to {receivers}")
-    elif senders:
-        words.append(f"from {senders}")
-    elif receivers:
-        words.append(f"at {receivers}")
+    if senders and not is_at_one_end:
+        words.append(f"from {senders} to {receivers}" if receivers else f"from {senders}")
+    elif senders or receivers:
+        words.append(f"at {senders or receivers}")
     words += [relation.both_ends for relation in relations]
     words += property_words(conjunction)
     return " ".join(words) or "on all tested nodes"

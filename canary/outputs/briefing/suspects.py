@@ -12,21 +12,17 @@ from canary.outputs.scope_words import property_words
 ENDS = ("sender", "receiver")
 
 
-def best_conjunctions(scope: Scope) -> list[Conjunction]:
-    return [rule.conjunctions[0] for rule in scope.rules if rule.conjunctions]
-
-
 def is_link(conjunction: Conjunction) -> bool:
     """Return True if a conjunction is limited to the clients of a region, so that the network may be the cause."""
     return any(key in ("receiver.region", "same_region") for key, _ in conjunction)
 
 
 def is_on_a_link(scope: Scope) -> bool:
-    return any(is_link(conjunction) for conjunction in best_conjunctions(scope))
+    return any(is_link(conjunction) for conjunction in scope.places)
 
 
 def names_a_canary(scope: Scope) -> bool:
-    return any(key in ENDS for conjunction in best_conjunctions(scope) for key, _ in conjunction)
+    return any(key in ENDS for conjunction in scope.places for key, _ in conjunction)
 
 
 def is_down(incident: Incident) -> bool:
@@ -66,18 +62,8 @@ def end_nodes(rule: Rule, conjunction: Conjunction, end: str) -> Sequence[str]:
 
 def scope_nodes(scope: Scope) -> list[str]:
     """Return the nodes to which the failure is limited; none if it is not, or if they have no names."""
-    nodes: set[str] = set()
-    for rule in scope.rules:
-        if rule.conjunctions:
-            for end in ENDS:
-                nodes.update(end_nodes(rule, rule.conjunctions[0], end))
-    return sorted(nodes)
-
-
-def scope_builds(scope: Scope) -> list[str]:
-    """Return the builds that the scope names, each once."""
-    builds = [build for rule in scope.rules for build in rule.builds]
-    return list(dict.fromkeys(builds))
+    ends = [(rule, end) for rule in scope.rules if rule.conjunctions for end in ENDS]
+    return sorted({node for rule, end in ends for node in end_nodes(rule, rule.conjunctions[0], end)})
 
 
 def deploys_in_scope(incident: Incident) -> list[Deploy]:
@@ -90,7 +76,7 @@ def suspected_builds(incident: Incident) -> list[str]:
     deploys = deploys_in_scope(incident)
     elsewhere = [deploy for deploy in incident.deploys if deploy not in deploys]
     working = {deploy.build for deploy in elsewhere if deploy.wall < incident.onset_wall}
-    cleared = working - set(scope_builds(incident.scope))
+    cleared = working - set(incident.scope.builds)
     builds = [deploy.build for deploy in deploys if deploy.build not in cleared]
     return list(dict.fromkeys(builds))
 

@@ -11,7 +11,7 @@ from canary.functions import TEXT
 from canary.judge.incident.diagnosis import last_change
 from canary.outputs.briefing import is_down
 from canary.outputs.briefing.past import since_wall
-from canary.outputs.briefing.suspects import best_conjunctions, scope_nodes
+from canary.outputs.briefing.suspects import scope_nodes
 from canary.testing.memory import BORN_WALL, GOOD, Build
 from tests.judge.incident.stories import Story
 from tests.judge.probed_fleet import ProbedFleet, fails, plan_with
@@ -69,7 +69,7 @@ def test_a_node_that_returns_without_rejoining_is_neither_down_nor_a_recovery():
     played = night({3: [GOOD, DOWN, GOOD], 25: [LOCAL] * 3, 48: [GOOD] * 3}, until=62)
     split, over = state(played, 45), state(played, 62)
     assert (split.kind, split.also, split.outages, split.reason) == (Kind.UNDELIVERED, (), (), "")
-    assert best_conjunctions(split.scope) == [(("same_node", "no"),)]
+    assert split.scope.places == ((("same_node", "no"),),)
     assert all(change.incident.is_failing for change in played.incidents() if change.at < 48)
     assert [one.kind for one in over.episodes] == [Kind.DETACHED, Kind.UNDELIVERED]
 
@@ -148,7 +148,7 @@ def test_without_names_all_nodes_are_affected_only_if_nearly_all_calls_fail(of_s
     story.tries = {Aspect.READ: lambda _: Kind.UNREADABLE if next(numbers) % 7 < of_seven else None}
     story.play(14)
     incident = story.page(story.places[0].shard, 0, kind=Kind.UNREADABLE).incident
-    assert best_conjunctions(incident.scope) == places
+    assert list(incident.scope.places) == places
 
 
 def test_of_two_equally_frequent_errors_the_later_is_quoted():
@@ -177,7 +177,7 @@ def test_a_relapse_of_all_nodes_does_not_name_the_one_that_failed_first():
 
 def test_a_relapse_of_one_node_is_not_everywhere():
     relapsed = relapse([REFUSING] * 3, [GOOD, REFUSING, GOOD])
-    assert not any(() in best_conjunctions(one.scope) for one in relapsed)
+    assert not any(() in one.scope.places for one in relapsed)
     assert scope_nodes(relapsed[-1].scope) == ["us-east-2"]
 
 
@@ -194,9 +194,7 @@ def test_reads_that_go_on_failing_keep_an_incident_from_recovering():
 def test_an_overload_gets_no_invented_place(seed):
     busy = [Build(delay_s=(0.0, 9.0))] * 3
     played = night({30: busy, 42: [GOOD] * 3, 62: busy}, until=80, seed=seed)
-    assert {place for change in played.incidents() for place in best_conjunctions(change.incident.scope)} == {
-        ()
-    }
+    assert {place for change in played.incidents() for place in change.incident.scope.places} == {()}
 
 
 @pytest.mark.parametrize(

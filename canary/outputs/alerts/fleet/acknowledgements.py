@@ -93,6 +93,6 @@ def _builds(incident: Incident) -> set[str]:
 
 def _places(incident: Incident) -> set[str]:
     """Return the nodes to which an incident is limited, or else its regions and channels."""
-    nodes = {*scope_nodes(incident.scope), *(node for outage in incident.outages for node in outage.down)}
+    nodes = {*scope_nodes(incident.scope), *incident.down_nodes}
     labels = (label for rule in incident.scope.rules for best in rule.conjunctions[:1] for label in best)
     return nodes or {value for name, value in labels if name.endswith((".region", "channel"))}
