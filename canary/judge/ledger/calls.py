@@ -84,7 +84,8 @@ class CallJudge:
         presence = self._presences.get(call.canary)
         if presence is None or call.excused or call.remedy:
             return []
-        if call.error and (presence.session is None or call.began_at <= self._unwatched_until(presence)):
+        unwatched_until = max(self._stalled_at, presence.attached_since)
+        if call.error and (presence.session is None or call.began_at <= unwatched_until):
             return []
         if call.oracle is not None:
             if call.error:
@@ -131,9 +132,6 @@ class CallJudge:
             if not series.held and now > series.failed_at + self._down_s:
                 del self._series[shard, aspect]
         return trials
-
-    def _unwatched_until(self, presence: Presence) -> float:
-        return max(self._stalled_at, presence.attached_since)
 
     def _counts(self, failure: Tried, series: _Series) -> bool:
         # Returns whether a failure that has waited is a trial, and records it in its burst.

@@ -139,8 +139,18 @@ class Ledger:
 
     def expect_remote(self, sent: SentElsewhere) -> list[Finding | Batch]:
         """Begin to wait for a heartbeat that another agent has sent, and return that it is expected at each of its receivers."""
+        # The heartbeat may have been sent seconds ago. What has happened to the receivers since then excuses them, as it
+        # would have excused them if the heartbeat had been known.
         out = self._out = []
-        self._open_remote(sent)
+        entry = self._open[sent.heartbeat.id] = self._new_entry(sent.heartbeat, sent.sent_at)
+        entry.latency_error_s = sent.error_s
+        entry.is_send_tried = True  # the agent that sent it reports the answer
+        earliest_at = sent.sent_at - (UNKNOWN_ERROR_S if sent.error_s is None else 2 * sent.error_s)
+        self._report_expected(entry, sent.at)
+        self._excuse_absent(entry, sent.at, attached_by=earliest_at)
+        if earliest_at < self._sessions.stalled_at:
+            self._excuse_entry(entry, sent.at, self._stall_reason)
+        self._wake(entry, entry.overdue_at)
         return out
 
     def excuse(
@@ -242,41 +252,18 @@ class Ledger:
         assert heartbeat.sender in self._senders, (
             f"{heartbeat.sender} sends and has no receiver; the plan must not allow this"
         )
-        entry = self._open_entry(heartbeat, sent_at=at, began_at=max(at, heartbeat.due_at))
+        entry = self._open[heartbeat.id] = self._new_entry(heartbeat, sent_at=at)
         entry.is_send_tried = at <= self._sessions.stalled_at
         self._report_expected(entry, at)
-        is_complete = entry.labelled is not None and entry.labelled.is_complete
-        for state in () if is_complete else entry.routes.values():
-            if bug := state.receiver.bug:
-                self._excuse(entry, state, at, Verdict.VOID, bug)
-            elif state.receiver.session is None:
-                self._excuse(entry, state, at, Verdict.DETACHED, "the receiver had no session")
+        if entry.labelled is None or not entry.labelled.is_complete:
+            self._excuse_absent(entry, at)
         if at < self._sessions.stalled_at:  # the stall was observed first, and began before it was over
-            self._excuse_entry(entry, at, self._stall_reason)
-        self._wake(entry, entry.overdue_at)
-
-    def _open_remote(self, sent: SentElsewhere) -> None:
-        # The heartbeat may have been sent seconds ago. What has happened to the receivers since then excuses them, as it
-        # would have excused them if the heartbeat had been known.
-        heartbeat, at = sent.heartbeat, sent.at
-        entry = self._open_entry(heartbeat, sent.sent_at, max(sent.sent_at, heartbeat.due_at))
-        entry.latency_error_s = sent.error_s
-        entry.is_send_tried = True  # the agent that sent it reports the answer
-        earliest_at = sent.sent_at - (UNKNOWN_ERROR_S if sent.error_s is None else 2 * sent.error_s)
-        self._report_expected(entry, at)
-        for receiver in entry.sender.receivers.members if entry.sender else ():
-            name = receiver.canary.name
-            if receiver.bug:
-                self._excuse(entry, entry.routes[name], at, Verdict.VOID, receiver.bug)
-            elif receiver.session is None or receiver.attached_since > earliest_at:
-                self._excuse(entry, entry.routes[name], at, Verdict.DETACHED, "the receiver had no session")
-        if earliest_at < self._sessions.stalled_at:
             self._excuse_entry(entry, at, self._stall_reason)
         self._wake(entry, entry.overdue_at)
 
     def _open_resumed(self, heartbeat: Heartbeat, at: float) -> None:
         # The agent was not running since the heartbeat was sent, so silence is excused as its own fault. Store and replay are still asked.
-        entry = self._open_entry(heartbeat, sent_at=heartbeat.due_at, began_at=heartbeat.due_at)
+        entry = self._open[heartbeat.id] = self._new_entry(heartbeat, sent_at=heartbeat.due_at)
         entry.answer, reason = "unknown: the agent restarted", "the agent restarted"
         entry.resumed, entry.overdue_at = True, at
         for state in entry.routes.values():
@@ -287,24 +274,15 @@ class Ledger:
             self._close(entry, at)
             self._finish(entry, at)
 
-    def _open_entry(self, heartbeat: Heartbeat, sent_at: float, began_at: float) -> LedgerEntry:
-        entry = self._open[heartbeat.id] = self._new_entry(heartbeat, sent_at, began_at)
-        return entry
-
-    def _new_entry(self, heartbeat: Heartbeat, sent_at: float, began_at: float) -> LedgerEntry:
+    def _new_entry(self, heartbeat: Heartbeat, sent_at: float) -> LedgerEntry:
+        began_at = max(sent_at, heartbeat.due_at)
         deadline_at = began_at + self._timing.deadline_s
-        entry = LedgerEntry(
-            heartbeat,
-            self._senders.get(heartbeat.sender),
-            sent_at,
-            began_at,
-            began_at + self._timing.pause_allowance_s,
-            deadline_at,
-            Lookups(
-                self._oracles.get(heartbeat.shard, ALL_ORACLES), deadline_at + self._timing.audit_window_s
-            ),
-        )
-        if (sender := entry.sender) is not None:
+        overdue_at = began_at + self._timing.pause_allowance_s
+        oracles = self._oracles.get(heartbeat.shard, ALL_ORACLES)
+        lookups = Lookups(oracles, final_from=deadline_at + self._timing.audit_window_s)
+        sender = self._senders.get(heartbeat.sender)
+        entry = LedgerEntry(heartbeat, sender, sent_at, began_at, overdue_at, deadline_at, lookups)
+        if sender is not None:
             entry.sender_end, entry.undecided = sender.presence.here, len(sender.routes)
             labels = self._labelled(entry, sender).members
             entry.arrivals = Arrivals.awaited(heartbeat, began_at, sender.routes, labels)
@@ -319,7 +297,7 @@ class Ledger:
     def _reopened(self, record: Completed) -> LedgerEntry:
         # Returns the entry from which this record was made.
         heartbeat, table = record.heartbeat, record.arrivals
-        entry = self._new_entry(heartbeat, record.sent_at, table.began_at)
+        entry = self._new_entry(heartbeat, record.sent_at)
         entry.arrivals, entry.sender_end = table, table.labels[0].sender
         entry.accept(
             Acked(heartbeat.id, record.answered_at, record.node, record.build, message_id=record.message_id)
@@ -394,17 +372,13 @@ class Ledger:
         if presence is None:
             return
         presence.alive_at = max(presence.alive_at, fact.at)
-        if entry is not None and not presence.canary.member:
-            self._receive_leak(entry, presence, fact.at)
-
-    def _receive_leak(self, entry: LedgerEntry, outsider: Presence, at: float) -> None:
-        if outsider.canary.name in entry.leaks:
+        if entry is None or presence.canary.member or fact.receiver in entry.leaks:
             return
-        entry.leaks += (outsider.canary.name,)
+        entry.leaks += (fact.receiver,)
         if entry.is_answer_final:
-            self._report_leak(entry, outsider, at)
+            self._report_leak(entry, presence, fact.at)
         if entry.closed:
-            self._close(entry, at)
+            self._close(entry, fact.at)
 
     def _count_waiting(self, entry: LedgerEntry, at: float) -> None:
         # These were observed before the shard answered the send.
@@ -462,7 +436,8 @@ class Ledger:
 
     def _accept(self, entry: LedgerEntry, acked: Acked) -> None:
         entry.accept(acked)
-        if not entry.lookups.expired and self._is_sampled(entry):
+        sender, each = entry.sender, self._timing.audit_each
+        if not entry.lookups.expired and sender and is_sampled(entry.heartbeat.seq, sender.index, each):
             entry.lookups.due_at = acked.at + AUDIT_AFTER_S
             self._wake(entry, entry.lookups.due_at)
 
@@ -479,14 +454,13 @@ class Ledger:
         if entry.is_send_tried or entry.sender is None:
             return
         entry.is_send_tried = True
-        if failed is None:
-            if not entry.resumed:
-                own, own_labels = entry.sender.own, self._labelled(entry, entry.sender).own
-                self._report_successes(entry, Aspect.SEND, own, own_labels, at)
-            return
-        end = entry.sender_end
-        labels = Labels(entry.heartbeat.shard, end, end, entry.heartbeat.shape)
-        self._report_trial(entry, Aspect.SEND, failed, entry.sender.presence.route, labels, at, reason)
+        of, sender, end = entry.heartbeat, entry.sender, entry.sender_end
+        if failed is not None:
+            labels = Labels(of.shard, end, end, of.shape)
+            self._report_trial(entry, Aspect.SEND, failed, sender.presence.route, labels, at, reason)
+        elif not entry.resumed:
+            own_labels = self._labelled(entry, sender).own
+            self._out.append(Successes(Aspect.SEND, of.due_at, at, of.id, sender.own, own_labels, of.shape))
 
     def _report_arrival_faults(
         self, entry: LedgerEntry, state: RouteState, flags: frozenset[Flag], at: float
@@ -510,18 +484,8 @@ class Ledger:
             clean = [pair for pair in pairs if pair[0].receiver not in entry.leaks]
             routes, labels = tuple([route for route, _ in clean]), tuple([one for _, one in clean])
         if routes:
-            self._report_successes(entry, Aspect.LEAK, routes, labels, at)
-
-    def _report_successes(
-        self,
-        entry: LedgerEntry,
-        aspect: Aspect,
-        routes: tuple[Route, ...],
-        labels: tuple[Labels, ...],
-        at: float,
-    ) -> None:
-        of = entry.heartbeat
-        self._out.append(Successes(aspect, of.due_at, at, of.id, routes, labels, of.shape))
+            of = entry.heartbeat
+            self._out.append(Successes(Aspect.LEAK, of.due_at, at, of.id, routes, labels, of.shape))
 
     def _labelled(self, entry: LedgerEntry, sender: SenderRoutes) -> LabelledRoutes:
         # The accepting node, or a session of the shard, may have changed since the heartbeat was sent.
@@ -560,13 +524,20 @@ class Ledger:
 
     # --- excuses: why silence on a route proves nothing ------------------------------------------------------------
 
+    def _excuse_absent(self, entry: LedgerEntry, at: float, attached_by: float = inf) -> None:
+        # Excuses the receivers that have no session, or have had one only since after `attached_by`.
+        for receiver in entry.sender.receivers.members if entry.sender else ():
+            name = receiver.canary.name
+            if receiver.bug:
+                self._excuse(entry, entry.routes[name], at, Verdict.VOID, receiver.bug)
+            elif receiver.session is None or receiver.attached_since > attached_by:
+                self._excuse(entry, entry.routes[name], at, Verdict.DETACHED, "the receiver had no session")
+
     def _excuse_receiver(self, canary: CanaryName, at: float, verdict: Verdict, reason: str) -> None:
         for entry in self._open.values():
             if entry.sender is not None and canary in entry.sender.receivers.places:
-                state = entry.routes[canary]
-                self._excuse(entry, state, at, verdict, reason)
                 # If the heartbeat turns out to be accepted, the missing session is why it did not arrive here.
-                self._replace_excuse(entry, state, at, verdict, reason, (Verdict.UNACKED,))
+                self._excuse(entry, entry.routes[canary], at, verdict, reason, replaces=(Verdict.UNACKED,))
 
     def _excuse_all(self, at: float, reason: str) -> None:
         self._stall_reason = reason
@@ -575,33 +546,28 @@ class Ledger:
             self._excuse_entry(entry, at, reason)
 
     def _excuse_entry(self, entry: LedgerEntry, at: float, reason: str) -> None:
-        self._excuse_routes(entry, at, Verdict.VOID, reason)
         # The stall may also have caused a session to end or an answer to be missed, so it replaces those excuses.
         for state in entry.routes.values():
-            self._replace_excuse(entry, state, at, Verdict.VOID, reason, SHARD_EXCUSES)
-
-    def _replace_excuse(
-        self,
-        entry: LedgerEntry,
-        state: RouteState,
-        at: float,
-        verdict: Verdict,
-        reason: str,
-        weaker: Collection[Verdict],
-    ) -> None:
-        if state.excuse in weaker and not state.settled and at <= entry.deadline_at:
-            state.excuse, state.excuse_reason = verdict, reason
+            self._excuse(entry, state, at, Verdict.VOID, reason, replaces=SHARD_EXCUSES)
 
     def _excuse_routes(self, entry: LedgerEntry, at: float, verdict: Verdict, reason: str) -> None:
         for state in entry.routes.values():
             self._excuse(entry, state, at, verdict, reason)
 
     def _excuse(
-        self, entry: LedgerEntry, state: RouteState, at: float, verdict: Verdict, reason: str
+        self,
+        entry: LedgerEntry,
+        state: RouteState,
+        at: float,
+        verdict: Verdict,
+        reason: str,
+        replaces: Collection[Verdict] = (),
     ) -> None:
         if state.is_silent:  # a heartbeat that was missed before stays missed
             state.live, state.excuse, state.excuse_reason = Live.EXCUSED, verdict, reason
             self._report_outcome(entry, state, at)
+        elif state.excuse in replaces and not state.settled and at <= entry.deadline_at:
+            state.excuse, state.excuse_reason = verdict, reason
 
     # --- time ------------------------------------------------------------------------------------------------------
 
@@ -657,10 +623,6 @@ class Ledger:
                 lookups.due_at = min(lookups.due_at, now)
             self._out.append(AuditDue(entry.heartbeat, receivers, pending, now))
 
-    def _is_sampled(self, entry: LedgerEntry) -> bool:
-        sender = entry.sender
-        return sender is not None and is_sampled(entry.heartbeat.seq, sender.index, self._timing.audit_each)
-
     def _asker(self, entry: LedgerEntry) -> tuple[CanaryName, ...]:
         if entry.sender is None:
             return ()
@@ -705,8 +667,7 @@ class Ledger:
         judged = judge(entry, state)
         if judged is None or (before is not None and judged[0] is before.verdict):
             return False
-        verdict, reason = judged
-        self._report_verdict(entry, state, verdict, reason, at)
+        self._report_verdict(entry, state, *judged, at)
         return True
 
     def _report_verdict(

@@ -148,6 +148,10 @@ class _RemoteSender(Struct, eq=False):
             yield self.next_due_at
         yield from self.unclear.values()
 
+    def heartbeat(self, name: HeartbeatId, seq: int, due_at: float, due_wall: float) -> Heartbeat:
+        shape = shape_of(self.canary.name, seq, self.channels)
+        return Heartbeat(name, self.canary.name, self.canary.shard, seq, due_at, due_wall, shape)
+
 
 class _Shard(Struct, eq=False):
     senders: list[_RemoteSender] = field(default_factory=list)
@@ -319,18 +323,14 @@ class RemoteSenders:
             self._remember(found.heartbeat)
             return
         report = found.report or SenderReport()
-        sent = SentElsewhere(
-            self._heartbeat(sender, found.heartbeat, found.seq, due_at, found.due_wall),
-            found.at,
-            latest_at + report.lag_s,
-            error_s,
-        )
+        heartbeat = sender.heartbeat(found.heartbeat, found.seq, due_at, found.due_wall)
+        sent = SentElsewhere(heartbeat, found.at, latest_at + report.lag_s, error_s)
         # An address with a single node leaves no doubt which one accepts.
         yield from self._expect(sender, sent, report.node, report.build, is_certain=bool(sender.canary.node))
         for number, earlier in enumerate(report.earlier, start=1):
             yield from self._add_earlier(sender, sent, latest_at - due_at, found.seq - number, earlier)
         if due_at > sender.newest_due_at:
-            self._search_gap(sender, sent.heartbeat, len(report.earlier), found.period_s)
+            self._search_gap(sender, heartbeat, len(report.earlier), found.period_s)
             sender.newest, sender.newest_due_at, sender.period_s = found.heartbeat, due_at, found.period_s
             sender.next_due_at, sender.is_away = due_at + found.period_s, False
 
@@ -357,13 +357,6 @@ class RemoteSenders:
             del self._clocks[next(iter(self._clocks))]
         return clock
 
-    def _heartbeat(
-        self, sender: _RemoteSender, name: HeartbeatId, seq: int, due_at: float, due_wall: float
-    ) -> Heartbeat:
-        canary = sender.canary
-        shape = shape_of(canary.name, seq, sender.channels)
-        return Heartbeat(name, canary.name, canary.shard, seq, due_at, due_wall, shape)
-
     def _expect(
         self, sender: _RemoteSender, sent: SentElsewhere, node: str, build: str, is_certain: bool
     ) -> Iterator[RemoteFinding]:
@@ -373,13 +366,12 @@ class RemoteSenders:
         node = node or sender.canary.node or UNKNOWN
         build = build or self._builds.get(node, UNKNOWN)
         if name in self._known:
-            if is_certain and name in self._waiting:
-                del self._waiting[name]
+            if is_certain and self._waiting.pop(name, None):
                 yield Acked(name, at, node, build)
             return
         self._remember(name)
+        held = self._held.pop(name, ())
         if sent.heartbeat.due_at < self._shards[sender.canary.shard].since_at:
-            self._held.pop(name, [])
             return
         yield sent
         if is_certain:
@@ -387,7 +379,7 @@ class RemoteSenders:
         else:
             self._waiting[name] = _AssumedNode(sent.sent_at + NODE_WITHIN_S, node, build)
             self._wake(sent.sent_at + NODE_WITHIN_S)
-        yield from self._held.pop(name, ())
+        yield from held
 
     def _add_earlier(
         self,
@@ -403,7 +395,7 @@ class RemoteSenders:
         latest_at = due_at + doubt_s
         match earlier.answer:
             case SendAnswer.ACCEPTED:
-                heartbeat = self._heartbeat(sender, name, seq, due_at, due_wall)
+                heartbeat = sender.heartbeat(name, seq, due_at, due_wall)
                 sent = SentElsewhere(heartbeat, later.at, latest_at + earlier.lag_s, later.error_s)
                 yield from self._expect(sender, sent, earlier.node, earlier.build, is_certain=True)
                 yield RemoteAcceptance(name, latest_at + earlier.answered_s)

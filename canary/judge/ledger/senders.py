@@ -150,10 +150,8 @@ def senders_of(
         presence = remote.get(name) or presences[name]
         shard, names = presence.canary.shard, tuple([route.receiver for route in own_routes])
         if (shard, names) not in shared:
-            members, places = (
-                tuple(map(presences.__getitem__, names)),
-                {one: at for at, one in enumerate(names)},
-            )
+            members = tuple([presences[one] for one in names])
+            places = {one: at for at, one in enumerate(names)}
             shared[shard, names] = Receivers(members, places, tuple(outsiders.get(shard, ())))
         receivers = shared[shard, names]
         to_outsiders = tuple([Route(name, outsider.canary.name) for outsider in receivers.outsiders])

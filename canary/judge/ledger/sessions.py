@@ -233,25 +233,12 @@ def _failure(presence: Presence, ended: Detached | None, due_at: float, now: flo
     why = ended or presence.detached
     end = presence.ended_on if ended and presence.ended_on else presence.end
     reason, violation = (why.reason, why.violation) if why else ("", False)
-    return Trial(
-        Aspect.SESSION,
-        Kind.DETACHED,
-        presence.route,
-        due_at,
-        now,
-        Labels(presence.canary.shard, end, end),
-        None,
-        reason,
-        violation,
-    )
+    labels = Labels(presence.canary.shard, end, end)
+    return Trial(Aspect.SESSION, Kind.DETACHED, presence.route, due_at, now, labels, None, reason, violation)
 
 
 def _successes(presences: list[Presence], due_at: float, now: float) -> Successes:
     # `presences` are of one shard.
-    routes, labels = tuple([one.route for one in presences]), tuple([_labels(one) for one in presences])
-    return Successes(Aspect.SESSION, due_at, now, None, routes, labels)
-
-
-def _labels(presence: Presence) -> Labels:
     # No label for the age of the session: where sessions keep ending, all are new, which explains nothing.
-    return Labels(presence.canary.shard, presence.end, presence.end)
+    labels = tuple([Labels(one.canary.shard, one.end, one.end) for one in presences])
+    return Successes(Aspect.SESSION, due_at, now, None, tuple([one.route for one in presences]), labels)
