@@ -180,16 +180,12 @@ def group_names(aspect: Aspect, route: Route) -> tuple[tuple[str, ...], ...]:
 
 def _route_groups(routes: Sequence[Route]) -> list[Group]:
     groups = [Group(("route", route.sender, route.receiver), (route,), 1, True) for route in routes]
-    candidates = [
-        *((("sender", name), tuple(r for r in routes if r.sender == name)) for name in _senders(routes)),
-        *(
-            (("receiver", name), tuple(r for r in routes if r.receiver == name))
-            for name in _receivers(routes)
-        ),
-        (("shard",), tuple(routes)),
-    ]
+    senders = {("sender", name): tuple(r for r in routes if r.sender == name) for name in _senders(routes)}
+    receivers = {
+        ("receiver", name): tuple(r for r in routes if r.receiver == name) for name in _receivers(routes)
+    }
     seen: set[tuple[Route, ...]] = set()
-    for names, members in candidates:
+    for names, members in [*senders.items(), *receivers.items(), (("shard",), tuple(routes))]:
         # A group with the same routes as an earlier one would be tested twice.
         if len(members) > 1 and members not in seen:
             seen.add(members)
@@ -199,9 +195,8 @@ def _route_groups(routes: Sequence[Route]) -> list[Group]:
 
 def _canary_groups(role: str, names: Sequence[str], checks_per_slot: int) -> list[Group]:
     singles = [Group((role, name), (), checks_per_slot, True) for name in names]
-    return (
-        [*singles, Group(("shard",), (), checks_per_slot * len(names), False)] if len(names) > 1 else singles
-    )
+    shard = Group(("shard",), (), checks_per_slot * len(names), False)
+    return [*singles, shard] if len(names) > 1 else singles
 
 
 def _senders(routes: Sequence[Route]) -> list[str]:

@@ -32,7 +32,6 @@ from canary.judge.detector.rounds import (
 )
 from canary.judge.detector.shard import (
     SESSION,
-    LateArrival,
     ShardState,
     shard_states,
 )
@@ -148,7 +147,7 @@ class Detector:
         if not shard.arrive_fast(event):
             return [finding for outcome in event.outcomes() for finding in self._settle(shard, outcome)]
         self._has_settled = True
-        return [*self._relearn(shard, event.at)] if shard.unlearned_settled >= RELEARN_EVERY else ()
+        return shard.relearn(event.at) if shard.unlearned_settled >= RELEARN_EVERY else ()
 
     def count_successes(self, event: Successes) -> None:
         """Process several successful tests of one shard, as `observe` does for each `Trial`."""
@@ -189,11 +188,7 @@ class Detector:
         alarms = list[Alarm]()
         if self._failed or self._next_evaluation_at() <= now:
             self._evaluated_at, self._failed = now, False
-            due = [
-                shard
-                for shard in self._shards.values()
-                if shard.take_urgent() or shard.next_evaluation_at() <= now
-            ]
+            due = [one for one in self._shards.values() if one.is_urgent or one.next_evaluation_at() <= now]
             alarms = [alarm for shard in due for alarm in self._evaluate(shard, now)]
             if alarms:
                 self._plan_all()
@@ -267,8 +262,8 @@ class Detector:
 
     def resume(self, baselines: Mapping[str, ShardBaseline], at: float) -> list[Tolerated]:
         """Continue with the `baselines` of an earlier run. Return each tolerated loss that is not the configured one."""
-        learned = [shard.resume(baselines[shard.name], at) for shard in self._configured(baselines)]
-        return [tolerated for tolerated in learned if tolerated is not None]
+        shards = self._configured(baselines)
+        return [tolerated for shard in shards for tolerated in shard.resume(baselines[shard.name], at)]
 
     def _configured(self, names: Iterable[str]) -> list[ShardState]:
         # An incident may name shards that have been removed from the configuration since it opened.
@@ -287,7 +282,7 @@ class Detector:
             if left := paging.get(shard.name):
                 shard.end_kinds(left)
             else:
-                resets.append(self._reset(shard, at))
+                resets.append(shard.reset(at))
         self._plan_all()
         self._due_at = self._next_evaluation_at()
         return resets
@@ -305,26 +300,17 @@ class Detector:
             latency_s = event.latency_s
             if latency_s is not None:
                 latency_s -= self._delays.delayed_s(event.due_at, event.at)
-            late = shard.arrive(event.heartbeat, event.route, event.due_at, event.at, latency_s)
-            if late is not None:
-                findings = self._count_late(shard, event, late)
+            if late := shard.arrive(event, latency_s):
+                added, findings = shard.count_late(event, late)
+                if added >= URGENT_ROUNDS:
+                    self._evaluate_soon(shard, event.at)
         else:
-            shard.settle(event.heartbeat, event.route, event.live)
+            shard.settle(event)
             if event.live is MISSED:
                 self._evaluate_soon(shard, event.at)
         if shard.unlearned_settled < RELEARN_EVERY:
             return findings
-        return [*findings, *self._relearn(shard, event.at)]
-
-    def _count_late(self, shard: ShardState, event: Outcome, late: LateArrival) -> list[Trial]:
-        added, findings = shard.count_late(event, late)
-        if added >= URGENT_ROUNDS:
-            self._evaluate_soon(shard, event.at)
-        return findings
-
-    def _relearn(self, shard: ShardState, at: float) -> Iterator[Tolerated]:
-        if learned := shard.relearn(at):
-            yield learned
+        return [*findings, *shard.relearn(event.at)]
 
     def _suspect_cutoff(self, now: float) -> SilenceCutoff:
         # The agent may not have read yet what arrived while it was late, so it ignores as much silence. That is never more than the
@@ -335,6 +321,7 @@ class Detector:
         return SilenceCutoff(now - self._allowance_s, overdue_only=True)
 
     def _evaluate(self, shard: ShardState, now: float) -> Iterator[Alarm]:
+        shard.is_urgent = False
         if shard.tier is Tier.PAGE:
             yield from self._evaluate_other_kinds(shard, now)
             return
@@ -361,28 +348,19 @@ class Detector:
             if rounds >= self._page_rounds:
                 yield shard.change(Tier.PAGE, now, page_cutoff, {kind: rounds})
 
-    def _reset(self, shard: ShardState, at: float) -> Alarm:
-        shard.reset()
-        return shard.change(Tier.OK, at, SETTLED, shard.evidence(SETTLED))
-
 
 class _AgentDelays:
     def __init__(self) -> None:
         self._spans: deque[tuple[float, float]] = deque()
         """Beginning and end of each delay, in the order of their ends."""
-        self.ended_at = -inf
-        """End of the latest one."""
 
     def add(self, at: float, lasted_s: float) -> None:
         self._spans.append((at - lasted_s, at))
-        self.ended_at = at
         while self._spans[0][1] < at - DELAYS_S:
             self._spans.popleft()
 
     def delayed_s(self, from_at: float, to_at: float) -> float:
         # Spans may overlap, because a delay may be part of a stall that is reported later.
-        if self.ended_at <= from_at:
-            return 0.0
         total_s, counted_from = 0.0, to_at
         for began_at, ended_at in reversed(self._spans):
             if ended_at <= from_at:

@@ -50,15 +50,12 @@ class RoundCounter:
     number: int = 0
 
 
+@dataclass(eq=False, slots=True)
 class SlotCounter(RoundCounter):
     """Counts the periods of the schedule in which a group of routes was checked at least once."""
 
-    __slots__ = ("slot",)
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.slot = -1
-        """The last slot that was counted."""
+    slot: int = -1
+    """The last slot that was counted."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -112,7 +112,8 @@ def promises(plan: Plan, random: Random) -> tuple[Promise, ...]:
     weights = budget(Kind.UNDELIVERED, config.detection, routes)
     alike: dict[tuple[int, int], list[str]] = {}
     for name, members in routes.items():
-        alike.setdefault(_size(members), []).append(name)
+        size = len({route.sender for route in members}), len({route.receiver for route in members})
+        alike.setdefault(size, []).append(name)
     runs = max(RUNS // len(alike), RUNS_MIN)
     return tuple(
         Promise(
@@ -124,31 +125,18 @@ def promises(plan: Plan, random: Random) -> tuple[Promise, ...]:
     )
 
 
-def _size(routes: Sequence[Route]) -> tuple[int, int]:
-    return len({route.sender for route in routes}), len({route.receiver for route in routes})
-
-
 def _flagged(
     config: Config, routes: Sequence[Route], weights: Mapping[Group, float], runs: int, random: Random
 ) -> Iterable[Flagged]:
+    of_sender = [route for route in routes if route.sender == routes[0].sender]
+    extents = {LossExtent.ROUTE: routes[:1], LossExtent.SENDER: of_sender, LossExtent.SHARD: routes}
     for share in SHARES:
         known: dict[int, tuple[Delay, Delay]] = {}
-        for reach in LossExtent:
-            faulty = [route for route in routes if _within(reach, route, routes[0])]
+        for reach, faulty in extents.items():
             if len(faulty) not in known:
                 losses = _SimulatedLoss(faulty, share, weights, config)
                 known[len(faulty)] = _delays(config, losses, runs, random)
             yield Flagged(share, reach, *known[len(faulty)])
-
-
-def _within(reach: LossExtent, route: Route, first: Route) -> bool:
-    match reach:
-        case LossExtent.ROUTE:
-            return route == first
-        case LossExtent.SENDER:
-            return route.sender == first.sender
-        case LossExtent.SHARD:
-            return True
 
 
 def _delays(config: Config, losses: "_SimulatedLoss", runs: int, random: Random) -> tuple[Delay, Delay]:

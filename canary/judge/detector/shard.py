@@ -24,6 +24,7 @@ from canary.judge.detector.learned import Latencies, Losses, Silences
 from canary.judge.detector.rounds import (
     ARRIVED,
     EXCUSED,
+    SETTLED,
     LearnedRoute,
     Round,
     SilenceCutoff,
@@ -109,7 +110,8 @@ class ShardState:
     def start_paging(self, kinds: Collection[Kind]) -> None:
         self.tier, self.paging = Tier.PAGE, set(kinds)
 
-    def reset(self) -> None:
+    def reset(self, at: float) -> Alarm:
+        """Discard all evidence, and return the alarm that reports the state OK."""
         # Heartbeats on the way are discarded too. Otherwise the evidence that raised one alarm would raise it again.
         self._start()
         self._trials.reset()
@@ -117,6 +119,7 @@ class ShardState:
             learned.latencies.discard_run()
         self.paging.clear()
         self.unmeasured_rounds = 0
+        return self.change(OK, at, SETTLED, self.evidence(SETTLED))
 
     def end_kinds(self, left: Collection[Kind]) -> None:
         """End the alarms for all kinds of failure except those in `left`."""
@@ -149,10 +152,10 @@ class ShardState:
         place = self._learned[event.route].place
         self._open[event.heartbeat][place].live[place] = event.live
 
-    def settle(self, heartbeat: HeartbeatId, route: Route, live: Live) -> Round:
-        place = self._learned[route].place
-        round_ = self._open[heartbeat][place]
-        self._settle(heartbeat, round_, (place,), live)
+    def settle(self, event: Outcome) -> Round:
+        place = self._learned[event.route].place
+        round_ = self._open[event.heartbeat][place]
+        self._settle(event.heartbeat, round_, (place,), event.live)
         return round_
 
     def _settle(self, heartbeat: HeartbeatId, round_: Round, places: Sequence[int], live: Live) -> None:
@@ -168,18 +171,24 @@ class ShardState:
         if not round_.pending:
             self._fold()
 
-    def arrive(
-        self, heartbeat: HeartbeatId, route: Route, due_at: float, at: float, latency_s: float | None
-    ) -> LateArrival | None:
-        """Record an arrival. Return None if its latency is normal.
-
-        `latency_s` is the latency without the delay that this agent itself caused.
-        """
+    def arrive(self, event: Outcome, latency_s: float | None) -> LateArrival | None:
+        """Record an arrival. Return None if `latency_s`, which excludes the agent's own delays, is normal."""
         if self._fast:
             self.catch_up()
-        slot = self.settle(heartbeat, route, ARRIVED).number
-        self._trials.count(ARRIVAL, slot, (route,))
-        return self._learn(self._learned[route], slot, due_at, at, latency_s)
+        slot = self.settle(event).number
+        self._trials.count(ARRIVAL, slot, (event.route,))
+        learned = self._learned[event.route]
+        # Silence lasts longer than the latency: an arrival is reported only once the send is answered.
+        learned.silences.learn(event.at - event.due_at)
+        if latency_s is None:
+            return None
+        beyond_q95, beyond_q99 = learned.latencies.exceeded(latency_s)
+        if self.tier is OK:
+            learned.latencies.learn(latency_s)
+        if not beyond_q95 or learned.is_behind_a_late_one(event.due_at, event.at):
+            return None
+        learned.late_at = event.at
+        return slot, beyond_q99
 
     def arrive_fast(self, event: Deliveries) -> bool:
         """Do the same as `arrive` for each receiver, if no arrival can be late and all are in one round.
@@ -215,24 +224,6 @@ class ShardState:
                 learned.latencies.learn(0.0)  # all latencies up to the floor count alike
             for place in deliveries.places if self._trials.is_counted(ARRIVAL) else ():
                 self._trials.count(ARRIVAL, slot, (table.routes[place],))
-
-    def _learn(
-        self, learned: LearnedRoute, slot: int, due_at: float, at: float, latency_s: float | None
-    ) -> LateArrival | None:
-        # Silence lasts longer than the latency: an arrival is reported only once the send is answered.
-        learned.silences.learn(at - due_at)
-        if latency_s is None:
-            return None
-        latencies = learned.latencies
-        beyond_q95 = beyond_q99 = False
-        if latency_s > latencies.floor_s:
-            beyond_q95, beyond_q99 = latencies.exceeded(latency_s)
-        if self.tier is OK:
-            latencies.learn(latency_s)
-        if not beyond_q95 or learned.is_behind_a_late_one(due_at, at):
-            return None
-        learned.late_at = at
-        return slot, beyond_q99
 
     def count_late(self, event: Outcome, late: LateArrival) -> tuple[float, list[Trial]]:
         """Return the evidence that this arrival adds against the shard, and the failed checks to report."""
@@ -270,15 +261,15 @@ class ShardState:
                 self.unlearned_settled += round_.arrived + round_.missed
                 self._unlearned_missed += round_.missed
 
-    def relearn(self, at: float) -> Tolerated | None:
-        """Update the share of heartbeats that the shard may lose without an alarm. Return None if it stayed the same."""
+    def relearn(self, at: float) -> list[Tolerated]:
+        """Update the tolerated loss, and return it if it has changed."""
         changed = self.losses.learn(self.unlearned_settled, self._unlearned_missed)
         self.unlearned_settled = self._unlearned_missed = 0
         self._live.forget_healthy()
         self._trials.forget_healthy()
         if not changed:
-            return None
-        return Tolerated(self.name, self.losses.tolerated, self.losses.missed, self.losses.settled, at)
+            return []
+        return [Tolerated(self.name, self.losses.tolerated, self.losses.missed, self.losses.settled, at)]
 
     def baseline(self) -> ShardBaseline:
         self.catch_up()
@@ -287,7 +278,7 @@ class ShardState:
         slow_s = max(filter(None, medians_s), default=None)
         return ShardBaseline(self._fast_s, routes, self.losses.settled, self.losses.missed, slow_s)
 
-    def resume(self, baseline: ShardBaseline, at: float) -> Tolerated | None:
+    def resume(self, baseline: ShardBaseline, at: float) -> list[Tolerated]:
         """Continue with what an earlier run has learned. Return the tolerated loss if it is not the configured one."""
         for stored in baseline.routes:
             if stored.route in self._learned:
@@ -320,10 +311,6 @@ class ShardState:
         return slot
 
     # --- evidence and alarms
-
-    def take_urgent(self) -> bool:
-        was_urgent, self.is_urgent = self.is_urgent, False
-        return was_urgent
 
     def next_evaluation_at(self) -> float:
         if self.tier is not OK:
