@@ -2,8 +2,7 @@
 
 A *stream* is one kind of failure, watched on one group of routes. The detector keeps a score for each stream and
 raises an alarm on their weighted sum. This module decides which groups are watched and the weight of each. The
-weights of all streams of one agent add up to 1, which keeps the false-alarm rate of the whole agent within its
-budget.
+weights of all streams of one agent add up to 1, which keeps the agent's false-alarm rate within its budget.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -135,10 +134,7 @@ class Budget:
 
 
 def groups_of(aspect: Aspect, routes: Sequence[Route]) -> list[Group]:
-    """Return the groups of one shard's routes whose failures are counted together.
-
-    They depend on the aspect. For `Aspect.SEND`, there is one group for each sender, and one for all senders together.
-    """
+    """Return the groups of one shard's routes whose failures of this aspect are counted together."""
     senders, receivers = _senders(routes), _receivers(routes)
     match aspect:
         case Aspect.SEND:
@@ -161,8 +157,7 @@ def groups_by_aspect(routes: Sequence[Route]) -> dict[Aspect, list[Group]]:
 def group_names(aspect: Aspect, route: Route) -> tuple[tuple[str, ...], ...]:
     """Return the names of the groups in which a trial on this route counts, such as `("sender", "us-1")`, smallest first.
 
-    `("shard",)` is the group of all routes. The groups depend on the aspect: a send has no receiver, so it counts only in
-    groups of the sender. `budget` may leave some of the groups out.
+    A send has no receiver, so it counts only in groups of the sender. `budget` may leave some of the groups out.
     """
     match aspect:
         case Aspect.SEND | Aspect.LEAK:

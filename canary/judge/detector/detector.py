@@ -179,8 +179,7 @@ class Detector:
     def advance(self, now: float) -> list[Alarm]:
         """Evaluate all shards, and return an alarm for each change of state, including the return to OK.
 
-        A heartbeat that has not arrived yet is evidence too: the more unusual its delay, the stronger. Before `next_deadline`
-        the result is empty.
+        Before `next_deadline` the result is empty.
         """
         self._now = now
         if now < self._due_at:
@@ -236,7 +235,6 @@ class Detector:
         shard.is_urgent = True
 
     def evidence(self, shard: str) -> ShardEvidence:
-        """Return the evidence that this shard is failing, as of the last `advance`."""
         state = self._shards[shard]
         suspect = state.evidence(self._suspect_cutoff(self._now))
         page = state.evidence(self._page_cutoff(self._now))
@@ -250,14 +248,10 @@ class Detector:
         )
 
     def tolerated_loss(self, shard: str) -> float:
-        """Return the share of its heartbeats, 0 to 1, that this shard may lose without an alarm.
-
-        The share is learned from what the shard normally loses. It is never below the configured one.
-        """
+        """Return the learned share of heartbeats, 0 to 1, that this shard may lose without an alarm: at least the configured one."""
         return self._shards[shard].losses.tolerated
 
     def baselines(self) -> dict[str, ShardBaseline]:
-        """Return what has been learned as normal on each shard."""
         return {name: shard.baseline() for name, shard in self._shards.items()}
 
     def resume(self, baselines: Mapping[str, ShardBaseline], at: float) -> list[Tolerated]:

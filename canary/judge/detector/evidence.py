@@ -71,11 +71,7 @@ class Miss:
 
 
 class Stream:
-    """A sequential test of whether a series of heartbeats, or of trials such as sends, fails more often than usual.
-
-    The scores grow while too many rounds fail. On average, a healthy shard needs at least 3600 rounds to reach a score of 3600.
-    The shared `RoundCounter` counts the rounds, and each of them is good unless `bad` reports it as failed.
-    """
+    """The score of one stream. The shared `RoundCounter` counts its rounds, and each is good unless `bad` reports it as failed."""
 
     __slots__ = ("_at", "_misses", "_number", "_rounds", "_scores")
 
@@ -95,9 +91,8 @@ class Stream:
     def bad(self, surprise: float, due_at: float, beats: int = 1, *, counted: bool = False) -> None:
         """Add a failed round.
 
-        `surprise` is 1/P, where P is the probability of such a round on a healthy shard. `due_at` is the time of the
-        round, and `beats` the number of its checks that failed. Set `counted` if the shared counter already contains this
-        round as a good one: the failed round then replaces it.
+        `due_at` is the time of the round, and `beats` the number of its checks that failed. Set `counted` if the shared
+        counter already contains this round as a good one: the failed round then replaces it.
         """
         if counted:
             self._at = min(self._at + 1, self._rounds.number)
@@ -109,10 +104,7 @@ class Stream:
         self._scores = _capped(bet(self._scores, surprise))
 
     def scores(self, surprises: Iterable[float] = ()) -> Scores:
-        """Return the scores, as they would be after further rounds with these `surprises`. The stream stays unchanged.
-
-        A surprise is 0 for a good round, and 1/P for one that has the probability P on a healthy shard.
-        """
+        """Return the scores, as they would be after further rounds with these `surprises`. The stream stays unchanged."""
         self._apply_good_rounds()
         scores = self._scores
         for surprise in surprises:
@@ -161,11 +153,7 @@ class Stream:
 
 
 def bet(scores: Scores, surprise: float) -> Scores:
-    """Return the scores after one more round.
-
-    `surprise` is 0 for a good round, which lowers high scores. For a failed round, which raises them, it is 1/P, where P
-    is the probability of such a round on a healthy shard.
-    """
+    """Return the scores after one more round. A good round lowers high scores, and a failed one raises them."""
     # Written out without a loop, because one evaluation during an incident does this a thousand times. Each score R
     # becomes (1 + R) (1 - q + q x), where q is its loss rate in `LOSSES` and x the surprise.
     a, b, c, d, e = scores

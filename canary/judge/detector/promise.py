@@ -77,7 +77,6 @@ class Delay:
 
     mean_s: float
     nine_of_ten_s: float
-    """90 % of the alarms come within this time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,10 +91,7 @@ class Flagged:
 
 @dataclass(frozen=True, slots=True)
 class Promise:
-    """The simulated delays of alarms, for each share and extent of a loss.
-
-    They hold for all `shards`, which have the same number of canaries.
-    """
+    """The simulated delays of alarms on `shards`, for each share and extent of a loss."""
 
     shards: tuple[str, ...]
     routes: int

@@ -62,10 +62,7 @@ class LearnedRoute(Struct, eq=False):
 
 
 class Round:
-    """All heartbeats that are due at the same time in one shard.
-
-    `routes` has all routes of the shard, each at the index `LearnedRoute.place`.
-    """
+    """All heartbeats that are due at the same time in one shard. `routes` has each route at the index `LearnedRoute.place`."""
 
     __slots__ = (
         "_cutoff",

@@ -55,8 +55,6 @@ _RoundsByKind = dict[Kind, float]
 
 
 class ShardState:
-    """The detector's state of one shard: arrivals, evidence and alarm state."""
-
     def __init__(
         self,
         name: str,

@@ -40,10 +40,7 @@ class StreamReading:
 
 
 def failing_routes(readings: Iterable[StreamReading]) -> tuple[Route, ...]:
-    """Return the routes that are probably failing, the strongest evidence first.
-
-    A route is included if a healthy one would show such failures by chance only once in 3600 heartbeats.
-    """
+    """Return the routes whose own score reaches `ROUTE_EVIDENCE_MIN`, the strongest evidence first."""
     scores = {
         route: reading.score
         for reading in readings
@@ -93,10 +90,7 @@ class LiveStreams:
                 stream.bad(surprise, *round_.missing(group.places))
 
     def scores(self, rounds: Collection[Round], cutoff: SilenceCutoff) -> list[Scores]:
-        """Return the scores of each group.
-
-        `rounds` have no final result yet. `cutoff` decides how much the silence of their heartbeats counts.
-        """
+        """Return the scores of each group, including `rounds`, which have no final result yet."""
         found = []
         for group, stream in self._each():
             scores = stream.scores() if self._streams else START

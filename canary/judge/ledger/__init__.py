@@ -16,8 +16,7 @@ The life of one heartbeat, by the time since it was sent:
     all routes settled           Closed; the entry is kept for a while, for late and duplicate arrivals
 
 A verdict depends only on the facts known, so a later fact may bring another one, which names the verdict that it replaces.
-A trial is one observation of one step (a send, an arrival, a look-up, a session) that went well or failed. Each is reported
-once. A step that the agent itself may have spoilt is no trial.
+Each trial is reported once. A step that the agent itself may have spoilt is no trial.
 """
 
 from canary.judge.ledger.ledger import REMEMBERED_MAX, UNKNOWN_ERROR_S, Ledger

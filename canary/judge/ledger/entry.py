@@ -262,7 +262,7 @@ class LedgerEntry(Struct, eq=False, gc=False):
         return min(now + AUDIT_EVERY_S, limit, lookups.due_at if now < lookups.due_at else inf)
 
     def missing(self) -> tuple[CanaryName, ...]:
-        """Return the names of the receivers at which this heartbeat has not arrived."""
+        """Return the receivers at which this heartbeat has not arrived."""
         if self.arrivals is not None and not self.undecided:
             return ()
         return tuple(name for name, state in self.routes.items() if state.receipt is None)

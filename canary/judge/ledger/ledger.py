@@ -180,10 +180,7 @@ class Ledger:
         return flat(self.advance_all(now))
 
     def advance_all(self, now: float) -> list[Finding | Batch]:
-        """Return the findings that are due at `now`, such as overdue heartbeats.
-
-        Call this at the time that `next_deadline` returns, after passing all earlier facts to `observe`.
-        """
+        """Return the findings that are due at `now`, such as overdue heartbeats. Pass all earlier facts to `observe` first."""
         out = self._out = []
         while self._due and self._due[0][0] <= now:
             wake_at, name = heappop(self._due)

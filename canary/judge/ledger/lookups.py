@@ -1,7 +1,6 @@
 """The look-ups of one heartbeat: when they are due, which canary asks, which answers count, and what they prove.
 
-An oracle is a place where a heartbeat can be looked up: the store of messages, and the replay of missed events. Every
-missing heartbeat is looked up, and a sample of those that arrived. This module decides; `canary/fleet/auditor.py` asks.
+Every missing heartbeat is looked up, and a sample of those that arrived. This module decides; `canary/fleet/auditor.py` asks.
 """
 
 from math import inf
@@ -139,10 +138,7 @@ class Lookups(Struct, eq=False, gc=False):
 
 
 def is_sampled(seq: int, sender: int, every: int) -> bool:
-    """Return True if heartbeat `seq` of the sender with the index `sender` is looked up in the store even if it arrives.
-
-    One in `every` heartbeats of each sender is such a sample. A heartbeat that does not arrive is always looked up.
-    """
+    """Return True for the one in `every` heartbeats of a sender that is looked up even if it arrives. `sender` is its index."""
     # The sampled position moves by one from each group of `every` to the next. The channel, size and text of heartbeats repeat
     # in a fixed order, so a fixed position would meet the same few combinations again and again.
     group, position = divmod(seq, every)

@@ -106,9 +106,7 @@ class RemoteClock(Struct, eq=False):
         """Return when another agent's heartbeat was due, on the clock of this agent.
 
         The result is the estimated time, the latest possible time, and the largest error of the estimate in seconds, or None if
-        the error is unknown.
-
-        Each call also updates the estimate of the difference between the clocks.
+        the error is unknown. Each call also updates the estimate of the difference between the clocks.
         """
         # The kernels' own estimates limit the difference of the clocks. Without them, or if they contradict the arrivals, only
         # the fastest arrival does. A delivery that is always slow cannot be told from a clock that is wrong.
@@ -160,14 +158,11 @@ class _Shard(Struct, eq=False):
     searched_at: float = -inf
 
     def missing_since(self) -> float:
-        """Return the earliest due time, in monotonic seconds, of the heartbeats that have not arrived, or infinity if there is none.
-
-        The next heartbeat of each sender is included, even if it is not due yet.
-        """
+        """Return the earliest time that `missing` yields for any sender, in monotonic seconds. It may be in the future, or inf."""
         return min((due_at for sender in self.senders for due_at in sender.missing()), default=inf)
 
     def search_at(self) -> float:
-        """Return the time at which the chat's message store must next be searched for missing heartbeats."""
+        """Return when the store must next be searched for missing heartbeats."""
         needed_at = max(self.missing_since() + SEARCH_AFTER_S, self.searched_at + SEARCH_EVERY_S)
         is_away = any(sender.is_away for sender in self.senders)
         return min(needed_at, self.searched_at + SEARCH_IDLE_S if is_away else inf)
@@ -366,7 +361,8 @@ class RemoteSenders:
         node = node or sender.canary.node or UNKNOWN
         build = build or self._builds.get(node, UNKNOWN)
         if name in self._known:
-            if is_certain and self._waiting.pop(name, None):
+            if is_certain and name in self._waiting:
+                del self._waiting[name]
                 yield Acked(name, at, node, build)
             return
         self._remember(name)

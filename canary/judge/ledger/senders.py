@@ -79,8 +79,7 @@ class SenderRoutes(Struct, eq=False):
     def labelled(self, end: End, sent_at: float, changes: int) -> LabelledRoutes:
         """Return the labels of all deliveries of a heartbeat from this canary, given the present sessions.
 
-        `end` has the node that accepts the heartbeat. `changes` is the number of changes of sessions in the shard so far, from
-        `Sessions.changes`.
+        `end` has the node that accepts the heartbeat. `changes` is `Sessions.changes` of the shard.
         """
         for known in self._labelled:
             if (
@@ -132,10 +131,7 @@ def _reused(old: tuple[Labels, ...], new: tuple[Labels, ...]) -> tuple[Labels, .
 def senders_of(
     routes: Iterable[Route], presences: Mapping[CanaryName, Presence], remote_senders: Iterable[Canary]
 ) -> dict[CanaryName, SenderRoutes]:
-    """Group routes by their sender.
-
-    `presences` has the canaries of this agent, and `remote_senders` the senders that run in other agents.
-    """
+    """Group routes by their sender. `presences` has only the canaries of this agent."""
     remote = {canary.name: Presence.of(canary) for canary in remote_senders}  # their sessions are unknown
     by_sender: dict[CanaryName, list[Route]] = {}
     for route in routes:

@@ -1,7 +1,6 @@
 """The sessions of the canaries: which node each canary is connected to, and whether its session held.
 
-For each canary and period it returns one trial: an observation of the session that went well or failed. It knows the
-canaries, their sessions and the stalls of the agent, and nothing of heartbeats.
+This module knows the canaries, their sessions and the stalls of the agent, and nothing of heartbeats.
 """
 
 from collections import Counter

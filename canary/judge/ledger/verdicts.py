@@ -1,7 +1,4 @@
-"""The table of verdicts: facts about one heartbeat on one route -> verdict and reason.
-
-The first row that fits decides. A verdict depends only on the facts known, so a later fact may change it.
-"""
+"""The table of verdicts: facts about one heartbeat on one route -> verdict and reason. The first row that fits decides."""
 
 from canary.events import Oracle, Verdict
 from canary.judge.batches import IN_TIME
