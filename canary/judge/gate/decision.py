@@ -51,31 +51,19 @@ class Reason(Enum):
     """The agent itself stalled and could not observe enough."""
 
 
-ANSWERS = {
+ANSWERS = dict.fromkeys(Reason, GateAnswer.INCONCLUSIVE) | {
     Reason.LOSS_EXCLUDED: GateAnswer.PROMOTE,
     Reason.CANDIDATE_LOSES: GateAnswer.ROLL_BACK,
     Reason.CANDIDATE_LOSES_ALONE: GateAnswer.ROLL_BACK,
     Reason.CANDIDATE_SLOWER: GateAnswer.ROLL_BACK,
     Reason.CANDIDATE_CALLS_FAIL: GateAnswer.ROLL_BACK,
     Reason.CANDIDATE_BREAKS_FUNCTION: GateAnswer.ROLL_BACK,
-    Reason.FUNCTION_FAILS_EVERYWHERE: GateAnswer.INCONCLUSIVE,
-    Reason.FUNCTION_OFF: GateAnswer.INCONCLUSIVE,
-    Reason.ENVIRONMENT: GateAnswer.INCONCLUSIVE,
-    Reason.CALLS_FAIL_EVERYWHERE: GateAnswer.INCONCLUSIVE,
-    Reason.NOT_PERMITTED: GateAnswer.INCONCLUSIVE,
-    Reason.NO_CANDIDATE: GateAnswer.INCONCLUSIVE,
-    Reason.NOT_COVERED: GateAnswer.INCONCLUSIVE,
-    Reason.VOID: GateAnswer.INCONCLUSIVE,
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Coverage:
-    """How many messages from one build to another were clean, and how many were lost.
-
-    `stratum` names the build that accepted the messages and the one that delivered them. A message is clean if all its
-    receivers in the stratum got it in time.
-    """
+    """How many messages of a stratum were lost, and how many were clean: all its receivers got them in time."""
 
     stratum: Stratum
     clean: int
@@ -110,7 +98,7 @@ class Decision:
     """Failures other than silence that count as missing, by kind."""
     strata: tuple[Coverage, ...]
     examples: tuple[HeartbeatId, ...]
-    """The latest messages that the candidate lost."""
+    """The first messages that the candidate lost."""
     at: float
     latency_tolerance_ms: float = 1000 * TOLERANCE_S
     evidence_slower: float = 0.0
@@ -122,10 +110,6 @@ class Decision:
 
 
 def stratum_text(stratum: Stratum) -> str:
-    """Describe a path, such as `good-2 -> baseline, other node`.
-
-    In this example, a node with the build `good-2` accepted the messages, and another node with a baseline build delivered
-    them.
-    """
+    """Describe a path, from the accepting to the delivering build, such as `good-2 -> baseline, other node`."""
     where = "same node" if stratum.same_node else "other node"
     return f"{stratum.accepted} -> {stratum.received}, {where}"

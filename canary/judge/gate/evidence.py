@@ -99,16 +99,10 @@ class LossTest:
         self.receivers += receivers
 
     def evidence(self, open_: "OpenResults") -> float:
-        """Return the evidence that the candidate loses too many messages.
-
-        The value is 1 at the start. `BOUND` is sufficient: a good build gets there in at most one gate of `BOUND`. `open_` has
-        the messages that are still on their way, which count as in `rate`.
-        """
+        """Return the evidence of loss, which is 1 at the start. The messages in `open_` count as in `rate`."""
         bets = self._bets
-        for results in open_:
-            result = results.get(self)
-            if result is not None and result.is_known:
-                bets = _bet(bets, self._surprise(result.receivers, result.missing))
+        for result in self._known(open_):
+            bets = _bet(bets, self._surprise(result.receivers, result.missing))
         return sum(bets) / len(bets)
 
     def clean_needed(self) -> int:
@@ -126,9 +120,12 @@ class LossTest:
         `open_` has the messages that are still on their way. Such a message counts as lost once one receiver has missed it, and
         as delivered once all receivers have it. Until then it is not counted.
         """
-        known = [result for results in open_ if (result := results.get(self)) is not None and result.is_known]
+        known = self._known(open_)
         missed = self.missed + sum(result.missing for result in known)
         return Rate(missed, self.messages + len(known))
+
+    def _known(self, open_: "OpenResults") -> list[MessageResult]:
+        return [result for results in open_ if (result := results.get(self)) and result.is_known]
 
     def _surprise(self, receivers: int, missed: bool) -> float:
         return 1 / min(receivers * self._tolerated, 1.0) if missed else 0.0

@@ -162,18 +162,18 @@ class FunctionComparison:
 
 
 def _failure_text(kind: Kind, sender: End, receiver: End, error: str) -> str:
-    if sender.node == receiver.node:
-        text = f"{kind.value} on {sender.node}"
-    else:
-        text = f"{kind.value} from {sender.node} to {receiver.node}"
-    return f"{text}; {error}" if error else text
+    where = f"on {sender.node}" if sender.node == receiver.node else f"from {sender.node} to {receiver.node}"
+    return f"{kind.value} {where}; {error}" if error else f"{kind.value} {where}"
 
 
 def _compare(name: str, probes: _Probes, has_baseline: bool) -> ComparedFunction:
     candidate = [tally for path, tally in probes.paths.items() if path.touches_candidate]
     baseline = [tally for path, tally in probes.paths.items() if not path.touches_candidate]
+    failed, beside = _total(candidate), _total(baseline)
+    has_never_worked = failed.missed == failed.total and beside.missed == beside.total
+    has_failed_on_every_build = bool(candidate and baseline) if has_baseline else _is_broken(candidate)
     result, error = Comparison.WORKS, probes.error
-    if probes.switched_off and _fails_on_every_build(candidate, baseline, has_baseline):
+    if probes.switched_off and has_never_worked and has_failed_on_every_build:
         result, error = Comparison.OFF, probes.switched_off
     elif _is_broken(candidate) and _is_broken(baseline):
         result = Comparison.BROKEN_EVERYWHERE
@@ -183,29 +183,16 @@ def _compare(name: str, probes: _Probes, has_baseline: bool) -> ComparedFunction
         result = Comparison.IN_DOUBT
     elif not _is_measured(probes):
         result, error = Comparison.UNMEASURED, probes.unjudged
-    return ComparedFunction(name, result, _total(candidate), _total(baseline), error)
+    return ComparedFunction(name, result, failed, beside, error)
 
 
 def _total(tallies: Sequence[_Tally]) -> Rate:
     return Rate(sum(tally.rate.missed for tally in tallies), sum(tally.rate.total for tally in tallies))
 
 
-def _fails_on_every_build(
-    candidate: Sequence[_Tally], baseline: Sequence[_Tally], has_baseline: bool
-) -> bool:
-    rate = _total([*candidate, *baseline])
-    if rate.missed < rate.total:
-        return False
-    if has_baseline:
-        return bool(candidate and baseline)
-    return _is_broken(candidate)
-
-
 def _is_broken(tallies: Sequence[_Tally]) -> bool:
     # A probe that has failed on several paths counts once.
-    due_at: dict[str, float] = {}
-    for tally in tallies:
-        due_at |= tally.failures
+    due_at = {probe: at for tally in tallies for probe, at in tally.failures.items()}
     return len(due_at) >= FAILURES_MIN and max(due_at.values()) - min(due_at.values()) >= BURST_S
 
 

@@ -1,8 +1,8 @@
 """Passes the events of a gate to its tests, and decides. The package's docstring explains the tests."""
 
-from collections import Counter, deque
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from math import exp, floor, inf, log
 
 from canary.config import Detection, Heartbeats
@@ -79,19 +79,14 @@ BASELINE = "baseline"
 """Name of the baseline builds in a stratum, unless a single build was named as the baseline."""
 
 FUNCTION_REASONS = {
-    Reason.CANDIDATE_BREAKS_FUNCTION: Comparison.BROKEN,
-    Reason.FUNCTION_OFF: Comparison.OFF,
-    Reason.FUNCTION_FAILS_EVERYWHERE: Comparison.BROKEN_EVERYWHERE,
+    Comparison.BROKEN: Reason.CANDIDATE_BREAKS_FUNCTION,
+    Comparison.OFF: Reason.FUNCTION_OFF,
+    Comparison.BROKEN_EVERYWHERE: Reason.FUNCTION_FAILS_EVERYWHERE,
 }
 """The results of a function that end a gate. The first that occurs is the reason."""
 
-
-@dataclass(frozen=True, slots=True)
-class _Path:
-    """The stratum of a delivery, which is None unless it touches the candidate, and the tests in which it counts."""
-
-    stratum: Stratum | None
-    tests: tuple[LossTest, ...]
+_Conclusion = tuple[Reason, str]
+"""The reason of a decision, and the same in a sentence."""
 
 
 class Gate:
@@ -128,11 +123,11 @@ class Gate:
         self.excluded_loss = excluded_loss
         self._period_s = heartbeats.period_s
         self._allowance_s = heartbeats.pause_allowance_s
-        self._hypotheses = LossRange(detection.tolerated_loss, excluded_loss)
-        self._candidate_test = LossTest(self._hypotheses)
-        self._baseline_test = LossTest(self._hypotheses)
-        self._strata: dict[Stratum, LossTest] = {}
-        self._paths: dict[tuple[str, str, bool], _Path] = {}
+        hypotheses = LossRange(detection.tolerated_loss, excluded_loss)
+        self._candidate_test = LossTest(hypotheses)
+        self._baseline_test = LossTest(hypotheses)
+        self._strata = defaultdict[Stratum, LossTest](lambda: LossTest(hypotheses))
+        self._tests_by_path: dict[tuple[str, str, bool], tuple[LossTest, ...]] = {}
         """By the builds of sender and receiver, and whether both are on one node."""
         self._candidate_sessions = LossTest(LossRange(SESSION_ENDS_TOLERATED, excluded_loss))
         self._baseline_sessions = LossTest(LossRange(SESSION_ENDS_TOLERATED, excluded_loss))
@@ -146,8 +141,7 @@ class Gate:
         self._slots: dict[str, int] = {}
         """By node, the last slot of the schedule in which it accepted a message."""
         self._open: dict[HeartbeatId, OpenMessage] = {}
-        self._queue: deque[OpenMessage] = deque()
-        """The open messages in the order of sending."""
+        """In the order of sending."""
         self._routes: dict[Route, Labels] = {}
         self._wrong: set[tuple[HeartbeatId, LossTest]] = set()
         self._others: set[str] = set()
@@ -158,7 +152,6 @@ class Gate:
         self._sessions: dict[CanaryName, Attached] = {}
         self._session_ended_at: dict[str, float] = {}
         self._excused = 0
-        self._stalls = 0
         self._stalled_at = -inf
         self._evaluated_at = -inf
         self._decision: Decision | None = None
@@ -173,9 +166,8 @@ class Gate:
             case Settled(verdict=Verdict.REJECTED | Verdict.UNACKED):
                 self._observe_unsent(event.heartbeat, event.route, event.labels)
             case Settled() if event.flags:
-                self._observe_wrong(
-                    event.heartbeat, event.route, event.labels, max(event.flags, key=str).value
-                )
+                flag = max(event.flags, key=str)
+                self._observe_wrong(event.heartbeat, event.route, event.labels, flag.value)
             case Attached():
                 self._sessions[event.canary] = event
                 self._observe_call(CallKind.CONNECT, (event.build,), event.at)
@@ -187,14 +179,12 @@ class Gate:
             case Tried(excused=False) if session := self._sessions.get(event.canary):
                 self._observe_tried(event, session.build)
             case Trial(aspect=Aspect.LOOK):
-                builds = event.labels.sender.build, event.labels.receiver.build
-                self._observe_call(
-                    CallKind.LOOK, builds, event.at, KIND_TEXTS[event.failed] if event.failed else ""
-                )
+                error = KIND_TEXTS[event.failed] if event.failed else ""
+                self._observe_call(CallKind.LOOK, _builds(event.labels), event.at, error)
             case Probed():
                 self._functions.add(event)
             case Stalled():
-                self._stalls, self._stalled_at = self._stalls + 1, event.at
+                self._stalled_at = event.at
 
     def advance(self, now: float) -> Decision | None:
         """Return the decision, or None if more messages are needed. `now` is in monotonic seconds.
@@ -203,9 +193,8 @@ class Gate:
         """
         if self._decision is None and now >= self._evaluated_at + POLL_S:
             self._evaluated_at = now
-            reason = self._reason_to_decide(now)
-            if reason is not None:
-                self._decision = self._decide(reason, now)
+            if conclusion := self._conclude(now):
+                self._decision = self._decide(*conclusion, now)
         return self._decision
 
     def give_up(self, now: float) -> Decision:
@@ -214,8 +203,7 @@ class Gate:
         If the evidence suffices neither to promote nor to roll back, it is INCONCLUSIVE, and its reason names what is missing.
         """
         self._evaluated_at = -inf
-        decision = self.advance(now)
-        return decision or self._decide(self._reason_to_give_up(), now)
+        return self.advance(now) or self._decide(*self._conclude_early(), now)
 
     def coverage(self) -> tuple[Coverage, ...]:
         """Return the coverage of each path from an accepting build to a delivering build.
@@ -223,14 +211,12 @@ class Gate:
         Each has the number of messages that must still arrive before the candidate passes. The path that needs the most comes
         first.
         """
-        return self._coverage([self._results(message) for message in self._queue])
-
-    def _coverage(self, open_: OpenResults) -> tuple[Coverage, ...]:
+        open_ = self._open_results()
         # The strata of routes without a healthy session are included: the fleet has them, although no message could count there.
         expected = {self._stratum(labels) for labels in self._routes.values()}
         found = []
         for stratum in filter(None, {*expected, *self._strata}):
-            test = self._strata.setdefault(stratum, LossTest(self._hypotheses))
+            test = self._strata[stratum]
             if test.messages or stratum in expected:
                 known = test.rate(open_)
                 clean = known.total - known.missed
@@ -254,13 +240,12 @@ class Gate:
 
     def _expect(self, event: Outcome) -> None:
         # The accepting node is known only after the send. Until then, the labels of the route's last heartbeat stay valid.
-        if event.route not in self._routes or _has_unknown_build(self._routes[event.route]):
+        last = self._routes.get(event.route)
+        if last is None or UNKNOWN in _builds(last):
             self._routes[event.route] = event.labels
-        message = self._open.get(event.heartbeat)
-        if message is None:
-            message = self._open[event.heartbeat] = OpenMessage(event.heartbeat, event.due_at)
-            self._queue.append(message)
-        message.update(event)
+        if event.heartbeat not in self._open:
+            self._open[event.heartbeat] = OpenMessage(event.heartbeat, event.due_at)
+        self._open[event.heartbeat].update(event)
 
     def _observe_unsent(self, heartbeat: HeartbeatId, route: Route, labels: Labels) -> None:
         # The build that should have accepted the message is at fault, not that of the receiver.
@@ -306,10 +291,9 @@ class Gate:
         paths, baseline = dict[Stratum, list[TimedDelivery]](), list[TimedDelivery]()
         for route, latency_s in message.latencies.items():
             _, labels = message.routes[route]
-            path = self._path(labels)
-            if path.stratum is not None:
-                paths.setdefault(path.stratum, []).append(TimedDelivery(labels, latency_s))
-            elif path.tests:
+            if stratum := self._stratum(labels):
+                paths.setdefault(stratum, []).append(TimedDelivery(labels, latency_s))
+            elif self._baseline_test in self._tests(labels):
                 baseline.append(TimedDelivery(labels, latency_s))
         self._latencies.add(message.due_at, paths, baseline)
 
@@ -338,8 +322,7 @@ class Gate:
     def _close_settled(self) -> None:
         # Messages count in the order of sending. Arrivals are known seconds before misses, so in the order of settling they would
         # make the build look better than it is.
-        while self._queue and self._queue[0].is_settled:
-            message = self._queue.popleft()
+        while (message := next(iter(self._open.values()), None)) and message.is_settled:
             del self._open[message.id]
             self._observe_active_slot(message)
             if message.latencies:
@@ -350,112 +333,145 @@ class Gate:
     # --- which test a route belongs to -----------------------------------------------------------------------------
 
     def _touches_candidate(self, labels: Labels) -> bool:
-        return self.candidate in (labels.sender.build, labels.receiver.build)
+        return self.candidate in _builds(labels)
 
     def _is_judged(self, build: str) -> bool:
         return build in (self.candidate, self.baseline) or (self.baseline is None and build != UNKNOWN)
 
     def _stratum(self, labels: Labels) -> Stratum | None:
-        sender, receiver = labels.sender, labels.receiver
-        if labels.same_node and sender.build != receiver.build:
+        builds = _builds(labels)
+        if labels.same_node and labels.sender.build != labels.receiver.build:
             return None  # the node restarted between the two observations
-        if not (
-            self._touches_candidate(labels)
-            and self._is_judged(sender.build)
-            and self._is_judged(receiver.build)
-        ):
+        if self.candidate not in builds or not all(map(self._is_judged, builds)):
             return None
         # All baseline builds count as one, so that there are four strata, each with a quarter of their weight.
         baseline = self.baseline or BASELINE
-        builds = [end.build if end.build == self.candidate else baseline for end in (sender, receiver)]
-        return Stratum(builds[0], builds[1], labels.same_node)
-
-    def _path(self, labels: Labels) -> _Path:
-        key = labels.sender.build, labels.receiver.build, labels.same_node
-        path = self._paths.get(key)
-        if path is None:
-            stratum = self._stratum(labels)
-            path = self._paths[key] = _Path(stratum, self._begin_tests(stratum, {key[0], key[1]}))
-        return path
-
-    def _begin_tests(self, stratum: Stratum | None, builds: set[str]) -> tuple[LossTest, ...]:
-        if stratum is not None:
-            return self._candidate_test, self._strata.setdefault(stratum, LossTest(self._hypotheses))
-        if self.candidate in builds or not all(map(self._is_judged, builds)):
-            return ()
-        self._others |= builds
-        return (self._baseline_test,)
+        accepted, received = (build if build == self.candidate else baseline for build in builds)
+        return Stratum(accepted, received, labels.same_node)
 
     def _tests(self, labels: Labels) -> tuple[LossTest, ...]:
-        return self._path(labels).tests
+        path = labels.sender.build, labels.receiver.build, labels.same_node
+        if path not in self._tests_by_path:
+            self._tests_by_path[path] = self._begin_tests(labels)
+        return self._tests_by_path[path]
+
+    def _begin_tests(self, labels: Labels) -> tuple[LossTest, ...]:
+        if stratum := self._stratum(labels):
+            return self._candidate_test, self._strata[stratum]
+        if self._touches_candidate(labels) or not all(map(self._is_judged, _builds(labels))):
+            return ()
+        self._others.update(_builds(labels))
+        return (self._baseline_test,)
 
     def _results(self, message: OpenMessage) -> dict[LossTest, MessageResult]:
         if message.results is None:
-            results = message.results = {}
+            message.results = defaultdict(MessageResult)
             for live, labels in message.routes.values():
                 if live is not EXCUSED:
-                    for test in self._path(labels).tests:
-                        if test not in results:
-                            results[test] = MessageResult()
-                        results[test].count(live)
+                    for test in self._tests(labels):
+                        message.results[test].count(live)
         return message.results
+
+    def _open_results(self) -> OpenResults:
+        return [self._results(message) for message in self._open.values()]
 
     # --- the decision ----------------------------------------------------------------------------------------------
 
-    def _reason_to_decide(self, now: float) -> Reason | None:
-        open_ = [self._results(message) for message in self._queue]
+    def _conclude(self, now: float) -> _Conclusion | None:
+        open_ = self._open_results()
         if self._against_candidate(open_) >= BOUND:
-            return self._reason_for_loss(open_, now)
+            return self._conclude_from_loss(open_, now)
         self._convinced_due_at = None
         if self._evidence_slower() >= BOUND:
-            return Reason.CANDIDATE_SLOWER
-        if (failing := self._failing_calls()) is not None:
-            return self._reason_for_calls(*self._calls[failing])
-        if (reason := self._reason_for_functions()) is not None:
-            return reason
-        return Reason.LOSS_EXCLUDED if self._is_covered() and not self._doubt() else None
-
-    def _compared_functions(self) -> list[ComparedFunction]:
-        shards = {labels.shard for labels in self._routes.values() if self._touches_candidate(labels)}
-        return self._functions.results(shards, has_baseline=bool(self._others))
-
-    def _reason_for_functions(self) -> Reason | None:
-        if not self._has_probes:
+            return Reason.CANDIDATE_SLOWER, self._slower_text()
+        for call, (own, _) in self._calls.items():
+            if own.rate.missed and own.evidence >= len(CallKind) * BOUND:
+                return self._conclude_from_calls(call)
+        if self._has_probes and (conclusion := self._conclude_from_functions()):
+            return conclusion
+        # `_doubt` walks through all routes, so it runs only once each path with messages has enough of them.
+        needed = [test.clean_needed() for test in self._strata.values() if test.messages]
+        if not needed or any(needed) or self._doubt():
             return None
+        text = f"{self.candidate} does not lose {100 * self.excluded_loss:g} % of the messages or more on any path"
+        return Reason.LOSS_EXCLUDED, text
+
+    def _conclude_from_loss(self, open_: OpenResults, now: float) -> _Conclusion | None:
+        if not _receivers(self._baseline_test, open_):
+            text = f"{self.candidate} loses messages, and no other build runs to compare it with"
+            return Reason.CANDIDATE_LOSES_ALONE, text
+        if self._convinced_due_at is None:
+            missing = [message.due_at for message in self._open.values() if message.is_missing]
+            self._convinced_due_at = max(missing, default=now - self._allowance_s)
+        if now < self._convinced_due_at + self._period_s + self._allowance_s:
+            # It is not known yet how the baseline builds did: they need time to show their misses of the same second.
+            return None
+        # The new build is blamed only if the baseline delivers, or loses far less.
+        baseline, difference = self._against_baseline(open_), self._two_sample_evidence(open_)
+        ends_sessions = SESSIONS_WEIGHT * self._candidate_sessions.evidence([]) >= BOUND
+        is_different = difference >= DIFFERENCE_MIN or ends_sessions
+        is_candidate = difference >= BOUND or (is_different and baseline < BASELINE_DOUBT)
+        return self._blame_for_loss(is_candidate) if is_candidate or baseline >= BOUND else None
+
+    def _blame_for_loss(self, is_candidate: bool) -> _Conclusion:
+        if is_candidate:
+            text = f"{self.candidate} loses messages that the baseline builds deliver"
+            return Reason.CANDIDATE_LOSES, text
+        return Reason.ENVIRONMENT, (
+            f"the baseline builds lose messages as well as {self.candidate}: hold the rollout, and check what all"
+            " builds have in common, such as the network or the database"
+        )
+
+    def _conclude_from_calls(self, call: CallKind) -> _Conclusion | None:
+        own, beside = self._calls[call]
+        if own.remedy and beside.rate.missed == beside.rate.total:
+            return Reason.NOT_PERMITTED, f"{own.error}; {own.remedy}"
+        if not beside.rate.total or (beside.evidence < BASELINE_DOUBT and beside.is_sound_beside(own)):
+            return Reason.CANDIDATE_CALLS_FAIL, self._calls_text(call)
+        if beside.evidence < BOUND:
+            return None
+        text = f"{self._calls_text(call)}, and others on the baseline builds: check what all builds have in common"
+        return Reason.CALLS_FAIL_EVERYWHERE, text
+
+    def _conclude_from_functions(self) -> _Conclusion | None:
         results = {one.result for one in self._compared_functions()}
         if Comparison.BROKEN not in results and Comparison.IN_DOUBT in results:
             return None  # the candidate may break another function than the one that fails everywhere
-        return next((reason for reason, result in FUNCTION_REASONS.items() if result in results), None)
-
-    def _functions_text(self, result: Comparison | None = None) -> str:
-        # Describes the first function with this result, or with any that prevents a promotion, and names the others.
-        texts = {
-            one.function: text
-            for one in self._compared_functions()
-            if result in (None, one.result) and (text := comparison_text(one, self.candidate))
-        }
-        others = ", ".join(list(texts)[1:])
-        return next(iter(texts.values()), "") + (f"; also {others}" if others else "")
-
-    def _evidence_slower(self) -> float:
-        return sum(test.evidence_against for test in self._latencies.tests.values()) / STRATA_MAX
-
-    def _failing_calls(self) -> CallKind | None:
-        for call, (own, _) in self._calls.items():
-            if own.rate.missed and own.evidence >= len(CallKind) * BOUND:
-                return call
+        for result, reason in FUNCTION_REASONS.items():
+            if result in results:
+                return reason, self._functions_text(result)
         return None
 
-    @staticmethod
-    def _reason_for_calls(own: CallTest, beside: CallTest) -> Reason | None:
-        if own.remedy and beside.rate.missed == beside.rate.total:
-            return Reason.NOT_PERMITTED
-        if not beside.rate.total or (beside.evidence < BASELINE_DOUBT and beside.is_sound_beside(own)):
-            return Reason.CANDIDATE_CALLS_FAIL
-        return Reason.CALLS_FAIL_EVERYWHERE if beside.evidence >= BOUND else None
+    def _conclude_early(self) -> _Conclusion:
+        open_ = self._open_results()
+        if self._convinced_due_at is not None:
+            return self._blame_for_loss(is_candidate=self._against_baseline(open_) < BASELINE_DOUBT)
+        receivers = _receivers(self._candidate_test, open_)
+        if self._stalled_at > -inf and self._excused > receivers:
+            text = "this agent stalled and could not observe enough: run the gate on a machine with less load"
+            return Reason.VOID, text
+        if not receivers:
+            return Reason.NO_CANDIDATE, (
+                f"no heartbeat passed a node that runs {self.candidate}: check the name of the build, and that a"
+                " node runs it"
+            )
+        return Reason.NOT_COVERED, self._doubt()
 
     def _doubt(self) -> str:
-        # Returns what keeps a candidate that loses nothing from being promoted, or an empty string.
+        # Returns what keeps the candidate from being promoted, or an empty string.
+        coverage = self.coverage()
+        if coverage and (slowest := coverage[0]).clean_needed:
+            return (
+                f"the time was too short to exclude a loss of {100 * self.excluded_loss:g} %; "
+                f"{slowest.clean_needed} more clean messages are needed on {stratum_text(slowest.stratum)}"
+            )
+        ends = [end for labels in self._routes.values() for end in (labels.sender, labels.receiver)]
+        unknown = {end.canary if end.node == UNKNOWN else end.node for end in ends if end.build == UNKNOWN}
+        if unknown:
+            return (
+                f"the build at {', '.join(sorted(unknown)[:EXAMPLES_MAX])} is unknown and may be {self.candidate}: "
+                "check that clients can attach there and that the node reports its build"
+            )
         for call, (own, _) in self._calls.items():
             if own.is_in_doubt:
                 return f"{self._calls_text(call)}, and too few have worked since"
@@ -466,78 +482,17 @@ class Gate:
             return f"no client has a session on {self.candidate}: check that its nodes accept new sessions"
         return self._functions_text()
 
-    def _against_candidate(self, open_: OpenResults) -> float:
-        strata = sum(test.evidence(open_) for test in self._strata.values())
-        return (
-            0.4 * self._candidate_test.evidence(open_)
-            + 0.1 * strata
-            + SESSIONS_WEIGHT * self._candidate_sessions.evidence([])
-        )
-
-    def _against_baseline(self, open_: OpenResults) -> float:
-        sessions = SESSIONS_WEIGHT * self._baseline_sessions.evidence([])
-        return 0.8 * self._baseline_test.evidence(open_) + sessions
-
-    def _reason_for_loss(self, open_: OpenResults, now: float) -> Reason | None:
-        if not _has_messages(self._baseline_test, open_):
-            return Reason.CANDIDATE_LOSES_ALONE
-        if self._convinced_due_at is None:
-            missing = [message.due_at for message in self._queue if message.is_missing]
-            self._convinced_due_at = max(missing, default=now - self._allowance_s)
-        if now < self._convinced_due_at + self._period_s + self._allowance_s:
-            # It is not known yet how the baseline builds did: they need time to show their misses of the same second.
-            return None
-        # The new build is blamed only if the baseline delivers, or loses far less.
-        baseline, difference = self._against_baseline(open_), self._two_sample_evidence(open_)
-        ends_sessions = SESSIONS_WEIGHT * self._candidate_sessions.evidence([]) >= BOUND
-        is_different = difference >= DIFFERENCE_MIN or ends_sessions
-        if difference >= BOUND or (is_different and baseline < BASELINE_DOUBT):
-            return Reason.CANDIDATE_LOSES
-        return Reason.ENVIRONMENT if baseline >= BOUND else None
-
-    def _two_sample_evidence(self, open_: OpenResults) -> float:
-        # Evidence that the new build loses more of its messages than the baseline builds. If both lost the same share, a missed message
-        # would belong to the new build with the probability of its share of the traffic. This test only decides which side is at fault;
-        # that there is a fault must be shown before.
-        receivers = _receivers(self._candidate_test, open_)
-        share = receivers / (receivers + _receivers(self._baseline_test, open_))
-        missed = self._candidate_test.rate(open_).missed
-        beside = self._baseline_test.rate(open_).missed
-        logs = [
-            missed * log(ratio) - (missed + beside) * log(ratio * share + 1 - share) for ratio in MISS_RATIOS
-        ]
-        return sum(exp(min(one, log(EVIDENCE_MAX))) for one in logs) / len(logs)
-
-    def _is_covered(self) -> bool:
-        seen = [test for test in self._strata.values() if test.messages]
-        if not seen or any(test.clean_needed() for test in seen):
-            return False
-        if any(map(_has_unknown_build, self._routes.values())):
-            return False  # an unknown build may be the candidate
-        return not any(one.clean_needed for one in self._coverage([]))
-
-    def _reason_to_give_up(self) -> Reason:
-        open_ = [self._results(message) for message in self._queue]
-        if self._convinced_due_at is not None:
-            baseline_delivers = self._against_baseline(open_) < BASELINE_DOUBT
-            return Reason.CANDIDATE_LOSES if baseline_delivers else Reason.ENVIRONMENT
-        if self._stalls and self._excused > _receivers(self._candidate_test, open_):
-            return Reason.VOID
-        if not _has_messages(self._candidate_test, open_):
-            return Reason.NO_CANDIDATE
-        return Reason.NOT_COVERED
-
-    def _decide(self, reason: Reason, now: float) -> Decision:
-        open_ = [self._results(message) for message in self._queue]
+    def _decide(self, reason: Reason, text: str, now: float) -> Decision:
+        open_ = self._open_results()
         tests = self._latencies.tests
         coverage = [
             replace(one, latency=tests[one.stratum].result()) if one.stratum in tests else one
-            for one in self._coverage(open_)
+            for one in self.coverage()
         ]
         return Decision(
             answer=ANSWERS[reason],
             reason=reason,
-            text=self._text(reason, coverage),
+            text=text,
             candidate=self.candidate,
             others=tuple(sorted(self._others)),
             excluded_loss=self.excluded_loss,
@@ -559,35 +514,41 @@ class Gate:
             functions=tuple(self._compared_functions()),
         )
 
-    def _text(self, reason: Reason, coverage: Sequence[Coverage]) -> str:
-        share, candidate = f"{100 * self.excluded_loss:g} %", self.candidate
-        match reason:
-            case Reason.LOSS_EXCLUDED:
-                return f"{candidate} does not lose {share} of the messages or more on any path"
-            case Reason.CANDIDATE_LOSES:
-                return f"{candidate} loses messages that the baseline builds deliver"
-            case Reason.CANDIDATE_LOSES_ALONE:
-                return f"{candidate} loses messages, and no other build runs to compare it with"
-            case Reason.CANDIDATE_SLOWER:
-                return self._slower_text()
-            case Reason.CANDIDATE_CALLS_FAIL | Reason.CALLS_FAIL_EVERYWHERE | Reason.NOT_PERMITTED:
-                return self._failing_calls_text(reason)
-            case Reason.CANDIDATE_BREAKS_FUNCTION | Reason.FUNCTION_FAILS_EVERYWHERE | Reason.FUNCTION_OFF:
-                return self._functions_text(FUNCTION_REASONS[reason])
-            case Reason.ENVIRONMENT:
-                return (
-                    f"the baseline builds lose messages as well as {candidate}: hold the rollout, and check what all"
-                    " builds have in common, such as the network or the database"
-                )
-            case Reason.VOID:
-                return "this agent stalled and could not observe enough: run the gate on a machine with less load"
-            case Reason.NO_CANDIDATE:
-                return (
-                    f"no heartbeat passed a node that runs {candidate}: check the name of the build, and that a"
-                    " node runs it"
-                )
-            case Reason.NOT_COVERED:
-                return self._not_covered_text(share, coverage)
+    # --- the evidence ----------------------------------------------------------------------------------------------
+
+    def _compared_functions(self) -> list[ComparedFunction]:
+        shards = {labels.shard for labels in self._routes.values() if self._touches_candidate(labels)}
+        return self._functions.results(shards, has_baseline=bool(self._others))
+
+    def _evidence_slower(self) -> float:
+        return sum(test.evidence_against for test in self._latencies.tests.values()) / STRATA_MAX
+
+    def _against_candidate(self, open_: OpenResults) -> float:
+        strata = sum(test.evidence(open_) for test in self._strata.values())
+        return (
+            0.4 * self._candidate_test.evidence(open_)
+            + 0.1 * strata
+            + SESSIONS_WEIGHT * self._candidate_sessions.evidence([])
+        )
+
+    def _against_baseline(self, open_: OpenResults) -> float:
+        sessions = SESSIONS_WEIGHT * self._baseline_sessions.evidence([])
+        return 0.8 * self._baseline_test.evidence(open_) + sessions
+
+    def _two_sample_evidence(self, open_: OpenResults) -> float:
+        # Evidence that the new build loses more of its messages than the baseline builds. If both lost the same share, a missed message
+        # would belong to the new build with the probability of its share of the traffic. This test only decides which side is at fault;
+        # that there is a fault must be shown before.
+        receivers = _receivers(self._candidate_test, open_)
+        share = receivers / (receivers + _receivers(self._baseline_test, open_))
+        missed = self._candidate_test.rate(open_).missed
+        beside = self._baseline_test.rate(open_).missed
+        logs = [
+            missed * log(ratio) - (missed + beside) * log(ratio * share + 1 - share) for ratio in MISS_RATIOS
+        ]
+        return sum(exp(min(one, log(EVIDENCE_MAX))) for one in logs) / len(logs)
+
+    # --- sentences -------------------------------------------------------------------------------------------------
 
     def _slower_text(self) -> str:
         stratum, test = max(self._latencies.tests.items(), key=lambda item: item[1].evidence_against)
@@ -598,41 +559,19 @@ class Gate:
             f"{found.median_ms:g} ms and {found.baseline_median_ms:g} ms"
         )
 
-    def _failing_calls_text(self, reason: Reason) -> str:
-        call = self._failing_calls()
-        assert call is not None
-        own, _ = self._calls[call]
-        if reason is Reason.NOT_PERMITTED:
-            return f"{own.error}; {own.remedy}"
-        if reason is Reason.CALLS_FAIL_EVERYWHERE:
-            return f"{self._calls_text(call)}, and others on the baseline builds: check what all builds have in common"
-        return self._calls_text(call)
-
     def _calls_text(self, call: CallKind) -> str:
         own, _ = self._calls[call]
         return f"{own.rate.missed} of {own.rate.total} {call.value} failed on {self.candidate} ({own.error})"
 
-    def _not_covered_text(self, share: str, coverage: Sequence[Coverage]) -> str:
-        if coverage and (slowest := coverage[0]).clean_needed:
-            return (
-                f"the time was too short to exclude a loss of {share}; {slowest.clean_needed} more clean messages"
-                f" are needed on {stratum_text(slowest.stratum)}"
-            )
-        if not self._unknown_ends():
-            return self._doubt()
-        return (
-            f"the build at {self._unknown_ends()} is unknown and may be {self.candidate}: check that clients can"
-            " attach there and that the node reports its build"
-        )
-
-    def _unknown_ends(self) -> str:
-        ends = [end for labels in self._routes.values() for end in (labels.sender, labels.receiver)]
-        names = {end.canary if end.node == UNKNOWN else end.node for end in ends if end.build == UNKNOWN}
-        return ", ".join(sorted(names)[:EXAMPLES_MAX])
-
-
-def _has_messages(test: LossTest, open_: OpenResults) -> bool:
-    return test.messages > 0 or any(test in results for results in open_)
+    def _functions_text(self, result: Comparison | None = None) -> str:
+        # Describes the first function with this result, or with any that prevents a promotion, and names the others.
+        texts = {
+            one.function: text
+            for one in self._compared_functions()
+            if result in (None, one.result) and (text := comparison_text(one, self.candidate))
+        }
+        others = ", ".join(list(texts)[1:])
+        return next(iter(texts.values()), "") + (f"; also {others}" if others else "")
 
 
 def _receivers(test: LossTest, open_: OpenResults) -> int:
@@ -640,5 +579,5 @@ def _receivers(test: LossTest, open_: OpenResults) -> int:
     return test.receivers + sum(results[test].receivers for results in open_ if test in results)
 
 
-def _has_unknown_build(labels: Labels) -> bool:
-    return UNKNOWN in (labels.sender.build, labels.receiver.build)
+def _builds(labels: Labels) -> tuple[str, str]:
+    return labels.sender.build, labels.receiver.build

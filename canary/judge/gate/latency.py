@@ -14,7 +14,7 @@ holds, at whatever time it is read:
     messages, and half on those after the warm-up, so that a slow start delays the promotion only a little.
 """
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from math import floor
@@ -111,8 +111,7 @@ class LatencyComparison:
     """Pairs the messages of each path with messages of the baseline, and has a test for each path with a pair."""
 
     def __init__(self, tolerance_s: float, period_s: float) -> None:
-        self.tests: dict[Stratum, LatencyTest] = {}
-        self._tolerance_s = tolerance_s
+        self.tests = defaultdict[Stratum, LatencyTest](lambda: LatencyTest(tolerance_s))
         self._period_s = period_s
         self._baseline: dict[str, deque[tuple[Sequence[TimedDelivery], set[Stratum]]]] = {}
         """By shard, the latest messages between baseline nodes, newest first, each with the paths that have used it."""
@@ -134,8 +133,6 @@ class LatencyComparison:
             for others, used_by in self._baseline.get(deliveries[0].labels.shard, ()):
                 if path not in used_by and (pairs := _pairs(deliveries, others)):
                     used_by.add(path)
-                    if path not in self.tests:
-                        self.tests[path] = LatencyTest(self._tolerance_s)
                     self.tests[path].add(pairs, floor(due_at / self._period_s), is_warm)
                     break
 
