@@ -28,10 +28,7 @@ class FunctionState(Enum):
 
 def failed_step_text(probed: Probed) -> str:
     """Return the first step that failed, such as `upload: HTTP 500`, or an empty text."""
-    for step in probed.steps:
-        if step.error:
-            return f"{step.name}: {step.error}"
-    return ""
+    return next((f"{step.name}: {step.error}" for step in probed.steps if step.error), "")
 
 
 def first_error(probed: Probed) -> str:

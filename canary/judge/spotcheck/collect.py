@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from math import inf
+from operator import attrgetter
 
 from canary.events import (
     FAILED,
@@ -13,7 +14,6 @@ from canary.events import (
     Closed,
     Detached,
     Event,
-    Labels,
     Probed,
     Rate,
     Received,
@@ -24,13 +24,12 @@ from canary.events import (
     Skipped,
     Stalled,
     Tried,
-    Verdict,
 )
 from canary.judge.availability import counts_of_run, total
 from canary.judge.incident.scope import explain
 from canary.judge.spotcheck.functions import check_functions
 from canary.judge.spotcheck.latency import LatencyLimit
-from canary.judge.spotcheck.result import SpotCheckResult
+from canary.judge.spotcheck.result import JUDGED, SpotCheckResult
 from canary.probe_plan import ProbeGroup
 
 
@@ -123,33 +122,25 @@ def locate_losses(events: Iterable[Event], tolerated_loss: float) -> Scope:
     The result has no rules if no place stands out. If a verdict was replaced later, the last one counts. `tolerated_loss` is
     the share, 0 to 1, that a healthy shard may lose.
     """
-    failed, judged = Counter[Labels](), Counter[Labels]()
-    for settled in _last_verdicts(events):
-        if settled.verdict in FAILED:
-            failed[settled.labels] += 1
-        if settled.verdict in FAILED or settled.verdict is Verdict.DELIVERED:
-            judged[settled.labels] += 1
-    rates = {labels: Rate(failed[labels], number) for labels, number in judged.items()}
+    judged = [settled for settled in _last_verdicts(events) if settled.verdict in JUDGED]
+    failed = [settled for settled in judged if settled.verdict in FAILED]
+    missed, numbers = (Counter(settled.labels for settled in group) for group in (failed, judged))
+    rates = {labels: Rate(missed[labels], number) for labels, number in numbers.items()}
     scope = explain(rates, tolerated_loss)
     is_everywhere = any(rule.conjunctions == ((),) for rule in scope.rules)
-    return (is_everywhere and _one_direction(rates)) or scope
+    return (is_everywhere and _one_direction(failed, judged)) or scope
 
 
-def _one_direction(rates: dict[Labels, Rate]) -> Scope | None:
+def _one_direction(failed: list[Settled], judged: list[Settled]) -> Scope | None:
     """Return the scope if all deliveries from one node to another have failed, and no others.
 
     A check has too few of them for `explain` to see that, which then takes them for a loss on all nodes.
     """
-    failing = {(labels.sender.node, labels.receiver.node) for labels, rate in rates.items() if rate.missed}
-    sender, receiver = min(failing)
-    if len(failing) > 1 or sender == receiver:
-        return None
-    missed, total = sum(rate.missed for rate in rates.values()), sum(rate.total for rate in rates.values())
-    on_pair = [
-        rate for labels, rate in rates.items() if (labels.sender.node, labels.receiver.node) in failing
-    ]
-    if sum(rate.total for rate in on_pair) > missed:
+    nodes = attrgetter("labels.sender.node", "labels.receiver.node")
+    sender, receiver = nodes(failed[0])
+    on_pair = [settled for settled in judged if nodes(settled) == (sender, receiver)]
+    if sender == receiver or failed != on_pair:
         return None
     direction = (("receiver.node", receiver), ("sender.node", sender))
-    rule = Rule((direction,), Rate(missed, missed), (sender,), (receiver,))
-    return Scope((rule,), Rate(0, total - missed))
+    rule = Rule((direction,), Rate(len(failed), len(failed)), (sender,), (receiver,))
+    return Scope((rule,), Rate(0, len(judged) - len(failed)))

@@ -1,8 +1,7 @@
 """Decides the result of each function in a spot check: whether it works, on which nodes it fails, in which step and why. Pure."""
 
-from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from statistics import median
+from statistics import mode
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -10,6 +9,7 @@ from msgspec.structs import replace
 
 from canary.events import UNKNOWN, End, Excuse, Kind, Observation, Probed
 from canary.judge.probe_results import KIND_REASONS, UNACCEPTED, FunctionState, first_error
+from canary.judge.spotcheck.latency import median_ms
 from canary.lists import first_names_text
 from canary.probe_plan import ProbeGroup
 
@@ -111,7 +111,7 @@ def _check(group: ProbeGroup, probes: Sequence[Probed], user_nodes: Mapping[str,
         nodes=_node_states(results, worked, unjudged, failed),
         worked=len(worked),
         failed=len(failed),
-        latency_ms=_median_latency_ms(worked),
+        latency_ms=median_ms(result.observation.latency_s for result in worked),
     )
     if failed:
         return _with_failure(checked, failed, worked)
@@ -164,13 +164,6 @@ def _worked(results: Sequence[_Result]) -> list[_Result]:
     ]
 
 
-def _median_latency_ms(results: Sequence[_Result]) -> float | None:
-    latencies = [
-        result.observation.latency_s for result in results if result.observation.latency_s is not None
-    ]
-    return round(1000 * median(latencies), 1) if latencies else None
-
-
 def _node_states(
     results: Sequence[_Result], worked: list[_Result], unjudged: list[_Result], failed: list[_Result]
 ) -> dict[str, FunctionState]:
@@ -187,8 +180,7 @@ def _node_states(
 def _with_failure(
     checked: CheckedFunction, failed: Sequence[_Result], worked: Sequence[_Result]
 ) -> CheckedFunction:
-    kinds = Counter(result.observation.failed for result in failed if result.observation.failed)
-    kind = max(kinds, key=kinds.__getitem__)
+    kind = mode(result.observation.failed for result in failed if result.observation.failed)
     example = next(result for result in failed if result.observation.failed is kind)
     checked = replace(
         checked,

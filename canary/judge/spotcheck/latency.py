@@ -3,7 +3,8 @@
 Pure. The p95 of a shard is the latency that 95% of its deliveries did not exceed (the nearest-rank method).
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from statistics import median
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -65,3 +66,9 @@ def _percentile_ms(ordered: Sequence[float], limit: LatencyLimit) -> float | Non
         return None
     rank = -(-limit.percentile * len(ordered) // 100)  # rounded up
     return round(ordered[rank - 1] * 1000, 1)
+
+
+def median_ms(latencies: Iterable[float | None]) -> float | None:
+    """Return the median of the known latencies, which are in seconds. None if none is known."""
+    known = [latency_s for latency_s in latencies if latency_s is not None]
+    return round(1000 * median(known), 1) if known else None

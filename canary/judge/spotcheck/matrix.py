@@ -2,7 +2,6 @@
 
 from collections import Counter
 from collections.abc import Container, Iterable, Sequence
-from statistics import median
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -15,6 +14,7 @@ from canary.events import (
     Settled,
     Verdict,
 )
+from canary.judge.spotcheck.latency import median_ms
 
 AMBIGUOUS = frozenset({Kind.UNACKED, Kind.DETACHED, Kind.UNCONNECTABLE, Kind.UNREADABLE})
 """Kinds of failure that a fault of this machine's own network can cause as well.
@@ -41,11 +41,7 @@ def silent_nodes(canaries: Iterable[Canary], troubles: Container[CanaryName]) ->
 
 
 class MatrixPlace(NamedTuple):
-    """The position of one cell in the table of deliveries.
-
-    The row is the node that accepted the heartbeats. The column is the node that delivered them, with the region of the
-    receivers.
-    """
+    """The position of a cell: its row is the accepting node, its column the receivers' region and node."""
 
     shard: str
     sender_node: str
@@ -86,21 +82,13 @@ def place_of(settled: Settled | Outcome) -> MatrixPlace:
 
 
 def cell_of(place: MatrixPlace, group: Sequence[Settled]) -> SpotCheckCell:
-    """Return the cell for the deliveries in `group`, which is empty before any heartbeat is judged.
-
-    `place` is the row and the column: the sending node, and the receiving region and node.
-    """
+    """Return the cell for the deliveries in `group`, which is empty before any heartbeat is judged."""
     verdicts = [settled.verdict for settled in group]
-    latencies = [
-        settled.latency_s
-        for settled in group
-        if settled.verdict is Verdict.DELIVERED and settled.latency_s is not None
-    ]
     return SpotCheckCell(
         **place._asdict(),
         heartbeats=len(group),
         delivered=verdicts.count(Verdict.DELIVERED),
         verdicts={verdict.value: verdicts.count(verdict) for verdict in Verdict if verdict in verdicts},
         flags=dict(sorted(Counter(flag.value for settled in group for flag in settled.flags).items())),
-        latency_ms=round(median(latencies) * 1000, 1) if latencies else None,
+        latency_ms=median_ms(settled.latency_s for settled in group if settled.verdict is Verdict.DELIVERED),
     )

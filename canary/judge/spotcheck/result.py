@@ -39,6 +39,9 @@ from canary.judge.spotcheck.matrix import (
     place_of,
 )
 
+JUDGED = FAILED | {Verdict.DELIVERED}
+"""Verdicts on accepted heartbeats whose result is known."""
+
 UNJUDGED = frozenset({Verdict.UNACKED, Verdict.DETACHED, Verdict.VOID})
 """Verdicts that say neither that the shard delivered a heartbeat nor that it failed to."""
 
@@ -139,9 +142,8 @@ class SpotCheckResult:
     def excused_refusal(self) -> str:
         """Why a send failed through no fault of the shard, such as a rate limit. Empty if none did."""
         for closed in self.closed:
-            if closed.answer != ACCEPTED and any(
-                settled.verdict is Verdict.VOID for settled in closed.settled
-            ):
+            is_void = any(settled.verdict is Verdict.VOID for settled in closed.settled)
+            if is_void and closed.answer != ACCEPTED:
                 return closed.answer
         return ""
 
@@ -160,7 +162,7 @@ class SpotCheckResult:
     @property
     def judged(self) -> int:
         """The number of deliveries with a known result. Verdicts such as `void` are not counted."""
-        return self.delivered + sum(settled.verdict in FAILED for settled in self.settled)
+        return sum(settled.verdict in JUDGED for settled in self.settled)
 
     @property
     def failed_functions(self) -> list[CheckedFunction]:
@@ -234,10 +236,7 @@ class SpotCheckResult:
 
     @cached_property
     def latencies(self) -> list[MeasuredLatency]:
-        """The measured latency percentiles of each shard.
-
-        Empty if the user has set no limit for them, such as `--max-p95`.
-        """
+        """The measured latency of each shard for each of `limits`."""
         seconds = {
             shard: [settled.latency_s for settled in deliveries if settled.latency_s is not None]
             for shard, deliveries in self.measured.items()
@@ -280,15 +279,11 @@ class SpotCheckResult:
 
     def reach(self, shard: str) -> Reach:
         """Return how far the heartbeats of a shard got."""
-        judged = [
-            settled
-            for settled in self.settled
-            if settled.labels.shard == shard and settled.verdict not in UNJUDGED
-        ]
+        judged = [settled for settled in self._settled_on(shard) if settled.verdict not in UNJUDGED]
         missing = [settled for settled in judged if settled.verdict in FAILED - ARRIVED]
         if len(missing) == len(judged):
             return Reach.NOWHERE
-        if any(map(_is_within_node, missing)):
+        if any(_is_echo(settled) or settled.labels.same_node for settled in missing):
             return Reach.NOT_WITHIN_NODE
         if any(UNKNOWN in (settled.labels.sender.node, settled.labels.receiver.node) for settled in missing):
             return Reach.SENDER
@@ -306,23 +301,19 @@ class SpotCheckResult:
 
         The copy of a sender's last heartbeat may come after the end of the check, so one repetition on each route is enough.
         """
-        arrived = [
-            settled
-            for settled in self.settled
-            if settled.labels.shard == shard and settled.verdict in ARRIVED
-        ]
+        arrived = [settled for settled in self._settled_on(shard) if settled.verdict in ARRIVED]
         repeated = {settled.route for settled in arrived if Flag.DUPLICATED in settled.flags}
         return bool(repeated) and repeated == {settled.route for settled in arrived}
 
     def is_not_echoed(self, shard: str) -> bool:
         """Return True if the heartbeats of this shard arrived everywhere except at their own senders."""
         echoes, others = list[bool](), list[bool]()
-        for settled in self.settled:
-            if settled.labels.shard == shard:
-                is_echo = settled.route.sender == settled.route.receiver
-                arrivals = echoes if is_echo else others
-                arrivals.append(settled.verdict in ARRIVED)
+        for settled in self._settled_on(shard):
+            (echoes if _is_echo(settled) else others).append(settled.verdict in ARRIVED)
         return bool(echoes and others) and not any(echoes) and all(others)
+
+    def _settled_on(self, shard: str) -> list[Settled]:
+        return [settled for settled in self.settled if settled.labels.shard == shard]
 
     @property
     def cut_off_node(self) -> str:
@@ -376,9 +367,8 @@ class SpotCheckResult:
         return [cell_of(place, group) for place, group in sorted(groups.items())]
 
 
-def _is_within_node(settled: Settled) -> bool:
-    sender_node, receiver_node = settled.labels.sender.node, settled.labels.receiver.node
-    return settled.route.sender == settled.route.receiver or sender_node == receiver_node != UNKNOWN
+def _is_echo(settled: Settled) -> bool:
+    return settled.route.sender == settled.route.receiver
 
 
 def _crosses(node: str, labels: Labels) -> bool:
@@ -388,7 +378,4 @@ def _crosses(node: str, labels: Labels) -> bool:
 
 def _other_properties(deliveries: Iterable[Labels]) -> set[object]:
     # The properties besides the channel that may explain a failure.
-    properties = set[object]()
-    for labels in deliveries:
-        properties.update((labels.sender, labels.shape.size, labels.shape.text))
-    return properties
+    return {each for labels in deliveries for each in (labels.sender, labels.shape.size, labels.shape.text)}
