@@ -8,7 +8,7 @@ from bisect import bisect_left, bisect_right
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from math import floor, inf, isfinite
+from math import inf, isfinite
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -31,7 +31,7 @@ from canary.journal.database import JournalError, JournalUnwritable
 from canary.journal.reader import Follower
 from canary.journal.rows import Transition
 from canary.journal.sums.runs import RUNS_NOTE, RunLog
-from canary.judge.availability import BORDER, AvailabilityMeter, DeliveryPlan, Member
+from canary.judge.availability import AvailabilityMeter, DeliveryPlan, Member, period_at, period_begin_at
 from canary.judge.batches import Completed
 from canary.judge.user_share import UserFailures
 
@@ -120,8 +120,7 @@ class StoredRuns:
         if index < 0:
             return wall
         period_s = self._runs[index].plan.period_s
-        number = floor(wall / period_s - BORDER)
-        return max((number + BORDER) * period_s, self._begin_walls[index])
+        return max(period_begin_at(period_at(wall, period_s), period_s), self._begin_walls[index])
 
     def pace(self, shard: str, wall: float) -> float:
         """Return the `SumKey.pace` of a shard: about its deliveries in a second. 0 if the plan is not known."""

@@ -1,11 +1,8 @@
 """Defines availability: the share of the deliveries that were due by the plan and arrived in time.
 
-In each period, one delivery is due from each sender to each receiver of its shard. It is counted in one of four ways:
-
-    arrived     the shard confirmed the heartbeat, and it reached the receiver by the deadline
-    failed      it was late or missing; its send was refused, unanswered or skipped; or the sender or the receiver had no session
-    replaced    the sender or the receiver was between two sessions for a short time, as during a deploy. It was not due
-    unwatched   canary itself was at fault: it stalled, had a bug or sent too often, or the agent of the sender was silent
+In each period, one delivery is due from each sender to each receiver of its shard. It is counted in one of four ways,
+which are the fields of `Availability`. It is unwatched if this agent stalled, had a bug or sent too often, or if the agent of
+the sender was silent.
 
 Availability is `arrived / (arrived + failed)`. A suspect shard gets extra heartbeats, which would make an outage weigh more than
 the time around it. So all heartbeats of a sender in one period share the weight of one, and the counts can be fractions.
@@ -81,10 +78,6 @@ class Member(NamedTuple):
     shard: str
     region: str
 
-    @classmethod
-    def of(cls, canary: Canary) -> "Member":
-        return cls(canary.name, canary.shard, canary.region)
-
 
 class DeliveryPlan(Struct, frozen=True):
     """What the plan of one run makes due. The journal stores it, so new fields need defaults."""
@@ -109,8 +102,8 @@ class DeliveryPlan(Struct, frozen=True):
             timing.deadline_s,
             timing.audit_window_s,
             config.detection.session_down_s,
-            tuple([Member.of(canary) for canary in canaries if canary.member]),
-            tuple([Member.of(sender) for sender in remote_senders]),
+            tuple(Member(canary.name, canary.shard, canary.region) for canary in canaries if canary.member),
+            tuple(Member(sender.name, sender.shard, sender.region) for sender in remote_senders),
         )
 
     @property
@@ -150,7 +143,7 @@ def counts_of_run(events: Iterable[Event]) -> list[Counted]:
 
 
 class _Gap(Struct):
-    """A time in which a canary had no session."""
+    """A time in which a canary had no session, or the agent stalled."""
 
     begin_at: float
     end_at: float = inf
@@ -161,6 +154,9 @@ class _Gap(Struct):
     def is_open(self) -> bool:
         return self.end_at == inf
 
+    def overlaps(self, from_at: float, until_at: float) -> bool:
+        return self.begin_at <= until_at and from_at <= self.end_at
+
 
 class _Interruptions:
     """The recent gaps between the sessions of each canary, and the recent faults of the agent."""
@@ -168,8 +164,7 @@ class _Interruptions:
     def __init__(self, plan: DeliveryPlan) -> None:
         self._plan = plan
         self._gaps = defaultdict[CanaryName, list[_Gap]](list)
-        self._stalls = deque[tuple[float, float]]()
-        """The begin and the end of each."""
+        self._stalls = deque[_Gap]()
 
     def attach(self, event: Attached) -> None:
         gaps = self._gaps.get(event.canary)
@@ -178,12 +173,9 @@ class _Interruptions:
 
     def detach(self, event: Detached) -> None:
         gaps = self._gaps[event.canary]
-        if gaps and gaps[-1].is_open:
-            was_bug = gaps[-1].counts_as == UNWATCHED
-            if event.bug != was_bug:
-                gaps[
-                    -1
-                ].end_at = event.at  # the time without a session continues as a new gap, with the other cause
+        if gaps and gaps[-1].is_open and event.bug != (gaps[-1].counts_as == UNWATCHED):
+            # The time without a session continues as a new gap, with the other cause.
+            gaps[-1].end_at = event.at
         if not gaps or not gaps[-1].is_open:
             losses = sum(gap.begin_at > event.at - LOSSES_WITHIN_S for gap in gaps)
             gaps.append(_Gap(event.at, counts_as=FAILED if losses >= LOSSES_MAX else None))
@@ -193,30 +185,27 @@ class _Interruptions:
             gaps[-1].counts_as = FAILED
 
     def stall(self, event: Stalled) -> None:
-        self._stalls.append((event.at - event.lasted_s, event.at))
+        self._stalls.append(_Gap(event.at - event.lasted_s, event.at))
 
     def forget(self, before_at: float) -> None:
-        while self._stalls and self._stalls[0][1] < before_at - RECONNECT_S:
+        while self._stalls and self._stalls[0].end_at < before_at - RECONNECT_S:
             self._stalls.popleft()
         for gaps in self._gaps.values():
             while gaps and gaps[0].end_at < before_at - LOSSES_WITHIN_S:
                 del gaps[0]
 
     def is_stalled(self, from_at: float, until_at: float) -> bool:
-        return any(begin_at <= until_at and from_at <= end_at for begin_at, end_at in self._stalls)
+        return any(stall.overlaps(from_at, until_at) for stall in self._stalls)
 
     def is_own_fault(self, due_at: float) -> bool:
         """Return True if a stall or a bug may have kept any heartbeat with this due time from arriving."""
-        until_at = due_at + self._plan.deadline_s
         bug_gaps = [gap for gaps in self._gaps.values() for gap in gaps if gap.counts_as == UNWATCHED]
-        return self.is_stalled(due_at, until_at) or any(
-            gap.begin_at <= until_at and due_at <= gap.end_at for gap in bug_gaps
-        )
+        return any(gap.overlaps(due_at, due_at + self._plan.deadline_s) for gap in (*self._stalls, *bug_gaps))
 
     def way_in_gap(self, canary: CanaryName, due_at: float, within_s: float, otherwise: int) -> int:
         """Return how a delivery counts if the canary had no session within `within_s` after `due_at`, and else `otherwise`."""
         for gap in self._gaps.get(canary, ()):
-            if gap.begin_at <= due_at + within_s and due_at <= gap.end_at:
+            if gap.overlaps(due_at, due_at + within_s):
                 if self.is_stalled(due_at - RECONNECT_S, due_at):
                     return UNWATCHED
                 if gap.counts_as is not None:
@@ -231,13 +220,13 @@ class _Awaited(Struct):
 
     expected: Expected
     table: Arrivals | None = None
-    arrived: set[CanaryName] | None = None
+    arrived: frozenset[CanaryName] = frozenset()
     """The receivers whose arrivals are not in `table`."""
 
     def has_arrived(self, place: int) -> bool:
         if self.table is not None and self.table.stamps[place] is not None:
             return True
-        return self.expected.routes[place].receiver in (self.arrived or ())
+        return self.expected.routes[place].receiver in self.arrived
 
 
 class _Unsent(NamedTuple):
@@ -258,6 +247,8 @@ _Heartbeat = list[_Part] | _Awaited | Closed | _Unsent
 class _Turn(Struct):
     """The heartbeats of one sender in one period. There is none if the sender runs in another agent and was silent."""
 
+    period: int
+    sender: CanaryName
     due_at: float
     heartbeats: dict[HeartbeatId | int, _Heartbeat] = field(default_factory=dict)
 
@@ -279,7 +270,7 @@ class AvailabilityMeter:
         user_failures: UserFailures | None = None,
     ) -> None:
         self._user_failures = UserFailures() if user_failures is None else user_failures
-        self._plan, self._by_sender = plan, by_sender
+        self._plan, self._period_s, self._by_sender = plan, plan.period_s, by_sender
         self._senders = {member.name: member for member in (*plan.members, *plan.remote_senders)}
         self._remote = {sender.name for sender in plan.remote_senders}
         self._receivers = defaultdict[str, list[Member]](list)
@@ -325,22 +316,17 @@ class AvailabilityMeter:
         if isinstance(result, Completed):
             turn.heartbeats[heartbeat.id] = self._whole_parts(result)
             self._refused.discard(heartbeat.sender)
-            return
-        if (
-            self._user_failures
-            and result.user in self._user_failures.failing(heartbeat.shard, heartbeat.due_at).names
-        ):
+        elif result.user in self._user_failures.failing(heartbeat.shard, heartbeat.due_at).names:
             # `_counted` subtracts the share of this user.
-            turn.heartbeats[heartbeat.id] = [
-                (_group(settled.labels), ARRIVED, 1) for settled in result.settled
-            ]
-            return
-        # If the verdicts alone do not decide, the record is kept: the length of a gap is known only later.
-        turn.heartbeats[heartbeat.id] = _decided_parts(result) or result
-        if result.answer == ACCEPTED:
-            self._refused.discard(heartbeat.sender)
-        elif any(settled.verdict is Verdict.REJECTED for settled in result.settled):
-            self._refused.add(heartbeat.sender)
+            parts = [(_group(settled.labels), ARRIVED, 1) for settled in result.settled]
+            turn.heartbeats[heartbeat.id] = parts
+        else:
+            # If the verdicts alone do not decide, the record is kept: the length of a gap is known only later.
+            turn.heartbeats[heartbeat.id] = _decided_parts(result) or result
+            if result.answer == ACCEPTED:
+                self._refused.discard(heartbeat.sender)
+            elif any(settled.verdict is Verdict.REJECTED for settled in result.settled):
+                self._refused.add(heartbeat.sender)
 
     def advance(self, now: float) -> list[Measured]:
         """Return the new counts, at most once a second, and nothing if no delivery is being counted."""
@@ -348,7 +334,7 @@ class AvailabilityMeter:
             return []
         self._measured_at = now
         self._open_remote_turns(now)
-        final = [key for key, turn in self._turns.items() if self._is_final(key[0], turn, now)]
+        final = [key for key, turn in self._turns.items() if self._is_final(turn, now)]
         measured = self._measure(final, now)
         oldest_at = min([turn.due_at for turn in self._turns.values()], default=now)
         settled_at = min(oldest_at, now - self._plan.settle_s)
@@ -359,8 +345,7 @@ class AvailabilityMeter:
     def provisional(self, now: float) -> tuple[Counted, ...]:
         """Return the counts that `advance` has not yet returned as final ones."""
         self._open_remote_turns(now)
-        overdue = {key: turn for key, turn in self._turns.items() if self._is_overdue(key[0], turn, now)}
-        return self._count(overdue, now)
+        return self._count([turn for turn in self._turns.values() if self._is_overdue(turn, now)], now)
 
     def finish(self, now: float) -> list[Measured]:
         """Return all counts that are left as final ones, because the run ends."""
@@ -370,8 +355,8 @@ class AvailabilityMeter:
     def stop_remote(self) -> None:
         """Expect no further heartbeats of other agents, because this agent is about to end."""
         self._since_at, self._next_period = inf, None
-        for key in [key for key, turn in self._turns.items() if not turn.heartbeats]:
-            if not self._is_overdue(key[0], self._turns[key], self._measured_at):
+        for key, turn in list(self._turns.items()):
+            if not turn.heartbeats and not self._is_overdue(turn, self._measured_at):
                 del self._turns[key]
 
     # --- events ----------------------------------------------------------------------------------------------------
@@ -387,7 +372,7 @@ class AvailabilityMeter:
 
     def _arrive(self, event: Outcome) -> None:
         if event.live is Live.ARRIVED and (awaited := self._awaited.get(event.heartbeat)) is not None:
-            awaited.arrived = {*(awaited.arrived or ()), event.route.receiver}
+            awaited.arrived |= {event.route.receiver}
 
     def _close(self, result: Closed | Completed) -> None:
         was_awaited = self._awaited.pop(result.heartbeat.id, None) is not None
@@ -396,7 +381,7 @@ class AvailabilityMeter:
 
     def is_revisable(self, heartbeat: Heartbeat) -> bool:
         """Return True if the heartbeat has a result whose counts are not final yet."""
-        turn = self._turns.get((self._period(heartbeat.due_at), heartbeat.sender))
+        turn = self._turns.get((period_at(heartbeat.due_at, self._period_s), heartbeat.sender))
         return turn is not None and heartbeat.id in turn.heartbeats
 
     def _skip(self, event: Skipped) -> None:
@@ -421,37 +406,32 @@ class AvailabilityMeter:
 
     # --- turns -----------------------------------------------------------------------------------------------------
 
-    def _period(self, at: float) -> int:
-        return period_at(at, self._plan.period_s)
-
-    def _begin_of(self, period: int) -> float:
-        return period_begin_at(period, self._plan.period_s)
-
     def _turn(self, sender: CanaryName, due_at: float) -> _Turn:
-        key = self._period(due_at), sender
+        key = period_at(due_at, self._period_s), sender
         if (turn := self._turns.get(key)) is None:
-            turn = self._turns[key] = _Turn(due_at)
+            turn = self._turns[key] = _Turn(*key, due_at)
         return turn
 
     def _begin(self, at: float) -> None:
         if self._next_period is None and self._remote and self._since_at < inf:
-            self._next_period = self._period(max(at, self._since_at)) + 1
+            self._next_period = period_at(max(at, self._since_at), self._period_s) + 1
 
     def _open_remote_turns(self, now: float) -> None:
-        while (period := self._next_period) is not None and period <= self._period(now):
+        while (period := self._next_period) is not None and period <= period_at(now, self._period_s):
+            due_at = period_begin_at(period, self._period_s)
             for sender in self._remote:
-                self._turns.setdefault((period, sender), _Turn(self._begin_of(period)))
+                self._turns.setdefault((period, sender), _Turn(period, sender, due_at))
             self._next_period = period + 1
 
-    def _is_overdue(self, period: int, turn: _Turn, now: float) -> bool:
+    def _is_overdue(self, turn: _Turn, now: float) -> bool:
         # A turn is not reported earlier, because its successes would show seconds before the failures of others.
-        due_at = self._begin_of(period + 1)
+        due_at = period_begin_at(turn.period + 1, self._period_s)
         if turn.heartbeats:
             due_at = min(due_at, turn.due_at + TOGETHER_S)
         return now >= due_at + self._plan.pause_allowance_s
 
-    def _is_final(self, period: int, turn: _Turn, now: float) -> bool:
-        over_s = now - self._begin_of(period + 1)
+    def _is_final(self, turn: _Turn, now: float) -> bool:
+        over_s = now - period_begin_at(turn.period + 1, self._period_s)
         if over_s < self._plan.pause_allowance_s:
             return False
         types = set(map(type, turn.heartbeats.values()))
@@ -464,18 +444,18 @@ class AvailabilityMeter:
     def _measure(self, final: list[tuple[int, CanaryName]], now: float) -> list[Measured]:
         if not self._turns:
             return []
-        counts = self._count({key: self._turns.pop(key) for key in final}, now)
-        return [Measured(now, self._plan.period_s, counts, self.provisional(now))]
+        counts = self._count([self._turns.pop(key) for key in final], now)
+        return [Measured(now, self._period_s, counts, self.provisional(now))]
 
-    def _count(self, turns: dict[tuple[int, CanaryName], _Turn], now: float) -> tuple[Counted, ...]:
+    def _count(self, turns: Iterable[_Turn], now: float) -> tuple[Counted, ...]:
         sums: dict[tuple[object, DeliveryGroup], tuple[float, list[float]]] = {}
         """By slot and group: the first due time, and the sum for each way to count."""
         heard_slots: set[object] = set()
-        for (period, sender), turn in turns.items():
-            slot = (period, sender) if self._by_sender else period
+        for turn in turns:
+            slot = (turn.period, turn.sender) if self._by_sender else turn.period
             if turn.heartbeats or self._interruptions.is_own_fault(turn.due_at):
                 heard_slots.add(slot)
-            heartbeats = self._countable(period, sender, turn, now)
+            heartbeats = self._countable(turn, now)
             for parts in heartbeats:
                 for group, way, number in parts:
                     if (slot, group) not in sums:
@@ -496,11 +476,11 @@ class AvailabilityMeter:
             ways[FAILED] += failed
         return Counted(due_at, group, Availability(*ways), is_silent and ways[UNWATCHED] > 0)
 
-    def _countable(self, period: int, sender: CanaryName, turn: _Turn, now: float) -> list[list[_Part]]:
+    def _countable(self, turn: _Turn, now: float) -> list[list[_Part]]:
         # Returns the parts of each heartbeat of a turn that can be counted by now.
-        if not turn.heartbeats and self._is_overdue(period, turn, now):
-            return [list(self._silent_parts(sender, turn.due_at))]
-        all_parts = [self._parts(sender, heartbeat, now) for heartbeat in turn.heartbeats.values()]
+        if not turn.heartbeats and self._is_overdue(turn, now):
+            return [list(self._silent_parts(turn.sender, turn.due_at))]
+        all_parts = [self._parts(turn.sender, heartbeat, now) for heartbeat in turn.heartbeats.values()]
         return [parts for parts in all_parts if parts]
 
     def _parts(self, sender: CanaryName, heartbeat: _Heartbeat, now: float) -> list[_Part]:
@@ -515,7 +495,7 @@ class AvailabilityMeter:
             return [*self._awaited_parts(heartbeat, now)]
         way = heartbeat.counts_as
         if way is None:
-            way = self._interruptions.way_in_gap(sender, heartbeat.due_at, self._plan.period_s / 2, FAILED)
+            way = self._interruptions.way_in_gap(sender, heartbeat.due_at, self._period_s / 2, FAILED)
         return [(group, way, 1) for _, group in self._planned(sender)]
 
     def _whole_parts(self, result: Completed) -> list[_Part]:
@@ -564,7 +544,7 @@ class AvailabilityMeter:
     def _silent_parts(self, sender: CanaryName, due_at: float) -> Iterator[_Part]:
         # Whether the heartbeat was sent is unknown. But a receiver without a session could not have received it.
         for receiver, group in self._planned(sender):
-            yield group, self._interruptions.way_in_gap(receiver, due_at, self._plan.period_s, UNWATCHED), 1
+            yield group, self._interruptions.way_in_gap(receiver, due_at, self._period_s, UNWATCHED), 1
 
     def _planned(self, name: CanaryName) -> Iterator[tuple[CanaryName, DeliveryGroup]]:
         # Yields each receiver of a sender. An old journal may not show who they are: the sender then counts as its only receiver.

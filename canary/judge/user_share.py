@@ -3,18 +3,20 @@
 The canaries leave an account that fails, and try it again only now and then. Their deliveries alone would hide it.
 """
 
-from typing import NamedTuple
+from dataclasses import dataclass
+from math import inf
 
 from canary.events import FailingUsers, IncidentChanged, IncidentId, Rate
 from canary.functions import TEXT
 
 
-class _Failure(NamedTuple):
+@dataclass(slots=True)
+class _Failure:
     incident: IncidentId
     shards: tuple[str, ...]
     users: FailingUsers
     begin_at: float
-    end_at: float | None = None
+    end_at: float = inf
 
 
 class UserFailures:
@@ -28,28 +30,22 @@ class UserFailures:
 
     def observe(self, event: IncidentChanged) -> None:
         incident = event.incident
-        self._failures = [
-            failure._replace(end_at=event.at)
-            if failure.incident == incident.id and failure.end_at is None
-            else failure
-            for failure in self._failures
-        ]
+        for failure in self._failures:
+            if failure.incident == incident.id and failure.end_at == inf:
+                failure.end_at = event.at
         for part in incident.open_parts:
             if part.users and part.is_failing and part.function == TEXT:
                 self._failures.append(_Failure(incident.id, part.shards, part.users, event.at))
 
     def forget(self, before_at: float) -> None:
-        self._failures = [
-            failure for failure in self._failures if failure.end_at is None or failure.end_at >= before_at
-        ]
+        self._failures = [failure for failure in self._failures if failure.end_at >= before_at]
 
     def failing(self, shard: str, at: float) -> FailingUsers:
         """Return the users of a shard that failed at this time. There may be none."""
         names: set[str] = set()
         total = 0
         for failure in self._failures:
-            is_in_time = failure.begin_at <= at and (failure.end_at is None or at < failure.end_at)
-            if is_in_time and shard in failure.shards:
+            if failure.begin_at <= at < failure.end_at and shard in failure.shards:
                 names.update(failure.users.names)
                 total = max(total, failure.users.total)
         return FailingUsers(tuple(sorted(names)), total)
