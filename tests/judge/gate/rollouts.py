@@ -3,14 +3,13 @@
 import heapq
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from functools import cache
 from itertools import count
 from random import Random
 
 from canary.config import Detection, Heartbeats
 from canary.events import (
-    Attached,
     CanaryName,
-    Detached,
     End,
     Event,
     HeartbeatId,
@@ -32,21 +31,36 @@ def nothing(labels: Labels) -> float:
     return 0.0
 
 
+def new_gate(baseline: str | None = None, heartbeats: Heartbeats | None = None, **more) -> Gate:
+    return Gate(NEW, baseline, FIVE_PER_CENT, heartbeats or Heartbeats(), Detection(), **more)
+
+
+@cache
+def routes_of(builds: tuple[str, ...], node: int, lane: int) -> list[tuple[Route, Labels]]:
+    """Return the routes of one sender: to a receiver from each region on each node."""
+    name, sender = CanaryName(f"s{node}-{lane}"), End("us", f"n{node}", builds[node])
+    return [
+        (
+            Route(name, CanaryName(f"{region}-{to}-{lane}")),
+            Labels("shard", sender, End(region, f"n{to}", build)),
+        )
+        for to, build in enumerate(builds)
+        for region in ("us", "sg")
+    ]
+
+
 @dataclass
 class Fleet:
     """Simulates a shard for a gate: each node has receivers from two regions, and several senders (lanes) at 1 Hz."""
 
-    builds: Sequence[str] = (NEW, OLD, OLD)
+    builds: tuple[str, ...] = (NEW, OLD, OLD)
     lost: Lost = nothing
     seed: int = 1
-    lanes: int = LANES
-    baseline: str | None = None
+    gate: Gate = field(default_factory=new_gate)
     by_message: bool = False
     """Whether all receivers miss the same messages."""
     silent: set[str] = field(default_factory=set)
     """Nodes whose receivers have no session."""
-    endings: list[tuple[float, str, str]] = field(default_factory=list)
-    """Sessions that end: time, node and build."""
     latency: Callable[[Labels, float], float] | None = None
     """The seconds that a delivery with these labels takes if it is sent at this time."""
     each_second: Callable[[int], Sequence[Event]] = lambda second: ()
@@ -54,12 +68,8 @@ class Fleet:
 
     def __post_init__(self) -> None:
         self.random = Random(self.seed)
-        self.gate = Gate(NEW, self.baseline, FIVE_PER_CENT, Heartbeats(), Detection())
         self.agenda: list[tuple[float, int, Outcome]] = []
         self.numbers = count()
-
-    def plan(self, at: float, outcome: Outcome) -> None:
-        heapq.heappush(self.agenda, (at, next(self.numbers), outcome))
 
     def run(self, until: float = 600.0) -> Decision:
         """Simulate until the gate decides or the time is over."""
@@ -67,12 +77,9 @@ class Fleet:
         beats = sorted(
             ((node + self.random.random()) / len(nodes), node, lane)
             for node in nodes
-            for lane in range(self.lanes)
+            for lane in range(LANES)
         )
         for second in range(int(until)):
-            for at, where, build in [ending for ending in self.endings if ending[0] == second]:
-                self.gate.observe(Attached(CanaryName("c"), 0.0, where, build, "connection"))
-                self.gate.observe(Detached(CanaryName("c"), at, "closed"))
             for event in self.each_second(second):
                 self.gate.observe(event)
             for phase, node, lane in beats:
@@ -92,18 +99,15 @@ class Fleet:
     def send(self, at: float, node: int, lane: int) -> None:
         name = HeartbeatId(f"e.s{node}-{lane}.{at}")
         together = self.random.random()
-        for receiver, build in enumerate(self.builds):
-            for region in ("us", "sg"):
-                ends = End("us", f"n{node}", self.builds[node]), End(region, f"n{receiver}", build)
-                route = Route(CanaryName(f"s{node}-{lane}"), CanaryName(f"{region}-{receiver}-{lane}"))
-                draw = together if self.by_message else self.random.random()
-                self.deliver(name, route, Labels("shard", *ends), at, draw)
+        for route, labels in routes_of(self.builds, node, lane):
+            self.deliver(name, route, labels, at, together if self.by_message else self.random.random())
 
     def deliver(self, name: HeartbeatId, route: Route, labels: Labels, at: float, draw: float) -> None:
         def tell(live: Live, after_s: float, latency_s: float | None = None) -> None:
-            self.plan(at + after_s, Outcome(name, route, live, at, at + after_s, latency_s, labels))
+            outcome = Outcome(name, route, live, at, at + after_s, latency_s, labels)
+            heapq.heappush(self.agenda, (outcome.at, next(self.numbers), outcome))
 
-        tell(Live.EXPECTED, 0.0)
+        self.gate.observe(Outcome(name, route, Live.EXPECTED, at, at, None, labels))
         if labels.receiver.node in self.silent:
             tell(Live.EXCUSED, 0.0)
         elif draw < self.lost(labels):
@@ -123,7 +127,7 @@ def heartbeats_to_answer(loss: float, seed: int, receivers: int = 1) -> tuple[Ga
     miss the same ones.
     """
     random = Random(seed)
-    gate = Gate(NEW, None, FIVE_PER_CENT, Heartbeats(), Detection())
+    gate = new_gate()
     labels = Labels("shard", End("us", "n0", NEW), End("us", "n0", NEW))
     routes = [Route(CanaryName("s"), CanaryName(f"r{number}")) for number in range(receivers)]
     for number in range(1, 5000):

@@ -4,7 +4,6 @@ from collections.abc import Callable
 
 import pytest
 
-from canary.config import Detection, Heartbeats
 from canary.events import (
     Aspect,
     Attached,
@@ -19,9 +18,9 @@ from canary.events import (
     Trial,
     Tried,
 )
-from canary.judge.gate import Decision, Gate, GateAnswer, Reason
+from canary.judge.gate import Decision, GateAnswer, Reason
 from tests.golden import assert_golden
-from tests.judge.gate.rollouts import NEW, OLD, Fleet
+from tests.judge.gate.rollouts import NEW, OLD, Fleet, new_gate
 
 Step = Callable[[str, float, bool], Event]
 """Returns the event of a call on this build at this time, which failed or not."""
@@ -48,11 +47,11 @@ def look(build: str, at: float, fails: bool) -> Event:
 
 
 def decide(step: Step, fails: Callable[[str, int], bool], until: float = 120.0) -> Decision:
-    fleet = Fleet(each_second=lambda second: [step(one, second, fails(one, second)) for one in (NEW, OLD)])
-    nodes = {CanaryName(f"to-{build}"): build for build in (NEW, OLD)}
-    fleet.gate = Gate(NEW, None, 0.05, Heartbeats(), Detection(), nodes=nodes)
-    for build in (NEW, OLD):
-        fleet.gate.observe(renew(build, 0.0, fails=False))
+    builds = NEW, OLD
+    gate = new_gate(nodes={CanaryName(f"to-{build}"): build for build in builds})
+    fleet = Fleet(builds, gate=gate, each_second=lambda at: [step(one, at, fails(one, at)) for one in builds])
+    for build in builds:
+        gate.observe(renew(build, 0.0, fails=False))
     return fleet.run(until)
 
 
@@ -94,7 +93,7 @@ def test_a_build_without_a_session_is_not_promoted():
             if labels.receiver.build != NEW:
                 super().deliver(name, route, labels, at, draw)
 
-    decision = BehindBalancer().run(until=60)
+    decision = BehindBalancer((NEW, OLD)).run(until=45)
     assert decision.answer is GateAnswer.INCONCLUSIVE
     assert_golden("judge", "gate: no session on the candidate", decision.text)
 

@@ -4,23 +4,21 @@ from dataclasses import replace
 
 import pytest
 
-from canary.config import Detection, Heartbeats
 from canary.events import Kind
-from canary.judge.gate import Decision, Gate, GateAnswer, Reason
+from canary.judge.gate import Decision, GateAnswer, Reason
 from canary.judge.gate.functions import Comparison, comparison_text
 from canary.outputs.console.decision import decision_text, junit
 from tests.golden import assert_golden
-from tests.judge.gate.rollouts import NEW, OLD, Fleet
+from tests.judge.gate.rollouts import NEW, OLD, Fleet, new_gate
 from tests.probed import group, never, round_of, switched_off
 
 EDIT, IDLE = (replace(group(name), shard="shard") for name in ("edit", "idle_session"))
 
 
-def decide(probes, builds=(NEW, OLD, OLD)) -> Decision:
+def decide(probes, builds=(NEW, OLD)) -> Decision:
     """Return the decision of a gate that gets `probes(time)` every 15 s."""
-    fleet = Fleet(builds, each_second=lambda second: [] if second % 15 else probes(second))
-    fleet.gate = Gate(NEW, None, 0.05, Heartbeats(), Detection(), probes=[EDIT, IDLE])
-    return fleet.run(70.0)
+    gate = new_gate(probes=[EDIT, IDLE])
+    return Fleet(builds, gate=gate, each_second=lambda at: [] if at % 15 else probes(at)).run(50.0)
 
 
 def rounds(fails=never, **more):
@@ -28,7 +26,7 @@ def rounds(fails=never, **more):
 
 
 def test_a_build_on_which_the_functions_work_is_promoted_and_those_not_checked_are_named():
-    decision = decide(rounds())
+    decision = decide(rounds(), (NEW, OLD, OLD))
     assert decision.answer is GateAnswer.PROMOTE
     assert {compared.function: compared.result for compared in decision.functions} == {
         "edit": Comparison.WORKS,

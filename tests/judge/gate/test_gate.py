@@ -6,7 +6,7 @@ from statistics import mean, quantiles
 
 import pytest
 
-from canary.config import Detection, Heartbeats
+from canary.config import Heartbeats
 from canary.events import (
     UNKNOWN,
     Attached,
@@ -28,15 +28,15 @@ from canary.events import (
 )
 from canary.judge.gate import Decision, Gate, GateAnswer, Reason, stratum_text
 from tests.golden import assert_golden
-from tests.judge.gate.rollouts import FIVE_PER_CENT, NEW, OLD, Fleet, Lost, heartbeats_to_answer
+from tests.judge.gate.rollouts import FIVE_PER_CENT, NEW, OLD, Fleet, Lost, heartbeats_to_answer, new_gate
 
 
 def local_fanout(labels: Labels) -> float:
     return float(labels.sender.build == NEW and labels.sender.node != labels.receiver.node)
 
 
-def past_new(share: float) -> Lost:
-    return lambda labels: share if NEW in (labels.sender.build, labels.receiver.build) else 0.0
+def past(build: str, share: float = 1.0) -> Lost:
+    return lambda labels: share if build in (labels.sender.build, labels.receiver.build) else 0.0
 
 
 def everywhere(share: float) -> Lost:
@@ -66,7 +66,7 @@ def test_each_path_needs_enough_clean_messages_of_its_own():
 
 
 def test_a_good_build_that_runs_on_all_nodes_is_promoted():
-    decision = Fleet(builds=(NEW, NEW, NEW)).run()
+    decision = Fleet(builds=(NEW, NEW)).run()
     assert decision.answer is GateAnswer.PROMOTE
     assert decision.messages_beside.total == 0
 
@@ -77,7 +77,7 @@ def test_after_a_single_miss_a_path_needs_more_clean_messages_and_the_build_is_p
     def one(labels: Labels) -> float:
         return next(lost_once, 0.0) if local_fanout(labels) else 0.0
 
-    decision = Fleet(lost=one).run()
+    decision = Fleet((NEW, OLD), one).run()
     assert decision.answer is GateAnswer.PROMOTE
     assert sum(path.missed for path in decision.strata) == 1
     assert max(path.clean for path in decision.strata if path.missed) >= 138 + 77
@@ -85,7 +85,7 @@ def test_after_a_single_miss_a_path_needs_more_clean_messages_and_the_build_is_p
 
 def test_a_build_with_the_loss_to_exclude_is_not_promoted_although_arrivals_are_known_before_misses():
     """5 % of all messages are lost. An arrival settles at once, a loss five seconds later."""
-    lost = past_new(FIVE_PER_CENT)
+    lost = past(NEW, FIVE_PER_CENT)
     answers = [Fleet(lost=lost, seed=seed, by_message=True).run(120).answer for seed in range(12)]
     assert GateAnswer.PROMOTE not in answers
 
@@ -132,7 +132,7 @@ def settled(number: int, verdict: Verdict, flags: frozenset[Flag] = frozenset())
     ],
 )
 def test_a_message_that_is_refused_or_delivered_wrongly_counts_as_missing(verdict, flags, kind):
-    gate = Gate(NEW, None, FIVE_PER_CENT, Heartbeats(), Detection())
+    gate = new_gate()
     gate.observe(settled(0, verdict, flags))
     gate.observe(settled(0, verdict, flags))
     assert gate.advance(1.0) is None
@@ -152,7 +152,7 @@ def test_a_message_that_is_refused_or_delivered_wrongly_counts_as_missing(verdic
     [(NEW, False, GateAnswer.ROLL_BACK), (OLD, False, None), (NEW, True, None)],
 )
 def test_a_refused_send_counts_against_the_build_of_the_sending_node_only(build, bug, answer):
-    gate = Gate(NEW, None, FIVE_PER_CENT, Heartbeats(), Detection())
+    gate = new_gate()
     other = OLD if build == NEW else NEW
     labels = Labels("shard", End("us", "n0", build), End("us", "n1", other))
     route = Route(CanaryName("s"), CanaryName("r"))
@@ -166,23 +166,21 @@ def test_a_refused_send_counts_against_the_build_of_the_sending_node_only(build,
     assert decision is None or decision.wrong == {"not accepted": 3}
 
 
-def test_a_build_that_ends_its_sessions_every_ten_seconds_is_rolled_back():
-    fleet = Fleet()
-    for at in (10.0, 20.0, 30.0):
-        fleet.endings.append((at, "n0", NEW))
-    decision = fleet.run()
-    assert decision.answer is GateAnswer.ROLL_BACK
-    assert decision.at < 32
-
-
-def test_a_build_that_ends_one_session_in_a_minute_is_promoted():
-    fleet = Fleet()
-    fleet.endings.append((10.0, "n0", NEW))
-    assert fleet.run().answer is GateAnswer.PROMOTE
+@pytest.mark.parametrize(
+    ("times", "answer"), [((10, 20, 30), GateAnswer.ROLL_BACK), ((10,), GateAnswer.PROMOTE)]
+)
+def test_a_build_is_rolled_back_if_it_ends_its_sessions_every_ten_seconds_and_not_for_one(times, answer):
+    name = CanaryName("c")
+    events = {
+        at: [Attached(name, 0.0, "n0", NEW, "connection"), Detached(name, at, "closed")] for at in times
+    }
+    decision = Fleet((NEW, OLD), each_second=lambda second: events.get(second, ())).run()
+    assert decision.answer is answer
+    assert decision.at < 32 or answer is GateAnswer.PROMOTE
 
 
 def sessions_end(build: str, times: Sequence[float], nodes: Sequence[str] = ("n0",)) -> Decision | None:
-    gate = Gate(NEW, None, FIVE_PER_CENT, Heartbeats(), Detection())
+    gate = new_gate()
     for at in times:
         for number in range(4):
             node = nodes[number % len(nodes)]
@@ -208,7 +206,7 @@ def test_sessions_that_end_together_on_two_nodes_count_for_each_node():
 
 
 def test_sessions_of_a_third_build_are_ignored_if_a_baseline_is_named():
-    gate = Gate(NEW, OLD, FIVE_PER_CENT, Heartbeats(), Detection())
+    gate = new_gate(OLD)
     for at in (10.0, 20.0, 30.0):
         gate.observe(Attached(CanaryName("c"), at - 1, "n2", "older", "connection"))
         gate.observe(Detached(CanaryName("c"), at, "closed with 1000"))
@@ -232,7 +230,7 @@ def test_sessions_that_end_on_all_builds_hold_the_rollout():
 
 
 def test_a_slot_of_the_schedule_counts_once_for_each_node_however_many_extra_heartbeats_are_sent_in_it():
-    script = Script(Gate(NEW, None, FIVE_PER_CENT, Heartbeats(period_s=5.0), Detection()))
+    script = Script(new_gate(heartbeats=Heartbeats(period_s=5.0)))
     for number in range(20):
         for sender in (NEW_NODE, End("us", "n2", NEW), OLD_NODE):
             script.tell(number, *ARRIVED, sender=sender)
@@ -242,7 +240,7 @@ def test_a_slot_of_the_schedule_counts_once_for_each_node_however_many_extra_hea
 
 @pytest.mark.parametrize(("bug", "wrong"), [(False, {"sessions ended": 1}), (True, {})])
 def test_failed_attempts_to_connect_are_no_ended_sessions(bug, wrong):
-    gate = Gate(NEW, None, FIVE_PER_CENT, Heartbeats(), Detection())
+    gate = new_gate()
     gate.observe(Attached(CanaryName("c"), 1.0, "n0", NEW, "connection"))
     gate.observe(Detached(CanaryName("c"), 10.0, "closed with 1000", bug=bug))
     for at in (20.0, 30.0):
@@ -272,30 +270,17 @@ def test_a_candidate_that_loses_everything_is_rolled_back_although_the_baseline_
 
 
 def test_a_gate_is_inconclusive_if_no_node_runs_the_candidate():
-    decision = Fleet(builds=(OLD, OLD, OLD)).run(30)
+    decision = Fleet(builds=(OLD, OLD, OLD)).run(10)
     assert (decision.answer, decision.reason) == (GateAnswer.INCONCLUSIVE, Reason.NO_CANDIDATE)
     assert NEW in decision.text
 
 
-def test_a_gate_is_inconclusive_if_the_time_was_too_short():
-    decision = Fleet().run(20)
+def test_a_node_whose_build_is_unknown_holds_the_rollout_and_its_losses_count_against_no_build():
+    decision = Fleet((NEW, OLD, UNKNOWN), past(UNKNOWN)).run(45)
     assert (decision.answer, decision.reason) == (GateAnswer.INCONCLUSIVE, Reason.NOT_COVERED)
-    assert decision.strata[0].clean_needed > 0
-
-
-def test_a_gate_is_inconclusive_at_its_timeout_while_one_build_is_unknown_and_all_other_paths_are_clean():
-    decision = Fleet(builds=(NEW, OLD, "unknown")).run(100)
-    assert (decision.answer, decision.reason) == (GateAnswer.INCONCLUSIVE, Reason.NOT_COVERED)
-    assert decision.strata
-    assert not any(path.clean_needed for path in decision.strata)
+    assert {path.clean_needed for path in decision.strata} == {0}
+    assert (decision.messages.missed, decision.messages_beside.missed, decision.others) == (0, 0, (OLD,))
     assert_golden("judge", "gate: unknown build", decision.text)
-
-
-def test_losses_at_a_node_whose_build_is_unknown_count_against_no_build():
-    fleet = Fleet(builds=(NEW, OLD, "unknown"), lost=lambda labels: float("unknown" in str(labels)))
-    decision = fleet.run(60)
-    assert (decision.reason, decision.others) == (Reason.NOT_COVERED, (OLD,))
-    assert decision.messages.missed == decision.messages_beside.missed == 0
 
 
 @pytest.mark.parametrize(
@@ -309,13 +294,13 @@ def test_a_gate_whose_agent_stalled_and_received_nothing_is_inconclusive(stalls,
     fleet = Fleet(silent={"n0", "n1", "n2"})
     for stall in stalls:
         fleet.gate.observe(stall)
-    decision = fleet.run(30)
+    decision = fleet.run(10)
     assert (decision.answer, decision.reason) == (GateAnswer.INCONCLUSIVE, reason)
     assert decision.text.startswith(text)
 
 
 def test_losses_of_a_third_build_are_ignored_if_a_baseline_is_named():
-    fleet = Fleet(builds=(NEW, OLD, "older"), lost=lambda labels: float("older" in str(labels)), baseline=OLD)
+    fleet = Fleet((NEW, OLD, "older"), past("older"), gate=new_gate(OLD))
     decision = fleet.run()
     assert decision.answer is GateAnswer.PROMOTE
     assert decision.others == (OLD,)
@@ -331,7 +316,7 @@ NEW_NODE, OLD_NODE = End("us", "n0", NEW), End("us", "n1", OLD)
 class Script:
     """A gate that gets messages one by one. Message `number` is due at that second."""
 
-    gate: Gate = field(default_factory=lambda: Gate(NEW, None, FIVE_PER_CENT, Heartbeats(), Detection()))
+    gate: Gate = field(default_factory=new_gate)
 
     def tell(
         self,
@@ -373,6 +358,7 @@ def test_a_decision_contains_what_was_counted_also_of_messages_behind_an_open_on
     (path,) = decision.strata
     assert (path.clean, path.missed) == (3, 1)
     assert script.gate.coverage() == decision.strata
+    assert (decision.answer, decision.reason) == (GateAnswer.INCONCLUSIVE, Reason.NOT_COVERED)
     assert_golden("judge", "gate: not covered", decision.text)
     script.tell(0, Live.ARRIVED)
     (path,) = script.gate.coverage()
@@ -487,7 +473,7 @@ def test_the_first_five_canaries_whose_node_is_unknown_are_named():
 @pytest.mark.parametrize("lost", [LATE, LOST])
 def test_the_candidate_is_blamed_after_the_baseline_had_time_to_miss_messages_of_the_same_period(lost):
     heartbeats = Heartbeats(period_s=2.0, deadline_s=9.0, pause_allowance_s=4.0)
-    script = Script(Gate(NEW, None, FIVE_PER_CENT, heartbeats, Detection()))
+    script = Script(new_gate(heartbeats=heartbeats))
     script.tell(0, *ARRIVED, sender=OLD_NODE, receiver=OLD_NODE, receivers=10)
     for number in (1, 2):
         script.tell(number, *lost)

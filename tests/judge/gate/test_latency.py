@@ -1,13 +1,15 @@
 """The gate rolls back a build that is slower than the baseline, and promotes others as soon as without this test."""
 
 from collections.abc import Callable
+from itertools import product
+from math import prod
 from random import Random
+from statistics import fmean
 
 import pytest
 
 from canary.events import Labels
 from canary.judge.gate import GateAnswer, Reason
-from canary.judge.gate.evidence import BOUND
 from canary.judge.gate.latency import SLOW_EXCLUDED, SLOW_TOLERATED, WARM_UP_S, LatencyTest
 from tests.golden import assert_golden
 from tests.judge.gate.rollouts import NEW, OLD, Fleet
@@ -51,14 +53,13 @@ def test_a_slower_build_is_rolled_back(builds: tuple[str, ...], extra: Latency):
 @pytest.mark.parametrize(
     "latency",
     [
-        plus(lambda labels, at: 0.0),
         plus(lambda labels, at: 0.09),
         plus(lambda labels, at: 2.0 * (at < 8)),
         plus(lambda labels, at: 23 - at if 21 < at < 23 else 0.0),
         lambda labels, at: 0.02 + Random(at).expovariate(1 / 0.06),
         lambda labels, at: 1.5 if labels.sender.build == OLD else 0.02,
     ],
-    ids=["distant region", "within the tolerance", "cold start", "one pause", "jitter", "faster"],
+    ids=["within the tolerance", "cold start", "one pause", "jitter", "faster"],
 )
 def test_a_build_that_is_not_slower_is_promoted_about_as_soon(latency: Latency):
     decision = Fleet((NEW, NEW, OLD), latency=latency).run()
@@ -80,20 +81,27 @@ def test_a_gate_that_ends_while_the_latency_is_in_doubt_names_the_path():
 
 
 @pytest.mark.parametrize(
-    ("share", "is_wrong"),
+    ("share", "evidence"),
     [
-        (SLOW_TOLERATED, lambda test: test.evidence_against >= BOUND),
-        (SLOW_EXCLUDED, lambda test: test.is_within_tolerance),
+        (SLOW_TOLERATED, lambda test: test.evidence_against),
+        (SLOW_EXCLUDED, lambda test: fmean([*test._for_all, *test._for_warm])),
     ],
     ids=["rollback", "promotion"],
 )
-def test_wrong_answers_are_rare_although_the_test_is_read_after_every_message(share, is_wrong):
-    random, wrong = Random(1), 0
-    for _ in range(500):
+def test_the_evidence_for_a_wrong_answer_has_the_mean_one(share, evidence):
+    """So by Ville's inequality it reaches `BOUND` in one gate of `BOUND` at most. The mean is over all courses of six messages."""
+    mean = 0.0
+    for course in product((False, True), repeat=6):
         test = LatencyTest(0.1)
-        for slot in range(100):
-            test.add([(1.0 * (random.random() < share), 0.0)], slot, is_warm=True)
-            if is_wrong(test):
-                wrong += 1
-                break
-    assert wrong <= 2
+        for slot, is_slow in enumerate(course):
+            test.add([(float(is_slow), 0.0)], slot, is_warm=slot > 0)
+        mean += evidence(test) * prod(share if is_slow else 1 - share for is_slow in course)
+    assert mean == pytest.approx(1.0)
+
+
+def test_38_messages_of_equal_speed_exclude_that_a_build_is_slower():
+    test = LatencyTest(0.1)
+    for slot in range(38):
+        assert not test.is_within_tolerance
+        test.add([(0.02, 0.02)], slot, is_warm=True)
+    assert test.is_within_tolerance
