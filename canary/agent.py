@@ -34,8 +34,7 @@ from canary.journal.resuming.fleet import keeping_memory
 from canary.journal.resuming.takeover import ClockCorrection, Takeover, take_over
 from canary.journal.sums.probes import periods_note
 from canary.judge.incident.restart import STILL_OPEN
-from canary.judge.probes import watch_of
-from canary.judge.watch import Watch
+from canary.judge.watch import Watch, watch_of
 from canary.memory import frozen_heap
 from canary.outputs.alerts.fleet.answers import PeerAnswers
 from canary.outputs.alerts.fleet.link import FleetLink

@@ -1,4 +1,4 @@
-"""The judge of one agent: joins ledger, pager, the owner of incidents, availability, early renewals, remote senders and the check for a blind agent.
+"""The judge of one agent: joins ledger, pager, probes, the owner of incidents, availability, early renewals, remote senders and the check for a blind agent.
 
 Three calls drive it:
 
@@ -15,7 +15,7 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from canary.config import Config, Detection
+from canary.config import Config
 from canary.events import (
     Acked,
     Alive,
@@ -28,6 +28,7 @@ from canary.events import (
     Kind,
     MaintenanceChanged,
     NodesListed,
+    ProbeFact,
     Received,
     Route,
     SearchDue,
@@ -51,8 +52,11 @@ from canary.judge.ledger.remote import RemoteAcceptance, RemoteFinding, RemoteSe
 from canary.judge.listed import ListedNodes
 from canary.judge.own_health.blind import Attempt, BlindDetector
 from canary.judge.pager import Pager, earliest
+from canary.judge.probes import ProbeWatch
+from canary.judge.probes.budget import detection_of_text
 from canary.judge.renewals import EarlyRenewals
 from canary.judge.users import UserWatch
+from canary.plan import Plan
 from canary.probe_plan import ProbeGroup
 
 JOINED = frozenset({Received, Sent, Acked, Alive})
@@ -65,13 +69,11 @@ class Watch:
     Args:
         wall_offset_s: Unix time minus monotonic time.
         new_id: returns the id for a new incident, given the Unix time at which it opens.
-        carried: the incidents that an earlier run of this agent left open.
+        carried: the incidents that an earlier run of this agent left open. Those of functions that `probes` lacks are ignored.
         remote_senders: the canaries of other agents from which there are routes.
-        on_bug: gets each exception of the code that joins, separates and locates incidents. If it returns, the alarms
-            still page, without a diagnosis. By default the exception is raised.
-        detection: replaces `config.detection`, if the heartbeats have only a share of its budgets.
-        spare_users: as in the plan.
-        probes: as in the plan. Only `ProbingWatch` judges them.
+        on_bug: gets each exception of the code that joins, separates and locates incidents, and of each function's judge. If it
+            returns, the alarms still page, without a diagnosis. By default the exception is raised.
+        is_brief: True in a spot check and a gate, which make no extra probes.
     """
 
     def __init__(
@@ -85,11 +87,13 @@ class Watch:
         remote_senders: Sequence[Canary] = (),
         on_bug: OnBug = raise_bug,
         *,
-        detection: Detection | None = None,
         spare_users: Mapping[str, Sequence[CanaryName]] = {},
         probes: Sequence[ProbeGroup] = (),
+        is_brief: bool = False,
     ) -> None:
-        detection = detection or config.detection
+        detection = (
+            detection_of_text(config.detection, config.heartbeat.period_s) if probes else config.detection
+        )
         canaries = tuple(canaries)
         by_shard: dict[str, list[Route]] = {}
         self._shard_of = {canary.name: canary.shard for canary in (*canaries, *remote_senders)}
@@ -124,6 +128,7 @@ class Watch:
             topologies={shard.name: shard.driver.topology for shard in config.shards},
         )
         self._detector = self._pager.detector
+        self._probes = ProbeWatch(config, canaries, probes, is_brief, owner, self._pager, self._users)
         self._renewals = EarlyRenewals(
             canaries,
             lambda shard: self._detector.is_suspected(shard, Kind.UNCONNECTABLE),
@@ -140,13 +145,8 @@ class Watch:
 
     @property
     def unsettled(self) -> int:
-        """The number of heartbeats that await their last verdict or the answer of a lookup."""
-        return self._ledger.unsettled
-
-    @property
-    def paging(self) -> dict[str, set[Kind]]:
-        """For each shard, the kinds of failure whose alarm has paged and is not over yet."""
-        return self._pager.paging
+        """The number of heartbeats that await their last verdict or the answer of a lookup, plus `ProbeWatch.unsettled`."""
+        return self._ledger.unsettled + self._probes.unsettled
 
     def evidence(self) -> dict[str, Mapping[Kind, float]]:
         """Return the evidence for each kind of failure in each shard.
@@ -171,29 +171,30 @@ class Watch:
             routes = [
                 known for known in shard.routes if {known.route.sender, known.route.receiver} <= unmoved
             ]
-            shards[name] = shard if Kind.LATE in self.paging.get(name, ()) else replace(shard, routes=routes)
+            is_late = Kind.LATE in self._pager.paging.get(name, ())
+            shards[name] = shard if is_late else replace(shard, routes=routes)
         self._resumed += self._detector.resume(shards, now)
 
     def close_remote(self) -> None:
         """Stop expecting heartbeats of other agents at the end of a run. Otherwise `unsettled` would never become 0."""
         self._remote.close()
         self._meter.stop_remote()
+        self._probes.end()
         self._is_ending = True
 
     def observe(self, fact: Fact) -> list[Finding]:
         return flat(self.observe_all((fact,)))
 
     def observe_all(self, facts: Sequence[Fact]) -> list[Finding | Batch]:
-        """Process one event, or several of the types in `JOINED`, as `observe` does. Return the events that follow.
-
-        Events that concern several receivers of one message are joined.
-        """
+        """Process one fact, or several of the types in `JOINED`."""
+        fact = facts[-1]
+        if type(fact) is ProbeFact:
+            return [*self._probes.observe_probe(fact)]
         findings: list[Finding | Batch] = []
         if self._remote.is_needed:
-            for fact in facts:
-                findings += self._take_remote(self._remote.observe(fact))
+            for each in facts:
+                findings += self._take_remote(self._remote.observe(each))
         findings += self._follow(self._ledger.observe_all(facts))
-        fact = facts[-1]
         if type(fact) in JOINED:  # nearly all facts, which the other parts do not need
             return self._count(findings)
         self._meter.handlers(fact)
@@ -209,17 +210,15 @@ class Watch:
             self._listed.observe(fact)
         elif isinstance(fact, MaintenanceChanged):
             self._owner.observe(fact)
-        return self._count(findings)
+        return [*self._count(findings), *self._probes.observe(fact, findings)]
 
     def advance(self, now: float) -> list[Finding]:
         return flat(self.advance_all(now))
 
     def advance_all(self, now: float) -> list[Finding | Batch]:
-        """Do the same as `advance`. Events that concern several receivers of one message are joined."""
         findings = self._take_remote(self._remote.advance(now)) if self._remote.is_needed else []
-        if self._resumed:
-            findings += self._resumed
-            self._resumed = []
+        findings += self._resumed
+        self._resumed = []
         findings += self._follow(self._ledger.advance_all(now))
         for shard in self._remote.idle_shards(now) if self._remote.is_needed else ():
             self._detector.restart_measurement(shard)
@@ -244,6 +243,7 @@ class Watch:
         for measured in self._meter.finish(now) if is_over else self._meter.advance(now):
             self._pager.count(measured)
             findings.append(measured)
+        findings += self._probes.advance(now, findings)
         return findings
 
     def next_deadline(self) -> float | None:
@@ -253,6 +253,7 @@ class Watch:
             self._owner.next_deadline(),
             self._blind.next_deadline(),
             self._remote.next_deadline(),
+            self._probes.next_deadline(),
         )
 
     def _follow(self, findings: list[Finding | Batch]) -> list[Finding | Batch]:
@@ -279,6 +280,29 @@ class Watch:
                 case SearchDue() | Skipped():
                     findings.append(finding)
         return findings
+
+
+def watch_of(
+    plan: Plan,
+    wall_offset_s: float,
+    new_id: NewId,
+    carried: Sequence[Incident] = (),
+    on_bug: OnBug = raise_bug,
+) -> Watch:
+    """Return the judge of a plan. The other arguments are those of `Watch`."""
+    return Watch(
+        plan.config,
+        plan.canaries,
+        plan.routes,
+        wall_offset_s,
+        new_id,
+        carried,
+        plan.remote_senders,
+        on_bug,
+        spare_users=plan.spare_users,
+        probes=plan.probes,
+        is_brief=plan.probe_rounds is not None,
+    )
 
 
 def _regions_of_remote_shards(canaries: Iterable[Canary], remote_senders: Iterable[Canary]) -> dict[str, str]:

@@ -41,7 +41,7 @@ from canary.fleet.probes.steps import BRIEF_S, OFFLINE_S
 from canary.functions import DEADLINE_S, FUNCTIONS, TEXT, Reach, Trait
 from canary.judge.batches import Batch
 from canary.judge.bugs import OnBug, raise_bug
-from canary.judge.probes import watch_of
+from canary.judge.watch import watch_of
 from canary.plan import Plan, make_plan
 from canary.probe_plan import ADDRESSED, ProbeGroup, addressed_place
 

@@ -44,10 +44,8 @@ from canary.judge.detector import SUSPECT_ENDS
 from canary.judge.detector.evidence import HEALTHY
 from canary.judge.incident.restart import can_continue
 from canary.judge.incident.scope import spell
-from canary.judge.probes import watch_of
 from canary.judge.probes.budget import detection_of_function, detection_of_text
 from canary.judge.probes.delays import function_delays
-from canary.judge.watch import Watch
 from tests.judge.probed_fleet import Fault, ProbedFleet, fails, healthy, plan_with
 
 PROBERS = [CanaryName(f"probe-n{node}") for node in (1, 2, 3)]
@@ -90,10 +88,6 @@ def switched_off(number: int) -> list[object]:
     name, at = HeartbeatId(f"e.probe-n1.{number}.edit"), 1 + 50.0 * number
     step = ProbeStep("edit", PROBERS[0], at, at, "HTTP 403", remedy="permit edits")
     return [sent(at, name), ProbeFact("edit", step, at, name), Refused(name, at, "HTTP 403")]
-
-
-def test_a_plan_without_probes_gets_the_judge_of_heartbeats_alone():
-    assert type(watch_of(plan_with([]), 0.0, str)) is Watch  # type: ignore[arg-type]
 
 
 # --- the result of one probe

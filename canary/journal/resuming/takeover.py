@@ -38,7 +38,7 @@ from canary.judge.availability import DeliveryPlan
 from canary.judge.detector.baseline import Baseline
 from canary.judge.incident.maintenance import AlertHold
 from canary.judge.incident.restart import NOT_PLANNED, can_continue
-from canary.judge.probes import watch_of
+from canary.judge.watch import watch_of
 from canary.plan import Plan
 
 FAILED_BACK_S, FAILED_BACK_MAX = 60.0, 100

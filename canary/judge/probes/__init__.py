@@ -1,4 +1,4 @@
-"""The judge of an agent that probes functions: one judge for the heartbeats, and one for each function of each shard.
+"""Judges the probes, with one judge for each function of each shard.
 
 To the judge of a function, a probe is a heartbeat. So it uses the same ledger and the same `Pager`, with two steps between them:
 
@@ -8,7 +8,7 @@ To the judge of a function, a probe is a heartbeat. So it uses the same ledger a
 
 | module          | job                                                                                |
 | --------------- | ---------------------------------------------------------------------------------- |
-| `probing_watch` | passes each fact to the judge of the heartbeats or of its function                 |
+| `probing_watch` | passes each fact to the judge of its function                                      |
 | `guarded`       | reports the probes as not judged after a bug in it                                 |
 | `function`      | that judge: the line above                                                         |
 | `results`       | collects one `Probed` for each probe, which shows what happened                    |
@@ -24,6 +24,6 @@ Of a function's findings, only these three leave this package. Its alarms do not
 of a shard's heartbeats.
 """
 
-from canary.judge.probes.probing_watch import ProbingWatch, watch_of
+from canary.judge.probes.probing_watch import ProbeWatch
 
-__all__ = ["ProbingWatch", "watch_of"]
+__all__ = ["ProbeWatch"]

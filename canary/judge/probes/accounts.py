@@ -1,14 +1,13 @@
 """Passes the users of the probes that fail as accounts to the shard's incident about users, so that no function pages for them."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from math import inf
 
 from canary.events import Canary, CanaryName, Visited
 from canary.functions import Trait
 from canary.judge.probes.health import TextHealth
 from canary.judge.users import UserWatch
-from canary.plan import Plan
-from canary.probe_plan import probe_users
+from canary.probe_plan import ProbeGroup, probe_users
 
 CONFIRM_S = 35.0
 """A user must fail for this long while heartbeats work on its node. That is longer than a node drains."""
@@ -23,10 +22,11 @@ INCONCLUSIVE_MAX_S = 120.0
 class ProbeAccounts:
     """Pass each `Visited` to `observe`. It keeps `failing_users` of each shard up to date."""
 
-    def __init__(self, plan: Plan, health: Mapping[str, TextHealth], users: UserWatch) -> None:
-        self._health = health
-        self._users = users
-        self._probe_users = {user.name: user for user in probe_users(plan.probes)}
+    def __init__(
+        self, groups: Iterable[ProbeGroup], health: Mapping[str, TextHealth], users: UserWatch
+    ) -> None:
+        self._health, self._users = health, users
+        self._probe_users = {user.name: user for user in probe_users(groups)}
         self._failing_since: dict[CanaryName, float] = {}
         """Since when each user fails without another explanation."""
         self._reported_at: dict[CanaryName, float] = {}

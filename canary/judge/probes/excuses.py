@@ -125,10 +125,6 @@ class Excuses:
             or self._has_failing_user((route.sender, route.receiver))
         )
 
-    def is_any_route_explained(self, routes: Iterable[Route], now: float) -> bool:
-        """Return True if text pages, and explains why probes fail on one of the routes."""
-        return self._health.is_paging and any(self.is_explained(route, now) for route in routes)
-
     def settle(self, results: Iterable[Probed], open_ids: Collection[HeartbeatId]) -> list[Probed]:
         """Take new results, and return those that need not wait, without the failures that are not the function's.
 

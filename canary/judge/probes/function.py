@@ -1,13 +1,12 @@
 """The judge of one function on one shard, to which a probe is a heartbeat."""
 
 import dataclasses
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from math import inf
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from canary.config import Detection, Heartbeats
+from canary.config import Config
 from canary.events import (
     Acked,
     Alive,
@@ -45,7 +44,7 @@ from canary.judge.incident.owner import Owner
 from canary.judge.ledger import Ledger
 from canary.judge.pager import Pager, earliest
 from canary.judge.probe_results import UNACCEPTED
-from canary.judge.probes.budget import PROBE_WEIGHTS
+from canary.judge.probes.budget import PROBE_WEIGHTS, detection_of_function
 from canary.judge.probes.excuses import Excuses
 from canary.judge.probes.health import TextHealth
 from canary.judge.probes.lateness import Lateness
@@ -65,7 +64,6 @@ The ledger cannot know that: a probe whose preparing call fails is reported as s
 KEPT = 300
 """The number of finished probes and of recent trials that are kept: about half an hour of nine routes."""
 
-
 OVERDUE_S = 1.0
 """A session that ends later than this after a probe was sent might have got its result before."""
 
@@ -73,36 +71,28 @@ GATHER_S = 1.5
 """A new incident waits this long for further functions. The probes of one round fail within about a second."""
 
 
-class FunctionSettings(NamedTuple):
-    """What the judge of one function on one shard is made from."""
-
-    group: ProbeGroup
-    heartbeats: Heartbeats
-    """The configured times of heartbeats. The function's own period and deadline replace theirs."""
-    detection: Detection
-    """With this function's share of the budgets."""
-    owner: Owner
-    is_brief: bool
-    """True in a spot check and a gate, which make no extra probes."""
-    is_alone: bool
-    """True if its shard has no other function."""
-
-
 class FunctionWatch:
     """Judges the probes of one group. Pass its facts to `observe`, and call `advance` at `next_deadline`.
 
-    The caller keeps `health` up to date. The open failures of this function continue.
+    `groups` are all those of the agent. The caller keeps `health` up to date. The open failures of this function continue.
     """
 
-    def __init__(self, settings: FunctionSettings, health: TextHealth) -> None:
-        group, detection = settings.group, settings.detection
-        function, owner = group.function, settings.owner
+    def __init__(
+        self,
+        config: Config,
+        group: ProbeGroup,
+        groups: Sequence[ProbeGroup],
+        is_brief: bool,
+        owner: Owner,
+        health: TextHealth,
+    ) -> None:
+        function, detection = group.function, detection_of_function(config.detection, group, len(groups))
         carried = [
             one for one in owner.failures if one.function == function.name and group.shard in one.shards
         ]
         # A probe is overdue only at its deadline, because a function may take seconds where a message takes milliseconds.
         timing = dataclasses.replace(
-            settings.heartbeats,
+            config.heartbeat,
             period_s=function.period_s,
             deadline_s=function.deadline_s,
             pause_allowance_s=function.deadline_s,
@@ -117,8 +107,8 @@ class FunctionWatch:
             kept=KEPT,
         )
         self._results = Results(group, owner.wall_offset_s)
-        self._excuses = Excuses(group, health, detection.session_down_s, settings.is_brief)
-        self._pace = Pace(group) if group.has_extra_probes and not settings.is_brief else None
+        self._excuses = Excuses(group, health, detection.session_down_s, is_brief)
+        self._pace = Pace(group) if group.has_extra_probes and not is_brief else None
         self._health = health
         self._short_form = ShortForm()
         self._interrupted: set[HeartbeatId] = set()
@@ -130,7 +120,8 @@ class FunctionWatch:
         """Whether the last call that failed was refused by a rate limit."""
         self._error = next((incident.reason for incident in carried), "")
         """That of a call in the last probe that failed. A result is missing also if the call that reads it fails."""
-        self._owner, self._gather_s = owner, 0.0 if settings.is_alone else GATHER_S
+        self._owner = owner
+        self._gather_s = GATHER_S if sum(other.shard == group.shard for other in groups) > 1 else 0.0
         self._pager = Pager(
             timing,
             detection,
@@ -170,7 +161,7 @@ class FunctionWatch:
             # Without this, a function whose users never try to connect would not become `unmeasured`.
             self._ledger.start_periods(now)
         self._advanced_at = now
-        if self._excuses.is_any_route_explained(self._group.routes, now):
+        if self._health.paging and any(self._excuses.is_explained(one, now) for one in self._group.routes):
             # The probes are excused, so nothing is measured. The incident of the heartbeats reports that already.
             self._pager.detector.restart_measurement(self._group.shard)
         self._pager.follow([*self._excuses.release(now)])

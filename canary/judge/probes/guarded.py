@@ -1,13 +1,14 @@
 """Gives a function the state "not judged" while a bug keeps its judge from working."""
 
+from collections.abc import Callable
 from math import inf
 
 from canary.events import (
     Alive,
     Attached,
-    CanaryName,
     Detached,
     Fact,
+    Heartbeat,
     HeartbeatId,
     Observation,
     Probed,
@@ -18,9 +19,10 @@ from canary.events import (
     sender_of,
 )
 from canary.judge.bugs import Guard
-from canary.judge.probes.function import FunctionSettings, FunctionWatch
-from canary.judge.probes.health import TextHealth
+from canary.judge.incident.owner import Owner
+from canary.judge.probes.function import FunctionWatch
 from canary.judge.probes.results import configured_ends
+from canary.probe_plan import ProbeGroup
 
 BUG = "a bug in canary keeps it from judging this function"
 """The reason of the results that are not judged."""
@@ -29,26 +31,17 @@ BUG = "a bug in canary keeps it from judging this function"
 class GuardedFunction:
     """The judge of one function on one shard. Pass the facts to `observe`, then call `update_due_at`, and call `advance` at `due_at`."""
 
-    def __init__(self, settings: FunctionSettings, health: TextHealth) -> None:
-        self.shard = settings.group.shard
+    def __init__(self, group: ProbeGroup, owner: Owner, make: Callable[[], FunctionWatch]) -> None:
+        self.group = group
         self.due_at = -inf
-        self._settings = settings
-        self._ends = configured_ends(settings.group)
-        self._senders = {route.sender for route in settings.group.routes}
-        self._team = set(self._ends)
+        self.unreported: dict[HeartbeatId, Heartbeat | Skipped] = {}
+        """The probes that have begun and have no result yet."""
+        self._wall_offset_s = owner.wall_offset_s
+        self._ends = configured_ends(group)
+        self._senders = {route.sender for route in group.routes}
+        self._team = {*self._ends, *(user.name for team in group.teams for user in team.all_users)}
         """The users of this function, and those of the shard's other functions, after which a round may be named."""
-        for team in settings.group.teams:
-            for users in team.users.values():
-                self._team.update(user.name for user in users)
-        self._unreported: dict[HeartbeatId, tuple[CanaryName, float]] = {}
-        """The sender and the due time of each probe that has begun and has no result yet."""
-        name = f"judge of {settings.group.function.name} on {self.shard}"
-        self._watch = Guard(name, lambda: FunctionWatch(settings, health), settings.owner.on_bug)
-
-    @property
-    def unsettled(self) -> int:
-        """The number of probes whose result is not reported yet."""
-        return len(self._unreported)
+        self._watch = Guard(f"judge of {group.function.name} on {group.shard}", make, owner.on_bug)
 
     def owns(self, wrapped: ProbeFact) -> bool:
         """Return True if a fact of this function is about this shard, and about users that the plan has."""
@@ -68,40 +61,39 @@ class GuardedFunction:
                 self._watch.note_session(user, lambda watch: watch.observe(fact))
                 return
             case ProbeFact(fact=Sent(heartbeat)):
-                self._unreported[fact.probe] = heartbeat.sender, heartbeat.due_at
-            case ProbeFact(fact=Skipped(sender, due_at=due_at)):
-                self._unreported.setdefault(fact.probe, (sender, due_at))
+                self.unreported[fact.probe] = heartbeat
+            case ProbeFact(fact=Skipped() as skipped):
+                self.unreported.setdefault(fact.probe, skipped)
         self._watch.call(FunctionWatch.observe, fact)
 
-    def update_due_at(self) -> None:
+    def update_due_at(self) -> float:
         due_at = self._watch.call(FunctionWatch.next_deadline)
         if due_at is None:
-            due_at = -inf if self._unreported else self._watch.retry_at
+            due_at = -inf if self.unreported else self._watch.retry_at
         self.due_at = due_at
+        return due_at
 
     def advance(self, now: float) -> list[Probed | ProbesDue]:
         """Return what `FunctionWatch.advance` does, and update `due_at`."""
         findings = self._watch.call(FunctionWatch.advance, now)
         if findings is None:
-            findings = [self._unjudged(probe, now) for probe in self._unreported]
+            findings = [self._unjudged(probe_id, probe, now) for probe_id, probe in self.unreported.items()]
         for finding in findings:
             if isinstance(finding, Probed):
-                self._unreported.pop(finding.id, None)
+                self.unreported.pop(finding.id, None)
         self._watch.advance(now)
         self.update_due_at()
         return findings
 
-    def _unjudged(self, probe: HeartbeatId, now: float) -> Probed:
-        group = self._settings.group
-        sender, due_at = self._unreported[probe]
-        receivers = [self._ends[route.receiver] for route in group.routes if route.sender == sender]
+    def _unjudged(self, probe_id: HeartbeatId, probe: Heartbeat | Skipped, now: float) -> Probed:
+        receivers = [self._ends[one.receiver] for one in self.group.routes if one.sender == probe.sender]
         return Probed(
-            id=probe,
-            function=group.function.name,
-            shard=group.shard,
-            sender=self._ends[sender],
-            due_at=due_at,
-            due_wall=due_at + self._settings.owner.wall_offset_s,
+            id=probe_id,
+            function=self.group.function.name,
+            shard=self.group.shard,
+            sender=self._ends[probe.sender],
+            due_at=probe.due_at,
+            due_wall=probe.due_at + self._wall_offset_s,
             at=now,
             observations=tuple(Observation(receiver, reason=BUG, is_judged=False) for receiver in receivers),
         )

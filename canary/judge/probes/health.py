@@ -3,11 +3,12 @@
 Nodes have the names of the configuration. Behind a load balancer all have the empty name, so that each failure concerns all routes.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from math import inf
 
-from canary.events import Aspect, Attached, Canary, CanaryName, Detached, Kind, Outcome, Trial, Tried
+from canary.config import Config
+from canary.events import Aspect, Attached, Canary, CanaryName, Detached, Kind, Live, Outcome, Trial, Tried
 from canary.functions import Trait
 
 EXPLAINS_ONLY = {
@@ -44,12 +45,11 @@ class _Session:
 
 
 class TextHealth:
-    """The state of text on one shard.
+    """The state of text on one shard, as the canaries in the region of its probes see it."""
 
-    `canaries` are those in the region of the probes. `down_s` is the setting `session_down`, and `period_s` that of heartbeats.
-    """
-
-    def __init__(self, canaries: Iterable[Canary], down_s: float, period_s: float) -> None:
+    def __init__(self, config: Config, canaries: Iterable[Canary], shard: str) -> None:
+        down_s, period_s = config.detection.session_down_s, config.heartbeat.period_s
+        region = config.shard(shard).region
         self.is_ending = False
         """True once the run ends. Results then wait for no restart, because no heartbeats are sent until the next run."""
         self.failing_users: set[CanaryName] = set()
@@ -62,9 +62,9 @@ class TextHealth:
         """For this long after a failure or a restart, a probe may still meet its effects."""
         self._suspicion_max_s = max(3 * down_s, SUSPICION_PERIODS * period_s)
         self._period_s = period_s
-        self._node_of = {canary.name: canary.node for canary in canaries}
+        self._node_of = {one.name: one.node for one in canaries if (one.shard, one.region) == (shard, region)}
         self._sessions = {name: _Session() for name in self._node_of}
-        self._paging: Collection[Kind] = ()
+        self.paging: Collection[Kind] = ()
         self._failing_until: dict[Kind, float] = {}
         """The end of each kind of failure that has raised an alarm, with its aftermath. Infinite while it pages."""
         self._failed_calls: dict[Kind, tuple[float, float]] = {}
@@ -79,7 +79,7 @@ class TextHealth:
 
         A suspicion excuses only for a limited time, because a short failure can keep a shard in that state for many minutes.
         """
-        self._paging = paging
+        self.paging = paging
         for kind, until in self._failing_until.items():
             self._failing_until[kind] = min(until, at + self._aftermath_s)
         for kind in suspected:
@@ -87,15 +87,15 @@ class TextHealth:
         for kind in paging:
             self._failing_until[kind] = inf
 
-    def note_failure(self, failure: Outcome | Trial) -> None:
-        """Record a heartbeat that is overdue or missed, or a send that has failed."""
-        sender, receiver = self._node_of.get(failure.route.sender), self._node_of.get(failure.route.receiver)
+    def note_heartbeat(self, found: Outcome | Trial) -> None:
+        """Record a heartbeat that is overdue or missed, or a send that has failed. Other findings are ignored."""
+        sender, receiver = self._node_of.get(found.route.sender), self._node_of.get(found.route.receiver)
         if sender is None or receiver is None:
             return
-        if isinstance(failure, Outcome):
-            self._missed_at[sender, receiver] = failure.at
-        else:
-            self._unaccepted_at[sender] = failure.at
+        if isinstance(found, Outcome) and found.live in (Live.OVERDUE, Live.MISSED):
+            self._missed_at[sender, receiver] = found.at
+        elif isinstance(found, Trial) and found.aspect is Aspect.SEND and found.failed:
+            self._unaccepted_at[sender] = found.at
 
     def note_call(self, call: Tried) -> None:
         """Record a renewal or a lookup. Its alarm may come later than that of the probes that fail with it."""
@@ -128,17 +128,12 @@ class TextHealth:
             session.restarted_at = fact.at
         session.last, session.is_open, session.down_since = fact, True, inf
 
-    @property
-    def is_paging(self) -> bool:
-        return bool(self._paging)
-
     def have_messages_failed(self, sender: str, receiver: str, since_at: float) -> bool:
         """Return True if heartbeats have failed since that time, between these nodes or in the whole shard."""
         if any(kind not in EXPLAINS_ONLY and kind not in BY_PLACE for kind in self._kinds_since(since_at)):
             return True
-        if Kind.DETACHED in self._paging and any(
-            one.down_since < inf for one in self._sessions_at((sender, receiver))
-        ):
+        sessions = self._sessions_at((sender, receiver))
+        if Kind.DETACHED in self.paging and any(one.down_since < inf for one in sessions):
             return True
         unaccepted_at = max(self._unaccepted_at.get(node, -inf) for node in (sender, receiver))
         return since_at < unaccepted_at + self._remembered_s or self.has_missed(sender, receiver, since_at)
@@ -157,21 +152,20 @@ class TextHealth:
 
     def has_restarted(self, since_at: float, nodes: Collection[str] | None = None) -> bool:
         """Return True if one of these nodes, or else any node, has restarted since that time or is restarting."""
-        sessions = self._sessions.values() if nodes is None else self._sessions_at(nodes)
         return any(
             since_at < session.restarted_at + self._aftermath_s
             or since_at < session.down_since + self.restart_max_s < inf
-            for session in sessions
+            for session in self._sessions_at(nodes)
         )
 
     @property
     def _remembered_s(self) -> float:
-        if BY_PLACE.isdisjoint(self._paging):
+        if BY_PLACE.isdisjoint(self.paging):
             return self._period_s + self._aftermath_s
         return max(REMEMBERED_PERIODS * self._period_s, REMEMBERED_S)
 
-    def _sessions_at(self, nodes: Collection[str]) -> list[_Session]:
-        return [session for name, session in self._sessions.items() if self._node_of[name] in nodes]
+    def _sessions_at(self, nodes: Collection[str] | None) -> Iterator[_Session]:
+        return (one for name, one in self._sessions.items() if nodes is None or self._node_of[name] in nodes)
 
     def _kinds_since(self, since_at: float) -> list[Kind]:
         return [kind for kind, until in self._failing_until.items() if since_at < until]

@@ -32,7 +32,7 @@ from canary.fleet.probes.probe import Reporter
 from canary.fleet.probes.runner import ProbeRun
 from canary.functions import FUNCTIONS
 from canary.judge.own_health.pace import CALM_TICK_S
-from canary.judge.probes import watch_of
+from canary.judge.watch import watch_of
 from canary.plan import Plan
 from canary.supervision import supervising
 from tests.plan_configs import config, plan, shard
