@@ -29,6 +29,7 @@ from canary.events import (
 )
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.probes.health import TextHealth
+from canary.judge.probes.results import route_of
 from canary.probe_plan import ProbeGroup
 
 REPEATED_WITHIN_PERIODS = 1.5
@@ -38,9 +39,6 @@ TEXT_FAILS = "text messages fail too"
 RESTARTS = "a node restarted"
 USER_FAILS = "one of its test users cannot send or receive at all"
 """The reasons why a failure is not judged."""
-
-_Path = tuple[Aspect, Route]
-"""The calls of one prober, or one route."""
 
 
 class Excuses:
@@ -63,8 +61,8 @@ class Excuses:
         self._held_results: list[Probed] = []
         self._failed_at: dict[CanaryName, float] = {}
         """When each prober's last failure that counted was due."""
-        self._failing_since: dict[_Path, float] = {}
-        """When the first failure of each path since its last success was due."""
+        self._failing_since: dict[tuple[Aspect, Route], float] = {}
+        """For the calls of each prober, and for each route, when the first failure since the last success was due."""
         self._restarted: dict[HeartbeatId, set[CanaryName]] = {}
         """The receivers at which a restart has excused each probe whose result is not reported yet."""
         self._callers: dict[HeartbeatId, set[CanaryName]] = {}
@@ -117,12 +115,12 @@ class Excuses:
         since = self._failing_since.setdefault((Aspect.LIVE, route), due_at)
         return due_at < since + self._wait_s
 
-    def is_explained(self, route: Route, due_at: float) -> bool:
-        """Return True if a failure that has an alarm of its own explains that of a probe."""
+    def is_explained(self, route: Route, due_at: float, callers: Collection[CanaryName] = ()) -> bool:
+        """Return True if a failure that has an alarm of its own explains that of a probe. `callers` have made its failed calls."""
         return (
-            self._has_text_failed(route, due_at)
+            self._health.have_messages_failed(*self._nodes_of(route), due_at)
             or self._health.has_needed_call_failed(self._function.traits, due_at)
-            or self._has_failing_user((route.sender, route.receiver))
+            or self._has_failing_user(route, callers)
         )
 
     def settle(self, results: Iterable[Probed], open_ids: Collection[HeartbeatId]) -> list[Probed]:
@@ -151,16 +149,12 @@ class Excuses:
     def _excuse(self, aspect: Aspect, failure: Outcome | Trial) -> bool:
         """Return True if the failure does not count."""
         route, probe_id = failure.route, failure.heartbeat or HeartbeatId("")
-        if self.is_explained(route, failure.due_at) or self._has_failing_user(
-            self._callers.get(probe_id, ())
-        ):
+        if self.is_explained(route, failure.due_at, self._callers.get(probe_id, ())):
             return True
         if aspect is Aspect.SEND and self._is_explained_anywhere(route.sender, failure.due_at):
             return True
-        if aspect is not Aspect.SEND and aspect is not Aspect.LIVE:
-            return self._health.has_restarted(
-                failure.due_at, self._nodes_of(route)
-            )  # a wrong result stays visible
+        if aspect not in (Aspect.SEND, Aspect.LIVE):  # a wrong result stays visible
+            return self._health.has_restarted(failure.due_at, self._nodes_of(route))
         if not self._is_restart(aspect, route, failure.due_at):
             return False
         if not self._is_brief:
@@ -182,29 +176,19 @@ class Excuses:
     def _nodes_of(self, route: Route) -> tuple[str, str]:
         return self._node_of[route.sender], self._node_of[route.receiver]
 
-    def _has_text_failed(self, route: Route, due_at: float) -> bool:
-        return self._health.have_messages_failed(*self._nodes_of(route), due_at)
-
-    def _has_failing_user(self, users: Collection[CanaryName]) -> bool:
-        return not self._health.failing_users.isdisjoint(users)
+    def _has_failing_user(self, route: Route, callers: Collection[CanaryName]) -> bool:
+        return not self._health.failing_users.isdisjoint([route.sender, route.receiver, *callers])
 
     def _without_excused(self, result: Probed) -> Probed:
-        restarted, callers = self._restarted.get(result.id, ()), self._callers.get(result.id, ())
+        judged = tuple(self._judged(result, one) if one.failed else one for one in result.observations)
+        return replace(result, observations=judged)
 
-        def judged(observation: Observation) -> Observation:
-            route = Route(CanaryName(result.sender.canary), CanaryName(observation.receiver.canary))
-            if observation.failed is None:
-                return observation
-            if self._has_text_failed(route, result.due_at):
-                reason, cause = TEXT_FAILS, Excuse.TEXT_FAILS
-            elif route.receiver in restarted:
-                reason, cause = RESTARTS, Excuse.RESTART
-            elif self._has_failing_user([route.sender, route.receiver, *callers]):
-                reason, cause = USER_FAILS, None
-            else:
-                return observation
-            return Observation(observation.receiver, reason=reason, is_judged=False, cause=cause)
-
-        if not result.has_failed:
-            return result
-        return replace(result, observations=tuple(map(judged, result.observations)))
+    def _judged(self, result: Probed, failure: Observation) -> Observation:
+        route = route_of(result, failure)
+        if self._health.have_messages_failed(*self._nodes_of(route), result.due_at):
+            return Observation(failure.receiver, reason=TEXT_FAILS, is_judged=False, cause=Excuse.TEXT_FAILS)
+        if route.receiver in self._restarted.get(result.id, ()):
+            return Observation(failure.receiver, reason=RESTARTS, is_judged=False, cause=Excuse.RESTART)
+        if self._has_failing_user(route, self._callers.get(result.id, ())):
+            return Observation(failure.receiver, reason=USER_FAILS, is_judged=False)
+        return failure

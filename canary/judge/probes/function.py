@@ -22,7 +22,6 @@ from canary.events import (
     Incident,
     Kind,
     Labels,
-    Outcome,
     Probed,
     ProbeFact,
     ProbesDue,
@@ -31,13 +30,11 @@ from canary.events import (
     Refused,
     Route,
     Sent,
-    Settled,
     Skipped,
     Stalled,
     Trial,
     Unanswered,
 )
-from canary.functions import Reach, Trait
 from canary.judge.batches import Batch, flat
 from canary.judge.incident.deliveries import measured_probes
 from canary.judge.incident.owner import Owner
@@ -49,8 +46,7 @@ from canary.judge.probes.excuses import Excuses
 from canary.judge.probes.health import TextHealth
 from canary.judge.probes.lateness import Lateness
 from canary.judge.probes.pace import REFUSED_S, Pace, ProbeState
-from canary.judge.probes.results import Results
-from canary.judge.probes.short_form import ShortForm
+from canary.judge.probes.results import Results, probe_of, route_of
 from canary.probe_plan import ProbeGroup
 
 PAUSE_S = 1.0
@@ -69,6 +65,8 @@ OVERDUE_S = 1.0
 
 GATHER_S = 1.5
 """A new incident waits this long for further functions. The probes of one round fail within about a second."""
+
+MISSED = (Kind.UNDELIVERED, Kind.LATE)
 
 
 class FunctionWatch:
@@ -97,7 +95,7 @@ class FunctionWatch:
             deadline_s=function.deadline_s,
             pause_allowance_s=function.deadline_s,
         )
-        self._group = group
+        self._group, self._owner, self._health = group, owner, health
         self._ledger = Ledger(
             group.canaries,
             group.routes,
@@ -108,9 +106,7 @@ class FunctionWatch:
         )
         self._results = Results(group, owner.wall_offset_s)
         self._excuses = Excuses(group, health, detection.session_down_s, is_brief)
-        self._pace = Pace(group) if group.has_extra_probes and not is_brief else None
-        self._health = health
-        self._short_form = ShortForm()
+        self._pace = Pace(group, is_brief, self._results.open)
         self._interrupted: set[HeartbeatId] = set()
         """The open probes whose receiver has lost its session while their result was overdue."""
         self._lateness = Lateness()
@@ -120,7 +116,6 @@ class FunctionWatch:
         """Whether the last call that failed was refused by a rate limit."""
         self._error = next((incident.reason for incident in carried), "")
         """That of a call in the last probe that failed. A result is missing also if the call that reads it fails."""
-        self._owner = owner
         self._gather_s = GATHER_S if sum(other.shard == group.shard for other in groups) > 1 else 0.0
         self._pager = Pager(
             timing,
@@ -129,31 +124,30 @@ class FunctionWatch:
             {group.shard: group.routes},
             owner=owner,
             report=self._report,
-            carried=[_as_missing(incident) for incident in carried],
+            # To the pager, a late result is one that has missed its deadline.
+            carried=[_missed_as(Kind.UNDELIVERED, one) if one.kind is Kind.LATE else one for one in carried],
             weights=PROBE_WEIGHTS,
             kept=KEPT,
-            has_extra_trials=lambda: self._pace is not None and self._pace.can_prove,
+            has_extra_trials=self._pace.can_prove,
         )
         self._pager.detector.divide_sends(min(REFUSED_S, function.period_s))
         self._advanced_at = -inf
         self._last_stall = Stalled(-inf, 0.0)
 
-    def observe(self, fact: Fact) -> None:
-        """Process a `ProbeFact` of this group, a fact about the agent, or a new session of one of the shard's canaries.
+    def observe(self, fact: ProbeFact | Attached | Stalled) -> None:
+        """Process a `ProbeFact` of this group, a new session of one of the shard's canaries, or a stall of the agent.
 
         What follows from it comes with `advance`.
         """
         if isinstance(fact, ProbeFact):
             self._observe_probe(fact)
-            return
-        if isinstance(fact, Attached):
+        elif isinstance(fact, Attached):
             # The function's own users report their sessions only with their next probe, which may be many minutes away.
             for user in self._results.users_on(fact.node):
                 self._pager.observe(replace(fact, canary=user))
-            return
-        if isinstance(fact, Stalled):
+        else:
             self._last_stall = fact
-        self._record(fact)
+            self._record(fact)
 
     def advance(self, now: float) -> list[Probed | ProbesDue]:
         """Report the failures, and return the results and the extra probes that are due."""
@@ -166,13 +160,13 @@ class FunctionWatch:
             self._pager.detector.restart_measurement(self._group.shard)
         self._pager.follow([*self._excuses.release(now)])
         self._follow(self._ledger.advance_all(now))
-        uncounted = set(self._short_form.uncounted)
+        uncounted = set(self._pace.short_form.uncounted)
         results = self._report_results(now)
         counted = [result for result in results if result.id not in uncounted]
         if counted or self._pager.paging:
             self._pager.count(measured_probes(counted, now))
         self._pager.advance(now)
-        return [*results, *self._extra_probes(now)]
+        return [*results, *self._pace.advance(now, bool(self._pager.paging), self._health.new_build_at)]
 
     def next_deadline(self) -> float:
         """Return when to call `advance` next. The first call is due at once."""
@@ -180,63 +174,28 @@ class FunctionWatch:
             return -inf
         deadline = earliest(self._ledger.next_deadline(), self._pager.next_deadline())
         evaluate_at = inf if deadline is None else max(deadline, self._advanced_at + PAUSE_S)
-        extra_at = inf if self._pace is None else self._pace.due_at(self._busy_probers())
-        return min(evaluate_at, extra_at, self._excuses.due_at, self._results.due_at)
+        return min(evaluate_at, self._pace.due_at, self._excuses.due_at, self._results.due_at)
 
     def _report_results(self, now: float) -> list[Probed]:
         results = self._results.report(now)
         for result in results:
-            if self._pace is not None:
-                self._adjust_pace(self._pace, result, now)
+            self._pace.note_result(result, self._state_of(result), now)
             self._interrupted.discard(result.id)
             if result.has_failed:
                 self._error = next((step.error for step in result.steps if _is_failed_call(step)), "")
         return self._excuses.settle(results, self._results.open)
 
-    def _adjust_pace(self, pace: Pace, result: Probed, now: float) -> None:
-        sender, state = CanaryName(result.sender.canary), self._state_of(result)
-        has_failed = state is not ProbeState.CLEAR
-        is_counted = result.id not in self._short_form.uncounted
-        if Trait.HAS_SHORT_FORM in self._group.function.traits:
-            # A probe that a restart has interrupted does not show that the short form meets the failure.
-            self._short_form.end(result.id, sender, has_failed and result.has_failed)
-            pace.can_prove = self._short_form.shows_failure
-        if is_counted or has_failed:
-            pace.note_result(result, state, now)
-
     def _state_of(self, result: Probed) -> ProbeState:
         # A failure during a restart counts here: further probes show whether it lasts.
-        sender = CanaryName(result.sender.canary)
         kinds = {
-            observation.failed
-            for observation in result.observations
-            if observation.failed
-            and not self._excuses.is_explained(
-                Route(sender, CanaryName(observation.receiver.canary)), result.due_at
-            )
+            one.failed
+            for one in result.observations
+            if one.failed and not self._excuses.is_explained(route_of(result, one), result.due_at)
         }
         if not kinds:
             return ProbeState.FAILED if result.id in self._interrupted else ProbeState.CLEAR
         is_refused = not kinds.isdisjoint(UNACCEPTED) or any(map(_is_failed_call, result.steps))
         return ProbeState.REFUSED if is_refused else ProbeState.FAILED
-
-    def _extra_probes(self, now: float) -> list[ProbesDue]:
-        if self._pace is None:
-            return []
-        self._pace.has_incident = bool(self._pager.paging)
-        self._pace.new_build_at = self._health.new_build_at
-        senders = self._pace.take_due(now, self._busy_probers())
-        short_until_at = self._short_form.shorten_regular(now) if self._pace.is_raised else None
-        if not senders and short_until_at is None:
-            return []
-        function = self._group.function
-        routes = self._pace.preferred_routes if function.users.reach is Reach.NEXT else ()
-        return [ProbesDue(function.name, self._group.shard, senders, now, short_until_at, routes)]
-
-    def _busy_probers(self) -> set[CanaryName]:
-        if Trait.EXCLUSIVE not in self._group.function.traits:
-            return set()
-        return {CanaryName(probe.sender.canary) for probe in self._results.open.values()}
 
     def _observe_probe(self, wrapped: ProbeFact) -> None:
         probe_id, fact = wrapped.probe, wrapped.fact
@@ -273,14 +232,12 @@ class FunctionWatch:
                 self._record(fact)
 
     def _observe_sent(self, wrapped: ProbeFact, sent: Sent) -> None:
-        probe = self._results.begin(
-            wrapped.probe, sent.heartbeat.sender, sent.heartbeat.due_at, wrapped.receivers
-        )
+        sender = sent.heartbeat.sender
+        probe = self._results.begin(wrapped.probe, sender, sent.heartbeat.due_at, wrapped.receivers)
         if wrapped.is_short:
-            self._short_form.begin(wrapped.probe)
+            self._pace.short_form.begin(wrapped.probe)
         self._record(sent)
-        if self._pace is not None:
-            self._pace.note_sent(sent.heartbeat.sender, sent.at)
+        self._pace.note_sent(sender, sent.at)
         # The ledger expects a heartbeat on all routes of its sender, but a probe may address only some of them.
         others = {user.name for user in self._group.canaries} - probe.members.keys()
         self._follow(self._ledger.excuse(wrapped.probe, others, sent.at, "not addressed"))
@@ -340,54 +297,38 @@ class FunctionWatch:
     def _follow(self, findings: Iterable[Finding | Batch]) -> None:
         # The results get the findings first: they show a failure also if it is excused and does not page.
         # Only `Pager.advance` changes incidents, so nothing that `follow` returns is needed.
-        addressed = self._results.observe(flat(findings))
-        counted = [*self._excuses.filter(filter(self._is_counted, addressed))]
+        addressed, uncounted = self._results.observe(flat(findings)), self._pace.short_form.uncounted
+        counted = [*self._excuses.filter(one for one in addressed if probe_of(one) not in uncounted)]
         for finding in counted:
-            if isinstance(finding, Outcome | Settled):
-                self._lateness.observe(finding)
+            self._lateness.observe(finding)
         self._pager.follow([*counted])
-
-    def _is_counted(self, finding: Finding) -> bool:
-        if isinstance(finding, Outcome | Settled | Trial):
-            return finding.heartbeat not in self._short_form.uncounted
-        return True
 
     def _report(self, failure: Incident, news: str) -> None:
         function = self._group.function
-        is_rate_limited = self._is_rate_limited and failure.kind is Kind.REJECTED
         incident = replace(
             failure,
             function=function.name,
             is_ticket=not function.pages,
-            is_rate_limited=is_rate_limited,
+            is_rate_limited=self._is_rate_limited and failure.kind is Kind.REJECTED,
             reason=self._error if failure.kind is Kind.UNDELIVERED else failure.reason,
         )
         self._owner.report(self._with_lateness(incident), news, self._advanced_at + self._gather_s)
 
     def _with_lateness(self, incident: Incident) -> Incident:
         known_s = self._late_s.pop(incident.id, None)
-        if incident.kind not in (Kind.UNDELIVERED, Kind.LATE):
+        if incident.kind not in MISSED:
             return incident
         onset_at = incident.onset_wall - self._owner.wall_offset_s
         late_s = self._lateness.late_s(onset_at - PAUSE_S, self._advanced_at, known_s)
         if incident.resolved_wall is None:
             self._late_s[incident.id] = late_s
-        return replace(
-            _with_missing_as(Kind.UNDELIVERED if late_s is None else Kind.LATE, incident), late_s=late_s
-        )
+        kind = Kind.UNDELIVERED if late_s is None else Kind.LATE
+        return replace(_missed_as(kind, incident), late_s=late_s)
 
 
-def _as_missing(incident: Incident) -> Incident:
-    # To the pager, a late result is one that has missed its deadline.
-    return _with_missing_as(Kind.UNDELIVERED, incident) if incident.kind is Kind.LATE else incident
-
-
-def _with_missing_as(kind: Kind, incident: Incident) -> Incident:
-    episodes = [
-        replace(one, kind=kind) if one.kind in (Kind.UNDELIVERED, Kind.LATE) else one
-        for one in incident.episodes
-    ]
-    return replace(incident, kind=kind, episodes=tuple(episodes))
+def _missed_as(kind: Kind, incident: Incident) -> Incident:
+    episodes = tuple(replace(one, kind=kind) if one.kind in MISSED else one for one in incident.episodes)
+    return replace(incident, kind=kind, episodes=episodes)
 
 
 def _is_failed_call(step: ProbeStep) -> bool:

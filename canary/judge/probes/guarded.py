@@ -7,7 +7,6 @@ from canary.events import (
     Alive,
     Attached,
     Detached,
-    Fact,
     Heartbeat,
     HeartbeatId,
     Observation,
@@ -16,6 +15,7 @@ from canary.events import (
     ProbesDue,
     Sent,
     Skipped,
+    Stalled,
     sender_of,
 )
 from canary.judge.bugs import Guard
@@ -54,7 +54,7 @@ class GuardedFunction:
             return fact.sender in self._senders
         return sender_of(wrapped.probe) in self._team
 
-    def observe(self, fact: Fact) -> None:
+    def observe(self, fact: ProbeFact | Attached | Stalled) -> None:
         """Process a `ProbeFact` that it `owns`, or another fact as `FunctionWatch.observe` does."""
         match fact:
             case ProbeFact(fact=Attached(user) | Detached(user)):

@@ -3,7 +3,7 @@
 from collections import OrderedDict
 from statistics import median
 
-from canary.events import HeartbeatId, Live, Outcome, Route, Settled, Verdict
+from canary.events import Finding, HeartbeatId, Live, Outcome, Route, Settled, Verdict
 
 KEPT = 200
 """The number of missed results that are kept: those of some minutes."""
@@ -19,16 +19,15 @@ class Lateness:
         self._missed: OrderedDict[tuple[HeartbeatId, Route], tuple[float, float | None]] = OrderedDict()
         """When each was due, and the time that it took if it has arrived."""
 
-    def observe(self, finding: Outcome | Settled) -> None:
-        key = finding.heartbeat, finding.route
-        if isinstance(finding, Outcome):
-            if finding.live is Live.MISSED:
-                self._missed[key] = finding.due_at, None
+    def observe(self, finding: Finding) -> None:
+        match finding:
+            case Outcome(probe, route, Live.MISSED):
+                self._missed[probe, route] = finding.due_at, None
                 if len(self._missed) > KEPT:
                     self._missed.popitem(last=False)
-        elif finding.verdict is Verdict.LATE and key in self._missed:
-            due_at, _ = self._missed[key]
-            self._missed[key] = due_at, finding.latency_s
+            case Settled(probe, route, Verdict.LATE) if (probe, route) in self._missed:
+                due_at, _ = self._missed[probe, route]
+                self._missed[probe, route] = due_at, finding.latency_s
 
     def late_s(self, since_at: float, now: float, known_s: float | None) -> float | None:
         """Return the usual time that the late results since `since_at` have taken. None if most of the results are missing.

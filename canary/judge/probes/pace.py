@@ -7,13 +7,15 @@ one after each change of a build, which may be the fix. The budget of the shard 
 """
 
 from collections import defaultdict
-from collections.abc import Collection
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 from math import floor, inf
 
-from canary.events import CanaryName, Probed, Route
-from canary.functions import Trait
+from canary.events import CanaryName, HeartbeatId, Probed, ProbesDue, Route
+from canary.functions import Reach, Trait
+from canary.judge.probes.results import OpenProbe, route_of
+from canary.judge.probes.short_form import ShortForm
 from canary.probe_plan import ProbeGroup
 
 QUICK_PROBES, QUICK_S = 3, 5.0
@@ -71,34 +73,37 @@ class _Receiver:
 
 
 class Pace:
-    """The pace of one function on one shard. Pass each probe and each result, and call `take_due` at `due_at`."""
+    """The pace of one function on one shard. Pass each probe and each result, and call `advance` at `due_at`.
 
-    def __init__(self, group: ProbeGroup) -> None:
-        self.has_incident = False
-        self.can_prove = Trait.HAS_SHORT_FORM not in group.function.traits
-        """False while extra probes do not count, so that only quick ones are made; see `ShortForm`."""
-        self.new_build_at = -inf
-        """When a node of the shard last got another build. The caller keeps these three up to date."""
+    The caller keeps `open_probes` up to date. With `is_brief`, as in a spot check, no extra probe is requested.
+    """
+
+    def __init__(
+        self, group: ProbeGroup, is_brief: bool, open_probes: Mapping[HeartbeatId, OpenProbe]
+    ) -> None:
+        self.short_form = ShortForm()
+        self._group, self._open_probes = group, open_probes
+        self._is_allowed = group.has_extra_probes and not is_brief
+        self._has_short_form = Trait.HAS_SHORT_FORM in group.function.traits
+        self._has_incident, self._new_build_at = False, -inf
         self._probers = {route.sender: _Prober() for route in group.routes}
         self._receivers = defaultdict[str, _Receiver](_Receiver)
         self._failed_routes: dict[Route, None] = {}
         """The routes that have failed since the function was last healthy."""
-        self._gap_min_s = group.period_min_s
         self._quick_since = {True: -inf, False: -inf}
         """When quick probes last began after a failure (True), and after the end of the failures."""
         self._is_failing = False
         self._is_rare = group.function.period_s > RARE_S
         self._located_at = inf
 
-    @property
-    def is_raised(self) -> bool:
-        """True while the function is probed at the steady pace, at least by the probers whose calls are accepted."""
-        return self.can_prove and (self._is_failing or self.has_incident)
+    def can_prove(self) -> bool:
+        """Return True if extra probes count. While the short form does not show the failure, only the quick ones are made."""
+        return self._is_allowed and (self.short_form.shows_failure or not self._has_short_form)
 
     @property
-    def preferred_routes(self) -> tuple[Route, ...]:
-        """The routes that have failed, once the failure has stopped. Until then all routes are needed to locate it."""
-        return () if self._is_failing else tuple(self._failed_routes)
+    def _is_raised(self) -> bool:
+        """True while the function is probed at the steady pace, at least by the probers whose calls are accepted."""
+        return (self._is_failing or self._has_incident) and self.can_prove()
 
     def note_sent(self, sender: CanaryName, at: float) -> None:
         prober = self._probers[sender]
@@ -108,54 +113,79 @@ class Pace:
             prober.sent_at = at
 
     def note_result(self, result: Probed, state: ProbeState, now: float) -> None:
-        if not (self._is_failing or self.has_incident):
+        has_failed, is_counted = state is not ProbeState.CLEAR, result.id not in self.short_form.uncounted
+        if self._has_short_form:
+            # A probe that a restart has interrupted does not show that the short form meets the failure.
+            self.short_form.end(result.id, result.sender.canary, has_failed and result.has_failed)
+        if self._is_allowed and (is_counted or has_failed):
+            self._note_state(result, state, now)
+            self._update_failing(now)
+
+    def _note_state(self, result: Probed, state: ProbeState, now: float) -> None:
+        if not (self._is_failing or self._has_incident):
             self._failed_routes.clear()
-        sender = CanaryName(result.sender.canary)
-        prober = self._probers[sender]
+        prober = self._probers[CanaryName(result.sender.canary)]
         if result.due_at >= prober.decided_at:
-            if state is not prober.state or not self.has_incident:
+            if state is not prober.state or not self._has_incident:
                 self._located_at = now + LOCATE_S
             prober.decided_at, prober.state = result.due_at, state
             prober.refusals = prober.refusals + 1 if state is ProbeState.REFUSED else 0
         # A prober may address another receiver each time. Its success there does not show the end of a failure at the last one.
         for observation in result.observations:
             if observation.failed and state is not ProbeState.CLEAR:
-                self._failed_routes[Route(sender, CanaryName(observation.receiver.canary))] = None
+                self._failed_routes[route_of(result, observation)] = None
             receiver = self._receivers[observation.receiver.canary]
             if result.due_at >= receiver.decided_at:
                 receiver.decided_at = result.due_at
                 receiver.has_failed = state is ProbeState.FAILED and observation.failed is not None
+
+    def _update_failing(self, now: float) -> None:
         is_failing = any(one.state is not ProbeState.CLEAR for one in self._probers.values())
         is_failing = is_failing or any(one.has_failed for one in self._receivers.values())
         if is_failing is self._is_failing:
             return
         self._is_failing = is_failing
-        needs_proof = (is_failing is not self.has_incident) if self.can_prove else is_failing
+        needs_proof = (is_failing is not self._has_incident) if self.can_prove() else is_failing
         if needs_proof and now >= self._quick_since[is_failing] + QUICK_AGAIN_S:
             self._quick_since[is_failing] = now
             for one in self._probers.values():
                 one.quick_left = QUICK_PROBES
 
-    def due_at(self, busy: Collection[CanaryName]) -> float:
-        """Return when the next extra probe is due. The probers in `busy` cannot make one now."""
-        return min(
-            [self._next_at(one) for name, one in self._probers.items() if name not in busy], default=inf
-        )
+    @property
+    def due_at(self) -> float:
+        """When the next extra probe is due."""
+        return min([self._next_at(prober) for _, prober in self._free_probers()], default=inf)
 
-    def take_due(self, now: float, busy: Collection[CanaryName]) -> tuple[CanaryName, ...]:
-        """Return the probers that must make an extra probe now, and count it."""
-        due = [name for name, one in self._probers.items() if name not in busy and self._next_at(one) <= now]
-        for name in due:
-            prober = self._probers[name]
+    def advance(self, now: float, has_incident: bool, new_build_at: float) -> list[ProbesDue]:
+        """Return the request that is due, if any. `new_build_at` is when a node of the shard last got another build."""
+        self._has_incident, self._new_build_at = has_incident, new_build_at
+        due = {name: prober for name, prober in self._free_probers() if self._next_at(prober) <= now}
+        for prober in due.values():
             prober.sent_at, prober.quick_left = now, max(prober.quick_left - 1, 0)
-        return tuple(due)
+        short_until_at = self.short_form.shorten_regular(now) if self._is_raised else None
+        if not due and short_until_at is None:
+            return []
+        function = self._group.function
+        # The routes that have failed are preferred once the failure has stopped. Until then all routes are needed to locate it.
+        routes = self._failed_routes if function.users.reach is Reach.NEXT and not self._is_failing else ()
+        return [ProbesDue(function.name, self._group.shard, tuple(due), now, short_until_at, tuple(routes))]
+
+    def _free_probers(self) -> Iterator[tuple[CanaryName, _Prober]]:
+        is_exclusive = Trait.EXCLUSIVE in self._group.function.traits
+        busy = {probe.sender.canary for probe in self._open_probes.values() if is_exclusive}
+        return ((name, prober) for name, prober in self._probers.items() if name not in busy)
 
     def _next_at(self, prober: _Prober) -> float:
-        if not (prober.quick_left or self.is_raised):
+        if not (prober.quick_left or self._is_raised):
             return inf
-        if prober.refusals and (self.has_incident or prober.refusals >= REFUSALS_MAX):
+        if prober.refusals and (self._has_incident or prober.refusals >= REFUSALS_MAX):
             return self._after_new_build_at(prober)
-        if self._is_failing and self.has_incident and not self._is_rare and prober.sent_at > self._located_at:
+        if (
+            self._is_failing
+            and self._has_incident
+            and not self._is_rare
+            and prober.sent_at > self._located_at
+        ):
             return self._after_new_build_at(prober)
         if prober.sent_at == -inf:
             return -inf
@@ -163,13 +193,13 @@ class Pace:
         gap_s = (QUICK_S if prober.quick_left else STEADY_S) - QUICK_S / 2
         if prober.refusals:
             gap_s = REFUSED_S
-        return _tick_from(prober.sent_at + max(gap_s, self._gap_min_s))
+        return _tick_from(prober.sent_at + max(gap_s, self._group.period_min_s))
 
     def _after_new_build_at(self, prober: _Prober) -> float:
-        settled_at = self.new_build_at + QUICK_S  # the users of the probes must connect first
+        settled_at = self._new_build_at + QUICK_S  # the users of the probes must connect first
         if prober.made_at >= settled_at:
             return inf
-        return _tick_from(max(settled_at, prober.sent_at + max(REFUSED_S, self._gap_min_s)))
+        return _tick_from(max(settled_at, prober.sent_at + max(REFUSED_S, self._group.period_min_s)))
 
 
 def _tick_from(at: float) -> float:

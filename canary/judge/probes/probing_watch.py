@@ -121,7 +121,7 @@ class ProbeWatch:
             self._first_due_at = min(self._first_due_at, self._changed.pop().update_due_at())
         return self._first_due_at if self._first_due_at < inf else None
 
-    def _pass_to(self, judges: Sequence[GuardedFunction], fact: Fact) -> None:
+    def _pass_to(self, judges: Sequence[GuardedFunction], fact: ProbeFact | Attached | Stalled) -> None:
         for judge in judges:
             judge.observe(fact)
         self._changed.update(judges)

@@ -26,6 +26,7 @@ from canary.events import (
     Outcome,
     Probed,
     ProbeStep,
+    Route,
     Settled,
     Trial,
     Verdict,
@@ -52,6 +53,15 @@ def configured_ends(group: ProbeGroup) -> dict[CanaryName, End]:
     return {user.name: End(user.region, user.node or UNKNOWN, UNKNOWN, user.name) for user in group.canaries}
 
 
+def route_of(result: Probed, observation: Observation) -> Route:
+    return Route(CanaryName(result.sender.canary), CanaryName(observation.receiver.canary))
+
+
+def probe_of(finding: Finding) -> HeartbeatId | None:
+    """Return the id of the probe that a finding of the ledger judges, if it judges one."""
+    return finding.heartbeat if isinstance(finding, Outcome | Settled | Trial) else None
+
+
 @dataclass(slots=True)
 class OpenProbe:
     """A probe whose result is not reported yet."""
@@ -75,20 +85,17 @@ class OpenProbe:
 
     def note(self, user: CanaryName, observation: Observation, at: float) -> None:
         """Record the result for a user, if the probe addresses it. Only a failure replaces an earlier result."""
-        if user not in self.users:
-            return
-        if user in self.observed and not observation.failed:
+        if user not in self.users or (user in self.observed and not observation.failed):
             return
         self.observed[user] = observation
         if all(member in self.observed for member in self.members):
             self.report_at = min(self.report_at, at + STEPS_S)
 
-    def excuse(self, users: Iterable[CanaryName], at: float, reason: str, cause: Excuse | None) -> None:
+    def excuse(self, users: Collection[CanaryName], at: float, reason: str, cause: Excuse | None) -> None:
         """Record that the probe is not judged for those of `users` that have no result yet."""
-        ends = self.users
-        for user in users:
-            if user in ends:
-                self.note(user, _unjudged(ends[user], reason, cause), at)
+        for user, end in self.users.items():
+            if user in users:
+                self.note(user, Observation(end, reason=reason, is_judged=False, cause=cause), at)
 
     def slow_s(self, user: CanaryName) -> float | None:
         """Return the time of the slowest call on which the result for a user has waited. None if no call was slow."""
@@ -98,18 +105,14 @@ class OpenProbe:
             default=None,
         )
 
-    def observations(self) -> list[Observation]:
-        """Return the result for each user of a complete probe, the members first."""
+    def observations(self) -> tuple[Observation, ...]:
+        """Return the result for each user of a complete probe, the members first. Only an outsider can still lack one."""
         is_delivered = any(self.observed[member].latency_s is not None for member in self.members)
-        observations = []
-        for user, end in self.users.items():
-            if user in self.observed:
-                observations.append(self.observed[user])
-            elif is_delivered:
-                observations.append(Observation(end))  # an outsider, which got nothing
-            else:
-                observations.append(_unjudged(end, NOT_DELIVERED))
-        return observations
+        reason = "" if is_delivered else NOT_DELIVERED
+        return tuple(
+            self.observed.get(user) or Observation(end, reason=reason, is_judged=is_delivered)
+            for user, end in self.users.items()
+        )
 
 
 class Results:
@@ -119,8 +122,7 @@ class Results:
         self.open: dict[HeartbeatId, OpenProbe] = {}
         self.has_worked = False
         """Whether a probe has arrived since the agent started."""
-        self._group = group
-        self._wall_offset_s = wall_offset_s
+        self._group, self._wall_offset_s = group, wall_offset_s
         self._ends = configured_ends(group)
         """Where each user had its last session."""
         self._early_steps: dict[HeartbeatId, list[ProbeStep]] = {}
@@ -145,18 +147,14 @@ class Results:
     ) -> OpenProbe:
         """Open a probe and return it. `addressed` are the users that it concerns; if it is empty, all are."""
         receivers = [route.receiver for route in self._group.routes if route.sender == sender]
-        members = [user for user in receivers if user in addressed]
-        if not members:
-            # Also if only an outsider is addressed, because the members must prove that the message was delivered at all.
-            members = receivers
+        # If only an outsider is addressed, all members are too, because they must prove that the message was delivered at all.
+        members = [user for user in receivers if user in addressed] or receivers
         outsiders = [user.name for user in self._group.canaries if not user.member]
-        if addressed:
-            outsiders = [user for user in outsiders if user in addressed]
         probe = self.open[probe_id] = OpenProbe(
             sender=self._ends[sender],
             due_at=due_at,
             members={user: self._ends[user] for user in members},
-            outsiders={user: self._ends[user] for user in outsiders},
+            outsiders={user: self._ends[user] for user in outsiders if user in addressed or not addressed},
             steps=self._early_steps.pop(probe_id, []),
         )
         return probe
@@ -174,10 +172,7 @@ class Results:
     def observe(self, findings: Iterable[Finding]) -> Iterator[Finding]:
         """Record the findings of the ledger, and yield those that count for the function."""
         for finding in findings:
-            probe = None
-            if isinstance(finding, Outcome | Settled | Trial) and finding.heartbeat:
-                probe = self.open.get(finding.heartbeat)
-            if probe is not None:
+            if (probe_id := probe_of(finding)) and (probe := self.open.get(probe_id)):
                 if _is_unaddressed_outsider(probe, finding):
                     continue
                 finding = _as_late_if_slow(probe, finding)
@@ -191,10 +186,8 @@ class Results:
 
     def remedy(self, probe_id: HeartbeatId) -> str:
         """Return what the operator must change, if a step of this open probe has a remedy and the function has never worked."""
-        if self.has_worked or probe_id not in self.open:
-            return ""
-        remedies = (step.remedy for step in self.open[probe_id].steps if step.remedy)
-        return next(remedies, "")
+        steps = self.open[probe_id].steps if probe_id in self.open and not self.has_worked else ()
+        return next((step.remedy for step in steps if step.remedy), "")
 
     def _note(self, probe: OpenProbe, finding: Finding) -> None:
         match finding:
@@ -224,7 +217,7 @@ class Results:
             due_at=probe.due_at,
             due_wall=probe.due_at + self._wall_offset_s,
             at=now,
-            observations=tuple(probe.observations()),
+            observations=probe.observations(),
             steps=tuple(probe.steps),
             remedy=remedy,
         )
@@ -251,13 +244,9 @@ def _as_late_if_slow(probe: OpenProbe, finding: Finding) -> Finding:
 def _observation(settled: Settled, steps: Iterable[ProbeStep]) -> Observation:
     receiver = settled.labels.receiver
     if settled.verdict is not Verdict.DELIVERED and settled.verdict not in FAILURES:
-        return _unjudged(receiver, settled.reason)
+        return Observation(receiver, reason=settled.reason, is_judged=False)
     failed = Kind.CORRUPTED if Flag.CORRUPTED in settled.flags else FAILURES.get(settled.verdict)
     if failed is None:
         return Observation(receiver, latency_s=settled.latency_s)
     errors = (step.error for step in steps if step.error and (step.canary == receiver.canary or step.is_slow))
     return Observation(receiver, failed, settled.latency_s, reason=next(errors, ""))
-
-
-def _unjudged(receiver: End, reason: str, cause: Excuse | None = None) -> Observation:
-    return Observation(receiver, reason=reason, is_judged=False, cause=cause)

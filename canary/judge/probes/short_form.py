@@ -9,7 +9,7 @@ While they count and the failure is followed, the regular probes are short too. 
 
 from math import inf
 
-from canary.events import CanaryName, HeartbeatId
+from canary.events import HeartbeatId
 
 SHORTENED_S = 40.0
 """A request for short regular probes applies this long, and is repeated after half of it. So none outlasts a judge that has a bug."""
@@ -24,7 +24,7 @@ class ShortForm:
         self.uncounted: set[HeartbeatId] = set()
         """The open short probes that only test whether the short form shows the failure."""
         self._open: set[HeartbeatId] = set()
-        self._failing: set[CanaryName] = set()
+        self._failing: set[str] = set()
         """The probers whose last short probe has failed."""
         self._short_until_at = -inf
 
@@ -41,7 +41,7 @@ class ShortForm:
         if not self.shows_failure:
             self.uncounted.add(probe_id)
 
-    def end(self, probe_id: HeartbeatId, sender: CanaryName, has_failed: bool) -> None:
+    def end(self, probe_id: HeartbeatId, sender: str, has_failed: bool) -> None:
         """Record the result of a short or a regular probe."""
         if probe_id in self._open:
             self._open.remove(probe_id)
