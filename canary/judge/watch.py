@@ -225,9 +225,8 @@ class Watch:
         for canary in self._blind.disabled:
             if canary in self._shard_of:
                 self._detector.restart_measurement(self._shard_of[canary])
-        if self._users.is_needed:
-            findings += self._pager.follow(self._users.release(now))
-            findings += self._users.advance(now)
+        findings += self._pager.follow(self._users.release(now))
+        findings += self._users.advance(now)
         while self._owner.replaced:
             findings += self._pager.drop(self._owner.replaced.pop(), now)
         alarms = self._pager.advance(now)
@@ -257,7 +256,7 @@ class Watch:
         )
 
     def _follow(self, findings: list[Finding | Batch]) -> list[Finding | Batch]:
-        return self._pager.follow(self._users.sift(findings) if self._users.is_needed else findings)
+        return self._pager.follow(self._users.sift(findings))
 
     def _count(self, findings: list[Finding | Batch]) -> list[Finding | Batch]:
         handlers = self._meter.handlers

@@ -23,6 +23,8 @@ from canary.judge.incident.plain import blank_incident
 TOGETHER_S = 15.0
 """An account that works again is named for so long beside those that fail. After a repair they are tried one by one."""
 
+FAILING = "the failure follows some test users, while others work through the same nodes"
+
 
 @dataclass(slots=True)
 class FailedUser:
@@ -64,12 +66,10 @@ class FailedUsers:
     ) -> None:
         self._shard, self._pool, self._hosts = shard, set(pool), set(hosts)
         self._hold_s, self._wall_offset_s, self._owner = hold_s, owner.wall_offset_s, owner
-        self._failure = carried = next(
-            (one for one in owner.failures if one.users and shard in one.shards), None
-        )
-        self._is_resuming = carried is not None and carried.is_failing
-        self._resumed_at = -inf
-        """When this run continued an incident that was failing. Its accounts may have failed until then."""
+        carried = next((one for one in owner.failures if one.users and shard in one.shards), None)
+        self._failure = carried
+        self._resumed_at = inf if carried is not None and carried.is_failing else -inf
+        """When this run continued an incident that was failing; infinite until then. Its accounts may have failed until that time."""
         self.users: dict[CanaryName, FailedUser] = {}
         if carried is not None and (failing := carried.users) is not None:
             since_at = carried.onset_wall - owner.wall_offset_s
@@ -106,15 +106,16 @@ class FailedUsers:
     def report(self, now: float, opens_at: float) -> None:
         """Report the present state. Call it while there are `users`. `opens_at` is as for `Owner.report`."""
         wall = now + self._wall_offset_s
-        if self._is_resuming:
-            self._resumed_at, self._is_resuming = now, False
+        self._resumed_at = min(self._resumed_at, now)
         if not all(user.works for user in self.users.values()):
             self.users = {
                 name: one for name, one in self.users.items() if now < one.works_since + self._hold_s
             }
-        before = self._failure or self._opened(wall)
+        before = self._failure or blank_incident(self._owner.new_id(wall), Kind.UNDELIVERED, wall)
         self._failure = after = self._described(before, wall)
-        news = _reason(after) if (after.users, after.phase) != (before.users, before.phase) else ""
+        news = ""
+        if (after.users, after.phase) != (before.users, before.phase):
+            news = FAILING if after.is_failing else "no test user fails any more"
         if after.recovering and now >= self._resolves_at():
             after = replace(after, resolved_wall=wall, recovering=None)
             self._failure, self.users, news = None, {}, f"no test user has failed for {self._hold_s:.0f} s"
@@ -122,11 +123,6 @@ class FailedUsers:
 
     def _resolves_at(self) -> float:
         return max(self._resumed_at, *(user.failed_at for user in self.users.values())) + self._hold_s
-
-    def _opened(self, wall: float) -> Incident:
-        return replace(
-            blank_incident(self._owner.new_id(wall), Kind.UNDELIVERED, wall), shards=(self._shard,)
-        )
 
     def _described(self, incident: Incident, wall: float) -> Incident:
         users = self.users.values()
@@ -150,6 +146,7 @@ class FailedUsers:
         recovering = Recovering(last_wall, self._resolves_at() + self._wall_offset_s)
         return replace(
             incident,
+            shards=(self._shard,),
             kind=Kind.REJECTED if failing.can_receive else Kind.UNDELIVERED,
             scope=Scope((rule,), Rate(0, total - len(names))),
             users=failing,
@@ -162,9 +159,3 @@ class FailedUsers:
             last_failure_wall=last_wall,
             recovering=None if still_failing else recovering,
         )
-
-
-def _reason(incident: Incident) -> str:
-    if incident.is_failing:
-        return "the failure follows some test users, while others work through the same nodes"
-    return "no test user fails any more"

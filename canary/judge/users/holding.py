@@ -4,13 +4,13 @@ An account can explain that a canary receives nothing, that its heartbeats are n
 session. It cannot explain that heartbeats reach some receivers and not others. So such failures never wait.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from math import inf
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from canary.events import Aspect, CanaryName, HeartbeatId, Live, Outcome, Route, Trial
+from canary.events import Aspect, CanaryName, HeartbeatId, Live, Outcome, Route, SentAs, Trial
 from canary.judge.batches import Deliveries
 
 Failure = Outcome | Trial
@@ -31,7 +31,7 @@ class Sign(NamedTuple):
 
 
 class Signs:
-    """Recognises the failures that an account can explain. Pass it every arrival of one shard."""
+    """Recognises the failures that an account can explain. Pass every arrival and every `SentAs` of one shard to `observe`."""
 
     def __init__(self) -> None:
         self._received_due_at: dict[CanaryName, float] = {}
@@ -41,22 +41,22 @@ class Signs:
         self._visitors: dict[HeartbeatId, CanaryName] = {}
         """The accounts that have sent the last heartbeats in a canary's place, unless these have arrived anywhere."""
 
-    def note_visitor(self, heartbeat: HeartbeatId, user: CanaryName) -> None:
-        self._visitors[heartbeat] = user
-        if len(self._visitors) > SENT_KEPT:
-            del self._visitors[next(iter(self._visitors))]
+    def observe(self, event: Deliveries | Outcome | SentAs) -> None:
+        match event:
+            case Deliveries():
+                heartbeat, routes = event.arrivals.heartbeat, event.arrivals.routes
+                self._note_arrivals(heartbeat.id, heartbeat.due_at, [routes[place] for place in event.places])
+            case Outcome(live=Live.ARRIVED):
+                self._note_arrivals(event.heartbeat, event.due_at, [event.route])
+            case SentAs():
+                self._visitors[event.heartbeat] = event.user
+                if len(self._visitors) > SENT_KEPT:
+                    del self._visitors[next(iter(self._visitors))]
 
-    def note_deliveries(self, batch: Deliveries) -> None:
-        heartbeat, routes = batch.arrivals.heartbeat, batch.arrivals.routes
-        self._visitors.pop(heartbeat.id, None)
-        self._delivered_due_at[heartbeat.sender] = heartbeat.due_at
-        for place in batch.places:
-            self._received_due_at[routes[place].receiver] = heartbeat.due_at
-
-    def note_arrival(self, arrival: Outcome) -> None:
-        self._visitors.pop(arrival.heartbeat, None)
-        self._delivered_due_at[arrival.route.sender] = arrival.due_at
-        self._received_due_at[arrival.route.receiver] = arrival.due_at
+    def _note_arrivals(self, heartbeat: HeartbeatId, due_at: float, routes: Iterable[Route]) -> None:
+        self._visitors.pop(heartbeat, None)
+        for route in routes:
+            self._delivered_due_at[route.sender] = self._received_due_at[route.receiver] = due_at
 
     def visitor_of(self, failure: Failure) -> CanaryName | None:
         """Return the visiting account that has sent the failed heartbeat, if that has reached no receiver."""
@@ -85,13 +85,13 @@ class HeldFailures:
         return list(self._held)
 
     def add(self, user: CanaryName, failure: Failure) -> None:
-        key = _delivery(failure) if isinstance(failure, Outcome) else failure
+        key = (failure.heartbeat, failure.route) if isinstance(failure, Outcome) else failure
         self._held.setdefault(user, {})[key] = failure
 
     def discard(self, outcome: Outcome) -> None:
         """Drop the earlier state of this delivery, which must not follow the new one."""
         for failures in self._held.values():
-            failures.pop(_delivery(outcome), None)
+            failures.pop((outcome.heartbeat, outcome.route), None)
 
     def take(self, user: CanaryName) -> list[Failure]:
         return list(self._held.pop(user, {}).values())
@@ -102,7 +102,3 @@ def excused(failure: Failure) -> list[Outcome]:
     if isinstance(failure, Outcome) and failure.live is Live.MISSED:
         return [replace(failure, live=Live.EXCUSED)]
     return []
-
-
-def _delivery(outcome: Outcome) -> tuple[HeartbeatId, Route]:
-    return outcome.heartbeat, outcome.route

@@ -11,7 +11,6 @@ from canary.events import (
     Canary,
     CanaryName,
     Finding,
-    Live,
     Outcome,
     SentAs,
     Stalled,
@@ -108,17 +107,12 @@ class ShardUsers:
         self._stalled_at = -inf
 
     def observe(self, event: Deliveries | Outcome | Visited | SentAs | Stalled) -> None:
-        match event:
-            case Deliveries():
-                self._signs.note_deliveries(event)
-            case Outcome(live=Live.ARRIVED):
-                self._signs.note_arrival(event)
-            case Visited():
-                self._note_visit(event)
-            case SentAs():
-                self._signs.note_visitor(event.heartbeat, event.user)
-            case Stalled():
-                self._stalled_at = event.at
+        if isinstance(event, Visited):
+            self._note_visit(event)
+        elif isinstance(event, Stalled):
+            self._stalled_at = event.at
+        else:
+            self._signs.observe(event)
 
     # --- the failures of the canaries --------------------------------------------------------------------------------
 
@@ -175,12 +169,9 @@ class ShardUsers:
     def release(self, now: float) -> list[Failure]:
         """Return the failures that need not wait any longer, as they count now."""
         hold_s = HOLD_S + HOLD_PERIODS * self._timing.period_s
-        waiting = set[CanaryName]()
         for seat in self._seats.values():
-            is_open = seat.user in self._suspects and now < seat.suspected_at + hold_s
-            seat.is_holding = seat.is_holding and is_open
-            if seat.is_holding:
-                waiting.add(seat.user)
+            seat.is_holding &= seat.user in self._suspects and now < seat.suspected_at + hold_s
+        waiting = {seat.user for seat in self._seats.values() if seat.is_holding}
         seated, released = self._seated(), list[Failure]()
         for user in self._held.users:
             if self._failed.is_failing(user):
@@ -216,9 +207,7 @@ class ShardUsers:
         if visit.has_failed and visit.began_at <= self._stalled_at:
             return
         user, works = visit.user, is_complete and not visit.has_failed
-        self._worked_at.pop(user, None)
-        if works:
-            self._worked_at[user] = visit.at
+        self._worked_at[user] = visit.at if works else -inf
         if is_control:
             self._suspects.note_control(works)
             return
@@ -243,11 +232,9 @@ class ShardUsers:
 
     def _clear(self, user: CanaryName, at: float) -> None:
         self._failed.note_success(user, at)
-        suspect = self._suspects.drop(user)
-        for failure in suspect.failures[-1:] if suspect else ():
-            if self._suspects.is_balanced or not self._has_failed(
-                self._seats[failure.canary], failure.began_at
-            ):
+        if (suspect := self._suspects.drop(user)) and suspect.failures:
+            last = suspect.failures[-1]
+            if self._suspects.is_balanced or not self._has_failed(self._seats[last.canary], last.began_at):
                 self._suspects.note_fluke(at)
 
     def _has_failed(self, seat: _Seat, now: float) -> bool:
@@ -325,20 +312,20 @@ class ShardUsers:
         if failed and now >= self._retry_at:
             user = min(failed, key=self._retry_order)
             return self._visit_of(user, self._next_host(now), now, sends=user not in self._seated())
-        if not self._unsurveyed and now < self._round_at:
-            return None
-        free = self._free_spares()
-        self._unsurveyed = [user for user in self._unsurveyed if user in free]
-        if now >= self._round_at:
+        is_round_due = now >= self._round_at
+        if is_round_due:
             self._round_at = max(self._round_at, now - self._round_gap_s) + self._round_gap_s
         elif not self._unsurveyed:
             return None
-        if not free:
-            return None
-        user = (self._unsurveyed or free)[0]
-        self._round.remove(user)
-        self._round.append(user)
-        return self._visit_of(user, self._next_host(now), now, sends=True)
+        free = self._free_spares()
+        self._unsurveyed = [user for user in self._unsurveyed if user in free]
+        due = free if is_round_due and not self._unsurveyed else self._unsurveyed
+        return self._visit_of(self._take_turn(due[0]), self._next_host(now), now, sends=True) if due else None
+
+    def _take_turn(self, spare: CanaryName) -> CanaryName:
+        self._round.remove(spare)
+        self._round.append(spare)
+        return spare
 
     def _retry_order(self, user: CanaryName) -> tuple[bool, float]:
         return not self._failed.is_failing(user), self._retried_at.get(user, -inf)
@@ -350,9 +337,7 @@ class ShardUsers:
             self._suspects.drop(suspect.user)
             return None
         self._is_control = True
-        self._round.remove(control)
-        self._round.append(control)
-        return self._visit_of(control, self._seats[suspect.hosts[-1]], now, suspect.sends)
+        return self._visit_of(self._take_turn(control), self._seats[suspect.hosts[-1]], now, suspect.sends)
 
     def _visit_of(self, user: CanaryName, host: _Seat, now: float, sends: bool) -> VisitDue:
         is_outsider = user in self._seats and not self._seats[user].canary.member

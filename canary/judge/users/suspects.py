@@ -1,7 +1,6 @@
 """Decides whether a failure follows an account, by trying the account through other nodes and other accounts through the same ones."""
 
 from collections import deque
-from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from canary.events import CanaryName, Visited
@@ -45,7 +44,7 @@ class Suspect:
 class Suspects:
     """The suspects of one shard. The oldest one is checked first."""
 
-    def __init__(self, is_balanced: bool = False) -> None:
+    def __init__(self, is_balanced: bool) -> None:
         self.is_balanced = is_balanced
         self._suspects: dict[CanaryName, Suspect] = {}
         self._failed_controls = 0
@@ -54,12 +53,9 @@ class Suspects:
     def __contains__(self, user: CanaryName) -> bool:
         return user in self._suspects
 
-    def __iter__(self) -> Iterator[Suspect]:
-        return iter(self._suspects.values())
-
     @property
     def first(self) -> Suspect | None:
-        return next(iter(self), None)
+        return next(iter(self._suspects.values()), None)
 
     def add(self, user: CanaryName, host: CanaryName, since_at: float, sends: bool) -> Suspect:
         """Suspect an account that has failed at the address of `host`, unless it is suspected already."""
@@ -93,9 +89,7 @@ class Suspects:
         needed = (FAILURES_FURTHER if is_further else first) + flukes * FAILURES_FIRST
         if self.is_balanced:
             needed += suspect.failed_controls * FAILURES_PER_CONTROL
-        if len(suspect.failures) < needed:
-            return None
-        return self._suspects.pop(visit.user)
+        return self.drop(visit.user) if len(suspect.failures) >= needed else None
 
     def note_control(self, works: bool) -> None:
         """Count the control of the first suspect. After too many that do not work, all suspects are dropped."""

@@ -48,8 +48,6 @@ class UserWatch:
         self._shards: dict[str, Guard[ShardUsers]] = {}
         self._shard_of: dict[CanaryName, Guard[ShardUsers]] = {}
         self._held: dict[str, HeldFailures] = {}
-        self.is_needed = False
-        """False while no shard has accounts to judge. Then only `observe` must be called."""
         for shard in dict.fromkeys([*spare_users, *(one.shards[0] for one in owner.failures if one.users)]):
             self._start(shard)
 
@@ -66,10 +64,11 @@ class UserWatch:
 
         self._shards[shard] = Guard(PART, make, self._owner.on_bug)
         self._shard_of |= {canary.name: self._shards[shard] for canary in canaries}
-        self.is_needed = True
 
     def sift(self, findings: list[Finding | Batch]) -> list[Finding | Batch]:
         """Return the findings without the failures that an account explains, or may still explain."""
+        if not self._shards:
+            return findings
         sifted = list[Finding | Batch]()
         for finding in findings:
             counted = None
