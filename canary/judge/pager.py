@@ -80,7 +80,7 @@ class Pager:
         region_of: Mapping[str, str] | None = None,
         weights: Mapping[Kind, float] = WEIGHTS,
         kept: int | None = None,
-        topologies: Mapping[str, Topology] | None = None,
+        topologies: Mapping[str, Topology] = {},
         has_extra_trials: Callable[[], bool] = lambda: True,
     ) -> None:
         def diagnosis() -> Incidents:
@@ -112,9 +112,8 @@ class Pager:
         self._plain = PlainFailures(detection, owner.wall_offset_s, owner.new_id)
         self._diagnosis = Guard("incidents", diagnosis, on_bug)
         self.detector = Detector(heartbeats, detection, routes, self.paging, weights)
-        self._report = report
+        self._report, self._topologies = report, topologies
         self._advanced_at = -inf
-        self._topologies = topologies or {}
         self._wall_offset_s = owner.wall_offset_s
         self._shard_of = {canary.name: canary.shard for canary in canaries}
         self._failed_reads = defaultdict[str, deque[Tried]](deque)
@@ -178,17 +177,15 @@ class Pager:
         alarms += self._pass_on(self._keep(self._diagnosis.call(Incidents.advance, now)), now)
         if self.paging:
             recounted = self._keep(self._diagnosis.call(Incidents.recount, now))
-            alarms += self._pass_on(
-                [*((failure, "") for failure, _ in recounted), *self._plain.advance(now)], now
-            )
+            reports = [*((failure, "") for failure, _ in recounted), *self._plain.advance(now)]
+            alarms += self._pass_on(reports, now)
         return alarms
 
     def next_deadline(self) -> float | None:
         """Return when to call `advance` next, or None if no call is needed."""
         plain_at = self._advanced_at + EVALUATE_S if self._plain.symptoms else None
-        return earliest(
-            self.detector.next_deadline(), self._diagnosis.call(Incidents.next_deadline), plain_at
-        )
+        diagnosis_at = self._diagnosis.call(Incidents.next_deadline)
+        return earliest(self.detector.next_deadline(), diagnosis_at, plain_at)
 
     def drop(self, failure: Incident, now: float) -> Sequence[Alarm]:
         """Stop following an open failure, and return the ends of its alarms."""

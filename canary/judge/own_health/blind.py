@@ -6,6 +6,7 @@ knows the faults of the agent, and nothing of shards, verdicts or incidents.
 """
 
 from collections.abc import Set
+from math import inf
 
 from canary.events import (
     Acked,
@@ -43,8 +44,8 @@ class BlindDetector:
     def __init__(self, alarm_after_s: float, spoilt_s: float = CALM_S) -> None:
         self._alarm_after_s = alarm_after_s
         self._spoilt_s = max(spoilt_s, CALM_S)
-        self._since_at: float | None = None
-        """When the first of the faults began that add up."""
+        self._since_at = inf
+        """When the first of the faults began that add up. Infinite while there is none."""
         self._watched_s = 0.0
         """The time since then that no fault has spoilt."""
         self._longest_pause_s = 0.0
@@ -92,18 +93,17 @@ class BlindDetector:
         pause_s = began_at - self._last_at
         self._watched_s += max(pause_s - self._spoilt_s, 0.0)
         self._longest_pause_s = max(self._longest_pause_s, pause_s)
-        if self._since_at is None or self._is_made_up_for(self._since_at, began_at):
+        # Once half of the time since the first fault was watched, the faults add up from 0 again.
+        is_made_up_for = not self._reported and 0 < began_at - self._since_at <= 2 * self._watched_s
+        if self._since_at == inf or is_made_up_for:
             self._since_at, self._watched_s, self._longest_pause_s = began_at, 0.0, 0.0
         self._last_at, self._reason = at, reason
         return findings + self._report_if_long(at)
 
-    def _is_made_up_for(self, since_at: float, now: float) -> bool:
-        # Returns True if at least half of the time since the first fault was watched, so that the faults add up from 0 again.
-        return not self._reported and 0 < now - since_at <= 2 * self._watched_s
-
-    def _alarm_at(self, since_at: float) -> float:
+    @property
+    def _alarm_at(self) -> float:
         # The time at which the time not watched, less the time watched, reaches the limit if the present fault lasts.
-        return since_at + self._alarm_after_s + 2 * self._watched_s
+        return self._since_at + self._alarm_after_s + 2 * self._watched_s
 
     @property
     def _over_at(self) -> float:
@@ -112,7 +112,7 @@ class BlindDetector:
         return self._last_at + max(self._spoilt_s, 2 * pause_s)
 
     def _report_if_long(self, now: float) -> list[Blind]:
-        if self._reported or self._since_at is None or now < self._alarm_at(self._since_at):
+        if self._reported or now < self._alarm_at:
             return []
         self._reported = True
         return [Blind(now, self._since_at, self._reason, over=False)]
@@ -121,15 +121,13 @@ class BlindDetector:
         if self._bugs:
             self._last_at = now
             return self._report_if_long(now)
-        if self._since_at is None or not self._reported or now < self._over_at:
+        if not self._reported or now < self._over_at:
             return []
         over = Blind(now, self._since_at, self._reason, over=True)
-        self._since_at, self._reported = None, False
+        self._since_at, self._reported = inf, False
         return [over]
 
     def next_deadline(self) -> float | None:
         if self._reported:
             return None if self._bugs else self._over_at
-        if self._bugs and self._since_at is not None:
-            return self._alarm_at(self._since_at)
-        return None
+        return self._alarm_at if self._bugs else None

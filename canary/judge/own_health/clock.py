@@ -12,6 +12,7 @@ clock decides if only one other clock is known. This module reads no clock and d
 """
 
 from collections.abc import Mapping
+from math import inf
 from typing import NamedTuple
 
 from canary.events import CanaryName, ClockWrong, Discovered, sender_of
@@ -78,11 +79,7 @@ RIGHT = _Difference(0.0, "")
 
 
 class ClockCheck:
-    """A detector of a wall clock that is wrong by seconds.
-
-    Pass each comparison with a chat server to `compare`, and each heartbeat of another agent to `observe`. Call `advance` once
-    a second. It returns an event when the clock has been wrong for `alarm_after_s` seconds, and another one when it is right
-    again.
+    """Pass each comparison with a chat server to `compare`, and each heartbeat of another agent to `observe`. Call `advance` once a second.
 
     `machine` is the id of this machine, and `regions` has the region of each remote sender.
     """
@@ -96,7 +93,8 @@ class ClockCheck:
         self._servers: dict[str, _Server] = {}
         self._agents: dict[str, _Agent] = {}
         """By the id of the machine."""
-        self._since_at: float | None = None
+        self._since_at = inf
+        """Since when the clock is wrong. Infinite while it is right."""
         self._last_at = 0.0
         self._latest = RIGHT
         self._reported = False
@@ -132,30 +130,24 @@ class ClockCheck:
         )
 
     def advance(self, now: float, step_s: float = 0.0, error_s: float | None = None) -> list[ClockWrong]:
-        """Return an event if the clock has been wrong for long enough, or if it is right again.
+        """Return an event if the clock has been wrong for `alarm_after_s` seconds, or if it is right again.
 
         `step_s` is the number of seconds by which the clock was set since the program started. `error_s` is the largest
         error of the clock by the kernel's estimate; None: unknown.
         """
         found = self._difference(now, step_s, error_s is not None and error_s < WRONG_S)
-        if found is None:
-            # A single late heartbeat hides the difference until the next one arrives.
-            if not self._reported and now >= self._last_at + CALM_S:
-                self._since_at = None
-            return []
-        if found.text:
-            if self._since_at is None:
-                self._since_at = now
-            self._last_at, self._latest = now, found
+        if found is not None and found.text:
+            self._since_at, self._last_at, self._latest = min(self._since_at, now), now, found
             if self._reported or now < self._since_at + self._alarm_after_s:
                 return []
             self._reported = True
             return [ClockWrong(now, self._since_at, found.text, over=False, ahead_s=found.ahead_s)]
-        if self._since_at is None or now < self._last_at + CALM_S:
+        # A single late heartbeat hides the difference until the next one arrives. So only a clock that agrees ends an alarm.
+        if now < self._last_at + CALM_S or (found is None and self._reported):
             return []
-        since_at, was_reported = self._since_at, self._reported
-        self._since_at, self._reported = None, False
-        return [ClockWrong(now, since_at, self._latest.text, over=True)] if was_reported else []
+        ends = [ClockWrong(now, self._since_at, self._latest.text, over=True)] if self._reported else []
+        self._since_at, self._reported = inf, False
+        return ends
 
     def is_corrected(self, now: float, step_s: float) -> bool:
         """Return True if the clock was set by `step_s` since the start, and no chat server shows that it is wrong now."""

@@ -71,10 +71,7 @@ class Reading(Struct, frozen=True, gc=False):
 
 
 class SelfCheck:
-    """Detects pauses of the agent, so that no shard is blamed for them.
-
-    Call `look` every `TICK_S` seconds with the present time and CPU use, and pass every event from a shard to `hear`.
-    """
+    """Call `look` every `TICK_S` seconds with the present time and CPU use, and pass every event from a shard to `hear`."""
 
     def __init__(self, first: Reading) -> None:
         self._last = first
@@ -99,13 +96,17 @@ class SelfCheck:
         late_s = now.at - was.at - (TICK_S if tick_s is None else tick_s)
         if (delay_s := max(late_s, _crowded_s(was, now))) > DELAY_S:
             self._delays.append(Delayed(now.at, delay_s))
-        return list(self._judge(was, now, late_s))
+        stalls = []
+        if abs(step_s := (now.wall - now.at) - (was.wall - was.at)) > STEP_S:
+            stalls.append(Stalled(now.at, 0.0, f"the wall clock stepped by {step_s:+.0f} s"))
+        if late_s > STALL_S:
+            stalls.append(Stalled(now.at, late_s, _why_late(was, now), StallCause.BUSY))
+        elif late_s > 0:
+            stalls += self._starve(now.at, late_s)
+        return stalls
 
     def take_delays(self) -> list[Delayed]:
-        """Return the delays of this process since the previous call: an event for each time that it woke up over 0.05 s late.
-
-        `look` measures them, but returns only stalls, which are much longer.
-        """
+        """Return the delays of more than `DELAY_S` that `look` has measured since the previous call."""
         delays, self._delays = self._delays, []
         return delays
 
@@ -115,20 +116,8 @@ class SelfCheck:
 
     @property
     def silent_from(self) -> float:
-        """The time at which any shard last sent data, plus `SILENT_S`.
-
-        If no data arrives until then, this machine's own network may be broken.
-        """
+        """If no data arrives from any shard until this time, this machine's own network may be broken."""
         return self.heard_at + SILENT_S
-
-    def _judge(self, was: Reading, now: Reading, late_s: float) -> Iterator[Stalled]:
-        step_s = (now.wall - now.at) - (was.wall - was.at)
-        if abs(step_s) > STEP_S:
-            yield Stalled(now.at, 0.0, f"the wall clock stepped by {step_s:+.0f} s")
-        if late_s > STALL_S:
-            yield Stalled(now.at, late_s, _why_late(was, now), StallCause.BUSY)
-        elif late_s > 0:
-            yield from self._starve(now.at, late_s)
 
     def _starve(self, at: float, late_s: float) -> Iterator[Stalled]:
         self._late.append((at, late_s))
