@@ -18,9 +18,10 @@ from canary.journal.sums.reading import sums_between
 from canary.judge.availability import DeliveryPlan, by_shard, counts_of_run, total
 from canary.plan import make_plan
 from canary.testing.memory import BORN_WALL, LOCAL_FANOUT, MemoryNetwork
-from tests.simulated import Simulation, demo_config, fleet_on, one_shard, simulate
+from tests.simulated import Simulation, demo_config, fleet_on, one_shard, simulate, two_nodes
 
-NODES = ("us-east-1", "us-east-2", "us-east-3")
+NODES = ("us-east-1", "us-east-2")
+ROUTES = len(NODES) ** 2
 
 
 async def restart(simulation: Simulation, nodes, down_s: float, **how) -> None:
@@ -74,7 +75,7 @@ async def stall(simulation: Simulation) -> None:
 
 @cache
 def played(timeline) -> Simulation:
-    config = one_shard()
+    config = one_shard() if timeline is dead_node else two_nodes()
     if timeline is local_fanout:  # a period that leaves room for extra heartbeats
         config = replace(config, heartbeat=replace(config.heartbeat, period_s=4.0))
     return simulate(timeline, config=config)
@@ -87,7 +88,7 @@ def measured(timeline) -> Availability:
 def test_a_healthy_run_counts_each_delivery_once_with_its_labels():
     simulation = played(healthy)
     counts = counts_of_run(simulation.events)
-    assert total(counts) == Availability(arrived=3 * len(simulation.of(Sent)))
+    assert total(counts) == Availability(arrived=len(NODES) * len(simulation.of(Sent)))
     build = simulation.network.nodes[NODES[0]].build.name
     assert {one.group for one in counts} == {DeliveryGroup("us-east", "us-east", "us-east", build)}
     assert simulation.of(Measured)[-1].provisional == ()
@@ -97,7 +98,7 @@ def test_a_healthy_run_counts_each_delivery_once_with_its_labels():
 def test_a_dead_shard_fails_all_that_was_due_although_nothing_was_sent():
     found = measured(dead_shard)
     assert found.share == pytest.approx(20 / 40, abs=0.04)
-    assert found.due == pytest.approx(9 * 40, abs=9)
+    assert found.due == pytest.approx(ROUTES * 40, abs=ROUTES)
 
 
 def test_a_dead_node_fails_what_it_should_have_sent_and_what_it_should_have_received():
@@ -107,30 +108,30 @@ def test_a_dead_node_fails_what_it_should_have_sent_and_what_it_should_have_rece
 def test_sessions_that_are_replaced_in_time_fail_nothing():
     found = measured(good_deploy)
     assert (found.share, found.unwatched) == (1, 0)
-    assert found.replaced > 3 * 5 * 2
+    assert found.replaced > len(NODES) * 3 * 2
 
 
 @pytest.mark.slow
 def test_sessions_that_end_again_and_again_are_no_deploy():
-    assert measured(crash_loop).failed > 5 * 5 * 2
+    assert measured(crash_loop).failed > 5 * 3 * 2
 
 
 @pytest.mark.slow
 def test_extra_heartbeats_do_not_make_an_outage_weigh_more():
-    assert len(played(local_fanout).of(Sent)) > 3 * 48 / 4
-    assert measured(local_fanout).share == pytest.approx(1 - 2 / 3 / 2, abs=0.005)
+    assert len(played(local_fanout).of(Sent)) > len(NODES) * 48 / 4
+    assert measured(local_fanout).share == pytest.approx(1 - 1 / 2 / 2, abs=0.005)
 
 
 def test_a_missing_delivery_shows_as_soon_as_it_is_overdue():
     events = played(local_fanout).of(Measured)
     first = next(one for one in events if total([*one.final, *one.provisional]).failed)
-    assert first.at - events[0].at < 24 + first.period_s + one_shard().heartbeat.deadline_s + 1
+    assert first.at - events[0].at < 24 + first.period_s + two_nodes().heartbeat.deadline_s + 1
 
 
 def test_a_stall_of_the_agent_is_left_out_as_not_watched():
     found = measured(stall)
     assert found.share == 1
-    assert found.unwatched == pytest.approx(9 * 5, abs=9)
+    assert found.unwatched == pytest.approx(ROUTES * 5, abs=ROUTES)
 
 
 @cache
@@ -138,7 +139,8 @@ def far_agent() -> Simulation:
     """Run only the agent of Singapore. Nothing is sent on us-east, whose nodes are dead after 15 s."""
 
     async def play() -> Simulation:
-        config = demo_config()
+        demo = demo_config()
+        config = replace(demo, shards=tuple(replace(one, entries=one.entries[:2]) for one in demo.shards))
         async with trio.open_nursery() as nursery:
             network = MemoryNetwork(config.shards, 1, nursery)
             far = Simulation(network, make_plan(config, Random(1), ("singapore",)), trio.Event(), clock.jump)
@@ -162,8 +164,8 @@ def test_a_silent_other_agent_is_not_watched_and_a_missing_session_fails_all_the
     found = by_shard(counts_of_run(far_agent().events))
     assert found["singapore"].share == 1
     assert found["us-east"].arrived == 0
-    assert found["us-east"].unwatched == pytest.approx(9 * 15, abs=18)
-    assert found["us-east"].failed == pytest.approx(9 * 18, abs=27)
+    assert found["us-east"].unwatched == pytest.approx(ROUTES * 15, abs=2 * ROUTES)
+    assert found["us-east"].failed == pytest.approx(ROUTES * 18, abs=3 * ROUTES)
 
 
 def write(path, simulation: Simulation, has_plan: bool = True):
@@ -188,12 +190,12 @@ def read(*paths) -> Availability:
 @pytest.mark.parametrize("timeline", [dead_shard, dead_node, good_deploy, crash_loop, local_fanout, stall])
 def test_the_journal_gives_the_counts_of_the_running_agent(tmp_path, timeline, has_plan):
     found = read(write(tmp_path / "canary.sqlite", played(timeline), has_plan))
-    assert astuple(found) == pytest.approx(astuple(measured(timeline)), abs=3)
+    assert astuple(found) == pytest.approx(astuple(measured(timeline)), abs=len(NODES))
 
 
 def test_the_journal_has_what_was_due_from_another_agent(tmp_path):
     found = read(write(tmp_path / "canary.sqlite", far_agent()))
-    assert astuple(found) == pytest.approx(astuple(total(counts_of_run(far_agent().events))), abs=27)
+    assert astuple(found) == pytest.approx(astuple(total(counts_of_run(far_agent().events))), abs=3 * ROUTES)
 
 
 def test_a_journal_and_its_backup_count_once(tmp_path):

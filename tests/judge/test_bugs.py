@@ -53,12 +53,12 @@ class BuggyFleet(ProbedFleet):
 
 
 def text_fleet(fault: Fault, shards: int = 1, **options) -> BuggyFleet:
-    return BuggyFleet(plan_with([], shards=shards, detection=DETECTION), fault, **options)
+    return BuggyFleet(plan_with([], nodes=2, shards=shards, detection=DETECTION), fault, **options)
 
 
 def edit_fleet(fault: Fault) -> BuggyFleet:
     """Return a fleet that probes edits and typing, and sends no heartbeats."""
-    return BuggyFleet(plan_with(["edit", "typing"], period_s=1e5), fault, silent=[TEXT])
+    return BuggyFleet(plan_with(["edit", "typing"], period_s=1e5, detection=DETECTION), fault, silent=[TEXT])
 
 
 @pytest.fixture
@@ -202,7 +202,7 @@ def test_after_a_bug_a_function_continues_its_incident_its_sessions_and_the_main
     fleet = edit_fleet(fails("edit", "lost", 10, 200))
     fleet.put(TEXT, MaintenanceChanged(MaintenanceWindow("w", 0.0, 9e9, (), "upgrade"), False, 0.0))
     plant(fleet, FunctionWatch, "advance", begin=102, end=110, where=is_edit)
-    fleet.run(500)
+    fleet.run_until(Change.RESOLVED, 500)
     assert fleet.bugs == ["judge of edit on chat"]
     assert fleet.history() == [Change.OPENED, Change.RESOLVED]
     assert fleet.changes[-1].at > 200
@@ -215,7 +215,8 @@ def test_after_a_bug_a_function_continues_its_incident_its_sessions_and_the_main
 def test_a_function_pages_although_the_incident_code_has_a_bug(plant):
     fleet = edit_fleet(fails("typing", "lost", 10, 150))
     plant(fleet, Incidents, "advance")
-    assert fleet.run(600).history() == [Change.OPENED, Change.RESOLVED]
+    fleet.run_until(Change.RESOLVED, 600)
+    assert fleet.history() == [Change.OPENED, Change.RESOLVED]
     assert {(event.incident.function, event.incident.is_ticket) for event in fleet.changes} == {
         ("typing", True)
     }

@@ -50,10 +50,15 @@ from tests.judge.probed_fleet import Fault, ProbedFleet, fails, healthy, plan_wi
 
 PROBERS = [CanaryName(f"probe-n{node}") for node in (1, 2, 3)]
 PROBE = HeartbeatId("e.probe-n1.0.edit")
+SHORT_HOLD = Detection(resolve_hold_s=10.0)
 
 
 def without_text(*functions: str, fault: Fault) -> ProbedFleet:
     return ProbedFleet(plan_with(functions, period_s=1e5), fault, silent=[TEXT])
+
+
+def either(first: Fault, second: Fault) -> Fault:
+    return lambda *route: first(*route) or second(*route)
 
 
 @cache
@@ -216,15 +221,15 @@ def test_a_function_that_stops_is_named_and_located_within_three_minutes(fate, w
 
 def test_a_restarted_agent_continues_the_incident_in_the_judge_of_its_function():
     incident = open_incident()
-    plan = plan_with(["typing", "edit"], period_s=1e5)
+    plan = plan_with(["typing", "edit"], period_s=1e5, detection=SHORT_HOLD)
     assert can_continue(incident, plan)
     assert not can_continue(incident, plan_with(["typing"]))
-    fleet = ProbedFleet(plan, fails("edit", "lost", 0, 150), [incident], silent=[TEXT])
+    fleet = ProbedFleet(plan, fails("edit", "lost", 0, 60), [incident], silent=[TEXT])
     fleet.run_until(Change.RESOLVED, 750)
     assert not fleet.opened
     assert {(one.incident.id, one.incident.function) for one in fleet.changes} == {(incident.id, "edit")}
     assert fleet.changes[-1].change is Change.RESOLVED
-    assert fleet.changes[-1].at > 150
+    assert fleet.changes[-1].at > 60
 
 
 def test_maintenance_holds_the_alert_of_a_function_back():
@@ -260,28 +265,25 @@ def test_the_rates_of_false_pages_add_up_to_the_budget_and_a_healthy_function_is
 
 @pytest.mark.parametrize("fate", ["lost", "refused"])
 def test_while_text_fails_its_incident_is_the_only_one(fate):
-    fleet = ProbedFleet(plan_with(["edit"], period_s=5.0), fails("text edit", fate, 50.5, 180))
+    plan = plan_with(["edit"], period_s=5.0, detection=SHORT_HOLD)
+    fleet = ProbedFleet(plan, fails("text edit", fate, 20.5, 120))
     fleet.run_until(Change.RESOLVED, 420)
     fleet.run(fleet.now + 30)
     assert [one.function for one in fleet.opened] == [TEXT]
     assert fleet.changes[-1].change is Change.RESOLVED
-    during = [seen for one in fleet.results if 70 < one.due_at < 180 for seen in one.observations]
+    during = [seen for one in fleet.results if 40 < one.due_at < 120 for seen in one.observations]
     assert {(one.is_judged, one.cause) for one in during} == {(False, Excuse.TEXT_FAILS)}
 
 
 def test_a_function_that_stays_broken_pages_after_text_has_recovered():
-    def fault(*route: object) -> str:
-        return fails("text", "lost", 10, 30)(*route) or fails("edit", "lost", 10)(*route)  # type: ignore[arg-type]
-
-    plan = plan_with(["edit"], period_s=2.0, detection=Detection(resolve_hold_s=10.0))
-    assert [one.function for one in ProbedFleet(plan, fault).run(260).opened] == [TEXT, "edit"]
+    fault = either(fails("text", "lost", 10, 30), fails("edit", "lost", 10))
+    plan = plan_with(["edit"], period_s=2.0, detection=SHORT_HOLD)
+    assert [one.function for one in ProbedFleet(plan, fault).run(100).opened] == [TEXT, "edit"]
 
 
 def test_a_suspicion_that_outlasts_a_short_loss_of_text_does_not_excuse_probes():
-    def fault(*route: object) -> str:
-        return fails("text", "lost", 10, 15, "receiver.node=n2")(*route) or fails("edit", "lost", 20)(*route)  # type: ignore[arg-type]
-
-    fleet = ProbedFleet(plan_with(["edit"], period_s=2.0), fault).run(120)
+    fault = either(fails("text", "lost", 10, 15, "receiver.node=n2"), fails("edit", "lost", 20))
+    fleet = ProbedFleet(plan_with(["edit"], period_s=2.0), fault).run(80)
     assert [one.tier for one in fleet.findings if isinstance(one, Alarm)] == [Tier.SUSPECT]
     assert [one.function for one in fleet.opened] == ["edit"]
 
@@ -344,11 +346,7 @@ def test_a_canary_that_is_back_at_once_excuses_nothing():
 
 
 def test_text_that_fails_at_one_node_does_not_hide_a_function_that_fails_at_the_others():
-    def fault(*route: object) -> str:
-        return fails("text edit", "lost", 10, where="receiver.node=n3")(*route) or fails(
-            "search", "lost", 10
-        )(*route)  # type: ignore[arg-type]
-
+    fault = either(fails("text edit", "lost", 10, where="receiver.node=n3"), fails("search", "lost", 10))
     fleet = ProbedFleet(plan_with(["edit", "search"], period_s=5.0), fault).run(90)
     assert [one.function for one in fleet.opened] == [TEXT, "search"]
 
@@ -390,7 +388,7 @@ def test_the_promised_delay_of_a_function_is_the_mean_of_the_real_ones(function)
 
 def test_a_refused_function_gets_one_extra_probe_after_each_change_of_a_build():
     fault = fails("direct_message", "refused", 10, where="sender.node=n2")
-    fleet = ProbedFleet(plan_with(["direct_message"], period_s=1e5), fault, silent=[TEXT]).run(200)
+    fleet = without_text("direct_message", fault=fault).run(200)
     assert len(fleet.opened) == 1
 
     def probes_of_n2(since):
@@ -406,7 +404,7 @@ def test_a_refused_function_gets_one_extra_probe_after_each_change_of_a_build():
 
 def test_the_probe_after_a_change_of_a_build_is_requested_again_if_the_prober_was_busy():
     fault = fails("catch_up", "unanswered", 10, where="sender.node=n2")
-    fleet = ProbedFleet(plan_with(["catch_up"], period_s=1e5), fault, silent=[TEXT]).run(402.5)
+    fleet = without_text("catch_up", fault=fault).run(402.5)
     assert len(fleet.opened) == 1
     fleet.fault = healthy
     fleet.deploy("n2", "v2")
@@ -415,7 +413,7 @@ def test_the_probe_after_a_change_of_a_build_is_requested_again_if_the_prober_wa
 
 def test_the_announced_end_of_a_rare_function_does_not_move_between_two_probes():
     fault = fails("idle_session", "lost", 10, 500, "sender.node=n2")
-    fleet = ProbedFleet(plan_with(["idle_session"], period_s=1e5), fault, silent=[TEXT]).run(1400)
+    fleet = without_text("idle_session", fault=fault).run(1400)
     announced = {one.incident.recovering.resolves_wall for one in fleet.changes if one.incident.recovering}
     assert fleet.changes[-1].change is Change.RESOLVED
     assert [*announced] == [pytest.approx(fleet.changes[-1].at, abs=5)]
@@ -428,8 +426,6 @@ def test_the_announced_end_of_a_rare_function_does_not_move_between_two_probes()
 def test_a_total_failure_at_one_node_is_recovering_within_a_minute_and_resolved_within_three(
     function, fate, where
 ):
-    fleet = ProbedFleet(
-        plan_with([function], period_s=1e5), fails(function, fate, 210, 330, where), silent=[TEXT]
-    )
+    fleet = without_text(function, fault=fails(function, fate, 210, 330, where))
     assert fleet.run(330 + 45).changes[-1].incident.recovering
     assert fleet.run(330 + 180).changes[-1].change is Change.RESOLVED

@@ -6,7 +6,6 @@ from random import Random
 
 import pytest
 from msgspec import structs
-from msgspec.structs import replace as replace_field
 
 from canary.events import (
     Aspect,
@@ -216,7 +215,7 @@ def test_an_incident_ends_if_the_configuration_no_longer_has_its_users():
     before = World()
     before.break_users(SPARES[0])
     before.run(60)
-    world = World([replace_field(before.incident, users=FailingUsers(("east-user-east-40",), 48))])
+    world = World([structs.replace(before.incident, users=FailingUsers(("east-user-east-40",), 48))])
     world.run(310)
     assert world.changes[-1].change is Change.RESOLVED
 
