@@ -23,6 +23,7 @@ CLUSTER = list((ROOT / "cluster").rglob("*.py"))
 ARROWS = {
     "errors": set(),
     "backoff": set(),
+    "bounded": set(),
     "lists": set(),
     "memory": set(),
     "supervision": {"backoff", "errors"},
@@ -35,9 +36,10 @@ ARROWS = {
     "wire": {"events"},
     "plan": {"capabilities", "config", "events", "functions", "probe_plan", "wire"},
     "usage": {"config", "plan", "probe_plan"},
-    "judge": {"config", "events", "functions", "lists", "plan", "probe_plan"},
+    "judge": {"bounded", "config", "events", "functions", "lists", "plan", "probe_plan"},
     "journal": {"supervision", "errors", "config", "events", "functions", "judge", "plan", "probe_plan"},
     "drivers": {
+        "bounded",
         "memory",
         "supervision",
         "backoff",
@@ -52,6 +54,7 @@ ARROWS = {
     "testing": {"config"},
     "conformance": {"fleet", "errors", "capabilities", "config", "drivers", "events", "functions", "wire"},
     "fleet": {
+        "bounded",
         "memory",
         "supervision",
         "backoff",
@@ -67,6 +70,7 @@ ARROWS = {
         "wire",
     },
     "outputs": {
+        "bounded",
         "memory",
         "lists",
         "supervision",
@@ -135,6 +139,7 @@ ARROWS = {
     "__init__": {"_released"},
 }
 PURE = {
+    "bounded",
     "lists",
     "errors",
     "events",

@@ -1,6 +1,6 @@
 """Findings that can lead to an alert: alarms of the detector, incidents, and faults of the agent itself."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 
 from msgspec import Struct
 from msgspec.structs import force_setattr, replace
@@ -160,6 +160,11 @@ class Outage(Struct, frozen=True, gc=False):
     """The number of named nodes that the canaries use on this shard."""
     is_total: bool
     """True if no canary has a session on the shard."""
+
+    @staticmethod
+    def extent_of(outages: Sequence["Outage"]) -> tuple[int, int]:
+        """Return the numbers of shards and of nodes that are down, to compare which outages are worse."""
+        return sum(one.is_total for one in outages), sum(len(one.down) for one in outages)
 
 
 class Topology(Struct, frozen=True, gc=False):
@@ -413,7 +418,7 @@ class Incident(Struct, frozen=True, gc=False):
             or self.severity > earlier.severity
             or not set(self.shards) <= set(earlier.shards)
             or not set(self.functions) <= set(earlier.functions)
-            or self._outage_extent() > earlier._outage_extent()
+            or Outage.extent_of(self.outages) > Outage.extent_of(earlier.outages)
             or _has_grown(self._worst_share(), earlier._worst_share())
         )
 
@@ -438,9 +443,6 @@ class Incident(Struct, frozen=True, gc=False):
             for one in self.episodes
         )
         return replace(self, **times, recovering=recovering, parts=parts, deploys=deploys, episodes=episodes)
-
-    def _outage_extent(self) -> tuple[int, int]:
-        return sum(one.is_total for one in self.outages), sum(len(one.down) for one in self.outages)
 
     def _worst_share(self) -> float | None:
         if self.users:

@@ -7,6 +7,7 @@ next heartbeats. The agent that sent a failed heartbeat names it too: its heartb
 
 from collections.abc import Callable, Iterable
 
+from canary.bounded import put_bounded
 from canary.events import (
     Closed,
     Discovered,
@@ -82,12 +83,8 @@ class FailureNotices:
     def _is_new(self, name: HeartbeatId) -> bool:
         if name in self._known:
             return False
-        self._known[name] = None
-        if len(self._known) > KNOWN_MAX:
-            del self._known[next(iter(self._known))]
+        put_bounded(self._known, name, None, KNOWN_MAX)
         return True
 
     def _add(self, name: HeartbeatId) -> None:
-        self._named[name] = 0
-        if len(self._named) > NAMED_MAX:
-            del self._named[next(iter(self._named))]  # the oldest one, which was named most often
+        put_bounded(self._named, name, 0, NAMED_MAX)  # the oldest one was named most often

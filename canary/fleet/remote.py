@@ -11,6 +11,7 @@ from dataclasses import dataclass
 import trio
 from msgspec import structs
 
+from canary.bounded import put_bounded
 from canary.drivers import Driver, HeartbeatSearch, Receipt
 from canary.drivers.text import clean_name
 from canary.events import (
@@ -111,9 +112,7 @@ class SendHistory:
     def _add(
         self, seq: int, due_at: float, report: EarlierSend, failed: tuple[HeartbeatId, ...] = ()
     ) -> None:
-        self._sends[seq] = _Send(due_at, report, failed)
-        if len(self._sends) > EARLIER_MAX:
-            del self._sends[next(iter(self._sends))]
+        put_bounded(self._sends, seq, _Send(due_at, report, failed), EARLIER_MAX)
 
 
 # --- what other agents report --------------------------------------------------------------------------------------

@@ -73,11 +73,5 @@ class FailedCalls:
         self, aspect: Aspect, canaries: Collection[CanaryName], first_at: float, last_at: float
     ) -> list[FailedRow]:
         """Return the rows of these canaries that overlap the time from `first_at` to `last_at`."""
-        return [
-            row
-            for (canary, row_aspect, _), row in self._rows.items()
-            if row_aspect is aspect
-            and canary in canaries
-            and row.first_at <= last_at
-            and first_at <= row.last_at
-        ]
+        rows = (row for (canary, of, _), row in self._rows.items() if of is aspect and canary in canaries)
+        return [row for row in rows if row.first_at <= last_at and first_at <= row.last_at]

@@ -46,7 +46,7 @@ class ListedNodes:
             return incident
         labels = (label for rule in incident.scope.rules for words in rule.conjunctions for label in words)
         nodes = {value for key, value in labels if key.endswith(".node")}
-        nodes.update(incident.restarting, *(outage.down for outage in incident.outages))
+        nodes.update(incident.restarting, incident.down_nodes)
         return replace(incident, left_nodes=tuple(sorted(nodes & left)))
 
     def _note_return(self, shard: str, node: str, wall: float) -> None:

@@ -1,10 +1,6 @@
 """The judge of one agent: joins ledger, pager, probes, the owner of incidents, availability, early renewals, remote senders and the check for a blind agent.
 
-Three calls drive it:
-
-    observe(fact)     take one fact, return the findings that follow from it
-    advance(now)      take the time, return the findings that follow from it
-    next_deadline()   return when to call `advance` next
+Pass each fact to `observe`, and call `advance` at `next_deadline`. Both return the findings that follow.
 
 `observe_all` and `advance_all` do the same, but return findings about several receivers as batches (see `canary.judge.batches`).
 The agent uses these two, and calls `close_remote` at the end of a run. Only this module and `canary.judge.pager` pass the
@@ -91,9 +87,8 @@ class Watch:
         probes: Sequence[ProbeGroup] = (),
         is_brief: bool = False,
     ) -> None:
-        detection = (
-            detection_of_text(config.detection, config.heartbeat.period_s) if probes else config.detection
-        )
+        period_s = config.heartbeat.period_s
+        detection = detection_of_text(config.detection, period_s) if probes else config.detection
         canaries = tuple(canaries)
         by_shard: dict[str, list[Route]] = {}
         self._shard_of = {canary.name: canary.shard for canary in (*canaries, *remote_senders)}
@@ -132,10 +127,10 @@ class Watch:
         self._renewals = EarlyRenewals(
             canaries,
             lambda shard: self._detector.is_suspected(shard, Kind.UNCONNECTABLE),
-            CALL_RULES[Aspect.CONNECT].outlast * detection.session_down_s + config.heartbeat.period_s,
+            CALL_RULES[Aspect.CONNECT].outlast * detection.session_down_s + period_s,
         )
         # One stall voids the heartbeats of a whole deadline, and may void the only trials of a period.
-        spoilt_s = max(config.heartbeat.deadline_s, config.heartbeat.period_s)
+        spoilt_s = max(config.heartbeat.deadline_s, period_s)
         self._blind = BlindDetector(config.agent.void_alarm_s, spoilt_s)
         self._meter = AvailabilityMeter(DeliveryPlan.of(config, canaries, remote_senders))
         self._is_ending = False

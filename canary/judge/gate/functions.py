@@ -169,7 +169,7 @@ def _failure_text(kind: Kind, sender: End, receiver: End, error: str) -> str:
 def _compare(name: str, probes: _Probes, has_baseline: bool) -> ComparedFunction:
     candidate = [tally for path, tally in probes.paths.items() if path.touches_candidate]
     baseline = [tally for path, tally in probes.paths.items() if not path.touches_candidate]
-    failed, beside = _total(candidate), _total(baseline)
+    failed, beside = (Rate.sum_of(tally.rate for tally in side) for side in (candidate, baseline))
     has_never_worked = failed.missed == failed.total and beside.missed == beside.total
     has_failed_on_every_build = bool(candidate and baseline) if has_baseline else _is_broken(candidate)
     result, error = Comparison.WORKS, probes.error
@@ -186,10 +186,6 @@ def _compare(name: str, probes: _Probes, has_baseline: bool) -> ComparedFunction
     return ComparedFunction(name, result, failed, beside, error)
 
 
-def _total(tallies: Sequence[_Tally]) -> Rate:
-    return Rate(sum(tally.rate.missed for tally in tallies), sum(tally.rate.total for tally in tallies))
-
-
 def _is_broken(tallies: Sequence[_Tally]) -> bool:
     # A probe that has failed on several paths counts once.
     due_at = {probe: at for tally in tallies for probe, at in tally.failures.items()}
@@ -198,7 +194,7 @@ def _is_broken(tallies: Sequence[_Tally]) -> bool:
 
 def _is_sound(baseline: Sequence[_Tally], candidate: Sequence[_Tally]) -> bool:
     worst_share = max(tally.rate.share for tally in candidate)
-    expected_failures = _total(baseline).total * worst_share
+    expected_failures = sum(tally.rate.total for tally in baseline) * worst_share
     return expected_failures >= FAILURES_EXPECTED and not any(tally.failures for tally in baseline)
 
 

@@ -500,7 +500,7 @@ class Gate:
             evidence_beside=self._against_baseline(open_),
             messages=self._candidate_test.rate(open_),
             messages_beside=self._baseline_test.rate(open_),
-            wrong=dict(self._wrong_counts),
+            wrong=dict(+self._wrong_counts),  # without the counts of 0
             strata=tuple(coverage),
             examples=tuple(self._examples),
             at=now,

@@ -169,12 +169,8 @@ class IncidentDeliveries:
         ]
         results = Counter(trial.heartbeat for trial in trials)
         receivers = Counter(shard for shard, _ in {(one.labels.shard, one.route.receiver) for one in trials})
-        return [
-            trial
-            for trial in trials
-            if trial.due_at <= now - self._allowance_s
-            or results[trial.heartbeat] == receivers[trial.labels.shard]
-        ]
+        complete = {one.heartbeat for one in trials if results[one.heartbeat] == receivers[one.labels.shard]}
+        return [one for one in trials if one.due_at <= now - self._allowance_s or one.heartbeat in complete]
 
     def _own(self, incident: Incident, counts: Iterable[Counted]) -> list[Counted]:
         begin_at = self._begin_at(incident)

@@ -100,13 +100,8 @@ class DiagnosedSymptom(Symptom):
         from_at = min(times[-WINDOW_FAILURES:][0], times[-1] - WINDOW_S)
         if from_at < begin_at <= times[-1]:
             from_at = times[bisect_left(times, begin_at)] - SAME_TIME_S
-        return [
-            trial
-            for trial in history.since(self.source, from_at)
-            if trial.due_at <= times[-1] + SAME_TIME_S
-            and trial.shows(self.alarm) is not None
-            and self.is_counted(trial)
-        ]
+        trials = [one for one in history.since(self.source, from_at) if one.due_at <= times[-1] + SAME_TIME_S]
+        return [one for one in trials if one.shows(self.alarm) is not None and self.is_counted(one)]
 
     def _since_last_changes(self, trials: Iterable[TrialRecord]) -> tuple[list[TrialRecord], float]:
         """Return the trials of each route since its last change, and the time of the latest change."""

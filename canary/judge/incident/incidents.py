@@ -1,7 +1,7 @@
 """The diagnosis of one stream of trials: decides which failure an alarm belongs to, separates causes, and reports each change."""
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from itertools import product
+from itertools import combinations, product
 from math import exp, inf, log
 
 from msgspec.structs import replace
@@ -244,11 +244,8 @@ class Incidents:
         current.add_failed_calls(self._failed_calls)
         gone_builds = self._nodes.gone_builds(current.with_all_places)
         outages = self._nodes.outages(shards, now)
-        beside = [
-            one.incident
-            for one in self._open
-            if one is not current and set(shards) & set(one.incident.shards)
-        ]
+        others = [one.incident for one in self._open if one is not current]
+        beside = [one for one in others if set(shards) & set(one.shards)]
         is_unseen = self._follow_moves(current, now) or self._is_unseen(current.incident, beside, now)
         absent = () if self._deliveries.are_separate else self._nodes.absent(shards, now - self._unjudged_s)
         current.await_sessions(absent)
@@ -287,11 +284,8 @@ class Incidents:
         frequent = Aspect.LIVE if source is Aspect.LOOK else source
         trials = self._history.since(frequent, max(recent_at, last_at + SAME_TIME_S))
         # After a move, heartbeats still arrive on the old session for some seconds.
-        settled = [
-            one
-            for one in trials
-            if abs(one.due_at - self._nodes.moved_at.get(one.route.receiver, inf)) > self._doubt_s
-        ]
+        moved_at, doubt_s = self._nodes.moved_at, self._doubt_s
+        settled = [one for one in trials if abs(one.due_at - moved_at.get(one.route.receiver, inf)) > doubt_s]
         nodes = unreached_nodes(located, settled) if trials else incident.unreached_nodes
         current.incident = replace(incident, unreached_nodes=nodes if last_at < recent_at else ())
         if not incident.is_failing or now > last_at + UNREACHED_S:
@@ -300,18 +294,15 @@ class Incidents:
         if source is not frequent:  # a canary may be back, and no lookup has tested its node yet
             untested += unreached_nodes(located, self._history.since(source, last_at + SAME_TIME_S))
         # The users of a node that has ended its sessions have moved too.
-        serving = {
-            node for node in untested if self._nodes.closed_at.get(node, -inf) < last_at - self._doubt_s
-        }
+        serving = {node for node in untested if self._nodes.closed_at.get(node, -inf) < last_at - doubt_s}
         if serving:
             current.forget_successes()
         return not serving.isdisjoint(current.incident.unreached_nodes)
 
     def _is_unseen(self, incident: Incident, beside: Sequence[Incident], now: float) -> bool:
         """Return True if the outage of another incident hides the failure, or if its calls work while their verdicts are held."""
-        if not incident.outages and any(
-            one.is_failing and set(one.down_shards) >= set(incident.shards) for one in beside
-        ):
+        is_down = any(one.is_failing and set(one.down_shards) >= set(incident.shards) for one in beside)
+        if is_down and not incident.outages:
             return True
         canaries = {name for name, shard in self._shard_of.items() if shard in incident.shards}
         is_of_calls = all(ASPECTS[kind] in CALL_RULES for kind in (incident.kind, *incident.also))
@@ -341,7 +332,7 @@ class Incidents:
             for trial in self._history.since(source, max(at, now - self._doubt_s)):
                 # The arrival of another agent's heartbeat may be judged only with the report in its next one.
                 is_awaited = trial.live is Live.EXPECTED and trial.route.sender in self._shard_of
-                is_missing = trial.live in (Live.MISSED, Live.OVERDUE) or (
+                is_missing = trial.shows(Kind.UNDELIVERED) or (
                     is_awaited and trial.due_at < now - OVERTAKEN_S
                 )
                 kinds = {Kind.UNDELIVERED} if is_missing else trial.failed.keys() - {Kind.LATE}
@@ -436,10 +427,9 @@ class Incidents:
 
     def _share_out(self) -> None:
         # Each failure is counted in one incident. Where two places overlap, that is the older one.
-        for number, older in enumerate(self._open):
-            for younger in self._open[number + 1 :]:
-                older.exclude(younger, self._history, keeps=True)
-                younger.exclude(older, self._history, keeps=False)
+        for older, younger in combinations(self._open, 2):
+            older.exclude(younger, self._history, keeps=True)
+            younger.exclude(older, self._history, keeps=False)
 
     def _opened(self, alarm: Alarm) -> OpenIncident:
         wall = alarm.at + self._wall_offset_s

@@ -2,21 +2,19 @@
 
 from collections.abc import Collection
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from msgspec.structs import replace
 
+from canary.bounded import put_bounded
 from canary.events import FAILED, HeartbeatId, Incident, Kind, Looked, Oracle, Rate, Route, Settled, Verdict
 from canary.judge.incident.history import TrialRecord
 
 MISSING_MAX = 10_000
 """Missing heartbeats that are kept, for the examples and the kind of failure: an hour of three silent senders at 1 Hz."""
+RESULTS_MAX = 2 * MISSING_MAX
 
 LASTING_S = 30
 """A kind of failure that has lasted so long is not brief, however long the incident has lasted."""
-
-_Name = TypeVar("_Name")
-_Value = TypeVar("_Value")
 
 
 @dataclass(slots=True)
@@ -44,23 +42,23 @@ class LookupResults:
         self.stranded = {name: None for name in self.stranded if name in kept}
 
     def observe(self, event: Looked) -> None:
-        _remember(self._noted_at, event.heartbeat, event.at)
+        put_bounded(self._noted_at, event.heartbeat, event.at, RESULTS_MAX)
         if event.is_stranded:
-            _remember(self.stranded, event.heartbeat, None)
+            put_bounded(self.stranded, event.heartbeat, None, RESULTS_MAX)
         if event.found:
             self.answer(event.heartbeat, event.oracle, True)
         elif event.found is False and event.oracle is Oracle.STORED:
-            _remember(self.unfound, event.heartbeat, None)
+            put_bounded(self.unfound, event.heartbeat, None, RESULTS_MAX)
 
     def answer(self, heartbeat: HeartbeatId, oracle: Oracle, found: bool) -> None:
-        _remember(self.answers, (heartbeat, oracle), found)
+        put_bounded(self.answers, (heartbeat, oracle), found, RESULTS_MAX)
 
     def settle(self, event: Settled) -> None:
         """Store a verdict with the results of its lookups, for `judge`. A verdict that is no failure is ignored."""
         if event.verdict not in FAILED:
             return
-        _remember(self._noted_at, event.heartbeat, event.at)
-        _remember(self.verdicts, (event.heartbeat, event.route), event.verdict)
+        put_bounded(self._noted_at, event.heartbeat, event.at, RESULTS_MAX)
+        put_bounded(self.verdicts, (event.heartbeat, event.route), event.verdict, RESULTS_MAX)
         if event.stored is not None:
             self.answer(event.heartbeat, Oracle.STORED, event.stored)
         if event.replayed is not None:
@@ -120,9 +118,3 @@ class LookupResults:
     def _absent(self, missing: Collection[HeartbeatId], oracle: Oracle, carried: Rate) -> Rate:
         answers = [self.answers[one, oracle] for one in missing if (one, oracle) in self.answers]
         return Rate(carried.missed + answers.count(False), carried.total + len(answers))
-
-
-def _remember(memory: dict[_Name, _Value], key: _Name, value: _Value) -> None:
-    memory[key] = value
-    if len(memory) > 2 * MISSING_MAX:
-        del memory[next(iter(memory))]

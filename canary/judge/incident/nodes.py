@@ -6,6 +6,7 @@ from math import inf
 from operator import attrgetter
 from typing import NamedTuple
 
+from canary.bounded import put_bounded
 from canary.events import UNKNOWN, Attached, Canary, CanaryName, Deploy, Detached, Incident, Outage
 from canary.judge.incident.history import ARRIVED, TrialRecord
 
@@ -156,9 +157,7 @@ class Nodes:
     def _note_build(self, shard: str, node: str, build: str, at: float, earlier_build: str) -> None:
         before = self._builds.pop((shard, node), None)
         was = earlier_build if before is None else before.build  # a new node is a deploy too
-        self._builds[shard, node] = _SeenBuild(build, at)
-        if len(self._builds) > DEPLOYS_MAX:
-            del self._builds[next(iter(self._builds))]
+        put_bounded(self._builds, (shard, node), _SeenBuild(build, at), DEPLOYS_MAX)
         if was not in ("", UNKNOWN, build):
             self._deploys.append(Deploy(shard, node, build, was, at + self._wall_offset_s))
 

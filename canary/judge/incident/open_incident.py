@@ -195,7 +195,8 @@ class OpenIncident:
         """
         if Kind.DETACHED not in self._endings:
             return
-        changed_at = down_since_at if _extent(outages) > _extent(self._outages) else self._outages_seen_at
+        has_grown = Outage.extent_of(outages) > Outage.extent_of(self._outages)
+        changed_at = down_since_at if has_grown else self._outages_seen_at
         if self._outages and outages not in ((), self._outages) and now < changed_at + STEADY_S:
             return  # a further node may only be restarting, and canaries return to a repaired chat one by one
         if outages:
@@ -203,7 +204,7 @@ class OpenIncident:
                 self._outages_changed_at = now
             self.symptoms[Kind.DETACHED].include_nodes(_down_nodes(outages))
             self._outages, self._outages_seen_at, self._down_since_at = outages, now, down_since_at
-            self._worst_outages = max(self._worst_outages, outages, key=_extent)
+            self._worst_outages = max(self._worst_outages, outages, key=Outage.extent_of)
         elif self._newest_at > self._outages_seen_at + self._period_s:
             self._outages = ()  # the nodes are back, so they do not explain what has failed since
 
@@ -620,10 +621,6 @@ def _has_lookups(said: Incident) -> bool:
 
 def _down_nodes(outages: Sequence[Outage]) -> set[str]:
     return {node for outage in outages for node in outage.down}
-
-
-def _extent(outages: Sequence[Outage]) -> tuple[int, int]:
-    return sum(outage.is_total for outage in outages), sum(len(outage.down) for outage in outages)
 
 
 def _kinds(incident: Incident) -> set[Kind]:

@@ -10,11 +10,11 @@ from canary.judge.incident.cause import BY_ORACLES, Fault, Place
 def fault_of(part: Incident, functions: Mapping[str, Function] = FUNCTIONS) -> Fault:
     """Return all failures of one function's record as one fault. Its onset is a Unix time."""
     places, nodes = places_of(part), _nodes(part)
+    builds = {value for words in places for name, value in words if name.endswith(".build")}
     probed = functions.get(part.function)
     place = Place(
         nodes=nodes,
-        builds=frozenset(value for words in places for name, value in words if name.endswith(".build"))
-        - {UNKNOWN},
+        builds=frozenset(builds - {UNKNOWN}),
         shards=frozenset(part.shards),
         forms=frozenset(frozenset(name for name, _ in words) for words in places),
         deployed=frozenset(deploy.build for deploy in part.deploys if not nodes or deploy.node in nodes),

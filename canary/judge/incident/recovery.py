@@ -88,7 +88,8 @@ class Recovery:
         self._loss = loss
         self._strict = strict
         self._odds = 1.0
-        self._failed_at: float | None = None
+        self.failed_at = inf
+        """When the time without a failure began. Infinite until that is known."""
         self._clean_at: float | None = None
         """When the present row of clean trials began."""
         self._last_clean = _Count(0, -inf)
@@ -107,11 +108,6 @@ class Recovery:
         """The failure rate that must be ruled out before the failure counts as over."""
         # A quarter of the original rate, because the failure may have become smaller without being over.
         return max(self._loss / 4, 5 * self._tolerated)
-
-    @property
-    def failed_at(self) -> float:
-        """When the time without a failure began."""
-        return inf if self._failed_at is None else self._failed_at
 
     @property
     def has_stopped(self) -> bool:
@@ -135,9 +131,8 @@ class Recovery:
 
     def begin(self, alarm: Alarm) -> None:
         """Start the test again, because the failure has raised an alarm on a further shard."""
-        self._loss = max(self._loss, alarm.loss)
-        self._assumed_loss = self._loss
-        self._odds, self.clean, self._failed_at = 1.0, 0, alarm.at
+        self._assumed_loss = self._loss = max(self._loss, alarm.loss)
+        self._odds, self.clean, self.failed_at = 1.0, 0, alarm.at
 
     def restart(self) -> None:
         self._odds, self.clean = 1.0, 0
@@ -166,16 +161,16 @@ class Recovery:
     def fail(self, at: float) -> None:
         """Restart the time that must pass without a failure."""
         if self._strict or self._odds == 1.0:
-            self._failed_at = max(at, self._failed_at or at)
+            self.failed_at = at if self.failed_at == inf else max(at, self.failed_at)
 
     def quiet_s(self, now: float, hold_s: float) -> float | None:
         """Return the seconds since the last failed trial if the failure is over, or else None.
 
         It is over after at least `hold_s` seconds, once it `is_refuted`, or as `SPARSE_WAIT_S` describes.
         """
-        if self._failed_at is None:
-            self._failed_at = now
-        quiet_s = now - self._failed_at
+        if self.failed_at == inf:
+            self.failed_at = now
+        quiet_s = now - self.failed_at
         is_over = any(quiet_s >= wait_s and not lacking for wait_s, lacking in self._proofs(hold_s))
         return quiet_s if is_over else None
 

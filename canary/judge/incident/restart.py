@@ -32,15 +32,12 @@ def can_continue(incident: Incident, plan: Plan) -> bool:
 
 def continued_parts(incident: Incident, probes: Sequence[ProbeGroup]) -> list[Incident]:
     """Return the open parts of an incident of functions whose end these probes can observe."""
-    return [
-        part
-        for part in incident.open_parts
-        if any(
-            _is_measured(part, group.canaries, group.routes)
-            for group in probes
-            if group.function.name == part.function and group.shard in part.shards
-        )
-    ]
+    return [part for part in incident.open_parts if any(_tests(group, part) for group in probes)]
+
+
+def _tests(group: ProbeGroup, part: Incident) -> bool:
+    is_own = group.function.name == part.function and group.shard in part.shards
+    return is_own and _is_measured(part, group.canaries, group.routes)
 
 
 def _is_measured(incident: Incident, canaries: Sequence[Canary], routes: Iterable[Route]) -> bool:

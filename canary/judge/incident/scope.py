@@ -271,16 +271,13 @@ def _channel_reader(cells: Cells) -> Callable[[Labels], str]:
 def _heartbeats_by_channel(cells: Cells) -> dict[str, Rate]:
     # Each of many channels carries few heartbeats. Counted by deliveries, one that all receivers miss would look like a broken channel.
     # The worst receiver stands for all, since the cells do not say which heartbeats they count.
-    received: dict[tuple[str, str], dict[str, list[Rate]]] = {}
+    received = defaultdict[tuple[str, str], defaultdict[str, list[Rate]]](lambda: defaultdict(list))
     for labels, rate in cells.items():
-        receivers = received.setdefault((labels.shape.channel, labels.sender.canary), {})
-        receivers.setdefault(labels.receiver.canary, []).append(rate)
-    found: dict[str, list[Rate]] = {}
+        received[labels.shape.channel, labels.sender.canary][labels.receiver.canary].append(rate)
+    found = defaultdict[str, list[Rate]](list)
     for (channel, _), receivers in received.items():
         rates = [Rate.sum_of(parts) for parts in receivers.values()]
-        found.setdefault(channel, []).append(
-            Rate(max(one.missed for one in rates), max(one.total for one in rates))
-        )
+        found[channel].append(Rate(max(one.missed for one in rates), max(one.total for one in rates)))
     return {channel: Rate.sum_of(rates) for channel, rates in found.items() if channel}
 
 

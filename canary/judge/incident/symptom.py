@@ -11,6 +11,7 @@ from itertools import islice, pairwise
 from math import inf
 from operator import attrgetter
 
+from canary.bounded import put_bounded
 from canary.config import Detection
 from canary.events import (
     ASPECTS,
@@ -227,9 +228,7 @@ class Symptom:
         for trial in recent:
             self._count(trial, -1)
         self._claims.pop(other, None)
-        self._claims[other] = claim
-        if len(self._claims) > CLAIMS_MAX:
-            del self._claims[next(iter(self._claims))]
+        put_bounded(self._claims, other, claim, CLAIMS_MAX)
         for trial in recent:
             self._count(trial, +1)
         self.affected -= failed_before - self._failed_routes()
@@ -289,9 +288,7 @@ class Symptom:
     def _count_failure(self, trial: TrialRecord, sign: int) -> None:
         self._failures.pop((trial.route, trial.due_at), None)
         if sign > 0:
-            self._failures[trial.route, trial.due_at] = trial
-        if len(self._failures) > FAILURES_MAX:
-            del self._failures[next(iter(self._failures))]
+            put_bounded(self._failures, (trial.route, trial.due_at), trial, FAILURES_MAX)
 
     @property
     def missing_count(self) -> int:

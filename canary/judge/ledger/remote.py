@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 from msgspec import Struct, field
 
+from canary.bounded import put_bounded
 from canary.config import Heartbeats
 from canary.events import (
     UNKNOWN,
@@ -292,20 +293,15 @@ class RemoteSenders:
 
     def _note_build(self, session: Attached) -> None:
         self._builds.pop(session.node, None)
-        self._builds[session.node] = session.build
-        if len(self._builds) > NODES_PER_RECEIVER * len(self._shard_of):
-            del self._builds[next(iter(self._builds))]
+        put_bounded(self._builds, session.node, session.build, NODES_PER_RECEIVER * len(self._shard_of))
 
     def _hold(self, fact: Received) -> None:
         # It was altered on its way, or its report has not been observed yet.
-        self._held.setdefault(fact.heartbeat, []).append(fact)
-        if len(self._held) > HELD_MAX:
-            del self._held[next(iter(self._held))]
+        put_bounded(self._held, fact.heartbeat, self._held.get(fact.heartbeat, []), HELD_MAX)
+        self._held[fact.heartbeat].append(fact)
 
     def _remember(self, heartbeat: HeartbeatId) -> None:
-        self._known[heartbeat] = None
-        if len(self._known) > KNOWN_MAX:
-            del self._known[next(iter(self._known))]
+        put_bounded(self._known, heartbeat, None, KNOWN_MAX)
 
     def _discover(self, found: Discovered) -> Iterator[RemoteFinding]:
         epoch, name, _ = found.heartbeat.split(".")
@@ -347,9 +343,7 @@ class RemoteSenders:
     def _clock(self, epoch: str) -> RemoteClock:
         # The run that was heard least recently is forgotten. It has ended, because there are fewer running agents than senders.
         clock = self._clocks.pop(epoch, None) or RemoteClock()
-        self._clocks[epoch] = clock
-        if len(self._clocks) > CLOCKS_MAX + len(self._senders):
-            del self._clocks[next(iter(self._clocks))]
+        put_bounded(self._clocks, epoch, clock, CLOCKS_MAX + len(self._senders))
         return clock
 
     def _expect(

@@ -15,6 +15,7 @@ from collections.abc import Mapping
 from math import inf
 from typing import NamedTuple
 
+from canary.bounded import put_bounded
 from canary.events import CanaryName, ClockWrong, Discovered, sender_of
 
 WRONG_S = 0.5
@@ -117,9 +118,8 @@ class ClockCheck:
         latency_s = found.at - found.due_at - found.step_s - report.lag_s
         early_s = dict(report.early).get(self._machine, 0.0)
         is_synchronised = report.error_s is not None and report.error_s < WRONG_S
-        self._agents[report.machine] = _Agent(found.at, region, latency_s, early_s, is_synchronised)
-        if len(self._agents) > AGENTS_MAX:
-            del self._agents[next(iter(self._agents))]
+        agent = _Agent(found.at, region, latency_s, early_s, is_synchronised)
+        put_bounded(self._agents, report.machine, agent, AGENTS_MAX)
 
     def early(self, now: float) -> tuple[tuple[str, float], ...]:
         """Return the machines whose heartbeats arrive here before they were sent, and how much earlier."""

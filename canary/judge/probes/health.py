@@ -10,6 +10,7 @@ from math import inf
 from canary.config import Config
 from canary.events import Aspect, Attached, Canary, CanaryName, Detached, Kind, Live, Outcome, Trial, Tried
 from canary.functions import Trait
+from canary.judge.ledger.calls import CALL_RULES
 
 EXPLAINS_ONLY = {
     Kind.UNCONNECTABLE: Trait.NEEDS_NEW_SESSION,
@@ -19,8 +20,6 @@ EXPLAINS_ONLY = {
 
 BY_PLACE = frozenset({Kind.UNDELIVERED, Kind.REJECTED, Kind.UNACKED, Kind.DETACHED})
 """The kinds that explain only the probes at the nodes where heartbeats fail. Any other kind explains those of the whole shard."""
-
-KINDS_OF_CALLS = {Aspect.CONNECT: Kind.UNCONNECTABLE, Aspect.READ: Kind.UNREADABLE}
 
 SUSPICION_PERIODS = 4
 """A failure of text that would fail several probes in a row pages within so many periods of the heartbeats."""
@@ -101,7 +100,7 @@ class TextHealth:
         """Record a renewal or a lookup. Its alarm may come later than that of the probes that fail with it."""
         if not call.error or call.excused or call.remedy:
             return
-        kind = KINDS_OF_CALLS[call.aspect]
+        kind = CALL_RULES[call.aspect].kind
         first_at, last_at = self._failed_calls.get(kind, (-inf, -inf))
         self._failed_calls[kind] = first_at if call.at < last_at + CALLS_PAGE_S else call.at, call.at
 

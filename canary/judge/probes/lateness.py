@@ -1,8 +1,8 @@
 """Decides whether the results that a function has missed are late or missing, and how late."""
 
-from collections import OrderedDict
 from statistics import median
 
+from canary.bounded import put_bounded
 from canary.events import Finding, HeartbeatId, Live, Outcome, Route, Settled, Verdict
 
 KEPT = 200
@@ -16,15 +16,13 @@ class Lateness:
     """The latest results that have missed their deadline."""
 
     def __init__(self) -> None:
-        self._missed: OrderedDict[tuple[HeartbeatId, Route], tuple[float, float | None]] = OrderedDict()
+        self._missed: dict[tuple[HeartbeatId, Route], tuple[float, float | None]] = {}
         """When each was due, and the time that it took if it has arrived."""
 
     def observe(self, finding: Finding) -> None:
         match finding:
             case Outcome(probe, route, Live.MISSED):
-                self._missed[probe, route] = finding.due_at, None
-                if len(self._missed) > KEPT:
-                    self._missed.popitem(last=False)
+                put_bounded(self._missed, (probe, route), (finding.due_at, None), KEPT)
             case Settled(probe, route, Verdict.LATE) if (probe, route) in self._missed:
                 due_at, _ = self._missed[probe, route]
                 self._missed[probe, route] = due_at, finding.latency_s

@@ -178,14 +178,9 @@ class Pace:
     def _next_at(self, prober: _Prober) -> float:
         if not (prober.quick_left or self._is_raised):
             return inf
-        if prober.refusals and (self._has_incident or prober.refusals >= REFUSALS_MAX):
-            return self._after_new_build_at(prober)
-        if (
-            self._is_failing
-            and self._has_incident
-            and not self._is_rare
-            and prober.sent_at > self._located_at
-        ):
+        is_refused = prober.refusals and (self._has_incident or prober.refusals >= REFUSALS_MAX)
+        is_located = self._is_failing and self._has_incident and prober.sent_at > self._located_at
+        if is_refused or (is_located and not self._is_rare):
             return self._after_new_build_at(prober)
         if prober.sent_at == -inf:
             return -inf

@@ -100,10 +100,8 @@ class OpenProbe:
     def slow_s(self, user: CanaryName) -> float | None:
         """Return the time of the slowest call on which the result for a user has waited. None if no call was slow."""
         callers = (user, self.sender.canary)
-        return max(
-            (step.at - step.began_at for step in self.steps if step.is_slow and step.canary in callers),
-            default=None,
-        )
+        slow = [step for step in self.steps if step.is_slow and step.canary in callers]
+        return max((step.at - step.began_at for step in slow), default=None)
 
     def observations(self) -> tuple[Observation, ...]:
         """Return the result for each user of a complete probe, the members first. Only an outsider can still lack one."""

@@ -12,10 +12,9 @@ from canary.judge.spotcheck.matrix import (
     place_of,
     silent_nodes,
 )
-from canary.judge.spotcheck.result import CALL_KINDS, UNJUDGED, Health, SpotCheckResult
+from canary.judge.spotcheck.result import UNJUDGED, Health, SpotCheckResult
 
 __all__ = [
-    "CALL_KINDS",
     "UNJUDGED",
     "Health",
     "MatrixPlace",

@@ -1,5 +1,6 @@
 """Decides the result of each function in a spot check: whether it works, on which nodes it fails, in which step and why. Pure."""
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from statistics import mode
 from typing import NamedTuple
@@ -76,12 +77,10 @@ def check_functions(groups: Sequence[ProbeGroup], probes: Iterable[Probed]) -> l
     """Return the result of each group, given the results of one round of its probes."""
     probes = list(probes)
     user_nodes = _nodes_of_users(groups, probes)
-    by_group: dict[tuple[str, str], list[Probed]] = {}
+    by_group = defaultdict[tuple[str, str], list[Probed]](list)
     for probed in probes:
-        by_group.setdefault((probed.shard, probed.function), []).append(probed)
-    return [
-        _check(group, by_group.get((group.shard, group.function.name), []), user_nodes) for group in groups
-    ]
+        by_group[probed.shard, probed.function].append(probed)
+    return [_check(group, by_group[group.shard, group.function.name], user_nodes) for group in groups]
 
 
 def _nodes_of_users(groups: Sequence[ProbeGroup], probes: Sequence[Probed]) -> dict[str, str]:

@@ -32,12 +32,9 @@ class SilentNode(Struct, frozen=True):
 
 def silent_nodes(canaries: Iterable[Canary], troubles: Container[CanaryName]) -> list[SilentNode]:
     """Return the configured nodes on which no canary has a session. `troubles` names the canaries without one."""
-    has_session: dict[SilentNode, bool] = {}
-    for canary in canaries:
-        if canary.node:
-            node = SilentNode(canary.shard, canary.node)
-            has_session[node] = has_session.get(node, False) or canary.name not in troubles
-    return [node for node in has_session if not has_session[node]]
+    nodes = {canary.name: SilentNode(canary.shard, canary.node) for canary in canaries if canary.node}
+    reached = {node for name, node in nodes.items() if name not in troubles}
+    return [node for node in dict.fromkeys(nodes.values()) if node not in reached]
 
 
 class MatrixPlace(NamedTuple):

@@ -10,7 +10,6 @@ from canary.events import (
     ACCEPTED,
     FAILED,
     UNKNOWN,
-    Aspect,
     Availability,
     CanaryName,
     Closed,
@@ -28,6 +27,7 @@ from canary.events import (
 from canary.judge.coverage import single_nodes
 from canary.judge.failures import Failure, failures, route_failures
 from canary.judge.incident.scope import FEW_CHANNELS
+from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.probe_results import FunctionState
 from canary.judge.spotcheck.functions import CheckedFunction
 from canary.judge.spotcheck.latency import LatencyLimit, MeasuredLatency, measure_latencies
@@ -47,9 +47,6 @@ UNJUDGED = frozenset({Verdict.UNACKED, Verdict.DETACHED, Verdict.VOID})
 
 ARRIVED = frozenset({Verdict.DELIVERED, Verdict.LATE})
 """Verdicts on heartbeats that arrived, so that their latency is known."""
-
-CALL_KINDS = {Aspect.CONNECT: Kind.UNCONNECTABLE, Aspect.READ: Kind.UNREADABLE}
-"""The kind of failure of a `Tried`."""
 
 
 class Health(Enum):
@@ -130,7 +127,7 @@ class SpotCheckResult:
     def kinds(self) -> Counter[Kind]:
         """The number of failures of each kind. A session that a protocol violation ended counts as `detached`."""
         kinds = Counter(failure.kind for failure in self.failures)
-        calls = Counter(CALL_KINDS[call.aspect] for call in self.failed_calls)
+        calls = Counter(CALL_RULES[call.aspect].kind for call in self.failed_calls)
         return kinds + Counter({Kind.DETACHED: len(self.violations)}) + calls
 
     @property
@@ -291,10 +288,8 @@ class SpotCheckResult:
 
     def failed_send(self, shard: str) -> str:
         """Return the answer to the first heartbeat of a shard that was not accepted, or an empty text."""
-        for closed in self.closed:
-            if closed.heartbeat.shard == shard and closed.answer != ACCEPTED:
-                return closed.answer
-        return ""
+        answers = (closed.answer for closed in self.closed if closed.heartbeat.shard == shard)
+        return next((answer for answer in answers if answer != ACCEPTED), "")
 
     def is_all_repeated(self, shard: str) -> bool:
         """Return True if heartbeats arrived on this shard, and all of them more than once.

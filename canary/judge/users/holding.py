@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from canary.bounded import put_bounded
 from canary.events import Aspect, CanaryName, HeartbeatId, Live, Outcome, Route, SentAs, Trial
 from canary.judge.batches import Deliveries
 
@@ -49,9 +50,7 @@ class Signs:
             case Outcome(live=Live.ARRIVED):
                 self._note_arrivals(event.heartbeat, event.due_at, [event.route])
             case SentAs():
-                self._visitors[event.heartbeat] = event.user
-                if len(self._visitors) > SENT_KEPT:
-                    del self._visitors[next(iter(self._visitors))]
+                put_bounded(self._visitors, event.heartbeat, event.user, SENT_KEPT)
 
     def _note_arrivals(self, heartbeat: HeartbeatId, due_at: float, routes: Iterable[Route]) -> None:
         self._visitors.pop(heartbeat, None)
@@ -74,27 +73,20 @@ class Signs:
             yield Sign(route.sender, is_of_sending=failure.aspect is Aspect.SEND)
 
 
-class HeldFailures:
+class HeldFailures(dict[CanaryName, dict[object, Failure]]):
     """The failures of one shard that wait, by the account that may explain them."""
-
-    def __init__(self) -> None:
-        self._held: dict[CanaryName, dict[object, Failure]] = {}
-
-    @property
-    def users(self) -> list[CanaryName]:
-        return list(self._held)
 
     def add(self, user: CanaryName, failure: Failure) -> None:
         key = (failure.heartbeat, failure.route) if isinstance(failure, Outcome) else failure
-        self._held.setdefault(user, {})[key] = failure
+        self.setdefault(user, {})[key] = failure
 
     def discard(self, outcome: Outcome) -> None:
         """Drop the earlier state of this delivery, which must not follow the new one."""
-        for failures in self._held.values():
+        for failures in self.values():
             failures.pop((outcome.heartbeat, outcome.route), None)
 
     def take(self, user: CanaryName) -> list[Failure]:
-        return list(self._held.pop(user, {}).values())
+        return list(self.pop(user, {}).values())
 
 
 def excused(failure: Failure) -> list[Outcome]:

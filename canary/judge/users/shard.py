@@ -173,7 +173,7 @@ class ShardUsers:
             seat.is_holding &= seat.user in self._suspects and now < seat.suspected_at + hold_s
         waiting = {seat.user for seat in self._seats.values() if seat.is_holding}
         seated, released = self._seated(), list[Failure]()
-        for user in self._held.users:
+        for user in list(self._held):
             if self._failed.is_failing(user):
                 released += [excuse for failure in self._held.take(user) for excuse in excused(failure)]
             elif user not in waiting and (user in seated or not self._is_checked(user)):

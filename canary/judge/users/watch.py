@@ -101,9 +101,9 @@ class UserWatch:
         released = list[Finding | Batch]()
         for shard, held in self._held.items():
             failures = self._shards[shard].call(ShardUsers.release, now)
-            released += (
-                [one for user in held.users for one in held.take(user)] if failures is None else failures
-            )
+            if failures is None:
+                failures = [one for user in list(held) for one in held.take(user)]
+            released += failures
         return released
 
     def advance(self, now: float) -> list[Finding]:

@@ -28,11 +28,14 @@ class KindWording:
     """What users notice, or what becomes of the messages, if that needs no lookup."""
     counted: str = ""
     """What happens to the share of deliveries that failed. Empty if this kind lets deliveries arrive in time."""
-    share_is_symptom: bool = False
-    """True if the share of failed deliveries describes the failure by itself, so that a headline needs no other symptom."""
     caution: str = ""
     """A sentence that follows the next step."""
     is_about_clients: bool = False
+
+    @property
+    def share_is_symptom(self) -> bool:
+        """True if the share of failed deliveries describes the failure by itself, so that a headline needs no other symptom."""
+        return self.counted == self.suffers
 
     @property
     def noun(self) -> str:
@@ -40,17 +43,11 @@ class KindWording:
 
 
 WORDINGS = {
-    Kind.UNDELIVERED: KindWording(
-        suffers=DO_NOT_ARRIVE,
-        everywhere=SHARED_STEP,
-        counted=DO_NOT_ARRIVE,
-        share_is_symptom=True,
-    ),
+    Kind.UNDELIVERED: KindWording(suffers=DO_NOT_ARRIVE, everywhere=SHARED_STEP, counted=DO_NOT_ARRIVE),
     Kind.LATE: KindWording(
         suffers="[arrive|arrived] late",
         everywhere="check the load on the nodes, and on the services that they use",
         counted="[arrive|arrived] late",
-        share_is_symptom=True,
     ),
     Kind.LOST: KindWording(
         suffers="[are|were] accepted and then lost",

@@ -19,9 +19,9 @@ from canary.events import (
     Topology,
     trace_url,
 )
+from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.probe_results import FunctionState
 from canary.judge.spotcheck import (
-    CALL_KINDS,
     Health,
     SpotCheckResult,
 )
@@ -203,7 +203,7 @@ def _diagnose_unjudged(result: SpotCheckResult, follow_up: FollowUp) -> Diagnosi
 
 def _diagnose_calls(result: SpotCheckResult, follow_up: FollowUp) -> Diagnosis:
     call = result.failed_calls[0]
-    kind = CALL_KINDS[call.aspect]
+    kind = CALL_RULES[call.aspect].kind
     what = f"read {ORACLE_TEXTS[call.oracle]}" if call.oracle else "open a new session"
     where = f" at {follow_up.addresses[call.canary]}" if call.canary in follow_up.addresses else ""
     return Diagnosis(

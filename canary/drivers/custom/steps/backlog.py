@@ -6,9 +6,9 @@ received it by then. Only for other heartbeats does the time in their tag decide
 
 from collections.abc import Callable
 from math import inf
-from typing import Any
 
 from canary import wire
+from canary.bounded import put_bounded
 from canary.drivers import Receipt
 from canary.events import HeartbeatId
 
@@ -37,7 +37,7 @@ class KnownHeartbeats:
 
     def add(self, heartbeat: HeartbeatId) -> None:
         self.count += 1
-        _remember(self.numbers, heartbeat, self.count)
+        put_bounded(self.numbers, heartbeat, self.count, KNOWN_MAX)
 
 
 class Backlog:
@@ -76,13 +76,7 @@ class Backlog:
             margin_s = known.lags_s[run] + JITTER_S if run in known.lags_s else 0.0
             if open_s < JOINING_S and origin.due_wall + margin_s < self._opened_wall:
                 return True
-            _remember(known.lags_s, run, lag_s)
+            put_bounded(known.lags_s, run, lag_s, KNOWN_MAX)
         known.add(receipt.heartbeat)
         known.passed_at = receipt.at
         return False
-
-
-def _remember(table: dict[Any, Any], key: str, value: float) -> None:
-    table[key] = value
-    if len(table) > KNOWN_MAX:
-        del table[next(iter(table))]

@@ -4,6 +4,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from canary.bounded import put_bounded
 from canary.drivers.custom.steps.backlog import KnownHeartbeats
 from canary.drivers.tags import tagged_strings
 from canary.drivers.text import clean_text
@@ -32,9 +33,7 @@ class MessageIds:
 
     def add_sent(self, message_id: str, heartbeat: HeartbeatId, sent_at: float) -> None:
         """Record the id of a heartbeat, and deliver what has arrived with that id since it was sent."""
-        self._heartbeats[message_id] = heartbeat
-        if len(self._heartbeats) > IDS_MAX:
-            del self._heartbeats[next(iter(self._heartbeats))]
+        put_bounded(self._heartbeats, message_id, heartbeat, IDS_MAX)
         for arrived in self._arrived:
             if arrived.at < sent_at:
                 break

@@ -11,6 +11,7 @@ from secrets import token_hex
 import trio
 from msgspec import Struct
 
+from canary.bounded import put_bounded
 from canary.events import EventHandlers, Incident, IncidentChanged, MaintenanceChanged
 from canary.events.acknowledgements import Acknowledgement
 from canary.journal import Follower, JournalUnwritable
@@ -143,9 +144,7 @@ class FleetLink:
 
     def note_ended(self, incident: Incident) -> None:
         """List a resolved incident of this agent in the status."""
-        self._ended[incident.id] = abridged(incident)
-        if len(self._ended) > ENDED_MAX:
-            del self._ended[next(iter(self._ended))]
+        put_bounded(self._ended, incident.id, abridged(incident), ENDED_MAX)
 
     def same_cause(self, incident: Incident | None) -> SameCause:
         """Return the peers' records, open or resolved, that have the same cause as an incident of this agent.
