@@ -1,15 +1,19 @@
 """Opens journals for tests, and imitates a killed agent and a full disk."""
 
 import resource
+import shutil
 import sqlite3
 import subprocess
 import sys
 from contextlib import closing, contextmanager
 from pathlib import Path
 
+import trio
+
 from canary.journal import open_journal
 from canary.journal.file import FileIntervals
 from tests.outputs.records import WALL_OFFSET_S
+from tests.proving import HANG_S
 
 KEPT = (86_400.0, 10**9)
 """Limits of a journal in most tests: its age in seconds and its size in bytes."""
@@ -37,12 +41,37 @@ def written(path, *events):
         journal.append(events)
 
 
+def execute(path, script):
+    """Run SQL statements on a file, as another program would."""
+    with closing(sqlite3.connect(path)) as database:
+        database.executescript(script)
+
+
+def selected(path, query):
+    """Return the rows of an SQL query on a file."""
+    with closing(sqlite3.connect(path)) as database:
+        return database.execute(query).fetchall()
+
+
+def write_released(path, number):
+    """Create the journal of this format that a released version wrote. Its SQL must never change."""
+    execute(path, (REPOSITORY / f"tests/released/format-{number}.sql").read_text())
+
+
 def without_sums(path):
     """Turn a journal into one of format 6."""
-    with closing(sqlite3.connect(path)) as database:
-        database.executescript(
-            "DROP TABLE sums; DROP TABLE probes; DROP TABLE probe_sums; DELETE FROM meta WHERE name = 'sums'; PRAGMA user_version = 6"
-        )
+    execute(
+        path,
+        "DROP TABLE sums; DROP TABLE probes; DROP TABLE probe_sums; DELETE FROM meta WHERE name = 'sums'; PRAGMA user_version = 6",
+    )
+
+
+def killed(path, copy):
+    """Copy an open journal as kill -9 would leave it, and return the path of the copy."""
+    for ending in ("", "-wal", ".sent"):
+        if Path(f"{path}{ending}").is_file():
+            shutil.copyfile(f"{path}{ending}", f"{copy}{ending}")
+    return copy
 
 
 @contextmanager
@@ -79,6 +108,13 @@ def limited(kind, limit):
         yield
     finally:
         resource.setrlimit(kind, (soft, hard))
+
+
+async def until(condition):
+    """Wait until `condition()` is true. Neither a file nor the thread that writes it gives a signal."""
+    with trio.fail_after(HANG_S):
+        while not condition():  # noqa: ASYNC110
+            await trio.sleep(0.01)
 
 
 def unexpected(text):

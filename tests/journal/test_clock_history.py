@@ -1,8 +1,6 @@
 """A wrong clock neither deletes nor hides records, and a journal is still pruned."""
 
-import shutil
-import sqlite3
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 
 import pytest
 from msgspec.structs import replace
@@ -15,9 +13,8 @@ from canary.journal.maintenance import STORED, store_window
 from canary.journal.sums import DAY, EXACT, HOUR, MINUTE
 from canary.journal.sums.probes import probe_sums_between
 from canary.journal.sums.reading import last_due_wall, sums_between
-from canary.journal.writer import PRUNED_AT_ONCE
 from canary.judge.availability import DeliveryPlan, Member
-from tests.journal.journals import full_disk, opened
+from tests.journal.journals import full_disk, killed, opened, selected
 from tests.outputs.probes import all_nodes
 from tests.outputs.records import (
     FAR,
@@ -124,10 +121,10 @@ def test_a_jump_is_noticed_although_the_disk_refuses_at_the_start(path):
 
 
 @JUMPS
-def test_records_of_a_wrong_clock_grow_old_like_others_and_block_none(path, jump_s):
+def test_records_of_a_wrong_clock_grow_old_like_others_and_block_none(path, jump_s, batch_rows):
     run(path, 0)
     with running(path, jump_s) as journal:
-        journal.append([Stalled(float(jump_s), 0.1)] * (PRUNED_AT_ONCE + 1))
+        journal.append([Stalled(float(jump_s), 0.1)] * (batch_rows + 1))
         journal.append(records(jump_s))
     run(path, DAY, 29 * DAY, 32 * DAY)
     assert left_of(path, 0) == left_of(path, jump_s) == left_of(path, DAY) == LASTING
@@ -173,13 +170,11 @@ def test_after_a_wrong_clock_each_delivery_counts_once_also_if_the_agent_is_kill
     with running(path, jump_s) as journal:
         journal.append([*beats(jump_s, 30), Skipped(SENDER, 1, jump_s + 30, jump_s + 30, NO_SESSION)])
         journal.prune(0.0, bytes_max)
-    killed = tmp_path / "killed"
     with running(path, 600) as journal:
         for begin_at in range(600, 750, 10):
             journal.append(beats(begin_at, 2))
-        for ending in ("", "-wal"):
-            shutil.copyfile(f"{path}{ending}", f"{killed}{ending}")
-    for file in (path, killed):
+        copy = killed(path, tmp_path / "killed")
+    for file in (path, copy):
         for _ in ("at once", "after the next start"):
             assert [deliveries(file, -HOUR, HOUR, width_s) for width_s in (HOUR, MINUTE, EXACT)] == [100] * 3
             assert deliveries(file, -9 * YEAR, 9 * YEAR) == 160
@@ -203,15 +198,15 @@ def test_the_size_limit_deletes_rows_with_a_wrong_year_before_later_right_ones(p
         assert journal.dropped() == {"heartbeats": 300}
 
 
-def test_rows_that_another_agent_has_dated_ahead_block_no_pruning(path):
+def test_rows_that_another_agent_has_dated_ahead_block_no_pruning(path, batch_rows):
     ahead = [
         replace(result, heartbeat=replace(result.heartbeat, due_wall=WALL_OFFSET_S + YEAR))
-        for result in beats(0, PRUNED_AT_ONCE)
+        for result in beats(0, batch_rows)
     ]
     with running(path, 0) as journal:
         journal.append([*ahead, *beats(2000, 1), *beats(31 * DAY, 1)])
         journal.prune(WALL_OFFSET_S + DAY, PLENTY)
-        assert journal.dropped() == {"heartbeats": PRUNED_AT_ONCE + 1}
+        assert journal.dropped() == {"heartbeats": batch_rows + 1}
 
 
 def test_a_command_with_a_wrong_year_deletes_no_maintenance_window(path):
@@ -239,5 +234,4 @@ def test_the_years_of_a_jump_are_not_counted_step_by_step(path):
         journal.append([Attached(NEAR, 0.0, "n1", "b1", "c1"), *beats(0, 5)])
     with running(path, 2 * YEAR) as journal:
         journal.append(beats(2 * YEAR, 5))
-    with closing(sqlite3.connect(path)) as database:
-        assert database.execute("SELECT count(*) FROM sums").fetchone()[0] < 10
+    assert len(selected(path, "SELECT * FROM sums")) < 10

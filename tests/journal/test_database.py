@@ -7,7 +7,7 @@ import sqlite3
 import pytest
 
 from canary.journal import JournalDamaged, JournalUnwritable, database, follow
-from tests.journal.journals import damage, opened, written
+from tests.journal.journals import damage, execute, opened, selected, written
 from tests.journal.permissions import read_only
 from tests.outputs.records import closed, heartbeat, incident, incident_changed
 
@@ -69,19 +69,14 @@ def test_a_damaged_page_is_a_journal_error_and_is_noted_for_the_agent(path):
     assert str(damaged.value) == (
         f"the journal {path} is damaged ({reason}); `canary run` saves what can be read of it into a new file"
     )
-    noted = sqlite3.connect(path)
-    assert noted.execute("SELECT value FROM meta WHERE name = 'damaged'").fetchone() == (reason,)
-    noted.close()
+    assert selected(path, "SELECT value FROM meta WHERE name = 'damaged'") == [(reason,)]
 
 
 def test_a_row_that_cannot_be_decoded_is_a_journal_error(path):
     written(path, closed(heartbeat()), incident_changed())
-    changed = sqlite3.connect(path)
-    with changed:
-        changed.execute("UPDATE heartbeats SET body = zeroblob(300)")
-        changed.execute("UPDATE transitions SET event = 'nonsense'")
-        changed.execute("UPDATE meta SET value = CAST(x'ff' AS TEXT) WHERE name = 'fleet'")
-    changed.close()
+    execute(path, "UPDATE heartbeats SET body = zeroblob(300)")
+    execute(path, "UPDATE transitions SET event = 'nonsense'")
+    execute(path, "UPDATE meta SET value = CAST(x'ff' AS TEXT) WHERE name = 'fleet'")
     with follow(path) as follower:
         for read in (follower.last, lambda: list(follower.transitions_before(9e9)), lambda: follower.fleet):
             with pytest.raises(JournalDamaged, match=r"cannot be decoded|Could not decode"):

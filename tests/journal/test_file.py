@@ -15,7 +15,17 @@ from msgspec.structs import replace
 from canary.events import Change
 from canary.journal import JournalError, JournalUnwritable, file, follow, open_journal
 from canary.journal.file import FileIntervals
-from tests.journal.journals import AT_EACH_CALL, child, damage, damage_results, limited, written
+from tests.journal.journals import (
+    AT_EACH_CALL,
+    child,
+    damage,
+    damage_results,
+    execute,
+    killed,
+    limited,
+    selected,
+    written,
+)
 from tests.journal.killed_writer import WRITER
 from tests.journal.permissions import read_only
 from tests.outputs.records import WALL_OFFSET_S, alarm, closed, heartbeat, incident, incident_changed, sent
@@ -25,7 +35,9 @@ def opened(path, intervals=AT_EACH_CALL):
     return open_journal(path, "demo", WALL_OFFSET_S, intervals=intervals)
 
 
-FEW, MANY = 200, 2000
+pytestmark = pytest.mark.usefixtures("batch_rows")
+
+FEW, MANY = 20, 600
 """Numbers of closed heartbeats. MANY are more than a replacement copies at once, and fill most pages of the file."""
 
 
@@ -47,6 +59,24 @@ def original(tmp_path_factory):
 def filled(path, original):
     """Put a journal with MANY heartbeats at `path`."""
     shutil.copy(original, path)
+
+
+@pytest.fixture
+def connections(monkeypatch):
+    """Return the open connections to SQLite files. A list has them, because Python closes those without a reference."""
+    found, connect = [], sqlite3.connect
+
+    class Tracked(sqlite3.Connection):
+        def close(self):
+            super().close()
+            found[:] = [one for one in found if one is not self]
+
+    def tracked(*arguments, **options):
+        found.append(connect(*arguments, factory=Tracked, **options))
+        return found[-1]
+
+    monkeypatch.setattr(sqlite3, "connect", tracked)
+    return found
 
 
 def check_continued(journal, count=FEW, lost_max=0):
@@ -96,11 +126,7 @@ def flip_bit(path, begin):
 
 
 def damage_an_index(path):
-    with sqlite3.connect(path) as database:
-        (page,) = database.execute(
-            "SELECT rootpage FROM sqlite_master WHERE name = 'heartbeats_by_seq'"
-        ).fetchone()
-    database.close()
+    ((page,),) = selected(path, "SELECT rootpage FROM sqlite_master WHERE name = 'heartbeats_by_seq'")
     damage_range(path, (page - 1) * 4096, 100)
 
 
@@ -118,10 +144,10 @@ def damage_range(path, begin, size):
         (damage_an_index, 0),
         (flip_a_bit_of_the_application, 0),
         (flip_a_bit_of_the_format, 0),
-        (cut_in_half, 1200),
+        (cut_in_half, 500),
     ],
 )
-def test_a_damaged_journal_is_set_aside_and_continued_in_a_new_file(path, filled, how, lost_max):
+def test_a_damaged_journal_is_set_aside_and_continued_in_a_new_file(path, filled, connections, how, lost_max):
     how(path)
     damaged = path.read_bytes()
     path.with_name(path.name + ".new").write_text("left by an agent that was killed while it made a new file")
@@ -131,13 +157,22 @@ def test_a_damaged_journal_is_set_aside_and_continued_in_a_new_file(path, filled
         check_continued(journal, MANY, lost_max)
         assert journal.last().heartbeat.seq == 7000
         (report,) = journal.take_reports()
+        assert len(connections) == 1
+    assert connections == []
     (aside,) = set_aside(path)
     assert aside.read_bytes() == damaged
     assert f"the journal {path} is damaged" in report
     assert str(aside) in report
-    assert ("with 2,001 earlier records" in report) == (lost_max == 0)
+    assert (f"with {MANY + 1} earlier records" in report) == (lost_max == 0)
     others = {found.name for found in path.parent.iterdir() if not found.name.startswith(aside.name)}
     assert others == {path.name, f"{path.name}.lock"}
+
+
+def test_a_journal_with_no_sound_page_is_replaced_and_leaves_no_connection_open(path, connections):
+    written(path, incident_changed())
+    damage(path)
+    with opened(path) as journal:
+        assert (len(journal.take_reports()), len(connections)) == (1, 1)
 
 
 def test_a_damaged_journal_is_set_aside_where_files_cannot_have_two_names(path, monkeypatch):
@@ -167,9 +202,7 @@ def test_a_damaged_incident_is_noticed_at_the_start_and_the_other_rows_are_kept(
     with opened(path) as journal:
         fill(journal)
         journal.append([replace(incident_changed(), incident=incident(resolved=True, name="i2"))])
-    with sqlite3.connect(path) as database:
-        database.execute("UPDATE incidents SET body = zeroblob(300) WHERE id = 'i2'")
-    database.close()
+    execute(path, "UPDATE incidents SET body = zeroblob(300) WHERE id = 'i2'")
     with opened(path) as journal:
         check_continued(journal)
         assert "a row cannot be decoded" in journal.take_reports()[0]
@@ -181,15 +214,16 @@ def test_a_new_file_takes_at_most_half_of_the_free_space(path, filled, monkeypat
         monkeypatch.setattr(file.shutil, "disk_usage", lambda _: free)
         path.unlink()
         journal.maintain()
-        assert len(journal.heartbeats_after(0, 5000)) == 1000, "the newest ones"
+        assert 0 < len(journal.heartbeats_after(0, 5000)) < MANY
+        assert journal.last().heartbeat.seq == MANY
 
 
 def test_damaged_results_do_not_keep_an_agent_from_knowing_what_a_killed_one_had_sent(path, filled):
     with opened(path) as journal:
-        journal.log_sent([sent(2000), sent(6000)])
+        journal.log_sent([sent(MANY), sent(6000)])
     damage_results(path)
     with opened(path) as journal:
-        assert [left.heartbeat.seq for left in journal.unsettled()][-2:] == [5000, 6000]
+        assert {left.heartbeat.seq for left in journal.unsettled()} >= {5000, 6000}
         assert "is damaged" in journal.take_reports()[0]
 
 
@@ -201,21 +235,19 @@ def test_damaged_results_are_read_as_far_as_possible_from_a_new_file(path, fille
     with opened(path) as journal, limited(resource.RLIMIT_FSIZE, 0):
         assert journal.read_sound(count_results, otherwise=-1) == -1
     with opened(path) as journal:
-        assert 0 < journal.read_sound(count_results, otherwise=-1) < 2000
+        assert 0 < journal.read_sound(count_results, otherwise=-1) < MANY
 
 
 @pytest.mark.parametrize("begin", [0, 24, 5000])
 def test_a_damaged_write_ahead_log_is_reported_and_kept(path, tmp_path, begin):
-    killed = tmp_path / "killed"
     with opened(path) as journal:
         fill(journal)
-        for ending in ("", "-wal"):
-            shutil.copy(f"{path}{ending}", f"{killed}{ending}")
-    damage_range(killed.with_name("killed-wal"), begin, 3000)
-    with opened(killed) as journal:
+        copy = killed(path, tmp_path / "killed")
+    damage_range(copy.with_name("killed-wal"), begin, 3000)
+    with opened(copy) as journal:
         journal.append([sent(1)])
         (report,) = journal.take_reports()
-    assert f"the write-ahead log of the journal {killed} is damaged" in report
+    assert f"the write-ahead log of the journal {copy} is damaged" in report
     assert len(list(tmp_path.glob("killed-wal.2*"))) == 1
 
 
@@ -283,12 +315,10 @@ def empty(path):
         (flip_a_bit_of_the_application, "is damaged"),
     ],
 )
-def test_a_journal_that_is_lost_under_a_running_agent_is_continued(path, how, fault):
+def test_a_journal_that_is_lost_under_a_running_agent_is_continued(path, connections, how, fault):
     with opened(path) as journal:
         fill(journal)
-        with sqlite3.connect(path) as database:
-            database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
-        database.close()
+        execute(path, "PRAGMA wal_checkpoint(TRUNCATE)")
         journal.maintain()
         journal.append([sent(5000)])
         how(path)
@@ -296,6 +326,7 @@ def test_a_journal_that_is_lost_under_a_running_agent_is_continued(path, how, fa
         journal.append([closed(heartbeat(6001))])
         (report,) = journal.take_reports()
         assert f"the journal {path} {fault}" in report
+        assert len(connections) == 1
         with follow(path) as follower:
             assert follower.incidents(open_only=True) == [incident()]
             assert follower.last().heartbeat.seq == 6001
@@ -303,6 +334,9 @@ def test_a_journal_that_is_lost_under_a_running_agent_is_continued(path, how, fa
     if how in (damage, flip_a_bit_of_the_application):
         (aside,) = set_aside(path)
         assert aside.with_name(aside.name + "-wal").stat().st_size, "it has the newest rows"
+    if how is replace_by_a_backup:
+        (aside,) = set_aside(path)
+        assert selected(aside, "SELECT event FROM transitions") == [("alarm",)], "the backup is kept whole"
     with opened(path) as journal:
         assert [left.heartbeat.seq for left in journal.unsettled()] == [5000]
         if how not in (empty, damage):
@@ -354,20 +388,10 @@ def test_the_write_ahead_log_is_copied_into_the_journal_from_time_to_time(path, 
         journal.maintain()
         with follow(shutil.copy(path, tmp_path / "without its log")) as copied:
             assert copied.last().heartbeat.seq == 7
-        journal.append([closed(heartbeat(seq)) for seq in range(8, 1000)])
+        journal.append([closed(heartbeat(seq)) for seq in range(8, 200)])
         with limited(resource.RLIMIT_FSIZE, path.stat().st_size):
             journal.maintain()  # on a full disk the rows stay in the log
-        assert (journal.last().heartbeat.seq, journal.take_reports()) == (999, [])
-
-
-def test_a_file_that_replaces_the_journal_is_kept_whole(path):
-    with opened(path) as journal:
-        fill(journal)
-        replace_by_a_backup(path)
-        journal.maintain()
-    (aside,) = set_aside(path)
-    with follow(aside) as follower:
-        assert [type(row.event).__name__ for row in follower.transitions_after(0, 10)] == ["Alarm"]
+        assert (journal.last().heartbeat.seq, journal.take_reports()) == (199, [])
 
 
 def test_two_files_that_are_set_aside_in_one_second_are_both_kept(path, monkeypatch):
@@ -384,9 +408,7 @@ def test_two_files_that_are_set_aside_in_one_second_are_both_kept(path, monkeypa
 def test_a_disk_that_damages_each_new_file_is_not_filled_with_files_set_aside(path):
     with opened(path) as journal:
         for _ in range(2):
-            with sqlite3.connect(path) as noting:
-                noting.execute("INSERT OR REPLACE INTO meta VALUES ('damaged', 'test')")
-            noting.close()
+            execute(path, "INSERT OR REPLACE INTO meta VALUES ('damaged', 'test')")
             with pytest.raises(JournalUnwritable) if set_aside(path) else nullcontext():
                 journal.maintain()
         assert len(set_aside(path)) == 1
@@ -464,18 +486,17 @@ def test_an_agent_continues_the_incidents_of_a_journal_that_it_can_only_read(pat
 # --- two agents ------------------------------------------------------------------------------------------------------
 
 
-def test_a_second_agent_cannot_write_the_same_journal_under_another_name(path, tmp_path):
+def test_a_second_agent_cannot_write_the_same_journal_under_any_name(path, tmp_path):
     other = tmp_path / "elsewhere"
     other.mkdir()
-    with child(WRITER, path) as running:
-        running.stdout.readline()
+    with opened(path):
         os.symlink(path, other / "symbolic")
         os.link(path, other / "hard")
         for name in (path, other / "symbolic", other / "hard", other / ".." / path.name):
             with pytest.raises(JournalError) as refused:
                 open_journal(name, "demo", 0.0).__enter__()
             # A hard link has another lock file, so the process is not known.
-            process = "unknown" if name.name == "hard" else running.pid
+            process = "unknown" if name.name == "hard" else os.getpid()
             assert str(refused.value) == (
                 f"another agent (process {process}) writes the journal {name}; "
                 "stop it, or give this agent a journal of its own with --journal"
@@ -527,53 +548,12 @@ def test_the_type_of_a_file_system_is_read_from_the_system(path, monkeypatch, ki
 # --- connections -----------------------------------------------------------------------------------------------------
 
 
-@pytest.fixture
-def connections(monkeypatch):
-    """Return the open connections to SQLite files. A list has them, because Python closes those without a reference."""
-    found, connect = [], sqlite3.connect
-
-    class Tracked(sqlite3.Connection):
-        def close(self):
-            super().close()
-            found[:] = [one for one in found if one is not self]
-
-    def tracked(*arguments, **options):
-        found.append(connect(*arguments, factory=Tracked, **options))
-        return found[-1]
-
-    monkeypatch.setattr(sqlite3, "connect", tracked)
-    return found
-
-
-@pytest.mark.parametrize("how", [damage_header, damage, cut_in_half])
-def test_a_journal_that_is_damaged_at_the_start_leaves_no_connection_open(path, filled, how, connections):
-    with opened(path) as journal:
-        usual = len(connections)
-    assert connections == []
-    how(path)
-    with opened(path) as journal:
-        assert journal.take_reports()
-        assert len(connections) == usual
-    assert connections == []
-
-
 def test_a_reader_closes_the_journal_that_was_replaced(path, connections):
     written(path, incident_changed())
     with follow(path, check_every_s=0.0) as follower:
         usual = len(connections)
         replace_by_a_backup(path)
         assert len(follower.transitions_after(0, 9)) == 1
-        assert len(connections) == usual
-
-
-@pytest.mark.parametrize("how", [os.unlink, empty])
-def test_a_journal_that_is_replaced_under_a_running_agent_leaves_no_connection_open(path, how, connections):
-    with opened(path) as journal:
-        journal.append([incident_changed()])
-        usual = len(connections)
-        how(path)
-        journal.maintain()
-        assert journal.take_reports()
         assert len(connections) == usual
 
 

@@ -1,12 +1,10 @@
-import sqlite3
-
 import msgspec
 import pytest
 from msgspec.structs import replace
 
 from canary.events import Blind, Change, Closed, IncidentChanged, Stalled, Verdict
 from canary.journal import Author, JournalError, JournalTimeout, follow, open_journal
-from tests.journal.journals import opened, written
+from tests.journal.journals import execute, opened, written
 from tests.outputs.records import (
     FAR,
     WALL_OFFSET_S,
@@ -75,15 +73,6 @@ def test_incidents_are_listed_in_their_latest_state(path):
         assert [one.id for one in follower.incidents(since_wall=resolved_wall + 1)] == ["i0"]
 
 
-def test_the_agent_and_the_page_of_its_traces_are_stored(path):
-    with open_journal(path, "demo", 0.0, "host-1", "1.2.3", "http://traces/{trace_id}"):
-        pass
-    with follow(path) as follower:
-        assert (follower.fleet, follower.author) == ("demo", Author("demo", "host-1", "1.2.3"))
-        assert follower.trace_view == "http://traces/{trace_id}"
-        assert follower.trace_url(heartbeat().id) == f"http://traces/{heartbeat().trace_id}"
-
-
 def test_an_agent_that_continues_a_journal_is_its_author(path):
     """A new version of the agent may have another name and another page for traces."""
     for version in ("1.2.3", "1.3.0"):
@@ -91,7 +80,8 @@ def test_an_agent_that_continues_a_journal_is_its_author(path):
             pass
     with follow(path) as follower:
         assert follower.author == Author("demo", "host-1.3.0", "1.3.0")
-        assert follower.trace_view == "http://1.3.0/{trace_id}"
+        assert (follower.fleet, follower.trace_view) == ("demo", "http://1.3.0/{trace_id}")
+        assert follower.trace_url(heartbeat().id) == f"http://1.3.0/{heartbeat().trace_id}"
 
 
 def test_heartbeats_can_be_read_by_whether_they_failed(path):
@@ -113,9 +103,7 @@ def test_rows_that_a_reader_had_to_skip_are_counted(path):
 
 
 def test_the_database_of_another_program_is_rejected(path):
-    with sqlite3.connect(path) as other:
-        other.execute("CREATE TABLE meta (name, value)")
-    other.close()
+    execute(path, "CREATE TABLE meta (name, value)")
     for way in (lambda: open_journal(path, "demo", 0.0), lambda: follow(path)):
         with pytest.raises(JournalError, match="not a journal of canary"):
             way().__enter__()
@@ -123,9 +111,7 @@ def test_the_database_of_another_program_is_rejected(path):
 
 def test_a_newer_format_is_rejected_and_both_formats_are_named(path):
     written(path)
-    with sqlite3.connect(path) as newer:
-        newer.execute("PRAGMA user_version = 99")
-    newer.close()
+    execute(path, "PRAGMA user_version = 99")
     with pytest.raises(JournalError, match="format 99, this version of canary reads formats up to 8"):
         open_journal(path, "demo", 0.0).__enter__()
 

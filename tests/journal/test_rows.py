@@ -1,7 +1,5 @@
 """The format of the journal: events are read back as they were written, also from files of earlier versions."""
 
-import sqlite3
-
 import pytest
 from msgspec.structs import replace
 
@@ -22,7 +20,7 @@ from canary.events import (
     Verdict,
 )
 from canary.journal import follow
-from tests.journal.journals import REPOSITORY, opened, written
+from tests.journal.journals import opened, selected, write_released, written
 from tests.outputs.records import (
     FAR,
     WALL_OFFSET_S,
@@ -36,8 +34,6 @@ from tests.outputs.records import (
     settled,
 )
 
-DUMPS = ["format-1.sql", "format-2.sql", "format-3.sql", "format-4.sql"]
-"""Journals that released versions wrote, as SQL. They must never change."""
 WINDOW = MaintenanceWindow("w1", 1e9, 2e9, ("us-east",), "new disks")
 
 
@@ -105,20 +101,18 @@ def test_a_row_is_small_even_with_all_names_filled_in(path):
         replace(settled(full.heartbeat, name), labels=full.settled[1].labels) for name in "abcdefghijkl"
     ]
     written(path, *plain, replace(full, settled=tuple(filled)))
-    with sqlite3.connect(path) as database:
-        sizes = [
-            size for (size,) in database.execute("SELECT length(body) FROM heartbeats ORDER BY position")
-        ]
-    database.close()
-    assert sizes[0] < 700
-    assert sizes[1] < 700
+    assert selected(path, "SELECT length(body) < 700 FROM heartbeats") == [(True,), (True,)]
 
 
-@pytest.mark.parametrize("dump", DUMPS)
-def test_a_journal_of_an_earlier_format_can_be_read_and_continued(path, dump):
-    old = sqlite3.connect(path)
-    old.executescript((REPOSITORY / "tests/released" / dump).read_text())
-    old.close()
+def layout(path):
+    """Return the tables and indexes of a journal, and the columns of each."""
+    names = selected(path, "SELECT name FROM sqlite_master WHERE name NOT LIKE 'sqlite_%'")
+    return {name: selected(path, f"SELECT * FROM pragma_table_xinfo('{name}')") for (name,) in names}
+
+
+@pytest.mark.parametrize("number", [1, 2, 3, 4])
+def test_a_journal_of_an_earlier_format_can_be_read_and_continued(path, tmp_path, number):
+    write_released(path, number)
     end = End("us-east", "us-east-1", "good-1")
     with follow(path) as follower:
         (row,) = follower.heartbeats_after(0, 10)
@@ -135,47 +129,13 @@ def test_a_journal_of_an_earlier_format_can_be_read_and_continued(path, dump):
         assert (messages[0].violation, messages[1].reason) == (False, "the agent stalled")
         assert (messages[2].tier, messages[2].kind) == (Tier.PAGE, Kind.UNDELIVERED)
         assert follower.incidents() == [incident()]
-    with opened(path) as journal:
-        assert [left.heartbeat for left in journal.unsettled()] == [heartbeat(7)]
-        journal.append([complete_record()])
-        assert len(journal.heartbeats_after(0, 10)) == 2
-    newer = sqlite3.connect(path)
-    assert newer.execute("PRAGMA user_version").fetchone() == (8,)
-    newer.close()
-
-
-def layout(path):
-    """Return the tables and indexes of a journal, and the columns of each."""
-    database = sqlite3.connect(path)
-    names = database.execute("SELECT name FROM sqlite_master WHERE name NOT LIKE 'sqlite_%'").fetchall()
-    found = {
-        name: database.execute("SELECT * FROM pragma_table_xinfo(?)", (name,)).fetchall()
-        for (name,) in sorted(names)
-    }
-    database.close()
-    return found
-
-
-@pytest.mark.parametrize("dump", DUMPS)
-def test_a_journal_of_an_earlier_format_gets_the_tables_and_indexes_of_a_new_one(path, tmp_path, dump):
-    """Without an index, a search for failures would read the whole file."""
-    old = sqlite3.connect(path)
-    old.executescript((REPOSITORY / "tests/released" / dump).read_text())
-    old.close()
-    written(path)
-    written(tmp_path / "new.journal")
-    assert layout(path) == layout(tmp_path / "new.journal")
-
-
-@pytest.mark.parametrize("dump", DUMPS)
-def test_a_cursor_of_an_earlier_format_still_counts_heartbeats(path, dump):
-    old = sqlite3.connect(path)
-    old.executescript((REPOSITORY / "tests/released" / dump).read_text())
-    old.close()
-    with follow(path) as follower:
         follower.advance_cursor("traces", 1)  # before an agent of this version has written the file
     with opened(path) as journal:
-        journal.append([closed(heartbeat(seq)) for seq in range(9)])
-        journal.append([Stalled(float(at), 0.5) for at in range(9)])
-        assert journal.cursor("traces") == 1
-        assert journal.waiting() == {"traces": 9}
+        assert [left.heartbeat for left in journal.unsettled()] == [heartbeat(7)]
+        journal.append([complete_record(), closed(heartbeat(9)), *[Stalled(1.0, 0.5)] * 2])
+        assert len(journal.heartbeats_after(0, 10)) == 3
+        assert (journal.cursor("traces"), journal.waiting()) == (1, {"traces": 1}), "it counts heartbeats"
+    assert selected(path, "PRAGMA user_version") == [(8,)]
+    # Without an index, a search for failures would read the whole file.
+    written(tmp_path / "new.journal")
+    assert layout(path) == layout(tmp_path / "new.journal")

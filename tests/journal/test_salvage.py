@@ -1,6 +1,5 @@
 """Which rows survive damage to the pages of a journal."""
 
-import sqlite3
 from contextlib import closing
 
 import pytest
@@ -8,7 +7,7 @@ from msgspec.structs import replace
 
 from canary.journal import salvage
 from canary.journal.database import connect, empty_journal
-from tests.journal.journals import PAGE_BYTES, REPOSITORY, damage, written
+from tests.journal.journals import PAGE_BYTES, damage, execute, selected, write_released, written
 from tests.outputs.records import closed, heartbeat, incident, incident_changed, sent
 
 
@@ -24,24 +23,22 @@ def positions(database):
     return [position for (position,) in database.execute("SELECT position FROM heartbeats ORDER BY position")]
 
 
-def test_only_the_rows_of_damaged_pages_are_lost(path):
-    written(path, *(closed(heartbeat(seq)) for seq in range(1, 1501)))
+def test_only_the_rows_of_damaged_pages_are_lost(path, batch_rows):
+    written(path, *(closed(heartbeat(seq)) for seq in range(1, 501)))
     pages = path.stat().st_size // PAGE_BYTES
     with path.open("r+b") as file:
-        for page in range(pages // 4, pages // 4 + 20):
+        for page in range(pages // 2, pages // 2 + 5):
             file.seek(page * PAGE_BYTES)
             file.write(b"\xa5" * 100)
     found = positions(copied(path)[0])
-    assert 1000 < len(found) < 1500
+    assert 400 < len(found) < 500
     assert found[0] == 1
-    assert found[-1] == 1500
+    assert found[-1] == 500
 
 
 def test_a_row_that_cannot_be_decoded_is_left_out_and_those_before_it_are_copied(path):
     written(path, *(closed(heartbeat(seq)) for seq in range(1, 10)))
-    with closing(sqlite3.connect(path)) as old:
-        old.execute("UPDATE heartbeats SET body = zeroblob(300) WHERE position = 5")
-        old.commit()
+    execute(path, "UPDATE heartbeats SET body = zeroblob(300) WHERE position = 5")
     assert positions(copied(path)[0]) == [1, 2, 3, 4, 6, 7, 8, 9]
 
 
@@ -50,8 +47,7 @@ def test_incidents_before_and_behind_a_damaged_page_are_copied(path):
         replace(incident_changed(), incident=incident(name=f"i{number}")) for number in range(1000, 1400)
     ]
     written(path, *changes)
-    with closing(connect(path, "mode=rw")) as old:
-        old.executescript("DELETE FROM transitions; VACUUM; PRAGMA wal_checkpoint(TRUNCATE)")
+    execute(path, "DELETE FROM transitions; VACUUM; PRAGMA wal_checkpoint(TRUNCATE)")
     # The page with the key of this row. Another one may have only the end of a long row, and an open incident is then repaired.
     page = path.read_bytes().index(b"i1200") // PAGE_BYTES
     with path.open("r+b") as file:
@@ -62,10 +58,10 @@ def test_incidents_before_and_behind_a_damaged_page_are_copied(path):
     assert (found[0], found[-1]) == ("i1000", "i1399")
 
 
-def test_the_newest_rows_are_copied_if_space_is_short(path):
-    written(path, *(closed(heartbeat(seq)) for seq in range(1, 1201)))
+def test_the_newest_rows_are_copied_if_space_is_short(path, batch_rows):
+    written(path, *(closed(heartbeat(seq)) for seq in range(1, 121)))
     found = positions(copied(path, bytes_max=1)[0])
-    assert found == list(range(1201 - salvage.CHUNK_ROWS, 1201))
+    assert found == list(range(121 - batch_rows, 121))
 
 
 def test_new_rows_continue_after_the_last_position_that_is_known(path):
@@ -80,8 +76,7 @@ def test_new_rows_continue_after_the_last_position_that_is_known(path):
 
 def test_rows_from_memory_replace_those_of_the_file(path):
     written(path, incident_changed())
-    with closing(sqlite3.connect(path)) as old:
-        (row,) = old.execute("SELECT * FROM incidents").fetchall()
+    (row,) = selected(path, "SELECT * FROM incidents")
     changed = (row[0], row[1], 99.0, row[3])
     assert copied(path, {"incidents": [changed]})[0].execute("SELECT * FROM incidents").fetchall() == [
         changed
@@ -91,8 +86,7 @@ def test_rows_from_memory_replace_those_of_the_file(path):
 def test_a_heartbeat_that_is_no_longer_open_is_not_opened_again(path):
     """The damaged file may lack the last changes."""
     written(path, sent(1), sent(2))
-    with closing(sqlite3.connect(path)) as old:
-        rows = old.execute("SELECT * FROM open ORDER BY sent_wall, heartbeat").fetchall()
+    rows = selected(path, "SELECT * FROM open ORDER BY sent_wall, heartbeat")
     assert len(rows) == 2
     assert copied(path, {"open": rows[1:]})[0].execute("SELECT * FROM open").fetchall() == rows[1:]
 
@@ -116,10 +110,8 @@ def test_only_a_complete_transaction_behind_the_valid_part_of_the_log_is_lost(fr
 
 
 def test_a_journal_of_the_first_format_is_copied(path):
-    with closing(sqlite3.connect(path)) as old:
-        old.executescript((REPOSITORY / "tests/released/format-1.sql").read_text())
-        old.execute("INSERT INTO cursors VALUES ('traces', 1)")
-        old.commit()
+    write_released(path, 1)
+    execute(path, "INSERT INTO cursors VALUES ('traces', 1)")
     new, rows = copied(path)
     assert rows == 5
     assert new.execute("SELECT * FROM cursors").fetchall() == [("traces", 1, "heartbeats")]

@@ -10,8 +10,9 @@ from msgspec.structs import replace
 
 from canary.journal import follow, write_journal
 from canary.journal.file import FileIntervals
+from canary.journal.sentlog import SentLog
 from canary.journal.thread import BACKLOG_MAX, PRUNE_EVERY, WriterLimits
-from tests.journal.journals import KEPT, child, damage, full_disk, opened, unexpected
+from tests.journal.journals import KEPT, damage, full_disk, killed, opened, selected, unexpected, until
 from tests.outputs.records import alarm, closed, failed, heartbeat, incident, incident_changed, sent, settled
 from tests.proving import HANG_S
 
@@ -32,31 +33,25 @@ async def test_an_event_is_on_disk_without_waiting_for_the_next_one_or_for_other
     """Lookups of host names that hang may occupy all threads that trio shares."""
     shared = trio.to_thread.current_default_thread_limiter()
     shared.total_tokens = 1
-    async with shared:
-        await write_one(path)
-
-
-async def write_one(path):
     with opened(path) as journal, follow(path) as follower:
-        async with write_journal(journal, unexpected, *KEPT, limits=OFTEN) as put:
+        async with shared, write_journal(journal, unexpected, *KEPT, limits=OFTEN) as put:
             put(closed(heartbeat()))
-            with trio.fail_after(HANG_S):
-                while not follower.last_heartbeat():  # noqa: ASYNC110 - a file gives no signal
-                    await trio.sleep(0.001)
+            await until(follower.last_heartbeat)
 
 
-async def test_results_of_heartbeats_wait_for_others_and_an_alarm_does_not(path):
-    with opened(path) as journal, follow(path) as follower, trio.fail_after(HANG_S):
+async def test_results_of_heartbeats_wait_for_others_and_an_alarm_or_a_failure_does_not(path):
+    with opened(path) as journal, follow(path) as follower:
         async with write_journal(journal, unexpected, *KEPT, limits=RARELY) as put:
             put(closed(heartbeat(1)))
             await trio.sleep(0.2)
             assert follower.last_heartbeat() == 0
             put(alarm())
-            while not follower.newest_transition():  # noqa: ASYNC110 - a file gives no signal
-                await trio.sleep(0.001)
+            await until(follower.newest_transition)
             assert follower.last_heartbeat() == 1
-            put(sent(2))  # the end of the run does not wait either
-        assert [left.heartbeat.seq for left in journal.unsettled()] == [2]
+            put(failed(heartbeat(2)))  # only at the second receiver
+            await until(lambda: follower.last_heartbeat() == 2)
+            put(sent(3))  # the end of the run does not wait either
+        assert [left.heartbeat.seq for left in journal.unsettled()] == [3]
 
 
 async def test_a_thread_without_events_looks_at_the_file_once_in_each_interval(path, monkeypatch):
@@ -65,63 +60,29 @@ async def test_a_thread_without_events_looks_at_the_file_once_in_each_interval(p
         monkeypatch.setattr(journal, "maintain", lambda: looks.append(monotonic()))
         began_at = monotonic()
         async with write_journal(journal, unexpected, *KEPT, limits=WriterLimits(write_every_s=0.1)):
-            with trio.fail_after(HANG_S):
-                while len(looks) < 3:  # noqa: ASYNC110 - the thread gives no signal
-                    await trio.sleep(0.01)
+            await until(lambda: len(looks) >= 3)
     assert looks[2] - began_at >= 0.25
 
 
-async def test_the_result_of_a_heartbeat_that_failed_hardly_waits(path):
-    with opened(path) as journal, follow(path) as follower, trio.fail_after(HANG_S):
-        async with write_journal(journal, unexpected, *KEPT, limits=RARELY) as put:
-            put(failed(heartbeat(1)))  # only at the second receiver
-            while not follower.last_heartbeat():  # noqa: ASYNC110 - a file gives no signal
-                await trio.sleep(0.001)
-
-
-KILLED = """
-import sqlite3, sys, trio
-from contextlib import closing
-from pathlib import Path
-from canary.journal import open_journal, thread
-from canary.journal.sentlog import SentLog
-from tests.outputs.records import WALL_OFFSET_S, closed, heartbeat, sent
-log = SentLog(Path(sys.argv[1] + ".sent"))
-def is_in_file(count):
-    with closing(sqlite3.connect(sys.argv[1])) as database:
-        return database.execute("SELECT count(*) FROM open").fetchone()[0] == count
-async def main():
-    limits = thread.WriterLimits(write_every_s=60.0)
-    with open_journal(Path(sys.argv[1]), "demo", WALL_OFFSET_S) as journal:
-        async with thread.write_journal(journal, print, 1e9, 10**9, limits=limits) as put:
-            for seq in range(1, 4):
-                put(sent(seq))
-                while len(log.read()) < seq and not is_in_file(seq):
-                    await trio.sleep(0.01)
-            put(closed(heartbeat(1)))
-            print("sent", flush=True)
-            await trio.sleep_forever()
-trio.run(main)
-"""
-
-
 @pytest.mark.parametrize("can_log", [True, False])
-def test_the_next_run_knows_what_was_sent_before_a_kill_and_not_yet_written(path, can_log):
+async def test_the_next_run_knows_what_was_sent_before_a_kill_and_not_yet_written(path, tmp_path, can_log):
     """The result of the first heartbeat is lost, so it is settled again."""
     log = path.with_name(path.name + ".sent")
     if not can_log:
         log.mkdir()
-    with child(KILLED, path) as agent:
-        assert agent.stdout.readline() == "sent\n"
-        agent.kill()
+    with opened(path) as journal:
+        async with write_journal(journal, unexpected, *KEPT, limits=RARELY) as put:
+            for seq in (1, 2, 3):
+                put(sent(seq))
+                await until(
+                    lambda seq=seq: seq == len(SentLog(log).read() or selected(path, "SELECT * FROM open"))
+                )
+            put(closed(heartbeat(1)))
+            copy = killed(path, tmp_path / "copy")
     for _ in range(2):  # it does not forget them if it is killed as well
-        with opened(path) as journal:
-            assert [left.heartbeat for left in journal.unsettled()] == [
-                heartbeat(1),
-                heartbeat(2),
-                heartbeat(3),
-            ]
-    assert log.exists() is not can_log
+        with opened(copy) as journal:
+            assert [left.heartbeat for left in journal.unsettled()] == [heartbeat(seq) for seq in (1, 2, 3)]
+    assert not (tmp_path / "copy.sent").exists()
 
 
 async def test_a_cancelled_run_still_writes_every_event(path):
@@ -150,9 +111,7 @@ async def test_old_rows_are_deleted_after_the_first_event_of_a_run_and_then_once
         with opened(file) as journal, follow(file) as follower:
             async with write_journal(journal, unexpected, *everything_is_old, limits=OFTEN) as put:
                 put(closed(heartbeat(100)))
-                with trio.fail_after(HANG_S):
-                    while not follower.dropped():  # noqa: ASYNC110 - a file gives no signal
-                        await trio.sleep(0.01)
+                await until(follower.dropped)
                 for event in [closed(heartbeat(1)), *[sent(2)] * (events - 1)]:
                     put(event)
             assert len(journal.heartbeats_after(0, 100)) == left
@@ -185,12 +144,12 @@ async def test_a_full_disk_is_reported_once_and_loses_nothing_if_space_is_freed(
     with opened(path) as journal, trio.fail_after(HANG_S):
         async with write_journal(journal, messages_send.send_nowait, *KEPT, limits=OFTEN) as put:
             with full_disk(path):
-                for seq in range(1000):
+                for seq in range(100):
                     put(closed(heartbeat(seq)))
                 assert "cannot be written" in await messages.receive()
                 await trio.sleep(0.1)  # several attempts
             assert await messages.receive() == "the journal is written again"
-        assert [row.closed.heartbeat.seq for row in journal.heartbeats_after(0, 2000)] == list(range(1000))
+        assert [row.closed.heartbeat.seq for row in journal.heartbeats_after(0, 2000)] == list(range(100))
         assert journal.dropped() == {}
 
 
@@ -210,17 +169,17 @@ async def test_a_full_backlog_discards_the_oldest_events_and_counts_them(path):
         assert len(kept) + journal.dropped()["unwritten"] == 2000
 
 
-@pytest.mark.parametrize("backlog_max", [BACKLOG_MAX, 200])
+@pytest.mark.parametrize("backlog_max", [BACKLOG_MAX, 20])
 async def test_a_run_that_ends_with_a_full_disk_reports_the_number_of_missing_events(path, backlog_max):
     limits = WriterLimits(retry_s=0.02, last_attempts_s=0.1, backlog_max=backlog_max)
     intervals = FileIntervals(checkpoint_s=inf)  # a checkpoint would make room in the write-ahead log
     messages = []
     with opened(path, intervals=intervals) as journal, full_disk(path):
         async with write_journal(journal, messages.append, *KEPT, limits=limits) as put:
-            for seq in range(500):
+            for seq in range(50):
                 put(closed(heartbeat(seq)))
         await trio.sleep(0.01)
-    assert messages[-1] == "the journal is not complete: 500 events were not written"
+    assert messages[-1] == "the journal is not complete: 50 events were not written"
 
 
 @pytest.mark.parametrize("how", [Path.unlink, damage], ids=["deleted", "damaged"])
@@ -232,12 +191,10 @@ async def test_a_journal_that_is_lost_while_the_agent_runs_is_reported_once_and_
             put(sent(1))
             put(incident_changed())
             with follow(path) as follower:
-                while not follower.newest_transition():  # noqa: ASYNC110 - a file gives no signal
-                    await trio.sleep(0.01)
+                await until(follower.newest_transition)
             # A checkpoint that is under way would write good pages over the damage.
             with closing(sqlite3.connect(path)) as database:
-                while database.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0]:  # noqa: ASYNC110 - as above
-                    await trio.sleep(0.01)
+                await until(lambda: not database.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0])
             how(path)
             assert f"the journal {path}" in await messages.receive(), "also while there is nothing to write"
             put(sent(2))

@@ -10,8 +10,7 @@ from msgspec.structs import replace
 from canary.events import FailedElsewhere, Kind, SentElsewhere, Stalled
 from canary.journal import JournalError, JournalUnwritable, follow, open_journal
 from canary.journal.marks import MARKS_MAX
-from canary.journal.writer import PRUNED_AT_ONCE
-from tests.journal.journals import child, full_disk, opened, written
+from tests.journal.journals import child, full_disk, opened, selected, written
 from tests.journal.killed_writer import WRITER
 from tests.outputs.records import (
     WALL_OFFSET_S,
@@ -28,19 +27,10 @@ from tests.outputs.records import (
 PLENTY = 10**9
 
 
-def test_trials_are_not_stored(path):
-    written(path, trial(Kind.STALE))
-    with follow(path) as follower:
-        assert follower.transitions_after(0, 10) == []
-        assert follower.heartbeats_after(0, 10) == []
-
-
-def test_a_row_is_marked_failed_even_if_every_route_delivered(path):
-    written(path, closed(heartbeat(1)), complete_record(), failed(heartbeat(3)))
-    with sqlite3.connect(path) as database:
-        marks = database.execute("SELECT failed FROM heartbeats ORDER BY position").fetchall()
-    database.close()
-    assert marks == [(0,), (1,), (1,)]
+def test_a_row_is_marked_failed_even_if_every_route_delivered_and_trials_are_not_stored(path):
+    written(path, closed(heartbeat(1)), complete_record(), failed(heartbeat(3)), trial(Kind.STALE))
+    assert selected(path, "SELECT failed FROM heartbeats ORDER BY position") == [(0,), (1,), (1,)]
+    assert selected(path, "SELECT * FROM transitions") == []
 
 
 def failed_elsewhere(seq):
@@ -91,19 +81,18 @@ def test_the_reports_of_other_agents_take_bounded_memory(path):
     assert (bool(first.closed.failed_elsewhere), bool(last.closed.failed_elsewhere)) == (False, True)
 
 
-def test_a_heartbeat_is_unsettled_until_it_is_closed(path):
+def test_heartbeats_of_all_agents_are_unsettled_in_the_order_of_sending_until_they_are_closed(path):
+    remote = heartbeat(1)
     with opened(path) as journal:
-        journal.append([sent(1), sent(2, due_at=101.0)])
-        journal.append([closed(heartbeat(1))])
-        (left,) = journal.unsettled()
-    assert left.heartbeat == heartbeat(2, due_at=101.0)
-    assert left.sent_wall == pytest.approx(101.001 + WALL_OFFSET_S, abs=1e-5)
-
-
-def test_unsettled_heartbeats_are_returned_in_the_order_of_sending(path):
-    with opened(path) as journal:
+        journal.append([SentElsewhere(remote, at=104.0, sent_at=100.5)])
         journal.append([sent(seq, due_at=at) for seq, at in ((10, 103.0), (2, 101.0), (3, 102.0))])
-        assert [left.heartbeat.seq for left in journal.unsettled()] == [2, 3, 10]
+        first, *_, last = left = journal.unsettled()
+        assert [one.heartbeat.seq for one in left] == [2, 3, 10, 1]
+        assert first.heartbeat == heartbeat(2, due_at=101.0)
+        assert first.sent_wall == pytest.approx(101.001 + WALL_OFFSET_S, abs=1e-5)
+        assert (last.heartbeat, last.sent_wall) == (remote, 104.0 + WALL_OFFSET_S)
+        journal.append([closed(remote), closed(heartbeat(3))])
+        assert [one.heartbeat.seq for one in journal.unsettled()] == [2, 10]
 
 
 def test_an_unsettled_heartbeat_has_times_on_the_clock_of_the_new_run(path):
@@ -121,7 +110,7 @@ def test_an_unsettled_heartbeat_has_times_on_the_clock_of_the_new_run(path):
 def test_kill_9_loses_nothing_that_was_written_and_leaves_no_lock(path):
     with child(WRITER, path) as writer:
         last = 0
-        while last < 200:
+        while last < 50:
             last = int(writer.stdout.readline())
         os.kill(writer.pid, signal.SIGKILL)
         last = max([last, *map(int, writer.stdout.read().split())])
@@ -131,14 +120,6 @@ def test_kill_9_loses_nothing_that_was_written_and_leaves_no_lock(path):
     assert kept | left >= set(range(1, last + 1))
     assert not kept & left
     assert {seq for seq in kept if seq <= last} == set(range(1, last + 1, 2))
-
-
-def test_a_second_agent_cannot_write_the_same_journal(path):
-    refusal = rf"process {os.getpid()}\) writes the journal {path}.*--journal"
-    with opened(path), pytest.raises(JournalError, match=refusal):
-        open_journal(path, "demo", 0.0).__enter__()
-    with opened(path):
-        pass
 
 
 def test_a_file_that_is_not_a_journal_is_rejected_and_not_changed(path):
@@ -156,16 +137,12 @@ def test_a_pipe_or_a_directory_is_no_journal(path, make):
             way().__enter__()
 
 
-def test_a_path_that_cannot_be_written_is_one_clear_error(tmp_path):
+@pytest.mark.parametrize("name", ["file/fleet.journal", "circle"])
+def test_a_path_that_cannot_be_written_is_one_clear_error(tmp_path, name):
     (tmp_path / "file").touch()
+    (tmp_path / "circle").symlink_to("circle")
     with pytest.raises(JournalError, match="cannot write the journal"):
-        open_journal(tmp_path / "file" / "fleet.journal", "demo", 0.0).__enter__()
-
-
-def test_a_path_of_symbolic_links_that_form_a_circle_is_one_clear_error(tmp_path):
-    (tmp_path / "fleet.journal").symlink_to("fleet.journal")
-    with pytest.raises(JournalError, match="cannot write the journal"):
-        open_journal(tmp_path / "fleet.journal", "demo", 0.0).__enter__()
+        open_journal(tmp_path / name, "demo", 0.0).__enter__()
 
 
 def beat(seq):
@@ -183,16 +160,6 @@ def of_seq(seq):
     return Stalled(began(seq) - WALL_OFFSET_S, 0.5)
 
 
-def test_old_rows_are_deleted_and_counted(path):
-    with opened(path) as journal:
-        journal.append([closed(beat(seq)) for seq in range(1, 11)])
-        journal.append([of_seq(seq) for seq in range(1, 8)])
-        assert journal.prune(began(6), PLENTY) == 5 + 5
-        assert [row.closed.heartbeat.seq for row in journal.heartbeats_after(0, 10)] == [6, 7, 8, 9, 10]
-        assert journal.dropped() == {"heartbeats": 5, "transitions": 5}
-        assert journal.prune(began(6), PLENTY) == 0
-
-
 def test_resolved_incidents_are_deleted_after_13_months_and_open_ones_are_kept(path):
     with opened(path) as journal:
         over = replace(incident(resolved=True), id="i0")
@@ -205,16 +172,16 @@ def test_resolved_incidents_are_deleted_after_13_months_and_open_ones_are_kept(p
         assert [one.id for one in journal.incidents()] == ["i1"]
 
 
-def test_a_journal_that_is_too_large_loses_delivered_heartbeats_before_failed_ones(path):
-    total = PRUNED_AT_ONCE * 3 // 2
+def test_a_journal_that_is_too_large_loses_delivered_heartbeats_before_failed_ones(path, batch_rows):
+    total = 4 * batch_rows
     beats = [failed(beat(seq)) if seq % 10 == 0 else closed(beat(seq)) for seq in range(1, total + 1)]
     with opened(path) as journal:
         journal.append(beats)
         whole = journal.size_bytes()
         assert journal.prune(0.0, whole) == 0
-        dropped = journal.prune(0.0, whole * 2 // 3)
+        dropped = journal.prune(0.0, whole * 4 // 5)
         assert 0 < dropped < total * 0.9
-        assert journal.size_bytes() <= whole * 2 // 3
+        assert journal.size_bytes() <= whole * 4 // 5
         kept = [row.closed.heartbeat.seq for row in journal.heartbeats_after(0, total)]
         assert [seq for seq in kept if seq % 10 == 0] == list(range(10, total + 1, 10))
         delivered = [seq for seq in range(1, total + 1) if seq % 10]
@@ -224,7 +191,7 @@ def test_a_journal_that_is_too_large_loses_delivered_heartbeats_before_failed_on
         assert journal.dropped() == {"heartbeats": total}
 
 
-def test_rows_deleted_before_a_reader_had_them_are_counted_for_its_cursor(path):
+def test_old_rows_are_deleted_and_counted_also_for_each_reader_that_has_not_had_them(path):
     with opened(path) as journal:
         assert journal.start_cursor("traces", "heartbeats") == 0
         assert journal.start_cursor("traces.failures", "failures") == 0
@@ -233,7 +200,8 @@ def test_rows_deleted_before_a_reader_had_them_are_counted_for_its_cursor(path):
         journal.append([of_seq(seq) for seq in range(1, 8)])
         journal.advance_cursor("traces", 2)
         assert journal.waiting() == {"traces": 6, "traces.failures": 1, "alerts": 7}
-        journal.prune(began(7), PLENTY)
+        assert [journal.prune(began(7), PLENTY) for _ in range(2)] == [6 + 6, 0]
+        assert [row.closed.heartbeat.seq for row in journal.heartbeats_after(0, 10)] == [7, 8, 9]
         assert journal.dropped() == {
             "heartbeats": 6,
             "transitions": 6,
@@ -261,16 +229,6 @@ def test_postponed_events_are_written_once_as_soon_as_the_disk_accepts_them(path
         journal.append([closed(heartbeat(2))])
         assert journal.incidents() == [incident()]
         assert len(journal.transitions_after(0, 10)) == 1
-
-
-def test_a_heartbeat_of_another_agent_is_unsettled_until_it_is_closed(path):
-    of = heartbeat(1)
-    with opened(path) as journal:
-        journal.append([SentElsewhere(of, at=104.0, sent_at=100.5)])
-        (left,) = journal.unsettled()
-        assert (left.heartbeat, left.sent_wall) == (of, 104.0 + WALL_OFFSET_S)
-        journal.append([closed(of)])
-        assert journal.unsettled() == []
 
 
 def test_events_that_were_discarded_are_added_up(path):

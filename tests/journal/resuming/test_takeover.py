@@ -2,8 +2,6 @@
 
 import dataclasses
 import json
-import sqlite3
-from contextlib import closing
 from functools import partial
 from random import Random
 
@@ -28,7 +26,7 @@ from canary.judge.incident.maintenance import AlertHold
 from canary.judge.ledger import Ledger
 from canary.plan import make_plan
 from canary.testing.memory import BORN_WALL, MemoryNetwork
-from tests.journal.journals import REPOSITORY, opened
+from tests.journal.journals import REPOSITORY, execute, opened, write_released
 from tests.outputs.receiver import Receiver
 from tests.proving import HANG_S
 
@@ -46,12 +44,7 @@ FIGURES = Availability(54), Availability(14, 6)
 
 @pytest.fixture(autouse=True)
 def released_journal(path):
-    execute(path, (REPOSITORY / "tests/released/format-8.sql").read_text())
-
-
-def execute(path, script):
-    with closing(sqlite3.connect(path)) as database:
-        database.executescript(script)
+    write_released(path, 8)
 
 
 def start(path, now_wall=NOW_WALL):

@@ -1,8 +1,6 @@
 """Tests how the journal keeps probes and their sums."""
 
 import shutil
-import sqlite3
-from contextlib import closing
 
 import pytest
 from msgspec.structs import replace
@@ -13,12 +11,13 @@ from canary.journal import follow, open_journal
 from canary.journal.group import JournalGroup
 from canary.journal.sums import DAY, HOUR, MINUTE
 from canary.journal.sums.probes import TABLE, periods_note, probe_sums_between
+from canary.journal.sums.reading import sums_between
 from canary.outputs.report.timeline import TimeSpan
 from canary.outputs.slo.levels import level_report
 from canary.outputs.slo.period import Period
 from canary.outputs.slo.records import ObjectiveResult
 from canary.outputs.slo.render import render_badge
-from tests.journal.journals import REPOSITORY, child, opened, written
+from tests.journal.journals import killed, opened, write_released, written
 from tests.outputs.probes import NODES, all_nodes, function_incident, group, probed, skipped
 from tests.outputs.records import WALL_OFFSET_S, closed, heartbeat, maintenance
 
@@ -107,15 +106,13 @@ def test_narrow_sums_expire_except_around_an_incident(path):
         assert total(journal) == total(journal, first, third + 30 * DAY + 600) == Availability(90, 30)
 
 
-def test_the_size_limit_deletes_probes_and_heartbeats_of_the_same_age_and_failures_last(path):
+def test_the_size_limit_deletes_probes_and_heartbeats_of_the_same_age_and_failures_last(path, batch_rows):
     with opened(path) as journal:
         journal.append(minutes([0], NODES))
-        for first in range(1, 1400, 200):
-            numbers = range(first, first + 200)
-            journal.append(minutes(numbers))
-        journal.append([closed(heartbeat(seq, MIDNIGHT + 1390 * 60.0 + seq)) for seq in range(20)])
-        journal.prune(0.0, journal.size_bytes() - 100_000)
-        assert journal.dropped() == {"probes": 1000}
+        journal.append(minutes(range(1, 140)))
+        journal.append([closed(heartbeat(seq, MIDNIGHT + 139 * 60.0 + seq)) for seq in range(20)])
+        journal.prune(0.0, journal.size_bytes() - 10_000)
+        assert journal.dropped() == {"probes": batch_rows}
         assert journal.probes_after(0, 1)[0].failed
 
 
@@ -128,8 +125,8 @@ def test_a_journal_and_its_backup_count_once_and_two_halves_add_up(path, tmp_pat
         assert total(JournalGroup({path: one, tmp_path: later})) == Availability(120)
 
 
-def test_a_damaged_journal_keeps_probes_and_sums(path):
-    written(path, *minutes(range(3)))
+def test_a_damaged_journal_keeps_probes_and_the_sums_of_all_pruned_rows(path):
+    written(path, closed(heartbeat(1, MIDNIGHT)), *minutes(range(3)))
     with opened(path) as journal:
         journal.prune(WALL_OFFSET_S + MIDNIGHT + 90, 10**9)
         journal.write_notes({"damaged": "for a test"})
@@ -138,24 +135,15 @@ def test_a_damaged_journal_keeps_probes_and_sums(path):
         journal.append(minutes([3]))
         assert [row.position for row in journal.probes_after(0, 100)] == [*range(7, 13)]
         assert total(journal) == Availability(24)
+        assert journal.last() is None
+        assert [one.deliveries for one in sums_between(journal, *EVER)] == [Availability(2)]
 
 
-KILLED = """
-import sys, time
-from pathlib import Path
-from tests.journal.journals import opened
-from tests.outputs.probes import all_nodes
-with opened(Path(sys.argv[1])) as journal:
-    for second in range(0, 100, 10):
-        journal.append(all_nodes(due_at=float(second)))
-    print(flush=True)
-    time.sleep(600)
-"""
-
-
-def test_each_probe_counts_once_after_a_kill(path):
-    with child(KILLED, path) as process:
-        process.stdout.readline()
+def test_each_probe_counts_once_after_a_kill(path, tmp_path):
+    with opened(tmp_path / "running") as journal:
+        for second in range(0, 100, 10):
+            journal.append(all_nodes(due_at=float(second)))
+        killed(tmp_path / "running", path)
     with follow(path) as journal:
         assert total(journal) == Availability(60)
     written(path, *minutes([0]))
@@ -164,8 +152,7 @@ def test_each_probe_counts_once_after_a_kill(path):
 
 
 def test_a_journal_of_format_7_has_no_probes_until_an_agent_writes_some(path):
-    with closing(sqlite3.connect(path)) as old:
-        old.executescript((REPOSITORY / "tests/released/format-7.sql").read_text())
+    write_released(path, 7)
     with follow(path) as journal:
         assert (journal.probes_after(0, 1), journal.sum_rows(DAY, *EVER, TABLE)) == ([], [])
     written(path, *minutes([0]))

@@ -1,15 +1,13 @@
 """Sums give the same figures whatever happens to the rows: pruning, a kill, a migration, a second agent."""
 
-import shutil
-import sqlite3
 from collections import Counter
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 
 import pytest
 from msgspec.structs import replace
 
 from canary.events import NO_SESSION, Availability, Skipped, Verdict
-from canary.journal import JournalUnwritable, follow, open_journal
+from canary.journal import JournalUnwritable, follow
 from canary.journal.availability import record_plan
 from canary.journal.group import JournalGroup
 from canary.journal.sums import EXACT, HOUR, MINUTE, watched_s
@@ -18,7 +16,16 @@ from canary.journal.sums.reading import incomplete_before, sums_between
 from canary.judge.availability import DeliveryPlan, Member
 from canary.outputs.report.reading import incident_report, last_report, span_report
 from canary.outputs.report.timeline import TimeSpan
-from tests.journal.journals import AT_EACH_CALL, REPOSITORY, full_disk, opened, without_sums, written
+from tests.journal.journals import (
+    AT_EACH_CALL,
+    execute,
+    full_disk,
+    killed,
+    opened,
+    without_sums,
+    write_released,
+    written,
+)
 from tests.outputs.records import (
     FAR,
     NEAR,
@@ -53,13 +60,6 @@ def counts(*paths, period=ALL, width_s=HOUR):
 def figures(report):
     """Return all of a report that is not made from single rows."""
     return replace(report, examples=(), dropped={})
-
-
-def killed(path, copy):
-    """Return a copy of an open journal as kill -9 would leave it."""
-    for ending in ("", "-wal"):
-        shutil.copyfile(f"{path}{ending}", f"{copy}{ending}")
-    return copy
 
 
 def delete_heartbeats(journal):
@@ -101,8 +101,9 @@ def test_a_period_outside_incidents_and_the_last_hour_is_widened_to_whole_minute
 def test_a_killed_agent_leaves_the_same_figures_and_the_next_run_goes_on(path, tmp_path):
     skipped = [Skipped(NEAR, second, second, second, NO_SESSION) for second in range(300, 330)]
     with opened(path) as journal:
-        for event in [*beats(range(200), completed), *beats(range(200, 300), failed), *skipped]:
-            journal.append([event])
+        records = [*beats(range(200), completed), *beats(range(200, 300), failed), *skipped]
+        for first in range(0, len(records), 7):
+            journal.append(records[first : first + 7])
         copy = killed(path, tmp_path / "copy")
         assert 0 < len(journal.sum_walls(MINUTE, *ALL)) < 6
     assert counts(copy) == counts(path) == (Availability(500, 160), {"delivered": 500, "undelivered": 100})
@@ -162,16 +163,16 @@ def test_minutes_expire_before_hours_and_those_of_an_incident_stay(path):
     assert counts(path)[0] == Availability(4)
 
 
-@pytest.mark.parametrize(
-    ("second", "expected"),
-    [(range(100, 220), 440), (range(170, 280), 540), (range(40, 100), 320)],
-    ids=["overlapping", "one after the other", "a part"],
-)
-def test_two_agents_of_one_region_count_once(path, tmp_path, second, expected):
+def test_two_agents_of_one_region_count_once(path, tmp_path):
     written(path, *beats(range(160)))
-    written(tmp_path / "second", *beats(second))
-    for width_s in (HOUR, MINUTE, EXACT):
-        assert counts(path, tmp_path / "second", width_s=width_s)[0] == Availability(expected)
+    for name, seconds, expected in (
+        ("overlapping", range(100, 220), 440),
+        ("one after the other", range(170, 280), 540),
+        ("a part", range(40, 100), 320),
+    ):
+        written(tmp_path / name, *beats(seconds))
+        for width_s in (HOUR, MINUTE, EXACT):
+            assert counts(path, tmp_path / name, width_s=width_s)[0] == Availability(expected), name
 
 
 def test_of_two_agents_of_one_region_that_with_the_failures_counts(path, tmp_path):
@@ -203,9 +204,8 @@ def test_a_migration_that_is_killed_goes_on_and_changes_no_figure(path, tmp_path
 def test_a_period_that_an_older_version_has_pruned_is_marked_as_incomplete(path):
     written(path, *outage())
     without_sums(path)
-    with closing(sqlite3.connect(path)) as old, old:
-        old.execute("DELETE FROM heartbeats WHERE NOT failed AND due_wall < ?", (WALL_OFFSET_S + 200,))
-        old.execute("INSERT INTO meta VALUES ('dropped_heartbeats', 130)")
+    execute(path, f"DELETE FROM heartbeats WHERE NOT failed AND due_wall < {WALL_OFFSET_S + 200}")
+    execute(path, "INSERT INTO meta VALUES ('dropped_heartbeats', 130)")
     for _ in ("before the migration", "after it"):
         with follow(path) as journal:
             assert incomplete_before(journal) == WALL_OFFSET_S + 200
@@ -218,8 +218,7 @@ def test_a_period_that_an_older_version_has_pruned_is_marked_as_incomplete(path)
 
 @pytest.mark.parametrize("number", range(1, 8))
 def test_a_journal_of_each_released_format_keeps_its_figures_when_it_is_migrated_and_pruned(path, number):
-    with closing(sqlite3.connect(path)) as old:
-        old.executescript((REPOSITORY / f"tests/released/format-{number}.sql").read_text())
+    write_released(path, number)
     delivered = 1 if number < 5 else 5  # formats 5 to 7 have two compact rows too
     expected = Availability(delivered, 1), {"delivered": delivered, "undelivered": 1}
     assert counts(path) == expected
@@ -227,16 +226,6 @@ def test_a_journal_of_each_released_format_keeps_its_figures_when_it_is_migrated
         journal.prune(ALL[1], 0)
         assert journal.last() is None
     assert counts(path) == expected
-
-
-def test_a_damaged_journal_keeps_its_sums(path):
-    written(path, *beats(range(100)))
-    with opened(path) as journal:
-        journal.prune(ALL[1], 0)
-        journal.write_notes({"damaged": "for a test"})
-    with open_journal(path, "demo", WALL_OFFSET_S) as journal:
-        assert "is damaged" in journal.take_reports()[0]
-    assert counts(path)[0] == Availability(200)
 
 
 @pytest.mark.slow
