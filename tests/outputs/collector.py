@@ -21,6 +21,7 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import (
     ExportTraceServiceResponse,
 )
 
+from tests.outputs.receiver import stop_serving
 from tests.proving import HANG_S
 
 
@@ -85,13 +86,12 @@ class Collector:
             self._server.socket = tls.wrap_socket(self._server.socket, True, do_handshake_on_connect=False)
         self._server.daemon_threads = True
         self._port = self._server.server_port
-        threading.Thread(target=self._server.serve_forever, args=(0.01,), daemon=True).start()
+        threading.Thread(target=self._server.serve_forever, daemon=True).start()
         return self
 
     def __exit__(self, *_):
         self.hang.set()
-        self._server.shutdown()
-        self._server.server_close()
+        stop_serving(self._server)
 
     def wait(self, condition, within_s=HANG_S):
         with self._changed:

@@ -1,13 +1,17 @@
 """A small HTTP server that receives alerts. It can reject requests, hang, stop and restart, and use TLS."""
 
 import json
+import socket
 import ssl
 import threading
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
+from functools import cache
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
+
+import trustme
 
 from tests.proving import HANG_S
 
@@ -32,6 +36,21 @@ class Request:
     @property
     def json(self) -> Any:
         return json.loads(self.body)
+
+
+@cache
+def loopback_tls() -> tuple[trustme.CA, ssl.SSLContext]:
+    """Return an authority that no client trusts by default, and the settings of a server with its certificate for 127.0.0.1."""
+    authority, tls = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("127.0.0.1").configure_cert(tls)
+    return authority, tls
+
+
+def stop_serving(server: ThreadingHTTPServer) -> None:
+    """End `serve_forever` at once, and close the port."""
+    server.socket.shutdown(socket.SHUT_RDWR)  # wakes the server, which otherwise checks twice a second
+    server.shutdown()
+    server.server_close()
 
 
 class Receiver:
@@ -74,13 +93,12 @@ class Receiver:
                 self._server.socket, server_side=True, do_handshake_on_connect=False
             )
         self._port = self._server.server_port
-        threading.Thread(target=self._server.serve_forever, args=(0.01,), daemon=True).start()
+        threading.Thread(target=self._server.serve_forever, daemon=True).start()
         return self
 
     def __exit__(self, *_: object) -> None:
         self._hang.set()
-        self._server.shutdown()
-        self._server.server_close()
+        stop_serving(self._server)
 
     def wait(self, condition: Callable[["Receiver"], bool], within_s: float = HANG_S) -> None:
         with self._changed:

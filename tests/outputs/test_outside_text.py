@@ -229,31 +229,25 @@ def hostile(request, tmp_path_factory) -> tuple[Path, Report]:
     return place, report_of(place, hostile_events(request.param))
 
 
+def structure_of(report: Report) -> tuple[list[tuple[str, list[str]]], list[str]]:
+    """Return the elements of the page, and the tokens of the post-mortem that are no text."""
+    page, postmortem = render_page(report), render_postmortem(report)
+    assert_plain(page + postmortem)
+    tokens = []
+    for token in MarkdownIt("commonmark").enable(["table", "strikethrough"]).parse(postmortem):
+        tokens += [token.type, *(child.type for child in token.children or () if child.type != "text")]
+    return [(tag, sorted(attributes)) for tag, attributes in Elements(page).found], tokens
+
+
 @pytest.fixture(scope="module")
-def harmless(tmp_path_factory) -> Report:
-    return report_of(tmp_path_factory.mktemp("harmless"), [with_text(event, "x") for event in one_of_each()])
+def harmless(tmp_path_factory):
+    events = [with_text(event, "x") for event in one_of_each()]
+    return structure_of(report_of(tmp_path_factory.mktemp("harmless"), events))
 
 
-def test_the_page_of_a_report_has_the_same_elements_for_any_text(hostile, harmless):
-    def elements(page: str) -> list[tuple[str, list[str]]]:
-        return [(tag, sorted(attributes)) for tag, attributes in Elements(page).found]
-
+def test_the_page_and_the_postmortem_of_a_report_have_the_same_structure_for_any_text(hostile, harmless):
     _, report = hostile
-    page = render_page(report)
-    assert elements(page) == elements(render_page(harmless))
-    assert_plain(page)
-
-
-def test_a_postmortem_has_the_same_structure_for_any_text(hostile, harmless):
-    def structure(report: Report) -> Iterator[str]:
-        markdown = MarkdownIt("commonmark").enable(["table", "strikethrough"])
-        for token in markdown.parse(render_postmortem(report)):
-            yield token.type
-            yield from (child.type for child in token.children or () if child.type != "text")
-
-    _, report = hostile
-    assert list(structure(report)) == list(structure(harmless))
-    assert_plain(render_postmortem(report))
+    assert structure_of(report) == harmless
 
 
 def test_the_commands_that_look_back_print_text_as_text(hostile, monkeypatch):

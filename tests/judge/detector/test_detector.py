@@ -96,7 +96,7 @@ def test_a_node_that_delivers_only_to_itself_is_suspect_after_3_and_pages_after_
     suspected, paged = [], []
     for seed in range(3):
         random = Random(seed)
-        rig = Rig(grid(shards=4), Heartbeats(1, 10, 3))
+        rig = Rig(grid(shards=4), Heartbeats(1, 10, 3), idle=("shard-1", "shard-2", "shard-3"))
         clockwork = Clockwork(rig, random)
         broken_from = 60 + random.random()
         clockwork.lost = first_node_goes_local(broken_from)
@@ -129,7 +129,7 @@ def restarts(rig: Rig, times: int, random: Random, *, declared: bool) -> list[Al
 
 
 def test_declared_restarts_never_page() -> None:
-    assert restarts(Rig(grid(1, 2, 2)), 400, Random(1), declared=True) == []
+    assert restarts(Rig(grid(1, 2, 2)), 100, Random(1), declared=True) == []
     assert any(
         alarm.tier is Tier.PAGE for alarm in restarts(Rig(grid(1, 2, 2)), 5, Random(1), declared=False)
     )

@@ -1,10 +1,7 @@
 """Every destination gets every alert, even if it, another destination or the agent fails meanwhile."""
 
 import logging
-import os
-import signal
 import sqlite3
-import ssl
 import time
 from contextlib import asynccontextmanager, closing
 from dataclasses import replace as changed
@@ -14,7 +11,6 @@ from random import Random
 import pytest
 import trio
 import trio.testing
-import trustme
 from msgspec.structs import replace
 from standardwebhooks.webhooks import Webhook
 
@@ -40,9 +36,9 @@ from canary.outputs.alerts.receivers.heartbeat import CHECK_S
 from canary.outputs.alerts.retries import RETRY_MAX_S
 from canary.outputs.alerts.unwritten import UNWRITTEN_S
 from canary.outputs.briefing import briefing
-from tests.journal.journals import child, full_disk, opened
+from tests.journal.journals import child, full_disk, killed, opened
 from tests.outputs.alerts.notices import QUICK, TRACE, VIEW, OperatorMessages
-from tests.outputs.receiver import BREAK_OFF, HANG, Receiver
+from tests.outputs.receiver import BREAK_OFF, HANG, Receiver, loopback_tls
 from tests.outputs.records import WALL_OFFSET_S, incident, incident_changed, silent, trial
 from tests.proving import HANG_S
 
@@ -91,11 +87,6 @@ async def until(receiver: Receiver, count: int, within_s: float = HANG_S) -> Non
     await trio.to_thread.run_sync(receiver.wait, lambda one: len(one.accepted) >= count, within_s)
 
 
-async def until_saved(journal, cursor: str) -> None:
-    """Wait until the cursor has passed the first event."""
-    await until_read(journal, cursor, 1)
-
-
 async def until_read(journal, cursor: str, position: int) -> None:
     """Wait until the cursor has reached this row."""
     with trio.fail_after(HANG_S):
@@ -122,7 +113,7 @@ async def test_a_webhook_gets_one_signed_message_for_the_start_and_one_for_the_e
         async with telling(path, webhook(receiver)):
             journal.append([start, Stalled(105.0, 0.5)])
             await until(receiver, 1)
-            await until_saved(journal, "alerts.hook")  # at once, so that a kill repeats nothing
+            await until_read(journal, "alerts.hook", 1)  # at once, so that a kill repeats nothing
             journal.append([end])
             await until(receiver, 2)
         assert types(receiver) == [f"{kind}.opened", f"{kind}.resolved"]
@@ -319,6 +310,7 @@ async def test_a_destination_that_received_an_incident_gets_a_later_change_as_an
     path, monkeypatch, during_maintenance
 ):
     monkeypatch.setattr("canary.outputs.alerts.fleet.pacing.STEADY_S", 0.05)
+    monkeypatch.setattr("canary.outputs.alerts.fleet.messages.REVIEW_S", 0.05)
     with Receiver() as receiver, opened(path) as journal:
         async with telling(path, webhook(receiver)):
             journal.append([OPENED])
@@ -334,7 +326,7 @@ async def test_a_destination_that_received_an_incident_gets_a_later_change_as_an
 # --- when a destination is in trouble --------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("failure", [302, 400, 401, 403, 404, 408, 429, 500, 503])
+@pytest.mark.parametrize("failure", [400, 503])
 async def test_a_failed_request_is_retried_until_accepted_and_reported_once(path, failure: int):
     complaints = []
     with Receiver(lambda number: failure if number < 2 else 200) as receiver, opened(path) as journal:
@@ -561,20 +553,13 @@ async def test_a_destination_that_is_not_running_gets_the_alert_when_it_is(path)
 
 
 async def test_a_server_without_a_trusted_certificate_gets_nothing(path, monkeypatch):
-    authority = trustme.CA()
-    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    authority.issue_cert("127.0.0.1").configure_cert(server)
-    complaints, heard = [], trio.Event()
-
-    def say(text):
-        complaints.append(text)
-        heard.set()
-
+    authority, server = loopback_tls()
+    complaints = OperatorMessages()
     with Receiver(tls=server) as receiver, opened(path) as journal:
         journal.append([OPENED])
-        async with telling(path, webhook(receiver), say=say):
+        async with telling(path, webhook(receiver), say=complaints):
             journal.append([replace(OPENED, incident=incident(name="i2"))])
-            await heard.wait()
+            await complaints.wait()
         assert receiver.requests == []
         assert "CERTIFICATE_VERIFY_FAILED" in complaints[0]
         with authority.cert_pem.tempfile() as trusted:
@@ -592,7 +577,7 @@ async def test_alerts_are_sent_while_the_cursor_cannot_be_saved(path, clock):
                 await trio.sleep(0.1)
             assert journal.cursor("alerts.hook") == 0
             clock.jump(CURSOR_RETRY_S)
-            await until_saved(journal, "alerts.hook")
+            await until_read(journal, "alerts.hook", 1)
 
 
 async def test_alerts_are_sent_although_the_disk_is_full_when_the_agent_starts(path):
@@ -704,24 +689,19 @@ async def main(path, url):
         origin = NotificationOrigin("demo", "us-east")
         async with alert_notifier(path, Alerts((hook,)), origin, Random(1), lambda _: None, times={QUICK!r}):
             journal.append([incident_changed()])
-            print("opened", flush=True)
             await trio.sleep_forever()
 
 trio.run(main, Path(sys.argv[1]), sys.argv[2])
 """
 
 
-async def killed(path, receiver: Receiver, told) -> None:
-    """Run an agent that opens an incident. Kill it when `told(receiver)` is true."""
-    with child(AGENT, path, f"{receiver.url}/in") as agent:
-        assert await trio.to_thread.run_sync(agent.stdout.readline) == "opened\n"
-        await trio.to_thread.run_sync(receiver.wait, told)
-        os.kill(agent.pid, signal.SIGKILL)
-
-
-async def test_an_agent_killed_before_it_could_send_an_alert_sends_it_after_the_restart(path):
+async def test_an_agent_killed_before_it_could_send_an_alert_sends_it_after_the_restart(path, tmp_path):
     with Receiver(lambda number: 503) as receiver:
-        await killed(path, receiver, lambda one: len(one.requests) >= 2)
+        with opened(tmp_path / "running") as journal:
+            async with telling(tmp_path / "running", webhook(receiver)):
+                journal.append([OPENED])
+                await trio.to_thread.run_sync(receiver.wait, lambda one: len(one.requests) >= 2)
+                killed(tmp_path / "running", path)
         receiver.answer = lambda number: 200
         with opened(path):
             async with telling(path, webhook(receiver)):
@@ -734,7 +714,8 @@ async def test_an_agent_killed_before_it_could_send_an_alert_sends_it_after_the_
 @pytest.mark.slow
 async def test_a_message_accepted_just_before_a_kill_is_repeated_with_the_same_id(path):
     with Receiver(lambda number: HANG if number == 0 else 200) as receiver:
-        await killed(path, receiver, lambda one: one.requests)
+        with child(AGENT, path, f"{receiver.url}/in"):
+            await trio.to_thread.run_sync(receiver.wait, lambda one: one.requests)
         with opened(path):
             async with telling(path, webhook(receiver)):
                 await until(receiver, 1)

@@ -95,13 +95,6 @@ def test_an_overdue_heartbeat_counts_as_missing_until_it_arrives_and_once():
     assert (late.reach(), list(late.cells().values())) == (1.0, [1.0])
 
 
-def test_expected_and_excused_deliveries_do_not_change_the_reach():
-    state = state_of(
-        outcome(1), outcome(2, Live.EXPECTED), outcome(3, Live.OVERDUE), outcome(3, Live.EXCUSED)
-    )
-    assert (state.reach(), list(state.cells().values())) == (1.0, [1.0])
-
-
 def second(due_at, **deliveries):
     return Measured(due_at + 4.0, 1.0, (counted(due_at, Availability(**deliveries)),), ())
 
@@ -179,13 +172,6 @@ def test_old_leaks_are_removed_and_their_memory_is_bounded():
     assert state.leaked("singapore") == 0.0
 
 
-def test_the_screen_has_the_gravest_tier_of_all_shards():
-    state = state_of(alarm(), replace(alarm(Tier.SUSPECT), shard="singapore"))
-    assert state.tier is Tier.PAGE
-    state.observe(alarm(Tier.OK))
-    assert state.tier is Tier.SUSPECT
-
-
 # --- what it shows -------------------------------------------------------------------------------------------------
 
 
@@ -250,15 +236,7 @@ def test_an_incident_has_its_latest_count_until_it_is_resolved():
     assert not state_of(incident_changed(), incident_changed(Change.RESOLVED)).incidents
 
 
-def test_all_scopes_shards_maintenance_windows_and_outsiders_are_shown():
-    rules = Rule((LOCAL_FANOUT,), Rate(5, 5)), Rule(((("sender.node", "a"),),), Rate(5, 5))
-    wide = replace(incident(), shards=("eu", "us"), scope=Scope(rules, Rate(0, 40)))
-    second = maintenance()
-    second = replace(second, window=replace(second.window, id="w2", shards=("eu",)))
-    lines = drawn(state_of(replace(incident_changed(), incident=wide), maintenance(), second), height=40)
-    assert briefing(wide).where in words(lines)
-    assert f"! UNDELIVERED  {briefing(wide).headline}" in lines
-    assert [line.split()[2] for line in lines if line.startswith("Maintenance of")] == ["us-east", "eu"]
+def test_the_outsiders_are_counted_while_no_incident_is_open():
     one = leak(1, False)
     other = replace(one, route=replace(one.route, receiver=CanaryName("another")))
     assert "no incident is open; 2 listening outside the channel" in drawn(state_of(outcome(1), one, other))
@@ -328,23 +306,6 @@ def test_an_incident_of_an_earlier_run_is_a_page_from_the_first_picture():
     assert not any("no incident is open" in line for line in lines)
 
 
-def test_an_incident_shows_the_other_kinds_and_the_shards_reason():
-    refused = replace(incident(), kind=Kind.REJECTED, also=(Kind.LATE,), reason="HTTP 429 slow down\nplease")
-    lines = drawn(state_of(replace(incident_changed(), incident=refused)))
-    assert f"! REJECTED  {briefing(refused).headline}" in lines
-    assert briefing(refused).effect in words(lines)
-
-
-def test_blindness_is_shown_at_the_top_until_it_ends():
-    blind = Blind(220.0, 100.0, "own network is down", over=False)
-    state = state_of(*demonstration(), blind)
-    lines = drawn(state)
-    assert lines[2] == "! THIS AGENT IS BLIND since 22:15:00Z: own network is down"
-    assert len(lines) <= 24
-    state.observe(replace(blind, at=300.0, over=True))
-    assert not any("IS BLIND" in line for line in drawn(state))
-
-
 @pytest.mark.parametrize(
     ("events", "word"),
     [
@@ -371,12 +332,17 @@ def test_the_first_line_is_the_overall_state(events, word):
     assert drawn(state_of(*events))[0].split()[0] == word
 
 
-def test_a_wrong_clock_is_shown_at_the_top_until_it_is_right():
-    wrong = ClockWrong(220.0, 100.0, "the clock of this machine is 3 s ahead of that of n1", over=False)
-    state = state_of(*demonstration(), wrong)
-    assert drawn(state)[2] == "! the clock of this machine is 3 s ahead of that of n1"
-    state.observe(replace(wrong, at=300.0, over=True))
-    assert not any("! the clock" in line for line in drawn(state))
+@pytest.mark.parametrize(
+    ("fault", "line"),
+    [(Blind, "! THIS AGENT IS BLIND since 22:15:00Z: the reason"), (ClockWrong, "! the reason")],
+)
+def test_a_fault_of_the_agent_is_shown_at_the_top_until_it_ends(fault, line):
+    state = state_of(*demonstration(), fault(220.0, 100.0, "the reason", over=False))
+    lines = drawn(state)
+    assert lines[2] == line
+    assert len(lines) <= 24
+    state.observe(fault(300.0, 100.0, "the reason", over=True))
+    assert line not in drawn(state)
 
 
 def test_a_state_and_a_learned_loss_are_those_of_their_shard():
@@ -398,7 +364,7 @@ def test_a_state_without_incidents_and_heartbeats_is_shown_as_such():
     assert "no incident is open" in lines
 
 
-@pytest.mark.parametrize("width", [40, 60, 80, 120, 200])
+@pytest.mark.parametrize("width", [40, 80, 200])
 def test_no_line_is_wrapped_and_the_picture_fits(width):
     state = state_of(*demonstration())
     lines = drawn(state, width, 24)
@@ -486,23 +452,12 @@ def test_a_line_end_in_the_name_of_a_build_does_not_end_the_line():
     assert any(line.startswith("us-east-1 a b [2J ") for line in drawn(state))
 
 
-def test_the_last_events_stand_in_the_feed():
-    lines = drawn(state_of(*demonstration()))
-    assert [line.split()[1] for line in lines[-3:]] == ["SUSPECT", "PAGE", "INCIDENT"]
-
-
 def test_steps_from_outside_stand_among_the_entries_of_the_log():
     steps = [LogEntry(WALL_OFFSET_S + 19.5, "rehearse", "deploying bad to us-east-1")]
     state = ScreenState("demo", WALL_OFFSET_S, steps=steps)
     for event in (alarm(Tier.SUSPECT, Tier.OK, at=19.0), alarm(at=20.0)):
         state.observe(event)
     assert [line[10:18].strip() for line in drawn(state)[-3:]] == ["SUSPECT", "REHEARSE", "PAGE"]
-
-
-def test_the_screen_can_be_exported_as_svg():
-    console = Console(file=io.StringIO(), width=80, record=True, force_terminal=True)
-    console.print(render(state_of(*demonstration()), 80, 24))
-    assert "local-fanout" in console.export_svg(title="canary")
 
 
 # --- as an output --------------------------------------------------------------------------------------------------

@@ -74,11 +74,15 @@ def good(seq: int = 1):
     return beat(seq, Verdict.DELIVERED, 0.008)
 
 
-def shown(summary: Summary) -> str:
-    console = Console(width=100, color_system=None)
+def printed(*renderables, width: int = 100, **options) -> str:
+    console = Console(width=width, color_system=None)
     with console.capture() as capture:
-        console.print(render_summary(summary))
+        console.print(*renderables, **options)
     return capture.get()
+
+
+def shown(summary: Summary) -> str:
+    return printed(render_summary(summary))
 
 
 # --- the answer ----------------------------------------------------------------------------------------------------
@@ -100,13 +104,10 @@ def test_a_delivery_that_cannot_be_judged_is_inconclusive(verdict: Verdict):
     assert (summary.heartbeats, summary.judged) == (4, 3)
 
 
-def test_a_check_with_a_skipped_heartbeat_is_not_healthy():
+def test_a_check_with_a_skipped_heartbeat_or_without_any_result_is_inconclusive():
+    assert summarise([], {}, None).health is Health.INCONCLUSIVE
     skipped = Skipped(SENDER, 2, 101.0, 101.0, "no session")
     assert check(good(), skipped).health is Health.INCONCLUSIVE
-
-
-def test_a_check_without_any_results_is_inconclusive():
-    assert summarise([], {}, None).health is Health.INCONCLUSIVE
 
 
 def test_a_check_without_any_session_is_inconclusive():
@@ -146,21 +147,7 @@ def unstored(seq: int):
 @pytest.mark.parametrize(
     ("record", "kind", "example"),
     [
-        (
-            flagged(2, Flag.DUPLICATED),
-            "duplicated",
-            f"{SENDER} -> {FAR}",
-        ),
-        (
-            flagged(2, Flag.CORRUPTED),
-            "corrupted",
-            f"{SENDER} -> {FAR}",
-        ),
-        (
-            flagged(2, Flag.REORDERED),
-            "reordered",
-            f"{SENDER} -> {FAR}",
-        ),
+        *((flagged(2, flag), flag.value, f"{SENDER} -> {FAR}") for flag in Flag),
         (
             replace(good(2), leaks=(OUTSIDER,)),
             "misdelivered",
@@ -241,6 +228,7 @@ def test_the_most_frequent_failure_is_the_diagnosis_and_the_example_is_one_of_it
     assert "2 of 6" in summary.diagnosis
     assert list(summary.failures.items()) == [("undelivered", 2), ("late", 1)]
     assert str(heartbeat(2).id) in summary.next_step
+    assert [one.heartbeat for one in summary.examples] == [heartbeat(2).id, heartbeat(3).id]
 
 
 def test_the_scope_is_shown_if_it_is_known():
@@ -263,11 +251,6 @@ def test_a_failure_without_a_collector_leads_to_the_command_that_shows_its_trace
     summary = check(beat(1, Verdict.LOST), evidence=FollowUp(journal="kept.sqlite"))
     assert summary.next_step.endswith(f" See its trace: canary trace {heartbeat(1).id} --journal kept.sqlite")
     assert [(one.heartbeat, one.url) for one in summary.examples] == [(heartbeat(1).id, None)]
-
-
-def test_the_examples_are_of_the_worst_kind():
-    summary = check(beat(1, Verdict.LATE, 7.0), beat(2, Verdict.LOST), beat(3, Verdict.LOST))
-    assert [one.heartbeat for one in summary.examples] == [heartbeat(2).id, heartbeat(3).id]
 
 
 def test_a_canary_without_a_session_leads_to_its_address():
@@ -382,26 +365,18 @@ def test_junit_has_a_case_for_each_canary_without_a_session():
 
 
 def test_all_sentences_are_wrapped_in_a_narrow_terminal():
-    console = Console(width=40, color_system=None)
-    with console.capture() as capture:
-        console.print(render_summary(check(beat(1, Verdict.VOID))), soft_wrap=True)
-    assert "If it stays so, look at this machine's\nown network, and check again:\n" in capture.get()
+    text = printed(render_summary(check(beat(1, Verdict.VOID))), width=40, soft_wrap=True)
+    assert "If it stays so, look at this machine's\nown network, and check again:\n" in text
 
 
 def test_a_cell_without_a_judged_heartbeat_has_three_dots():
     place = MatrixPlace("us-east", "us-east-1", "us-east", "us-east-2")
-    console = Console(width=100, color_system=None)
-    with console.capture() as capture:
-        console.print(*matrices([cell_of(place, ())]))
-    assert capture.get().splitlines()[-1].split() == ["us-east-1", "..."]
+    assert printed(*matrices([cell_of(place, ())])).splitlines()[-1].split() == ["us-east-1", "..."]
 
 
 def test_a_chat_that_names_no_node_has_no_unknown_in_its_table():
-    console = Console(width=100, color_system=None)
-    with console.capture() as capture:
-        console.print(*matrices([cell_of(MatrixPlace("eu", "unknown", "here", "unknown"), ())]))
-    assert capture.get().count("the chat") == 2
-    assert "unknown" not in capture.get()
+    text = printed(*matrices([cell_of(MatrixPlace("eu", "unknown", "here", "unknown"), ())]))
+    assert (text.count("the chat"), text.count("unknown")) == (2, 0)
 
 
 def test_two_nodes_without_a_route_between_them_are_a_dash():

@@ -301,7 +301,7 @@ def test_routes_from_another_agent_are_counted_and_its_sends_are_not():
     assert found[metrics.SENT] == found[metrics.SEND_DURATION] == {}
 
 
-def test_latencies_link_to_the_trace_of_their_heartbeat():
+def test_latencies_link_to_the_trace_of_their_heartbeat_if_it_is_exported():
     beat = heartbeat(due_at=100.0)
     end = closed(beat, settled(beat, FAR, latency_s=0.004), settled(beat, SENDER, latency_s=0.5))
     found = latency_exemplars(end, is_traced=lambda heartbeat: heartbeat is beat)
@@ -313,6 +313,7 @@ def test_latencies_link_to_the_trace_of_their_heartbeat():
     assert duration.trace_id == beat.trace_id
     assert duration.value == pytest.approx(end.answered_at - end.sent_at)
     assert duration.wall == end.answered_at + WALL_OFFSET_S
+    assert not any(latency_exemplars(end, is_traced=lambda _: False).values())
 
 
 def test_a_histogram_keeps_the_latest_exemplar_of_each_doubling():
@@ -322,12 +323,6 @@ def test_a_histogram_keeps_the_latest_exemplar_of_each_doubling():
     for exemplar in (others[0], newest, zero, two, *others[1:]):
         histogram.add_exemplar(exemplar)
     assert list(histogram.exemplars.values()) == [newest, zero, two]
-
-
-def test_a_heartbeat_whose_trace_is_not_exported_has_no_exemplar():
-    beat = heartbeat()
-    found = latency_exemplars(closed(beat, settled(beat, FAR)), is_traced=lambda _: False)
-    assert found == {metrics.LATENCY: [], metrics.SEND_DURATION: []}
 
 
 def test_an_exemplar_is_only_for_a_latency_that_is_counted():

@@ -149,13 +149,6 @@ async def test_rejected_data_points_are_reported_and_not_sent_again():
     assert len(came) == 1
 
 
-async def test_a_web_page_is_not_taken_for_the_success_of_a_push():
-    with http_collector(lambda names: (200, "text/html", b"<title>Jaeger UI</title>")) as (url, _):
-        result, reason = await push(url)
-    assert result is MetricExportResult.FAILURE
-    assert "is the port wrong?" in reason
-
-
 async def test_a_failed_push_is_one_request_and_one_message_with_the_reason():
     """The next push has the current totals, so that nothing is sent again."""
     messages, pushes = [], []

@@ -148,6 +148,14 @@ def endless(first, then):
         listener.shutdown(socket.SHUT_RDWR)
 
 
+def answer_to_bytes(first, then=b""):
+    """Return the answer of a collector that takes no spans from a server with this `endless` response."""
+    with endless(first, then) as endpoint:
+        collector = HttpCollector(endpoint)
+        assert not collector.take(SPANS)
+    return collector.last
+
+
 HEAD = b"HTTP/1.1 200 OK\r\ncontent-type: application/x-protobuf\r\n"
 
 
@@ -158,10 +166,7 @@ HEAD = b"HTTP/1.1 200 OK\r\ncontent-type: application/x-protobuf\r\n"
 )
 def test_an_answer_that_never_ends_ends_the_request_at_its_time_limit(first, then, monkeypatch):
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_TIMEOUT", "0.5")
-    with endless(first, then) as endpoint:
-        collector = HttpCollector(endpoint)
-        assert not collector.take(SPANS)
-    assert collector.last == ExportAnswer(UNAVAILABLE, "no answer within 0.5 s")
+    assert answer_to_bytes(first, then) == ExportAnswer(UNAVAILABLE, "no answer within 0.5 s")
 
 
 def answered_with(text):
@@ -169,10 +174,7 @@ def answered_with(text):
     head = (
         f"HTTP/1.1 400 no\r\ncontent-type: text/plain; charset=utf-8\r\ncontent-length: {len(text)}\r\n\r\n"
     )
-    with endless((head + text).encode(), b"x") as endpoint:
-        collector = HttpCollector(endpoint)
-        assert not collector.take(SPANS)
-    return collector.last
+    return answer_to_bytes((head + text).encode(), b"x")
 
 
 def test_the_first_line_of_a_plain_text_is_the_reason_of_a_refusal():
@@ -186,18 +188,13 @@ def test_a_secret_is_hidden_also_where_the_text_of_the_collector_is_cut(monkeypa
 
 def test_a_long_answer_of_another_server_is_not_read_to_its_end_and_no_success():
     """These bytes are valid in protobuf: unknown fields."""
-    with endless(HEAD + b"\r\n", b"x" * 600_000) as endpoint:
-        collector = HttpCollector(endpoint)
-        assert not collector.take(SPANS)
-    assert collector.last.outcome is UNAVAILABLE
-    assert "more than 1,000,000 bytes, which no OTLP receiver answers" in collector.reason
+    answer = answer_to_bytes(HEAD + b"\r\n", b"x" * 600_000)
+    assert answer.outcome is UNAVAILABLE
+    assert "more than 1,000,000 bytes, which no OTLP receiver answers" in answer.reason
 
 
 def test_an_answer_with_the_right_type_that_is_no_protobuf_is_no_success():
-    with endless(HEAD + b"content-length: 7\r\n\r\n<title>", b"") as endpoint:
-        collector = HttpCollector(endpoint)
-        assert not collector.take(SPANS)
-    assert collector.last.outcome is UNAVAILABLE
+    assert answer_to_bytes(HEAD + b"content-length: 7\r\n\r\n<title>").outcome is UNAVAILABLE
 
 
 def test_an_answer_that_is_cut_off_is_no_success():

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from canary.events import Blind
+from canary.journal import follow
 from canary.outputs.briefing import briefing
 from canary.outputs.page import views as views_module
 from canary.outputs.page.history import History
@@ -30,7 +31,7 @@ from tests.outputs.records import (
     incident,
 )
 from tests.outputs.report.html_pages import Elements, words_of
-from tests.outputs.report.outages import journal_of, outage
+from tests.outputs.report.outages import journal_of, outage, outage_journal
 
 NOW = WALL_OFFSET_S + 280.0
 PAGES = (
@@ -59,7 +60,7 @@ def views(tmp_path_factory):
 
 def test_the_timeline_is_rendered_again_after_a_pause(tmp_path):
     now = [0.0]
-    with journal_of(tmp_path, outage()) as journal:
+    with follow(outage_journal(tmp_path)) as journal:
         history = History(tmp_path / "canary.sqlite", lambda: NOW)
         views = Views(tmp_path / "canary.sqlite", history, clock=lambda: now[0])
         assert "undelivered 50" not in words_of(page(views, "/"))
@@ -170,9 +171,8 @@ def test_a_missing_journal_is_an_error_page_with_the_reason(tmp_path):
 
 
 def test_a_report_that_takes_too_long_is_given_up(tmp_path):
-    path = tmp_path / "canary.sqlite"
-    with journal_of(tmp_path, outage()):
-        answer = ask(Views(path, History(path), search_s=0.0), "/incident?id=i1")
+    path = outage_journal(tmp_path)
+    answer = ask(Views(path, History(path), search_s=0.0), "/incident?id=i1")
     assert answer.status == 503
     assert "In a terminal, `canary report` and `canary trace` have no time limit" in words_of(
         answer.body.decode()
@@ -192,7 +192,7 @@ def test_the_list_of_periods_has_the_newest_first(views):
 
 
 def test_a_trace_without_a_web_address_has_no_link(tmp_path):
-    with journal_of(tmp_path, outage(), view="javascript:alert(1)"):
+    with journal_of(tmp_path, [failed(heartbeat(100))], view="javascript:alert(1)"):
         views = Views(tmp_path / "canary.sqlite", History(tmp_path / "canary.sqlite", lambda: NOW))
         assert "javascript:" not in page(views, f"/heartbeat?id={heartbeat(100).id}")
 

@@ -1,4 +1,4 @@
-"""The page process on its own, at the other end of its pipes."""
+"""The page process on its own."""
 
 import os
 import subprocess
@@ -10,24 +10,13 @@ import pytest
 from msgspec.structs import replace
 
 from canary.journal import open_journal
+from canary.outputs.page.history import History
 from canary.outputs.page.process import AnswerHead, Question
+from canary.outputs.page.views import Views
+from canary.outputs.page.worker import _answer
 from tests.outputs.page.states import HEALTHY
 from tests.outputs.records import closed, heartbeat
 from tests.proving import HANG_S, wait_until
-
-
-def asked(journal, *questions):
-    """Return the answers of a new process, which ends when its input does."""
-    lines = b"".join(msgspec.json.encode(question) + b"\n" for question in questions)
-    command = [sys.executable, "-m", "canary.outputs.page.worker", str(journal)]
-    done = subprocess.run(command, input=lines, capture_output=True, timeout=HANG_S, check=True)
-    rest, answers = done.stdout, {}
-    while rest:
-        line, _, rest = rest.partition(b"\n")
-        head = msgspec.json.decode(line, type=AnswerHead)
-        answers[head.number] = head, rest[: head.size]
-        rest = rest[head.size :]
-    return answers, done.stderr.decode()
 
 
 @pytest.mark.slow
@@ -48,13 +37,17 @@ def test_the_process_has_a_low_priority_and_reads_the_journal_while_it_waits(tmp
         wait_until(has_counted)
         assert os.getpriority(os.PRIO_PROCESS, process.pid) > os.getpriority(os.PRIO_PROCESS, 0)
         process.stdin.close()
+        assert process.wait(HANG_S) == 0
 
 
-def test_a_bug_in_one_page_is_reported_and_does_not_affect_other_pages(tmp_path):
-    questions = [Question(1, "/not-a-page", "", HEALTHY), Question(2, "/", "", HEALTHY)]
-    answers, complaints = asked(tmp_path / "none", *questions)
-    head, body = answers[1]
-    assert (head.status, head.content_type) == (500, "text/plain; charset=utf-8")
-    assert body.startswith(b"This page failed because of a bug: KeyError in canary.outputs.page.views:")
-    assert complaints.startswith("canary: the page /not-a-page failed because of a bug: KeyError")
-    assert answers[2][0].status == 200
+def test_a_bug_in_one_page_is_reported_and_does_not_affect_other_pages(tmp_path, capsys):
+    views = Views(tmp_path / "none", History(tmp_path / "none"))
+    broken = _answer(views, Question(1, "/not-a-page", "", HEALTHY))
+    assert (broken.status, broken.content_type) == (500, "text/plain; charset=utf-8")
+    assert broken.body.startswith(
+        b"This page failed because of a bug: KeyError in canary.outputs.page.views:"
+    )
+    assert capsys.readouterr().err.startswith(
+        "canary: the page /not-a-page failed because of a bug: KeyError"
+    )
+    assert _answer(views, Question(2, "/", "", HEALTHY)).status == 200

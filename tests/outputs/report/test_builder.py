@@ -113,14 +113,6 @@ def test_a_missing_session_or_answer_counts_only_against_the_availability(tmp_pa
     assert [fact.value for fact in report.impact()] == ["0%", "100%", "0%"]
 
 
-def test_a_time_in_which_only_the_agent_was_at_fault_has_no_figure(tmp_path):
-    of = heartbeat(1, 1.0)
-    with journal_of(tmp_path, [closed(of, settled(of, FAR, Verdict.VOID, None))]) as journal:
-        report = last_report(journal, 10.0)
-    assert report.headline.startswith("Nothing could be judged between 2023-11-14 22:13:11Z and")
-    assert report.impact() == [("availability", "unknown", "no delivery was measured")]
-
-
 def test_an_open_incident_lasts_until_the_last_heartbeat_that_could_not_be_sent(tmp_path):
     beats = [closed(heartbeat(seq, float(seq))) for seq in range(80, 100)]
     skipped = [Skipped(NEAR, seq, float(seq), float(seq), "no session") for seq in range(100, 130)]
@@ -234,15 +226,6 @@ def test_the_example_of_a_success_arrived_everywhere_and_unchanged(tmp_path):
 
 
 # --- what is shown -------------------------------------------------------------------------------------------------
-
-
-def test_periods_without_heartbeats_are_reported_as_unknown(tmp_path):
-    beats = [heartbeat(seq, float(seq)) for seq in range(1, 200) if not 80 <= seq < 140]
-    with journal_of(tmp_path, map(closed, beats)) as journal:
-        report = last_report(journal, 199.0)
-    assert [(one.begin_wall, one.end_wall) for one in report.silences] == [
-        (pytest.approx(WALL_OFFSET_S + 80, abs=2.1), pytest.approx(WALL_OFFSET_S + 140, abs=2.1))
-    ]
 
 
 def test_the_examples_are_those_of_the_incident_and_a_successful_heartbeat(tmp_path):

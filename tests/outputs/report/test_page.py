@@ -3,6 +3,7 @@
 import re
 from textwrap import fill
 
+import pytest
 from msgspec.structs import replace
 
 from canary.events import Availability, Detached, Rate, Recovering, Skipped, Stalled, Verdict
@@ -97,10 +98,13 @@ def test_a_period_that_was_partly_watched_is_grey_and_not_green(tmp_path):
     assert "WELL" not in page
 
 
-def test_a_period_without_judged_deliveries_is_not_marked_as_well(tmp_path):
+def test_a_period_without_judged_deliveries_has_no_figure_and_is_not_marked_as_well(tmp_path):
     of = heartbeat(1, 1.0)
     with journal_of(tmp_path, [closed(of, settled(of, FAR, Verdict.VOID, None))]) as journal:
-        said = words_of(render_page(last_report(journal, 60.0)))
+        report = last_report(journal, 10.0)
+    assert report.headline.startswith("Nothing could be judged between 2023-11-14 22:13:11Z and")
+    assert report.impact() == [("availability", "unknown", "no delivery was measured")]
+    said = words_of(render_page(report))
     assert "WELL" not in said
     assert "what happened is not known" in said
 
@@ -108,7 +112,12 @@ def test_a_period_without_judged_deliveries_is_not_marked_as_well(tmp_path):
 def test_time_without_heartbeats_is_hatched_and_explained(tmp_path):
     beats = [closed(heartbeat(seq, float(seq))) for seq in (*range(1, 50), *range(150, 200))]
     with journal_of(tmp_path, beats) as journal:
-        page = render_page(last_report(journal, 199.0))
+        report = last_report(journal, 199.0)
+    ((begin_s, end_s),) = [
+        (one.begin_wall - WALL_OFFSET_S, one.end_wall - WALL_OFFSET_S) for one in report.silences
+    ]
+    assert (begin_s, end_s) == pytest.approx((50, 150), abs=2.1)
+    page = render_page(report)
     assert 'class="silence"' in page
     assert "no heartbeats, so nothing is known" in page
 

@@ -3,7 +3,7 @@
 from canary.events import Blind, ClockWrong, Detached, Event, IncidentId, Stalled
 from canary.outputs.report.timeline import STORY_ENTRIES_MAX, TROUBLES_MAX, Timeline, TimeSpan
 from tests.outputs.records import FAR, NEAR, alarm
-from tests.outputs.report.outages import at, attached, outage_report, plain_outage_report
+from tests.outputs.report.outages import at, attached, built, outage_report, plain_outage_report
 
 
 def test_a_nodes_lane_has_a_gap_while_no_canary_had_a_session():
@@ -28,11 +28,9 @@ def test_alarms_and_explanations_have_lanes_and_the_time_before_the_page_is_one(
     assert explained.end_wall == at(160)
 
 
-def test_a_session_that_is_renewed_on_the_same_node_is_not_in_the_timeline(tmp_path):
-    renewed = [attached(NEAR, 110.0 + number, "us-east-1", "good-1") for number in range(20)]
-    report = outage_report(tmp_path, *renewed)
-    assert report.tried.attached == 0
-    assert not [told for told in report.story if "us-east-1" in told.text and told.mark == "session"]
+def test_a_session_that_is_renewed_on_the_same_node_is_not_in_the_timeline():
+    report = built(*(attached(NEAR, float(at), "us-east-1", "good-1") for at in (-10, *range(10, 30))))
+    assert (report.tried.attached, [*report.story]) == (0, [])
 
 
 def test_faults_of_the_agent_have_lanes_and_a_total(tmp_path):

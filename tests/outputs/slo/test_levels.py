@@ -13,12 +13,12 @@ from canary.outputs.slo.records import ObjectiveResult
 from tests.journal.several_agents import grouped, outage_away, write
 from tests.outputs.records import FAR, closed, heartbeat, settled
 from tests.outputs.report.outages import outage
-from tests.outputs.slo.levels_rig import BEGIN_AT, TEN_MINUTES, beats, report_of
+from tests.outputs.slo.levels_rig import BAD_MINUTE, BEGIN_AT, TEN_MINUTES, beats, report_of, watched_journal
 from tests.simulated_month import BEGIN_WALL, MONTH_S, OUTAGES, PLANNED, UNWATCHED, write_month
 
 
 def test_a_minute_in_which_half_fails_uses_half_a_minute_of_the_budget(tmp_path):
-    with follow(write(tmp_path / "canary.sqlite", beats(failing=range(90, 150)))) as journal:
+    with follow(watched_journal(tmp_path, BAD_MINUTE)) as journal:
         reports = {goal: level_report(journal, TEN_MINUTES, Objectives(goal)) for goal in (0.9, 0.95, 0.99)}
     assert [report.result.name for report in reports.values()] == ["KEPT", "KEPT", "MISSED"]
     for (goal, report), used in zip(reports.items(), (0.5, 1.0, 5.0), strict=True):
@@ -39,21 +39,22 @@ def test_a_period_that_was_not_watched_enough_is_not_kept(tmp_path):
 
 
 def test_what_was_seen_to_fail_counts_however_little_was_watched(tmp_path):
-    report = report_of(tmp_path, beats(range(31), failing=range(31)), Objectives(0.99))
+    report = report_of(
+        write(tmp_path / "canary.sqlite", beats(range(31), failing=range(31))), Objectives(0.99)
+    )
     assert report.result is ObjectiveResult.MISSED
     assert report.levels[0].uptime.down_s == pytest.approx(15, abs=1)
 
 
 def test_a_shard_or_a_journal_without_heartbeats_is_not_kept(tmp_path):
-    report = report_of(tmp_path, beats(), Objectives(0.99), expected=["asia", "us-east"])
+    report = report_of(watched_journal(tmp_path), Objectives(0.99), expected=["asia", "us-east"])
     assert [level.result for level in report.levels] == [ObjectiveResult.UNKNOWN, ObjectiveResult.KEPT]
     assert (report.result, report.levels[0].uptime.unwatched_s) == (ObjectiveResult.UNKNOWN, 600)
-    with follow(write(tmp_path / "empty.sqlite", [])) as journal:
-        assert level_report(journal, TEN_MINUTES, Objectives(0.99)).result is ObjectiveResult.UNKNOWN
+    assert report_of(write(tmp_path / "empty.sqlite", []), Objectives(0.99)).result is ObjectiveResult.UNKNOWN
 
 
 def test_a_period_of_which_an_older_version_has_deleted_heartbeats_is_not_kept(tmp_path):
-    with follow(write(tmp_path / "canary.sqlite", beats())) as journal:
+    with follow(watched_journal(tmp_path)) as journal:
         progress = replace(progress_of(journal), incomplete=TEN_MINUTES.span.begin_wall + 60)
         journal.write_notes({PROGRESS_NOTE: progress})
         (level,) = level_report(journal, TEN_MINUTES, Objectives(0.99)).levels
@@ -70,7 +71,7 @@ def test_planned_work_is_counted_apart(tmp_path):
         MaintenanceChanged(window, True, BEGIN_AT + 220),
         *beats(range(220, 600)),
     ]
-    (level,) = report_of(tmp_path, events, Objectives(0.999)).levels
+    (level,) = report_of(write(tmp_path / "canary.sqlite", events), Objectives(0.999)).levels
     assert (level.result, level.uptime.availability, level.uptime.unwatched_s) == (
         ObjectiveResult.KEPT,
         1.0,

@@ -1,8 +1,5 @@
 """The bars and the badge that an agent serves."""
 
-import shutil
-from pathlib import Path
-
 import pytest
 from msgspec.structs import replace
 
@@ -19,17 +16,12 @@ from tests.outputs.page.views_rig import ask
 from tests.outputs.probes import NODES, all_nodes
 from tests.outputs.records import WALL_OFFSET_S, incident
 from tests.outputs.report.html_pages import Elements
-from tests.outputs.slo.levels_rig import beats
-
-
-@pytest.fixture(scope="module")
-def written(tmp_path_factory):
-    return write(tmp_path_factory.mktemp("recent") / "canary.sqlite", beats(failing=range(60, 120)))
+from tests.outputs.slo.levels_rig import BAD_MINUTE, beats, watched_journal
 
 
 @pytest.fixture
-def journal(written, tmp_path):
-    return Path(shutil.copy(written, tmp_path))
+def journal(tmp_path):
+    return watched_journal(tmp_path, BAD_MINUTE)
 
 
 def test_each_of_30_days_has_a_bar(journal):

@@ -10,8 +10,9 @@ from canary.outputs.slo.records import ObjectiveResult
 from canary.outputs.slo.render import BADGE_COLOURS, render_badge, render_markdown, render_page
 from canary.outputs.slo.words import exact_share_text
 from tests.golden import assert_golden
+from tests.journal.several_agents import write
 from tests.outputs.report.html_pages import HOSTILE, Elements
-from tests.outputs.slo.levels_rig import beats, report_of
+from tests.outputs.slo.levels_rig import BAD_MINUTE, beats, report_of, watched_journal
 
 
 @pytest.mark.parametrize(
@@ -33,19 +34,22 @@ def test_a_share_is_rounded_down(share, objective, text):
 @pytest.mark.parametrize(
     ("seconds", "failing", "goal", "value", "result", "look"),
     [
-        (600, 0, 0.99, "100%", ObjectiveResult.KEPT, "d-good"),
-        (600, 60, 0.99, "95.000%, objective missed", ObjectiveResult.MISSED, "d-bad"),
-        (600, 60, None, "95.000%", ObjectiveResult.NO_OBJECTIVE, "d-bad"),
-        (60, 0, 0.99, "100%, partly watched", ObjectiveResult.UNKNOWN, "d-good"),
-        (0, 0, None, "not watched", ObjectiveResult.UNKNOWN, "d-unwatched"),
+        (600, range(0), 0.99, "100%", ObjectiveResult.KEPT, "d-good"),
+        (600, BAD_MINUTE, 0.99, "95.000%, objective missed", ObjectiveResult.MISSED, "d-bad"),
+        (600, BAD_MINUTE, None, "95.000%", ObjectiveResult.NO_OBJECTIVE, "d-bad"),
+        (60, None, 0.99, "100%, partly watched", ObjectiveResult.UNKNOWN, "d-good"),
+        (0, None, None, "not watched", ObjectiveResult.UNKNOWN, "d-unwatched"),
     ],
 )
 def test_badge_and_bar_are_green_only_for_what_was_watched(
     tmp_path, seconds, failing, goal, value, result, look
 ):
-    report = report_of(
-        tmp_path, beats(range(seconds), range(failing)), Objectives(goal), expected=["us-east"]
+    path = (
+        watched_journal(tmp_path, failing)
+        if seconds == 600
+        else write(tmp_path / "short", beats(range(seconds)))
     )
+    report = report_of(path, Objectives(goal), expected=["us-east"])
     badge = render_badge("chat", report.levels)
     assert ElementTree.fromstring(badge).get("aria-label") == f"chat: {value}"
     assert BADGE_COLOURS[result] in badge
@@ -54,7 +58,7 @@ def test_badge_and_bar_are_green_only_for_what_was_watched(
 
 
 def test_text_from_outside_stays_text(tmp_path):
-    report = report_of(tmp_path, beats(range(30), range(5)), Objectives(0.99))
+    report = report_of(watched_journal(tmp_path, BAD_MINUTE), Objectives(0.99))
     (level,) = report.levels
     name = f"{HOSTILE} | a\n# b \x1b \ud800"
     level = replace(level, shard=name, builds=(replace(level.builds[0], build=name),))
@@ -68,5 +72,5 @@ def test_text_from_outside_stays_text(tmp_path):
 
 
 def test_the_whole_text_of_a_missed_objective(tmp_path):
-    report = report_of(tmp_path, beats(range(600), range(60)), Objectives(0.99, latency_s=0.5))
+    report = report_of(watched_journal(tmp_path, BAD_MINUTE), Objectives(0.99, latency_s=0.5))
     assert_golden("report", "service levels", render_markdown(report))

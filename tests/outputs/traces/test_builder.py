@@ -21,6 +21,16 @@ from tests.outputs.records import (
 )
 from tests.outputs.traces.all_spans import DEMO, all_sorts
 
+COMMON = {
+    "canary.heartbeat": heartbeat().id,
+    "canary.sequence": 1,
+    "canary.channel": "messaging:demo",
+    "canary.size": "large",
+    "canary.text": "unicode",
+    "canary.route.sender": SENDER,
+}
+"""The attributes of all spans of `complete_record`."""
+
 
 def test_a_refused_send_is_an_error_and_has_no_reach():
     refused = replace(
@@ -113,8 +123,7 @@ def test_all_spans_are_in_the_trace_of_the_heartbeat_below_its_root():
     assert root.context.trace_id == int(heartbeat().trace_id, 16)
     assert root.context.trace_flags.sampled
     assert send.context.span_id == int(heartbeat().send_span_id, 16)
-    shape = {"canary.channel": "messaging:demo", "canary.size": "large", "canary.text": "unicode"}
-    assert all(dict(span.attributes).items() >= shape.items() for span in (root, send, *others))
+    assert all(dict(span.attributes).items() >= COMMON.items() for span in (root, send, *others))
     assert [span.attributes["canary.session"] for span in others if span.name == "receive"] == ["new", "old"]
 
 
@@ -386,12 +395,7 @@ def test_a_receive_span_describes_the_heartbeat_its_route_and_its_result():
     )
     assert dict(span_named("receive", replace(of, settled=(late,))).attributes) == {
         "error.type": "late",
-        "canary.heartbeat": heartbeat().id,
-        "canary.sequence": 1,
-        "canary.channel": "messaging:demo",
-        "canary.size": "large",
-        "canary.text": "unicode",
-        "canary.route.sender": SENDER,
+        **COMMON,
         "canary.route.receiver": FAR,
         "canary.route.sender.region": "us-east",
         "canary.route.sender.node": "us-east-1",
@@ -426,17 +430,9 @@ def test_a_receive_span_describes_the_heartbeat_its_route_and_its_result():
 def test_the_spans_of_a_send_a_look_up_and_a_leak_describe_them():
     of = replace(complete_record(), node="us-east-3", build="good-3")
     _, send, *_, asked, found, leak = spans_of(of, DEMO)
-    common = {
-        "canary.heartbeat": heartbeat().id,
-        "canary.sequence": 1,
-        "canary.channel": "messaging:demo",
-        "canary.size": "large",
-        "canary.text": "unicode",
-        "canary.route.sender": SENDER,
-    }
     message = {"messaging.message.id": heartbeat().id, "messaging.destination.name": "messaging:demo"}
     assert dict(send.attributes) == {
-        **common,
+        **COMMON,
         **message,
         "messaging.system": "chat",
         "messaging.operation.name": "send",
@@ -447,7 +443,7 @@ def test_the_spans_of_a_send_a_look_up_and_a_leak_describe_them():
         "canary.build": "good-3",
         "peer.service": "us-east-3",
     }
-    lookup = {**common, "canary.node": "us-east-2", "peer.service": "us-east-2"}
+    lookup = {**COMMON, "canary.node": "us-east-2", "peer.service": "us-east-2"}
     assert dict(asked.attributes) == {
         **lookup,
         "error.type": "stale",
@@ -464,7 +460,7 @@ def test_the_spans_of_a_send_a_look_up_and_a_leak_describe_them():
         "canary.failed": False,
     }
     assert dict(leak.attributes) == {
-        **common,
+        **COMMON,
         **message,
         "error.type": "misdelivered",
         "messaging.system": "chat",
@@ -477,16 +473,7 @@ def test_the_spans_of_a_send_a_look_up_and_a_leak_describe_them():
     }
 
 
-def test_the_node_of_a_span_is_its_peer_unless_it_is_unknown():
+def test_a_node_that_is_unknown_is_not_the_peer_of_a_span():
     """Jaeger's pages show the peer in the row of a client span without children."""
-    of = failed(heartbeat())
-    shown = {(span.name, span.attributes.get("peer.service")) for span in spans_of(of, DEMO)[1:]}
-    assert shown == {
-        ("send", "us-east-1"),
-        ("receive", "us-east-1"),
-        ("receive", "us-east-2"),
-        ("audit stored", "us-east-2"),
-        ("audit replayed", "us-east-2"),
-    }
     nowhere = replace(settled(heartbeat()), labels=labels("unknown"))
     assert "peer.service" not in span_named("receive", closed(heartbeat(), nowhere)).attributes

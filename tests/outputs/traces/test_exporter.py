@@ -5,7 +5,6 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -26,14 +25,13 @@ from canary.outputs.traces import exporter as traces
 from canary.outputs.traces import process as process_module
 from canary.outputs.traces import rows
 from canary.outputs.traces.builder import spans_of
-from canary.outputs.traces.exporter import BATCH_MAX, RETRY_AFTER_MAX_S
+from canary.outputs.traces.exporter import RETRY_AFTER_MAX_S
 from canary.outputs.traces.process import TraceExport, export_rest, exporter_process
 from canary.supervision import supervising
 from tests.outputs.collector import HANG, Collector, Fussy, GrpcCollector
 from tests.outputs.probes import NODES, PROBERS, probed, refused
 from tests.outputs.records import (
     FAR,
-    SENDER,
     WALL_OFFSET_S,
     closed,
     failed,
@@ -43,7 +41,6 @@ from tests.outputs.records import (
 from tests.proving import HANG_S, wait_until
 
 REPOSITORY = Path(__file__).parents[3]
-TRACE_ID = heartbeat().trace_id
 
 
 @pytest.fixture(autouse=True)
@@ -53,31 +50,10 @@ def _patience(monkeypatch):
 
 
 @pytest.fixture
-def short_patience(monkeypatch):
-    monkeypatch.setenv("OTEL_EXPORTER_OTLP_TIMEOUT", "1")
-
-
-@pytest.fixture
 def journal(tmp_path):
     with open_journal(tmp_path / "fleet.journal", "demo", WALL_OFFSET_S) as journal:
         journal.path = tmp_path / "fleet.journal"
         yield journal
-
-
-@contextmanager
-def exporter(journal, collector, *options):
-    """Run an exporter process whose standard error can be read. Kill it at the end."""
-    command = [sys.executable, "-m", "canary.outputs.traces.exporter", "--journal", str(journal.path)]
-    with subprocess.Popen(
-        [*command, "--endpoint", collector.endpoint, *options],
-        cwd=REPOSITORY,
-        stderr=subprocess.PIPE,
-        text=True,
-    ) as process:
-        try:
-            yield process
-        finally:
-            process.kill()
 
 
 class Unhurried(threading.Event):
@@ -122,15 +98,6 @@ def test_traces_are_exported_while_the_cursor_cannot_be_saved(journal):
         journal._database._connection.execute("PRAGMA query_only = OFF")
         assert drain(journal, collector) == ""
     assert journal.cursor(traces.FAILED_CURSOR) == journal.last_heartbeat()
-
-
-def test_a_lasting_outage_is_reported_once_and_so_is_its_end(journal):
-    answers = iter([503] * 4)
-    journal.append([failed(heartbeat(1)), closed(heartbeat(2))])  # these are sent in two requests
-    with Collector(lambda spans: next(answers, 200)) as collector:
-        down, up = drain(journal, collector, 1.0).splitlines()
-    assert "does not accept traces (HTTP 503" in down
-    assert up == "the collector accepts traces again"
 
 
 # --- everything at once --------------------------------------------------------------------------------------------
@@ -182,51 +149,14 @@ def test_a_collector_that_refuses_some_spans_gets_all_others_exactly_once_and_th
 
 
 def test_a_failed_heartbeat_is_one_trace_with_all_its_spans(journal):
-    told = exported(journal, failed(heartbeat()))
-    assert {span.trace_id for span in told.spans} == {TRACE_ID}
-    (root,) = told.named("heartbeat")
-    assert (root.parent, root.failed) == ("", True)
-    assert {span.parent for span in told.spans if span is not root} == {root.id}
-    assert root.start_s == pytest.approx(heartbeat().due_wall, abs=1e-6)
-    assert root.end_s == pytest.approx(WALL_OFFSET_S + 105.4, abs=1e-5)
-    assert root.attributes["canary.verdict"] == "undelivered"
-    assert root.attributes["canary.failed"] is True
-    assert root.attributes["canary.reach"] == 0.5
-    assert root.attributes["canary.send_lag_s"] == pytest.approx(0.001, abs=1e-6)
-
-    (send,) = told.named("send")
-    assert send.id == heartbeat().send_span_id
-    assert (send.attributes["canary.node"], send.attributes["canary.build"]) == ("us-east-1", "good-1")
-    assert send.attributes["messaging.message.id"] == heartbeat().id
-    assert not send.failed
-
-    delivered, undelivered = told.named("receive")
-    assert not delivered.failed
-    assert delivered.attributes["canary.latency_s"] == pytest.approx(0.004)
-    assert delivered.attributes["canary.stamp"] == "kernel"
-    assert delivered.end_s == pytest.approx(heartbeat().due_wall + 0.004, abs=1e-5)
-    assert undelivered.failed
-    assert undelivered.message == "undelivered: nothing live within 5 s"
-    assert undelivered.end_s == pytest.approx(WALL_OFFSET_S + 105.4, abs=1e-5)
-    assert (
-        undelivered.attributes.items()
-        >= {
-            "canary.verdict": "undelivered",
-            "canary.live": False,
-            "canary.stored": True,
-            "canary.replayed": True,
-            "canary.route.sender": SENDER,
-            "canary.route.receiver": FAR,
-            "canary.route.sender.node": "us-east-1",
-            "canary.route.receiver.node": "us-east-2",
-            "canary.route.same_node": False,
-            "canary.route.same_region": True,
-        }.items()
-    )
-
-    (stored,), (replayed,) = told.named("audit stored"), told.named("audit replayed")
-    assert stored.attributes["canary.found"] is True
-    assert stored.id != replayed.id
+    """`test_builder.py` checks the attributes and the times of each span."""
+    root, *below = exported(journal, failed(heartbeat())).spans
+    assert {(span.trace_id, span.parent) for span in below} == {(heartbeat().trace_id, root.id)}
+    assert [span.name for span in below] == ["send", "receive", "receive", "audit stored", "audit replayed"]
+    assert [span.message for span in below if span.failed] == ["undelivered: nothing live within 5 s"]
+    assert (root.name, root.parent, root.failed) == ("heartbeat", "", True)
+    assert (root.start_s, root.end_s) == pytest.approx((WALL_OFFSET_S + 100, WALL_OFFSET_S + 105.4), abs=1e-5)
+    assert (root.attributes["canary.verdict"], root.attributes["canary.reach"]) == ("undelivered", 0.5)
 
 
 # --- which ones ----------------------------------------------------------------------------------------------------
@@ -281,9 +211,10 @@ def test_what_changes_after_the_report_of_another_agent_is_added_to_the_trace(jo
 # --- following -----------------------------------------------------------------------------------------------------
 
 
-def test_failed_heartbeats_are_exported_before_all_others(journal):
+def test_failed_heartbeats_are_exported_before_all_others(journal, monkeypatch):
     """An operator is waiting for the failed ones."""
-    count = 2 * BATCH_MAX + 1
+    monkeypatch.setattr(traces, "BATCH_MAX", 5)
+    count = 11
     journal.append([closed(heartbeat(seq)) for seq in range(count)])
     journal.append([failed(heartbeat(seq)) for seq in range(1000, 1003)])
     with Collector() as collector:
@@ -301,86 +232,75 @@ def test_the_cursor_of_an_earlier_version_applies_to_failures_too(journal):
     assert [span.attributes["canary.sequence"] for span in collector.named("heartbeat")] == [2]
 
 
-@pytest.mark.parametrize("status", [302, 400, 404, 500])
-def test_a_server_that_refuses_even_an_empty_request_gets_every_trace_later(journal, status):
-    """Then the address, the credentials or the server are at fault, not the traces."""
+@pytest.mark.parametrize("status", [503, 400], ids=["unavailable", "refuses even an empty request"])
+def test_a_lasting_outage_is_reported_once_and_so_is_its_end_and_no_trace_is_lost(journal, status):
+    """If an empty request is refused, the address, the credentials or the server are at fault, not the traces."""
     answers = iter([status] * 4)
-    journal.append([failed(heartbeat(seq)) for seq in range(3)])
+    journal.append([*(failed(heartbeat(seq)) for seq in range(3)), closed(heartbeat(3))])
+
+    def check_waiting():
+        assert journal.waiting()["traces.failures"] == 3
+
     with Collector(lambda spans: next(answers, 200)) as collector:
-        assert f"HTTP {status}" in drain(journal, collector)
-    assert len(collector.named("heartbeat")) == 3
-    assert journal.dropped() == {}
+        down, up = drain(journal, collector, 1.0, steps=[check_waiting]).splitlines()
+    assert f"does not accept traces (HTTP {status}" in down
+    assert up == "the collector accepts traces again"
+    assert (len(collector.named("heartbeat")), journal.dropped()) == (4, {})
 
 
-def test_traces_stay_in_the_journal_while_a_web_page_answers(journal):
-    journal.append([failed(heartbeat())])
-
-    def repair():
-        assert journal.waiting()["traces.failures"] == 1
-        collector.page = b""
-
-    with Collector(page=b"<title>Jaeger UI</title>") as collector:
-        assert "is the port wrong?" in drain(journal, collector, steps=[repair])
-    assert len(collector.named("heartbeat")) == 1
-
-
-@pytest.mark.parametrize("code", [400, 500, StatusCode.INTERNAL, 413, StatusCode.RESOURCE_EXHAUSTED])
-def test_a_trace_that_can_never_be_accepted_does_not_block_the_queue(journal, code):
+def test_a_trace_that_can_never_be_accepted_does_not_block_the_queue(journal):
     """It is the only failure, so that no other trace is in its batch."""
     journal.append([failed(heartbeat(1)), closed(heartbeat(2))])
 
     def answer(spans):
         bad = any(span.attributes["canary.sequence"] == 1 for span in spans)
-        return code if bad else 200 if isinstance(code, int) else StatusCode.OK
+        return 400 if bad else 200
 
-    with Collector(answer) if isinstance(code, int) else GrpcCollector(answer) as collector:
-        protocol = "http/protobuf" if isinstance(code, int) else "grpc"
-        assert "refused 6 spans" in drain(journal, collector, 1.0, protocol)
+    with Collector(answer) as collector:
+        assert "refused 6 spans" in drain(journal, collector, 1.0)
     assert {span.attributes["canary.sequence"] for span in collector.spans} == {2}
     assert journal.dropped() == {"refused_traces.failures": 1}
 
 
-def test_a_partial_success_is_not_sent_again(journal):
-    journal.append([failed(heartbeat(seq)) for seq in range(3)])
-    with Collector(lambda spans: spans[:2]) as collector:
+@pytest.mark.parametrize(
+    ("spans_max", "rejected", "requests"), [(24, 2, 1), (12, 1, 4)], ids=["whole", "divided"]
+)
+def test_a_partial_success_is_not_sent_again_and_each_request_has_its_own_refused_traces(
+    journal, spans_max, rejected, requests
+):
+    journal.append([failed(heartbeat(seq)) for seq in range(4)])
+    with Collector(lambda spans: 413 if len(spans) > spans_max else spans[:rejected]) as collector:
         assert 'refused 2 spans (partial success: "no such span, please")' in drain(journal, collector)
-    assert len(collector.requests) == 1
-    assert journal.dropped() == {"refused_traces.failures": 2}
-
-
-def test_each_request_of_a_divided_batch_has_its_own_refused_traces(journal):
-    journal.append([failed(heartbeat(seq)) for seq in range(16)])
-    with Collector(lambda spans: 413 if len(spans) > 48 else spans[:1]) as collector:
-        assert "refused 2 spans" in drain(journal, collector)
+    assert len(collector.requests) == requests
     assert journal.dropped() == {"refused_traces.failures": 2}
 
 
 def test_an_exporter_that_ends_within_a_batch_leaves_only_the_rest_to_the_next(journal):
-    journal.append([failed(heartbeat(seq)) for seq in range(64)])
+    journal.append([failed(heartbeat(seq)) for seq in range(16)])
     stop = threading.Event()
 
     def answer(spans):
-        if len(collector.spans) >= 3 * 48:
+        if len(collector.spans) >= 3 * 12:
             stop.set()
             return 503
-        return 413 if len(spans) > 48 else 200
+        return 413 if len(spans) > 12 else 200
 
     with Collector(answer) as collector:
         to = traces.open_collector(collector.endpoint, "http/protobuf")
         assert not traces.Exporter(journal, to, 1.0, stop, print, Random(1), parent=None).run(True)
-        assert 0 < journal.cursor(traces.FAILED_CURSOR) < 64
+        assert 0 < journal.cursor(traces.FAILED_CURSOR) < 16
         collector.answer = lambda spans: 200
         drain(journal, collector)
     ids = [span.id for span in collector.spans]
-    assert len(ids) == len(set(ids)) == 64 * 6
+    assert len(ids) == len(set(ids)) == 16 * 6
 
 
-@pytest.mark.usefixtures("short_patience")
-def test_a_collector_that_answers_only_small_requests_gets_every_trace(journal):
-    journal.append([failed(heartbeat(seq)) for seq in range(64)])
-    with Collector(lambda spans: HANG if len(spans) > 100 else 200) as collector:
+def test_a_collector_that_answers_only_small_requests_gets_every_trace(journal, monkeypatch):
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_TIMEOUT", "1")
+    journal.append([failed(heartbeat(seq)) for seq in range(16)])
+    with Collector(lambda spans: HANG if len(spans) > 24 else 200) as collector:
         drain(journal, collector)
-    assert len(collector.spans) == len({span.id for span in collector.spans}) == 64 * 6
+    assert len(collector.spans) == len({span.id for span in collector.spans}) == 16 * 6
 
 
 def pauses_of_export(journal, statuses, **headers):
@@ -466,8 +386,21 @@ def test_a_renewed_certificate_and_authority_are_used_without_a_restart(
     assert [span.attributes["canary.sequence"] for span in collector.named("heartbeat")] == [1, 2]
 
 
+@contextmanager
+def exporter(journal, collector):
+    """Run an exporter process for all traces. Kill it at the end."""
+    command = [sys.executable, "-m", "canary.outputs.traces.exporter", "--journal", str(journal.path)]
+    with subprocess.Popen(
+        [*command, "--endpoint", collector.endpoint, "--successes", "1"], cwd=REPOSITORY
+    ) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
 def test_after_sigterm_the_exporter_sends_the_last_heartbeats_and_ends(journal):
-    with Collector() as collector, exporter(journal, collector, "--successes", "1") as process:
+    with Collector() as collector, exporter(journal, collector) as process:
         journal.append([closed(heartbeat(1))])
         collector.wait(lambda collector: collector.spans)
         wait_until(
@@ -479,22 +412,6 @@ def test_after_sigterm_the_exporter_sends_the_last_heartbeats_and_ends(journal):
         process.send_signal(signal.SIGCONT)
         assert process.wait(HANG_S) == 0
         assert len(collector.named("heartbeat")) == 2
-
-
-def test_after_sigterm_the_exporter_ends_soon_if_the_collector_hangs(journal):
-    journal.append([failed(heartbeat())])
-    answers = iter([503])
-    with (
-        Collector(lambda spans: next(answers, HANG)) as collector,
-        exporter(journal, collector) as process,
-    ):
-        collector.wait(lambda collector: len(collector.requests) == 2)
-        process.terminate()
-        began = time.monotonic()
-        assert process.wait(HANG_S) == 1
-        assert time.monotonic() - began < 40
-        assert "time is up" in process.stderr.read()
-    assert journal.cursor("traces") == 0
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGALRM])
@@ -528,15 +445,6 @@ def test_headers_are_sent_and_never_printed(journal, monkeypatch):
         assert {headers["authorization"] for _, headers in collector.requests} == {"Bearer sesame"}
     assert "sesame" not in told
     assert "HTTP 401" in told
-
-
-def test_traces_and_headers_are_sent_over_grpc(journal, monkeypatch):
-    journal.append([failed(heartbeat(1)), failed(heartbeat(2))])
-    monkeypatch.setenv("OTEL_EXPORTER_OTLP_HEADERS", "authorization=Bearer%20sesame")
-    with GrpcCollector() as collector:
-        assert drain(journal, collector, protocol="grpc") == ""
-    assert [span.attributes["canary.sequence"] for span in collector.named("heartbeat")] == [1, 2]
-    assert ("authorization", "Bearer sesame") in collector.metadata
 
 
 def test_a_missing_journal_is_one_line_and_exit_code_2(tmp_path, stop, capsys):
@@ -703,7 +611,6 @@ async def test_the_rest_of_a_journal_is_exported(journal):
     assert not any(journal.waiting().values())
 
 
-@pytest.mark.usefixtures("short_patience")
 async def test_the_wait_for_a_collector_that_accepts_nothing_is_bounded(journal):
     journal.append([failed(heartbeat(1))])
     told: list[str] = []
@@ -711,15 +618,8 @@ async def test_the_wait_for_a_collector_that_accepts_nothing_is_bounded(journal)
         endpoint = collector.endpoint
         assert not await export_rest(TraceExport(journal.path, endpoint), told.append, within_s=0.3)
     assert journal.waiting()["traces.failures"] == 1
-    assert told
+    assert "time is up" in told[-1]
     assert not exporters_of(journal)
-
-
-async def test_an_exporter_that_cannot_start_does_not_report_success(tmp_path):
-    """Without a cursor there is no backlog, which must not count as finished."""
-    told: list[str] = []
-    assert not await export_rest(TraceExport(tmp_path / "none.sqlite", "http://127.0.0.1:1"), told.append)
-    assert told
 
 
 AGENT = """

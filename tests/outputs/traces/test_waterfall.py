@@ -107,10 +107,6 @@ def test_flags_and_leaks_are_shown():
     )
 
 
-def test_a_successful_heartbeat_is_summed_up_in_one_word():
-    assert "DELIVERED  accepted" in shown(closed(heartbeat()))
-
-
 @pytest.mark.parametrize("verdict", [Verdict.VOID, Verdict.DETACHED, Verdict.UNACKED])
 def test_an_undetermined_result_is_neither_green_nor_red(verdict):
     unknown = replace(settled(heartbeat(), FAR, verdict, None), reason="the agent stalled")
@@ -126,9 +122,10 @@ def test_an_undetermined_result_is_neither_green_nor_red(verdict):
     )
 
 
-def test_each_result_has_its_colour():
+def test_each_result_has_its_word_and_its_colour():
     for of, colour in ((closed(heartbeat()), GREEN), (failed(heartbeat()), RED)):
         assert colours_of(in_colour(of)[2]) == colour
+    assert "DELIVERED  accepted" in shown(closed(heartbeat()))
     nobody = replace(closed(heartbeat()), settled=())
     assert "NOT JUDGED  accepted" in shown(nobody)
     assert colours_of(in_colour(nobody)[2]) == YELLOW

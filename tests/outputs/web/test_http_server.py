@@ -1,11 +1,10 @@
 """The HTTP server, asked over a real socket."""
 
+import errno
 import itertools
 import os
 import socket
 import struct
-import subprocess
-import sys
 import time
 from contextlib import AsyncExitStack, asynccontextmanager
 from email.utils import parsedate_to_datetime
@@ -325,7 +324,9 @@ async def test_an_invalid_or_too_large_request_is_rejected(connect, request_text
         assert await stream.receive_some() == b""
 
 
-async def test_a_client_that_does_not_read_is_disconnected(connect, autojump_clock):
+async def test_a_client_that_does_not_read_is_disconnected_and_does_not_delay_the_end_of_the_agent(
+    connect, autojump_clock
+):
     autojump_clock.autojump_threshold = 0.2
     large = HttpResponse(200, "text/plain", b"x" * 50_000_000)
     async with served({"/metrics": lambda _: large}) as client:
@@ -336,12 +337,6 @@ async def test_a_client_that_does_not_read_is_disconnected(connect, autojump_clo
         while data := await stream.receive_some():
             received += len(data)
         assert received < len(large.body)
-
-
-async def test_a_client_that_does_not_read_does_not_delay_the_end_of_the_agent(connect, autojump_clock):
-    autojump_clock.autojump_threshold = 0.2
-    large = HttpResponse(200, "text/plain", b"x" * 50_000_000)
-    async with served({"/metrics": lambda _: large}) as client:
         await (await connect(client)).send_all(REQUEST)
         await trio.sleep(1)
         ends_at = trio.current_time()
@@ -423,22 +418,15 @@ def test_of_a_name_with_several_addresses_that_of_ipv4_is_used(monkeypatch):
         assert listener.getsockname()[0] == "127.0.0.1"
 
 
-WITHOUT_IPV6 = """
-import errno, socket, sys
-from canary.outputs.web.http_server import bind
+@pytest.mark.parametrize("listen", [":0", "[::]:0"])
+def test_an_address_without_a_host_works_on_a_machine_without_ipv6(monkeypatch, listen):
+    create = socket.socket.__init__
 
-def refuse(event, arguments):
-    if event == "socket.__new__" and arguments[1] == socket.AF_INET6:
-        raise OSError(errno.EAFNOSUPPORT, "no IPv6")
+    def create_without_ipv6(self, family=-1, *arguments, **options):
+        if family == socket.AF_INET6:
+            raise OSError(errno.EAFNOSUPPORT, "no IPv6")
+        create(self, family, *arguments, **options)
 
-sys.addaudithook(refuse)
-for listen in (":0", "[::]:0"):
-    with bind(listen) as listener, socket.create_connection(("127.0.0.1", listener.getsockname()[1])):
-        print(listener.family.name)
-"""
-"""Creating an IPv6 socket fails here, as on a kernel that was started without IPv6."""
-
-
-def test_an_address_without_a_host_works_on_a_machine_without_ipv6():
-    done = subprocess.run([sys.executable, "-c", WITHOUT_IPV6], capture_output=True, text=True, check=True)
-    assert done.stdout.split() == ["AF_INET", "AF_INET"]
+    monkeypatch.setattr(socket.socket, "__init__", create_without_ipv6)
+    with bind(listen) as listener:
+        assert (listener.family, answers("127.0.0.1", listener)) == (socket.AF_INET, True)

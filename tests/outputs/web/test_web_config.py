@@ -62,7 +62,7 @@ async def fetched(url, authority=None, certificate=None, **arguments):
 # --- passwords -----------------------------------------------------------------------------------------------------
 
 
-async def test_metrics_require_the_password(folder):
+async def test_metrics_require_the_password_and_health_checks_do_not(folder):
     second = f"  other: {bcrypt.hashpw(b'pass', SALT).decode()}\n"
     async with served(written(folder, USERS + second)) as address:
         url = f"http://{address}/metrics"
@@ -85,12 +85,8 @@ async def test_metrics_require_the_password(folder):
         assert (await fetched(url, auth=("other", "pass"))).text == "fine"
         right = b64encode(f"prometheus:{PASSWORD}".encode()).decode()
         assert (await fetched(url, headers={"authorization": f"basic  {right}"})).text == "fine"
-
-
-async def test_health_checks_require_no_password(folder):
-    async with served(written(folder, USERS)) as address:
-        assert (await fetched(f"http://{address}/healthz")).text == "fine"
-        assert (await fetched(f"http://{address}/readyz")).text == "fine"
+        for check in ("healthz", "readyz"):
+            assert (await fetched(f"http://{address}/{check}")).text == "fine"
 
 
 async def test_a_changed_password_takes_effect_at_once(folder):
@@ -133,16 +129,6 @@ async def test_a_password_that_is_replaced_while_it_is_checked_is_not_remembered
 # --- TLS -----------------------------------------------------------------------------------------------------------
 
 
-async def test_the_endpoint_uses_the_certificate(folder, authority):
-    async with served(written(folder, TLS)) as address:
-        assert (await fetched(f"https://{address}/metrics", authority)).text == "fine"
-        with pytest.raises(httpx.TransportError):
-            await fetched(f"https://{address}/metrics")  # this client does not trust the authority
-        with pytest.raises(httpx.TransportError):
-            await fetched(f"http://{address}/metrics")
-        assert (await fetched(f"https://{address}/metrics", authority)).text == "fine"
-
-
 @pytest.mark.parametrize(
     "more",
     [
@@ -179,13 +165,18 @@ def test_only_the_listed_cipher_suites_are_offered(folder):
     assert context.minimum_version is ssl.TLSVersion.TLSv1_3
 
 
-async def test_a_renewed_certificate_is_used_for_new_connections(folder, authority):
+async def test_the_endpoint_requires_tls_and_uses_a_renewed_certificate_for_new_connections(
+    folder, authority
+):
     async with served(written(folder, TLS)) as address:
+        with pytest.raises(httpx.TransportError):
+            await fetched(f"http://{address}/metrics")
+        assert (await fetched(f"https://{address}/metrics", authority)).text == "fine"
         other = trustme.CA()
         write_certificate(folder, other)
-        assert (await fetched(f"https://{address}/metrics", other)).text == "fine"
         with pytest.raises(httpx.TransportError):
             await fetched(f"https://{address}/metrics", authority)
+        assert (await fetched(f"https://{address}/metrics", other)).text == "fine"
 
 
 async def test_a_client_needs_a_certificate_if_the_file_requires_one(folder, authority):

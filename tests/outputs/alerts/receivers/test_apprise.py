@@ -3,14 +3,12 @@
 import io
 import json
 import logging
-import ssl
 import sys
 from dataclasses import replace
 from random import Random
 
 import pytest
 import trio
-import trustme
 from apprise.plugins import discord, google_chat, opsgenie, splunk, telegram
 
 from canary.cli.configuration import load_config
@@ -24,7 +22,7 @@ from canary.outputs.alerts.receivers import apprise
 from canary.outputs.alerts.receivers.apprise_services import BY_DEDUP, Target, service_for
 from tests.journal.journals import opened
 from tests.outputs.alerts.notices import HERE, QUICK, configured, told
-from tests.outputs.receiver import HANG, Receiver
+from tests.outputs.receiver import HANG, Receiver, loopback_tls
 from tests.outputs.records import incident_changed
 
 pytestmark = pytest.mark.filterwarnings("ignore:.imghdr. is deprecated")  # Apprise imports it
@@ -42,8 +40,7 @@ URLS = {
 @pytest.fixture
 def server(monkeypatch):
     """A server that stands for all services. Those with a fixed host get its address."""
-    authority, tls = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    authority.issue_cert("127.0.0.1").configure_cert(tls)
+    authority, tls = loopback_tls()
     with Receiver(tls=tls) as receiver, authority.cert_pem.tempfile() as trusted:
         receiver.body = b'{"ok": true, "requestId": "r1"}'
         monkeypatch.setenv("REQUESTS_CA_BUNDLE", trusted)
@@ -61,7 +58,12 @@ def at(server: Receiver, service: str) -> Destination:
 
 
 @pytest.mark.parametrize("service", URLS)
-async def test_a_service_gets_the_text_and_no_mention_from_the_shard(server: Receiver, service: str):
+async def test_a_service_gets_the_text_without_mentions_and_its_refusal_is_reported_without_the_url(
+    server: Receiver, service: str, caplog, monkeypatch
+):
+    caplog.set_level(logging.DEBUG)
+    log = io.StringIO()  # `caplog` also gets what does not reach the root logger
+    monkeypatch.setattr(logging.root, "handlers", [logging.StreamHandler(log)])
     destination = at(server, service)
     receiver = apprise.Apprise(destination, Surroundings(HttpSender(), Random(1), print))
     due = DueNotification(told(shards=("@everyone <users/all> <at>ann</at>",)), "opened", None, 1)
@@ -70,15 +72,8 @@ async def test_a_service_gets_the_text_and_no_mention_from_the_shard(server: Rec
     text = json.dumps(request.json, ensure_ascii=False)
     assert all(word in text for word in ("PAGE", "everyone", "wiki")), text
     assert not any(word in text for word in ("@everyone", "<users/", "<at>", "github")), text
-
-
-@pytest.mark.parametrize("service", URLS)
-async def test_a_refusal_is_reported_without_the_url(server: Receiver, service: str, caplog, monkeypatch):
-    caplog.set_level(logging.DEBUG)
-    log = io.StringIO()  # `caplog` also gets what does not reach the root logger
-    monkeypatch.setattr(logging.root, "handlers", [logging.StreamHandler(log)])
     server.answer = lambda _: 403
-    assert await send_tests(Alerts((at(server, service),)), HERE) == {"it": "HTTP 403"}
+    assert await send_tests(Alerts((destination,)), HERE) == {"it": "HTTP 403"}
     assert "hush" not in log.getvalue()
 
 
@@ -124,7 +119,7 @@ async def send_to_all(receiver: apprise.Apprise, due: DueNotification) -> list[s
 OPENED = DueNotification(told(), "opened", None, 1)
 
 
-@pytest.mark.parametrize("separator", [None, ",", "\n"])
+@pytest.mark.parametrize("separator", [None, ","])
 async def test_a_recipient_that_refuses_repeats_nothing_to_the_others_even_after_a_restart(
     server: Receiver, tmp_path, separator: str | None
 ):
@@ -159,6 +154,7 @@ async def test_a_recipient_that_refuses_repeats_nothing_to_the_others_even_after
         ("mailto://u:p@example.com/a@example.com/b@example.com", 2),
         ("opsgenie://hush/@ann/@bob", 1),
         ("json://a json://a", 1),
+        ("json://a\njson://b", 2),
     ],
 )
 def test_each_url_and_each_recipient_with_a_request_of_its_own_is_an_address(text: str, count: int):

@@ -1,7 +1,6 @@
 """Email about incidents, with a real SMTP server: its text, and that no message is lost by refusals and outages."""
 
 import smtplib
-import ssl
 import time
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
@@ -12,7 +11,6 @@ from random import Random
 
 import pytest
 import trio
-import trustme
 
 from canary.config import Alerts, ConfigError, Destination, Secret
 from canary.events import Change
@@ -36,6 +34,7 @@ from tests.outputs.alerts.notices import (
     told_widely,
 )
 from tests.outputs.mailbox import ACCEPT, Mailbox
+from tests.outputs.receiver import loopback_tls
 from tests.outputs.records import incident_changed
 from tests.proving import HANG_S
 
@@ -179,9 +178,7 @@ async def test_a_server_that_hangs_delays_no_other_destination(path):
 
 
 async def test_a_password_is_sent_encrypted_and_renewed_after_a_refusal(path, monkeypatch):
-    authority = trustme.CA()
-    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    authority.issue_cert("127.0.0.1").configure_cert(server)
+    authority, server = loopback_tls()
     passwords, complaints = ["expired"], OperatorMessages()
     with (
         Mailbox(server, "renewed") as mailbox,
@@ -202,9 +199,7 @@ async def test_a_password_is_sent_encrypted_and_renewed_after_a_refusal(path, mo
 async def test_a_refused_password_is_tried_once_for_all_recipients_and_again_after_a_long_pause(
     monkeypatch, mock_clock
 ):
-    authority = trustme.CA()
-    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    authority.issue_cert("127.0.0.1").configure_cert(server)
+    authority, server = loopback_tls()
     due = DueNotification(told(), "opened", None, 1)
     with Mailbox(server, "right") as mailbox, authority.cert_pem.tempfile() as trusted:
         monkeypatch.setenv("SSL_CERT_FILE", trusted)
@@ -306,9 +301,7 @@ async def test_no_password_is_sent_to_a_server_without_encryption():
 
 @pytest.mark.parametrize("tls", ["starttls", "tls"])
 async def test_a_password_is_sent_only_to_a_server_with_a_trusted_certificate(monkeypatch, tls: str):
-    authority = trustme.CA()
-    server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    authority.issue_cert("127.0.0.1").configure_cert(server)
+    authority, server = loopback_tls()
     with Mailbox(server, "hush", encrypted_from_start=tls == "tls") as mailbox:
         secured = destination(mailbox, tls=tls, user="canary", secret=Secret("hush"))
         assert "CERTIFICATE_VERIFY_FAILED" in (await sent(secured)).why

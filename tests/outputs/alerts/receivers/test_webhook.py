@@ -27,6 +27,7 @@ from tests.outputs.receiver import Receiver
 
 PAGE = Path(__file__).parents[4] / "docs" / "reference" / "webhook.md"
 SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
+RETRIED = (302, 400, 401, 403, 404, 408, 429, 500, 503)
 
 
 def test_the_official_library_accepts_the_signature_and_detects_changes():
@@ -64,7 +65,7 @@ def test_each_state_of_an_incident_is_a_message_of_its_own():
 
 
 @pytest.mark.parametrize(
-    ("status", "result"), [(204, "accepted"), (404, "retry"), (410, "gone"), (503, "retry")]
+    ("status", "result"), [(204, "accepted"), (410, "gone"), *((status, "retry") for status in RETRIED)]
 )
 async def test_only_a_receiver_that_is_gone_for_good_gets_no_further_messages(status, result):
     with Receiver(lambda number: status) as receiver:
