@@ -111,7 +111,7 @@ def limited(kind, limit):
 
 
 async def until(condition):
-    """Wait until `condition()` is true. Neither a file nor the thread that writes it gives a signal."""
+    """Wait until `condition()` is true. Files and other threads give no signal."""
     with trio.fail_after(HANG_S):
         while not condition():  # noqa: ASYNC110
             await trio.sleep(0.01)

@@ -507,10 +507,8 @@ def test_an_agent_does_not_take_a_file_that_another_agent_has_begun_to_write(pat
     with opened(path) as journal:
         for name in (path, path.with_name(path.name + ".lock")):
             name.unlink()
-        with child(WRITER, path) as running:
-            running.stdout.readline()
-            with pytest.raises(JournalUnwritable, match=f"another agent .process {running.pid}"):
-                journal.append([sent(1)])
+        with opened(path), pytest.raises(JournalUnwritable, match=f"another agent .process {os.getpid()}"):
+            journal.append([sent(1)])
         journal.append([sent(1)])
 
 

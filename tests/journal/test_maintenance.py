@@ -127,13 +127,6 @@ def fast_clock():
     return trio.testing.MockClock(rate=RATE)
 
 
-async def test_maintenance_in_effect_is_reported_before_the_agent_judges(path, fast_clock):
-    with opened(path) as journal:
-        store_window(journal, WINDOW, NOW)
-        async with Reporting(path).running() as reporting:
-            assert reporting.reported() == 1
-
-
 async def test_maintenance_is_reported_when_it_is_stored_and_when_it_is_ended(path, fast_clock):
     with opened(path) as journal:
         async with Reporting(path).running() as reporting:
@@ -160,10 +153,13 @@ async def test_planned_maintenance_begins_and_ends_by_itself(path, fast_clock):
             assert await reporting.next() == (WINDOW, True)
 
 
-async def test_maintenance_ends_also_while_the_journal_cannot_be_read(path, fast_clock):
+async def test_maintenance_is_reported_before_the_agent_judges_and_ends_although_the_journal_is_gone(
+    path, fast_clock
+):
     with opened(path) as journal:
         store_window(journal, WINDOW, NOW)
         async with Reporting(path).running() as reporting:
+            assert reporting.reported() == 1
             assert await reporting.next() == (WINDOW, False)
             path.rename(path.with_name("elsewhere"))
             await trio.sleep(10 * maintenance.CHECK_S)

@@ -112,6 +112,8 @@ def test_kill_9_loses_nothing_that_was_written_and_leaves_no_lock(path):
         last = 0
         while last < 50:
             last = int(writer.stdout.readline())
+        with pytest.raises(JournalError, match=f"another agent .process {writer.pid}"), opened(path):
+            pass
         os.kill(writer.pid, signal.SIGKILL)
         last = max([last, *map(int, writer.stdout.read().split())])
     with opened(path) as journal:

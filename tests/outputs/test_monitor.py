@@ -29,6 +29,7 @@ from canary.outputs.monitor import (
 )
 from canary.outputs.web.http_server import EndpointError
 from canary.supervision import RECOVERED_AFTER_S, isolated, supervising
+from tests.journal.journals import until
 from tests.outputs.metrics.collectors import grpc_collector, http_collector
 from tests.outputs.records import (
     FAR,
@@ -167,7 +168,8 @@ def resident_bytes():
     return 1024 * int(re.search(r"VmRSS:\s+(\d+) kB", Path("/proc/self/status").read_text())[1])
 
 
-async def test_loop_lag_memory_and_cpu_time_are_measured(watched, clock):
+async def test_loop_lag_memory_cpu_time_and_garbage_collections_are_measured(watched, clock):
+    callbacks = [*gc.callbacks]
     async with running(watched) as (_, client):
         with trio.fail_after(HANG_S):
             while await sample(client, "canary_loop_lag_seconds_count") < 4:
@@ -176,18 +178,11 @@ async def test_loop_lag_memory_and_cpu_time_are_measured(watched, clock):
         memory = await sample(client, "process_resident_memory_bytes")
         assert memory == pytest.approx(resident_bytes(), rel=0.2)
         assert await sample(client, "process_cpu_seconds_total") > 0.01
-
-
-async def test_a_garbage_collection_is_measured_while_the_agent_runs(watched):
-    async with running(watched) as (_, client):
         before = await sample(client, "canary_collection_pause_seconds_count")
-        gc.collect()
+        gc.collect(0)
         assert await sample(client, "canary_collection_pause_seconds_count") > before
         assert 0 < await sample(client, "canary_collection_pause_seconds_sum") < HANG_S
-    callbacks = len(gc.callbacks)
-    async with running(watched):
-        assert len(gc.callbacks) == callbacks + 1
-    assert len(gc.callbacks) == callbacks
+    assert gc.callbacks == callbacks
 
 
 async def test_the_state_of_the_agent_has_what_is_configured(watched):
@@ -225,9 +220,7 @@ async def test_pushed_metrics_name_the_agent_that_they_are_from(watched, several
     with http_collector() as (url, came):
         push = PushConfig(url, "http/protobuf", 0.02)
         async with monitoring(replace(watched, listen="", push=push, **several)):
-            with trio.fail_after(HANG_S):
-                while not came:  # noqa: ASYNC110 - the requests come in another thread
-                    await trio.sleep(0.01)
+            await until(lambda: came)
     attributes = {
         pair.key: pair.value.string_value for pair in came[0][1].resource_metrics[0].resource.attributes
     }

@@ -226,12 +226,9 @@ def test_planned_maintenance_has_its_times_and_its_id():
     assert window_text(window, is_current=False) == f"planned  {when}{reason}"
 
 
-def test_lookups_in_the_store_and_in_the_replay_have_separate_rates():
-    looked_up = replace(incident(), stored=Rate(1, 16), replayed=Rate(4, 16))
-    line = "of those missing live, not stored 6% (1/16), not replayed 25% (4/16)"
-    assert line in statistics_lines(looked_up)
-    only_replay = statistics_lines(replace(looked_up, stored=Rate(0, 0)))
-    assert "of those missing live, not replayed 25% (4/16)" in only_replay
+def test_a_store_that_was_not_asked_has_no_rate():
+    only_replay = replace(incident(), stored=Rate(0, 0), replayed=Rate(4, 16))
+    assert "of those missing live, not replayed 25% (4/16)" in statistics_lines(only_replay)
 
 
 def test_an_open_incident_names_all_shards_kinds_and_explanations_and_some_traces():

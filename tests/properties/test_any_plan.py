@@ -42,7 +42,7 @@ def planned(config: Config, seed: int) -> Plan | None:
 
 
 @given(written(), seeds)
-def test_every_ordered_pair_of_nodes_is_a_route_from_the_home_region_to_every_region_that_watches(
+def test_canaries_with_unique_valid_names_cover_each_pair_of_nodes_from_every_region_that_watches(
     one: Written, seed: int
 ):
     config = one.parsed()
@@ -58,13 +58,6 @@ def test_every_ordered_pair_of_nodes_is_a_route_from_the_home_region_to_every_re
         for receiver in shard.entries
     }
     assert Counter(plan.routes) == Counter(wanted)
-
-
-@given(written(), seeds)
-def test_canary_names_are_valid_and_unique(one: Written, seed: int):
-    plan = planned(one.parsed(), seed)
-    if plan is None:
-        return
     names = [canary.name for canary in plan.canaries]
     assert len(set(names)) == len(names)
     assert all(NAME.fullmatch(name) for name in names)

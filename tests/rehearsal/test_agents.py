@@ -12,19 +12,12 @@ import trio
 from canary.events import (
     Canary,
     Change,
-    Closed,
     End,
     Heartbeat,
     HeartbeatId,
-    Incident,
     IncidentChanged,
-    IncidentId,
-    Kind,
     Labels,
-    Rate,
     Route,
-    Rule,
-    Scope,
     Settled,
     Verdict,
 )
@@ -34,6 +27,7 @@ from canary.rehearsal.agents import AgentFailed, play_with_agents, score_agents
 from canary.rehearsal.scenario import parse_scenario
 from canary.rehearsal.score import Score
 from canary.rehearsal.truth import DeliveryOutcome, GroundTruth, OwedDelivery
+from tests.outputs import records
 from tests.proving import HANG_S
 from tests.simulated import demo_config
 
@@ -84,19 +78,13 @@ def score_of(
                 if verdict := judge(heartbeat, receiver, is_handed):
                     found[receiver.region].append(settled(heartbeat, sender, receiver, verdict))
             for region in agents:
+                own = {
+                    "node": sender.node,
+                    "settled": tuple(found[region]),
+                    "remote": region != sender.region,
+                }
                 closed[region].append(
-                    Closed(
-                        heartbeat,
-                        second,
-                        second,
-                        "accepted",
-                        sender.node,
-                        "good-1",
-                        (),
-                        tuple(found[region]),
-                        second + 5.0,
-                        remote=region != sender.region,
-                    )
+                    msgspec.structs.replace(records.closed(heartbeat), at=second + 5.0, **own)
                 )
     journals = {region: place / f"{region}.sqlite" for region in agents}
     for number, (region, path) in enumerate(journals.items()):
@@ -108,38 +96,16 @@ def score_of(
 
 def settled(heartbeat: Heartbeat, sender: Canary, receiver: Canary, verdict: Verdict) -> Settled:
     ends = [End(one.region, one.node, "good-1", one.name) for one in (sender, receiver)]
-    return Settled(
-        heartbeat.id,
-        Route(sender.name, receiver.name),
-        verdict,
-        "",
-        heartbeat.due_at + 5,
-        None,
-        None,
-        None,
-        None,
-        None,
-        frozenset(),
-        Labels(sender.shard, *ends),
+    result = records.settled(heartbeat, verdict=verdict, latency_s=None)
+    return msgspec.structs.replace(
+        result, route=Route(sender.name, receiver.name), labels=Labels(sender.shard, *ends)
     )
 
 
 def opened_and_resolved(at: float) -> list[IncidentChanged]:
-    scope = Scope((Rule(((("same_node", "no"),),), Rate(9, 9)),), Rate(0, 9))
-    wall, nothing = BEGAN_WALL + at, Rate(0, 0)
-    opened = Incident(
-        IncidentId(f"i{at:g}"),
-        Kind.UNDELIVERED,
-        ("us-east",),
-        scope,
-        (),
-        BEGAN_WALL + 10,
-        wall,
-        None,
-        nothing,
-        nothing,
-        (),
-        (),
+    wall = BEGAN_WALL + at
+    opened = msgspec.structs.replace(
+        records.incident(name=f"i{at:g}"), onset_wall=BEGAN_WALL + 10, opened_wall=wall
     )
     resolved = msgspec.structs.replace(opened, resolved_wall=wall + 9)
     return [

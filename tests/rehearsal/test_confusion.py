@@ -3,12 +3,12 @@
 from dataclasses import dataclass, field
 
 import pytest
+from msgspec.structs import replace
 
 from canary.events import (
     CanaryName,
     Change,
     HeartbeatId,
-    Incident,
     IncidentChanged,
     IncidentId,
     Kind,
@@ -27,6 +27,7 @@ from canary.rehearsal.truth import (
     OutsideFault,
     OwedDelivery,
 )
+from tests.outputs.records import incident
 
 RIGHT = "sender.build=bad"
 TEXT = """\
@@ -105,32 +106,19 @@ class Play:
             if change is Change.RESOLVED and resolved is None:
                 continue
             key, _, value = place.partition("=")
-            self.said.append(
-                IncidentChanged(
-                    Incident(
-                        id=name,
-                        kind=kind,
-                        shards=shards,
-                        scope=Scope(
-                            (Rule((((key, value),), (("same_node", "no"),)), Rate(9, 9)),), Rate(0, 9)
-                        ),
-                        earlier=(),
-                        onset_wall=opened - 3,
-                        opened_wall=opened,
-                        resolved_wall=resolved if change is Change.RESOLVED else None,
-                        stored=Rate(0, 9),
-                        replayed=Rate(0, 9),
-                        routes=(),
-                        examples=(),
-                        also=(Kind.LATE,),
-                        reason=reason,
-                        last_failure_wall=last_failure,
-                    ),
-                    change,
-                    "",
-                    0.0,
-                )
+            changed = replace(
+                incident(name=name),
+                kind=kind,
+                shards=shards,
+                scope=Scope((Rule((((key, value),), (("same_node", "no"),)), Rate(9, 9)),), Rate(0, 9)),
+                onset_wall=opened - 3,
+                opened_wall=opened,
+                resolved_wall=resolved if change is Change.RESOLVED else None,
+                also=(Kind.LATE,),
+                reason=reason,
+                last_failure_wall=last_failure,
             )
+            self.said.append(IncidentChanged(changed, change, "", 0.0))
         return self
 
     def score(self) -> FaultScore:

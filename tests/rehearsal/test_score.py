@@ -321,7 +321,9 @@ def test_a_reach_outside_the_expected_range_is_a_failure():
         ("the wall clock stepped by +9 s", None, ""),
     ],
 )
-def test_failures_on_a_machine_that_was_too_busy_are_inconclusive(reason, cause, said):
+def test_a_route_without_a_verdict_is_a_failure_and_inconclusive_on_a_machine_that_was_too_busy(
+    reason, cause, said
+):
     rehearsal = ninth_of_december()
     rehearsal.events.append(Stalled(12.0, 2.5, reason, cause))
     assert rehearsal.score().ok
@@ -330,12 +332,6 @@ def test_failures_on_a_machine_that_was_too_busy_are_inconclusive(reason, cause,
     score = rehearsal.score()
     assert (score.ok, score.inconclusive) == (False, said)
     assert score.failures == ["only 2 of 3 routes were measured"]
-
-
-def test_a_route_without_a_verdict_is_a_failure():
-    rehearsal = ninth_of_december()
-    rehearsal.routes = 3
-    assert failures(rehearsal) == ["only 2 of 3 routes were measured"]
 
 
 def test_a_lost_verdict_is_a_failure_unless_the_scenario_expects_losses():

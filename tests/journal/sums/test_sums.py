@@ -101,9 +101,8 @@ def test_a_period_outside_incidents_and_the_last_hour_is_widened_to_whole_minute
 def test_a_killed_agent_leaves_the_same_figures_and_the_next_run_goes_on(path, tmp_path):
     skipped = [Skipped(NEAR, second, second, second, NO_SESSION) for second in range(300, 330)]
     with opened(path) as journal:
-        records = [*beats(range(200), completed), *beats(range(200, 300), failed), *skipped]
-        for first in range(0, len(records), 7):
-            journal.append(records[first : first + 7])
+        for event in [*beats(range(200), completed), *beats(range(200, 300), failed), *skipped]:
+            journal.append([event])
         copy = killed(path, tmp_path / "copy")
         assert 0 < len(journal.sum_walls(MINUTE, *ALL)) < 6
     assert counts(copy) == counts(path) == (Availability(500, 160), {"delivered": 500, "undelivered": 100})

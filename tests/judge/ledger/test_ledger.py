@@ -25,7 +25,7 @@ from canary.events import (
     Verdict,
 )
 from canary.judge.batches import flat
-from canary.judge.ledger import REMEMBERED_MAX, Ledger
+from canary.judge.ledger import Ledger
 from canary.judge.ledger.entry import LedgerEntry
 from canary.judge.ledger.lookups import AUDIT_AFTER_S, LAST_ANSWER_S
 from tests.golden import assert_golden
@@ -73,21 +73,14 @@ def test_the_record_of_a_heartbeat_is_written_when_all_routes_have_a_verdict():
     assert (record.answer, record.node, record.build) == ("accepted", "node-1", "good-1")
 
 
-def test_silence_does_not_count_on_a_session_without_a_sign_of_life():
-    rig = Rig(silent={FAR})
-    beat = rig.send()
-    rig.until(60)
-    assert rig.verdicts(beat) == [Verdict.DETACHED]
-    assert rig.lives(beat) == [Live.EXPECTED, Live.EXCUSED]
-    assert_golden("judge", "verdict: silent session", rig.settled(beat)[0].reason)
-
-
-def test_a_sign_of_life_from_before_the_heartbeat_does_not_count():
+def test_silence_does_not_count_on_a_session_without_a_sign_of_life_since_the_send():
     rig = Rig(silent={FAR})
     rig.observe(Alive(FAR, rig.now))
     beat = rig.send()
     rig.until(60)
     assert rig.verdicts(beat) == [Verdict.DETACHED]
+    assert rig.lives(beat) == [Live.EXPECTED, Live.EXCUSED]
+    assert_golden("judge", "verdict: silent session", rig.settled(beat)[0].reason)
 
 
 def test_silence_counts_from_the_first_sign_of_life_after_the_send():
@@ -308,9 +301,10 @@ def test_a_second_arrival_is_no_duplicate_while_the_agent_is_overloaded():
         assert flags(rig, beat) == found
 
 
-def test_closed_heartbeats_are_kept_up_to_a_limit():
+def test_closed_heartbeats_are_kept_up_to_a_limit(monkeypatch):
+    monkeypatch.setattr("canary.judge.ledger.ledger.REMEMBERED_MAX", 20)
     rig = Rig(receivers=(FAR,))
-    first, *_ = beats = [rig.send() for _ in range(REMEMBERED_MAX + 1)]
+    first, *_ = beats = [rig.send() for _ in range(21)]
     for beat in beats:
         rig.receive(beat, FAR)
     rig.until(AUDIT_AFTER_S + ANSWER_S)  # the samples are looked up

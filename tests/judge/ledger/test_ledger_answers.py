@@ -21,17 +21,21 @@ from tests.judge.ledger_rig import DEADLINE, FAR, SENDER, Rig, unanswered
 # --- what the shard answered -----------------------------------------------------------------------------------------
 
 
-def test_an_arrival_before_the_answer_is_reported_with_the_accepting_node_after_it():
+def test_an_answer_is_one_trial_of_the_send_and_reports_an_earlier_arrival_with_the_accepting_node():
     rig = Rig()
-    beat = rig.send(answered=False)
+    beat = rig.send(answered=False, shape=Shape(size="large"))
     rig.receive(beat, FAR)
     assert rig.lives(beat) == [Live.EXPECTED]
     rig.until(0.2)
     rig.ack(beat, node="node-3", build="good-2")
     [_, arrived] = rig.outcomes(beat)
     assert arrived.live is Live.ARRIVED
-    assert arrived.labels.sender == End("us-east", "node-3", "good-2", SENDER)
-    assert rig.settled(beat)[0].labels.sender.node == "node-3"
+    end = End("us-east", "node-3", "good-2", SENDER)
+    assert arrived.labels.sender == rig.settled(beat)[0].labels.sender == end
+    labels = Labels("us-east", end, end, beat.shape)
+    assert rig.trials(Aspect.SEND) == [
+        Trial(Aspect.SEND, None, Route(SENDER, SENDER), 0, 0.2, labels, beat.id)
+    ]
 
 
 def test_labels_name_the_accepting_node_and_not_the_node_of_the_senders_session():
@@ -80,11 +84,12 @@ def test_a_send_without_an_answer_excuses_silence_until_store_and_replay_answer(
     assert rig.verdicts(beat) == [Verdict.UNDELIVERED]
 
 
-def test_a_heartbeat_without_an_answer_that_is_not_stored_is_rejected():
+def test_a_heartbeat_without_an_answer_that_is_not_stored_is_rejected_also_for_a_detached_receiver():
     rig = Rig(store=False, replay=False)
+    rig.detach(SENDER)
     beat = unanswered(rig)
     rig.until(60)
-    assert rig.verdicts(beat) == [Verdict.REJECTED]
+    assert rig.verdicts(beat, FAR) == rig.verdicts(beat, SENDER) == [Verdict.REJECTED]
     assert_golden("judge", "verdict: unanswered and not stored", rig.settled(beat)[0].reason)
 
 
@@ -136,18 +141,6 @@ def test_an_arrival_without_an_answer_counts_at_the_deadline_and_is_delivered_la
 
 
 # --- trials of the send ----------------------------------------------------------------------------------------------
-
-
-def test_an_answer_is_one_trial_of_the_send_at_the_accepting_node():
-    rig = Rig()
-    beat = rig.send(answered=False, shape=Shape(size="large"))
-    rig.until(0.2)
-    rig.ack(beat, node="node-3", build="good-2")
-    [trial] = rig.trials(Aspect.SEND)
-    end = End("us-east", "node-3", "good-2", SENDER)
-    assert trial == Trial(
-        Aspect.SEND, None, Route(SENDER, SENDER), 0, 0.2, Labels("us-east", end, end, beat.shape), beat.id
-    )
 
 
 def test_a_refusal_and_a_missing_answer_are_failed_trials_with_their_reason():

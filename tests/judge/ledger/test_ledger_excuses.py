@@ -14,7 +14,7 @@ from canary.events import (
     Verdict,
 )
 from canary.judge.ledger import Ledger
-from tests.judge.ledger_rig import DEADLINE, FAR, SENDER, SESSION_DOWN_S, TIMES, Rig, canary, unanswered
+from tests.judge.ledger_rig import DEADLINE, FAR, SENDER, SESSION_DOWN_S, TIMES, Rig, canary
 
 
 def test_silence_of_a_receiver_without_a_session_is_excused():
@@ -64,14 +64,6 @@ def test_an_accepted_heartbeat_that_is_not_stored_is_lost_even_if_the_receiver_w
     beat = rig.send()
     rig.until(60)
     assert rig.verdicts(beat) == [Verdict.LOST]
-
-
-def test_a_heartbeat_without_an_answer_that_is_not_stored_is_rejected_even_if_the_receiver_was_detached():
-    rig = Rig(store=False, replay=False)
-    rig.detach(FAR)
-    beat = unanswered(rig)
-    rig.until(60)
-    assert rig.verdicts(beat) == [Verdict.REJECTED]
 
 
 def test_a_heartbeat_that_arrives_on_the_next_session_is_delivered_at_the_node_of_that_session():

@@ -176,15 +176,6 @@ def test_a_delivered_heartbeat_that_is_never_replayed_is_unreplayed():
     assert_golden("judge", "verdict: arrived, not in the replay", rig.settled(beat)[-1].reason)
 
 
-def test_a_missing_heartbeat_that_is_never_found_is_lost_and_not_stale():
-    rig = Rig(store=False, replay=False)
-    beat = rig.send()
-    rig.until(60)
-    assert rig.failed(Aspect.LOOK) == [Kind.LOST]
-    assert rig.trials(Aspect.LOOK)[-1].heartbeat == beat.id
-    assert len(rig.records(beat)) == 1
-
-
 def test_a_missing_heartbeat_is_stale_once_it_is_found_after_a_first_no():
     rig = Rig(store=False, replay=False)
     rig.send()

@@ -104,17 +104,13 @@ def searches(found: list) -> list[float]:
     return [one.at for one in found if isinstance(one, SearchDue)]
 
 
-def test_a_heartbeat_that_arrives_is_expected_at_once_with_the_node_that_accepted_it():
-    sent, acked = Rig().discover(3)
+def test_a_heartbeat_that_arrives_is_expected_at_once_and_only_once_with_the_node_that_accepted_it():
+    rig = Rig()
+    sent, acked = rig.discover(3)
+    assert rig.discover(3) == []
     assert (sent.heartbeat.sender, sent.heartbeat.shard, sent.heartbeat.due_at) == (SENDER, "far", 3.0)
     assert (sent.sent_at, sent.error_s) == (3.0, 0.0)
     assert (acked.node, acked.build) == ("far-1", "good-1")
-
-
-def test_each_heartbeat_is_expected_once():
-    rig = Rig()
-    assert rig.discover(3)
-    assert rig.discover(3) == []
 
 
 def test_heartbeats_that_arrive_need_no_search():

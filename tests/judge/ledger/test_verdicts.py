@@ -1,6 +1,8 @@
 """Each combination of facts about a missing heartbeat leads to its verdict."""
 
 from canary.events import (
+    Aspect,
+    Kind,
     Live,
     Looked,
     Oracle,
@@ -88,6 +90,10 @@ def test_an_accepted_heartbeat_that_is_not_stored_is_lost_after_the_audit_window
     [settled] = rig.settled(beat)
     assert (settled.verdict, settled.stored, settled.replayed) == (Verdict.LOST, False, False)
     assert settled.at == PATIENCE + ANSWER_S
+    assert [(one.failed, one.heartbeat) for one in rig.trials(Aspect.LOOK)] == [(Kind.LOST, beat.id)], (
+        "not stale"
+    )
+    assert len(rig.records(beat)) == 1
     rig.look(beat, Oracle.STORED, True)
     assert rig.verdicts(beat) == [Verdict.LOST, Verdict.UNREPLAYED]
     assert rig.settled(beat)[-1].upgrades is Verdict.LOST

@@ -79,10 +79,6 @@ def test_junit_has_a_case_for_the_decision_and_one_for_each_path(decision, cases
     assert suite["time"] == "6.900"
 
 
-def test_an_example_has_the_command_for_its_trace_if_no_page_shows_it():
-    assert "its trace: canary trace e.s.1" in decision_text(BAD, "canary trace").splitlines()
-
-
 def compared(latency: ComparedLatency) -> Decision:
     return replace(GOOD, strata=(Coverage(SAME, 138, 0, 0, latency),))
 

@@ -12,6 +12,8 @@ from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import (
     ExportMetricsServiceResponse,
 )
 
+from tests.outputs.receiver import stop_serving
+
 
 def names_in(request):
     return [
@@ -45,12 +47,11 @@ def http_collector(answer=lambda names: (200, "", b"")):
             pass
 
     server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-    Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+    Thread(target=server.serve_forever, daemon=True).start()
     try:
         yield f"http://127.0.0.1:{server.server_port}", came
     finally:
-        server.shutdown()
-        server.server_close()
+        stop_serving(server)
 
 
 @contextmanager

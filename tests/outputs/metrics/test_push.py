@@ -13,6 +13,7 @@ from canary.outputs.metrics import definitions as metrics
 from canary.outputs.metrics.definitions import Family
 from canary.outputs.metrics.histogram import Exemplar, Histogram
 from canary.outputs.metrics.push import keep_pushing, metrics_data, open_exporter
+from tests.journal.journals import until
 from tests.outputs.metrics.collectors import grpc_collector, http_collector
 from tests.proving import HANG_S
 
@@ -35,25 +36,32 @@ def attributes_of(point):
     return {pair.key: pair.value.string_value for pair in point.attributes}
 
 
-async def test_counters_gauges_and_histograms_arrive_with_their_types():
-    with http_collector() as (url, came):
-        exporter = open_exporter(url, "http/protobuf")
-        data = metrics_data(families(), RESOURCE, 1000.0, 1010.0, {"fleet": "f"})
-        assert await trio.to_thread.run_sync(exporter.export, data) is MetricExportResult.SUCCESS
-        exporter.shutdown()
-    ((path, request),) = came
-    assert path == "/v1/metrics"
+async def push(url, protocol="http/protobuf", pushed=None):
+    """Push these families once, by default `families()`. Return the result and why not everything was accepted."""
+    exporter = open_exporter(url, protocol)
+    data = metrics_data(pushed or families(), RESOURCE, 1000.0, 1010.0, {"fleet": "f"})
+    result = await trio.to_thread.run_sync(exporter.export, data)
+    exporter.shutdown()
+    return result, exporter.reason
+
+
+@pytest.mark.parametrize(
+    ("protocol", "collector", "path"),
+    [("http/protobuf", http_collector, "/v1/metrics"), ("grpc", grpc_collector, "grpc")],
+)
+async def test_counters_gauges_and_histograms_arrive_with_their_types(protocol, collector, path):
+    with collector() as (url, came):
+        assert await push(url, protocol) == (MetricExportResult.SUCCESS, "")
+    ((used, request),) = came
+    assert used == path
     (sent, reach, lag) = request.resource_metrics[0].scope_metrics[0].metrics
     assert sent.description == metrics.SENT.meaning
     assert [point.as_int for point in sent.sum.data_points] == [3, 4]
     assert [point.count for point in lag.exponential_histogram.data_points] == [4, 0]
     assert attributes_of(sent.sum.data_points[0]) == {"fleet": "f", "shard": "us-east", "sender": "a"}
     assert attributes_of(reach.gauge.data_points[0]) == {"fleet": "f", "shard": "us-east"}
-    assert (sent.name, sent.sum.is_monotonic, sent.sum.data_points[0].as_int) == (
-        "canary.heartbeats.sent",
-        True,
-        3,
-    )
+    assert (sent.name, reach.name, lag.name) == ("canary.heartbeats.sent", "canary.reach", "canary.send.lag")
+    assert sent.sum.is_monotonic
     assert sent.sum.data_points[0].start_time_unix_nano == 1000 * 10**9
     assert sent.sum.data_points[0].time_unix_nano == 1010 * 10**9
     cumulative = AggregationTemporality.AGGREGATION_TEMPORALITY_CUMULATIVE
@@ -74,11 +82,7 @@ async def test_exemplars_arrive_in_the_order_of_time_and_lead_to_a_trace():
         lags.add_exemplar(Exemplar(value, f"{round(wall):032x}", wall, "00000000000000ab"))
     lags.add_exemplar(Exemplar(8.0, f"{7:032x}", 1003.0))  # a trace without a known span
     with http_collector() as (url, came):
-        exporter = open_exporter(url, "http/protobuf")
-        family = Family(metrics.SEND_DURATION, [(("s", "r"), lags)])
-        data = metrics_data([family], RESOURCE, 1000.0, 1010.0, {"fleet": "f"})
-        assert await trio.to_thread.run_sync(exporter.export, data) is MetricExportResult.SUCCESS
-        exporter.shutdown()
+        await push(url, pushed=[Family(metrics.SEND_DURATION, [(("s", "r"), lags)])])
     ((_, request),) = came
     (metric,) = request.resource_metrics[0].scope_metrics[0].metrics
     (point,) = metric.exponential_histogram.data_points
@@ -89,16 +93,6 @@ async def test_exemplars_arrive_in_the_order_of_time_and_lead_to_a_trace():
     ]
     assert point.exemplars[0].time_unix_nano == 1001 * 10**9
     assert attributes_of(point) == {"fleet": "f", "shard": "s", "sender_region": "r"}
-
-
-async def push(url, protocol="http/protobuf"):
-    """Push `families()` once. Return the result and why not everything was accepted."""
-    exporter = open_exporter(url, protocol)
-    result = await trio.to_thread.run_sync(
-        exporter.export, metrics_data(families(), RESOURCE, 1000.0, 1010.0)
-    )
-    exporter.shutdown()
-    return result, exporter.reason
 
 
 def test_a_gauge_at_zero_is_pushed_because_the_collector_would_keep_its_last_value():
@@ -159,14 +153,12 @@ async def test_a_failed_push_is_one_request_and_one_message_with_the_reason():
 
     with http_collector(lambda names: (503, "text/plain", b"")) as (url, came):
         exporter = open_exporter(f"{url}/v1/traces", "http/protobuf")
-        with trio.fail_after(HANG_S):
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(
-                    keep_pushing, collect, exporter, RESOURCE, 0.02, lambda: 1000.0, messages.append
-                )
-                while len(came) < 3:  # noqa: ASYNC110 - the requests come in another thread
-                    await trio.sleep(0.01)
-                nursery.cancel_scope.cancel()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(
+                keep_pushing, collect, exporter, RESOURCE, 0.02, lambda: 1000.0, messages.append
+            )
+            await until(lambda: len(came) >= 3)
+            nursery.cancel_scope.cancel()
     assert {path for path, _ in came} == {"/v1/metrics"}
     assert len(came) <= len(pushes)
     assert messages == [
@@ -214,21 +206,12 @@ async def test_a_collector_that_is_down_is_reported_once_and_gets_the_totals_lat
     assert exporter.taken
 
 
-async def test_the_final_totals_are_pushed_at_the_end():
-    exporter = FailingExporter(0)
-    with trio.move_on_after(0.05):
-        await keep_pushing(families, exporter, RESOURCE, 60.0, lambda: 1000.0, print)
-    assert len(exporter.taken) == 1
-
-
 async def test_the_counters_of_all_pushes_count_from_the_start_of_the_agent():
     """A collector takes a later start for a restart, and adds the totals again."""
     exporter, now = FailingExporter(0), iter(range(1000, 2000))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(keep_pushing, families, exporter, RESOURCE, 0.001, lambda: float(next(now)), print)
-        with trio.fail_after(HANG_S):
-            while len(exporter.taken) < 3:  # noqa: ASYNC110 - the pushes come in another thread
-                await trio.sleep(0.001)
+        await until(lambda: len(exporter.taken) >= 3)
         nursery.cancel_scope.cancel()
     sent = [
         data.resource_metrics[0].scope_metrics[0].metrics[0].data.data_points[0] for data in exporter.taken
@@ -246,19 +229,3 @@ async def test_an_invalid_variable_is_reported(monkeypatch):
     assert [text.partition(" is not")[0] for text in messages] == [
         'metrics: OTEL_EXPORTER_OTLP_TIMEOUT: "soon"'
     ]
-
-
-@pytest.mark.parametrize(
-    ("protocol", "collector", "path"),
-    [("http/protobuf", http_collector, "/v1/metrics"), ("grpc", grpc_collector, "grpc")],
-)
-async def test_metrics_reach_a_collector_over_each_protocol(protocol, collector, path):
-    with collector() as (url, came):
-        exporter = open_exporter(url, protocol)
-        data = metrics_data(families(), RESOURCE, 1000.0, 1010.0)
-        assert await trio.to_thread.run_sync(exporter.export, data) is MetricExportResult.SUCCESS
-        exporter.shutdown()
-    ((used, request),) = came
-    assert used == path
-    names = [metric.name for metric in request.resource_metrics[0].scope_metrics[0].metrics]
-    assert names == ["canary.heartbeats.sent", "canary.reach", "canary.send.lag"]

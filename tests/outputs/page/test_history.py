@@ -65,9 +65,11 @@ def test_a_dead_shard_is_counted_as_it_is_written_and_as_in_a_report(tmp_path):
     with open_journal(tmp_path / "j", "test", WALL_OFFSET_S) as journal, follow(tmp_path / "j") as follower:
         journal.append([closed(heartbeat(seq, float(seq))) for seq in range(100)])
         history = read(follower, lambda: now[0])
-        for seq in range(100, 200):
-            journal.append([Skipped(NEAR, seq, float(seq), float(seq), NO_SESSION)])
-            now[0] += 1.0
+        for first in range(100, 200, 4):
+            journal.append(
+                [Skipped(NEAR, seq, float(seq), float(seq), NO_SESSION) for seq in range(first, first + 4)]
+            )
+            now[0] += 4.0
             history.read(follower)
         now[0] += 5.0
         history.read(follower)

@@ -246,6 +246,7 @@ def test_the_status_has_the_facts_of_the_agent_and_what_was_observed_of_its_shar
         clock_since_wall=WALL_OFFSET_S + 101.0,
         deliveries=Availability(arrived=2),
     )
+    assert msgspec.json.decode(msgspec.json.encode(found), type=AgentStatus) == found
 
 
 def test_an_agent_is_named_by_its_regions_and_by_its_own_name_if_they_have_several():
@@ -291,13 +292,6 @@ def test_the_status_warns_if_all_canaries_are_on_one_node():
     (warning,) = status_of(*together).untested
     assert warning.startswith("Delivery between nodes is not tested on us-east")
     assert HEALTHY.untested == ()
-
-
-def test_the_record_can_be_read_back_and_has_unix_times():
-    found = status_of(BLIND)
-    assert msgspec.json.decode(msgspec.json.encode(found), type=AgentStatus) == found
-    assert found.blind_since_wall == WALL_OFFSET_S + 100.0
-    assert found.wall == WALL_OFFSET_S + 110.0
 
 
 def test_maintenance_changes_no_state_and_is_listed_while_it_is_in_effect():

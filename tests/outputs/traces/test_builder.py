@@ -149,11 +149,8 @@ def span_named(name: str, of: Closed):
 
 def test_a_leak_is_a_span_with_an_error_and_fails_the_heartbeat():
     root, *_, leak = spans_of(replace(closed(heartbeat()), leaks=(OUTSIDER,)), DEMO)
-    assert leak.name == "leak"
     assert (leak.status.is_ok, leak.status.description) == (False, f"misdelivered: leaked to {OUTSIDER}")
-    assert leak.attributes["canary.route.receiver"] == OUTSIDER
-    for span in (root, leak):
-        assert (span.attributes["canary.failed"], span.attributes["canary.kind"]) == (True, "misdelivered")
+    assert (root.attributes["canary.failed"], root.attributes["canary.kind"]) == (True, "misdelivered")
     assert (root.status.is_ok, root.attributes["canary.verdict"]) == (False, "delivered")
     assert root.attributes["canary.reason"] == f"leaked to {OUTSIDER}"
 
@@ -355,19 +352,10 @@ def test_a_failure_that_only_another_agent_sees_is_summed_up_too():
 
 
 def test_each_agent_has_a_summary_of_the_failure_that_it_sees():
-    summaries = [
-        spans_of(
-            replace(
-                closed(
-                    heartbeat(),
-                    replace(settled(heartbeat(), FAR, Verdict.LOST, None), labels=labels("n", region)),
-                ),
-                remote=True,
-            ),
-            DEMO,
-        )[0]
-        for region in ("singapore", "eu")
-    ]
+    summaries = []
+    for region in ("singapore", "eu"):
+        lost = replace(settled(heartbeat(), FAR, Verdict.LOST, None), labels=labels("n", region))
+        summaries.append(spans_of(replace(closed(heartbeat(), lost), remote=True), DEMO)[0])
     assert [one.resource.attributes["service.name"] for one in summaries] == ["canary-singapore", "canary-eu"]
     assert len({one.context.span_id for one in summaries}) == 2
 

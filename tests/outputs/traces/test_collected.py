@@ -51,15 +51,7 @@ def test_a_link_leads_to_a_trace_as_soon_as_it_was_exported(journal):
     assert collected_url(journal, delivered) == ""
 
 
-def test_a_success_that_is_not_exported_has_no_link(tmp_path):
-    options = {"trace_view": VIEW, "trace_successes": 0.0}
-    with open_journal(tmp_path / "journal", "demo", WALL_OFFSET_S, **options) as journal:
-        journal.append([closed(heartbeat(1))])
-        journal.advance_cursor(CURSOR, 1)
-        assert collected_url(journal, closed(heartbeat(1))) == ""
-
-
-def test_a_failure_at_another_agent_gives_a_success_that_is_not_exported_no_link(tmp_path):
+def test_a_success_that_is_not_exported_has_no_link_until_another_agent_exports_its_failure(tmp_path):
     """Each agent exports its own spans, and decides by its own result."""
     options = {"trace_view": VIEW, "trace_successes": 0.0}
     here, away = tmp_path / "here", tmp_path / "away"
@@ -68,7 +60,8 @@ def test_a_failure_at_another_agent_gives_a_success_that_is_not_exported_no_link
         open_journal(away, "demo", WALL_OFFSET_S, **options) as other,
     ):
         own.append([closed(heartbeat(1))])
-        own.advance_cursor(FAILED_CURSOR, 1)
+        for cursor in (CURSOR, FAILED_CURSOR):
+            own.advance_cursor(cursor, 1)
         other.append([failed(heartbeat(1))])
         group = JournalGroup({here: own, away: other})
         assert collected_url(group, failed(heartbeat(1))) == ""

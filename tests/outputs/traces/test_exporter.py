@@ -478,6 +478,13 @@ def test_the_exporter_has_the_given_time_and_reports_the_variables_that_it_ignor
     assert capsys.readouterr().err.startswith('OTEL_EXPORTER_OTLP_COMPRESSION: "zip" is none of ')
 
 
+def test_an_exporter_that_leaves_traces_behind_names_the_command_to_export_them(journal, stop, capsys):
+    journal.append([failed(heartbeat())])
+    with Collector(lambda spans: stop.set() or 503) as collector:
+        assert traces.main(["--journal", str(journal.path), "--endpoint", collector.endpoint], stop) == 1
+    assert f"canary trace --journal {journal.path} --send " in capsys.readouterr().err
+
+
 def test_after_a_run_the_exporter_does_not_wait_for_a_journal_that_is_missing(tmp_path, stop):
     words = ["--journal", str(tmp_path / "none"), "--parent", str(os.getppid()), "--until-drained"]
     assert traces.main(words, stop) == 2

@@ -211,24 +211,18 @@ def file_descriptors():
     return len(os.listdir("/proc/self/fd"))
 
 
-async def test_a_hundred_idle_connections_leave_room_for_prometheus(connect):
-    async with served({"/metrics": told}) as client:
-        assert (await client.get("/metrics")).status_code == 200
-        before = file_descriptors()
-        for _ in range(100):
-            await connect(client)
-        assert (await client.get("/metrics")).status_code == 200
-        assert file_descriptors() - before - 100 <= CONNECTIONS_PER_ADDRESS_MAX
-
-
-async def test_connections_from_many_addresses_have_a_common_limit(connect):
+@pytest.mark.parametrize(
+    ("addresses", "least", "most"),
+    [(1, 0, CONNECTIONS_PER_ADDRESS_MAX), (100, CONNECTIONS_PER_ADDRESS_MAX + 1, CONNECTIONS_MAX)],
+)
+async def test_a_hundred_idle_connections_leave_room_for_prometheus(connect, addresses, least, most):
     async with served({"/metrics": told}) as client:
         assert (await client.get("/metrics")).status_code == 200
         before = file_descriptors()
         for number in range(100):
-            await connect(client, local_address=f"127.0.0.{10 + number}")
+            await connect(client, local_address=f"127.0.0.{1 + number % addresses}")
         assert (await client.get("/metrics")).status_code == 200
-        assert CONNECTIONS_PER_ADDRESS_MAX < file_descriptors() - before - 100 <= CONNECTIONS_MAX
+        assert least <= file_descriptors() - before - 100 <= most
 
 
 async def test_connections_that_have_ended_do_not_count(connect):
