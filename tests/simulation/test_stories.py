@@ -37,7 +37,9 @@ async def ninth_of_december(simulation: Simulation) -> None:
     await trio.sleep(4)
     await roll(simulation, LOCAL_FANOUT, pause_s=8)
     await roll(simulation, Build("good-1"), pause_s=0.5)
-    await trio.sleep(30)
+    for _ in range(30):
+        if simulation.incidents()[-1].change is not Change.RESOLVED:
+            await trio.sleep(1)
 
 
 @pytest.fixture(scope="module")
