@@ -20,8 +20,7 @@ To the judge of a function, a probe is a heartbeat. So it uses the same ledger a
 | `delays`        | how soon a function that stops raises its alert, for `canary config`               |
 | `budget`        | shares the budgets of false alarms                                                 |
 
-Of a function's findings, only these three leave this package. Its alarms do not, because an `Alarm` is the state
-of a shard's heartbeats.
+The alarms of a function do not leave this package, because an `Alarm` is the state of a shard's heartbeats.
 """
 
 from canary.judge.probes.probing_watch import ProbeWatch
