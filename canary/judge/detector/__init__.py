@@ -27,10 +27,4 @@ The agent's own delays are subtracted from a heartbeat's latency and from its si
 from canary.judge.detector.detector import POLL_S, SUSPECT_ENDS, Detector, ShardEvidence
 from canary.judge.detector.shard import QUIET_S
 
-__all__ = [
-    "POLL_S",
-    "QUIET_S",
-    "SUSPECT_ENDS",
-    "Detector",
-    "ShardEvidence",
-]
+__all__ = ["POLL_S", "QUIET_S", "SUSPECT_ENDS", "Detector", "ShardEvidence"]

@@ -22,19 +22,8 @@ from canary.events import (
 from canary.judge.batches import Deliveries, Expected, Successes
 from canary.judge.detector.baseline import ShardBaseline
 from canary.judge.detector.budget import WEIGHTS
-from canary.judge.detector.rounds import (
-    ARRIVED,
-    EXPECTED,
-    MISSED,
-    OVERDUE,
-    SETTLED,
-    SilenceCutoff,
-)
-from canary.judge.detector.shard import (
-    SESSION,
-    ShardState,
-    shard_states,
-)
+from canary.judge.detector.rounds import ARRIVED, EXPECTED, MISSED, OVERDUE, SETTLED, SilenceCutoff
+from canary.judge.detector.shard import SESSION, ShardState, shard_states
 
 SUSPECT_ENDS = 0.1
 """SUSPECT ends when the evidence falls below this share of its bound.

@@ -4,31 +4,13 @@ from collections.abc import Collection, Mapping, Sequence
 from math import floor, inf
 
 from canary.config import Detection, Heartbeats
-from canary.events import (
-    Alarm,
-    Aspect,
-    HeartbeatId,
-    Kind,
-    Live,
-    Outcome,
-    Route,
-    Tier,
-    Tolerated,
-    Trial,
-)
+from canary.events import Alarm, Aspect, HeartbeatId, Kind, Live, Outcome, Route, Tier, Tolerated, Trial
 from canary.judge.batches import Deliveries
 from canary.judge.detector.baseline import ShardBaseline
 from canary.judge.detector.budget import Budget
 from canary.judge.detector.evidence import CEILING
 from canary.judge.detector.learned import Latencies, Losses, Silences
-from canary.judge.detector.rounds import (
-    ARRIVED,
-    EXCUSED,
-    SETTLED,
-    LearnedRoute,
-    Round,
-    SilenceCutoff,
-)
+from canary.judge.detector.rounds import ARRIVED, EXCUSED, SETTLED, LearnedRoute, Round, SilenceCutoff
 from canary.judge.detector.streams import LiveGroup, LiveStreams, failing_routes
 from canary.judge.detector.trials import ShardTrials
 

@@ -28,12 +28,4 @@ from canary.judge.gate.decision import Coverage, Decision, GateAnswer, Reason, s
 from canary.judge.gate.evidence import Stratum
 from canary.judge.gate.gate import Gate
 
-__all__ = [
-    "Coverage",
-    "Decision",
-    "Gate",
-    "GateAnswer",
-    "Reason",
-    "Stratum",
-    "stratum_text",
-]
+__all__ = ["Coverage", "Decision", "Gate", "GateAnswer", "Reason", "Stratum", "stratum_text"]

@@ -3,17 +3,11 @@
 from dataclasses import dataclass
 from enum import Enum
 
-from canary.events import (
-    HeartbeatId,
-    Rate,
-)
+from canary.events import HeartbeatId, Rate
 from canary.judge.gate.calls import ComparedCalls
 from canary.judge.gate.evidence import Stratum
 from canary.judge.gate.functions import ComparedFunction
-from canary.judge.gate.latency import (
-    TOLERANCE_S,
-    ComparedLatency,
-)
+from canary.judge.gate.latency import TOLERANCE_S, ComparedLatency
 
 
 class GateAnswer(Enum):

@@ -21,8 +21,4 @@ Each trial is reported once. A step that the agent itself may have spoilt is no 
 
 from canary.judge.ledger.ledger import REMEMBERED_MAX, UNKNOWN_ERROR_S, Ledger
 
-__all__ = [
-    "REMEMBERED_MAX",
-    "UNKNOWN_ERROR_S",
-    "Ledger",
-]
+__all__ = ["REMEMBERED_MAX", "UNKNOWN_ERROR_S", "Ledger"]

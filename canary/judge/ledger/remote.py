@@ -372,12 +372,7 @@ class RemoteSenders:
         yield from held
 
     def _add_earlier(
-        self,
-        sender: _RemoteSender,
-        later: SentElsewhere,
-        doubt_s: float,
-        seq: int,
-        earlier: EarlierSend,
+        self, sender: _RemoteSender, later: SentElsewhere, doubt_s: float, seq: int, earlier: EarlierSend
     ) -> Iterator[RemoteFinding]:
         # `doubt_s`: so much later than assumed each heartbeat may have been due, because of the error of the clocks.
         name = HeartbeatId(f"{later.heartbeat.id.partition('.')[0]}.{sender.canary.name}.{seq}")

@@ -12,10 +12,7 @@ from canary.events import Aspect, Attached, Canary, CanaryName, Detached, Kind, 
 from canary.functions import Trait
 from canary.judge.ledger.calls import CALL_RULES
 
-EXPLAINS_ONLY = {
-    Kind.UNCONNECTABLE: Trait.NEEDS_NEW_SESSION,
-    Kind.UNREADABLE: Trait.NEEDS_STORE,
-}
+EXPLAINS_ONLY = {Kind.UNCONNECTABLE: Trait.NEEDS_NEW_SESSION, Kind.UNREADABLE: Trait.NEEDS_STORE}
 """The kinds of failure with which messages still arrive, and the trait of the functions that fail with them."""
 
 BY_PLACE = frozenset({Kind.UNDELIVERED, Kind.REJECTED, Kind.UNACKED, Kind.DETACHED})

@@ -6,14 +6,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from canary.events import (
-    Canary,
-    CanaryName,
-    Kind,
-    Outcome,
-    Settled,
-    Verdict,
-)
+from canary.events import Canary, CanaryName, Kind, Outcome, Settled, Verdict
 from canary.judge.spotcheck.latency import median_ms
 
 AMBIGUOUS = frozenset({Kind.UNACKED, Kind.DETACHED, Kind.UNCONNECTABLE, Kind.UNREADABLE})

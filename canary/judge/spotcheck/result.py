@@ -31,13 +31,7 @@ from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.probe_results import FunctionState
 from canary.judge.spotcheck.functions import CheckedFunction
 from canary.judge.spotcheck.latency import LatencyLimit, MeasuredLatency, measure_latencies
-from canary.judge.spotcheck.matrix import (
-    AMBIGUOUS,
-    MatrixPlace,
-    SpotCheckCell,
-    cell_of,
-    place_of,
-)
+from canary.judge.spotcheck.matrix import AMBIGUOUS, MatrixPlace, SpotCheckCell, cell_of, place_of
 
 JUDGED = FAILED | {Verdict.DELIVERED}
 """Verdicts on accepted heartbeats whose result is known."""

@@ -6,17 +6,7 @@ from math import inf
 
 from msgspec.structs import replace
 
-from canary.events import (
-    CanaryName,
-    FailingUsers,
-    Incident,
-    Kind,
-    Rate,
-    Recovering,
-    Rule,
-    Scope,
-    Visited,
-)
+from canary.events import CanaryName, FailingUsers, Incident, Kind, Rate, Recovering, Rule, Scope, Visited
 from canary.judge.incident.owner import Owner
 from canary.judge.incident.plain import blank_incident
 

@@ -68,16 +68,14 @@ WORDINGS = {
         everywhere="stop live delivery, and keep the logs",
     ),
     Kind.CORRUPTED: KindWording(
-        suffers=ARRIVE_ALTERED,
-        everywhere="check hooks and filters that rewrite messages",
+        suffers=ARRIVE_ALTERED, everywhere="check hooks and filters that rewrite messages"
     ),
     Kind.DUPLICATED: KindWording(
         suffers="[arrive|arrived] more than once",
         everywhere="check whether the chat retries deliveries, or subscribes twice",
     ),
     Kind.REORDERED: KindWording(
-        suffers="[arrive|arrived] out of order",
-        everywhere="check whether several workers serve one channel",
+        suffers="[arrive|arrived] out of order", everywhere="check whether several workers serve one channel"
     ),
     Kind.REJECTED: KindWording(
         suffers="[are|were] refused",
