@@ -9,7 +9,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from canary.events import Attached, Finding, IncidentId, Outcome, Received, Sent, Trial
+from canary.events import Aspect, Attached, Finding, IncidentId, Outcome, Received, Sent, Trial
 from canary.judge.batches import Batch, Completed, Deliveries, Expected, Successes, flat
 from canary.judge.detector import Detector
 from canary.judge.incident.history import RECENT_MAX, TrialHistory, TrialRecord, source_of
@@ -119,7 +119,7 @@ def test_the_history_forgets_the_oldest_arrivals():
     history, size = TrialHistory(), len(event.places)
     for _ in range(2 * RECENT_MAX // size):
         history.postpone_all(event)
-    assert RECENT_MAX <= history._deliveries.size < RECENT_MAX + size
+    assert RECENT_MAX <= history._postponed[Aspect.LIVE].size < RECENT_MAX + size
 
 
 def test_the_live_page_shows_the_same():
