@@ -3,7 +3,6 @@
 The drivers with bugs are the real driver of Stream Chat with one change. They run against a chat in memory, in virtual time.
 """
 
-import ssl
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -13,12 +12,10 @@ import httpx
 import pytest
 import trio
 import trio.lowlevel
-import trustme
 from msgspec import structs
 
 from canary import wire
 from canary.capabilities import Limits
-from canary.config import Entry, Secret, Shard
 from canary.conformance import CHECKS, PROBE_CHECKS, Rig, Standing, duty_of, name_of, run_check
 from canary.conformance.interceptor import InterceptingNetwork, url_without_tls
 from canary.conformance.rig import RateLimiter
@@ -39,20 +36,15 @@ from canary.drivers.stream import CAPABILITIES, StreamDriver, open_driver
 from canary.drivers.stream import client as stream_client
 from canary.drivers.stream import session as stream_session
 from canary.events import Heartbeat, Shape
-from canary.testing.memory import MemoryNetwork
+from canary.testing.memory import BORN_WALL, MemoryNetwork
+from tests.drivers.conftest import SHARD as UNNAMED
+from tests.drivers.https_server import tls_pair
 from tests.fast_chat import TEXT, frame
 from tests.proving import canary, cluster_running, invoke
 
 NET = 110
-SHARD = Shard(
-    name="us-east",
-    region="us-east",
-    driver=CAPABILITIES,
-    options={"api_key": "the-key"},
-    secret=Secret("a secret of at least 32 letters, as a shard's is"),
-    channel="canary:heartbeats",
-    entries=tuple(Entry(f"us-east-{n}", f"http://127.1.0.{n}:8800", {}, f"us-east-{n}") for n in (1, 2, 3)),
-)
+SHARD = replace(UNNAMED, entries=tuple(replace(entry, node=entry.name) for entry in UNNAMED.entries))
+LOOPBACK = Sockets()
 
 
 def check_named(name):
@@ -66,7 +58,7 @@ class MemoryAndLoopback(MemoryNetwork):
         return await (trio.open_tcp_stream if host == "127.0.0.1" else super().dial)(host, port)
 
     def transport(self):
-        return EitherTransport(super().transport(), Sockets().transport())
+        return EitherTransport(super().transport(), LOOPBACK.transport())
 
 
 class EitherTransport(httpx.AsyncBaseTransport):
@@ -101,10 +93,7 @@ def test_the_duty_of_a_check_comes_from_its_docstring(check):
 
 
 async def test_data_from_an_https_server_is_changed_too(nursery):
-    authority, server = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    authority.issue_cert("localhost").configure_cert(server)
-    client = ssl.create_default_context()
-    authority.configure_trust(client)
+    server, client = tls_pair("localhost")
 
     async def answer(stream):
         await stream.receive_some()
@@ -163,11 +152,7 @@ async def test_the_checks_respect_the_rate_limits_that_the_driver_states(autojum
             {"driver": replace(CAPABILITIES, oracles=())},
             "`Capabilities.oracles`",
         ),
-        (
-            ("identity",),
-            {"entries": tuple(replace(one, node="") for one in SHARD.entries)},
-            "no node has a name",
-        ),
+        (("identity",), {"entries": UNNAMED.entries}, "no node has a name"),
         (("wrong-secret",), {"token_command": ("true",)}, "the agent has no secret"),
     ],
 )
@@ -253,17 +238,49 @@ class ChangedSession:
                 yield changed
 
 
+def with_sessions(change=lambda receipt: [receipt], **attributes) -> type[CorrectDriver]:
+    """Return a driver whose sessions are changed. The arguments are those of `ChangedSession`."""
+
+    class ChangesItsSessions(CorrectDriver):
+        def session(self, session):
+            return ChangedSession(session, change, **attributes)
+
+    return ChangesItsSessions
+
+
+def with_receipts(**fields) -> type[CorrectDriver]:
+    return with_sessions(lambda receipt: [replace(receipt, **fields)])
+
+
+def with_accepted(**fields) -> type[CorrectDriver]:
+    class ChangesItsAnswers(CorrectDriver):
+        async def send(self, canary, heartbeat):
+            return replace(await super().send(canary, heartbeat), **fields)
+
+    return ChangesItsAnswers
+
+
+def with_send_error(wrong: type[Exception], instead_of: type[Exception]) -> type[CorrectDriver]:
+    class RaisesAnotherError(CorrectDriver):
+        async def send(self, canary, heartbeat):
+            try:
+                return await super().send(canary, heartbeat)
+            except instead_of as error:
+                raise wrong(str(error)) from error
+
+    return RaisesAnotherError
+
+
+def unless_unread_for_a_second(receipt):
+    return [receipt] if trio.current_time() < receipt.at + 1 else []
+
+
 class SecondPrepareFails(CorrectDriver):
     async def prepare(self, canaries):
         await super().prepare(canaries)
         self.calls += 1
         if self.calls > 1:
             raise AttachError("users exist already")
-
-
-class SessionsShareOneConnectionId(CorrectDriver):
-    def session(self, session):
-        return ChangedSession(session, connection="1")
 
 
 class AttachesBeforeTheSubscriptionIsConfirmed(StreamDriver):
@@ -282,11 +299,6 @@ class AttachesBeforeTheSubscriptionIsConfirmed(StreamDriver):
                 await attach(canary, call)
 
         self._api.attach = attach_later
-
-
-class ReportsNoBuild(CorrectDriver):
-    def session(self, session):
-        return ChangedSession(session, build="")
 
 
 class ReportsAnOldSignOfLife(CorrectDriver):
@@ -331,35 +343,6 @@ class ShowsTheSecret(CorrectDriver):
         raise AttachError(f"wrong: {SHARD.secret.reveal()}")
 
 
-class YieldsEachReceiptTwice(CorrectDriver):
-    def session(self, session):
-        return ChangedSession(session, lambda receipt: [receipt, receipt])
-
-
-class ReturnsWallClockTimes(CorrectDriver):
-    def session(self, session):
-        return ChangedSession(session, lambda receipt: [replace(receipt, at=receipt.at + 1.6e9)])
-
-
-class ReturnsWallClockTimesOfSends(CorrectDriver):
-    async def send(self, canary, heartbeat):
-        accepted = await super().send(canary, heartbeat)
-        return replace(accepted, at=accepted.at + 1.6e9)
-
-
-class ReportsNoneAsIntact(CorrectDriver):
-    def session(self, session):
-        return ChangedSession(session, lambda receipt: [replace(receipt, intact=False)])
-
-
-class ForgetsWhatIsUnreadForASecond(CorrectDriver):
-    def session(self, session):
-        def recent(receipt):
-            return [receipt] if trio.current_time() < receipt.at + 1 else []
-
-        return ChangedSession(session, recent)
-
-
 class EndsTheSessionsOfNonMembers(CorrectDriver):
     @asynccontextmanager
     async def attach(self, canary):
@@ -370,16 +353,6 @@ class EndsTheSessionsOfNonMembers(CorrectDriver):
 class SubscribesNonMembers(CorrectDriver):
     def attach(self, canary):
         return super().attach(structs.replace(canary, member=True))
-
-
-class NamesTheLoadBalancer(CorrectDriver):
-    async def send(self, canary, heartbeat):
-        return replace(await super().send(canary, heartbeat), node="load-balancer")
-
-
-class NamesTheLoadBalancerOfSessions(CorrectDriver):
-    def session(self, session):
-        return ChangedSession(session, node="load-balancer")
 
 
 class NamesTheLoadBalancerOfLookups(CorrectDriver):
@@ -426,22 +399,6 @@ class RepeatsAnUnansweredSend(CorrectDriver):
             return await super().send(canary, heartbeat)
         except SendUnanswered:
             return await super().send(canary, heartbeat)
-
-
-class RaisesSendRefusedWithoutAnAnswer(CorrectDriver):
-    async def send(self, canary, heartbeat):
-        try:
-            return await super().send(canary, heartbeat)
-        except SendUnanswered as error:
-            raise SendRefused(str(error)) from error
-
-
-class RaisesSendUnansweredForARefusal(CorrectDriver):
-    async def send(self, canary, heartbeat):
-        try:
-            return await super().send(canary, heartbeat)
-        except SendRefused as error:
-            raise SendUnanswered(str(error)) from error
 
 
 class KeepsASilentSessionOpen(CorrectDriver):
@@ -501,11 +458,6 @@ class RaisesAttachErrorForAWrongSecret(CorrectDriver):
             raise AttachError("HTTP 401") from error
 
 
-class ReportsAllAsIntact(CorrectDriver):
-    def session(self, session):
-        return ChangedSession(session, lambda receipt: [replace(receipt, intact=True)])
-
-
 class ConfirmsEverything(CorrectDriver):
     async def has_all(self, asker, heartbeats):
         return asker.node
@@ -551,7 +503,27 @@ class MisreadsTheAnswer(CorrectDriver):
         return httpx.Response(200, text="no JSON").json()
 
 
+class TakesProbesForHeartbeats(CorrectDriver):
+    """Sends the message of a probe as a heartbeat."""
+
+    read_hook = sweep = NotImplemented
+
+    async def prepare_probes(self, users, channels):
+        pass
+
+    def attach_probe(self, user, channels):
+        return self.driver.attach(user)
+
+    async def perform(self, user, action):
+        name = wire.heartbeat_id("probe", user.name, 1)
+        await self.driver.send(
+            user, Heartbeat(name, user.name, user.shard, 1, 0.0, 0.0, Shape(action.channel))
+        )
+
+
 BUGS = [
+    ("probe-interface", CorrectDriver, "lacks prepare_probes, attach_probe, perform, read_hook, sweep"),
+    ("probes-are-no-heartbeats", TakesProbesForHeartbeats, "took a probe's message for the heartbeat"),
     ("replayed", ConfirmsEverything, "which was never sent"),
     ("strange-answers-to-a-look", ConfirmsEverything, "`has_all` confirms a heartbeat that was never sent"),
     ("replayed", ConfirmsInTheNameOfTheLoadBalancer, "`has_all` returns load-balancer"),
@@ -565,8 +537,8 @@ BUGS = [
         f"called from {__file__}:{MisreadsTheAnswer.send.__code__.co_firstlineno + 1})",
     ),
     ("prepare", SecondPrepareFails, "users exist already"),
-    ("attach", SessionsShareOneConnectionId, "connection ids are not unique: 3 sessions have 1"),
-    ("attach", ReportsNoBuild, "`build` is ''"),
+    ("attach", with_sessions(connection="1"), "connection ids are not unique: 3 sessions have 1"),
+    ("attach", with_sessions(build=""), "`build` is ''"),
     ("attach", ReportsAnOldSignOfLife, "`alive_at` is not between the start of `attach` and now"),
     ("attach", DoesNotReturnFromAttach, "timeout: `attach` did not return within 30 s"),
     ("reconnect", DoesNotReturnFromSend, "timeout: neither a result nor an error within 15 s"),
@@ -574,36 +546,40 @@ BUGS = [
     ("two-sessions", ReturnsFromReceipts, "`receipts` ended without SessionEnded"),
     ("prepare", ShowsTheSecret, "the text of an error contains the secret"),
     ("attached-means-watching", AttachesBeforeTheSubscriptionIsConfirmed, "1 of 1 not received"),
-    ("delivery", YieldsEachReceiptTwice, "2 times"),
-    ("dates", ReturnsWallClockTimes, "`Receipt.at` is"),
-    ("dates", ReturnsWallClockTimesOfSends, "`Accepted.at` is"),
-    ("delivery", ReportsNoneAsIntact, "is not `intact`, but it was not changed"),
-    ("unread-session", ForgetsWhatIsUnreadForASecond, "of 25 not received"),
+    ("delivery", with_sessions(lambda receipt: [receipt, receipt]), "2 times"),
+    ("dates", with_receipts(at=BORN_WALL), "`Receipt.at` is"),
+    ("dates", with_accepted(at=BORN_WALL), "`Accepted.at` is"),
+    ("delivery", with_receipts(intact=False), "is not `intact`, but it was not changed"),
+    ("unread-session", with_sessions(unless_unread_for_a_second), "of 25 not received"),
     ("outsiders", SubscribesNonMembers, "received 5 heartbeats"),
     ("outsiders", EndsTheSessionsOfNonMembers, "not a member"),
-    ("identity", NamesTheLoadBalancer, "`Accepted.node` is load-balancer"),
-    ("identity", NamesTheLoadBalancerOfSessions, "`Session.node` is load-balancer"),
+    ("identity", with_accepted(node="load-balancer"), "`Accepted.node` is load-balancer"),
+    ("identity", with_sessions(node="load-balancer"), "`Session.node` is load-balancer"),
     ("identity", NamesTheLoadBalancerOfLookups, "`Found.node, replayed` is load-balancer"),
     ("stored", FindsEverything, "6 heartbeats that were never sent"),
     ("replayed", FindsEverything, "6 heartbeats that were never sent"),
     ("away", FindsNothing, "does not find 5 of 5"),
     ("repeat", ReturnsAcceptedForARefusal, "`Capabilities.repeat` is refused, but the call succeeded"),
     ("reconnect", OnlyTheFirstSessionReceives, "not received"),
-    ("two-sessions", SessionsShareOneConnectionId, "both sessions have the connection id 1"),
+    ("two-sessions", with_sessions(connection="1"), "both sessions have the connection id 1"),
     ("two-sessions", OnlyTheFirstSessionReceives, "not received"),
     ("limits", RefusesTheTenthHeartbeat, "SendRefused: too fast"),
     ("sent-once", RepeatsAnUnansweredSend, "so it was sent again"),
-    ("unanswered", RaisesSendRefusedWithoutAnAnswer, "SendRefused: no answer"),
+    ("unanswered", with_send_error(SendRefused, instead_of=SendUnanswered), "SendRefused: no answer"),
     ("silent-session", KeepsASilentSessionOpen, "the session is still open"),
     ("cancelled", LeavesAConnectionOpen, "still open"),
     ("cancelled", LeavesATaskBehind, "tasks still run"),
     ("nobody-there", RaisesAttachErrorForEveryFailure, "expected Unreachable, but AttachError"),
     ("other-protocol", RaisesAttachErrorForEveryFailure, "expected WrongProtocol, but AttachError"),
     ("mute-server", DoesNotReturnFromSend, "send: timeout: neither a result nor an error within 15 s"),
-    ("nobody-there", RaisesSendUnansweredForARefusal, "expected SendRefused, but SendUnanswered"),
+    (
+        "nobody-there",
+        with_send_error(SendUnanswered, instead_of=SendRefused),
+        "expected SendRefused, but SendUnanswered",
+    ),
     ("wrong-secret", RaisesAttachErrorForAWrongSecret, "AttachError: HTTP 401"),
-    ("altered", ReportsAllAsIntact, "but `intact` is True"),
-    ("strange-answers-to-a-send", RaisesSendRefusedWithoutAnAnswer, "SendRefused"),
+    ("altered", with_receipts(intact=True), "but `intact` is True"),
+    ("strange-answers-to-a-send", with_send_error(SendRefused, instead_of=SendUnanswered), "SendRefused"),
 ]
 
 
@@ -625,43 +601,6 @@ async def test_a_driver_with_a_bug_fails_the_check_for_it(name, bug, seen, netwo
     result = await run_check(check_named(name), Rig(SHARD, open_buggy, network))
     assert result.standing is Standing.FAILED
     assert seen in result.seen
-
-
-class TakesProbesForHeartbeats(CorrectDriver):
-    """Sends the message of a probe as a heartbeat."""
-
-    read_hook = sweep = NotImplemented
-
-    async def prepare_probes(self, users, channels):
-        pass
-
-    def attach_probe(self, user, channels):
-        return self.driver.attach(user)
-
-    async def perform(self, user, action):
-        name = wire.heartbeat_id("probe", user.name, 1)
-        await self.driver.send(
-            user, Heartbeat(name, user.name, user.shard, 1, 0.0, 0.0, Shape(action.channel))
-        )
-
-
-@pytest.mark.parametrize(
-    ("name", "bug", "seen"),
-    [
-        ("probe-interface", CorrectDriver, "lacks prepare_probes, attach_probe, perform, read_hook, sweep"),
-        ("probes-are-no-heartbeats", TakesProbesForHeartbeats, "took a probe's message for the heartbeat"),
-    ],
-)
-async def test_a_driver_with_a_bug_in_its_probes_fails_the_check_for_it(
-    name, bug, seen, network, autojump_clock
-):
-    @asynccontextmanager
-    async def open_buggy(shard, fleet, period_s, network):
-        async with open_driver(shard, fleet, period_s, network) as driver:
-            yield bug(driver)
-
-    result = await run_check(check_named(name), Rig(SHARD, open_buggy, network))
-    assert (result.standing, seen in result.seen) == (Standing.FAILED, True), result.seen
 
 
 async def test_a_driver_that_declares_a_function_without_its_action_and_matcher_fails_the_check(network):

@@ -130,6 +130,12 @@ async def driver(network):
         yield driver
 
 
+async def open_and_close(context: AbstractAsyncContextManager[object]) -> None:
+    """Enter a context, such as that of a session, and leave it at once."""
+    async with context:
+        pass
+
+
 async def require_proxy(
     open_driver: Callable[..., AbstractAsyncContextManager[Driver]], shard: Shard, canary: Canary
 ) -> None:

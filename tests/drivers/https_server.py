@@ -56,6 +56,15 @@ def new_authority() -> trustme.CA:
     return trustme.CA(organization_name="canary", organization_unit_name="tests")
 
 
+def tls_pair(host: str = "127.0.0.1") -> tuple[ssl.SSLContext, ssl.SSLContext]:
+    """Return the TLS settings of a server for this host, and of a client that trusts it."""
+    authority = new_authority()
+    server, client = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH), ssl.create_default_context()
+    authority.issue_cert(host).configure_cert(server)
+    authority.configure_trust(client)
+    return server, client
+
+
 def write_client_certificate(authority: trustme.CA, name: str, certificate: Path, key: Path) -> None:
     """Write a client certificate for `name` and its key into two files."""
     issued = authority.issue_cert(f"{name}@example.com", common_name=name)

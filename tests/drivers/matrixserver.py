@@ -3,7 +3,7 @@
 import hmac
 import json
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 from urllib.parse import unquote
@@ -15,6 +15,7 @@ from canary.config import Secret
 from canary.drivers import Driver
 from canary.drivers.matrix import CAPABILITIES, open_driver
 from canary.drivers.network import Sockets
+from canary.events import Canary
 from tests.drivers.conftest import FLEET, SHARD
 
 OPTIONS = {option.name: option.default or "" for option in CAPABILITIES.options}
@@ -31,6 +32,11 @@ METHODS = {
 
 def refused(status: int, code: str, **more: object) -> httpx.Response:
     return httpx.Response(status, json={"errcode": code, "error": "no", **more})
+
+
+def at_path(part: str, answer: httpx.Response | None) -> Callable[[httpx.Request], httpx.Response | None]:
+    """Return a function for `Homeserver.odd` that gives this answer to the requests whose path contains `part`."""
+    return lambda request: answer if part in request.url.path else None
 
 
 @dataclass
@@ -228,3 +234,9 @@ def open_on(
     """
     shard = replace(CHAT, options=OPTIONS | options, secret=secret, token_command=token_command)
     return open_driver(shard, FLEET, 1.0, InMemory({"*": homeserver, **(others or {})}))
+
+
+async def prepare_on(homeserver: Homeserver, canaries: Sequence[Canary], **options) -> None:
+    """Open a driver as `open_on` does, prepare the canaries, and close the driver."""
+    async with open_on(homeserver, **options) as driver:
+        await driver.prepare(canaries)

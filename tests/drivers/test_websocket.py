@@ -18,6 +18,7 @@ from canary.drivers import AttachError, SessionEnded, Unreachable, WrongProtocol
 from canary.drivers.net.reactor import reactor_running
 from canary.drivers.network import Sockets
 from canary.drivers.websocket import open_websocket
+from tests.drivers.conftest import open_and_close
 from tests.drivers.stream.resets import Reset
 from tests.proving import HANG_S
 
@@ -58,8 +59,7 @@ async def test_a_handshake_that_redirects_is_reported_with_the_target(
 
     odd.websocket = redirect
     with pytest.raises(WrongProtocol, match=re.escape(f"redirects to {target}")) as refused:
-        async with odd_driver.attach(canary):
-            raise AssertionError("no session is possible")
+        await open_and_close(odd_driver.attach(canary))
     assert "authorization" not in str(refused.value)  # the token is in the websocket's address
 
 
@@ -227,8 +227,7 @@ async def test_a_server_that_does_not_answer_the_handshake_is_left_after_five_se
     odd.websocket = listen
     began_at = trio.current_time()
     with pytest.raises(Unreachable, match="did not answer the websocket handshake within 5 s"):
-        async with opened(odd, canary.url):
-            raise AssertionError("no websocket is open")
+        await open_and_close(opened(odd, canary.url))
     assert trio.current_time() - began_at == pytest.approx(5.0)
 
 
@@ -247,8 +246,7 @@ async def test_a_connection_that_becomes_no_websocket_is_closed(odd, canary, ans
     odd.websocket = refuse
     async with reactor_running():  # another connection is open
         with pytest.raises(AttachError):
-            async with opened(odd, canary.url):
-                raise AssertionError("no websocket is open")
+            await open_and_close(opened(odd, canary.url))
         with trio.fail_after(HANG_S):
             await closed.wait()
 
@@ -276,8 +274,7 @@ async def test_the_date_of_the_handshake_is_recorded(nursery):
 async def test_a_header_that_http_forbids_is_named_without_its_value(odd, canary):
     headers = {"X-Token": "secret\n"}
     with pytest.raises(Unreachable) as refused:
-        async with opened(odd, canary.url, headers):
-            raise AssertionError("no websocket is open")
+        await open_and_close(opened(odd, canary.url, headers))
     assert str(refused.value) == "the header X-Token has a character that HTTP forbids"
 
 
@@ -287,8 +284,7 @@ async def test_a_connection_that_breaks_during_the_tls_handshake_is_unreachable(
 
     odd.dial, odd.tls = dial, ssl.create_default_context
     with pytest.raises(Unreachable, match="no answer from https://chat: reading failed"):
-        async with opened(odd, "https://chat"):
-            raise AssertionError("no websocket is open")
+        await open_and_close(opened(odd, "https://chat"))
 
 
 async def test_an_unexpected_error_is_shown_without_its_text(odd, canary):
@@ -299,8 +295,7 @@ async def test_an_unexpected_error_is_shown_without_its_text(odd, canary):
 
     odd.tls = tls
     with pytest.raises(AttachError, match=r"opened no websocket: LookupError in the websocket library$"):
-        async with opened(odd, "https://chat"):
-            raise AssertionError("no websocket is open")
+        await open_and_close(opened(odd, "https://chat"))
 
 
 class Quiet:

@@ -7,16 +7,18 @@ answer.
 import ssl
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Iterator
+from functools import cached_property
 from xml.etree.ElementTree import Element, XMLPullParser, fromstring, tostring
 
 import httpx
 import trio
-import trustme
 from scramp import ScramException, ScramMechanism
 from trio.testing import memory_stream_pair
 from websockets.frames import Frame, Opcode
 from websockets.http11 import Request
 from websockets.server import ServerProtocol
+
+from tests.drivers.https_server import tls_pair
 
 SASL = 'xmlns="urn:ietf:params:xml:ns:xmpp-sasl"'
 MANAGEMENT = 'xmlns="urn:xmpp:sm:3"'
@@ -211,13 +213,13 @@ class TcpXmppServer(XmppServer):
     def __init__(self, nursery: trio.Nursery, name: str = "chat.test") -> None:
         super().__init__(nursery)
         self.has_tls = True
-        self.mechanisms = ["PLAIN"]
-        authority = trustme.CA()
-        self.certificate = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        authority.issue_cert(name).configure_cert(self.certificate)
-        self.certificate.set_alpn_protocols(["h2", "xmpp-client"])
-        self._trust = ssl.create_default_context()
-        authority.configure_trust(self._trust)
+        self._name = name
+
+    @cached_property
+    def tls_pair(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+        server, client = tls_pair(self._name)
+        server.set_alpn_protocols(["h2", "xmpp-client"])
+        return server, client
 
     async def dial(self, host: str, port: int) -> trio.abc.HalfCloseableStream:
         near, far = memory_stream_pair()
@@ -226,7 +228,7 @@ class TcpXmppServer(XmppServer):
         return near
 
     def tls(self) -> ssl.SSLContext:
-        return self._trust
+        return self.tls_pair[1]
 
 
 class TcpXmppConnection(Connection):
@@ -249,7 +251,7 @@ class TcpXmppConnection(Connection):
             return
 
     async def _secure(self) -> None:
-        self.raw = trio.SSLStream(self.raw, self._server.certificate, server_side=True, https_compatible=True)
+        self.raw = trio.SSLStream(self.raw, self._server.tls_pair[0], server_side=True, https_compatible=True)
         await self.raw.do_handshake()
         self._is_secure = True
 

@@ -66,10 +66,11 @@ class Server:
             self._protocol.send_text(json.dumps({"id": command["id"], **reply}).encode())
 
     async def say(self, *lines: object) -> None:
-        """Send these lines in one frame."""
+        """Send these lines in one frame, and wait until the client has handled them."""
         texts = [line if isinstance(line, str) else json.dumps(line) for line in lines]
         self._protocol.send_text("\n".join(texts).encode())
         await self._flush()
+        await trio.testing.wait_all_tasks_blocked()
 
     async def close(self, code: int) -> None:
         self._protocol.send_close(code, "because")

@@ -30,7 +30,7 @@ from canary.drivers.centrifugo import CAPABILITIES, open_driver
 from canary.drivers.tokens import IssuedTokens
 from canary.events import CanaryName, Shape
 from tests.drivers.centrifugo.server import RESULTS, Server, error
-from tests.drivers.conftest import require_proxy
+from tests.drivers.conftest import SHARD, open_and_close, require_proxy
 
 PAGE, PAGE_MAX = 20, 160
 TOKEN_LIFE_S, RETRY_S, SEND_S = 86400.0, 5.0, 7.5
@@ -39,8 +39,8 @@ TOKEN_LIFE_S, RETRY_S, SEND_S = 86400.0, 5.0, 7.5
 FLEET = "drill"
 
 
-def push(heartbeat, fleet: str = FLEET) -> dict:
-    return {"push": {"channel": "x", "pub": publication(heartbeat, 1, fleet)}}
+def push(heartbeat, offset: int = 1, channel: str = SHARD.channel, fleet: str = FLEET) -> dict:
+    return {"push": {"channel": channel, "pub": publication(heartbeat, offset, fleet)}}
 
 
 def publication(heartbeat, offset: int, fleet: str = FLEET) -> dict:
@@ -123,7 +123,6 @@ async def test_a_message_that_several_canaries_receive_has_an_arrival_time_for_e
 async def test_a_session_that_is_not_read_keeps_the_last_thousand_heartbeats(driver, server, canary, beat):
     async with driver.attach(canary) as session:
         await server.say(*(push(beat(canary, seq)) for seq in range(1001)))
-        await trio.testing.wait_all_tasks_blocked()
         assert (await anext(session.receipts())).heartbeat == beat(canary, 1).id
 
 
@@ -134,7 +133,6 @@ async def test_heartbeats_that_share_a_frame_reach_every_canary(driver, server, 
             await server.say(push(beats[0]), "{}", push(beats[1]))
             receipts = session.receipts()
             assert [(await anext(receipts)).heartbeat for _ in beats] == [one.id for one in beats]
-            await trio.testing.wait_all_tasks_blocked()
     assert server.pongs == 2
 
 
@@ -145,7 +143,6 @@ async def test_pings_are_answered_and_heartbeats_are_kept_while_the_session_is_n
         with trio.move_on_after(0):
             await anext(session.receipts())
         await server.say("{}", push(beat(canary, 1)))
-        await trio.testing.wait_all_tasks_blocked()
         assert server.pongs == 1
         assert (await anext(session.receipts())).heartbeat == beat(canary, 1).id
 
@@ -155,12 +152,10 @@ async def test_receipts_that_are_passed_on_at_once_are_complete_and_in_order(dri
     async with driver.attach(canary) as session:
         assert isinstance(session, DirectSession)
         await server.say(push(beat(canary, 1)), push(beat(canary, 2)))
-        await trio.testing.wait_all_tasks_blocked()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(session.pass_receipts, passed.append)
             await trio.testing.wait_all_tasks_blocked()
             await server.say(push(beat(canary, 3)))
-            await trio.testing.wait_all_tasks_blocked()
             nursery.cancel_scope.cancel()
         await server.say(push(beat(canary, 4)))
         passed.append(await anext(session.receipts()))
@@ -282,7 +277,7 @@ async def test_a_sent_or_posted_heartbeat_is_refused_only_by_a_certain_rejection
     assert type(sent) is type(posted) is kind
     if kind is Accepted:
         assert (sent.node, sent.build) == (posted.node, posted.build)
-        assert sent.at < posted.at <= trio.current_time() - SEND_S
+        assert heartbeat.due_at <= sent.at < posted.at <= trio.current_time() - SEND_S
     else:
         assert str(sent) == str(posted)
 
@@ -314,15 +309,6 @@ async def test_every_waiting_task_gets_the_end_of_the_session(driver, server, ca
 
 async def test_the_proxy_of_the_shard_is_used(shard, canary):
     await require_proxy(open_driver, replace(shard, driver=CAPABILITIES, options={}), canary)
-
-
-async def test_a_wrong_secret_is_reported_with_its_remedy(driver, server, canary):
-    def refuse(_: dict) -> None:
-        server._protocol.send_close(3500, "invalid token")
-
-    server.results["connect"] = refuse
-    with pytest.raises(Unauthorized, match="hmac_secret_key"):
-        await driver.prepare([canary])
 
 
 @pytest.mark.parametrize(("status", "kind"), [(404, WrongProtocol), (500, AttachError), (503, AttachError)])
@@ -427,7 +413,7 @@ async def test_a_secret_that_changes_during_a_run_signs_the_next_token(odd, serv
     async with open_driver(renewed, FLEET, 1.0, odd) as driver:
         await driver.prepare([canary])
         servers.append("the second secret")
-        with pytest.raises(Unauthorized, match="refused the token"):
+        with pytest.raises(Unauthorized, match=r"refused the token.*hmac_secret_key"):
             await driver.prepare([canary])
         ours.append("the second secret")
         await driver.prepare([canary])
@@ -450,22 +436,11 @@ async def test_prepare_reports_a_namespace_without_recovery(driver, server, cana
 async def test_a_failed_subscription_is_an_attach_error(driver, server, canary):
     server.results["subscribe"] = error(100)
     with pytest.raises(AttachError, match="code 100") as refused:
-        async with driver.attach(canary):
-            raise AssertionError("there is no session to have")
+        await open_and_close(driver.attach(canary))
     assert type(refused.value) is AttachError
 
 
 # --- sending -------------------------------------------------------------------------------------------------------
-
-
-async def test_a_heartbeat_is_sent_to_its_channel_and_accepted_when_the_answer_arrives(
-    driver, server, canary, beat, shard, autojump_clock
-):
-    for channel in shard.channels:
-        accepted = await driver.send(canary, structs.replace(beat(canary), shape=Shape(channel)))
-        assert accepted.at == pytest.approx(trio.current_time(), abs=0.1)
-        await trio.sleep(1)
-    assert [asked["channel"] for asked in server.asked("publish")] == list(shard.channels)
 
 
 async def test_a_heartbeat_is_sent_over_the_open_session_or_else_a_new_one(driver, server, canary, beat):
@@ -607,8 +582,7 @@ async def test_a_heartbeat_that_arrived_is_confirmed_by_one_request_for_its_plac
     async with driver.attach(canary):
         assert await driver.has_all(canary, [arrived]) is None
         assert len(server.asked("connect")) == 1, "a request that cannot be made opens no connection"
-        await server.say({"push": place | {"pub": publication(arrived, offset)}})
-        await trio.testing.wait_all_tasks_blocked()
+        await server.say(push(arrived, offset))
         server.commands.clear()
         assert await driver.has_all(canary, [arrived]) == "n1"
         before, after = ({"epoch": "e", "offset": one} for one in (offset - 1, offset + 1))
@@ -624,13 +598,12 @@ async def test_a_heartbeat_that_arrived_is_confirmed_by_one_request_for_its_plac
 
 @pytest.mark.parametrize("fault", ["stored", "replayed", "recovered", "refused", "a new history"])
 async def test_a_heartbeat_is_not_confirmed_if_one_place_does_not_have_it(
-    driver, server, stream, canary, beat, shard, fault
+    driver, server, stream, canary, beat, fault
 ):
     stream([beat(canary, 1), beat(canary, 2)])
     history, recover = server.results["history"], server.results["subscribe"]
     async with driver.attach(canary):
-        await server.say({"push": {"channel": shard.channel, "pub": publication(beat(canary, 2), 2)}})
-        await trio.testing.wait_all_tasks_blocked()
+        await server.say(push(beat(canary, 2), 2))
         assert await driver.has_all(canary, [beat(canary, 2)]) == "n1"
         match fault:
             case "stored":
@@ -658,8 +631,7 @@ async def test_heartbeats_are_confirmed_together_only_if_every_channel_has_its_o
     asked = [structs.replace(heartbeat, shape=Shape(channel)) for heartbeat, _, channel in arrived]
     async with driver.attach(canary):
         for heartbeat, offset, channel in arrived:
-            await server.say({"push": {"channel": channel, "pub": publication(heartbeat, offset)}})
-        await trio.testing.wait_all_tasks_blocked()
+            await server.say(push(heartbeat, offset, channel))
         for channel in (first, second):
             unknown = structs.replace(beats[1], shape=Shape(channel))
             assert await driver.has_all(canary, [asked[0], unknown]) is None
@@ -686,8 +658,7 @@ async def test_a_program_that_issues_tokens_does_not_use_up_the_time_of_the_chat
     stream([beat(canary)])
     issued = replace(shard, driver=CAPABILITIES, options={}, token_command=("issue", "{user}"))
     async with open_driver(issued, FLEET, 1.0, odd) as driver, driver.attach(canary):
-        await server.say({"push": {"channel": shard.channel, "pub": publication(beat(canary), 1)}})
-        await trio.testing.wait_all_tasks_blocked()
+        await server.say(push(beat(canary), 1))
         one, two, three, four = (structs.replace(canary, name=CanaryName(f"c{seq}")) for seq in range(4))
         assert await driver.has_all(one, [beat(canary)]) == "n1"
         assert (await driver.stored(two, [beat(canary)])).ids == {beat(canary).id}
@@ -699,38 +670,34 @@ async def test_a_program_that_issues_tokens_does_not_use_up_the_time_of_the_chat
         assert not known, "an open session needs no token"
 
 
-async def test_the_places_of_only_the_last_heartbeats_are_remembered(driver, server, canary, beat, shard):
+async def test_the_places_of_only_the_last_heartbeats_are_remembered(driver, server, canary, beat):
     beats = [beat(canary, seq) for seq in range(PAGE_MAX + 1)]
     async with driver.attach(canary):
         for offset, heartbeat in enumerate(beats, 1):
-            await server.say({"push": {"channel": shard.channel, "pub": publication(heartbeat, offset)}})
-        await trio.testing.wait_all_tasks_blocked()
+            await server.say(push(heartbeat, offset))
         for heartbeat, connections in ((beats[79], 1), (beats[80], 2)):
             await driver.has_all(canary, [heartbeat])
             assert len(server.asked("connect")) == connections
 
 
 async def test_the_place_of_a_heartbeat_is_forgotten_after_some_seconds(
-    driver, server, canary, beat, shard, autojump_clock
+    driver, server, canary, beat, autojump_clock
 ):
     """Hundreds of shards with a slow schedule would otherwise keep the places of many minutes."""
     async with driver.attach(canary):
         for offset, pause_s in ((1, 4.9), (2, 0.2), (3, 4.9), (4, 0.2), (5, 0.1)):
-            await server.say(
-                {"push": {"channel": shard.channel, "pub": publication(beat(canary, offset), offset)}}
-            )
+            await server.say(push(beat(canary, offset), offset))
             await trio.sleep(pause_s)
         for seq, connections in ((2, 1), (3, 2)):
             await driver.has_all(canary, [beat(canary, seq)])
             assert len(server.asked("connect")) == connections
 
 
-async def test_a_connection_for_lookups_keeps_no_receipts(driver, server, stream, canary, beat, shard):
+async def test_a_connection_for_lookups_keeps_no_receipts(driver, server, stream, canary, beat):
     """It gets the heartbeats of a channel during each lookup, and stays open for as long as the agent runs."""
     stream([])
     await driver.stored(canary, [beat(canary)])
-    await server.say({"push": {"channel": shard.channel, "pub": publication(beat(canary), 1)}})
-    await trio.testing.wait_all_tasks_blocked()
+    await server.say(push(beat(canary), 1))
     (kept,) = driver._idle
     assert (kept.session._recent.frames != [], kept.session._receipts) == (True, [])
 

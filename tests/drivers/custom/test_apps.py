@@ -23,6 +23,7 @@ from canary.drivers.custom import open_driver
 from canary.drivers.custom.steps.users import short_name
 from canary.drivers.tags import encode_text
 from canary.events import Shape
+from tests.drivers.conftest import open_and_close
 from tests.drivers.custom.apps import FormsApp, FramesApp, PeopleApp, RoomsApp, StreamApp
 from tests.drivers.custom.chats import ONE, PUSHER, TWO, PusherServer, described
 
@@ -140,16 +141,14 @@ async def test_a_user_with_one_connection_is_renewed_without_overlap(prepared, a
 async def test_an_error_in_the_answer_to_a_join_is_a_refusal(prepared, autojump_clock):
     async with prepared(app := RoomsApp(), ROOMS + "connect.overlap = true") as driver, driver.attach(ONE):
         with pytest.raises(Unauthorized, match=r"`subscribe` was refused.*name is taken"):
-            async with driver.attach(ONE):
-                pass
+            await open_and_close(driver.attach(ONE))
     assert not any("say" in frame for frame in app.heard)
 
 
 async def test_no_mark_is_sent_after_the_refusal_of_a_join_that_has_no_confirmation(prepared, autojump_clock):
     description = LOBBY.replace('join = "lobby"', 'join = "closed"\nsubscribe.refused.denied = "closed"')
     with pytest.raises(Unauthorized, match="`subscribe` was refused"):
-        async with prepared(app := FormsApp(), description):
-            pass
+        await open_and_close(prepared(app := FormsApp(), description))
     assert all("join" in frame for frame in app.heard)
 
 
@@ -228,8 +227,7 @@ async def test_a_registration_that_fails_is_followed_by_the_login(prepared, auto
         async with prepared(app, BY_REST) as driver:
             await require_one_delivery_each(driver, beat)
     with pytest.raises(Unauthorized, match=r"`login` was refused.*`register` failed.*UNIQUE"):
-        async with prepared(app, BY_REST, SECRET="another"):
-            pass
+        await open_and_close(prepared(app, BY_REST, SECRET="another"))
 
 
 async def test_a_subscription_without_a_room_is_sent_once(prepared, autojump_clock, beat):
@@ -239,8 +237,7 @@ async def test_a_subscription_without_a_room_is_sent_once(prepared, autojump_clo
 
 async def test_a_form_that_returns_is_a_refused_login(prepared, autojump_clock):
     with pytest.raises(Unauthorized, match="with the form again"):
-        async with prepared(FormsApp(), LOBBY, SECRET="another"):
-            pass
+        await open_and_close(prepared(FormsApp(), LOBBY, SECRET="another"))
 
 
 async def test_a_login_may_name_the_one_room(prepared, autojump_clock, beat):
@@ -266,8 +263,7 @@ async def test_a_cookie_of_another_address_is_withheld_and_named(prepared, autoj
     app.rest = lambda request: httpx.Response(200, headers={"Set-Cookie": "sid=1; Secure"})
     description = 'login.post = "https://127.0.0.1/"\nconnect.path = "/ws"\nsend.frame = "{text}"'
     with pytest.raises(Unauthorized, match="the cookie sid was not sent"):
-        async with prepared(app, description):
-            pass
+        await open_and_close(prepared(app, description))
 
 
 async def test_a_client_event_that_pusher_rejects_is_refused(prepared, autojump_clock, beat):
@@ -296,8 +292,7 @@ async def test_another_transport_is_named_and_is_no_outage(prepared, autojump_cl
             return httpx.Response(200, headers={"Content-Type": "text/event-stream"})
 
     with pytest.raises(WrongProtocol, match=cause):
-        async with prepared(OtherServer(), ROOMS):
-            pass
+        await open_and_close(prepared(OtherServer(), ROOMS))
 
 
 async def test_short_names_are_registered_by_a_frame_at_each_start(prepared, autojump_clock, beat):
@@ -334,8 +329,7 @@ async def test_the_first_error_quotes_the_first_complaint_of_the_chat(
     prepared, autojump_clock, description, words
 ):
     with pytest.raises(Unauthorized, match=words):
-        async with prepared(FramesApp(), description):
-            pass
+        await open_and_close(prepared(FramesApp(), description))
 
 
 async def test_a_text_that_is_too_long_names_the_key(prepared, autojump_clock, beat):
@@ -470,5 +464,4 @@ async def test_an_answer_that_is_no_event_stream_is_named(prepared, autojump_clo
     app = StreamApp()
     app.head = head
     with pytest.raises(error, match=words):
-        async with prepared(app, EVENTS):
-            pass
+        await open_and_close(prepared(app, EVENTS))

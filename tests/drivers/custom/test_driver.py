@@ -8,6 +8,7 @@ from canary.drivers import AttachError
 from canary.drivers.custom import open_driver
 from canary.drivers.custom.clients import ATTACH_S
 from canary.drivers.custom.framings.framing import Framing
+from tests.drivers.conftest import open_and_close
 from tests.drivers.custom.chats import ONE, PHOENIX, PhoenixServer, described
 
 
@@ -21,8 +22,7 @@ async def test_steps_that_are_each_in_time_have_a_common_limit(odd, autojump_clo
     shard = described(PHOENIX + '[[shards.chat.login]]\npost = "/step"\n' * 10).shards[0]
     async with open_driver(shard, "drill", 1.0, odd) as driver:
         with pytest.raises(AttachError, match="more than 25 s together"):
-            async with driver.attach(ONE):
-                pass
+            await open_and_close(driver.attach(ONE))
     assert trio.current_time() - began_at == pytest.approx(ATTACH_S)
 
 

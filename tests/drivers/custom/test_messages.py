@@ -14,6 +14,7 @@ from canary.drivers import AttachError
 from canary.drivers.custom import open_driver
 from canary.drivers.custom.description import DescribedStep
 from canary.drivers.custom.messages import FRAME_LOG, failure_text, http_failure_text, masked
+from tests.drivers.conftest import open_and_close
 from tests.drivers.custom.chats import ONE, described
 
 SPELLINGS = {
@@ -104,8 +105,7 @@ async def test_a_chat_that_repeats_all_secrets_gets_none_into_a_message(
     shard = described(LOGIN, SECRET="hidden-pässword", APP_KEY="hidden-key").shards[0]
     async with open_driver(shard, "drill", 1.0, odd) as driver:
         with pytest.raises(AttachError, match="step `connect`" if is_ok else "step `login`") as raised:
-            async with driver.attach(ONE):
-                pass
+            await open_and_close(driver.attach(ONE))
     assert "***" in caplog.text
     assert "hidden" not in f"{raised.value} {caplog.text}"
 

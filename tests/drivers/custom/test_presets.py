@@ -14,6 +14,7 @@ from canary.drivers import (
 )
 from canary.drivers.custom import open_driver
 from canary.drivers.custom.framings.pusher import Pusher
+from tests.drivers.conftest import open_and_close
 from tests.drivers.custom.chats import (
     ONE,
     PHOENIX,
@@ -61,8 +62,7 @@ async def test_a_server_of_the_older_graphql_protocol_is_an_error_of_the_descrip
     description = 'preset = "graphql-ws"\nsubscribe.frame.query = "{room}"\nsend.frame.query = "{text}"'
     async with opened(OlderServer(), description) as driver:
         with pytest.raises(WrongProtocol, match="subscriptions-transport-ws"):
-            async with driver.attach(ONE):
-                pass
+            await open_and_close(driver.attach(ONE))
 
 
 async def received_within(session, seconds):

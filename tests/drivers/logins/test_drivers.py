@@ -17,8 +17,8 @@ from canary.drivers import DriverError, LoginExpired, LoginHeld, Unauthorized, c
 from canary.drivers.probes import LogIn
 from canary.events import CanaryName
 from tests.drivers.centrifugo.server import RESULTS, Server, error
-from tests.drivers.conftest import CANARIES, FLEET, SHARD
-from tests.drivers.matrixserver import Homeserver, open_on, refused
+from tests.drivers.conftest import CANARIES, FLEET, SHARD, open_and_close
+from tests.drivers.matrixserver import Homeserver, at_path, open_on, refused
 from tests.drivers.xmpp import accounts
 from tests.drivers.xmppserver import SASL, XmppServer
 
@@ -124,7 +124,7 @@ async def test_matrix_waits_for_all_of_retry_after_ms(autojump_clock):
         homeserver.tokens.clear()
         homeserver.requests.clear()
         limit = {"status": 429, "code": "M_LIMIT_EXCEEDED", "retry_after_ms": 333_000}
-        homeserver.odd = lambda request: refused(**limit) if request.url.path.endswith("/login") else None
+        homeserver.odd = at_path("/login", refused(**limit))
         assert (await attach_for(330, driver, CANARIES[:1])).keys() == {LoginHeld}
         assert len(homeserver.asked("/login")) == 1
         homeserver.odd = lambda _: None
@@ -136,9 +136,7 @@ async def test_a_homeserver_that_rejects_every_token_gets_few_logins_and_is_blam
     async with open_on(homeserver) as driver:
         await driver.prepare(CANARIES[:1])
         homeserver.requests.clear()
-        homeserver.odd = lambda request: (
-            refused(401, "M_UNKNOWN_TOKEN") if "/sync" in request.url.path else None
-        )
+        homeserver.odd = at_path("/sync", refused(401, "M_UNKNOWN_TOKEN"))
         errors = await attach_for(60, driver, CANARIES[:1])
     assert not errors.keys() & {None, LoginHeld}
     assert len(homeserver.asked("/login")) <= 4
@@ -196,8 +194,7 @@ async def test_centrifugo_renews_an_issued_token_at_a_connect_and_excuses_its_ex
     server, (shard, issue) = Server(), issued
     odd.websocket, revoked = server.serve, issue(1000)
     async with centrifugo.open_driver(shard, FLEET, 1.0, odd) as driver:
-        async with driver.attach(CANARIES[0]):
-            pass
+        await open_and_close(driver.attach(CANARIES[0]))
         autojump_clock.jump(10)
         issue(20)
         server.results["connect"] = lambda command: (

@@ -29,6 +29,8 @@ subscribe = { frame = { type = "join", room = "{room}" }, expect = { type = "ok"
 POST = 'send = { post = "/say", json = { token = "{token}", room = "{room}", text = "{text}" }, expect = { type = "ok" } }\n'
 FRAME = 'send = { frame = { type = "say", room = "{room}", text = "{text}" }, expect = { type = "ok" }, refused = { type = "no" } }\n'
 OK, NO = {"type": "ok"}, {"type": "no"}
+WINDOW_S = 25
+"""The chat allows `logins_max` logins in this time. A canary that has no session for so long would page otherwise."""
 
 
 class Chat(ChatServer):
@@ -41,7 +43,7 @@ class Chat(ChatServer):
         self.refusal_form, self.life_s, self.is_broken = refusal_form, life_s, False
         self.password, self.wrong_passwords = SECRET, Counter()
         self.wrong_password_form = lambda: httpx.Response(401)
-        self.logins_per_min, self.login_times, self.limited = inf, [], 0
+        self.logins_max, self.login_times, self.limited = inf, [], 0
         self.expiries, self.texts = {}, Counter()
 
     def is_valid(self, token):
@@ -69,10 +71,10 @@ class Chat(ChatServer):
         body, now = json.loads(request.content), trio.current_time()
         if request.url.path == "/say":
             return httpx.Response(200, json=OK) if self.publish(body["token"], body) else self.refusal_form()
-        recent = [at for at in self.login_times if at > now - 60]
-        if len(recent) >= self.logins_per_min:
+        recent = [at for at in self.login_times if at > now - WINDOW_S]
+        if len(recent) >= self.logins_max:
             self.limited += 1
-            return httpx.Response(429, headers={"Retry-After": str(int(recent[0] + 61 - now))})
+            return httpx.Response(429, headers={"Retry-After": str(int(recent[0] + WINDOW_S + 1 - now))})
         self.login_times.append(now)
         if body["password"] != self.password:
             self.wrong_passwords[body["user"]] += 1
@@ -138,7 +140,7 @@ async def test_an_expired_login_is_renewed_without_an_alarm_or_a_repeated_heartb
 ):
     send, refusal_form = REFUSALS[form]
     chat = Chat(refusal_form, life_s=12)
-    events = await watch(odd, chat, LOGIN + SESSION + send, partial(trio.sleep, 20))
+    events = await watch(odd, chat, LOGIN + SESSION + send, partial(trio.sleep, 16))
     assert not [event for event in events if isinstance(event, Alarm | Blind)]
     assert set(chat.texts.values()) == {1}
     assert len(chat.texts) * 0.85 < sum(isinstance(event, Acked) for event in events) < len(chat.texts)
@@ -160,8 +162,8 @@ async def test_the_same_refusal_with_a_new_login_pages(odd, form, autojump_clock
 
 async def test_a_limit_of_logins_is_respected_and_pages_not(odd, autojump_clock):
     chat = Chat()
-    chat.logins_per_min = 3
-    events = await watch(odd, chat, LOGIN + SESSION + FRAME, partial(trio.sleep, 70))
+    chat.logins_max = 3
+    events = await watch(odd, chat, LOGIN + SESSION + FRAME, partial(trio.sleep, WINDOW_S + 10))
     assert chat.limited <= 2
     assert not pages(events)
     assert any(isinstance(event, Detached) and event.bug for event in events)
@@ -185,7 +187,7 @@ async def test_a_changed_password_locks_no_account_and_the_new_one_is_used_at_on
     async def timeline():
         await trio.sleep(3)
         chat.change_password("new-word")
-        await trio.sleep(50)
+        await trio.sleep(20)
         secret[0] = "new-word"
         await trio.sleep(3)
 

@@ -2,7 +2,6 @@
 
 import json
 
-import httpx
 import pytest
 import trio
 from msgspec import structs
@@ -12,8 +11,8 @@ from canary.drivers import RemoteRoomError
 from canary.drivers.matrix import open_driver
 from canary.drivers.plugins import Drivers
 from canary.events import Canary, CanaryName
-from tests.drivers.conftest import FLEET
-from tests.drivers.matrixserver import Homeserver, InMemory, open_on, refused
+from tests.drivers.conftest import FLEET, open_and_close
+from tests.drivers.matrixserver import Homeserver, InMemory, at_path, open_on, prepare_on, refused
 
 
 def shard_of(keys: str, nodes: str):
@@ -109,23 +108,18 @@ async def test_each_pair_has_a_room_and_the_sender_s_node_counts_one_copy(beat, 
 
 @pytest.mark.parametrize("keys", [PAIRS, SHARED])
 async def test_only_the_first_join_needs_federation(keys, autojump_clock):
-    def cut(request: httpx.Request) -> httpx.Response | None:
-        return refused(502, "M_UNKNOWN") if "/join/" in request.url.path else None
-
-    servers = homeservers("ab")
+    servers, cut = homeservers("ab"), at_path("/join/", refused(502, "M_UNKNOWN"))
     async with opened(keys, servers) as driver:
         servers["b.test"].odd = cut
         await driver.prepare([A, B])
         with pytest.raises(RemoteRoomError, match=r"b\.test answers, but cannot join a room on a\.test"):
-            async with driver.attach(B):
-                pass
+            await open_and_close(driver.attach(B))
         servers["b.test"].odd = lambda _: None
         await driver.prepare([A, B])
     servers["b.test"].odd = cut
     async with opened(keys, servers) as driver:
         await driver.prepare([A, B])
-        async with driver.attach(B):
-            pass
+        await open_and_close(driver.attach(B))
 
 
 @pytest.mark.parametrize(
@@ -147,17 +141,14 @@ def test_workers_of_one_homeserver_are_no_federation():
 
 async def test_a_check_without_tokens_of_its_own_uses_those_of_the_agent(autojump_clock):
     homeserver = Homeserver(tokens={"ann": "t1"})
-    async with open_on(homeserver, secret=Secret(f"{A.name} t1"), login="tokens") as driver:
-        await driver.prepare([structs.replace(A, name=CanaryName(f"{A.name}-check"))])
+    checker = structs.replace(A, name=CanaryName(f"{A.name}-check"))
+    await prepare_on(homeserver, [checker], secret=Secret(f"{A.name} t1"), login="tokens")
     assert list(homeserver.rooms.values()) == [{"ann"}, {"ann"}]
 
 
 async def test_a_room_is_created_if_its_alias_gives_status_500_and_is_not_in_the_directory(autojump_clock):
-    homeserver = Homeserver(
-        odd=lambda request: refused(500, "M_UNKNOWN") if "/join/" in request.url.path else None
-    )
-    async with open_on(homeserver) as driver:
-        await driver.prepare([A])
+    homeserver = Homeserver(odd=at_path("/join/", refused(500, "M_UNKNOWN")))
+    await prepare_on(homeserver, [A])
     assert len(homeserver.rooms) == 2
 
 

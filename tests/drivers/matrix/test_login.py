@@ -12,8 +12,8 @@ from msgspec import structs
 from canary.config import Secret
 from canary.drivers import AttachError, LoginHeld, Unauthorized
 from canary.drivers.tokens import RETRY_S as TOKEN_RETRY_S
-from tests.drivers.conftest import SHARD
-from tests.drivers.matrixserver import Homeserver, open_on, refused
+from tests.drivers.conftest import SHARD, open_and_close
+from tests.drivers.matrixserver import Homeserver, at_path, open_on, prepare_on, refused
 
 
 @pytest.fixture
@@ -29,10 +29,9 @@ def opened(homeserver):
 # --- the registration secret ----------------------------------------------------------------------------------------------
 
 
-async def test_users_are_created_once_and_log_in_after_that(opened, homeserver, canaries, autojump_clock):
+async def test_users_are_created_once_and_log_in_after_that(homeserver, canaries, autojump_clock):
     for _ in range(2):
-        async with opened() as driver:
-            await driver.prepare(canaries)
+        await prepare_on(homeserver, canaries)
     assert set(homeserver.passwords) == {canary.name for canary in canaries}
     assert len(set(homeserver.passwords.values())) == len(canaries)
     assert len(homeserver.asked("/register")) == 2 * len(canaries)
@@ -47,7 +46,7 @@ async def test_users_are_created_once_and_log_in_after_that(opened, homeserver, 
 
 
 async def test_a_worker_without_registration_is_reported_with_the_remedy(
-    opened, homeserver, canaries, autojump_clock
+    homeserver, canaries, autojump_clock
 ):
     main = "http://127.1.0.9:8800"
 
@@ -56,33 +55,23 @@ async def test_a_worker_without_registration_is_reported_with_the_remedy(
         return refused(404, "M_UNRECOGNIZED") if is_admin else None
 
     homeserver.odd = worker
-    async with opened() as driver:
-        with pytest.raises(Unauthorized, match="set `admin_url` of shard `us-east`"):
-            await driver.prepare(canaries)
-    async with opened(admin_url=main) as driver:
-        await driver.prepare(canaries)
+    with pytest.raises(Unauthorized, match="set `admin_url` of shard `us-east`"):
+        await prepare_on(homeserver, canaries)
+    await prepare_on(homeserver, canaries, admin_url=main)
 
 
 async def test_a_homeserver_that_fails_to_register_is_not_taken_for_a_worker(
-    opened, homeserver, canaries, autojump_clock
+    homeserver, canaries, autojump_clock
 ):
-    homeserver.odd = lambda request: (
-        refused(500, "M_UNKNOWN") if request.url.path.startswith("/_synapse/admin") else None
-    )
-    async with opened() as driver:
-        with pytest.raises(AttachError) as caught:
-            await driver.prepare(canaries)
+    homeserver.odd = at_path("/_synapse/admin", refused(500, "M_UNKNOWN"))
+    with pytest.raises(AttachError) as caught:
+        await prepare_on(homeserver, canaries)
     assert not isinstance(caught.value, Unauthorized), "another try may succeed"
 
 
-async def test_a_homeserver_without_password_logins_registers_users(
-    opened, homeserver, canaries, autojump_clock
-):
-    homeserver.odd = lambda request: (
-        refused(404, "M_UNRECOGNIZED") if request.url.path.endswith("/login") else None
-    )
-    async with opened() as driver:
-        await driver.prepare(canaries)
+async def test_a_homeserver_without_password_logins_registers_users(homeserver, canaries, autojump_clock):
+    homeserver.odd = at_path("/login", refused(404, "M_UNRECOGNIZED"))
+    await prepare_on(homeserver, canaries)
     assert set(homeserver.passwords) == {canary.name for canary in canaries}
 
 
@@ -94,28 +83,25 @@ async def test_a_homeserver_without_password_logins_registers_users(
     ],
 )
 async def test_an_unusable_user_is_reported_with_its_own_remedy(
-    opened, homeserver, canaries, path, answer, remedy, autojump_clock
+    homeserver, canaries, path, answer, remedy, autojump_clock
 ):
     homeserver.odd = lambda request: (
         answer if request.url.path.endswith(path) and request.method == "POST" else None
     )
-    async with opened() as driver:
-        with pytest.raises(Unauthorized, match=remedy):
-            await driver.prepare(canaries)
+    with pytest.raises(Unauthorized, match=remedy):
+        await prepare_on(homeserver, canaries)
 
 
-async def test_an_unknown_kind_of_login_is_reported(opened, homeserver, canaries, autojump_clock):
-    async with opened(login="password") as driver:
-        with pytest.raises(Unauthorized, match=r"`login` of shard .* is `password`; write `secret` or `tok"):
-            await driver.prepare(canaries)
+async def test_an_unknown_kind_of_login_is_reported(homeserver, canaries, autojump_clock):
+    with pytest.raises(Unauthorized, match=r"`login` of shard .* is `password`; write `secret` or `tok"):
+        await prepare_on(homeserver, canaries, login="password")
     assert homeserver.asked("/login") == []
 
 
-async def test_a_wrong_secret_is_reported_without_showing_it(opened, homeserver, canaries, autojump_clock):
+async def test_a_wrong_secret_is_reported_without_showing_it(homeserver, canaries, autojump_clock):
     homeserver.secret = "another"
-    async with opened() as driver:
-        with pytest.raises(Unauthorized, match="registration_shared_secret") as caught:
-            await driver.prepare(canaries)
+    with pytest.raises(Unauthorized, match="registration_shared_secret") as caught:
+        await prepare_on(homeserver, canaries)
     assert SHARD.secret.reveal() not in str(caught.value)
 
 
@@ -150,8 +136,7 @@ async def test_a_password_that_another_agent_has_changed_is_used(
         secrets.append(homeserver.secret)
         for driver in (first, second):
             homeserver.tokens.clear()
-            async with driver.attach(canaries[0]):
-                pass
+            await open_and_close(driver.attach(canaries[0]))
     assert len(homeserver.asked("/account/password")) == 1
 
 
@@ -170,8 +155,7 @@ async def test_a_password_that_could_not_be_changed_remains_in_use(
         homeserver.secret = secrets[-1]
         for _ in range(2):
             homeserver.tokens.clear()
-            async with driver.attach(canaries[0]):
-                pass
+            await open_and_close(driver.attach(canaries[0]))
     requests = homeserver.asked("/account/password")
     assert [request.url.host for request in requests] == ["127.1.0.9"] * 2
     changes = [json.loads(request.content) for request in requests]
@@ -199,13 +183,8 @@ async def test_a_rate_limit_is_reported_although_users_cannot_be_registered(
 async def test_new_users_are_registered_while_logins_are_limited(
     opened, homeserver, canaries, autojump_clock
 ):
-    def limited(request: httpx.Request) -> httpx.Response | None:
-        is_login = request.url.path.endswith("/login")
-        return refused(429, "M_LIMIT_EXCEEDED", retry_after_ms=324_000) if is_login else None
-
-    homeserver.odd = limited
-    async with opened() as driver:
-        await driver.prepare(canaries)
+    homeserver.odd = at_path("/login", refused(429, "M_LIMIT_EXCEEDED", retry_after_ms=324_000))
+    await prepare_on(homeserver, canaries)
     async with opened() as driver:  # the users exist now, so they must log in
         for _ in range(20):
             with pytest.raises(LoginHeld, match=r"again in 324\.0 s; the limit is `rc_login` of Synapse"):
@@ -223,8 +202,7 @@ async def test_kept_tokens_make_a_new_login_unnecessary(
     for _ in range(2):
         async with opened(sessions=str(tmp_path / "state" / "kept")) as driver:
             await driver.prepare(canaries)
-            async with driver.attach(canaries[0]):
-                pass
+            await open_and_close(driver.attach(canaries[0]))
     assert len(homeserver.asked("/login")) == len(canaries)
     assert (tmp_path / "state" / "kept").stat().st_mode & 0o777 == 0o700
     files = list((tmp_path / "state" / "kept").iterdir())
@@ -233,26 +211,21 @@ async def test_kept_tokens_make_a_new_login_unnecessary(
     files[0].with_suffix(".new").touch()  # as if the agent had been killed while it wrote
     homeserver.tokens.popitem()
     for _ in range(2):
-        async with opened(sessions=str(tmp_path / "state" / "kept")) as driver:
-            await driver.prepare(canaries)
+        await prepare_on(homeserver, canaries, sessions=str(tmp_path / "state" / "kept"))
     assert len(homeserver.asked("/login")) <= len(canaries) + 2
 
 
 async def test_a_login_succeeds_although_its_token_cannot_be_kept(
-    opened, homeserver, canaries, tmp_path, autojump_clock
+    homeserver, canaries, tmp_path, autojump_clock
 ):
     (tmp_path / f"{canaries[0].name}.json").mkdir()  # no file can take its place
-    async with opened(sessions=str(tmp_path)) as driver:
-        await driver.prepare(canaries[:1])
+    await prepare_on(homeserver, canaries[:1], sessions=str(tmp_path))
     assert homeserver.tokens
 
 
-async def test_a_kept_token_is_not_sent_to_another_homeserver(
-    opened, homeserver, canaries, tmp_path, autojump_clock
-):
+async def test_a_kept_token_is_not_sent_to_another_homeserver(homeserver, canaries, tmp_path, autojump_clock):
     for url in (canaries[0].url, "http://127.1.0.9:8800"):
-        async with opened(sessions=str(tmp_path)) as driver:
-            await driver.prepare([structs.replace(canaries[0], url=url)])
+        await prepare_on(homeserver, [structs.replace(canaries[0], url=url)], sessions=str(tmp_path))
     assert len(homeserver.asked("/login")) == 2
 
 
@@ -266,11 +239,8 @@ async def test_a_directory_that_cannot_keep_tokens_is_reported_before_a_login(
         ):
             await driver.prepare(canaries)
         monkeypatch.setattr("os.access", lambda *_: False)  # root may write everywhere
-    async with opened(sessions=str(tmp_path)) as driver:
-        with pytest.raises(
-            Unauthorized, match=f"cannot keep access tokens in {tmp_path}: no write permission"
-        ):
-            await driver.prepare(canaries)
+    with pytest.raises(Unauthorized, match=f"cannot keep access tokens in {tmp_path}: no write permission"):
+        await prepare_on(homeserver, canaries, sessions=str(tmp_path))
     assert homeserver.asked("/login") == []
 
 
@@ -377,12 +347,11 @@ async def test_a_token_that_is_rejected_and_cannot_be_refreshed_leads_to_a_login
     canaries, answer, autojump_clock
 ):
     homeserver = Expiring()
-    homeserver.odd = lambda request: answer if request.url.path.endswith("/refresh") else None
+    homeserver.odd = at_path("/refresh", answer)
     async with open_on(homeserver) as driver:
         await driver.prepare(canaries[:1])
         homeserver.tokens.clear()
-        async with driver.attach(canaries[0]):
-            pass
+        await open_and_close(driver.attach(canaries[0]))
     assert len(homeserver.asked("/login")) == 2
 
 
@@ -458,11 +427,9 @@ async def test_listed_tokens_need_no_login_and_are_read_again_when_one_is_reject
         with pytest.raises(
             Unauthorized, match=r"rejects the access token .*; write a new one into the secret of shard"
         ):
-            async with driver.attach(canaries[0]):
-                pytest.fail("its token is not valid")
+            await open_and_close(driver.attach(canaries[0]))
         secrets.append(listed(homeserver, *canaries))
-        async with driver.attach(canaries[0]):
-            pass
+        await open_and_close(driver.attach(canaries[0]))
     assert homeserver.asked("/login") == homeserver.asked("/register") == []
 
 
@@ -475,33 +442,24 @@ async def test_a_program_may_issue_the_tokens(homeserver, canaries, tmp_path, mo
         homeserver.tokens.clear()
         mock_clock.jump(TOKEN_RETRY_S)  # a newer token is kept although it is refused
         with pytest.raises(Unauthorized, match=r"check what `token_command` of shard .* issues"):
-            async with driver.attach(canaries[0]):
-                pytest.fail("its token is not valid")
+            await open_and_close(driver.attach(canaries[0]))
         (tmp_path / "tokens").write_text(listed(homeserver, *canaries))
         mock_clock.jump(TOKEN_RETRY_S)
-        async with driver.attach(canaries[0]):
-            pass
+        await open_and_close(driver.attach(canaries[0]))
     assert homeserver.asked("/login") == homeserver.asked("/register") == []
 
 
-async def test_a_missing_or_invalid_token_is_reported_with_the_remedy(
-    opened, homeserver, canaries, autojump_clock
-):
+async def test_a_missing_or_invalid_token_is_reported_with_the_remedy(homeserver, canaries, autojump_clock):
     some = listed(homeserver, *canaries[:2])
-    async with opened(secret=Secret(f"spare\n\n{some}"), login="tokens") as driver:
-        with pytest.raises(Unauthorized, match=f"add a line `{canaries[2].name} TOKEN` to the secret"):
-            await driver.prepare(canaries)
-    async with opened(secret=Secret(f"{canaries[0].name} wrong"), login="tokens") as driver:
-        with pytest.raises(
-            Unauthorized, match=r"M_UNKNOWN_TOKEN.*; the access token of the canary .* is not valid"
-        ):
-            await driver.prepare(canaries[:1])
+    with pytest.raises(Unauthorized, match=f"add a line `{canaries[2].name} TOKEN` to the secret"):
+        await prepare_on(homeserver, canaries, secret=Secret(f"spare\n\n{some}"), login="tokens")
+    with pytest.raises(
+        Unauthorized, match=r"M_UNKNOWN_TOKEN.*; the access token of the canary .* is not valid"
+    ):
+        await prepare_on(homeserver, canaries[:1], secret=Secret(f"{canaries[0].name} wrong"), login="tokens")
     homeserver.odd = lambda request: refused(403, "M_FORBIDDEN")  # the user is locked
-    async with opened(secret=Secret(some), login="tokens") as driver:
-        with pytest.raises(
-            Unauthorized, match=r"M_FORBIDDEN.*; the access token of the canary .* is not valid"
-        ):
-            await driver.prepare(canaries[:2])
+    with pytest.raises(Unauthorized, match=r"M_FORBIDDEN.*; the access token of the canary .* is not valid"):
+        await prepare_on(homeserver, canaries[:2], secret=Secret(some), login="tokens")
 
 
 async def test_an_outsider_with_the_user_of_a_member_is_refused(opened, homeserver, canaries, autojump_clock):
@@ -511,12 +469,11 @@ async def test_an_outsider_with_the_user_of_a_member_is_refused(opened, homeserv
     async with opened(secret=secret, login="tokens") as driver:
         await driver.prepare([member])
         with pytest.raises(Unauthorized, match=f"give {outsider.name} a user of its own"):
-            async with driver.attach(structs.replace(outsider, member=False)):
-                pytest.fail("every heartbeat would look like a leak")
+            await open_and_close(driver.attach(structs.replace(outsider, member=False)))
 
 
 async def test_an_authentication_service_is_named_if_users_cannot_be_registered(
-    opened, homeserver, canaries, autojump_clock
+    homeserver, canaries, autojump_clock
 ):
     def delegated(request: httpx.Request) -> httpx.Response | None:
         if request.url.path == "/_matrix/client/v1/auth_metadata":
@@ -525,6 +482,5 @@ async def test_an_authentication_service_is_named_if_users_cannot_be_registered(
         return refused(404, "M_UNRECOGNIZED") if is_login else None
 
     homeserver.odd = delegated
-    async with opened() as driver:
-        with pytest.raises(Unauthorized, match=r"authentication service; give shard .* access tokens"):
-            await driver.prepare(canaries)
+    with pytest.raises(Unauthorized, match=r"authentication service; give shard .* access tokens"):
+        await prepare_on(homeserver, canaries)

@@ -29,8 +29,8 @@ from canary.drivers.channels import channel_of
 from canary.drivers.matrix import MatrixDriver, open_driver
 from canary.drivers.matrix.homeserver import PAGES_MAX
 from canary.events import Shape, Stamp
-from tests.drivers.conftest import FLEET, SHARD, require_proxy
-from tests.drivers.matrixserver import CHAT, Homeserver, InMemory, open_on, refused
+from tests.drivers.conftest import FLEET, SHARD, open_and_close, require_proxy
+from tests.drivers.matrixserver import CHAT, Homeserver, InMemory, at_path, open_on, prepare_on, refused
 
 NEWS_MAX, PAGE, SEARCH_PAGE = 50, 100, 20
 POLL_S, WAIT_MIN_S = 2.0, 0.5
@@ -144,9 +144,7 @@ async def test_a_session_ends_if_it_missed_more_messages_than_it_can_read(
     async with driver.attach(receiver) as session:
         for seq in range(NEWS_MAX + 1):
             await driver.send(sender, beat(sender, seq))
-        homeserver.odd = lambda request: (
-            httpx.Response(200, json=endless) if request.url.path.endswith("/messages") else None
-        )
+        homeserver.odd = at_path("/messages", httpx.Response(200, json=endless))
         with pytest.raises(SessionEnded, match=f"more than {PAGES_MAX * PAGE} messages"):
             await anext(session.receipts())
     assert len(homeserver.asked("/messages")) == PAGES_MAX
@@ -250,7 +248,7 @@ async def test_a_lookup_fails_only_if_no_part_of_it_succeeds(
     async with driver.attach(receiver):
         for heartbeat in (first, second):
             await driver.send(sender, heartbeat)
-    homeserver.odd = lambda request: httpx.Response(502) if request.url.path.endswith("$1") else None
+    homeserver.odd = at_path("$1", httpx.Response(502))
     found = await driver.stored(receiver, [first, second])
     assert (found.ids, found.unknown) == ({first.id}, {second.id})
     homeserver.odd = lambda request: httpx.Response(502)
@@ -372,8 +370,7 @@ async def test_a_driver_closes_its_connections_at_the_end(opened, canaries, auto
     async with opened() as driver:
         await driver.prepare(canaries)
     with pytest.raises(AttachError, match="the client has been closed"):
-        async with driver.attach(canaries[0]):
-            pytest.fail("it has no connection")
+        await open_and_close(driver.attach(canaries[0]))
 
 
 async def test_a_canary_without_a_login_sends_nothing(opened, canaries, beat, autojump_clock):
@@ -459,13 +456,10 @@ async def test_a_join_is_repeated_when_too_many_users_join_at_once(
     limited = [refused(429, "M_LIMIT_EXCEEDED", retry_after_ms=900) for _ in range(3)]
     homeserver.odd = lambda request: limited.pop() if "/join/" in request.url.path and limited else None
     began_at = trio.current_time()
-    async with opened() as driver:
-        await driver.prepare(canaries)
+    await prepare_on(homeserver, canaries)
     assert trio.current_time() - began_at == pytest.approx(3 * 0.9)
     assert all(len(members) == len(canaries) for members in homeserver.rooms.values())
-    homeserver.odd = lambda request: (
-        refused(429, "M_LIMIT_EXCEEDED") if "/join/" in request.url.path else None
-    )
+    homeserver.odd = at_path("/join/", refused(429, "M_LIMIT_EXCEEDED"))
     async with opened() as driver:
         began_at = trio.current_time()
         with pytest.raises(LoginHeld, match="the limit is `rc_joins` or `rc_joins_per_room` of Synapse"):
@@ -507,9 +501,7 @@ async def test_a_refused_heartbeat_names_the_reason_why_there_is_no_new_token(
     driver, homeserver, canaries, beat, autojump_clock
 ):
     homeserver.tokens.clear()
-    homeserver.odd = lambda request: (
-        refused(403, "M_USER_DEACTIVATED") if "/login" in request.url.path else None
-    )
+    homeserver.odd = at_path("/login", refused(403, "M_USER_DEACTIVATED"))
     with pytest.raises(SenderRefused, match=r"there is no new one: .*M_USER_DEACTIVATED"):
         await driver.send(canaries[0], beat(canaries[0]))
     with pytest.raises(LoginHeld, match="M_USER_DEACTIVATED"):
@@ -549,8 +541,7 @@ async def test_rooms_are_unlisted_and_outsiders_do_not_join_them(
     members, outsider = canaries[:2], structs.replace(canaries[2], member=False)
     async with opened() as driver:
         await driver.prepare([*members, outsider])
-        async with driver.attach(outsider):
-            pass
+        await open_and_close(driver.attach(outsider))
         with pytest.raises(SendRefused, match=f"{outsider.name} is not in the room of canary:heartbeats"):
             await driver.send(outsider, beat(outsider))
     rooms = [json.loads(request.content) for request in homeserver.asked("/createRoom")]
@@ -571,7 +562,7 @@ async def test_rooms_are_unlisted_and_outsiders_do_not_join_them(
 
 
 async def test_a_room_that_another_agent_creates_at_the_same_time_is_joined(
-    opened, homeserver, canaries, autojump_clock
+    homeserver, canaries, autojump_clock
 ):
     def create_first(request: httpx.Request) -> httpx.Response | None:
         if not request.url.path.endswith("/createRoom"):
@@ -581,8 +572,7 @@ async def test_a_room_that_another_agent_creates_at_the_same_time_is_joined(
         return refused(400, "M_ROOM_IN_USE")
 
     homeserver.odd = create_first
-    async with opened() as driver:
-        await driver.prepare(canaries[:1])
+    await prepare_on(homeserver, canaries[:1])
     assert list(homeserver.rooms.values()) == [{"another", canaries[0].name}] * 2
 
 
@@ -591,26 +581,30 @@ async def test_a_canary_that_was_removed_from_a_room_joins_it_again(
 ):
     homeserver.rooms["#canary-heartbeats-2:canary.test"].discard(canaries[1].name)
     with pytest.raises(AttachError, match="no longer in the room of canary:heartbeats-2"):
-        async with driver.attach(canaries[1]):
-            pytest.fail("it hears nothing")
+        await open_and_close(driver.attach(canaries[1]))
     homeserver.tokens.clear()  # also if it needs a new token for that
     async with driver.attach(canaries[1]):
         assert all(canaries[1].name in members for members in homeserver.rooms.values())
 
 
-async def test_a_nodes_name_comes_from_the_configured_header_or_the_configuration(
-    opened, homeserver, canaries, beat, autojump_clock
+@pytest.mark.parametrize(
+    ("options", "nodes"),
+    [({}, ["gw1"] * 4), ({"node_header": "x-served-by"}, ["pod-1", "pod-2", "pod-3", "pod-3"])],
+)
+async def test_the_node_of_each_answer_comes_from_the_configured_header_or_the_configuration(
+    opened, homeserver, canaries, beat, options, nodes, autojump_clock
 ):
     canary, heartbeat = structs.replace(canaries[0], node="gw1"), beat(canaries[0])
-    homeserver.headers["x-served-by"] = "pod-7"
-    for options, node in (({}, "gw1"), ({"node_header": "x-served-by"}, "pod-7")):
-        async with opened(**options) as driver:
-            await driver.prepare([canary])
-            async with driver.attach(canary) as session:
-                accepted = await driver.send(canary, heartbeat)
-                stored = await driver.stored(canary, [heartbeat])
-                replayed = await driver.replayed(canary, [heartbeat], 0.0)
-            assert {session.node, accepted.node, stored.node, replayed.node} == {node}
+    homeserver.headers["x-served-by"] = "pod-1"
+    async with opened(**options) as driver:
+        await driver.prepare([canary])
+        async with driver.attach(canary) as session:
+            homeserver.headers["x-served-by"] = "pod-2"
+            accepted = await driver.send(canary, heartbeat)
+            homeserver.headers["x-served-by"] = "pod-3"
+            stored = await driver.stored(canary, [heartbeat])
+            replayed = await driver.replayed(canary, [heartbeat], 0.0)
+    assert [session.node, accepted.node, stored.node, replayed.node] == nodes
 
 
 @pytest.mark.parametrize(
@@ -631,9 +625,8 @@ async def test_the_build_is_synapses_version_and_never_that_of_a_proxy(
 async def test_several_homeservers_need_the_option_home(opened, homeserver, canaries, autojump_clock):
     far = Homeserver("far.test:8448", rooms=homeserver.rooms)  # as if they federated
     others = {httpx.URL(canaries[1].url).host: far}
-    async with opened(others) as driver:
-        with pytest.raises(Unauthorized, match=r"canary\.test, far\.test:8448; name the one .* as `home`"):
-            await driver.prepare(canaries[:2])
+    with pytest.raises(Unauthorized, match=r"canary\.test, far\.test:8448; name the one .* as `home`"):
+        await prepare_on(homeserver, canaries[:2], others=others)
     homeserver.rooms.clear()
     async with opened(others, home="canary.test") as driver:
         await driver.prepare(canaries[:2])
@@ -662,7 +655,7 @@ STRANGE = [
     b"null",
     b'{"next_batch": 5}',
     b'{"next_batch": "1", "rooms": []}',
-    b"[" * 100_000,
+    pytest.param(b"[" * 100_000, id="deep"),
 ]
 
 
@@ -675,28 +668,13 @@ async def test_an_invalid_sync_answer_ends_the_session(driver, homeserver, canar
         assert caught.value.violation
 
 
-@pytest.mark.parametrize(
-    ("status", "is_permanent"), [(404, True), (429, False), (500, False), (502, False), (503, False)]
-)
-async def test_an_error_page_is_wrong_protocol_only_if_a_retry_cannot_help(
-    opened, homeserver, canaries, status: int, is_permanent: bool, autojump_clock
-):
-    """A proxy answers with 500 and above while the homeserver behind it is restarted."""
-    homeserver.odd = lambda _: httpx.Response(status, content=b"<html>")
-    async with opened() as driver:
-        with pytest.raises(AttachError) as caught:
-            await driver.prepare(canaries)
-    assert isinstance(caught.value, WrongProtocol) is is_permanent
-
-
 @pytest.mark.parametrize("content", STRANGE)
 async def test_a_server_that_is_not_a_homeserver_is_wrong_protocol(
-    opened, homeserver, canaries, content, autojump_clock
+    homeserver, canaries, content, autojump_clock
 ):
     homeserver.odd = lambda _: httpx.Response(200, content=content)
-    async with opened() as driver:
-        with pytest.raises(WrongProtocol):
-            await driver.prepare(canaries)
+    with pytest.raises(WrongProtocol):
+        await prepare_on(homeserver, canaries)
 
 
 @pytest.mark.parametrize(
@@ -730,22 +708,9 @@ async def test_an_address_without_answer_does_not_stop_the_other_canaries(
         await driver.prepare([*canaries, structs.replace(canaries[0], name="at-the-same-address")])
         hosts = [request.url.host for request in homeserver.requests]
         assert hosts.count(httpx.URL(canaries[0].url).host) == 1
-        async with driver.attach(canaries[1]):
-            pass
+        await open_and_close(driver.attach(canaries[1]))
         with pytest.raises(Unreachable):
             await driver.prepare([canaries[0], structs.replace(canaries[1], url=canaries[0].url)])
-
-
-async def test_each_answer_names_the_node_that_gave_it(opened, homeserver, canaries, beat, autojump_clock):
-    async with opened(node_header="x-served-by") as driver:
-        homeserver.headers["x-served-by"] = "pod-1"
-        await driver.prepare(canaries[:1])
-        async with driver.attach(canaries[0]) as session:
-            homeserver.headers["x-served-by"] = "pod-2"
-            assert (await driver.send(canaries[0], beat(canaries[0]))).node == "pod-2"
-            homeserver.headers["x-served-by"] = "pod-3"
-            assert (await driver.stored(canaries[0], [beat(canaries[0])])).node == "pod-3"
-            assert session.node == "pod-1"
 
 
 async def test_a_renewed_session_does_not_begin_at_an_old_position(

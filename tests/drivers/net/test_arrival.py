@@ -8,7 +8,6 @@ from contextlib import AbstractAsyncContextManager
 
 import pytest
 import trio
-import trustme
 from trio.testing import lockstep_stream_pair, memory_stream_pair
 from websockets.client import ClientProtocol
 from websockets.http11 import Request
@@ -20,6 +19,7 @@ from canary.drivers.net.arrival import SO_TIMESTAMPNS, TIMESPEC, ArrivalStream, 
 from canary.drivers.network import Sockets
 from canary.drivers.websocket import DatedConnection, open_websocket
 from canary.events import Stamp
+from tests.drivers.https_server import tls_pair
 from tests.drivers.net.loopback import loopback
 
 AGE_NS_MAX = 10_000_000_000
@@ -222,16 +222,9 @@ async def websocket_server(nursery, frames: list[list[bytes]], tls: ssl.SSLConte
 
 
 @pytest.fixture(params=["plain", "tls"])
-def tls_pair(request):
-    """Return the TLS contexts of server and client, or None for both."""
-    if request.param == "plain":
-        return None, None
-    authority = trustme.CA()
-    server = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    authority.issue_cert("127.0.0.1").configure_cert(server)
-    client = ssl.create_default_context()
-    authority.configure_trust(client)
-    return server, client
+def settings(request):
+    """Return the TLS settings of server and client, or None for both."""
+    return tls_pair() if request.param == "tls" else (None, None)
 
 
 def dated(port: int, tls: ssl.SSLContext | None) -> AbstractAsyncContextManager[DatedConnection]:
@@ -240,8 +233,8 @@ def dated(port: int, tls: ssl.SSLContext | None) -> AbstractAsyncContextManager[
     return open_websocket(Sockets(tls), url, "/", "Chat", lambda *_: AttachError("no"))
 
 
-async def test_a_message_has_the_kernels_arrival_time(nursery, tls_pair):
-    server, client = tls_pair
+async def test_a_message_has_the_kernels_arrival_time(nursery, settings):
+    server, client = settings
     port = await websocket_server(nursery, [[b"one"], [b"two"]], server)
     async with dated(port, client) as websocket:
         for expected in (b"one", b"two"):
@@ -257,10 +250,7 @@ async def test_a_message_has_the_kernels_arrival_time(nursery, tls_pair):
 
 async def test_a_websocket_over_a_tls_stream_of_trio_has_the_kernels_arrival_time(nursery):
     """As in programs that open the connection themselves."""
-    authority, server = trustme.CA(), ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    authority.issue_cert("127.0.0.1").configure_cert(server)
-    client = ssl.create_default_context()
-    authority.configure_trust(client)
+    server, client = tls_pair()
     port = await websocket_server(nursery, [[b"one"]], server)
     below = ArrivalStream(await trio.open_tcp_stream("127.0.0.1", port), tls=True)
     secure = trio.SSLStream(below, client, server_hostname="127.0.0.1", https_compatible=True)
@@ -272,8 +262,8 @@ async def test_a_websocket_over_a_tls_stream_of_trio_has_the_kernels_arrival_tim
     nursery.cancel_scope.cancel()
 
 
-async def test_all_frames_of_a_read_but_the_last_are_coalesced(nursery, tls_pair):
-    server, client = tls_pair
+async def test_all_frames_of_a_read_but_the_last_are_coalesced(nursery, settings):
+    server, client = settings
     port = await websocket_server(nursery, [[b"one", b"two", b"three"], [b"four"]], server)
     async with dated(port, client) as websocket:
         await websocket.send("next")

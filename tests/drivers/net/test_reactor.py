@@ -15,7 +15,6 @@ import pytest
 import trio
 import trio.lowlevel
 import trio.testing
-import trustme
 from trio.testing import lockstep_stream_pair, memory_stream_pair
 from websockets.client import ClientProtocol
 from websockets.exceptions import ConnectionClosed
@@ -33,6 +32,7 @@ from canary.drivers.net.reactor import (
     unread_since,
 )
 from canary.drivers.websocket import DatedConnection
+from tests.drivers.https_server import tls_pair
 from tests.drivers.net.scripted import BINARY, CONTINUATION, ScriptedLink, accept
 from tests.fast_chat import CLOSE, PING, PONG, TEXT, frame, frames_in
 from tests.proving import HANG_S
@@ -388,17 +388,8 @@ async def test_other_tasks_run_while_data_arrives_faster_than_it_is_handled(nurs
         nursery.cancel_scope.cancel()  # it also ends this test
 
 
-def tls_pair() -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    """Return the settings of a server for `chat.test`, and of a client that trusts it."""
-    authority = trustme.CA()
-    server, client = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH), ssl.create_default_context()
-    authority.issue_cert("chat.test").configure_cert(server)
-    authority.configure_trust(client)
-    return server, client
-
-
 async def test_a_tls_connection_that_breaks_passes_on_the_end_and_has_the_reason():
-    server, client = tls_pair()
+    server, client = tls_pair("chat.test")
     near, far = await connected()
     received = []
     async with reactor_running() as reactor:
@@ -420,7 +411,7 @@ async def test_a_tls_connection_that_breaks_passes_on_the_end_and_has_the_reason
 
 async def test_a_tls_connection_can_be_paused_and_ends_with_tls(nursery):
     """The server may leave the connection below open."""
-    server, client = tls_pair()
+    server, client = tls_pair("chat.test")
     near, far = await connected()
     received, secure = [], trio.SSLStream(far, server, server_side=True)
 
@@ -463,7 +454,7 @@ async def test_a_tls_handshake_ends_when_the_connection_is_closed(nursery):
 
 @pytest.mark.parametrize(("size", "times"), [(1, 3), (7, 3), (100_000, 5_000)])
 async def test_tls_works_however_its_records_are_cut(size, times):
-    server, client = tls_pair()
+    server, client = tls_pair("chat.test")
     near, far = memory_stream_pair()
     received = bytearray()
 

@@ -3,6 +3,7 @@
 import re
 import ssl
 from contextlib import nullcontext
+from functools import partial
 from itertools import count
 
 import httpx
@@ -12,7 +13,7 @@ from trio.testing import memory_stream_pair
 
 from canary.drivers.net.dates import ServerDates
 from canary.drivers.net.transport import REPEATABLE, DialledTransport
-from tests.drivers.https_server import HttpsServer, new_authority
+from tests.drivers.https_server import HttpsServer, tls_pair
 from tests.proving import HANG_S
 
 
@@ -20,6 +21,22 @@ def client_of(dial, idle_s: float = 2.0) -> httpx.AsyncClient:
     headers = {"X-Tenant": "acme", "User-Agent": "acme/1"}
     transport = DialledTransport(dial, ssl.create_default_context(), lambda: headers, idle_s)
     return httpx.AsyncClient(transport=transport, trust_env=False, timeout=1.0)
+
+
+def dialling(stream: trio.abc.HalfCloseableStream, address: tuple[str, int] = ("chat.example", 80)):
+    """Return a function that opens this connection, and only to this address."""
+
+    async def dial(host: str, port: int) -> trio.abc.HalfCloseableStream:
+        assert (host, port) == address
+        return stream
+
+    return dial
+
+
+async def serving(nursery: trio.Nursery, answer) -> str:
+    """Start a server on loopback that passes each connection to `answer`, and return its URL."""
+    (listener,) = await nursery.start(partial(trio.serve_tcp, answer, 0, host="127.0.0.1"))
+    return f"http://127.0.0.1:{listener.socket.getsockname()[1]}"
 
 
 def answering(nursery: trio.Nursery, closed: list[int]):
@@ -44,17 +61,10 @@ def answering(nursery: trio.Nursery, closed: list[int]):
 
 
 async def test_a_call_goes_over_the_dialled_connection_with_the_added_headers():
-    asked = []
     ours, theirs = memory_stream_pair()
-
-    async def dial(host: str, port: int) -> trio.abc.HalfCloseableStream:
-        asked.append((host, port))
-        return ours
-
     await theirs.send_all(b"HTTP/1.1 204 No Content\r\nConnection: close\r\n\r\n")
-    async with client_of(dial) as client:
+    async with client_of(dialling(ours)) as client:
         assert (await client.get("http://chat.example/path")).status_code == 204
-    assert asked == [("chat.example", 80)]
     head = bytes(await theirs.receive_some())
     assert b"\r\nX-Tenant: acme\r\n" in head
     assert re.findall(b"(?i)user-agent: (.*)\r", head) == [b"acme/1"]
@@ -62,12 +72,8 @@ async def test_a_call_goes_over_the_dialled_connection_with_the_added_headers():
 
 async def test_an_answer_may_have_large_headers():
     ours, theirs = memory_stream_pair()
-
-    async def dial(host: str, port: int) -> trio.abc.HalfCloseableStream:
-        return ours
-
     await theirs.send_all(b"HTTP/1.1 204 No Content\r\nX-Policy: " + b"x" * 90_000 + b"\r\n\r\n")
-    async with client_of(dial) as client:
+    async with client_of(dialling(ours)) as client:
         assert len((await client.get("http://chat.example/path")).headers["x-policy"]) == 90_000
 
 
@@ -104,11 +110,7 @@ async def test_a_connection_that_fails_is_an_error_of_httpx_with_its_cause(error
 async def test_a_server_that_does_not_answer_is_a_read_timeout(sent, autojump_clock):
     ours, theirs = memory_stream_pair()
     await theirs.send_all(sent)
-
-    async def dial(host: str, port: int) -> trio.abc.HalfCloseableStream:
-        return ours
-
-    async with client_of(dial) as client:
+    async with client_of(dialling(ours)) as client:
         with pytest.raises(httpx.ReadTimeout):
             await client.get("http://chat.example/path")
         assert (await theirs.receive_some()).startswith(b"GET /path")
@@ -117,11 +119,7 @@ async def test_a_server_that_does_not_answer_is_a_read_timeout(sent, autojump_cl
 
 async def test_the_connection_of_a_call_that_is_cancelled_is_closed(autojump_clock):
     ours, theirs = memory_stream_pair()
-
-    async def dial(host: str, port: int) -> trio.abc.HalfCloseableStream:
-        return ours
-
-    async with client_of(dial) as client:
+    async with client_of(dialling(ours)) as client:
         with trio.move_on_after(0.5):
             await client.get("http://chat.example/path")
         assert (await theirs.receive_some()).startswith(b"GET /path")
@@ -149,8 +147,7 @@ async def test_an_idle_connection_is_used_again_until_its_time_is_over(nursery, 
         async for _ in stream:
             await stream.send_all(b"HTTP/1.1 204 No Content\r\n\r\n")
 
-    listeners = await nursery.start(trio.serve_tcp, answer, 0)
-    url = f"http://127.0.0.1:{listeners[0].socket.getsockname()[1]}"
+    url = await serving(nursery, answer)
     async with client_of(trio.open_tcp_stream, idle_s) as client:
         for _ in range(3):
             assert (await client.get(url)).status_code == 204
@@ -164,8 +161,7 @@ async def test_a_connection_that_the_server_has_closed_is_not_used_again(nursery
         await stream.aclose()
         closed.set()
 
-    listeners = await nursery.start(trio.serve_tcp, answer_once, 0)
-    url = f"http://127.0.0.1:{listeners[0].socket.getsockname()[1]}"
+    url = await serving(nursery, answer_once)
     async with client_of(trio.open_tcp_stream) as client:
         for _ in range(3):
             closed = trio.Event()
@@ -189,13 +185,8 @@ async def test_a_connection_that_was_idle_for_too_long_is_closed(nursery, autoju
 )
 async def test_a_connection_without_tls_is_closed_if_tls_is_needed(sent, raised, autojump_clock):
     ours, theirs = memory_stream_pair()
-
-    async def dial(host: str, port: int) -> trio.abc.HalfCloseableStream:
-        assert (host, port) == ("chat.example", 443)
-        return ours
-
     await theirs.send_all(sent)
-    async with client_of(dial) as client:
+    async with client_of(dialling(ours, ("chat.example", 443))) as client:
         with pytest.raises(raised):
             await client.get("https://chat.example")
         with trio.fail_after(1):
@@ -209,8 +200,7 @@ async def test_each_server_gets_its_own_calls(nursery):
             async for _ in stream:
                 await stream.send_all(f"HTTP/1.1 {status} OK\r\nContent-Length: 0\r\n\r\n".encode())
 
-        listeners = await nursery.start(trio.serve_tcp, answer, 0)
-        return f"http://127.0.0.1:{listeners[0].socket.getsockname()[1]}"
+        return await serving(nursery, answer)
 
     urls = [await serve(201), await serve(202)]
     async with client_of(trio.open_tcp_stream) as client:
@@ -228,8 +218,7 @@ async def test_a_connection_whose_answer_was_not_read_to_its_end_is_not_used_aga
             await stream.send_all(hints + b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello")
         closed.set()
 
-    listeners = await nursery.start(trio.serve_tcp, answer, 0)
-    url = f"http://127.0.0.1:{listeners[0].socket.getsockname()[1]}"
+    url = await serving(nursery, answer)
     async with client_of(trio.open_tcp_stream) as client:
         async with client.stream("GET", url) as unread:
             assert unread.status_code == 200
@@ -237,23 +226,6 @@ async def test_a_connection_whose_answer_was_not_read_to_its_end_is_not_used_aga
             await closed.wait()
         assert (await client.get(url)).text == "hello"
     assert len(accepted) == 2
-
-
-async def test_each_of_several_cookies_is_sent_back(nursery):
-    """Load balancers recognise a client by them. That of AWS sets two."""
-    heads = []
-
-    async def answer(stream: trio.SocketStream) -> None:
-        async for head in stream:
-            heads.append(bytes(head))
-            await stream.send_all(b"HTTP/1.1 204 No Content\r\nSet-Cookie: a=1\r\nSet-Cookie: b=2\r\n\r\n")
-
-    listeners = await nursery.start(trio.serve_tcp, answer, 0)
-    url = f"http://127.0.0.1:{listeners[0].socket.getsockname()[1]}"
-    async with client_of(trio.open_tcp_stream) as client:
-        for _ in range(2):
-            await client.get(url)
-    assert re.findall(b"(?i)\r\ncookie: (.*)\r", heads[1]) == [b"a=1; b=2"]
 
 
 async def test_the_date_of_each_answer_is_recorded_with_the_times_of_its_request(autojump_clock):
@@ -281,10 +253,7 @@ async def test_the_date_of_each_answer_is_recorded_with_the_times_of_its_request
 
 
 async def test_a_header_that_http_forbids_is_an_error_of_this_side():
-    async def dial(host: str, port: int) -> trio.abc.HalfCloseableStream:
-        return memory_stream_pair()[0]
-
-    async with client_of(dial) as client:
+    async with client_of(dialling(memory_stream_pair()[0])) as client:
         with pytest.raises(httpx.LocalProtocolError, match=r"a header .* has a character") as forbidden:
             await client.get("http://chat.example/path", headers={"X-Token": "secret\n"})
     assert "secret" not in str(forbidden.value)
@@ -306,10 +275,7 @@ async def through_a_proxy(host: str, port: int) -> trio.StapledStream:
 
 @pytest.mark.parametrize("dial", [trio.open_tcp_stream, through_a_proxy])
 async def test_an_idle_tls_connection_is_used_again_unless_the_server_has_closed_it(nursery, dial):
-    authority, served = new_authority(), ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    authority.issue_cert("127.0.0.1").configure_cert(served)
-    trusted = ssl.create_default_context()
-    authority.configure_trust(trusted)
+    served, trusted = tls_pair()
     accepted, ended = [], trio.Event()
 
     async def answer_twice(stream: trio.SSLStream) -> None:

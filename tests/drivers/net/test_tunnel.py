@@ -7,13 +7,13 @@ import ssl
 
 import pytest
 import trio
-import trustme
 from trio.testing import memory_stream_pair
 
 from canary.config.proxies import parse_proxy
 from canary.drivers import Part
 from canary.drivers.net.tunnel import open_tunnel
 from canary.drivers.own_fault import ProxyFault, own_fault
+from tests.drivers.https_server import tls_pair
 from tests.forward_proxy import ForwardProxy
 from tests.proving import HANG_S
 
@@ -50,14 +50,11 @@ async def test_the_proxy_looks_up_the_host_and_no_byte_of_the_host_is_lost(nurse
 
 
 async def test_a_proxy_that_uses_tls_must_have_a_trusted_certificate(nursery, greeter):
-    authority = trustme.CA()
-    theirs, ours = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH), ssl.create_default_context()
-    authority.issue_cert("127.0.0.1").configure_cert(theirs)
+    theirs, ours = tls_pair()
     proxy = ForwardProxy({"chat.example": "127.0.0.1"}, tls=theirs)
     await nursery.start(proxy.serve)
     with pytest.raises(ProxyFault, match=r"accepts no TLS connection: its certificate fails: unable to get"):
-        await said_through(proxy.url, greeter, ours)
-    authority.configure_trust(ours)
+        await said_through(proxy.url, greeter)
     assert await said_through(proxy.url, greeter, ours) == b"hello"
 
 

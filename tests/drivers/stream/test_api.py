@@ -205,29 +205,23 @@ async def test_a_heartbeat_that_the_chat_may_have_read_is_not_sent_again(
     assert len(odd.requests) == 1
 
 
-async def test_a_refusal_by_the_other_version_is_reported_and_not_the_missing_path(
-    odd, odd_driver, canary, beat, autojump_clock
+NOT_ALLOWED = httpx.Response(403, json={"code": 17, "message": "not allowed"})
+NO_CHANNEL = httpx.Response(404, json={"code": 16, "message": "no such channel"})
+NO_PAGE = httpx.Response(404, text="page not found")
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "reason"),
+    [
+        (NO_PAGE, NOT_ALLOWED, "403, code 17: not allowed"),
+        (NO_CHANNEL, NO_PAGE, "404, code 16: no such channel"),
+    ],
+)
+async def test_the_refusal_by_either_version_is_reported_and_not_the_missing_path(
+    odd, odd_driver, canary, beat, first, second, reason, autojump_clock
 ):
-    def rest(request):
-        if request.url.path.startswith("/api/v2"):
-            return httpx.Response(403, json={"code": 17, "message": "not allowed"})
-        return httpx.Response(404, text="page not found")
-
-    odd.rest = rest
-    with pytest.raises(SendRefused, match="HTTP 403, code 17: not allowed"):
-        await odd_driver.send(canary, beat(canary))
-
-
-async def test_if_both_versions_answer_404_the_first_answer_is_reported(
-    odd, odd_driver, canary, beat, autojump_clock
-):
-    def rest(request):
-        if request.url.path.startswith("/api/v2"):
-            return httpx.Response(404, text="page not found")
-        return httpx.Response(404, json={"code": 16, "message": "no such channel"})
-
-    odd.rest = rest
-    with pytest.raises(SendRefused, match="HTTP 404, code 16: no such channel"):
+    odd.rest = lambda request: second if request.url.path.startswith("/api/v2") else first
+    with pytest.raises(SendRefused, match=f"HTTP {reason}"):
         await odd_driver.send(canary, beat(canary))
 
 

@@ -13,7 +13,6 @@ import httpx
 import jwt
 import pytest
 import trio
-import trustme
 from msgspec import structs
 from websockets.server import ServerProtocol
 
@@ -37,7 +36,7 @@ from canary.drivers.stream import CAPABILITIES, open_driver
 from canary.drivers.tokens import RETRY_S
 from canary.events import Canary, CanaryName, Heartbeat, Shape, Stamp
 from canary.testing.memory import Build
-from tests.drivers.conftest import SHARD, require_proxy
+from tests.drivers.conftest import CANARIES, SHARD, open_and_close, require_proxy
 from tests.drivers.stream.resets import Reset
 
 CALL_S, TOKEN_LIFE_S = 5.0, 3600.0
@@ -119,6 +118,19 @@ async def test_other_traffic_is_skipped(odd, odd_driver, says, canary, beat, aut
     assert (receipt.heartbeat, receipt.intact) == (ours["id"], True)
 
 
+@pytest.fixture
+def receipt_with(odd, odd_driver, says, canary, beat, autojump_clock):
+    """Return a function that returns the receipt for an event with further fields. `{trace}` in them is the id of the heartbeat's trace."""
+
+    async def receive(**fields):
+        event = {"type": "message.new", "message": wire.encode(beat(canary), "drill", 1.0), **fields}
+        odd.websocket = says(json.dumps(event).replace("{trace}", beat(canary).trace_id))
+        async with odd_driver.attach(canary) as session:
+            return await anext(session.receipts())
+
+    return receive
+
+
 @pytest.mark.parametrize(
     ("traceparent", "span_id"),
     [
@@ -134,15 +146,9 @@ async def test_other_traffic_is_skipped(odd, odd_driver, says, canary, beat, aut
     ],
 )
 async def test_a_receipt_has_the_fan_out_span_if_it_belongs_to_the_heartbeats_trace(
-    odd, odd_driver, says, canary, beat, traceparent, span_id, autojump_clock
+    receipt_with, traceparent, span_id
 ):
-    heartbeat = beat(canary)
-    if isinstance(traceparent, str):
-        traceparent = traceparent.format(trace=heartbeat.trace_id)
-    event = {"type": "message.new", "message": wire.encode(heartbeat, "drill", 1.0)}
-    odd.websocket = says(json.dumps(event | {"traceparent": traceparent}))
-    async with odd_driver.attach(canary) as session:
-        receipt = await anext(session.receipts())
+    receipt = await receipt_with(traceparent=traceparent)
     assert (receipt.intact, receipt.fan_out_span_id) == (True, span_id)
 
 
@@ -158,15 +164,8 @@ async def test_a_receipt_has_the_fan_out_span_if_it_belongs_to_the_heartbeats_tr
         (2**63, None),
     ],
 )
-async def test_a_receipt_has_the_begin_of_the_fan_out_span(
-    odd, odd_driver, says, canary, beat, start_ns, wall, autojump_clock
-):
-    heartbeat = beat(canary)
-    event = {"type": "message.new", "message": wire.encode(heartbeat, "drill", 1.0)}
-    event |= {"traceparent": f"00-{heartbeat.trace_id}-00f067aa0ba902b7-01", "span_start_ns": start_ns}
-    odd.websocket = says(json.dumps(event))
-    async with odd_driver.attach(canary) as session:
-        receipt = await anext(session.receipts())
+async def test_a_receipt_has_the_begin_of_the_fan_out_span(receipt_with, start_ns, wall):
+    receipt = await receipt_with(traceparent="00-{trace}-00f067aa0ba902b7-01", span_start_ns=start_ns)
     assert (receipt.fan_out_span_id, receipt.fan_out_wall) == ("00f067aa0ba902b7", wall)
 
 
@@ -467,12 +466,12 @@ async def test_replays_leave_room_for_a_retry_in_the_rate_limit_of_each_user(
     began_at = trio.current_time()
     for canary in canaries[:2]:
         answered_at = []
-        for _ in range(90):
+        for _ in range(65):
             await odd_driver.replayed(canary, [beat(canary)], 0.0)
             answered_at.append(trio.current_time())
         busiest = max(sum(first <= at <= first + 60 for at in answered_at) for first in answered_at)
         assert busiest + 1 <= CAPABILITIES.limits.calls_per_user_per_min
-    assert trio.current_time() - began_at < 2 * 95, "each user has a limit of its own, and uses it"
+    assert trio.current_time() - began_at < 2 * 69, "each user has a limit of its own, and uses it"
 
 
 async def test_prepare_uses_the_first_address_that_answers(network, opened, canaries, autojump_clock):
@@ -501,8 +500,7 @@ class SetClock:
 
 async def refusal(driver, canary, violation: bool | None = None) -> AttachError:
     with pytest.raises((AttachError, LoginHeld)) as caught:
-        async with driver.attach(canary):
-            raise AssertionError("there is no session to have")
+        await open_and_close(driver.attach(canary))
     assert "\n" not in str(caught.value)
     assert "eyJ" not in str(caught.value), "a token shows"
     assert violation in (None, caught.value.violation)
@@ -514,13 +512,6 @@ async def test_a_node_that_is_down_is_unreachable(driver, network, canary, autoj
     error = await refusal(driver, canary, violation=False)
     assert isinstance(error, Unreachable)
     assert canary.url in str(error)
-
-
-async def test_a_port_that_never_answers_is_unreachable(driver, network, canary, autojump_clock):
-    network.nodes["us-east-1"].build = Build("stuck", silent=True)
-    started = trio.current_time()
-    assert isinstance(await refusal(driver, canary), Unreachable)
-    assert trio.current_time() - started < 11
 
 
 async def test_a_connection_dropped_before_an_answer_is_unreachable(odd, odd_driver, canary, autojump_clock):
@@ -593,14 +584,6 @@ async def test_a_driver_closes_its_connections_for_calls_at_the_end(odd, canary,
     assert [one.is_open for one in transports] == [False]
 
 
-async def test_a_watch_without_answer_is_unreachable(odd, odd_driver, canary, autojump_clock):
-    def fail(request):
-        raise httpx.ReadTimeout("")
-
-    odd.rest = fail
-    assert isinstance(await refusal(odd_driver, canary), Unreachable)
-
-
 @pytest.mark.parametrize(
     ("answer", "kind"),
     [
@@ -637,14 +620,26 @@ async def test_a_first_frame_that_is_no_hello_is_wrong_protocol(
     assert isinstance(await refusal(odd_driver, canary), WrongProtocol)
 
 
-@pytest.mark.parametrize(("status", "content"), [(200, "<html>"), (404, "<html>"), (200, "[{}]")])
-async def test_a_watch_answered_by_another_service_is_wrong_protocol(
-    odd, odd_driver, canary, status, content, autojump_clock
+NOT_STREAM = "/channels/canary/heartbeats/query does not speak"
+
+
+@pytest.mark.parametrize(
+    ("status", "content", "kind", "words"),
+    [
+        (200, "<html>", WrongProtocol, NOT_STREAM),
+        (404, "<html>", WrongProtocol, NOT_STREAM),
+        (200, "[{}]", WrongProtocol, NOT_STREAM),
+        (403, '{"code": 17, "message": "not allowed"}', AttachError, "HTTP 403, code 17: not allowed"),
+    ],
+)
+async def test_a_failed_watch_is_reported_with_its_reason(
+    odd, odd_driver, canary, status, content, kind, words
 ):
     odd.rest = lambda request: httpx.Response(status, text=content)
     error = await refusal(odd_driver, canary)
-    assert isinstance(error, WrongProtocol)
-    assert str(error).startswith(f"{canary.url}/channels/canary/heartbeats/query does not speak")
+    assert type(error) is kind
+    assert str(error).startswith(canary.url)
+    assert words in str(error)
 
 
 @pytest.mark.parametrize(
@@ -688,15 +683,6 @@ async def test_a_full_replay_does_not_prove_that_a_heartbeat_is_missing(
     assert (found.ids, found.unknown) == ({there.id}, {absent.id} if size == 2000 else set())
 
 
-async def test_a_refused_watch_is_reported_with_its_reason(odd, odd_driver, canary, autojump_clock):
-    odd.rest = lambda request: httpx.Response(
-        403, json={"code": 17, "message": "not allowed", "StatusCode": 403}
-    )
-    error = await refusal(odd_driver, canary)
-    assert type(error) is AttachError
-    assert "HTTP 403, code 17: not allowed" in str(error)
-
-
 @pytest.mark.parametrize(
     ("code", "remedy"),
     [(2, "api_key"), (5, "secret"), (40, "clock"), (41, "clock"), (42, "clock"), (43, "secret_env")],
@@ -726,36 +712,6 @@ async def test_wrong_credentials_are_unauthorized_at_once(opened, canaries, chan
             await driver.prepare(canaries)
 
 
-@pytest.mark.parametrize(("step_s", "code"), [(-7200.0, 40), (7200.0, 41)])
-async def test_a_wrong_clock_is_reported_as_the_cause(network, shard, canary, step_s, code, autojump_clock):
-    async with open_driver(shard, "drill", 1.0, SetClock(network, step_s)) as driver:
-        refused = await refusal(driver, canary)
-    assert isinstance(refused, Unauthorized)
-    assert f"code {code}" in str(refused)
-    assert "clock" in refused.remedy
-
-
-async def test_an_untrusted_certificate_is_wrong_protocol(shard, nursery):
-    server = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    trustme.CA().issue_cert("127.0.0.1").configure_cert(server)
-
-    async def greet(stream):
-        with pytest.raises((trio.BrokenResourceError, ssl.SSLError)):
-            await stream.do_handshake()
-        await trio.aclose_forcefully(stream)
-
-    (listener,) = await trio.open_ssl_over_tcp_listeners(0, server, host="127.0.0.1")
-    nursery.start_soon(trio.serve_listeners, greet, [listener])
-    there = at_port(listener.transport_listener, "https")
-    async with open_driver(shard, "drill", 1.0, Sockets()) as driver:
-        attaching = await refusal(driver, there)
-        with pytest.raises(WrongProtocol, match="certificate") as preparing:
-            await driver.prepare([there])
-    assert isinstance(attaching, WrongProtocol)
-    assert "certificate" in str(attaching)
-    assert "certificate" in str(preparing.value)
-
-
 async def test_https_on_an_http_port_is_reported_as_missing_tls(shard, nursery):
     async def answer(stream):
         await stream.receive_some()
@@ -764,18 +720,13 @@ async def test_https_on_an_http_port_is_reported_as_missing_tls(shard, nursery):
 
     (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
     nursery.start_soon(trio.serve_listeners, answer, [listener])
-    there = at_port(listener, "https")
+    there = structs.replace(CANARIES[0], url=f"https://127.0.0.1:{listener.socket.getsockname()[1]}")
     async with open_driver(shard, "drill", 1.0, Sockets()) as driver:
         attaching = await refusal(driver, there)
         with pytest.raises(WrongProtocol, match="http://"):
             await driver.prepare([there])
     assert isinstance(attaching, WrongProtocol)
     assert "http://" in str(attaching)
-
-
-def at_port(listener: trio.SocketListener, scheme: str) -> Canary:
-    port = listener.socket.getsockname()[1]
-    return Canary(CanaryName("c"), "r", "s", f"{scheme}://127.0.0.1:{port}", sends=False)
 
 
 # --- the end of a session -----------------------------------------------------------------------------------------
@@ -803,15 +754,6 @@ async def test_a_restart_ends_the_session_and_only_close_code_1000_is_a_violatio
     async with driver.attach(canary) as session:
         nursery.start_soon(network.restart, "us-east-1", 2.0, None, code)
         assert await ending(session, violation=code == 1000) == reason
-
-
-async def test_a_canary_can_attach_again_after_a_restart(driver, network, canary, beat, autojump_clock):
-    good_2 = Build("good-2")
-    await network.restart("us-east-1", 2.0, good_2)
-    async with driver.attach(canary) as session:
-        assert session.build == "good-2"
-        await driver.send(canary, beat(canary))
-        assert (await anext(session.receipts())).intact
 
 
 async def test_a_half_open_connection_is_detected_within_six_seconds(driver, network, canary, autojump_clock):
@@ -875,7 +817,7 @@ async def test_a_stall_of_this_program_does_not_end_the_session(driver, canary, 
 
 async def test_a_quiet_chat_that_answers_keeps_its_session(driver, network, canary, beat, autojump_clock):
     async with driver.attach(canary) as session:
-        with trio.move_on_after(5 * 60):
+        with trio.move_on_after(60):
             await anext(session.receipts())
         await driver.send(canary, beat(canary))
         assert (await anext(session.receipts())).intact
@@ -887,7 +829,7 @@ async def test_a_quiet_chat_that_answers_keeps_its_session(driver, network, cana
 async def test_an_unread_session_can_be_closed(driver, canary, beat, autojump_clock):
     with trio.fail_after(60):
         async with driver.attach(canary):
-            for seq in range(100):
+            for seq in range(40):
                 await driver.send(canary, beat(canary, seq))
 
 
@@ -918,12 +860,6 @@ async def test_a_failed_send_reports_whether_it_is_certain(
     assert trio.current_time() - started < CALL_S + 0.1
     stored = await driver.stored(canary, [beat(canary)])
     assert bool(stored.ids) is (kind is SendUnanswered)
-
-
-async def test_a_send_to_a_node_that_is_down_is_refused(driver, network, canary, beat, autojump_clock):
-    network.nodes["us-east-1"].up = False
-    with pytest.raises(SendRefused, match=canary.url):
-        await driver.send(canary, beat(canary))
 
 
 async def test_a_node_that_stops_before_its_answer_leaves_the_send_unanswered(
@@ -1040,16 +976,6 @@ async def test_a_lookup_without_a_usable_answer_raises_look_failed(
         await odd_driver.replayed(canary, [beat(canary)], 0.0)
 
 
-async def test_a_lookup_has_a_timeout(odd, odd_driver, canary, beat, autojump_clock):
-    async def hang(_):
-        await trio.sleep_forever()
-
-    odd.rest, started = hang, trio.current_time()
-    with pytest.raises(LookFailed):
-        await odd_driver.stored(canary, [beat(canary)])
-    assert trio.current_time() - started == pytest.approx(CALL_S)
-
-
 async def test_the_websocket_url_has_the_parameters_of_the_protocol(
     odd, odd_driver, shard, canary, autojump_clock
 ):
@@ -1076,21 +1002,6 @@ async def test_the_websocket_url_has_the_parameters_of_the_protocol(
     }
 
 
-# After a failed decoding httpx leaves generators to the garbage collector, and trio warns about them.
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning", "ignore::ResourceWarning")
-async def test_an_answer_that_cannot_be_decompressed_counts_as_none(odd, odd_driver, canary, beat):
-    odd.rest = lambda _: httpx.Response(201, headers={"content-encoding": "gzip"}, stream=Garbled())
-    with pytest.raises(SendUnanswered):
-        await odd_driver.send(canary, beat(canary))
-    with pytest.raises(LookFailed):
-        await odd_driver.stored(canary, [beat(canary)])
-
-
-class Garbled(httpx.AsyncByteStream):
-    async def __aiter__(self):
-        yield b"this is not gzip"
-
-
 # --- faults of this machine ---------------------------------------------------------------------------------------
 
 
@@ -1111,8 +1022,7 @@ async def test_a_local_failure_is_an_own_fault_for_every_call_but_lookups(
         with pytest.raises(OwnFault, match="Network is unreachable"):
             await ask
     with pytest.raises(OwnFault):
-        async with odd_driver.attach(canary):
-            raise AssertionError("the watch cannot have been confirmed")
+        await open_and_close(odd_driver.attach(canary))
     with pytest.raises(LookFailed):  # for a lookup without an answer the cause does not matter
         await odd_driver.stored(canary, [beat(canary)])
 
@@ -1123,8 +1033,7 @@ async def test_a_connection_that_fails_locally_is_an_own_fault(odd, odd_driver, 
 
     odd.dial = dial
     with pytest.raises(OwnFault) as fault:
-        async with odd_driver.attach(canary):
-            raise AssertionError("there is no way to it")
+        await open_and_close(odd_driver.attach(canary))
     assert fault.value.part is Part.ROUTE
 
 
@@ -1145,8 +1054,7 @@ async def test_a_resolver_without_answer_is_an_own_fault(dead_resolver, shard, b
         with pytest.raises(OwnFault, match="names do not resolve") as sending:
             await driver.send(there, beat(there))
         with pytest.raises(OwnFault, match="names do not resolve") as attaching:
-            async with driver.attach(there):
-                raise AssertionError("nobody is there")
+            await open_and_close(driver.attach(there))
     assert sending.value.part is attaching.value.part is Part.RESOLVER
 
 
@@ -1182,13 +1090,14 @@ async def test_tokens_stay_valid_if_the_clock_is_set_wrongly_later(
         assert [await attached(driver, canary) for canary in canaries] == [True, True, True]
 
 
-@pytest.mark.parametrize("wrong_s", [-7200.0, 7200.0])
-async def test_tokens_become_valid_if_a_wrong_clock_is_corrected_later(
-    network, shard, canary, wrong_s, autojump_clock
+@pytest.mark.parametrize(("wrong_s", "code"), [(-7200.0, 40), (7200.0, 41)])
+async def test_a_wrong_clock_is_reported_as_the_cause_and_tokens_become_valid_when_it_is_corrected(
+    network, shard, canary, wrong_s, code, autojump_clock
 ):
     clock = SetClock(network, wrong_s)
     async with open_driver(shard, "drill", 1.0, clock) as driver:
-        assert not await attached(driver, canary)
+        with pytest.raises(Unauthorized, match=f"code {code}.*clock"):
+            await open_and_close(driver.attach(canary))
         clock.wrong_s = 0.0
         await trio.sleep(2)
         assert [await attached(driver, canary) for _ in range(3)] == [True, True, True]

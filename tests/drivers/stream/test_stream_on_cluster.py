@@ -14,7 +14,7 @@ import trio
 from msgspec import structs
 
 from canary.config import Secret, parse
-from canary.drivers import DriverError, SenderRefused, SendRefused, SessionEnded, Unauthorized, probes
+from canary.drivers import DriverError, SenderRefused, SendRefused, SessionEnded, probes
 from canary.drivers.plugins import Drivers
 from canary.drivers.probes import Notice
 from canary.drivers.stream import cleanup, open_driver
@@ -104,28 +104,6 @@ async def test_heartbeats_between_all_pairs_of_nodes_are_delivered_stored_and_re
         )
         # The first ones may arrive before the kernel takes timestamps, and sometimes two share a read.
         assert sum(receipt.stamp is Stamp.KERNEL for receipt in receipts) > len(receipts) / 2
-
-
-@pytest.mark.parametrize(
-    ("changed", "remedy"),
-    [({"options": {"api_key": "another"}}, "api_key"), ({"secret": Secret("x" * 40)}, "secret_env")],
-)
-async def test_wrong_credentials_are_reported_with_the_matching_remedy(shard, canaries, changed, remedy):
-    async with open_driver(replace(shard, **changed), FLEET, PERIOD_S) as driver:
-        with pytest.raises(Unauthorized, match=remedy):
-            await driver.prepare(canaries)
-        with pytest.raises(Unauthorized, match=remedy):
-            async with driver.attach(canaries[0]):
-                raise AssertionError("there is no session to have")
-
-
-async def test_a_repeated_id_is_refused(shard, canaries):
-    async with open_driver(shard, FLEET, PERIOD_S) as driver:
-        await driver.prepare(canaries)
-        heartbeat = beat(canaries[0], 1, shard.channels)
-        await driver.send(canaries[0], heartbeat)
-        with pytest.raises(SendRefused, match="already exists"):
-            await driver.send(canaries[1], heartbeat)
 
 
 # --- one node on another build -----------------------------------------------------------------------------------

@@ -1,7 +1,13 @@
 """The shard, the canary and the stanzas of the XMPP tests."""
 
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+from msgspec import structs
+
 from canary.config import Secret, Shard
-from canary.drivers.xmpp import CAPABILITIES
+from canary.drivers.xmpp import CAPABILITIES, XmppDriver, open_driver
 from canary.events import Canary, CanaryName
 
 PASSWORD = "only the canaries know it"
@@ -15,6 +21,22 @@ SHARD = Shard(
     entries=(),
 )
 CANARY = Canary(CanaryName("tweety"), "here", "chat", "http://127.0.0.1:1/ws", sends=True, node="n1")
+IN_ROOMS = replace(SHARD, options={"domain": "chat.test", "rooms": "rooms.test"})
+
+
+async def prepare(network, canary: Canary = CANARY, shard: Shard = SHARD) -> None:
+    """Open a driver, prepare one canary, and close the driver."""
+    async with open_driver(shard, "drill", 1.0, network) as driver:
+        await driver.prepare([canary])
+
+
+@asynccontextmanager
+async def prepared(server, shard: Shard = SHARD) -> AsyncIterator[XmppDriver]:
+    """Open a driver for `CANARY`, whose account exists. It does not measure the server's rate limit, which takes longer than most tests."""
+    server.passwords[CANARY.name] = PASSWORD
+    async with open_driver(shard, "drill", 1.0, server) as driver:
+        await driver.prepare([structs.replace(CANARY, sends=False)])
+        yield driver
 
 
 def stanza(kind: str, inside: str = "", **attributes: str) -> str:

@@ -14,8 +14,9 @@ from canary.drivers.network import Sockets
 from canary.drivers.xmpp import open_driver
 from canary.drivers.xmpp.tcp import TcpConnection, open_tcp
 from canary.events import Stamp
+from tests.drivers.conftest import open_and_close
 from tests.drivers.net.loopback import loopback
-from tests.drivers.xmpp.accounts import CANARY, PASSWORD, SHARD, stanza
+from tests.drivers.xmpp.accounts import CANARY, PASSWORD, SHARD, prepare, stanza
 from tests.drivers.xmppserver import TcpXmppServer
 from tests.proving import HANG_S
 
@@ -87,16 +88,14 @@ async def test_no_password_is_sent_to_another_machine_without_tls(server, mechan
 @pytest.mark.parametrize("url", [STARTTLS, DIRECT])
 async def test_the_certificate_must_be_valid_for_the_domain(nursery, url):
     server = TcpXmppServer(nursery, "another.test")
-    async with open_driver(SHARD, "drill", 1.0, There(server)) as driver:
-        with pytest.raises(WrongProtocol, match=r"cannot be trusted.*not valid for 'chat\.test'"):
-            await driver.prepare([structs.replace(CANARY, url=url)])
+    with pytest.raises(WrongProtocol, match=r"cannot be trusted.*not valid for 'chat\.test'"):
+        await prepare(There(server), structs.replace(CANARY, url=url))
 
 
 async def test_a_wrong_domain_is_reported(server, autojump_clock):
     server.odd["open"] = lambda _: [HEADER, "<stream:error><host-unknown/></stream:error></stream:stream>"]
-    async with open_driver(SHARD, "drill", 1.0, There(server)) as driver:
-        with pytest.raises(Unauthorized, match=r"does not serve chat\.test; check `domain`"):
-            await driver.prepare([structs.replace(CANARY, url=STARTTLS)])
+    with pytest.raises(Unauthorized, match=r"does not serve chat\.test; check `domain`"):
+        await prepare(There(server), structs.replace(CANARY, url=STARTTLS))
 
 
 async def test_unencrypted_data_after_the_agreement_on_tls_is_ignored(server, beat, autojump_clock):
@@ -111,8 +110,7 @@ async def test_unencrypted_data_after_the_agreement_on_tls_is_ignored(server, be
 async def test_a_server_that_refuses_the_offered_encryption_is_reported(server, autojump_clock):
     server.odd["starttls"] = lambda _: ['<failure xmlns="urn:ietf:params:xml:ns:xmpp-tls"/>']
     with pytest.raises(AttachError, match="offers STARTTLS and refuses it"):
-        async with open_tcp(There(server), STARTTLS, "chat.test"):
-            raise AssertionError("it is not encrypted")
+        await open_and_close(open_tcp(There(server), STARTTLS, "chat.test"))
 
 
 async def test_a_connection_that_is_closed_without_an_answer_is_reported(server, autojump_clock):
@@ -123,8 +121,7 @@ async def test_a_connection_that_is_closed_without_an_answer_is_reported(server,
 
     server.dial = dial
     with pytest.raises(Unreachable, match="closed this one without an answer"):
-        async with open_tcp(There(server), STARTTLS, "chat.test"):
-            raise AssertionError("there is no server")
+        await open_and_close(open_tcp(There(server), STARTTLS, "chat.test"))
 
 
 @pytest.mark.parametrize(
@@ -137,9 +134,8 @@ async def test_a_connection_that_is_closed_without_an_answer_is_reported(server,
 )
 async def test_another_server_is_reported(server, answer, error, words, autojump_clock):
     server.odd["open"] = lambda _: [answer]
-    async with open_driver(SHARD, "drill", 1.0, There(server)) as driver:
-        with pytest.raises(error, match=words):
-            await driver.prepare([structs.replace(CANARY, url=STARTTLS)])
+    with pytest.raises(error, match=words):
+        await prepare(There(server), structs.replace(CANARY, url=STARTTLS))
 
 
 @pytest.mark.parametrize("url", [STARTTLS, DIRECT])
@@ -171,8 +167,7 @@ async def test_a_connection_that_could_not_be_secured_is_closed(server, autojump
 
     server.dial = dial
     with pytest.raises(Unreachable, match="did not secure this one"):
-        async with open_tcp(There(server), STARTTLS, "chat.test"):
-            raise AssertionError("the server does not answer")
+        await open_and_close(open_tcp(There(server), STARTTLS, "chat.test"))
     with trio.fail_after(1):
         while await far.receive_some():
             pass
@@ -228,7 +223,7 @@ async def test_a_server_that_does_not_end_its_stream_is_left_after_a_second(auto
 async def connection(server, autojump_clock):
     """Open a connection without TLS on which the server has opened a stream."""
     server.has_tls = False
-    async with open_tcp(There(server), "xmpp://127.0.0.1", "chat.test") as connection:
+    async with open_tcp(server, "xmpp://127.0.0.1", "chat.test") as connection:
         await connection.send('<open xmlns="urn:ietf:params:xml:ns:xmpp-framing"/>')
         await connection.receive()
         await connection.receive()
@@ -293,12 +288,11 @@ async def test_the_end_of_the_stream_is_an_element_too(connection, server):
 async def test_invalid_and_unlimited_xml_ends_a_session(server, data, autojump_clock):
     server.has_tls = False
     here = structs.replace(CANARY, url="xmpp://127.0.0.1")
-    async with open_driver(SHARD, "drill", 1.0, There(server)) as driver:
-        await driver.prepare([here])
-        async with driver.attach(here) as session:
-            await server.connections[-1].say(data)
-            with trio.fail_after(10), pytest.raises(SessionEnded, match="not XML") as caught:
-                await anext(session.receipts())
+    server.passwords[here.name] = PASSWORD
+    async with open_driver(SHARD, "drill", 1.0, server) as driver, driver.attach(here) as session:
+        await server.connections[-1].say(data)
+        with trio.fail_after(10), pytest.raises(SessionEnded, match="not XML") as caught:
+            await anext(session.receipts())
     assert caught.value.violation
 
 

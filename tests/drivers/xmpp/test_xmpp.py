@@ -14,7 +14,7 @@ import trio
 from msgspec import structs
 
 from canary import wire
-from canary.config import Secret, Shard
+from canary.config import Secret
 from canary.drivers import (
     AttachError,
     LoginHeld,
@@ -29,13 +29,15 @@ from canary.drivers.network import Sockets
 from canary.drivers.xmpp import XmppDriver, open_driver
 from canary.drivers.xmpp.xmlstream import acknowledgement
 from canary.events import CanaryName, Shape
-from tests.drivers.conftest import require_proxy
-from tests.drivers.xmpp.accounts import CANARY, PASSWORD, SHARD, Room, stanza
+from tests.drivers.conftest import open_and_close, require_proxy
+from tests.drivers.xmpp.accounts import CANARY, IN_ROOMS, PASSWORD, SHARD, Room, prepare, prepared, stanza
 from tests.drivers.xmppserver import MANAGEMENT, NOT_AUTHORIZED, TcpXmppServer, XmppServer
 
 CALL_S, CHECK_EVERY_S = 5.0, 2.0
 ASK_CHECKS, ASKS_MAX = 2, 2
 """The limits are written as numbers here, so that a changed one fails a test."""
+
+SYLVESTER = structs.replace(CANARY, name=CanaryName("sylvester"))
 
 
 @pytest.fixture
@@ -45,9 +47,7 @@ async def server(nursery: trio.Nursery) -> XmppServer:
 
 @pytest.fixture
 async def driver(server: XmppServer) -> AsyncIterator[XmppDriver]:
-    """Open a driver that has created its account."""
-    async with open_driver(SHARD, "drill", 1.0, server) as driver:
-        await driver.prepare([CANARY])
+    async with prepared(server) as driver:
         yield driver
 
 
@@ -64,7 +64,7 @@ async def test_a_heartbeat_is_accepted_and_received_by_its_sender(driver, beat, 
         receipt = await anext(session.receipts())
         assert receipt.at <= accepted.at, "it is dated when it arrived, and not when it was read"
         assert receipt.at <= session.alive_at <= trio.current_time()
-    assert (session.node, accepted.node, session.connection) == ("n1", "n1", "stream-4")
+    assert (session.node, accepted.node, session.connection) == ("n1", "n1", "stream-2")
     assert (receipt.heartbeat, receipt.intact) == (heartbeat.id, True)
     assert receipt.body == wire.encode(heartbeat, "drill", 1.0)[wire.FIELD]
 
@@ -82,8 +82,7 @@ async def test_a_heartbeat_is_sent_over_the_newest_session(driver, beat, attache
 
     async with driver.attach(canary) as newest:
         await send_and_receive(1)
-        async with driver.attach(canary):
-            pass
+        await open_and_close(driver.attach(canary))
         await send_and_receive(2)
         await close_previous()
         await send_and_receive(3)
@@ -143,7 +142,7 @@ async def test_invalid_xml_and_entity_declarations_end_the_session(driver, serve
     [
         ("get", {"from": "chat.test"}, "chat.test"),
         ("set", {"from": "chat.test"}, "chat.test"),
-        ("get", {}, "tweety@chat.test/4"),  # from the canary's own account: RFC 6120, section 8.1.2.1
+        ("get", {}, "tweety@chat.test/2"),  # from the canary's own account: RFC 6120, section 8.1.2.1
     ],
 )
 async def test_requests_to_a_canary_are_declined(driver, server, kind, asker, to, autojump_clock):
@@ -189,7 +188,7 @@ async def test_a_request_that_is_answered_several_times_does_not_end_the_session
 
 async def test_a_session_stays_open_on_a_quiet_server_that_acknowledges(driver, autojump_clock):
     async with driver.attach(CANARY) as session:
-        with trio.move_on_after(120) as quiet:
+        with trio.move_on_after(40) as quiet:
             await anext(session.receipts())
     assert quiet.cancelled_caught
 
@@ -248,12 +247,12 @@ async def test_a_broken_session_is_resumed_without_losing_heartbeats(
 
     def enable(frame):
         answers = server.connections[-1]._enable(frame)
-        return [answer.replace("true", yes).replace("kept-4", "kept&amp;4") for answer in answers]
+        return [answer.replace("true", yes).replace("kept-2", "kept&amp;2") for answer in answers]
 
     server.odd["enable"] = enable
     held_back = beat(CANARY, 7)
     (words,) = driver._stanzas(held_back)
-    server.odd["resume"] = lambda _: [f'<resumed {MANAGEMENT} previd="kept-4" h="2"/>', words]
+    server.odd["resume"] = lambda _: [f'<resumed {MANAGEMENT} previd="kept-2" h="2"/>', words]
     await break_session(driver, server)
     binds = sum("xmpp-bind" in frame for frame in server.heard)
     async with driver.attach(CANARY) as session:
@@ -263,7 +262,7 @@ async def test_a_broken_session_is_resumed_without_losing_heartbeats(
         await trio.sleep(0.1)
         assert server.heard[-1] == f'<a {MANAGEMENT} h="5"></a>', "the count goes on"
     (resume,) = (frame for frame in server.heard if frame.startswith("<resume"))
-    assert 'previd="kept&amp;4"' in resume
+    assert 'previd="kept&amp;2"' in resume
     assert 'h="3"' in resume  # two messages, and the answer to what it asked on its way in
     assert sum("xmpp-bind" in frame for frame in server.heard) == binds
 
@@ -272,23 +271,21 @@ async def test_a_session_that_the_server_no_longer_has_is_replaced(driver, serve
     await break_session(driver, server)
     async with driver.attach(CANARY) as session:
         await driver.send(CANARY, beat(CANARY))
-        assert session.connection == "stream-5"
+        assert session.connection == "stream-3"
     async with driver.attach(CANARY):
         assert sum(frame.startswith("<resume") for frame in server.heard) == 1, "it is not tried again"
 
 
 async def test_a_session_is_resumed_only_by_the_canary_that_lost_it(driver, server, autojump_clock):
-    another = structs.replace(CANARY, name=CanaryName("sylvester"))
-    await driver.prepare([CANARY, another])
+    await driver.prepare([CANARY, SYLVESTER])
     await break_session(driver, server)
-    async with driver.attach(another):
+    async with driver.attach(SYLVESTER):
         assert not any(frame.startswith("<resume") for frame in server.heard)
 
 
 async def test_a_session_that_was_closed_in_good_order_is_not_resumed(driver, server, autojump_clock):
     for _ in range(2):
-        async with driver.attach(CANARY):
-            pass
+        await open_and_close(driver.attach(CANARY))
         assert server.heard[-2:] == [
             stanza("presence", type="unavailable"),
             '<close xmlns="urn:ietf:params:xml:ns:xmpp-framing"></close>',
@@ -307,14 +304,13 @@ async def test_a_session_that_is_cancelled_is_closed_in_good_order_too(driver, s
 async def test_a_session_is_not_resumed_if_the_server_keeps_none(driver, server, autojump_clock):
     server.odd["enable"] = lambda _: [f'<enabled {MANAGEMENT} id="not-kept"/>']
     await break_session(driver, server)
-    async with driver.attach(CANARY):
-        pass
+    await open_and_close(driver.attach(CANARY))
     assert not any(frame.startswith("<resume") for frame in server.heard)
 
 
 async def test_the_stanza_counter_may_wrap(driver, server, beat, autojump_clock):
     """It has 32 bits. Here the server resumes shortly before the end."""
-    server.odd["resume"] = lambda _: [f'<resumed {MANAGEMENT} previd="kept-4" h="{2**32 - 2}"/>']
+    server.odd["resume"] = lambda _: [f'<resumed {MANAGEMENT} previd="kept-2" h="{2**32 - 2}"/>']
     await break_session(driver, server)
     async with driver.attach(CANARY):  # asks for the version: one stanza
         server.odd["r"] = lambda _: [f'<a {MANAGEMENT} h="0"/>']
@@ -349,18 +345,16 @@ async def test_a_lookup_does_not_resume_or_replace_a_broken_session(driver, serv
         async with trio.open_nursery() as nursery:
             for seq in range(3):
                 nursery.start_soon(driver.send, CANARY, beat(CANARY, seq))
-    assert len(server.connections) == 6  # three prepared the server
+    assert len(server.connections) == 4  # one prepared the server
 
 
 # --- sending ------------------------------------------------------------------------------------------------------
 
 
 async def test_a_heartbeat_is_sent_to_each_member_and_to_no_outsider(driver, server, beat, autojump_clock):
-    others = [
-        structs.replace(CANARY, name=CanaryName(name), member=name == "sylvester")
-        for name in ("sylvester", "granny")
-    ]
-    await driver.prepare([CANARY, *others])
+    await driver.prepare(
+        [CANARY, SYLVESTER, structs.replace(CANARY, name=CanaryName("granny"), member=False)]
+    )
     async with driver.attach(CANARY):
         await driver.send(CANARY, beat(CANARY))
     messages = [frame for frame in server.heard if frame.startswith("<message")]
@@ -378,15 +372,8 @@ def bounce(condition: str):
     return answer
 
 
-async def test_a_heartbeat_is_refused_if_every_copy_is_returned(driver, server, beat, autojump_clock):
-    async with driver.attach(CANARY):
-        server.odd["message"] = bounce("policy-violation")
-        with pytest.raises(SendRefused, match="policy-violation"):
-            await driver.send(CANARY, beat(CANARY))
-
-
 async def test_a_heartbeat_is_accepted_if_only_one_copy_is_returned(driver, server, beat, autojump_clock):
-    await driver.prepare([CANARY, structs.replace(CANARY, name=CanaryName("sylvester"))])
+    await driver.prepare([CANARY, SYLVESTER])
     async with driver.attach(CANARY):
         refuse = bounce("service-unavailable")
         server.odd["message"] = lambda message: refuse(message) if "sylvester" in message.get("to") else []
@@ -407,8 +394,8 @@ async def test_one_acknowledgement_may_answer_several_sends_and_a_refusal_counts
     async def send(seq):
         try:
             await driver.send(CANARY, beat(CANARY, seq))
-        except SendRefused:
-            refused.append(seq)
+        except SendRefused as error:
+            refused.append((seq, "policy-violation" in str(error)))
 
     async with driver.attach(CANARY):
         server.odd["message"] = lambda message: refuse(message) if message.get("id") in ids else []
@@ -416,7 +403,7 @@ async def test_one_acknowledgement_may_answer_several_sends_and_a_refusal_counts
         async with trio.open_nursery() as nursery:
             for seq in (1, 2):
                 nursery.start_soon(send, seq)
-    assert refused == returned
+    assert refused == [(seq, True) for seq in returned]
 
 
 async def test_a_missing_account_of_another_canary_does_not_end_the_session(
@@ -483,7 +470,7 @@ async def test_a_connection_that_breaks_fails_a_lookup_at_once_and_leaves_a_send
 
 
 async def test_a_cancelled_send_does_not_affect_the_next(driver, server, beat, autojump_clock):
-    await driver.prepare([CANARY, structs.replace(CANARY, name=CanaryName("sylvester"))])
+    await driver.prepare([CANARY, SYLVESTER])
     async with driver.attach(CANARY):
         with trio.CancelScope() as given_up:
             given_up.cancel()
@@ -541,9 +528,8 @@ async def test_the_strongest_offered_scram_is_used(server, best):
     server.mechanisms = ["PLAIN", *known[: known.index(best) + 1]]
     server.odd["auth"] = lambda _: [NOT_AUTHORIZED]
     server.registers = False
-    async with open_driver(SHARD, "drill", 1.0, server) as driver:
-        with pytest.raises(Unauthorized):
-            await driver.prepare([CANARY])
+    with pytest.raises(Unauthorized):
+        await prepare(server)
     assert f'mechanism="{best}"' in server.heard[1]
 
 
@@ -558,8 +544,7 @@ async def test_a_server_may_prove_the_password_before_it_reports_success(server)
     server.mechanisms = ["SCRAM-SHA-1"]
     server.passwords[CANARY.name] = PASSWORD
     server.odd["response"] = answer
-    async with open_driver(SHARD, "drill", 1.0, server) as driver:
-        await driver.prepare([structs.replace(CANARY, sends=False)])
+    await prepare(server, structs.replace(CANARY, sends=False))
     assert [bool(fromstring(frame).text) for frame in server.heard if "<response" in frame] == [True, False]
 
 
@@ -569,9 +554,8 @@ async def test_a_server_that_cannot_prove_the_password_is_unauthorized(server, f
     server.passwords["tweety"] = PASSWORD
     success = f'<success xmlns="urn:ietf:params:xml:ns:xmpp-sasl">{final}</success>'
     server.odd["response"] = lambda _: [success]
-    async with open_driver(SHARD, "drill", 1.0, server) as driver:
-        with pytest.raises(Unauthorized, match="another server may answer there") as caught:
-            await driver.prepare([CANARY])
+    with pytest.raises(Unauthorized, match="another server may answer there") as caught:
+        await prepare(server)
     assert PASSWORD not in str(caught.value)
 
 
@@ -589,8 +573,7 @@ async def test_a_missing_account_is_created_if_the_server_allows_it(server, auto
 
 async def test_a_password_may_contain_any_letter(server, autojump_clock):
     password = "<a> & \"b\" 'ü'"
-    async with open_driver(replace(SHARD, secret=Secret(password)), "drill", 1.0, server) as driver:
-        await driver.prepare([CANARY])
+    await prepare(server, shard=replace(SHARD, secret=Secret(password)))
     assert server.passwords == {"tweety": password}
 
 
@@ -602,34 +585,28 @@ async def test_an_address_without_a_websocket_is_wrong_unless_a_retry_may_help(
     server, status, is_permanent, words, autojump_clock
 ):
     server.status = status
-    async with open_driver(SHARD, "drill", 1.0, server) as driver:
-        with pytest.raises(AttachError, match=words) as caught:
-            await driver.prepare([CANARY])
+    with pytest.raises(AttachError, match=words) as caught:
+        await prepare(server)
     assert isinstance(caught.value, WrongProtocol) is is_permanent
 
 
 async def test_a_new_account_that_cannot_log_in_is_reported(server, autojump_clock):
     server.odd["auth"] = lambda _: [NOT_AUTHORIZED]
-    async with open_driver(SHARD, "drill", 1.0, server) as driver:
-        with pytest.raises(AttachError, match=r"created tweety@chat\.test, but refuses its login"):
-            await driver.prepare([CANARY])
+    with pytest.raises(AttachError, match=r"created tweety@chat\.test, but refuses its login"):
+        await prepare(server)
 
 
 @pytest.mark.parametrize(
-    ("condition", "error", "words"),
+    ("condition", "words"),
     [
-        ("conflict", Unauthorized, r"has an account tweety@chat\.test with another password.*`secret_file`"),
-        ("resource-constraint", Unauthorized, r"refuses to create it \(resource-constraint"),
+        ("conflict", r"has an account tweety@chat\.test with another password.*`secret_file`"),
+        ("resource-constraint", r"refuses to create it \(resource-constraint"),
     ],
 )
-async def test_a_refused_registration_is_reported_with_its_reason(
-    server, condition, error, words, autojump_clock
-):
-    refused = stanza("iq", f"<error><{condition}/></error>", type="error", id="register")
-    server.odd["iq"] = lambda _: [refused]
-    async with open_driver(SHARD, "drill", 1.0, server) as driver:
-        with pytest.raises(error, match=words):
-            await driver.prepare([CANARY])
+async def test_a_refused_registration_is_reported_with_its_reason(server, condition, words, autojump_clock):
+    server.odd["iq"] = lambda _: [stanza("iq", f"<error><{condition}/></error>", type="error", id="register")]
+    with pytest.raises(Unauthorized, match=words):
+        await prepare(server)
 
 
 @pytest.mark.parametrize(
@@ -638,9 +615,8 @@ async def test_a_refused_registration_is_reported_with_its_reason(
 )
 async def test_a_server_without_a_usable_login_is_wrong(server, offered, words, autojump_clock):
     server.mechanisms = offered
-    async with open_driver(SHARD, "drill", 1.0, server) as driver:
-        with pytest.raises(WrongProtocol, match=f"{words}, not SCRAM-SHA-512, .*PLAIN"):
-            await driver.prepare([CANARY])
+    with pytest.raises(WrongProtocol, match=f"{words}, not SCRAM-SHA-512, .*PLAIN"):
+        await prepare(server)
 
 
 @pytest.mark.parametrize(
@@ -661,16 +637,14 @@ async def test_a_connection_that_breaks_during_the_login_refuses_the_canary(
 
     server.odd[heard] = cut
     with pytest.raises(AttachError, match=words) as caught:
-        async with driver.attach(CANARY):
-            raise AssertionError("there is no session to have")
+        await open_and_close(driver.attach(CANARY))
     assert not isinstance(caught.value, WrongProtocol), "a retry may help"
 
 
 async def test_a_starting_server_is_no_wrong_domain_and_pauses_no_login(driver, server, autojump_clock):
     server.odd["open"] = lambda _: ['<error xmlns="http://etherx.jabber.org/streams"><host-unknown/></error>']
     with pytest.raises(AttachError, match="host-unknown") as caught:
-        async with driver.attach(CANARY):
-            pass
+        await open_and_close(driver.attach(CANARY))
     assert not isinstance(caught.value, Unauthorized)
     del server.odd["open"]
     async with driver.attach(CANARY) as session:
@@ -679,9 +653,8 @@ async def test_a_starting_server_is_no_wrong_domain_and_pauses_no_login(driver, 
 
 async def test_if_the_server_registers_no_accounts_the_error_lists_those_to_create(server, autojump_clock):
     server.registers = False
-    async with open_driver(SHARD, "drill", 1.0, server) as driver:
-        with pytest.raises(Unauthorized, match="ejabberdctl register tweety") as caught:
-            await driver.prepare([CANARY])
+    with pytest.raises(Unauthorized, match="ejabberdctl register tweety") as caught:
+        await prepare(server)
     assert PASSWORD not in str(caught.value)
 
 
@@ -716,8 +689,7 @@ async def test_a_failed_login_is_reported_with_its_reason(
 ):
     server.odd[heard] = lambda _: [answer]
     with pytest.raises(error, match=words):
-        async with driver.attach(CANARY):
-            raise AssertionError("there is no session to have")
+        await open_and_close(driver.attach(CANARY))
 
 
 async def test_a_heartbeat_is_refused_if_no_session_can_be_opened_for_it(
@@ -731,8 +703,7 @@ async def test_a_heartbeat_is_refused_if_no_session_can_be_opened_for_it(
 async def test_a_login_has_a_timeout(driver, server, autojump_clock):
     server.odd["open"] = lambda _: []
     with pytest.raises(AttachError, match="did not complete the login within 5 s") as caught:
-        async with driver.attach(CANARY):
-            raise AssertionError("there is no session to have")
+        await open_and_close(driver.attach(CANARY))
     assert caught.value.violation
 
 
@@ -748,12 +719,7 @@ async def room(server):
 
 @pytest.fixture
 async def in_rooms(server, room):
-    shard = Shard(
-        **{name: getattr(SHARD, name) for name in SHARD.__slots__}
-        | {"options": {"domain": "chat.test", "rooms": "rooms.test"}}
-    )
-    async with open_driver(shard, "drill", 1.0, server) as driver:
-        await driver.prepare([CANARY])
+    async with prepared(server, IN_ROOMS) as driver:
         yield driver
 
 
@@ -767,8 +733,7 @@ async def test_rooms_are_made_through_the_first_address_that_answers(server, roo
 
     server.dial = dial_the_second
     there = structs.replace(CANARY, name=CanaryName("sylvester"), url="http://127.0.0.1:2/ws")
-    shard = replace(SHARD, options={"domain": "chat.test", "rooms": "rooms.test"})
-    async with open_driver(shard, "drill", 1.0, server) as driver:
+    async with open_driver(IN_ROOMS, "drill", 1.0, server) as driver:
         await driver.prepare([CANARY, there])
     assert "/sylvester." in next(frame for frame in server.heard if "@rooms.test" in frame)
 
@@ -780,8 +745,7 @@ async def test_a_room_that_refuses_a_canary_is_reported(in_rooms, server, autoju
 
     server.odd["presence"] = refuse
     with pytest.raises(AttachError, match="joining the rooms failed: forbidden"):
-        async with in_rooms.attach(CANARY):
-            raise AssertionError("it would receive no heartbeat")
+        await open_and_close(in_rooms.attach(CANARY))
 
 
 async def test_in_a_room_a_heartbeat_is_sent_once(in_rooms, server, beat, autojump_clock):
@@ -804,8 +768,7 @@ async def test_a_new_room_becomes_persistent_and_a_room_sends_no_old_heartbeats(
 
     assert settings() == []
     room.is_new = True
-    async with in_rooms.attach(CANARY):
-        pass
+    await open_and_close(in_rooms.attach(CANARY))
     assert [re.search('to="([^"]*)"', frame)[1] for frame in settings()] == [
         "heartbeats@rooms.test",
         "heartbeats-2@rooms.test",
@@ -818,11 +781,7 @@ async def test_a_new_room_becomes_persistent_and_a_room_sends_no_old_heartbeats(
 
 async def test_the_name_of_a_room_is_in_small_letters(server, room, beat, autojump_clock):
     """A server compares addresses in this form."""
-    options = {"domain": "chat.test", "rooms": "rooms.test"}
-    async with open_driver(
-        replace(SHARD, channel="canary:Beats", options=options), "drill", 1.0, server
-    ) as driver:
-        await driver.prepare([CANARY])
+    await prepare(server, shard=replace(IN_ROOMS, channel="canary:Beats"))
     assert {to for frame in server.heard for to in re.findall(r'to="([^"]*)/tweety', frame)} == {
         "beats@rooms.test",
         "beats-2@rooms.test",
@@ -844,8 +803,7 @@ async def test_an_outsider_enters_no_room(in_rooms, server, autojump_clock):
     server.heard.clear()
     await in_rooms.prepare([outsider, CANARY])
     assert any("/tweety." in frame for frame in server.heard), "a member creates the rooms"
-    async with in_rooms.attach(outsider):
-        pass
+    await open_and_close(in_rooms.attach(outsider))
     assert not any("/granny." in frame for frame in server.heard)
 
 
@@ -925,9 +883,8 @@ async def test_no_password_is_sent_to_another_machine_without_tls(server, mechan
 
 async def test_a_secret_that_is_no_valid_password_is_reported(server):
     server.mechanisms = ["SCRAM-SHA-1"]
-    async with open_driver(replace(SHARD, secret=Secret("a\x07b")), "drill", 1.0, server) as driver:
-        with pytest.raises(Unauthorized, match="no valid password"):
-            await driver.prepare([CANARY])
+    with pytest.raises(Unauthorized, match="no valid password"):
+        await prepare(server, shard=replace(SHARD, secret=Secret("a\x07b")))
 
 
 async def test_a_password_that_changes_during_a_run_is_used_for_the_next_login(server):
@@ -937,16 +894,13 @@ async def test_a_password_that_changes_during_a_run_is_used_for_the_next_login(s
         await driver.prepare([CANARY])
         server.passwords[CANARY.name] = "the new password"
         with pytest.raises(Unauthorized):
-            async with driver.attach(CANARY):
-                raise AssertionError("the password is no longer valid")
+            await open_and_close(driver.attach(CANARY))
         passwords.append("the new password")
-        async with driver.attach(CANARY):
-            pass
+        await open_and_close(driver.attach(CANARY))
 
 
 async def test_a_network_that_makes_tls_itself_needs_no_address_with_tls(server):
     """As in `canary driver-check`, whose network encrypts beyond the driver."""
     server.mechanisms = ["PLAIN"]
-    async with open_driver(SHARD, "drill", 1.0, server) as driver:
-        await driver.prepare([structs.replace(CANARY, url="http://192.0.2.1/ws")])
+    await prepare(server, structs.replace(CANARY, url="http://192.0.2.1/ws"))
     assert server.passwords == {CANARY.name: PASSWORD}

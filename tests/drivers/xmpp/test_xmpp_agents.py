@@ -10,6 +10,7 @@ from websockets.protocol import State
 from canary import wire
 from canary.drivers.xmpp import open_driver
 from canary.events import Canary, CanaryName, ReportingHeartbeat, SenderReport
+from tests.drivers.conftest import open_and_close
 from tests.drivers.xmpp.accounts import CANARY, PASSWORD, SHARD, stanza
 from tests.drivers.xmpp.archive_server import ServerWithArchive
 
@@ -64,5 +65,4 @@ async def test_two_agents_may_register_the_same_account_at_the_same_time(server,
     server.odd["iq"] = register_second
     async with open_driver(HOME, "drill", 1.0, server) as driver:
         await driver.prepare([RECEIVER])
-        async with driver.attach(RECEIVER):
-            pass
+        await open_and_close(driver.attach(RECEIVER))

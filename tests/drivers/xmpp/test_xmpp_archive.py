@@ -1,19 +1,14 @@
 """Lookups in an XMPP archive (XEP-0313): what counts as found, how far it is read, and how much it is used."""
 
-from dataclasses import replace
-
 import pytest
 import trio
 from msgspec import structs
 
 from canary import wire
 from canary.drivers import LookFailed
-from canary.drivers.xmpp import open_driver
 from canary.events import CanaryName, Shape
-from tests.drivers.xmpp.accounts import CANARY, SHARD, Room
-from tests.drivers.xmpp.archive_server import (
-    ServerWithArchive,
-)
+from tests.drivers.xmpp.accounts import CANARY, IN_ROOMS, SHARD, Room, prepared
+from tests.drivers.xmpp.archive_server import ServerWithArchive
 
 REST, SLACK_S = 3, 5.0
 """The limits are written as numbers here, so that a changed one fails a test."""
@@ -26,10 +21,8 @@ async def server(nursery):
 
 @pytest.fixture
 async def driver(server):
-    async with open_driver(SHARD, "drill", 1.0, server) as driver:
-        await driver.prepare([CANARY])
-        async with driver.attach(CANARY):
-            yield driver
+    async with prepared(server) as driver, driver.attach(CANARY):
+        yield driver
 
 
 @pytest.mark.parametrize("complete", ["true", "1"])
@@ -62,41 +55,38 @@ async def test_a_refused_search_raises_look_failed_with_the_reason(
         await driver.stored(CANARY, [beat(CANARY, 1, 1.6e9)])
 
 
-async def test_in_rooms_the_archive_of_the_heartbeats_room_is_searched(server, beat, autojump_clock):
+@pytest.fixture
+async def in_rooms(server):
     server.odd["presence"] = Room().enter
-    shard = replace(SHARD, options={"domain": "chat.test", "rooms": "rooms.test"})
-    async with open_driver(shard, "drill", 1.0, server) as driver:
-        await driver.prepare([CANARY])
-        async with driver.attach(CANARY):
-            there, missing = beat(CANARY, 1, 1.6e9), beat(CANARY, 2, 1.6e9)
-            await driver.send(CANARY, there)
-            assert (await driver.stored(CANARY, [there, missing])).ids == {there.id}
-            assert server.archives == ["heartbeats@rooms.test"]
-            server.archives.clear()
-            elsewhere = structs.replace(missing, shape=Shape(SHARD.channels[1]))
-            assert (await driver.stored(CANARY, [there, elsewhere])).ids == {there.id}
-            assert server.archives == ["heartbeats-2@rooms.test", "heartbeats@rooms.test"]
-            server.not_archived.add("heartbeats@rooms.test")
-            assert (await driver.stored(CANARY, [elsewhere])).ids == frozenset()
-            with pytest.raises(LookFailed, match="keeps no archive of the canaries' rooms"):
-                await driver.stored(CANARY, [there, elsewhere])
+    async with prepared(server, IN_ROOMS) as driver, driver.attach(CANARY):
+        yield driver
 
 
-async def test_a_search_finds_the_heartbeats_of_other_agents_in_the_rooms(server, beat, autojump_clock):
-    server.odd["presence"] = Room().enter
-    shard = replace(SHARD, options={"domain": "chat.test", "rooms": "rooms.test"})
-    async with open_driver(shard, "drill", 1.0, server) as driver:
-        await driver.prepare([CANARY])
-        async with driver.attach(CANARY):
-            there = beat(CANARY, 1, 1.6e9)
-            await driver.send(CANARY, there)
-            found = {one.id: wire.read_origin(one) for one in await driver.recent(CANARY, 1.6e9)}
-            assert found.keys() == {there.id}
-            assert found[there.id].due_wall == 1.6e9
-            assert server.archives == ["heartbeats-2@rooms.test", "heartbeats@rooms.test"]
-            server.refusal = "forbidden"
-            with pytest.raises(LookFailed, match="the archive answers: forbidden"):
-                await driver.recent(CANARY, 1.6e9)
+async def test_in_rooms_the_archive_of_the_heartbeats_room_is_searched(
+    in_rooms, server, beat, autojump_clock
+):
+    there, missing = beat(CANARY, 1, 1.6e9), beat(CANARY, 2, 1.6e9)
+    await in_rooms.send(CANARY, there)
+    assert (await in_rooms.stored(CANARY, [there, missing])).ids == {there.id}
+    assert server.archives == ["heartbeats@rooms.test"]
+    server.archives.clear()
+    elsewhere = structs.replace(missing, shape=Shape(SHARD.channels[1]))
+    assert (await in_rooms.stored(CANARY, [there, elsewhere])).ids == {there.id}
+    assert server.archives == ["heartbeats-2@rooms.test", "heartbeats@rooms.test"]
+    server.not_archived.add("heartbeats@rooms.test")
+    assert (await in_rooms.stored(CANARY, [elsewhere])).ids == frozenset()
+    with pytest.raises(LookFailed, match="keeps no archive of the canaries' rooms"):
+        await in_rooms.stored(CANARY, [there, elsewhere])
+
+
+async def test_a_search_finds_the_heartbeats_of_other_agents_in_rooms(in_rooms, server, beat, autojump_clock):
+    await in_rooms.send(CANARY, there := beat(CANARY, 1, 1.6e9))
+    found = {one.id: wire.read_origin(one).due_wall for one in await in_rooms.recent(CANARY, 1.6e9)}
+    assert found == {there.id: 1.6e9}
+    assert server.archives == ["heartbeats-2@rooms.test", "heartbeats@rooms.test"]
+    server.refusal = "forbidden"
+    with pytest.raises(LookFailed, match="the archive answers: forbidden"):
+        await in_rooms.recent(CANARY, 1.6e9)
 
 
 @pytest.mark.parametrize("default", ["never", "roster"])
