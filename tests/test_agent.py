@@ -193,13 +193,13 @@ def test_an_agent_starts_without_its_disk_and_writes_its_events_once_it_can(tmp_
     async def main(network: MemoryNetwork) -> list[Event]:
         network.nodes["us-east-1"].build = LOCAL_FANOUT
         trio.lowlevel.spawn_system_task(remove_later)
-        return await run(journal, one_shard(), network, PAGED_S)
+        return await run(journal, two_nodes(), network, PAGED_S)
 
     async def remove_later() -> None:
         await trio.sleep(PAGED_S - 1)
         in_the_way.unlink()
 
-    events = in_virtual_time(one_shard(), main)
+    events = in_virtual_time(two_nodes(), main)
     assert [incident.id for incident in opened(events)] == [the_incident(journal).id]
     with follow(journal) as follower:
         assert follower.last_heartbeat() == len([event for event in events if isinstance(event, Closed)])
@@ -438,7 +438,7 @@ def test_a_fault_of_an_agent_that_ended_with_it_is_over_when_it_starts_again(tmp
         with open_journal(journal, "demo", network.wall() - now) as before:
             before.append([fault(now - 60, now - 120, "no network", over=False)])
         for _ in range(2):
-            await run(journal, one_shard(), network, for_s=0.5)
+            await run(journal, two_nodes(), network, for_s=0.5)
 
     in_virtual_time(one_shard(), main)
     with follow(journal) as follower:

@@ -35,11 +35,7 @@ from canary.events import (
 )
 from canary.fleet import judging
 from canary.fleet.clocks import Clocks
-from canary.fleet.judging import (
-    OVERLOADED,
-    FactQueue,
-    JudgeTask,
-)
+from canary.fleet.judging import OVERLOADED, FactQueue, JudgeTask
 from canary.judge.batches import Deliveries, Expected
 from canary.outputs.feed import SelectiveView
 from canary.testing.memory import MemoryNetwork
@@ -54,13 +50,16 @@ def receipt(at: float) -> Received:
     return Received(HeartbeatId("e.c.1"), CanaryName("c"), at, Stamp.KERNEL, True)
 
 
-async def test_a_full_queue_discards_receipts_and_has_room_for_other_facts():
+async def test_a_full_queue_discards_receipts_and_has_room_for_other_facts(autojump_clock):
     facts = FactQueue()
     for number in range(RECEIPTS_MAX):
         facts.put_receipt(receipt(number))
     assert facts.discarded_at is None
     facts.put_receipt(receipt(-1.0))
-    assert facts.discarded_at is not None
+    discarded_at = trio.current_time()
+    await trio.sleep(1)
+    facts.put_receipt(receipt(-1.0))
+    assert facts.discarded_at == discarded_at, "the time of the first one is kept"
     with trio.fail_after(HANG_S):
         await facts.put(Alive(CanaryName("c"), 1.0))
     assert len(facts) == RECEIPTS_MAX + 1
@@ -75,16 +74,6 @@ async def test_an_answer_pushes_no_other_fact_out_of_a_full_queue():
     with pytest.deprecated_call():
         facts.put_answer(Acked(HeartbeatId("e.c.1"), 1.0, "n", "b"))
     assert (len(facts), facts.take()[0].at) == (FACTS_MAX + 1, 0.0)
-
-
-async def test_the_time_of_the_first_discarded_receipt_is_kept(autojump_clock):
-    facts = FactQueue()
-    for number in range(RECEIPTS_MAX + 1):
-        facts.put_receipt(receipt(number))
-    discarded_at = trio.current_time()
-    await trio.sleep(1)
-    facts.put_receipt(receipt(-1.0))
-    assert facts.discarded_at == discarded_at
 
 
 async def test_frequent_facts_are_taken_together():
@@ -152,21 +141,32 @@ class Watching:
         return ()
 
 
+def judge_task(watch: Watching, queue: FactQueue, outputs=(), auditors=None, *more) -> JudgeTask:
+    """Return a judge task on a simulated machine. By default, it ignores all requests for lookups."""
+    clocks = Clocks(MemoryNetwork((), 1, None))
+    ignored = SimpleNamespace(send_nowait=lambda request: None)
+    return JudgeTask(watch, [*outputs], queue, auditors or {"chat": ignored}, [], clocks, *more)
+
+
+async def run_for(seconds: float, task: JudgeTask) -> None:
+    with trio.move_on_after(seconds) as running:
+        await task.run()
+    assert running.cancelled_caught
+
+
 @pytest.fixture
-async def judge(nursery):
+async def judge():
     """Return a function that lets ten seconds pass and judges facts. It returns the reported overloads and the number of lookups."""
 
     async def judged(*facts: Fact, discarded_at: float | None = None) -> tuple[list[Stalled], int]:
         events: list[Event] = []
         queue, (lookups, due) = FactQueue(), trio.open_memory_channel[AuditDue](10)
         await trio.sleep_until(10.0)
-        clocks = Clocks(MemoryNetwork((), 1, nursery))
-        task = JudgeTask(Watching(), [events.append], queue, {"chat": lookups}, [], clocks)
+        task = judge_task(Watching(), queue, [events.append], {"chat": lookups})
         for fact in facts:
             await queue.put(fact)
         queue.discarded_at = discarded_at
-        with trio.move_on_after(3.0):
-            await task.run()
+        await run_for(3.0, task)
         stalls = [event for event in events if isinstance(event, Stalled) and event.reason == OVERLOADED]
         return stalls, due.statistics().current_buffer_used
 
@@ -185,17 +185,13 @@ async def test_discarded_receipts_are_reported_as_an_overload(judge, autojump_cl
     assert stalled.lasted_s == pytest.approx(stalled.at - 9.75)
 
 
-IGNORED = SimpleNamespace(send_nowait=lambda request: None)
-"""Takes all requests for lookups."""
-
-
 @pytest.fixture
 async def running(nursery, autojump_clock):
     """Return the queue of a judge that runs, and the stalls that it reports."""
     await trio.sleep_until(10.0)
     queue, stalls = FactQueue(), []
-    outputs, clocks = EventHandlers({Stalled: stalls.append}), Clocks(MemoryNetwork((), 1, nursery))
-    nursery.start_soon(JudgeTask(Watching(), [outputs], queue, {"chat": IGNORED}, [], clocks).run)
+    outputs = EventHandlers({Stalled: stalls.append})
+    nursery.start_soon(judge_task(Watching(), queue, [outputs]).run)
     return queue, stalls
 
 
@@ -211,8 +207,8 @@ class Paced(Watching):
 
     def __init__(self, nursery, tolerated_latency_s: float = 0.5) -> None:
         self.queue, self.times, self.delays, self.alarms = FactQueue(), [], [], []
-        outputs, clocks = EventHandlers({Delayed: self.delays.append}), Clocks(MemoryNetwork((), 1, nursery))
-        task = JudgeTask(self, [outputs], self.queue, {}, [], clocks, None, tolerated_latency_s)
+        outputs = EventHandlers({Delayed: self.delays.append})
+        task = judge_task(self, self.queue, [outputs], None, None, tolerated_latency_s)
         nursery.start_soon(task.run)
 
     def advance_all(self, now: float) -> Sequence[Event]:
@@ -269,7 +265,7 @@ async def test_a_run_does_not_end_before_the_judge_has_its_last_heartbeat(nurser
             return ()
 
     queue, watch = FactQueue(), Awaiting()
-    task = JudgeTask(watch, [], queue, {}, [], Clocks(MemoryNetwork((), 1, nursery)))
+    task = judge_task(watch, queue)
     nursery.start_soon(task.run)
     await trio.sleep(1.05)
     await queue.put(Sent(heartbeat(), trio.current_time()))
@@ -290,7 +286,7 @@ async def test_what_arrived_before_the_agent_stood_still_is_judged_before_that(n
             return ()
 
     queue = FactQueue()
-    task = JudgeTask(Recording(), [], queue, {}, [], Clocks(MemoryNetwork((), 1, nursery)))
+    task = judge_task(Recording(), queue)
     nursery.start_soon(task.run)
     await trio.sleep(1.05)
     queue.put_receipt(receipt(trio.current_time()))
@@ -304,7 +300,7 @@ async def test_data_from_a_chat_ends_a_silence_although_it_is_judged_with_other_
     nursery, autojump_clock
 ):
     queue = FactQueue()
-    task = JudgeTask(Watching(), [], queue, {"chat": IGNORED}, [], Clocks(MemoryNetwork((), 1, nursery)))
+    task = judge_task(Watching(), queue)
     nursery.start_soon(task.run)
     await trio.sleep(2.05)
     received_at = trio.current_time()
@@ -366,34 +362,30 @@ async def test_receipts_that_waited_for_their_session_show_no_overload(judge, au
     assert await judge(without_kernel_time) == ([], 1)
 
 
-async def test_the_store_of_the_right_shard_is_searched(nursery, autojump_clock):
+async def test_the_store_of_the_right_shard_is_searched(autojump_clock):
     class Searching(Watching):
         def advance_all(self, now: float) -> Sequence[Event]:
             return [SearchDue("chat", 1.0, now)]
 
     here, due = trio.open_memory_channel[AuditDue | SearchDue](1)
     elsewhere, others = trio.open_memory_channel[AuditDue | SearchDue](1)
-    clocks = Clocks(MemoryNetwork((), 1, nursery))
-    task = JudgeTask(Searching(), [], FactQueue(), {"other": elsewhere, "chat": here}, [], clocks)
-    with trio.move_on_after(1.0):
-        await task.run()
+    await run_for(1.0, judge_task(Searching(), FactQueue(), [], {"other": elsewhere, "chat": here}))
     assert isinstance(due.receive_nowait(), SearchDue)
     assert others.statistics().current_buffer_used == 0
 
 
 async def test_the_clock_of_the_machine_is_compared_with_other_agents_and_its_reports_are_passed_on(
-    nursery, autojump_clock
+    autojump_clock,
 ):
     events: list[Event] = []
     compared: list[Discovered] = []
     wrong = ClockWrong(1.0, 0.0, "it is 7 s ahead", over=False)
     clock = SimpleNamespace(check=lambda: [wrong], observe=compared.append)
-    clocks, queue = Clocks(MemoryNetwork((), 1, nursery)), FactQueue()
+    queue = FactQueue()
     found = Discovered(HeartbeatId("e.c.1"), "chat", 1, 0.0, 0.0, 0.0, 1.0, None)
     for fact in (receipt(0.0), found):
         await queue.put(fact)
-    with trio.move_on_after(0.25):
-        await JudgeTask(Watching(), [events.append], queue, {"chat": IGNORED}, [], clocks, clock).run()
+    await run_for(0.25, judge_task(Watching(), queue, [events.append], None, clock))
     assert wrong in events
     assert compared == [found]
 
@@ -406,15 +398,13 @@ async def test_garbage_collection_is_timed_while_facts_are_judged(nursery, autoj
     assert clocks.read().gc_s > 0
 
 
-async def test_lookups_wait_until_few_facts_are_left(nursery, autojump_clock):
+async def test_lookups_wait_until_few_facts_are_left(autojump_clock):
     """The judge requests them again."""
     queue, (lookups, due) = FactQueue(), trio.open_memory_channel[AuditDue | SearchDue](2 * LOOKUPS_MAX)
     await trio.sleep_until(10.0)
     for _ in range(LOOKUPS_MAX + 2 * JUDGED_TOGETHER + 50):
         queue.put_receipt(receipt(10.0))
-    task = JudgeTask(Watching(), [], queue, {"chat": lookups}, [], Clocks(MemoryNetwork((), 1, nursery)))
-    with trio.move_on_after(1.0):
-        await task.run()
+    await run_for(1.0, judge_task(Watching(), queue, [], {"chat": lookups}))
     assert due.statistics().current_buffer_used == LOOKUPS_MAX + 50
 
 
@@ -436,7 +426,7 @@ async def test_what_was_due_before_a_fact_is_judged_without_that_fact(nursery, a
             return ()
 
     await trio.sleep_until(10.0)
-    nursery.start_soon(JudgeTask(Due(), [], queue, {}, [], Clocks(MemoryNetwork((), 1, nursery))).run)
+    nursery.start_soon(judge_task(Due(), queue).run)
     await trio.sleep_until(10.15)
     assert calls == [("advance", 10.1)]
     for at in (10.12, 10.14):
@@ -445,32 +435,24 @@ async def test_what_was_due_before_a_fact_is_judged_without_that_fact(nursery, a
     assert calls[1:] == [("observe", 10.12), ("advance", 10.14), ("observe", 10.14), ("advance", 10.2)]
 
 
-async def test_outputs_get_a_fact_before_what_follows_from_it(nursery, autojump_clock):
+async def test_outputs_get_a_fact_before_what_follows_from_it(autojump_clock):
     """`canary run --json` prints them in this order."""
     events, queue = [], FactQueue()
     queue.put_receipt(receipt(trio.current_time()))
-    auditors = {"chat": trio.open_memory_channel[AuditDue](1)[0]}
-    task = JudgeTask(Watching(), [events.append], queue, auditors, [], Clocks(MemoryNetwork((), 1, nursery)))
-    with trio.move_on_after(1.0):
-        await task.run()
+    await run_for(1.0, judge_task(Watching(), queue, [events.append]))
     assert [type(event) for event in events] == [Received, AuditDue]
 
 
-async def test_an_event_that_no_output_needs_does_not_keep_the_next_from_them(nursery, autojump_clock):
+async def test_an_event_that_no_output_needs_does_not_keep_the_next_from_them(autojump_clock):
     alive, queue, seen = Alive(CanaryName("c"), trio.current_time()), FactQueue(), []
     queue.put_receipt(receipt(alive.at))
     await queue.put(alive)
-    auditors = {"chat": trio.open_memory_channel[AuditDue](1)[0]}
     outputs = [EventHandlers({Alive: seen.append})]
-    task = JudgeTask(Watching(), outputs, queue, auditors, [], Clocks(MemoryNetwork((), 1, nursery)))
-    with trio.move_on_after(1.0):
-        await task.run()
+    await run_for(1.0, judge_task(Watching(), queue, outputs))
     assert seen == [alive]
 
 
-async def test_each_output_gets_the_deliveries_of_a_heartbeat_in_the_form_that_it_knows(
-    nursery, autojump_clock
-):
+async def test_each_output_gets_the_deliveries_of_a_heartbeat_in_the_form_that_it_knows(autojump_clock):
     """Outputs that know no batches get the separate events."""
     batch = deliveries(heartbeat(), settled(heartbeat()), settled(heartbeat(), FAR))
 
@@ -494,21 +476,16 @@ async def test_each_output_gets_the_deliveries_of_a_heartbeat_in_the_form_that_i
         SelectiveView(print, {Settled: lambda _: True}).output(viewed.append),
         SelectiveView(print, {Settled: pytest.fail}, skips_successes=True).output(pytest.fail),
     ]
-    task = JudgeTask(Delivering(), outputs, FactQueue(), {}, [], Clocks(MemoryNetwork((), 1, nursery)))
-    with trio.move_on_after(1.0):
-        await task.run()
+    await run_for(1.0, judge_task(Delivering(), FactQueue(), outputs))
     assert (every, outcomes) == ([*batch.events()], [*batch.outcomes()])
     assert (verdicts, whole) == ([batch.arrivals.verdict(place) for place in (0, 1)], [batch])
     assert (viewed, times) == (verdicts, [batch.at])
 
 
-async def test_an_expected_heartbeat_is_no_success(nursery, autojump_clock):
+async def test_an_expected_heartbeat_is_no_success(autojump_clock):
     class Expecting(Watching):
         def advance_all(self, now: float) -> Sequence[Expected]:
             return [Expected(heartbeat(), now, (), ())]
 
     outputs = [EventHandlers({Outcome: FailureHandler(pytest.fail, pytest.fail)})]
-    task = JudgeTask(Expecting(), outputs, FactQueue(), {}, [], Clocks(MemoryNetwork((), 1, nursery)))
-    with trio.move_on_after(1.0) as running:
-        await task.run()
-    assert running.cancelled_caught
+    await run_for(1.0, judge_task(Expecting(), FactQueue(), outputs))

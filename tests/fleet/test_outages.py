@@ -13,7 +13,7 @@ from canary.events import Alarm, Aspect, Attempted, Change, Kind, Tier, Trial, T
 from canary.outputs.briefing import briefing
 from canary.outputs.log.entries import LogBuilder
 from canary.testing.memory import Build, MemoryNetwork
-from tests.simulated import Simulation, one_shard, simulate, with_period
+from tests.simulated import Simulation, one_shard, simulate, two_nodes, with_period
 
 NODES = ("us-east-1", "us-east-2", "us-east-3")
 HISTORY, REPLAY, SEND = "messages", "sync", "message"
@@ -278,7 +278,7 @@ def test_a_shard_that_refuses_sends_pages_and_gets_no_extra_heartbeats(status):
         await trio.sleep(3)
         assert simulation.plan.speedups["us-east"] > 1
         network.paths, network.answer, network.broken = (SEND,), httpx.Response(status), NODES
-        assert (await count_calls(network, 40))[SEND] <= 3 * 20
+        assert (await count_calls(network, 40))[SEND] <= 2 * 20
 
-    simulation = simulate(timeline, config=with_period(one_shard(), 2.0), network=Gateway)
+    simulation = simulate(timeline, config=with_period(two_nodes(), 2.0), network=Gateway)
     assert simulation.incidents()[0].incident.kind is (Kind.REJECTED if status == 429 else Kind.UNACKED)

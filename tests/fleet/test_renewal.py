@@ -12,7 +12,7 @@ from canary.fleet.schedule import Timetable
 from canary.fleet.sender import InFlight
 from canary.testing.memory import Build, MemoryNetwork
 from tests.fleet.planned import BEAT, CANARY, SPAN, PlannedDriver, PlannedSession
-from tests.simulated import Simulation, simulate, two_nodes
+from tests.simulated import Simulation, simulate, two_nodes, with_period
 
 OVERLAP_S = 1.0
 """The limits are written as numbers here, so that a changed one fails a test."""
@@ -183,25 +183,26 @@ def oldest_socket(network: MemoryNetwork, user: str):
     return min(sockets, key=lambda socket: socket.since)
 
 
-def slow(simulation: Simulation) -> None:
-    for node in simulation.network.nodes.values():
-        node.build = Build("slow", delay_s=(0.8, 0.8))
+@pytest.fixture(scope="module")
+def first_renewals() -> list[tuple[float, str]]:
+    """Return the time at which each member first replaces its session in a run without a fault, and its name. The earliest is first."""
 
-
-def test_heartbeats_lost_with_a_replaced_session_that_breaks_count_as_detached():
-    async def undisturbed(simulation: Simulation) -> None:
-        slow(simulation)
+    async def wait(simulation: Simulation) -> None:
         await trio.sleep(RENEW_S)
 
-    name, renewed_at = min(
-        renewals(simulate(undisturbed, config=two_nodes(RENEW_S))).items(), key=lambda one: one[1]
-    )
+    undisturbed = simulate(wait, config=with_period(two_nodes(RENEW_S), 2.0))
+    return sorted((at, name) for name, at in renewals(undisturbed).items() if "outside" not in name)
+
+
+def test_heartbeats_lost_with_a_replaced_session_that_breaks_count_as_detached(first_renewals):
+    renewed_at, name = first_renewals[0]
 
     async def timeline(simulation: Simulation) -> None:
-        slow(simulation)
+        for node in simulation.network.nodes.values():
+            node.build = Build("slow", delay_s=(0.8, 0.8))
         await trio.sleep_until(renewed_at + 0.1)
         await oldest_socket(simulation.network, name).end(None, "")
-        await trio.sleep(10)
+        await trio.sleep(4)
 
     simulation = simulate(timeline, config=two_nodes(RENEW_S))
     assert set(simulation.verdicts()) == {Verdict.DELIVERED, Verdict.DETACHED}
@@ -211,13 +212,8 @@ def test_heartbeats_lost_with_a_replaced_session_that_breaks_count_as_detached()
     assert back[0].at - ended.at < 0.01
 
 
-def test_heartbeats_lost_with_a_session_that_was_dead_before_its_renewal_count_as_detached():
-    async def wait(simulation: Simulation) -> None:
-        await trio.sleep(RENEW_S)
-
-    undisturbed = simulate(wait, config=two_nodes(RENEW_S))
-    members = [canary.name for canary in undisturbed.plan.canaries if canary.member]
-    renewed_at, name = max((renewals(undisturbed)[name], name) for name in members)
+def test_heartbeats_lost_with_a_session_that_was_dead_before_its_renewal_count_as_detached(first_renewals):
+    renewed_at, name = first_renewals[-1]
 
     async def timeline(simulation: Simulation) -> None:
         async def write_nothing() -> None:
@@ -225,7 +221,7 @@ def test_heartbeats_lost_with_a_session_that_was_dead_before_its_renewal_count_a
 
         await trio.sleep_until(renewed_at - 0.9)
         oldest_socket(simulation.network, name)._write = write_nothing
-        await trio.sleep(15)
+        await trio.sleep(6)
 
     simulation = simulate(timeline, config=two_nodes(RENEW_S))
     assert set(simulation.verdicts()) == {Verdict.DELIVERED, Verdict.DETACHED}

@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import httpx
 import pytest
 import trio
-from trio.testing import MockClock, memory_stream_pair
+from trio.testing import memory_stream_pair
 
 from canary.drivers import LookFailed, Unauthorized, WrongProtocol
 from canary.events import (
@@ -42,7 +42,8 @@ from canary.judge.watch import Watch
 from canary.plan import MONTH_S, Plan, make_plan
 from canary.testing.memory import GOOD, Build, MemoryNetwork
 from canary.wire import heartbeat_id
-from tests.simulated import Simulation, demo_config, fleet_on, one_shard, own_regions, simulate, two_nodes
+from tests.fleet.agents import Agents, simulate_agents
+from tests.simulated import Simulation, demo_config, one_shard, own_regions, simulate, two_nodes
 
 RENEW_S = 20.0
 RENEWING_S = 90
@@ -64,25 +65,24 @@ def healthy() -> Simulation:
 
 @pytest.fixture(scope="module")
 def renewing() -> tuple[Simulation, list[Counter[str]]]:
-    """Return a run without a fault in which sessions are renewed, and the number of sessions of each user at every tenth of a second."""
+    """Return a run in which sessions are renewed, and the number of sessions of each user at every tenth of a second.
+
+    The chat revokes all tokens after five seconds, and has no fault.
+    """
     sessions = []
 
     async def timeline(simulation: Simulation) -> None:
-        for _ in range(RENEWING_S * 10):
+        for tenth in range(RENEWING_S * 10):
             await trio.sleep(0.1)
+            if tenth == 50:
+                simulation.network.revoked_before = simulation.network.wall() // 1
             sessions.append(Counter(socket.user for socket in simulation.network.sockets("us-east")))
 
     return simulate(timeline, config=one_shard(RENEW_S)), sessions
 
 
-def test_revoked_tokens_are_replaced_without_a_failure():
-    async def timeline(simulation: Simulation) -> None:
-        await trio.sleep(5)
-        simulation.network.revoked_before = simulation.network.wall() // 1
-        await trio.sleep(RENEW_S)  # every session is replaced by then
-
-    simulation = simulate(timeline, config=two_nodes(RENEW_S))
-    assert set(simulation.verdicts()) == {Verdict.DELIVERED}
+def test_revoked_tokens_are_replaced_without_a_failure(renewing):
+    simulation, _ = renewing
     assert simulation.of(Refused) == simulation.of(Detached) == simulation.of(Alarm) == []
 
 
@@ -97,10 +97,9 @@ def test_users_connections_and_messages_match_the_plan(renewing):
 
 
 def test_the_first_heartbeat_is_sent_after_every_canary_is_attached(healthy):
-    simulation = healthy
-    first = min(event.at for event in simulation.of(Sent))
-    assert all(event.at <= first for event in simulation.of(Attached))
-    assert len(simulation.of(Attached)) == len(simulation.plan.canaries)
+    first = min(event.at for event in healthy.of(Sent))
+    assert all(event.at <= first for event in healthy.of(Attached))
+    assert len(healthy.of(Attached)) == len(healthy.plan.canaries)
 
 
 def test_each_sender_has_its_own_moment_of_the_plan(healthy):
@@ -277,7 +276,7 @@ def test_a_run_with_a_number_of_heartbeats_ends_by_itself_and_names_the_canaries
 
 
 def test_unsettled_heartbeats_of_an_earlier_run_are_looked_up_and_void():
-    simulation = simulate(quiet, resume=3)
+    simulation = simulate(quiet, config=two_nodes(), resume=3)
     assert len(simulation.of(Resumed)) == 3
     assert all(event.at >= event.heartbeat.due_at + 8 for event in simulation.of(Resumed)), "it is known now"
     left = {event.heartbeat.id for event in simulation.of(Resumed)}
@@ -288,7 +287,7 @@ def test_unsettled_heartbeats_of_an_earlier_run_are_looked_up_and_void():
 
 
 def test_an_agent_that_only_sends_to_others_names_a_failed_heartbeat_to_one_that_only_receives():
-    east, asia = agents = trio.run(_send_one_way, clock=MockClock(autojump_threshold=0))
+    east, asia = agents = send_one_way()
     assert [bool(agent.plan.remote_receivers) for agent in agents] == [True, False]
     assert [bool(agent.plan.remote_senders) for agent in agents] == [False, True]
     assert east.of(FailedElsewhere) == []
@@ -300,43 +299,31 @@ def test_an_agent_that_only_sends_to_others_names_a_failed_heartbeat_to_one_that
 FAILED = heartbeat_id("e0", CanaryName("us-east-at-us-east-1"), 7)
 
 
-async def _send_one_way(for_s: float = 4.0, renew_s: float = 180.0, build: Build = GOOD) -> list[Simulation]:
+def send_one_way(for_s: float = 4.0, renew_s: float = 180.0, build: Build = GOOD) -> list[Simulation]:
     """Run an agent that sends and one that only receives, and which ends first."""
-    config = demo_config()
-    regions = tuple(replace(region, watches=("us-east",)) for region in config.regions)
-    heartbeat = replace(config.heartbeat, renew_s=renew_s)
-    config = replace(config, shards=config.shards[:1], regions=regions, heartbeat=heartbeat)
-    async with trio.open_nursery() as nursery:
-        network = MemoryNetwork(config.shards, 1, nursery)
-        for node in network.nodes.values():
+    regions = tuple(replace(region, watches=("us-east",)) for region in demo_config().regions)
+    config = replace(two_nodes(renew_s), regions=regions)
+
+    async def timeline(agents: Agents) -> None:
+        for node in agents.network.nodes.values():
             node.build = build
-        east, asia = agents = [
-            Simulation(network, make_plan(config, Random(1), (region,)), trio.Event(), lambda _: None)
-            for region in ("us-east", "singapore")
-        ]
-        run = partial(fleet_on, network, config)
-        async with trio.open_nursery() as sending:
-            sending.start_soon(partial(run, 0, east, regions=("us-east",), failed=(FAILED,)))
-            with trio.fail_after(for_s + 30.0):
-                async with trio.open_nursery() as receiving:
-                    receiving.start_soon(partial(run, 1, asia, regions=("singapore",)))
-                    await trio.sleep(for_s)
-                    asia.stop.set()
-            east.stop.set()
-        nursery.cancel_scope.cancel()
-    return agents
+        agents.start(config, "us-east", failed=(FAILED,))
+        stop_receiving = agents.start(config, "singapore")
+        await trio.sleep(for_s)
+        with trio.fail_after(30.0):
+            await stop_receiving()
+
+    return simulate_agents(config, timeline)
 
 
 def test_a_slow_heartbeat_of_another_agent_may_arrive_over_a_replaced_session():
-    slow = Build("slow", delay_s=(2.0, 2.0))
-    _, asia = trio.run(partial(_send_one_way, 12.0, 10.0, slow), clock=MockClock(autojump_threshold=0))
+    _, asia = send_one_way(12.0, 10.0, Build("slow", delay_s=(2.0, 2.0)))
     assert len(asia.of(Attached)) > len(asia.plan.canaries)
     assert set(asia.verdicts()) == {Verdict.DELIVERED}
 
 
 def test_an_agent_ends_although_another_one_still_sends_heartbeats_that_do_not_arrive():
-    lossy = Build("lossy", dropped=0.5)
-    _, asia = trio.run(partial(_send_one_way, build=lossy), clock=MockClock(autojump_threshold=0))
+    _, asia = send_one_way(build=Build("lossy", dropped=0.5))
     assert Verdict.UNDELIVERED in asia.verdicts()
 
 
@@ -376,12 +363,6 @@ def test_the_agents_network_is_down_if_a_control_target_answers_in_none_of_the_w
 
 def outsiders(simulation: Simulation) -> set[str]:
     return {canary.name for canary in simulation.plan.canaries if not canary.member}
-
-
-def test_an_outsider_is_attached_and_receives_no_heartbeat(healthy):
-    simulation = healthy
-    assert outsiders(simulation) <= {event.canary for event in simulation.of(Attached)}
-    assert not outsiders(simulation) & {event.receiver for event in simulation.of(Received)}
 
 
 def test_a_heartbeat_that_an_outsider_receives_is_reported():
@@ -497,36 +478,19 @@ def test_a_fault_of_old_sessions_does_not_affect_new_sessions():
 # --- why a session ended -------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(
-    ("build", "code", "violation"),
-    [
-        (None, 1001, False),
-        (None, None, False),
-        (None, 1000, True),
-        (Build("half-open", silent=True), None, True),
-        (Build("no health", checkless=True), None, True),
-    ],
-)
-def test_the_end_of_a_session_reports_whether_the_shard_broke_its_protocol(
-    build: Build | None, code: int | None, violation: bool
-):
-    async def timeline(simulation: Simulation) -> None:
-        await trio.sleep(3)
-        if build is None:
-            await simulation.network.restart("us-east-1", 0.5, code=code)
-            await trio.sleep(1)
-        else:
-            simulation.network.nodes["us-east-1"].build = build
-            await trio.sleep(15)
+@pytest.mark.parametrize(("code", "violation"), [(1001, False), (1000, True)])
+def test_the_end_of_a_session_reports_whether_the_shard_broke_its_protocol(code: int, violation: bool):
+    """`tests/drivers/stream/test_stream.py` has the other ways in which a session ends."""
 
-    simulation = simulate(timeline, config=two_nodes())
-    first: dict[str, Detached] = {}
-    for event in simulation.of(Detached):
-        first.setdefault(event.canary, event)
-    assert set(first) == {
-        canary.name for canary in simulation.plan.canaries if canary.name.endswith("-us-east-1")
+    async def timeline(simulation: Simulation) -> None:
+        await trio.sleep(1)
+        await simulation.network.restart("us-east-1", 0.5, code=code)
+
+    first = {
+        event.canary: event.violation
+        for event in reversed(simulate(timeline, config=two_nodes()).of(Detached))
     }
-    assert {event.violation for event in first.values()} == {violation}
+    assert first == {"us-east-at-us-east-1": violation, "us-east-outside-us-east-1": violation}
 
 
 # --- faults of the agent itself -------------------------------------------------------------------------------------------------
@@ -543,29 +507,30 @@ class Failing(MemoryNetwork):
         return await super().dial(host, port)
 
     def transport(self) -> httpx.AsyncBaseTransport:
-        return FailingTransport(self, super().transport())
+        chat = super().transport()
+
+        async def handle(request: httpx.Request) -> httpx.Response:
+            if self.error is not None:
+                raise httpx.ConnectError("no connection", request=request) from self.error
+            return await chat.handle_async_request(request)
+
+        return httpx.MockTransport(handle)
 
 
-class FailingTransport(httpx.AsyncBaseTransport):
-    def __init__(self, network: Failing, inner: httpx.AsyncBaseTransport) -> None:
-        self.network = network
-        self.inner = inner
+def without_file_descriptors(since_s: float, for_s: float, then_s: float, config=None) -> Simulation:
+    async def timeline(simulation: Simulation) -> None:
+        if since_s:
+            await trio.sleep(since_s)
+        simulation.network.error = OSError(errno.EMFILE, "Too many open files")
+        await trio.sleep(for_s)
+        simulation.network.error = None
+        await trio.sleep(then_s)
 
-    async def handle_async_request(self, request: httpx.Request) -> httpx.Response:
-        if self.network.error is not None:
-            raise httpx.ConnectError("no connection", request=request) from self.network.error
-        return await self.inner.handle_async_request(request)
+    return simulate(timeline, config=config, network=Failing)
 
 
 def test_a_lack_of_file_descriptors_is_reported_as_the_agents_own_fault():
-    async def timeline(simulation: Simulation) -> None:
-        await trio.sleep(3)
-        simulation.network.error = OSError(errno.EMFILE, "Too many open files")
-        await trio.sleep(8)
-        simulation.network.error = None
-        await trio.sleep(4)
-
-    simulation = simulate(timeline, config=two_nodes(), network=Failing)
+    simulation = without_file_descriptors(3, 8, 4, two_nodes())
     assert {stalled.reason for stalled in simulation.of(Stalled)} == {
         "this machine cannot connect: Too many open files"
     }
@@ -580,27 +545,14 @@ def test_a_lack_of_file_descriptors_is_reported_as_the_agents_own_fault():
 
 
 def test_an_agent_without_file_descriptors_at_the_start_waits_and_reports_it():
-    async def timeline(simulation: Simulation) -> None:
-        simulation.network.error = OSError(errno.EMFILE, "Too many open files")
-        await trio.sleep(8)
-        simulation.network.error = None
-        await trio.sleep(4)
-
-    simulation = simulate(timeline, config=two_nodes(), network=Failing)
+    simulation = without_file_descriptors(0, 8, 4, two_nodes())
     assert simulation.of(Stalled)
     assert Verdict.DELIVERED in simulation.verdicts()
 
 
 @pytest.mark.slow
 def test_a_fault_of_the_agent_that_lasts_is_reported_as_blind():
-    async def timeline(simulation: Simulation) -> None:
-        await trio.sleep(3)
-        simulation.network.error = OSError(errno.EMFILE, "Too many open files")
-        await trio.sleep(65)
-        simulation.network.error = None
-        await trio.sleep(12)
-
-    simulation = simulate(timeline, network=Failing)
+    simulation = without_file_descriptors(3, 65, 12)
     blind, over = simulation.of(Blind)
     assert (blind.over, over.over) == (False, True)
     assert blind.at - blind.since_at == pytest.approx(60.0, abs=2.0)

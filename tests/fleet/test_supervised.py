@@ -22,12 +22,12 @@ def test_the_fleet_goes_on_after_a_bug_in_the_report_of_a_fact(monkeypatch, kind
         await put(self, fact)
 
     async def timeline(simulation):
-        await trio.sleep(2)
+        await trio.sleep(1)
         bugs_left[0] = 2
         await simulation.network.restart("us-east-1", down_s=0.1)
         await trio.sleep(8)
         simulation.events.clear()
-        await trio.sleep(3)
+        await trio.sleep(2)
 
     monkeypatch.setattr(FactQueue, "put", faulty_put)
     with supervising(lines.append, Random(1)):

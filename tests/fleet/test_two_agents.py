@@ -3,20 +3,17 @@
 import json
 from collections.abc import Iterator
 from dataclasses import replace
-from random import Random
 
 import pytest
 import trio
-from trio.testing import MockClock
 
-from canary.config import Config
 from canary.events import Alarm, Change, Incident, Kind, SearchDue, SentElsewhere, Verdict
 from canary.judge.incident.merging import AgentIncident, merge_incidents
 from canary.outputs.alerts.notifications import NotificationOrigin, notification_of
 from canary.outputs.alerts.receivers.alertmanager import alertmanager_body
-from canary.plan import make_plan
-from canary.testing.memory import LOCAL_FANOUT, Build, MemoryNetwork
-from tests.simulated import Simulation, Timeline, demo_config, fleet_on
+from canary.testing.memory import LOCAL_FANOUT, Build
+from tests.fleet.agents import Agents, simulate_agents
+from tests.simulated import Simulation, Timeline, demo_config, with_period
 
 REGIONS = ("us-east", "singapore")
 
@@ -25,33 +22,15 @@ def simulate_two(timeline: Timeline, *which: tuple[str, str]) -> list[Simulation
     """Run both agents until `timeline` returns, then wait until all heartbeats are settled.
 
     `which` has the region and the instance of each. By default, there is one for each region."""
-    which = which or tuple((region, "") for region in REGIONS)
-    return trio.run(_simulate_two, timeline, which, clock=MockClock(autojump_threshold=0))
-
-
-async def _simulate_two(timeline: Timeline, which: tuple[tuple[str, str], ...]) -> list[Simulation]:
     config = demo_config()
-    regions = tuple(replace(region, instances=("b",)) for region in config.regions)
-    config = replace(config, regions=regions)
-    async with trio.open_nursery() as nursery:
-        network = MemoryNetwork(config.shards, 1, nursery)
-        agents = [
-            Simulation(
-                network,
-                make_plan(config, Random(1), (region,), instance=instance),
-                trio.Event(),
-                lambda _: None,
-            )
-            for region, instance in which
-        ]
-        async with trio.open_nursery() as running:
-            for number, ((region, instance), agent) in enumerate(zip(which, agents, strict=True), start=1):
-                running.start_soon(fleet_on, network, config, number, agent, 0, None, (region,), instance)
-            await timeline(agents[0])
-            for agent in agents:
-                agent.stop.set()
-        nursery.cancel_scope.cancel()
-    return agents
+    config = replace(config, regions=tuple(replace(region, instances=("b",)) for region in config.regions))
+
+    async def start(agents: Agents) -> None:
+        for region, instance in which or [(region, "") for region in REGIONS]:
+            agents.start(config, region, instance)
+        await timeline(agents.started[0])
+
+    return simulate_agents(config, start)
 
 
 async def deploy_a_faulty_build(agent: Simulation) -> None:
@@ -84,7 +63,17 @@ def test_two_agents_judge_each_route_once_and_find_the_same_fault():
 @pytest.mark.slow
 def test_a_restart_with_another_plan_in_one_region_raises_no_alarm():
     """The new plan has another period, and lacks a node of each shard."""
-    agents = trio.run(_replan, clock=MockClock(autojump_threshold=0))
+    config = demo_config()
+    shards = tuple(replace(shard, entries=shard.entries[:-1]) for shard in config.shards)
+
+    async def timeline(agents: Agents) -> None:
+        _, stop = [agents.start(config, region) for region in REGIONS]
+        await trio.sleep(15)
+        await stop()
+        agents.start(with_period(replace(config, shards=shards), 2.0), REGIONS[1])
+        await trio.sleep(25)
+
+    agents = simulate_agents(config, timeline)
     for agent in agents:
         assert agent.of(Alarm) == []
         assert set(agent.verdicts()) <= {Verdict.DELIVERED, Verdict.DETACHED}
@@ -94,32 +83,6 @@ def test_a_restart_with_another_plan_in_one_region_raises_no_alarm():
     }
     assert epochs == {"e2", "e3"}
     assert len(after.plan.routes) < len(before.plan.routes)
-
-
-async def _replan() -> list[Simulation]:
-    config = demo_config()
-    shards = tuple(replace(shard, entries=shard.entries[:-1]) for shard in config.shards)
-    changed = replace(config, shards=shards, heartbeat=replace(config.heartbeat, period_s=2.0))
-    async with trio.open_nursery() as nursery:
-        network = MemoryNetwork(config.shards, 1, nursery)
-
-        def simulation(region: str, config: Config) -> Simulation:
-            return Simulation(network, make_plan(config, Random(1), (region,)), trio.Event(), lambda _: None)
-
-        stays, before = (simulation(region, config) for region in REGIONS)
-        after = simulation(REGIONS[1], changed)
-        async with trio.open_nursery() as running:
-            running.start_soon(fleet_on, network, config, 1, stays, 0, None, REGIONS[:1])
-            async with trio.open_nursery() as first:
-                first.start_soon(fleet_on, network, config, 2, before, 0, None, REGIONS[1:])
-                await trio.sleep(15)
-                before.stop.set()
-            running.start_soon(fleet_on, network, changed, 3, after, 0, None, REGIONS[1:])
-            await trio.sleep(25)
-            for agent in (stays, after):
-                agent.stop.set()
-        nursery.cancel_scope.cancel()
-    return [stays, before, after]
 
 
 @pytest.mark.slow

@@ -7,7 +7,6 @@ from random import Random
 import pytest
 import trio
 from msgspec import structs
-from trio.testing import MockClock
 
 from canary.config import Config
 from canary.drivers import Unauthorized, Unreachable
@@ -16,8 +15,9 @@ from canary.fleet.bugs import BugReporter
 from canary.fleet.client import Client
 from canary.fleet.users.spares import SpareUsers
 from canary.plan import make_plan
-from canary.testing.memory import LOCAL_FANOUT, Build, MemoryNetwork
-from tests.simulated import Simulation, demo_config, fleet_on, one_shard, simulate
+from canary.testing.memory import LOCAL_FANOUT, Build
+from tests.fleet.agents import Agents, simulate_agents
+from tests.simulated import Simulation, demo_config, one_shard, simulate
 
 OWN = "us-east-at-us-east-2"
 FAILING = {OWN, "us-east-user-us-east-5", "us-east-user-us-east-17"}
@@ -114,24 +114,15 @@ def test_the_agent_of_another_region_names_its_deaf_users_and_no_node():
     config = replace(config, regions=tuple(replace(one, watches=("us-east",)) for one in config.regions))
     failing = {"singapore-at-us-east-1", "us-east-user-us-east-2"}
 
-    async def run() -> list[Simulation]:
-        async with trio.open_nursery() as nursery:
-            network, agents = MemoryNetwork(config.shards, 1, nursery), []
-            async with trio.open_nursery() as running:
-                for seed, region in enumerate(config.regions):
-                    plan = make_plan(config, Random(seed), (region.name,))
-                    agents.append(Simulation(network, plan, trio.Event(), lambda _: None))
-                    running.start_soon(fleet_on, network, config, seed, agents[-1], 0, None, (region.name,))
-                await trio.sleep(8)
-                network.deaf_users.update(failing)
-                for agent in agents:
-                    await until_incident(agent, 100)
-                for agent in agents:
-                    agent.stop.set()
-            nursery.cancel_scope.cancel()
-        return agents
+    async def timeline(agents: Agents) -> None:
+        for region in config.regions:
+            agents.start(config, region.name)
+        await trio.sleep(8)
+        agents.network.deaf_users.update(failing)
+        for agent in agents.started:
+            await until_incident(agent, 100)
 
-    home, remote = trio.run(run, clock=MockClock(autojump_threshold=0))
+    home, remote = simulate_agents(config, timeline)
     assert [incident.users.names for incident in opened(home)] == [("us-east-user-us-east-2",)]
     assert [set(incident.users.names) for incident in opened(remote)] == [failing]
     assert home.pages() == remote.pages() == []

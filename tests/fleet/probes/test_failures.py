@@ -81,7 +81,7 @@ class OneRoute(FakeChat):
 
 
 def test_after_the_fix_the_extra_probes_take_the_routes_that_have_failed():
-    result = play(OneRoute({"direct_message"}), "direct_message", broken_s=600, until=BEGIN_S + 600 + 200)
+    result = play(OneRoute({"direct_message"}), "direct_message", broken_s=450, until=BEGIN_S + 450 + 200)
     assert len(result.pages["direct_message"].incident.routes) == 1
     assert result.changes[-1].change is Change.RESOLVED
 
@@ -133,7 +133,7 @@ def test_short_probes_do_not_hide_a_failure_that_needs_a_long_absence_even_if_a_
             self.restart()
 
     chat = Restarting({"catch_up"})
-    result = play(chat, "catch_up", until=900)
+    result = play(chat, "catch_up", until=600)
     assert chat.has_restarted
     assert result.pages["catch_up"].at < BEGIN_S + 330
     assert all(change.incident.is_failing for change in result.changes)
@@ -192,7 +192,7 @@ def test_a_rate_limit_that_never_allowed_the_call_is_no_failure():
 def test_events_that_are_behind_are_late_with_their_time_and_answer_no_later_probe(function, delay_s):
     chat = Backlog({function})
     chat.delay_s = delay_s
-    result = play(chat, function, "history", nodes=2)
+    result = play(chat, function, "history", nodes=2, until=230)
     during = [
         seen
         for one in result.probed
