@@ -6,10 +6,8 @@ suites.
 
 import json
 import os
-import socket
 import subprocess
 import sys
-import time
 import urllib.parse
 import uuid
 from collections.abc import Callable, Iterator
@@ -29,25 +27,7 @@ from tests.proving import HANG_S, run_cluster, stop
 ROOT = Path(__file__).parents[2]
 ANSWER_WITHIN_S = HANG_S
 SHARED_NET = 40
-SINGLE_NET = 44
 BROKEN_NET = 42
-
-
-def cli(*arguments: object, **options: Any) -> subprocess.CompletedProcess[str]:
-    """Run `python -m cluster` with these arguments, and wait for its end. Only `up` gets a process of its own."""
-    if arguments[0] != "up":
-        return run_cluster(*arguments)
-    command = [sys.executable, "-m", "cluster", *map(str, arguments)]
-    return subprocess.run(command, capture_output=True, text=True, timeout=HANG_S, cwd=ROOT, **options)
-
-
-def wait_until(condition: Callable[[], Any], within_s: float = ANSWER_WITHIN_S) -> Any:
-    """Wait until a condition is true, and return its value. Fails the test after `within_s` seconds."""
-    give_up_at = time.monotonic() + within_s
-    while not (value := condition()):
-        assert time.monotonic() < give_up_at, f"not within {within_s} s: {condition}"
-        time.sleep(0.02)
-    return value
 
 
 @dataclass
@@ -163,7 +143,7 @@ class Cluster:
 
     def run(self, *arguments: object) -> subprocess.CompletedProcess[str]:
         """Run a command of `python -m cluster` on this cluster."""
-        return cli(*arguments, "--state", self.up.state)
+        return run_cluster(*arguments, "--state", self.up.state)
 
     def events(self, *arguments: object) -> list[dict[str, Any]]:
         """Run a command that must succeed, and return the events that it printed."""
@@ -249,9 +229,9 @@ class Client:
         cluster: Cluster,
         user: str,
         node: int,
-        url: str | None,
-        token: str | None,
         *,
+        url: str | None = None,
+        token: str | None = None,
         hello_within_s: float = ANSWER_WITHIN_S,
         **options: Any,
     ):
@@ -329,18 +309,6 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @pytest.fixture(scope="session")
-def single(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """A cluster with one node, which runs the faulty build local-fanout."""
-    state = tmp_path_factory.mktemp("single") / "state"
-    up = start_shared(
-        state, "--net", SINGLE_NET, "--regions", "alone", "--nodes", 1, "--build", "local-fanout"
-    )
-    cluster = Cluster(up, "alone")
-    with cluster.http:
-        yield cluster
-
-
-@pytest.fixture(scope="session")
 def broken(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """A cluster with one region of three nodes, for tests of faults.
 
@@ -353,27 +321,13 @@ def broken(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield cluster
 
 
-@pytest.fixture(scope="session")
-def client_of() -> Callable[..., Client]:
-    """Return a function that connects a client for longer than one test. The caller must close it."""
-    return lambda cluster, user, node: Client(cluster, user, node, None, None)
-
-
 @pytest.fixture
 def connected() -> Iterator[Callable[..., Client]]:
     """Return a function that connects a client, which is closed after the test."""
     clients: list[Client] = []
 
-    def go(
-        cluster: Cluster,
-        user: str,
-        node: int = 1,
-        *,
-        url: str | None = None,
-        token: str | None = None,
-        **options: Any,
-    ) -> Client:
-        clients.append(Client(cluster, user, node, url, token, **options))
+    def go(cluster: Cluster, user: str, node: int = 1, **options: Any) -> Client:
+        clients.append(Client(cluster, user, node, **options))
         return clients[-1]
 
     yield go
@@ -385,26 +339,6 @@ def connected() -> Iterator[Callable[..., Client]]:
 def name() -> Callable[[str], str]:
     """Return a function that makes a unique user name. Rate limits and memberships are counted per user."""
     return lambda stem: f"{stem}-{uuid.uuid4().hex[:8]}"
-
-
-@pytest.fixture
-def can_connect() -> Callable[[str, int], bool]:
-    def go(host: str, port: int) -> bool:
-        with socket.socket() as probe:
-            probe.settimeout(1)
-            return probe.connect_ex((host, port)) == 0
-
-    return go
-
-
-@pytest.fixture
-def run_cli() -> Callable[..., subprocess.CompletedProcess[str]]:
-    return cli
-
-
-@pytest.fixture
-def until() -> Callable[..., Any]:
-    return wait_until
 
 
 @pytest.fixture

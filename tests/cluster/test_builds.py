@@ -1,24 +1,7 @@
-"""The build local-fanout on three nodes and on one, compared with a good build."""
+"""The build local-fanout on the nodes of a real cluster."""
 
 import time
 from datetime import UTC, datetime, timedelta
-
-import pytest
-
-
-@pytest.fixture
-def three_watchers(connected, name):
-    """Return a function that connects one client to each given node. All of them watch one channel."""
-
-    def go(cluster, nodes):
-        users = [name(f"user{node}") for node in nodes]
-        channel = cluster.make_channel(*users)
-        clients = [connected(cluster, user, node) for user, node in zip(users, nodes, strict=True)]
-        for client, node in zip(clients, nodes, strict=True):
-            assert cluster.watch(client, channel, node).status_code == 201
-        return clients, channel
-
-    return go
 
 
 def received_ids(client, marker):
@@ -28,13 +11,16 @@ def received_ids(client, marker):
     ]
 
 
-def test_local_fanout_delivers_only_on_the_accepting_node_but_stores_and_replays(shared, three_watchers):
+def test_local_fanout_delivers_only_on_the_accepting_node_but_stores_and_replays(shared, connected, name):
     """The fault of 9 December 2020: every message is stored and replayed, but two of three receivers do not get it."""
     since = (datetime.fromtimestamp(time.time(), UTC) - timedelta(seconds=60)).isoformat()
     shared.events("deploy", "--build", "local-fanout", "--region", "us-east", "--pause", "0")
     try:
-        clients, channel = three_watchers(shared, (1, 2, 3))
-        sender = clients[0].user
+        users = [name(f"user{node}") for node in (1, 2, 3)]
+        sender, channel = users[0], shared.make_channel(*users)
+        clients = [connected(shared, user, node) for node, user in enumerate(users, 1)]
+        for node, client in enumerate(clients, 1):
+            assert shared.watch(client, channel, node).status_code == 201
         sent = {
             node: shared.send(sender, node, channel, text="x").json()["message"]["id"] for node in (1, 2, 3)
         }
@@ -50,15 +36,9 @@ def test_local_fanout_delivers_only_on_the_accepting_node_but_stores_and_replays
         assert stored == [200, 200, 200]
         body = {"channel_cids": [f"messaging:{channel}"], "last_sync_at": since}
         replayed = shared.call(sender, 3, "POST", "/sync", body).json()["events"]
-        assert {event["message"]["id"] for event in replayed if event["type"] == "message.new"} == {
-            *sent.values(),
-            *markers.values(),
-        }
-        handed = [
-            fact["node"]
-            for fact in shared.delivery_log()
-            if fact["what"] == "hand" and fact["message"] == sent[1]
-        ]
+        replayed_ids = {event["message"]["id"] for event in replayed if event["type"] == "message.new"}
+        assert replayed_ids == {*sent.values(), *markers.values()}
+        handed = [fact["node"] for fact in shared.delivery_log("hand") if fact["message"] == sent[1]]
         assert handed == ["us-east-1"], "the delivery log shows that only the accepting node delivered it"
     finally:
         shared.events("rollback", "--region", "us-east", "--pause", "0")

@@ -69,11 +69,11 @@ def test_a_deploy_stops_at_the_first_node_that_does_not_become_healthy():
     assert shard.builds["us-east-3"] == "good-1"
 
 
-def test_an_interrupted_deploy_finishes_its_current_node():
+def test_an_interrupted_deploy_finishes_its_current_node_and_makes_no_pause():
     shard = MemoryShard()
-    steps = steps_of(shard, interrupted_after=4, pause_s=0.001)
-    assert steps[-2:] == [("healthy", "us-east-2"), ("interrupted", None)]
-    assert list(shard.builds.values()) == ["good-2", "good-2", "good-1"]
+    steps = steps_of(shard, interrupted_after=1, pause_s=3600)
+    assert steps[-2:] == [("healthy", "us-east-1"), ("interrupted", None)]
+    assert list(shard.builds.values()) == ["good-2", "good-1", "good-1"]
 
 
 def test_skip_current_skips_nodes_that_already_run_their_build():
@@ -151,15 +151,10 @@ def test_regions_are_deployed_in_parallel_and_a_node_closes_its_websockets_and_k
     assert builds(shared, "us-east") == builds(shared, "singapore") == [("good-1", "ready")] * 3
 
 
-def test_a_rollback_stops_a_deploy_in_progress(shared):
-    command = [sys.executable, "-m", "cluster", "deploy", "--state", str(shared.up.state)]
-    deploy = subprocess.Popen(
-        [*command, "--build", "good-2", "--region", "singapore", "--pause", "60s", "--json"],
-        stdout=subprocess.PIPE,
-        text=True,
-    )
-    with deploy:
-        assert deploy.stdout is not None
+def test_a_rollback_stops_a_deploy_in_progress_also_while_its_gate_runs(shared):
+    command = [sys.executable, "-m", "cluster", "deploy", "--state", str(shared.up.state), "--json"]
+    words = ["--build", "good-2", "--region", "singapore", "--gate", "sleep 60"]
+    with subprocess.Popen([*command, *words], stdout=subprocess.PIPE, text=True) as deploy:
         while "healthy" not in deploy.stdout.readline():
             pass
         refused = shared.run("deploy", "--build", "good-2", "--region", "singapore")
@@ -168,7 +163,7 @@ def test_a_rollback_stops_a_deploy_in_progress(shared):
         events = shared.events("rollback", "--region", "singapore", "--pause", "0")
         assert "interrupted" in deploy.stdout.read()
     assert deploy.returncode == 1
-    assert [event["node"] for event in events if event["event"] == "drain"] == ["singapore-1"]
+    assert drained(events) == ["singapore-1"]
     assert builds(shared, "singapore") == [("good-1", "ready")] * 3
 
 
@@ -208,20 +203,6 @@ def test_any_other_exit_code_of_the_gate_holds_the_deploy_until_a_rollback(share
     finally:
         shared.events("rollback", "--pause", "0")
     assert builds(shared, "us-east") == [("good-1", "ready")] * 3
-
-
-def test_a_rollback_interrupts_the_gate_of_a_deploy(shared):
-    command = [sys.executable, "-m", "cluster", "deploy", "--state", str(shared.up.state), "--json"]
-    words = ["--build", "good-2", "--region", "singapore", "--gate", "sleep 60"]
-    with subprocess.Popen([*command, *words], stdout=subprocess.PIPE, text=True) as deploy:
-        assert deploy.stdout is not None
-        while "healthy" not in deploy.stdout.readline():
-            pass
-        events = shared.events("rollback", "--region", "singapore", "--pause", "0")
-        assert "interrupted" in deploy.stdout.read()
-    assert deploy.returncode == 1
-    assert drained(events) == ["singapore-1"]
-    assert builds(shared, "singapore") == [("good-1", "ready")] * 3
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,7 @@ import httpx
 import pytest
 
 from cluster import control
+from tests.proving import run_cluster, wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -75,12 +76,12 @@ def test_a_killed_node_is_down_until_it_is_healed(broken, fault, answers, connec
 
 
 def test_a_paused_node_keeps_its_connections_and_continues_after_the_time_limit(
-    broken, fault, answers, connected, name, until
+    broken, fault, answers, connected, name
 ):
     client = connected(broken, name("alice"), 2)
     fault("pause", "us-east-2", for_s=1.2)
     assert not answers(2)
-    until(lambda: not states(broken))
+    wait_until(lambda: not states(broken))
     assert answers(2, within_s=5.0)
     client.socket.send("[{}]")
     assert client.next()["type"] == "health.check"
@@ -130,22 +131,22 @@ def test_an_unknown_target_is_refused(broken, kind, target, reason):
     assert refused["reason"] == reason
 
 
-def test_the_shard_stores_messages_again_after_electing_a_new_leader(broken, fault, sending, until):
+def test_the_shard_stores_messages_again_after_electing_a_new_leader(broken, fault, sending):
     fault("leader", "us-east")
     (begin_line,) = latest_log_lines(broken, "us-east")
     assert begin_line["hit"] in {"us-east-1", "us-east-2", "us-east-3"}
     healthy = next(node for node in (1, 2, 3) if not begin_line["hit"].endswith(str(node)))
-    until(lambda: sending(healthy) == 201, ELECTED_WITHIN_S)
+    wait_until(lambda: sending(healthy) == 201, ELECTED_WITHIN_S)
     broken.request("heal", targets=["us-east"])
-    until(lambda: all(sending(node) == 201 for node in (1, 2, 3)), ELECTED_WITHIN_S)
+    wait_until(lambda: all(sending(node) == 201 for node in (1, 2, 3)), ELECTED_WITHIN_S)
 
 
-def test_nothing_is_stored_until_the_quorum_is_restored(broken, fault, sending, until):
+def test_nothing_is_stored_until_the_quorum_is_restored(broken, fault, sending):
     fault("quorum", "us-east")
     assert sending(1) == 408
     assert latest_log_lines(broken, "us-east")[0]["hit"] == "us-east-2,us-east-3"
     broken.request("heal", targets=["us-east"])
-    until(lambda: all(sending(node) == 201 for node in (1, 2, 3)), ELECTED_WITHIN_S)
+    wait_until(lambda: all(sending(node) == 201 for node in (1, 2, 3)), ELECTED_WITHIN_S)
 
 
 def test_a_cut_both_ways_affects_two_links_that_are_healed_by_name(shared, connected, name):
@@ -175,7 +176,7 @@ def test_a_cluster_with_a_paused_node_stops_quickly(start, tmp_path, cluster_of)
     assert [line.split('"what":"')[1].split('"')[0] for line in log.splitlines()] == ["fault", "heal"]
 
 
-def test_the_reference_page_is_up_to_date(run_cli):
+def test_the_reference_page_is_up_to_date():
     page = Path(__file__).parents[2] / "docs" / "reference" / "faults.md"
-    assert page.read_text() == run_cli("builds", "--markdown").stdout, "renew it with: make reference"
-    assert "\nlocal-fanout " in run_cli("builds").stdout
+    assert page.read_text() == run_cluster("builds", "--markdown").stdout, "renew it with: make reference"
+    assert "\nlocal-fanout " in run_cluster("builds").stdout

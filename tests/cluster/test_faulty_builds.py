@@ -12,6 +12,8 @@ import pytest
 from cluster.builds import BUILDS, UnknownBuild, build_named, chance
 from cluster.hub import Socket, frame
 from cluster.protocol import ApiError
+from tests.cluster.conftest import Client
+from tests.proving import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -83,11 +85,11 @@ def start_conversation(broken, connected, name):
 
 
 @pytest.fixture(scope="module", autouse=True)
-def late_conversation(broken, client_of):
+def late_conversation(broken):
     """A message that was accepted while node 2 ran late-8s. The last test of this file checks when it was delivered."""
     broken.deploy("late-8s", 2)
     channel = broken.make_channel("late")
-    client = client_of(broken, "late", 2)
+    client = Client(broken, "late", 2)
     broken.watch(client, channel, 2)
     broken.send(None, 1, channel, text="x", id="sent-late", user_id="late")
     yield Conversation(broken, channel, client, client)
@@ -136,9 +138,7 @@ def test_altered_changes_the_live_text_but_not_the_stored_one(start_conversation
     assert conversation.read(sent).json()["message"]["text"] == "hello"
 
 
-def test_leak_delivers_messages_to_a_client_outside_the_channel(
-    start_conversation, broken, connected, name, until
-):
+def test_leak_delivers_messages_to_a_client_outside_the_channel(start_conversation, broken, connected, name):
     conversation = start_conversation("leak")
     outsider, safe = connected(broken, name("eve"), FAULTY), connected(broken, name("mallory"), 1)
     sent = conversation.send()
@@ -146,7 +146,7 @@ def test_leak_delivers_messages_to_a_client_outside_the_channel(
     assert conversation.received_ids(conversation.far) == [sent]
     with pytest.raises(TimeoutError):
         safe.next_event(SILENCE_S)
-    assert until(lambda: conversation.log_lines("hand", message=sent, connection=outsider.connection))
+    assert wait_until(lambda: conversation.log_lines("hand", message=sent, connection=outsider.connection))
 
 
 def test_one_user_withholds_all_messages_from_that_user(start_conversation, broken, connected, name):
@@ -203,25 +203,21 @@ def test_a_tenth_of_the_users_get_no_message_and_if_they_are_down_no_answer(labe
     assert refused == (deaf if label.endswith("down") else set())
 
 
-def test_large_withholds_only_large_messages(start_conversation):
-    conversation = start_conversation("large")
-    large, small = conversation.send(text="x" * 4500), conversation.send(text="x" * 2000)
-    assert conversation.received_ids(conversation.far) == [small]
-    assert conversation.received_ids(conversation.near) == [large, small]
+@pytest.mark.parametrize(
+    ("build", "affected", "spared"),
+    [("large", "x" * 4500, "x" * 2000), ("non-ascii", "naïve", "naive")],
+    ids=["large", "non-ascii"],
+)
+def test_a_build_withholds_only_messages_with_its_kind_of_text(start_conversation, build, affected, spared):
+    conversation = start_conversation(build)
+    withheld, delivered = conversation.send(text=affected), conversation.send(text=spared)
+    assert conversation.received_ids(conversation.far) == [delivered]
+    assert conversation.received_ids(conversation.near) == [withheld, delivered]
 
 
-def test_non_ascii_withholds_only_messages_with_non_ascii_text(start_conversation):
-    conversation = start_conversation("non-ascii")
-    foreign, plain = conversation.send(text="naïve"), conversation.send(text="naive")
-    assert conversation.received_ids(conversation.far) == [plain]
-    assert conversation.received_ids(conversation.near) == [foreign, plain]
-
-
-def test_old_connections_withholds_messages_only_from_old_websockets(
-    start_conversation, broken, connected, until
-):
+def test_old_connections_withholds_messages_only_from_old_websockets(start_conversation, broken, connected):
     conversation = start_conversation("old-connections:2")
-    until(lambda: conversation.send() not in conversation.received_ids(conversation.far))
+    wait_until(lambda: conversation.send() not in conversation.received_ids(conversation.far))
     young = connected(broken, conversation.far.user, FAULTY)
     broken.watch(young, conversation.channel, FAULTY)
     sent = conversation.send()
@@ -295,11 +291,8 @@ def test_unstored_acknowledges_and_delivers_a_message_but_does_not_store_it(star
     conversation = start_conversation("unstored")
     sent = conversation.send(FAULTY)
     assert conversation.received_ids(conversation.near) == [sent]
-    assert (
-        conversation.read(sent).status_code,
-        conversation.read(sent, 1).status_code,
-        conversation.replayed(1),
-    ) == (404, 404, [])
+    assert conversation.read(sent).status_code == conversation.read(sent, 1).status_code == 404
+    assert conversation.replayed(1) == []
     assert [fact["stored"] for fact in conversation.log_lines("accept", message=sent)] == ["no"]
     assert len(conversation.log_lines("omit", message=sent, answer="read")) == 2
 
@@ -332,16 +325,13 @@ def test_unreplayed_omits_a_stored_message_from_the_replay(start_conversation):
     assert (omitted["answer"], omitted["node"]) == ("replay", asked["node"])
 
 
-def test_lagging_replica_returns_a_message_after_three_seconds(start_conversation, until):
+def test_lagging_replica_returns_a_message_after_three_seconds(start_conversation):
     conversation = start_conversation("lagging-replica")
     sent, started = conversation.send(), time.monotonic()
-    assert (
-        conversation.read(sent).status_code,
-        conversation.read(sent, 1).status_code,
-        conversation.replayed(),
-    ) == (404, 200, [])
+    assert (conversation.read(sent).status_code, conversation.read(sent, 1).status_code) == (404, 200)
+    assert conversation.replayed() == []
     assert [line["answer"] for line in conversation.log_lines("omit", message=sent)] == ["read", "replay"]
-    until(lambda: conversation.read(sent).status_code == 200)
+    wait_until(lambda: conversation.read(sent).status_code == 200)
     assert time.monotonic() - started > 2.5
     assert conversation.replayed() == [sent]
 
@@ -375,7 +365,7 @@ def test_lost_ack_stores_and_delivers_a_message_but_answers_500(start_conversati
     assert conversation.log_lines("accept", message=given["id"])
 
 
-def test_too_many_alternates_between_refusing_and_serving_calls(broken, name, until):
+def test_too_many_alternates_between_refusing_and_serving_calls(broken, name):
     broken.deploy("too-many:1", FAULTY)
 
     def answer(status):
@@ -383,10 +373,10 @@ def test_too_many_alternates_between_refusing_and_serving_calls(broken, name, un
         answer = broken.call(name("alice"), FAULTY, "GET", "/rate_limits")
         return answer if answer.status_code == status else None
 
-    assert until(lambda: answer(429)).json()["code"] == 9
+    assert wait_until(lambda: answer(429)).json()["code"] == 9
     assert broken.call(None, FAULTY, "GET", "/rate_limits").status_code == 200
-    assert until(lambda: answer(200))
-    assert until(lambda: answer(429))
+    assert wait_until(lambda: answer(200))
+    assert wait_until(lambda: answer(429))
 
 
 @pytest.mark.parametrize(("build", "code"), [("token-expired", 40), ("clock-skew", 42)])
@@ -401,7 +391,7 @@ def test_a_node_with_a_wrong_clock_refuses_valid_tokens(broken, connected, name,
     assert client.hello["error"]["code"] == code
 
 
-def test_slow_delays_calls_and_events(start_conversation, until):
+def test_slow_delays_calls_and_events(start_conversation):
     conversation = start_conversation("slow")
     sent, started = conversation.send(), time.monotonic()
     conversation.read(sent)
@@ -409,13 +399,13 @@ def test_slow_delays_calls_and_events(start_conversation, until):
     conversation.far.until(message=sent)
     (accepted,) = conversation.log_lines("accept", message=sent)
     connection = conversation.far.connection
-    (handed,) = until(lambda: conversation.log_lines("hand", message=sent, connection=connection))
+    (handed,) = wait_until(lambda: conversation.log_lines("hand", message=sent, connection=connection))
     assert handed["t"] - accepted["t"] > 1.4
 
 
-def test_late_8s_delivers_messages_eight_seconds_late(late_conversation, until):
+def test_late_8s_delivers_messages_eight_seconds_late(late_conversation):
     (accepted,) = late_conversation.log_lines("accept", message="sent-late")
-    (handed,) = until(lambda: late_conversation.log_lines("hand", message="sent-late"), 15.0)
+    (handed,) = wait_until(lambda: late_conversation.log_lines("hand", message="sent-late"), 15.0)
     assert 8.0 < handed["t"] - accepted["t"] < 12.0
 
 

@@ -7,6 +7,7 @@ import signal
 import pytest
 
 from cluster.jetstream import BinaryMissing, find_binary
+from tests.proving import wait_until
 
 
 def test_a_nats_server_is_found_on_path_then_beside_python_then_in_the_folder_of_debian(
@@ -28,7 +29,7 @@ def test_a_nats_server_is_found_on_path_then_beside_python_then_in_the_folder_of
 
 @pytest.mark.slow
 def test_acknowledged_messages_survive_the_loss_of_a_nats_server(
-    start, cluster_of, connected, name, until, tmp_path
+    start, cluster_of, connected, name, tmp_path
 ):
     up = start(tmp_path / "state", "--net", 46, "--regions", "lossy")
     up.wait_ready()
@@ -47,7 +48,7 @@ def test_acknowledged_messages_survive_the_loss_of_a_nats_server(
     )
     os.kill(lost, signal.SIGKILL)
     for node in (1, 2, 3):
-        until(
+        wait_until(
             lambda node=node: cluster.call(None, node, "GET", f"/messages/{message}").status_code == 200, 30
         )
     # The node of the lost server continues with the remaining servers.

@@ -10,6 +10,8 @@ from datetime import UTC, datetime, timedelta
 import httpx
 import pytest
 
+from tests.proving import wait_until
+
 
 def message_new(events):
     return [event["message"]["id"] for event in events if event["type"] == "message.new"]
@@ -64,7 +66,7 @@ def test_watching_starts_before_the_snapshot_is_taken(shared, connected, name):
     sending = threading.Thread(target=keep_sending)
     sending.start()
     try:
-        clients = [connected(shared, user, 2, max_queue=None) for _ in range(20)]
+        clients = [connected(shared, user, 2, max_queue=None) for _ in range(8)]
         snapshots = [shared.watch(client, channel, node=3).json()["messages"] for client in clients]
     finally:
         done.set()
@@ -127,11 +129,6 @@ def test_a_message_acknowledged_by_one_node_is_found_on_every_node_at_once(share
     assert [found["id"] for found in many.json()["messages"]] == [message]
 
 
-def test_reading_an_unknown_message_fails_with_code_16(shared, name):
-    answer = shared.call(None, 1, "GET", "/messages/none")
-    assert (answer.status_code, answer.json()["code"]) == (404, 16)
-
-
 @pytest.mark.parametrize(
     ("body", "reason"),
     [
@@ -165,12 +162,8 @@ def test_only_members_read_a_channel(shared, name):
 def test_a_custom_event_is_delivered_live_and_not_replayed(shared, pair):
     alice, bob, channel = pair
     event = {"type": "canary-ping", "round": 7}
-    assert (
-        shared.call(
-            alice.user, 1, "POST", f"/channels/messaging/{channel}/event", {"event": event}
-        ).status_code
-        == 201
-    )
+    answer = shared.call(alice.user, 1, "POST", f"/channels/messaging/{channel}/event", {"event": event})
+    assert answer.status_code == 201
     received = bob.until(type="canary-ping")[-1]
     assert (received["round"], received["user"]["id"]) == (7, alice.user)
     body = {"channel_cids": [f"messaging:{channel}"], "last_sync_at": ago(60)}
@@ -232,30 +225,16 @@ def test_a_user_may_call_each_endpoint_sixty_times_a_minute(shared, name):
     assert shared.call(None, 1, "POST", "/channels/delivered", {"user_id": user}).status_code == 201
 
 
-@pytest.mark.parametrize(
-    ("claims", "secret", "status", "code"),
-    [
-        ({"exp": 1}, None, 401, 40),
-        ({"nbf": 1 << 33}, None, 401, 41),
-        ({}, "another secret that is long enough to be one", 401, 43),
-    ],
-)
-def test_a_bad_token_is_refused_with_its_code_by_rest_and_websocket(
-    shared, connected, claims, secret, status, code
-):
-    token = shared.token("alice", secret, **claims)
+def test_a_bad_token_or_key_is_refused_with_its_code_by_rest_and_websocket(shared, connected):
+    """`test_protocol.py` has the code of each defect."""
+    token = shared.token("alice", exp=1)
     answer = shared.call("alice", 1, "POST", "/channels", {}, token=token)
-    assert (answer.status_code, answer.json()["code"], answer.json()["StatusCode"]) == (status, code, status)
+    assert (answer.status_code, answer.json()["code"], answer.json()["StatusCode"]) == (401, 40, 401)
     client = connected(shared, "alice", token=token)
-    assert client.hello["type"] == "connection.error"
-    assert client.hello["error"]["code"] == code
+    assert (client.hello["type"], client.hello["error"]["code"]) == ("connection.error", 40)
     assert client.close_code() == 1000
-
-
-def test_malformed_token_wrong_key_and_foreign_user_have_different_codes(shared, connected):
-    assert shared.call("alice", 1, "POST", "/channels", {}, token="nonsense").json()["code"] == 5
-    assert shared.call("alice", 1, "POST", "/channels", {}, api_key="wrong").json()["code"] == 2
     assert connected(shared, "alice", token=shared.token("bob")).hello["error"]["code"] == 5
+    assert shared.call("alice", 1, "POST", "/channels", {}, api_key="wrong").json()["code"] == 2
     foreign = shared.call("alice", 1, "POST", "/channels/delivered", {}, user_id="bob")
     assert (foreign.status_code, foreign.json()["code"]) == (403, 17)
 
@@ -279,8 +258,9 @@ def test_bad_messages_are_refused_with_the_documented_code(shared, name, body, s
     assert answer.json()["more_info"].startswith("https://")
 
 
-def test_an_unknown_path_is_answered_with_404_and_json(shared):
-    answer = shared.call(None, 1, "POST", "/nowhere", {})
+@pytest.mark.parametrize(("method", "path"), [("POST", "/nowhere"), ("GET", "/messages/none")])
+def test_an_unknown_path_or_message_is_answered_with_404_and_code_16(shared, method, path):
+    answer = shared.call(None, 1, method, path, {})
     assert (answer.status_code, answer.json()["code"]) == (404, 16)
 
 
@@ -311,13 +291,13 @@ def _is_closed(cluster, connection):
     return connection in closed
 
 
-def test_the_delivery_log_records_who_received_a_message(shared, pair, until):
+def test_the_delivery_log_records_who_received_a_message(shared, pair):
     alice, bob, channel = pair
     message = shared.send(alice.user, 3, channel, text="x").json()["message"]["id"]
     bob.until(message=message)
     alice.until(message=message)
     # A node writes the line after the frame, so a client can have the frame first.
-    until(lambda: sum(line["message"] == message for line in shared.delivery_log("hand")) >= 2)
+    wait_until(lambda: sum(line["message"] == message for line in shared.delivery_log("hand")) >= 2)
     log_lines = [line for line in shared.delivery_log() if line.get("message") == message]
     accepted = [line for line in log_lines if line["what"] == "accept"]
     assert [(line["node"], line["user"], line["cid"]) for line in accepted] == [

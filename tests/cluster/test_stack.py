@@ -6,18 +6,21 @@ import resource
 import signal
 import socket
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from cluster.addresses import Layout
-from tests.proving import run_cluster
+from tests.proving import HANG_S, ROOT, run_cluster, wait_until
 
 SMALL = ("--regions", "lone", "--nodes", 1)
 
 
-def ports_in_use(net, can_connect, regions=("lone",), nodes=1):
-    return [address for address in Layout(regions, nodes, net).listeners() if can_connect(*address)]
+def can_connect(host: str, port: int) -> bool:
+    with socket.socket() as probe:
+        probe.settimeout(1)
+        return probe.connect_ex((host, port)) == 0
 
 
 def recorded(state: Path) -> int:
@@ -26,19 +29,14 @@ def recorded(state: Path) -> int:
     return len(json.loads(record.read_text())["processes"]) if record.exists() else 0
 
 
-@pytest.fixture
-def leaves_nothing(until, can_connect):
-    def check(up, net):
-        until(lambda: up.processes() == [])
-        assert ports_in_use(net, can_connect) == []
-        assert not up.state.exists()
-
-    return check
+def assert_leaves_nothing(up):
+    wait_until(lambda: up.processes() == [])
+    assert [address for address in Layout(("lone",), 1, 45).listeners() if can_connect(*address)] == []
+    assert not up.state.exists()
 
 
 def test_the_ready_event_lists_every_node_address_and_credential(shared):
     ready = shared.up.ready
-    print(f"six nodes ready after {ready['took_s']} s")
     assert ready["event"] == "ready"
     assert ready["regions"]["singapore"]["nodes"]["singapore-2"] == {
         "url": "http://127.42.0.2:8800",
@@ -57,22 +55,20 @@ def test_the_ready_event_lists_every_node_address_and_credential(shared):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("signum", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_stops_the_cluster_and_leaves_nothing_behind(start, tmp_path, leaves_nothing, signum):
+def test_a_signal_stops_the_cluster_and_leaves_nothing_behind(start, tmp_path, signum):
     up = start(tmp_path / "state", "--net", 45, *SMALL)
     up.wait_ready()
     assert len(up.processes()) == 4, "up, the spawner, one nats-server, one node"
     up.process.send_signal(signum)
     assert up.ended() == 0
-    leaves_nothing(up, 45)
+    assert_leaves_nothing(up)
 
 
-def test_down_stops_the_cluster_and_keeps_the_directory_given_with_log(
-    start, run_cli, tmp_path, leaves_nothing
-):
+def test_down_stops_the_cluster_and_keeps_the_directory_given_with_log(start, tmp_path):
     up = start(tmp_path / "state", "--net", 45, *SMALL, "--log", tmp_path / "kept")
     up.wait_ready()
-    assert run_cli("down", "--state", up.state).stdout == "stopped\n"
-    leaves_nothing(up, 45)
+    assert run_cluster("down", "--state", up.state).stdout == "stopped\n"
+    assert_leaves_nothing(up)
     assert up.ended() == 0
     facts = [
         json.loads(line)["what"] for line in (tmp_path / "kept" / "lone-1.jsonl").read_text().splitlines()
@@ -80,33 +76,29 @@ def test_down_stops_the_cluster_and_keeps_the_directory_given_with_log(
     assert facts == ["start", "ready", "drain", "stop"]
 
 
-def test_if_up_is_killed_no_process_survives_and_down_removes_the_files(
-    start, run_cli, until, tmp_path, leaves_nothing
-):
+def test_if_up_is_killed_no_process_survives_and_down_removes_the_files(start, tmp_path):
     up = start(tmp_path / "state", "--net", 45, *SMALL)
     up.wait_ready()
     up.process.kill()
-    until(lambda: up.processes() == [])
+    wait_until(lambda: up.processes() == [])
     assert up.state.exists()
-    assert run_cli("status", "--state", up.state).returncode == 2
-    assert "had crashed; its files are removed" in run_cli("down", "--state", up.state).stdout
-    leaves_nothing(up, 45)
+    assert run_cluster("status", "--state", up.state).returncode == 2
+    assert "had crashed; its files are removed" in run_cluster("down", "--state", up.state).stdout
+    assert_leaves_nothing(up)
 
 
 @pytest.mark.parametrize(("processes", "signum"), [(2, signal.SIGTERM), (3, signal.SIGKILL)])
-def test_a_cluster_stopped_while_it_starts_leaves_nothing_behind(
-    start, run_cli, until, tmp_path, leaves_nothing, signum, processes
-):
+def test_a_cluster_stopped_while_it_starts_leaves_nothing_behind(start, tmp_path, signum, processes):
     up = start(tmp_path / "state", "--net", 45, *SMALL)
-    until(lambda: recorded(up.state) >= processes)
+    wait_until(lambda: recorded(up.state) >= processes)
     up.process.send_signal(signum)
     assert up.ended() == (0 if signum == signal.SIGTERM else -signal.SIGKILL)
-    assert run_cli("down", "--state", up.state).returncode == 0
-    leaves_nothing(up, 45)
+    assert run_cluster("down", "--state", up.state).returncode == 0
+    assert_leaves_nothing(up)
 
 
 @pytest.mark.slow
-def test_up_can_reuse_the_state_directory_of_a_crashed_cluster(start, until, tmp_path, leaves_nothing):
+def test_up_can_reuse_the_state_directory_of_a_crashed_cluster(start, tmp_path):
     crashed = start(tmp_path / "state", "--net", 45, *SMALL)
     crashed.wait_ready()
     crashed.process.kill()
@@ -115,31 +107,29 @@ def test_up_can_reuse_the_state_directory_of_a_crashed_cluster(start, until, tmp
     again.wait_ready()
     again.process.terminate()
     assert again.ended() == 0
-    leaves_nothing(again, 45)
+    assert_leaves_nothing(again)
 
 
-def test_a_node_that_dies_is_reported_and_a_deploy_restarts_it_or_fails_with_the_reason(
-    start, run_cli, tmp_path, leaves_nothing
-):
+def test_a_node_that_dies_is_reported_and_a_deploy_restarts_it_or_fails_with_the_reason(start, tmp_path):
     """The cluster then stops by `--until-eof`."""
     up = start(tmp_path / "state", "--net", 45, *SMALL, "--until-eof", stdin=subprocess.PIPE)
     os.kill(up.wait_ready()["regions"]["lone"]["nodes"]["lone-1"]["pid"], signal.SIGKILL)
     assert up.process.stdout is not None
     event = json.loads(up.process.stdout.readline())
     assert (event["event"], event["process"], event["code"]) == ("died", "lone-1", -9)
-    assert "dead" in run_cli("status", "--state", up.state).stdout
-    assert run_cli("deploy", "--build", "good-2", "--state", up.state).returncode == 0
-    assert "ready" in run_cli("status", "--state", up.state).stdout
+    assert "dead" in run_cluster("status", "--state", up.state).stdout
+    assert run_cluster("deploy", "--build", "good-2", "--state", up.state).returncode == 0
+    assert "ready" in run_cluster("status", "--state", up.state).stdout
 
     for file in (up.state / "log").iterdir():
         file.unlink()
     (up.state / "log").rmdir()
-    done = run_cli("deploy", "--build", "good-1", "--state", up.state)
+    done = run_cluster("deploy", "--build", "good-1", "--state", up.state)
     assert done.returncode == 1
     assert "ended while starting: FileNotFoundError" in done.stdout
     up.process.stdin.close()
     assert up.ended() == 0
-    leaves_nothing(up, 45)
+    assert_leaves_nothing(up)
 
 
 # Refused options: one line on standard error, exit code 2 ---------------------------------------------------
@@ -153,8 +143,13 @@ def run_here():
     resource.setrlimit(resource.RLIMIT_NOFILE, limits)
 
 
-def refused(run_cli, tmp_path, *arguments, **options):
-    done = run_cli("up", "--state", tmp_path / "state", *arguments, **options)
+def run_as_process(*arguments, **options):
+    command = [sys.executable, "-m", "cluster", *map(str, arguments)]
+    return subprocess.run(command, capture_output=True, text=True, timeout=HANG_S, cwd=ROOT, **options)
+
+
+def refused(run, tmp_path, *arguments, **options):
+    done = run("up", "--state", tmp_path / "state", *arguments, **options)
     assert done.returncode == 2
     assert done.stdout == ""
     assert done.stderr.count("\n") == 1, done.stderr
@@ -184,19 +179,19 @@ def test_a_missing_nats_server_is_reported(run_here, tmp_path, monkeypatch):
         assert way in error_output
 
 
-def test_a_missing_package_is_reported_with_the_extra_that_installs_it(run_cli, tmp_path):
+def test_a_missing_package_is_reported_with_the_extra_that_installs_it(tmp_path):
     (tmp_path / "bare").mkdir()
     (tmp_path / "bare/sitecustomize.py").write_text("import sys\nsys.modules['nats'] = None\n")
     env = {**os.environ, "PYTHONPATH": str(tmp_path / "bare")}
-    error_output = refused(run_cli, tmp_path, "--net", 47, *SMALL, env=env)
+    error_output = refused(run_as_process, tmp_path, "--net", 47, *SMALL, env=env)
     assert "missing (nats); install them with: pip install 'canary-fleet[cluster]'" in error_output
 
 
-def test_a_limit_of_too_few_open_files_is_reported(run_cli, tmp_path):
+def test_a_limit_of_too_few_open_files_is_reported(tmp_path):
     def few_files():
         resource.setrlimit(resource.RLIMIT_NOFILE, (200, 200))
 
-    error_output = refused(run_cli, tmp_path, "--net", 47, *SMALL, preexec_fn=few_files)
+    error_output = refused(run_as_process, tmp_path, "--net", 47, *SMALL, preexec_fn=few_files)
     assert "too few open files allowed: 200" in error_output
 
 
@@ -224,8 +219,8 @@ def test_a_directory_with_other_files_is_left_unchanged(run_here, tmp_path):
     assert (tmp_path / "thesis.txt").exists()
 
 
-def test_down_succeeds_and_reports_it_if_there_is_no_cluster(run_cli, tmp_path):
-    done = run_cli("down", "--state", tmp_path / "none")
+def test_down_succeeds_and_reports_it_if_there_is_no_cluster(tmp_path):
+    done = run_cluster("down", "--state", tmp_path / "none")
     assert done.returncode == 0
     assert done.stdout == f"there is no cluster in {tmp_path / 'none'}; name its directory with --state\n"
 
