@@ -9,7 +9,6 @@ import trio
 import trio.testing
 from websockets.client import ClientProtocol
 from websockets.exceptions import ConnectionClosed
-from websockets.frames import Frame, Opcode
 from websockets.uri import parse_uri
 
 from canary import wire
@@ -59,11 +58,6 @@ class Link(ScriptedLink):
         return sum(opcode == PING for opcode, _ in frames)
 
 
-def frame_of(message: bytes) -> bytes:
-    """Return a text message as a server sends it."""
-    return Frame(Opcode.TEXT, message).serialize(mask=False)
-
-
 async def opened(**options) -> tuple[Link, DatedConnection]:
     link = Link()
     # Drivers for earlier versions give limits.
@@ -95,7 +89,7 @@ async def test_a_receipt_has_the_arrival_time_of_its_frame_and_not_that_of_its_p
 ):
     link, websocket = await opened()
     session, heartbeat = session_on(websocket, canaries[0]), beat(canaries[0])
-    data = frame_of(json.dumps(event(wire.encode(heartbeat, "drill", 1.0))).encode())
+    data = frame(json.dumps(event(wire.encode(heartbeat, "drill", 1.0))).encode())
     for at in (41.5, 43.5):  # the second time the message is known
         link.receive(data, Arrival(7, at, Stamp.KERNEL))
         assert await anext(session.receipts()) == Receipt(heartbeat.id, at, Stamp.KERNEL, True)
@@ -105,7 +99,7 @@ async def test_a_receipt_has_the_arrival_time_of_its_frame_and_not_that_of_its_p
 @pytest.mark.parametrize(("stamp", "earlier"), [(Stamp.KERNEL, Stamp.COALESCED), (Stamp.USER, Stamp.USER)])
 async def test_only_a_time_of_the_kernel_is_an_upper_bound_for_earlier_messages_of_a_read(stamp, earlier):
     link, websocket = await opened()
-    link.receive(frame_of(b"one") + frame_of(b"two"), Arrival(7, 41.5, stamp))
+    link.receive(frame(b"one") + frame(b"two"), Arrival(7, 41.5, stamp))
     assert [(await websocket.receive())[1].stamp for _ in range(2)] == [earlier, stamp]
 
 
@@ -118,7 +112,7 @@ async def test_an_acknowledgement_of_centrifugo_has_its_arrival_time(canaries, n
 
     nursery.start_soon(publish)
     await trio.testing.wait_all_tasks_blocked()
-    link.receive(frame_of(b'{"id": 1, "publish": {}}'), ARRIVED)
+    link.receive(frame(b'{"id": 1, "publish": {}}'), ARRIVED)
     await trio.testing.wait_all_tasks_blocked()
     assert acknowledged == [41.5]
 
@@ -138,7 +132,7 @@ async def test_receipts_and_acknowledgements_of_xmpp_have_their_arrival_times(be
         nursery.start_soon(send)
         await trio.testing.wait_all_tasks_blocked()
         for element in (stanza, f'<a {MANAGEMENT} h="1"/>'):
-            link.receive(frame_of(element.encode()), ARRIVED)
+            link.receive(frame(element.encode()), ARRIVED)
         assert await anext(session.receipts()) == Receipt(heartbeat.id, 41.5, Stamp.KERNEL, True)
         await trio.testing.wait_all_tasks_blocked()
     assert acknowledged == [41.5]
@@ -157,9 +151,9 @@ async def test_an_xmpp_stream_can_be_read_by_an_async_function():
 
     async def hear(stanza, arrival: Arrival) -> None:
         heard.append((stanza.get("id"), arrival.at))
-        link.receive(frame_of(xmpp.stanza("presence", id="2").encode()) if len(heard) == 1 else b"", ARRIVED)
+        link.receive(frame(xmpp.stanza("presence", id="2").encode()) if len(heard) == 1 else b"", ARRIVED)
 
-    link.receive(frame_of(xmpp.stanza("message", id="1").encode()), ARRIVED)
+    link.receive(frame(xmpp.stanza("message", id="1").encode()), ARRIVED)
     await xml.read(hear)
     assert (heard, str(xml.ending)) == ([("1", 41.5), ("2", 41.5)], "the connection broke")
 
@@ -171,7 +165,7 @@ async def test_reading_stops_with_the_sixteenth_unread_message_and_goes_on_when_
     link, websocket = await opened()
     paused = []
     for _ in range(16):
-        link.receive(frame_of(b"x"), ARRIVED)
+        link.receive(frame(b"x"), ARRIVED)
         paused.append(link.is_paused)
     assert paused == [False] * 15 + [True]
     await websocket.receive()
@@ -182,12 +176,12 @@ async def test_reading_goes_on_when_a_function_takes_the_messages():
     link, websocket = await opened()
     messages = [b"%d" % number for number in range(20)]
     for message in messages[:16]:
-        link.receive(frame_of(message), ARRIVED)
+        link.receive(frame(message), ARRIVED)
     taken = []
     websocket.listen(lambda message, _: taken.append(message), lambda: None)
     assert not link.is_paused
     for message in messages[16:]:
-        link.receive(frame_of(message), ARRIVED)
+        link.receive(frame(message), ARRIVED)
     assert (taken, link.is_paused) == (messages, False)
 
 
@@ -195,7 +189,7 @@ async def test_a_connection_with_unread_messages_is_read_again_when_it_is_closed
     """The answer of the chat comes after these messages."""
     link, websocket = await opened()
     for _ in range(16):
-        link.receive(frame_of(b"x"), ARRIVED)
+        link.receive(frame(b"x"), ARRIVED)
     await websocket.aclose()
     assert not link.is_paused
 
@@ -275,9 +269,9 @@ async def test_what_arrives_after_the_end_of_a_session_is_ignored(canaries, beat
 
     def push(seq: int) -> bytes:
         data = wire.encode(beat(canaries[0], seq), "drill", 1.0)
-        return frame_of(json.dumps({"push": {"channel": "x", "pub": {"data": data, "offset": 1}}}).encode())
+        return frame(json.dumps({"push": {"channel": "x", "pub": {"data": data, "offset": 1}}}).encode())
 
-    for data in (push(1), frame_of(b"no JSON"), push(1), push(2)):
+    for data in (push(1), frame(b"no JSON"), push(1), push(2)):
         link.receive(data, ARRIVED)
     assert (await anext(session.receipts())).heartbeat == beat(canaries[0], 1).id
     with pytest.raises(SessionEnded, match="not Centrifugo's protocol"):
@@ -302,7 +296,7 @@ async def test_a_bug_in_the_function_that_takes_receipts_ends_its_session(canari
     session = centrifugo(websocket, canaries[0])
     event = {"push": {"channel": "x", "pub": {"data": wire.encode(beat(canaries[0]), "drill", 1.0)}}}
     if is_known:  # another session has received the message
-        link.receive(frame_of(json.dumps(event).encode()), ARRIVED)
+        link.receive(frame(json.dumps(event).encode()), ARRIVED)
         await anext(session.receipts())
 
     def fail(_: Receipt) -> None:
@@ -315,7 +309,7 @@ async def test_a_bug_in_the_function_that_takes_receipts_ends_its_session(canari
     async with reactor_running(), trio.open_nursery() as reading:
         reading.start_soon(read)
         await trio.testing.wait_all_tasks_blocked()
-        link.receive(frame_of(json.dumps(event).encode()), ARRIVED)
+        link.receive(frame(json.dumps(event).encode()), ARRIVED)
     assert not session.is_open
 
 
@@ -368,7 +362,7 @@ async def test_a_websocket_sends_text_and_bytes_until_it_has_ended():
 async def test_a_message_within_a_divided_message_breaks_the_protocol(autojump_clock):
     link, websocket = await opened()
     link.receive(b"\x01\x03one", ARRIVED)  # to be continued
-    link.receive(frame_of(b"x" * 200), ARRIVED)
+    link.receive(frame(b"x" * 200), ARRIVED)
     with pytest.raises(ConnectionClosed) as ended:
         await websocket.receive()
     assert ended.value.sent is not None
@@ -380,7 +374,7 @@ async def test_a_message_within_a_divided_message_breaks_the_protocol(autojump_c
 
 def divided(message: bytes, opcode: int) -> bytes:
     """Return a message in two frames, the second of which has its last byte."""
-    return bytes([opcode]) + frame_of(message[:-1])[1:] + b"\x80\x01" + message[-1:]
+    return bytes([opcode]) + frame(message[:-1])[1:] + b"\x80\x01" + message[-1:]
 
 
 @pytest.mark.parametrize("invalid", [b"\xff", b"\xc3", b"\xed\xa0\x80", b"\xc0\xaf"])

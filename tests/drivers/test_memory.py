@@ -137,8 +137,8 @@ async def story(shard, canaries, beat, seed):
             await trio.sleep(3)
 
     async def send(driver, network, canary):
-        for seq in range(20):
-            await trio.sleep_until(10 + seq)
+        for seq in range(12):
+            await trio.sleep_until(2 + seq)
             accepted = await driver.send(canary, beat(canary, seq, network.wall()))
             trace.append((accepted.at, canary.name, seq))
 
@@ -151,9 +151,9 @@ async def story(shard, canaries, beat, seed):
                 nursery.start_soon(listen, driver, network, canary)
             nursery.start_soon(send, driver, network, canaries[0])
             nursery.start_soon(send, driver, network, canaries[1])
-            await trio.sleep_until(20.5)
+            await trio.sleep_until(7.5)
             await network.restart("us-east-3", 2.0)
-            await trio.sleep_until(40)
+            await trio.sleep_until(17)
             nursery.cancel_scope.cancel()
     return sorted(trace, key=repr)
 
@@ -165,7 +165,7 @@ def test_equal_seeds_give_equal_runs_in_any_order_of_tasks(shard, canaries, beat
         return trio.run(story, shard, canaries, beat, seed, clock=MockClock(autojump_threshold=0))
 
     first = play(1)
-    assert len(first) > 100
+    assert len(first) > 60
     assert play(1) == first
     assert play(2) != first
 

@@ -434,6 +434,8 @@ async def test_a_name_that_dns_cannot_have_is_unknown_and_no_bug():
         ("http://128.0.0.1", False),
         ("http://chat.localhost", True),
         ("http://notlocalhost", False),
+        ("http://[::1]:8800", True),
+        ("http://localhost", True),
     ],
 )
 def test_only_tls_or_this_machine_keeps_a_secret(url, expected):

@@ -14,7 +14,6 @@ from canary.config import ConfigError, parse
 from canary.drivers.net.tls import warn_once
 from canary.drivers.network import ProxyError, Sockets
 from canary.drivers.plugins import Drivers
-from canary.drivers.stream import CAPABILITIES
 
 PIGEON = """
 from dataclasses import replace
@@ -56,10 +55,6 @@ def read(text: str):
     return parse(text, {"A": "secret"}, lambda _: "", Drivers())
 
 
-def test_canarys_own_drivers_are_found():
-    assert Drivers()["stream"] is CAPABILITIES
-
-
 def test_a_driver_of_another_package_is_found(install):
     install("pigeon", PIGEON)
     [shard] = read(REGIONS).shards
@@ -92,35 +87,16 @@ def test_a_driver_that_cannot_be_loaded_is_the_only_reported_problem(install, so
     assert "the driver `pigeon` cannot be loaded" in problem.text
 
 
-@pytest.mark.parametrize(
-    ("url", "is_warned"),
-    [
-        ("http://chat.example", True),
-        ("http://10.0.0.1:8800", True),
-        ("http://notlocalhost", True),
-        ("http://chat.localhost", False),
-        ("https://chat.example", False),
-        ("http://127.1.0.3:8800", False),
-        ("http://[::1]:8800", False),
-        ("http://localhost", False),
-    ],
-)
-def test_an_address_without_tls_beyond_this_machine_is_one_warning(url, is_warned, caplog):
+def test_an_address_without_tls_beyond_this_machine_is_one_warning(caplog):
     warn_once.cache_clear()
+    nodes = 'nodes = { a = "https://a", b = "http://10.0.0.1:8800", c = "http://127.1.0.3:8800" }'
     text = REGIONS.replace("pigeon", "stream").replace('loft = "attic"', 'api_key = "k"')
-    [shard] = read(text.replace("http://a", url)).shards
+    [shard] = read(text.replace('url = "http://a"', nodes)).shards
     for _ in range(2):
         Drivers().open(shard, "drill", 1.0, Sockets())
-    assert [url in line and "eavesdropper" in line for line in caplog.messages] == [True] * is_warned
-
-
-def test_one_address_without_tls_among_others_is_a_warning(caplog):
-    warn_once.cache_clear()
-    nodes = '[shards.east.nodes]\na = "https://a"\nb = "http://b"\n'
-    text = REGIONS.replace("pigeon", "stream").replace('loft = "attic"', 'api_key = "k"')
-    [shard] = read(text.replace('url = "http://a"\n', nodes)).shards
-    Drivers().open(shard, "drill", 1.0, Sockets())
-    assert ["http://b has no TLS" in line for line in caplog.messages] == [True]
+    (line,) = caplog.messages
+    assert "http://10.0.0.1:8800 has no TLS" in line
+    assert "eavesdropper" in line
 
 
 def test_the_proxy_of_a_shard_applies_to_every_driver(monkeypatch):

@@ -2,7 +2,6 @@
 
 import errno
 import os
-import sys
 import time
 from collections.abc import Callable
 from dataclasses import replace
@@ -78,12 +77,12 @@ def runs(tmp_path: Path) -> int:
 
 
 async def test_the_program_gets_the_user_as_an_argument_and_no_shell_reads_it(tmp_path):
-    code = "import sys, jwt; print(jwt.encode({'user_id': sys.argv[1][3:]}, 'k' * 32))"
-    command = (sys.executable, "-c", code, "id={user}")
+    command = ("cat", f"{tmp_path}/id={{user}}")
     tokens = IssuedTokens(replace(SHARD, token_command=command), Sockets())
     for user in ("tweety", "$HOME; `id`"):
-        claims = jwt.decode(await tokens.user(user), KEY, ["HS256"])
-        assert claims["user_id"] == user
+        issued = jwt.encode({"user_id": user}, KEY)
+        (tmp_path / f"id={user}").write_text(issued)
+        assert await tokens.user(user) == issued
 
 
 async def test_the_program_does_not_read_the_input_of_the_agent(issued):

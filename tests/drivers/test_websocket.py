@@ -50,12 +50,8 @@ async def test_a_handshake_that_redirects_is_reported_with_the_target(
 ):
     async def redirect(stream):
         await stream.receive_some()
-        lines = [
-            f"HTTP/1.1 {status} Moved",
-            *(f"Location: {location}" for location in locations),
-            "Content-Length: 0",
-        ]
-        await stream.send_all("\r\n".join([*lines, "", ""]).encode())
+        headers = "".join(f"Location: {location}\r\n" for location in locations)
+        await stream.send_all(f"HTTP/1.1 {status} Moved\r\n{headers}Content-Length: 0\r\n\r\n".encode())
 
     odd.websocket = redirect
     with pytest.raises(WrongProtocol, match=re.escape(f"redirects to {target}")) as refused:
@@ -82,21 +78,16 @@ async def test_a_ping_after_the_end_of_the_connection_is_discarded(odd, canary, 
 async def test_a_message_in_several_frames_has_one_arrival_time(odd, canary, autojump_clock):
     async def in_parts(stream):
         protocol = await accepted(stream)
-        protocol.send_text(b"{", fin=False)
-        protocol.send_continuation(b"}", fin=True)
-        await stream.send_all(b"".join(protocol.data_to_send()))
-        await trio.sleep(0.2)
-        protocol.send_text(b"[", fin=False)
-        protocol.send_continuation(b"]", fin=True)
-        await stream.send_all(b"".join(protocol.data_to_send()))
+        for first, rest in ((b"{", b"}"), (b"[", b"]")):
+            protocol.send_text(first, fin=False)
+            protocol.send_continuation(rest, fin=True)
+            await stream.send_all(b"".join(protocol.data_to_send()))
+            await trio.sleep(0.2)
         await trio.sleep_forever()
 
     odd.websocket = in_parts
     async with opened(odd, canary.url) as websocket:
-        (first, first_arrival), (second, second_arrival) = (
-            await websocket.receive(),
-            await websocket.receive(),
-        )
+        (first, first_arrival), (second, second_arrival) = [await websocket.receive() for _ in range(2)]
     assert (first, second) == (b"{}", b"[]")
     assert second_arrival.at - first_arrival.at == pytest.approx(0.2)
 
@@ -217,23 +208,17 @@ async def test_a_chat_that_does_not_answer_the_close_is_left_after_a_second(
         assert codes == [code, "closed"]
 
 
-async def test_a_server_that_does_not_answer_the_handshake_is_left_after_five_seconds(
-    odd, canary, autojump_clock
+@pytest.mark.parametrize(
+    ("answer", "error", "words", "after_s"),
+    [
+        (b"", Unreachable, "did not answer the websocket handshake within 5 s", 5.0),
+        (b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n", AttachError, "no", 0.0),
+    ],
+)
+async def test_a_connection_that_becomes_no_websocket_within_five_seconds_is_closed(
+    odd, canary, answer, error, words, after_s, autojump_clock
 ):
-    async def listen(stream):
-        async for _ in stream:
-            pass
-
-    odd.websocket = listen
-    began_at = trio.current_time()
-    with pytest.raises(Unreachable, match="did not answer the websocket handshake within 5 s"):
-        await open_and_close(opened(odd, canary.url))
-    assert trio.current_time() - began_at == pytest.approx(5.0)
-
-
-@pytest.mark.parametrize("answer", [b"", b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"])
-async def test_a_connection_that_becomes_no_websocket_is_closed(odd, canary, answer, autojump_clock):
-    closed = trio.Event()
+    closed, began_at = trio.Event(), trio.current_time()
 
     async def refuse(stream):
         await stream.receive_some()
@@ -245,8 +230,9 @@ async def test_a_connection_that_becomes_no_websocket_is_closed(odd, canary, ans
 
     odd.websocket = refuse
     async with reactor_running():  # another connection is open
-        with pytest.raises(AttachError):
+        with pytest.raises(error, match=words):
             await open_and_close(opened(odd, canary.url))
+        assert trio.current_time() - began_at == pytest.approx(after_s)
         with trio.fail_after(HANG_S):
             await closed.wait()
 

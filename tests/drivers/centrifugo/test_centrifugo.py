@@ -90,10 +90,7 @@ async def test_behind_a_load_balancer_the_node_is_unknown(driver, server, stream
         assert (await driver.send(canary, heartbeat)).node == "unknown"
         assert session.build == "unknown"
     stream([heartbeat])
-    for found in (
-        await driver.stored(canary, [heartbeat]),
-        await driver.replayed(canary, [heartbeat], 0.0),
-    ):
+    for found in (await driver.stored(canary, [heartbeat]), await driver.replayed(canary, [heartbeat], 0.0)):
         assert found == Found(frozenset([heartbeat.id]), "unknown")
 
 

@@ -19,6 +19,7 @@ from websockets.protocol import State
 from websockets.server import ServerProtocol
 
 from canary.config import Config, parse
+from canary.drivers.custom import open_driver
 from canary.drivers.plugins import Drivers
 from canary.events import Canary, CanaryName
 
@@ -246,3 +247,17 @@ class PusherServer(ChatServer):
         for client in self.members(body["channel"]):
             client.send({"event": body["name"], "data": body["data"], "channel": body["channel"]})
         return httpx.Response(200, json={})
+
+
+def driver_for(server, description, network, **environ):
+    """Return a driver, not yet entered, whose connections and calls on the network `odd` go to `server`."""
+    network.websocket, network.rest = server.serve, getattr(server, "rest", None)
+    return open_driver(described(description, **environ).shards[0], "drill", 1.0, network)
+
+
+async def received(session, seconds=1.0):
+    receipts = []
+    with trio.move_on_after(seconds):
+        async for receipt in session.receipts():
+            receipts.append((receipt.heartbeat, receipt.intact))
+    return receipts

@@ -19,13 +19,12 @@ from canary.drivers import (
     Unreachable,
     WrongProtocol,
 )
-from canary.drivers.custom import open_driver
 from canary.drivers.custom.steps.users import short_name
 from canary.drivers.tags import encode_text
 from canary.events import Shape
 from tests.drivers.conftest import open_and_close
 from tests.drivers.custom.apps import FormsApp, FramesApp, PeopleApp, RoomsApp, StreamApp
-from tests.drivers.custom.chats import ONE, PUSHER, TWO, PusherServer, described
+from tests.drivers.custom.chats import ONE, PUSHER, TWO, PusherServer, described, driver_for, received
 
 ROOMS = """\
 preset = "socket.io"
@@ -87,20 +86,11 @@ send = { post = "/say", json.text = "{text}" }
 def prepared(odd):
     @asynccontextmanager
     async def prepare(app, description, **environ):
-        odd.websocket, odd.rest = app.serve, getattr(app, "rest", None)
-        async with open_driver(described(description, **environ).shards[0], "drill", 1.0, odd) as driver:
+        async with driver_for(app, description, odd, **environ) as driver:
             await driver.prepare([ONE, TWO])
             yield driver
 
     return prepare
-
-
-async def received(session, seconds=1.0):
-    receipts = []
-    with trio.move_on_after(seconds):
-        async for receipt in session.receipts():
-            receipts.append((receipt.heartbeat, receipt.intact))
-    return receipts
 
 
 async def require_one_delivery_each(driver, beat):

@@ -1,18 +1,11 @@
 """Whole sessions of the presets `phoenix` and `pusher` with the servers of `chats.py`, in virtual time."""
 
 import logging
+from functools import partial
 
 import pytest
-import trio
 
-from canary.drivers import (
-    SenderRefused,
-    SendUnanswered,
-    SessionEnded,
-    Unauthorized,
-    WrongProtocol,
-)
-from canary.drivers.custom import open_driver
+from canary.drivers import SenderRefused, SendUnanswered, SessionEnded, Unauthorized, WrongProtocol
 from canary.drivers.custom.framings.pusher import Pusher
 from tests.drivers.conftest import open_and_close
 from tests.drivers.custom.chats import (
@@ -25,7 +18,8 @@ from tests.drivers.custom.chats import (
     PhoenixServer,
     PusherServer,
     SupabaseServer,
-    described,
+    driver_for,
+    received,
 )
 
 SUPABASE = """\
@@ -42,11 +36,7 @@ OVER_HTTP = PUSHER.partition("send.")[0] + (
 
 @pytest.fixture
 def opened(odd):
-    def open_with(server, description, **environ):
-        odd.websocket, odd.rest = server.serve, getattr(server, "rest", None)
-        return open_driver(described(description, **environ).shards[0], "drill", 1.0, odd)
-
-    return open_with
+    return partial(driver_for, network=odd)
 
 
 async def test_a_server_of_the_older_graphql_protocol_is_an_error_of_the_description(opened, autojump_clock):
@@ -63,14 +53,6 @@ async def test_a_server_of_the_older_graphql_protocol_is_an_error_of_the_descrip
     async with opened(OlderServer(), description) as driver:
         with pytest.raises(WrongProtocol, match="subscriptions-transport-ws"):
             await open_and_close(driver.attach(ONE))
-
-
-async def received_within(session, seconds):
-    found = []
-    with trio.move_on_after(seconds):
-        async for receipt in session.receipts():
-            found.append((receipt.heartbeat, receipt.intact))
-    return found
 
 
 @pytest.mark.parametrize(
@@ -92,8 +74,8 @@ async def test_a_heartbeat_reaches_each_session_once_and_a_quiet_session_lasts(
         await driver.prepare([ONE, TWO])
         async with driver.attach(ONE) as own, driver.attach(TWO) as other:
             await driver.send(ONE, heartbeat := beat(ONE))
-            assert await received_within(other, 1) == [(heartbeat.id, True)]
-            assert await received_within(own, 60) == [(heartbeat.id, True)]
+            assert await received(other, 1) == [(heartbeat.id, True)]
+            assert await received(own, 60) == [(heartbeat.id, True)]
     assert heartbeat.id in caplog.text
     assert SECRET not in caplog.text
 
@@ -152,7 +134,7 @@ async def test_a_crashed_phoenix_channel_ends_the_session_although_the_websocket
     async with opened(server, PHOENIX) as driver, driver.attach(ONE) as session:
         server.push(server.clients[0], "1", "1", "room:canary-heartbeats", "phx_error", {})
         with pytest.raises(SessionEnded, match="room:canary-heartbeats with phx_error"):
-            await received_within(session, 1)
+            await received(session, 1)
 
 
 async def test_a_binary_broadcast_of_phoenix_does_not_end_the_session(opened, autojump_clock):
@@ -160,7 +142,7 @@ async def test_a_binary_broadcast_of_phoenix_does_not_end_the_session(opened, au
     async with opened(server, PHOENIX) as driver, driver.attach(ONE) as session:
         server.clients[0].protocol.send_binary(b"\x02\x06\x04room:rfile\xff\xd8")
         server.clients[0].flush()
-        assert await received_within(session, 5) == []
+        assert await received(session, 5) == []
 
 
 @pytest.mark.parametrize(("kind", "description"), [(PhoenixServer, PHOENIX), (PusherServer, PUSHER)])
@@ -171,7 +153,7 @@ async def test_a_server_that_answers_only_websocket_pings_loses_its_session(
     async with opened(server, description) as driver, driver.attach(ONE) as session:
         server.handle = lambda client, frame: None
         with pytest.raises(SessionEnded, match="no message for 12 s"):
-            await received_within(session, 20)
+            await received(session, 20)
 
 
 DOCUMENTED = {"key": "278d425bdf160c739803", "secret": "7ad3773142a6692b25b8", "socket_id": "1234.1234"}

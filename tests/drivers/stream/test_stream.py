@@ -995,11 +995,7 @@ async def test_the_websocket_url_has_the_parameters_of_the_protocol(
     assert claims["user_id"] == canary.name
     agent = lines[0].partition("User-Agent: ")[2].partition("\r\n")[0]
     assert agent.startswith("canary-fleet/")
-    assert query == {
-        "api_key": shard.options["api_key"],
-        "stream-auth-type": "jwt",
-        "X-Stream-Client": agent,
-    }
+    assert query == {"api_key": shard.options["api_key"], "stream-auth-type": "jwt", "X-Stream-Client": agent}
 
 
 # --- faults of this machine ---------------------------------------------------------------------------------------
