@@ -49,6 +49,16 @@ def test_the_first_receiver_of_a_request_sends_the_lookup_and_is_named_in_the_an
     assert all(look.node == nodes[look.asker] for look in looks)
 
 
+CANARY = Canary(CanaryName("a"), "here", "chat", "http://127.0.0.1", sends=True)
+BOTH = (Oracle.STORED, Oracle.REPLAYED)
+ONE, TWO, THREE = (f"us-east-at-us-east-{node}" for node in (1, 2, 3))
+
+
+def request_for(seq: int, oracles: tuple[Oracle, ...] = (Oracle.STORED,), due_wall: float = 0.0) -> AuditDue:
+    heartbeat = Heartbeat(HeartbeatId(f"h{seq}"), CANARY.name, CANARY.shard, seq, 0.0, due_wall)
+    return AuditDue(heartbeat, (CANARY.name,), oracles, 0)
+
+
 class RecordingLookups:
     """Store and replay that record which canary asked for which heartbeats. The canary `stuck` gets no answer."""
 
@@ -91,46 +101,31 @@ async def auditing(receivers: list[list[str]], away: tuple[str, ...] = (), stuck
     return lookups.asked
 
 
-async def test_the_lookup_of_a_receiver_without_a_session_is_sent_by_the_next_receiver_together_with_its_own(
-    autojump_clock,
+@pytest.mark.parametrize("stuck", ["", TWO], ids=["all answer", "one lookup gets no answer"])
+async def test_the_next_receiver_sends_the_lookup_of_one_without_a_session_and_waits_for_no_other_canary(
+    stuck, autojump_clock
 ):
-    one, two, three = (f"us-east-at-us-east-{node}" for node in (1, 2, 3))
-    asked = await auditing([[one, two], [one, three], [two]], away=(one,))
-    assert sorted(asked) == [(two, ["h0", "h2"]), (three, ["h1"])]
+    asked = await auditing([[ONE, TWO], [ONE, THREE], [TWO]], away=(ONE,), stuck=stuck)
+    assert sorted(asked) == [(TWO, ["h0", "h2"]), (THREE, ["h1"])]
 
 
 async def test_another_member_sends_the_lookup_if_no_receiver_has_a_session(autojump_clock):
-    one = "us-east-at-us-east-1"
-    ((asker, ids),) = await auditing([[one]], away=(one,))
-    assert asker != one
+    ((asker, ids),) = await auditing([[ONE]], away=(ONE,))
+    assert asker != ONE
     assert "outside" not in asker
     assert ids == ["h0"]
 
 
 async def test_the_first_receiver_sends_the_lookup_if_no_canary_has_a_session(autojump_clock):
-    nodes = [f"us-east-at-us-east-{node}" for node in (1, 2, 3)]
-    everyone = tuple(
-        f"{region}-at-us-east-{node}" for region in ("us-east", "singapore") for node in (1, 2, 3)
-    )
-    assert await auditing([[nodes[1], nodes[2]]], away=everyone) == [(nodes[1], ["h0"])]
-
-
-async def test_an_unanswered_lookup_does_not_delay_those_of_other_canaries(autojump_clock):
-    one, two = "us-east-at-us-east-1", "us-east-at-us-east-2"
-    asked = await auditing([[one], [two]], stuck=one)
-    assert sorted(asked) == [(one, ["h0"]), (two, ["h1"])]
+    everyone = (ONE, TWO, THREE, *(f"singapore-at-us-east-{node}" for node in (1, 2, 3)))
+    assert await auditing([[TWO, THREE]], away=everyone) == [(TWO, ["h0"])]
 
 
 async def test_more_lookups_than_one_canary_can_send_are_dropped(autojump_clock):
     """The judge requests them again."""
-    one, two = "us-east-at-us-east-1", "us-east-at-us-east-2"
-    first, second = sorted(await auditing([*[[one]] * 800, [two]]))
-    assert (first[0], second) == (one, (two, ["h800"]))
+    first, second = sorted(await auditing([*[[ONE]] * 800, [TWO]]))
+    assert (first[0], second) == (ONE, (TWO, ["h800"]))
     assert 500 <= len(first[1]) <= 501
-
-
-CANARY = Canary(CanaryName("a"), "here", "chat", "http://127.0.0.1", sends=True)
-BOTH = (Oracle.STORED, Oracle.REPLAYED)
 
 
 async def looked_up(
@@ -147,8 +142,7 @@ async def looked_up(
 
     requests, due = trio.open_memory_channel(len(places))
     for seq, oracles in enumerate(places):
-        heartbeat = Heartbeat(HeartbeatId(f"h{seq}"), CANARY.name, CANARY.shard, seq, 0.0, due_wall[seq])
-        requests.send_nowait(AuditDue(heartbeat, (CANARY.name,), oracles, 0))
+        requests.send_nowait(request_for(seq, oracles, due_wall[seq]))
     requests.close()
     client = Client(CANARY, driver, tell, None, Random(1), 100.0)
     with trio.fail_after(10):  # it returns when the queue is closed, after the last answer
@@ -178,8 +172,7 @@ async def reads_of(answers: Callable[[float], Exception | None], lasts_s: int) -
         )
         for second in range(lasts_s):
             await trio.sleep_until(began_at + 1.001 * second)
-            heartbeat = Heartbeat(HeartbeatId("h"), CANARY.name, CANARY.shard, 0, 0.0, 0.0)
-            await requests.send(AuditDue(heartbeat, (CANARY.name,), (Oracle.STORED,), 0))
+            await requests.send(request_for(0))
     return calls
 
 
@@ -191,11 +184,8 @@ async def test_the_pause_after_failed_reads_doubles_up_to_two_samples_and_ends_w
 
 async def test_a_forbidden_read_has_a_remedy_only_until_one_was_answered(autojump_clock):
     calls = await reads_of(lambda second: None if second == 1 else LookForbidden("HTTP 403", "permit it"), 3)
-    assert [(call.error, call.remedy) for call in calls] == [
-        ("HTTP 403", "permit it"),
-        ("", ""),
-        ("HTTP 403", ""),
-    ]
+    assert [call.error for call in calls] == ["HTTP 403", "", "HTTP 403"]
+    assert [call.remedy for call in calls] == ["permit it", "", ""]
 
 
 @pytest.mark.parametrize(
@@ -323,8 +313,7 @@ async def test_later_requests_are_sent_when_the_answer_to_the_earlier_ones_is_th
     client = Client(CANARY, Slow(), ignore, None, Random(1), 100.0)
     nursery.start_soon(keep_auditing, Slow(), [client], due, ignore)
     for number, pause_s in enumerate((0.0, 0.5, 0.1, 3.0, 0.1)):
-        heartbeat = Heartbeat(HeartbeatId(f"h{number}"), CANARY.name, CANARY.shard, number, 0.0, 0.0)
-        requests.send_nowait(AuditDue(heartbeat, (CANARY.name,), (Oracle.STORED,), 0))
+        requests.send_nowait(request_for(number))
         if pause_s:
             await trio.sleep(pause_s)
     assert asked == [["h0", "h1"], ["h2", "h3"], ["h4"]]

@@ -15,17 +15,7 @@ from canary.config import Shard
 from canary.config.proxies import proxy_from_environment
 from canary.drivers import Driver, OwnFault, Part, SessionEnded
 from canary.drivers.stream import open_driver
-from canary.events import (
-    Attached,
-    Blind,
-    Detached,
-    HeartbeatId,
-    Settled,
-    Stalled,
-    Trial,
-    Unanswered,
-    Verdict,
-)
+from canary.events import Attached, Blind, Detached, HeartbeatId, Settled, Stalled, Trial, Unanswered, Verdict
 from canary.fleet.bugs import NO_THREAD, BugReporter
 from canary.fleet.sender import InFlight
 from canary.testing.memory import Build

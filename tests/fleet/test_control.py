@@ -118,12 +118,8 @@ async def test_a_new_silence_is_checked_at_once(autojump_clock):
         (Part.ROUTE, set(), ["https://example.com"], True),
         (Part.ROUTE, set(), [], True),
         (Part.RESOLVER, {"example.com"}, ["https://example.com"], False),
-        (
-            Part.RESOLVER,
-            {"10.0.0.1"},
-            ["tcp://10.0.0.1:53"],
-            True,
-        ),  # given by address, so it proves nothing about name lookups
+        # A target that is given by its address proves nothing about name lookups.
+        (Part.RESOLVER, {"10.0.0.1"}, ["tcp://10.0.0.1:53"], True),
         (Part.RESOLVER, {"10.0.0.1"}, ["tcp://10.0.0.1:53", "https://example.com"], True),
         (Part.RESOLVER, set(), [], True),
         (Part.HOST, {"example.com"}, ["https://example.com"], False),

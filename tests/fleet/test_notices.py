@@ -2,15 +2,7 @@
 
 from canary import wire
 from canary.drivers import Receipt
-from canary.events import (
-    Acked,
-    CanaryName,
-    FailedElsewhere,
-    Heartbeat,
-    HeartbeatId,
-    Refused,
-    Stamp,
-)
+from canary.events import Acked, CanaryName, FailedElsewhere, Heartbeat, HeartbeatId, Refused, Stamp
 from canary.fleet.clocks import MachineClock
 from canary.fleet.notices import FailureNotices
 from canary.fleet.remote import RemoteReader, SendHistory

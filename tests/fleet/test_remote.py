@@ -6,16 +6,7 @@ from msgspec.structs import replace
 
 from canary import wire
 from canary.drivers import LookFailed, Receipt
-from canary.events import (
-    Acked,
-    Canary,
-    CanaryName,
-    Heartbeat,
-    Refused,
-    SearchDue,
-    SendAnswer,
-    Stamp,
-)
+from canary.events import Acked, Canary, CanaryName, Heartbeat, Refused, SearchDue, SendAnswer, Stamp
 from canary.fleet.bugs import BugReporter
 from canary.fleet.clocks import MachineClock
 from canary.fleet.remote import RemoteReader, SendHistory, StoreSearch
@@ -35,12 +26,22 @@ def heartbeat(seq: int) -> Heartbeat:
 
 def arrived(message: Heartbeat, at: float, **changed: object) -> Receipt:
     seen = wire.recognise({**wire.encode(message, FLEET, 1.0), **changed}, FLEET)
-    assert seen is not None
     return Receipt(seen.id, at, Stamp.KERNEL, seen.intact, "", seen.body)
 
 
 def local_clock() -> MachineClock:
     return MachineClock(World(), OFFSET_S)
+
+
+def read_by(receiving: MachineClock, sending: MachineClock, message: Heartbeat):
+    """Return what the agent with the clock `receiving` reads in the first heartbeat of the one with `sending`."""
+    reported = SendHistory(sending).add_report(message, message.due_at)
+    return RemoteReader("far", receiving).read_receipt(arrived(reported, at=message.due_at + 0.1))
+
+
+async def searched(driver: object, askers: list[Canary], say=pytest.fail) -> list:
+    reader = RemoteReader("far", local_clock())
+    return await StoreSearch(driver, reader, BugReporter(say)).find(SearchDue("far", 7.0, 9.0), askers)
 
 
 async def test_a_report_has_the_results_of_the_senders_earlier_heartbeats(autojump_clock):
@@ -54,10 +55,8 @@ async def test_a_report_has_the_results_of_the_senders_earlier_heartbeats(autoju
     history.skip(2, 2.0)
     history.add_report(heartbeat(3), 3.0)
     found = reader.read_receipt(arrived(history.add_report(heartbeat(4), 4.25), at=4.5))
-    assert found is not None
     assert (found.seq, found.at, found.due_at, found.period_s, found.error_s) == (4, 4.5, 4.0, 1.0, 0.0)
     report = found.report
-    assert report is not None
     assert (report.node, report.build, report.lag_s) == ("far-2", "good-2", 0.25)
     assert [(one.ago_s, one.answer) for one in report.earlier] == [
         (1.0, SendAnswer.WAITING),
@@ -86,11 +85,7 @@ async def test_a_clock_that_was_set_since_the_start_is_reported(
     far, near = World(), World()
     sending, receiving = MachineClock(far, OFFSET_S), MachineClock(near, OFFSET_S)
     far.step_s, near.step_s = sender_s, receiver_s
-    found = RemoteReader("far", receiving).read_receipt(
-        arrived(SendHistory(sending).add_report(heartbeat(0), 0.0), at=0.1)
-    )
-    assert found is not None
-    assert found.report is not None
+    found = read_by(receiving, sending, heartbeat(0))
     assert found.report.step_s == pytest.approx(sender_s, abs=1e-5)
     assert found.step_s == pytest.approx(sender_s - receiver_s, abs=1e-5)
 
@@ -101,18 +96,10 @@ async def test_a_report_contains_by_how_much_heartbeats_of_the_other_agent_arriv
     far.ahead_s = 3.0
     clocks = [MachineClock(world, OFFSET_S + world.ahead_s, 5.0, {SENDER: "far"}) for world in (near, far)]
     for clock, other in (clocks, clocks[::-1]):
-        sent = replace(heartbeat(0), due_wall=other.wall(0.0))
-        found = RemoteReader("far", clock).read_receipt(
-            arrived(SendHistory(other).add_report(sent, 0.0), at=0.1)
-        )
-        assert found is not None
-        clock.observe(found)
+        clock.observe(read_by(clock, other, replace(heartbeat(0), due_wall=other.wall(0.0))))
     assert clocks[0].early == (("bb", pytest.approx(2.9)),)
     assert clocks[1].early == ()
-    again = SendHistory(clocks[0]).add_report(replace(heartbeat(1), due_wall=clocks[0].wall(1.0)), 1.0)
-    found = RemoteReader("far", clocks[1]).read_receipt(arrived(again, at=1.1))
-    assert found is not None
-    clocks[1].observe(found)
+    clocks[1].observe(read_by(clocks[1], clocks[0], replace(heartbeat(1), due_wall=clocks[0].wall(1.0))))
     await trio.sleep(1.1)
     assert clocks[1].check() == []
     await trio.sleep(5.5)
@@ -142,20 +129,15 @@ class Store:
 
 
 async def test_a_search_reports_each_heartbeat_that_the_store_has(autojump_clock):
-    store, reader = (
-        Store(heartbeat(7), heartbeat(8)),
-        RemoteReader("far", local_clock()),
-    )
-    found = await StoreSearch(store, reader, BugReporter()).find(SearchDue("far", 7.0, 9.0), [ASKER])
+    store = Store(heartbeat(7), heartbeat(8))
+    found = await searched(store, [ASKER])
     assert [(one.seq, one.arrived) for one in found] == [(7, False), (8, False)]
     assert store.since_wall == OFFSET_S + 7.0 - SEARCH_MARGIN_S
 
 
 async def test_a_search_without_an_answer_or_by_a_driver_that_has_none_finds_nothing(autojump_clock):
-    reader = RemoteReader("far", local_clock())
     for driver, askers in ((Store(fails=True), [ASKER]), (object(), [ASKER]), (Store(heartbeat(7)), [])):
-        search = StoreSearch(driver, reader, BugReporter(pytest.fail))
-        assert await search.find(SearchDue("far", 7.0, 9.0), askers) == []
+        assert await searched(driver, askers) == []
 
 
 async def test_a_search_that_fails_by_a_bug_is_reported_and_finds_nothing(autojump_clock):
@@ -163,9 +145,8 @@ async def test_a_search_that_fails_by_a_bug_is_reported_and_finds_nothing(autoju
         async def recent(self, asker: Canary, since_wall: float) -> list:
             raise KeyError
 
-    reader, said = RemoteReader("far", local_clock()), []
-    search = StoreSearch(Broken(), reader, BugReporter(said.append))
-    assert await search.find(SearchDue("far", 7.0, 9.0), [ASKER]) == []
+    said = []
+    assert await searched(Broken(), [ASKER], said.append) == []
     assert ["a search in shard far failed because of a bug" in line for line in said] == [True]
 
 
@@ -181,10 +162,7 @@ class EstimatedClock(MachineClock):
 
 async def test_the_errors_of_two_clocks_are_added_unless_both_are_of_one_machine(autojump_clock):
     def error_s(sending: MachineClock, receiving: MachineClock) -> float | None:
-        receipt = arrived(SendHistory(sending).add_report(heartbeat(0), 0.0), at=0.1)
-        found = RemoteReader("far", receiving).read_receipt(receipt)
-        assert found is not None
-        return found.error_s
+        return read_by(receiving, sending, heartbeat(0)).error_s
 
     here, there = EstimatedClock("a1", 0.25), EstimatedClock("b2", 0.5)
     assert error_s(there, here) == 0.75
@@ -222,8 +200,6 @@ async def test_names_from_another_agent_have_no_control_characters(autojump_cloc
     history.add_report(heartbeat(0), 0.0)
     history.answer(0, Acked(heartbeat(0).id, 0.05, "n\x1b[2J", "b\n1"))
     found = RemoteReader("far", clock).read_receipt(arrived(history.add_report(heartbeat(1), 1.0), at=1.1))
-    assert found is not None
-    assert found.report is not None
     (earlier,) = found.report.earlier
     names = (found.report.node, found.report.build, earlier.node, earlier.build)
     assert all(name and name.isprintable() for name in names)

@@ -11,17 +11,7 @@ from trio.testing import memory_stream_pair
 from canary.drivers import Accepted, OwnFault, Part, SenderRefused, SendUnanswered
 from canary.drivers.calls import Calls
 from canary.drivers.network import Sockets
-from canary.events import (
-    Acked,
-    Alarm,
-    Canary,
-    CanaryName,
-    Refused,
-    Sent,
-    Skipped,
-    Tier,
-    Unanswered,
-)
+from canary.events import Acked, Alarm, Canary, CanaryName, Refused, Sent, Skipped, Tier, Unanswered
 from canary.fleet.bugs import BugReporter
 from canary.fleet.schedule import Timetable
 from canary.fleet.sender import InFlight, Sender
@@ -67,7 +57,6 @@ def test_a_sender_without_a_session_skips_heartbeats_and_reports_the_reason():
 async def test_a_sender_ends_although_it_is_late(autojump_clock):
     """A busy machine may keep an agent behind its schedule for as long as it runs."""
     told, stop = [], trio.Event()
-
     sender = sender_on(None, told, has_session=lambda: False)
     timetable = timetable_from(trio.current_time() - 100.0, 1.0, beats=50)
     stop.set()
@@ -126,7 +115,6 @@ async def test_a_heartbeat_is_skipped_if_it_is_late_by_half_of_the_time_until_th
 ):
     """Extra heartbeats follow each other sooner."""
     facts, began_at = [], trio.current_time()
-
     sender = sender_on(Limited(0.0), facts)
     sender.is_suspect = is_suspect
     timetable = timetable_from(began_at, 5.0, beats=2, speedup=5)
@@ -222,7 +210,6 @@ class Limited:
 
 async def facts_of(chat: Limited, lasts_s: int, in_flight: InFlight | None = None) -> list:
     facts = []
-
     sender = sender_on(chat, facts, in_flight=in_flight)
     timetable = timetable_from(trio.current_time(), 1.0, beats=lasts_s)
     await sender.keep_sending(timetable, 0.0, trio.Event())
@@ -233,11 +220,7 @@ async def test_a_sender_over_its_rate_limit_skips_heartbeats_and_every_refusal_i
     facts = await facts_of(Limited(4.5), 50)
     refused = [fact for fact in facts if isinstance(fact, Refused)]
     skipped = [fact for fact in facts if isinstance(fact, Skipped)]
-    assert [sum(isinstance(fact, kind) for fact in facts) for kind in (Acked, Refused, Skipped)] == [
-        10,
-        10,
-        30,
-    ]
+    assert (sum(isinstance(fact, Acked) for fact in facts), len(refused), len(skipped)) == (10, 10, 30)
     assert all(fact.excused for fact in refused)
     assert {fact.reason for fact in skipped} == {"the chat limits how often a user may send"}
 
@@ -259,11 +242,11 @@ async def test_a_refused_heartbeat_is_not_awaited_and_one_without_an_answer_is(a
     assert in_flight.sent_before(1e9).keys() == answers[Acked] | answers[Unanswered]
 
 
-@pytest.mark.parametrize(("asks_s", "excused"), [(0.0, 1), (10.0, 1), (1e9, 1)])
-async def test_a_refusal_counts_if_the_sender_has_waited_as_the_chat_asked(asks_s, excused, autojump_clock):
+@pytest.mark.parametrize("asks_s", [0.0, 10.0, 1e9])
+async def test_a_refusal_counts_if_the_sender_has_waited_as_the_chat_asked(asks_s, autojump_clock):
     facts = await facts_of(Limited(0.0, asks_s), 100)
     refused = [fact for fact in facts if isinstance(fact, Refused)]
-    assert [fact.excused for fact in refused] == [True] * excused + [False] * (len(refused) - excused)
+    assert [fact.excused for fact in refused] == [True] + [False] * (len(refused) - 1)
     assert len(refused) == 100 - sum(isinstance(fact, Skipped) for fact in facts) >= 100 - HOLD_MAX_S
 
 
@@ -296,16 +279,9 @@ async def test_extra_heartbeats_begin_and_end_between_two_regular_ones(autojump_
     timetable = timetable_from(began_at := trio.current_time(), 5.0, speedup=5)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(sender.keep_sending, timetable, 0.5, stop)
-        for is_suspect, at in (
-            (True, 0.2),
-            (False, 0.3),
-            (True, 7.7),
-            (False, 9.6),
-            (True, 9.7),
-            (False, 11.0),
-        ):
+        for at in (0.2, 0.3, 7.7, 9.6, 9.7, 11.0):  # a suspicion begins and ends three times
             await trio.sleep_until(began_at + at)
-            sender.is_suspect = is_suspect
+            sender.is_suspect = not sender.is_suspect
         await trio.sleep_until(began_at + 16.0)
         stop.set()
     assert sent == list(enumerate([0.5, 5.5, 8.5, 9.5, 10.5, 15.5]))

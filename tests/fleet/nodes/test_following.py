@@ -302,6 +302,10 @@ def waiting(seconds: float):
     return script
 
 
+def banning(name: str) -> Callable[[World], None]:
+    return lambda world: setattr(world.chats["chat"], "banned", name)
+
+
 def break_first_node(world: World) -> None:
     world.nodes["pod-1"].build = LOCAL_FANOUT
 
@@ -357,7 +361,7 @@ def test_after_a_restart_a_canary_returns_to_the_faulty_node_among_many():
 
 @pytest.mark.parametrize("banned", ["10.0.0.1", "here-at-chat-door-1", "here-at-chat-door-3"])
 def test_an_address_or_account_that_is_refused_at_the_start_pages_and_the_rest_is_tested(banned):
-    story = play(waiting(50), before=lambda world: setattr(world.chats["chat"], "banned", banned))
+    story = play(waiting(50), before=banning(banned))
     assert len({event.node for event in story.of(Acked)}) >= 2
     assert "HTTP 401" in story.incident().reason
 
@@ -367,12 +371,7 @@ def test_a_spare_user_that_is_refused_at_the_start_pages_only_if_it_has_worked(h
     user, memory = "here-user-chat-1", FleetMemory()
     if has_worked:
         play(waiting(1), line="users = 24", memory=memory)
-    story = play(
-        waiting(60),
-        line="users = 24",
-        memory=memory,
-        before=lambda world: setattr(world.chats["chat"], "banned", user),
-    )
+    story = play(waiting(60), line="users = 24", memory=memory, before=banning(user))
     assert {event.incident.users.names for event in story.of(IncidentChanged)} == (
         {(user,)} if has_worked else set()
     )

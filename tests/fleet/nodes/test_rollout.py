@@ -83,11 +83,8 @@ def test_a_check_passes_only_if_its_failing_pods_were_retired(story, passes, aft
     config, clock = parse(CONFIG, {"SECRET": "s" * 32}, str, Drivers()), VirtualClock()
 
     async def main() -> None:
-        pods, check, events = (
-            Pods(config, Random(1), clock),
-            SpotCheck(plan_check(config, (), (), ()), ""),
-            [],
-        )
+        pods, events = Pods(config, Random(1), clock), []
+        check = SpotCheck(plan_check(config, (), (), ()), "")
         for _ in range(3):
             pods.start_node("chat")
         monkeypatch.setattr(

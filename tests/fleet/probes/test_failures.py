@@ -81,7 +81,7 @@ class OneRoute(FakeChat):
 
 
 def test_after_the_fix_the_extra_probes_take_the_routes_that_have_failed():
-    result = play(OneRoute({"direct_message"}), "direct_message", broken_s=450, until=BEGIN_S + 450 + 200)
+    result = play(OneRoute({"direct_message"}), "direct_message", broken_s=600, until=BEGIN_S + 600 + 200)
     assert len(result.pages["direct_message"].incident.routes) == 1
     assert result.changes[-1].change is Change.RESOLVED
 

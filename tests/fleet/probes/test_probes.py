@@ -104,10 +104,8 @@ def test_a_refused_call_fails_its_function_with_the_chats_words(action, function
 )
 def test_a_rate_limit_a_login_a_fault_of_the_machine_and_a_bug_do_not_count_against_the_chat(action, error):
     result = run(plan_of("edit", "search", nodes=1, rounds=1), failing(action, error))
-    assert (result.functions(failed=True), result.functions(unjudged=True)) == (
-        set(),
-        {action.__name__.lower()},
-    )
+    assert result.functions(failed=True) == set()
+    assert result.functions(unjudged=True) == {action.__name__.lower()}
     assert all("bug" in line and "s3cret" not in line for line in result.said)
     assert bool(result.said) is isinstance(error, KeyError)
 
@@ -208,12 +206,8 @@ def test_idle_sessions_get_no_event_for_90_s_6_minutes_and_35_minutes():
     result = run(plan_of("idle_session", nodes=1), FakeChat(), 52 * 60)
     posts = [(at, action.to.name) for at, _, action in result.chat.calls if isinstance(action, do.Post)]
     short, long = ([0.0, *(at for at, to in posts if role in to)] for role in ("-idle-", "-rest-"))
-    assert (
-        90
-        <= min(later - at for at, later in pairwise(short))
-        <= max(b - a for a, b in pairwise(short))
-        <= 121
-    )
+    pauses = [later - at for at, later in pairwise(short)]
+    assert 90 <= min(pauses) <= max(pauses) <= 121
     gaps = [(later - at) / 60 for at, later in pairwise(long)]
     assert all(wanted <= gap <= wanted + 2.1 for gap, wanted in zip(gaps, (6, 35, 6), strict=True))
     assert result.functions(failed=True) == set()
