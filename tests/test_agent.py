@@ -161,9 +161,8 @@ def test_an_agent_begins_although_the_results_in_its_journal_are_damaged(tmp_pat
     journal, said = tmp_path / "journal.sqlite", []
     written(journal, *(failed(heartbeat(seq)) for seq in range(1, 500)))
     damage_results(journal)
-    assert sent_in(
-        in_virtual_time(one_shard(), partial(run, journal, one_shard(), for_s=3.0, say=said.append))
-    )
+    agent = partial(run, journal, two_nodes(), for_s=1.5, say=said.append)
+    assert sent_in(in_virtual_time(two_nodes(), agent))
     assert "is damaged" in said[0]
 
 

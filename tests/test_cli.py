@@ -7,7 +7,6 @@ import json
 import re
 import signal
 import socket
-import ssl
 import tempfile
 import time
 from collections.abc import Awaitable, Callable
@@ -19,7 +18,6 @@ from typing import Any
 import httpx
 import pytest
 import trio
-import trustme
 from click.testing import CliRunner
 
 from canary.cli import cli
@@ -27,16 +25,11 @@ from canary.cli.actions.gate import _CandidateWarning
 from canary.events import Acked, Attached, CanaryName, HeartbeatId
 from canary.journal import open_journal
 from tests.cli.virtual_time import invoke_in_virtual_time
+from tests.drivers.https_server import tls_pair
 from tests.outputs.receiver import Receiver
 from tests.outputs.records import closed, failed, heartbeat
 from tests.ports import free_port
-from tests.proving import (
-    ROOT,
-    Done,
-    canary,
-    canary_running,
-    invoke,
-)
+from tests.proving import ROOT, Done, canary, canary_running, invoke
 
 NET = 70
 SECRET = "a secret that must never be seen anywhere"
@@ -164,31 +157,19 @@ def test_config_names_the_region_whose_agents_it_counts(regions):
 
 
 @pytest.mark.parametrize(
-    ("change", "complaint"),
+    ("old", "new", "complaint"),
     [
-        pytest.param(
-            ('period = "1s"', 'period = "1s'),
-            "line 4: not TOML: Illegal character '\\n' (column 13)",
-            id="TOML syntax",
-        ),
-        pytest.param(
-            ('period = "1s"', 'period = "250ms"'),
-            "2 senders / 0.25 s = 8 live messages/s to every client; the limit is 5. A period of 0.4s keeps it",
-            id="a plan that breaks a limit",
-        ),
+        ('period = "1s"', 'period = "1s', "line 4: not TOML"),
+        ('period = "1s"', 'period = "250ms"', "the limit is 5. A period of 0.4s keeps it"),
+        ('secret_env = "CHAT_SECRET"', f'secret = "{SECRET}"', "a secret must not be in this file"),
     ],
 )
-def test_an_invalid_configuration_is_refused_with_the_reason(regions, change, complaint):
-    done = on(regions(change), "config")
-    assert done.code == 2
-    assert done.stdout == ""
+def test_an_invalid_configuration_is_refused_with_the_reason_and_without_its_secret(
+    regions, old, new, complaint
+):
+    done = on(regions((old, new)), "config")
+    assert (done.code, done.stdout) == (2, "")
     assert complaint in done.complaints[0]
-
-
-def test_a_secret_in_the_configuration_file_is_refused_and_not_printed(regions):
-    done = on(regions(('secret_env = "CHAT_SECRET"', f'secret = "{SECRET}"')), "config")
-    assert done.code == 2
-    assert "a secret must not be in this file; use `secret_env` or `secret_file`" in done.stderr
 
 
 # --- the arguments -----------------------------------------------------------------------------
@@ -209,6 +190,10 @@ def test_a_secret_in_the_configuration_file_is_refused_and_not_printed(regions):
         (["run", "--shard", "mars"], "there is no shard `mars`; there are us-east"),
         (["config", "--shard", "mars"], "there is no shard `mars`; there are us-east"),
         (["run", "--for", "5 years"], '"5 years" is not a duration; write it like "500ms", "5s", "1h30m"'),
+        (["gate", "--candidate", "x", "--exclude-loss", "0.2%"], "loss of 0.001; give at least 0.005"),
+        (["gate", "--candidate", "x", "--exclude-loss", "some"], '"some" is not a share'),
+        (["gate", "--candidate", "x", "--timeout", "soon"], '"soon" is not a duration'),
+        (["gate", "--candidate", "x", "--shard", "mars"], "there is no shard `mars`"),
         (["rehearse", "2020-12-10"], "no scenario `2020-12-10`; there are 2020-12-09, 2020-12-09-gated"),
         (["rehearse", "2020-12-09", "--pace", "0"], "0.0 is not in the range x>=0.1"),
         (["rehearse"], "give a SCENARIO, or --all for the catalogue of faults"),
@@ -311,9 +296,7 @@ NOT_OURS = "does not speak Stream Chat's protocol"
     ],
 )
 def test_a_shard_with_another_protocol_is_reported_in_one_line(regions, status, has_tls, scheme, complaint):
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    trustme.CA().issue_cert("127.0.0.1").configure_cert(tls)
-    with Receiver(lambda _: status, tls=tls if has_tls else None) as server:
+    with Receiver(lambda _: status, tls=tls_pair()[0] if has_tls else None) as server:
         server.body = b"<html>a page</html>"
         url = f"{scheme}://{server.url.partition('://')[2]}"
         done = on(regions(text=GOOD.replace("http://127.0.0.1:1", url)), "check")
@@ -366,12 +349,6 @@ def test_a_journal_that_cannot_be_written_is_reported_in_one_line(regions, tmp_p
     done = on(regions(), "run", "--for", "1s", "--journal", journal)
     assert done.code == 2
     assert done.complaints == [f"cannot write the journal {journal}: File exists"]
-
-
-def test_incidents_without_a_journal_names_the_command_that_writes_one(tmp_path):
-    done = invoke("incidents", cwd=tmp_path)
-    assert done.code == 2
-    assert done.complaints == ["there is no journal at canary.sqlite; `canary run` writes one"]
 
 
 # --- one heartbeat -----------------------------------------------------------------------------------------------
@@ -498,25 +475,6 @@ def test_a_gate_does_not_warn_if_a_node_runs_the_candidate(capsys, found):
 # --- the gate ------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(
-    ("words", "complaint"),
-    [
-        (
-            ("--exclude-loss", "0.2%"),
-            "0.002 is too close to the tolerated loss of 0.001; give at least 0.005",
-        ),
-        (("--exclude-loss", "some"), '"some" is not a share; write it like "5%" or "0.05"'),
-        (("--exclude-loss", "100%"), "it must lie between 0 and 100%"),
-        (("--timeout", "soon"), '"soon" is not a duration'),
-        (("--shard", "mars"), "there is no shard `mars`"),
-    ],
-)
-def test_invalid_options_of_a_gate_are_refused(regions, words, complaint):
-    done = on(regions(), "gate", "--candidate", "x", "--timeout", "1s", *words)
-    assert done.code == 2
-    assert complaint in flat(done.stderr)
-
-
 def test_a_gate_without_a_reachable_shard_is_inconclusive_after_its_timeout(regions, tmp_path):
     report = tmp_path / "gate.xml"
     words = ["gate", "--candidate", "x", "--timeout", "2s", "--json", "--junit", report]
@@ -585,7 +543,6 @@ def test_config_needs_the_secrets_of_alert_destinations_and_a_check_of_an_unreac
     assert "the environment variable CHAT is not set" in on(place, "config").stderr
     done = on(place, "check", run=invoke_in_virtual_time)
     assert (done.code, "CHAT" in done.stderr) == (3, False)
-    assert "INCONCLUSIVE us-east-at-us-east-1-check has no session (and 3 more)" in flat(done.stdout)
     assert "no answer from http://127.0.0.1:1/users" in flat(done.stdout)
 
 

@@ -176,6 +176,8 @@ def test_names_are_refused_only_if_the_chat_would_refuse_the_ids_of_messages():
 
 def test_an_unknown_region_is_an_error_that_lists_the_configured_ones():
     assert refused(TWO, "south") == ["regions: there is no region `south`; there are east, west"]
+    with pytest.raises(ConfigError, match="there is no region `south`"):
+        make_plan(with_instances(TWO, east=("b",)), Random(1), ("south",), instance="b")
 
 
 def test_a_region_that_only_receives_has_a_plan():
@@ -262,11 +264,6 @@ def test_an_agent_that_is_not_configured_is_an_error_with_the_setting_to_add(reg
     with pytest.raises(ConfigError) as caught:
         make_plan(with_instances(TWO, east=("c",)), Random(1), regions, instance="b")
     assert str(caught.value) == f'{problem}. Add it with `instances = ["b"]`'
-
-
-def test_an_unknown_region_is_not_called_a_region_without_this_agent():
-    with pytest.raises(ConfigError, match="there is no region `south`"):
-        make_plan(with_instances(TWO, east=("b",)), Random(1), ("south",), instance="b")
 
 
 def test_the_agents_of_a_region_share_the_additional_heartbeats_for_a_suspect_shard():
@@ -460,8 +457,9 @@ def test_one_sender_soon_uses_every_channel_and_three_do_in_a_third_of_the_time(
 
 @pytest.mark.parametrize("number", [3, 7, 10, 21, 24])
 def test_each_of_many_channels_gets_every_kind_of_heartbeat_and_two_in_a_row(number: int):
-    rota = [shape_of(SENDERS[0], seq, many(number)) for seq in range(200 * number)]
-    for channel in many(number):
+    channels = many(number)
+    rota = [shape_of(SENDERS[0], seq, channels) for seq in range(200 * number)]
+    for channel in channels:
         own = [shape for shape in rota if shape.channel == channel]
         assert sum(shape.size == "large" for shape in own) / len(own) == pytest.approx(2 / 7, abs=0.08)
         assert sum(shape.text == "unicode" for shape in own) / len(own) == pytest.approx(1 / 3, abs=0.08)

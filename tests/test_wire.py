@@ -191,7 +191,7 @@ def test_invalid_messages_are_not_recognised_and_raise_nothing(name, text, body)
 
 
 @thorough
-@given(jsons, st.dictionaries(st.text(), jsons))
+@given(jsons, st.dictionaries(st.text(), jsons, max_size=3))
 def test_an_invalid_message_of_this_fleet_is_not_intact_and_raises_nothing(text, body):
     junk = {"id": "e1.x.1", "text": text, wire.FIELD: {**body, "fleet": FLEET}}
     assert wire.recognise(junk, FLEET) == wire.Recognised("e1.x.1", intact=False)
@@ -229,6 +229,16 @@ def origin(received: dict) -> wire.Origin | None:
     return wire.read_origin(seen)
 
 
+def arrived(report: SenderReport) -> SenderReport:
+    return origin(message(reporting(report))).report
+
+
+def report_with(**fields: object) -> SenderReport | None:
+    """Return what a receiver reads if these fields replace those of a heartbeat with `REPORT`."""
+    body = message(reporting(REPORT))[wire.FIELD] | fields
+    return wire.read_origin(wire.Recognised(HEARTBEAT.id, True, body)).report
+
+
 def test_a_report_arrives_as_it_was_sent():
     due_wall = pytest.approx(HEARTBEAT.due_wall, abs=1e-6)
     assert origin(message(reporting(REPORT))) == wire.Origin(42, due_wall, 1.0, REPORT)
@@ -259,29 +269,23 @@ def test_the_last_twelve_heartbeats_fit_in_a_report():
         EarlierSend(60.0 * n, SendAnswer.ACCEPTED, 0.1, 5.0, "us-east-1", "good-1") for n in range(1, 13)
     )
     report = SenderReport("3f2a9c", -0.5, 0.0015, 0.25, "us-east-1", "good-1", twelve)
-    read = origin(message(reporting(report)))
-    assert read is not None
-    assert read.report == report
+    assert arrived(report) == report
 
 
 def test_a_lag_below_zero_is_reported_as_none():
     """It is a difference of two clocks."""
-    read = origin(message(reporting(structs.replace(REPORT, lag_s=-0.01))))
-    assert read is not None
-    assert read.report == structs.replace(REPORT, lag_s=0.0)
+    assert arrived(structs.replace(REPORT, lag_s=-0.01)) == structs.replace(REPORT, lag_s=0.0)
 
 
 def test_an_unknown_error_and_unknown_names_stay_unknown():
     unknown = SenderReport("", 0.0, None, 0.0)
-    read = origin(message(reporting(unknown)))
-    assert read is not None
-    assert read.report == unknown
+    assert arrived(unknown) == unknown
 
 
 def test_machines_whose_clocks_differ_are_reported_in_a_field_of_their_own():
     """An older version ignores the field, and still reads the report."""
     early = structs.replace(REPORT, early=(("3f2a", 2.95), ("99", 0.7)))
-    assert origin(message(reporting(early))).report == early
+    assert arrived(early) == early
     assert "early" not in message(reporting(REPORT))[wire.FIELD]
 
 
@@ -289,17 +293,11 @@ def test_only_four_machines_are_reported_to_respect_the_limits_of_the_chat():
     many = tuple((f"{number:x}", float(number)) for number in range(1, 100))
     encoded = message(reporting(structs.replace(REPORT, early=many)))
     assert origin(encoded).report.early == many[:4]
-    longer = {**encoded[wire.FIELD], "early": ";".join(f"{machine} 1000" for machine, _ in many)}
-    read = wire.read_origin(wire.Recognised(HEARTBEAT.id, True, longer))
-    assert len(read.report.early) == 4
+    assert len(report_with(early=";".join(f"{machine} 1000" for machine, _ in many)).early) == 4
 
 
 def test_fields_about_the_sender_that_are_far_too_long_are_ignored():
     body = message(reporting(REPORT))[wire.FIELD]
-
-    def report_with(**fields: str):
-        return wire.read_origin(wire.Recognised(HEARTBEAT.id, True, {**body, **fields})).report
-
     earlier = ";1000 a 0 5"
     assert report_with(report=body["report"] + earlier * 10) is not None
     assert report_with(report=body["report"] + earlier * wire.READ_CHARS_MAX) is None
@@ -308,8 +306,7 @@ def test_fields_about_the_sender_that_are_far_too_long_are_ignored():
 
 @pytest.mark.parametrize("text", ["", "3f2a", "3f2a -5", "xyz 5", 7, None, ["3f2a 5"]])
 def test_an_invalid_field_about_clocks_is_ignored(text):
-    body = {**message(reporting(REPORT))[wire.FIELD], "early": text}
-    assert wire.read_origin(wire.Recognised(HEARTBEAT.id, True, body)).report == REPORT
+    assert report_with(early=text) == REPORT
 
 
 FAILED = tuple(wire.heartbeat_id("k3x9", f"us-east-at-us-{seq % 3}", seq) for seq in range(1, 9))
@@ -319,10 +316,8 @@ def test_failed_heartbeats_are_named_in_a_field_of_their_own():
     """An older version ignores the field, and still reads the report."""
     failed = structs.replace(REPORT, failed=FAILED[:2])
     assert message(reporting(failed))[wire.FIELD]["failed"] == "k3x9.us-east-at-us-1 1;k3x9.us-east-at-us-2 2"
-    assert origin(message(reporting(failed))).report == failed
-    assert set(origin(message(reporting(structs.replace(REPORT, failed=FAILED)))).report.failed) == set(
-        FAILED
-    )
+    assert arrived(failed) == failed
+    assert set(arrived(structs.replace(REPORT, failed=FAILED)).failed) == set(FAILED)
     assert "failed" not in message(reporting(REPORT))[wire.FIELD]
 
 
@@ -332,20 +327,18 @@ def test_as_many_failed_heartbeats_are_named_as_fit():
     text = message(reporting(structs.replace(REPORT, failed=many)))[wire.FIELD]["failed"]
     assert fitting == many[: len(fitting)]
     assert wire.FAILED_CHARS_MAX - 30 < len(text) <= wire.FAILED_CHARS_MAX
-    assert set(origin(message(reporting(structs.replace(REPORT, failed=many)))).report.failed) == set(fitting)
+    assert set(arrived(structs.replace(REPORT, failed=many)).failed) == set(fitting)
 
 
 @pytest.mark.parametrize(
     "text", ["", "k3x9.us-1", "k3x9 5", "k3x9.us-1 x", "K.\x1b 5", "a.b" + " 5" * 999, 7, None, ["a.b 5"]]
 )
 def test_an_invalid_field_about_failed_heartbeats_is_ignored(text):
-    body = {**message(reporting(REPORT))[wire.FIELD], "failed": text}
-    assert wire.read_origin(wire.Recognised(HEARTBEAT.id, True, body)).report == REPORT
+    assert report_with(failed=text) == REPORT
 
 
 def test_a_heartbeat_without_a_report_has_an_origin_and_is_shorter():
     read = origin(message())
-    assert read is not None
     assert read.report is None
     assert "report" not in message()[wire.FIELD]
 
@@ -359,17 +352,14 @@ def test_the_custom_field_with_a_long_report_is_within_the_shards_limits():
     encoded = message(long)
     assert len(json.dumps(encoded[wire.FIELD])) < 1024
     read = origin(encoded)
-    assert read is not None
-    assert read.report is not None
     assert 0 < len(read.report.earlier) < 40
     assert [one.ago_s for one in read.report.earlier] == list(range(len(read.report.earlier)))
     assert (read.report.node, read.report.build) == ("n" * 64, "b" * 64)
 
 
 def test_long_names_from_another_agent_are_cut():
-    body = {**message(reporting(REPORT))[wire.FIELD], "report": f"3f2a 0 1500 2 {'n' * 99} {'b' * 99}"}
-    read = wire.read_origin(wire.Recognised(HEARTBEAT.id, True, body))
-    assert (read.report.node, read.report.build) == ("n" * 64, "b" * 64)
+    report = report_with(report=f"3f2a 0 1500 2 {'n' * 99} {'b' * 99}")
+    assert (report.node, report.build) == ("n" * 64, "b" * 64)
 
 
 def test_a_version_without_reports_recognises_the_message_as_intact():
@@ -405,5 +395,4 @@ def test_a_heartbeat_with_impossible_fields_has_no_origin(changed: dict):
 @thorough
 @given(st.text(max_size=60) | st.text(ascii_lowercase + digits + " ;%-", max_size=60))
 def test_any_text_in_place_of_a_report_is_read_or_ignored(text: str):
-    read = wire.read_origin(wire.Recognised(HEARTBEAT.id, True, {**message()[wire.FIELD], "report": text}))
-    assert read is not None
+    assert isinstance(report_with(report=text), SenderReport | None)

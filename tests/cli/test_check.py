@@ -24,11 +24,7 @@ from tests.proving import HANG_S
 from tests.simulated import demo_config
 
 
-@pytest.mark.parametrize(
-    ("status", "is_exported"),
-    [(200, True), (400, False)],
-    ids=["accepts", "refuses"],
-)
+@pytest.mark.parametrize(("status", "is_exported"), [(200, True), (400, False)], ids=["accepts", "refuses"])
 async def test_the_journal_is_kept_unless_the_collector_has_all_traces(tmp_path, status, is_exported):
     """It is the only record of the failure otherwise."""
     file = CommandJournal(tmp_path / "journal.sqlite", is_kept=False)

@@ -36,14 +36,10 @@ from tests.outputs.records import FAR, closed, heartbeat
 from tests.simulated import own_regions
 
 
-def test_a_long_line_is_not_wrapped_in_a_pipe(monkeypatch, capsys):
+def test_a_long_line_is_wrapped_to_the_width_of_a_terminal_but_not_in_a_pipe(monkeypatch, capsys):
     monkeypatch.setenv("COLUMNS", "80")
     output_console().print("word " * 100)
     assert len(capsys.readouterr().out.splitlines()) == 1
-
-
-def test_a_long_line_is_wrapped_to_the_width_of_a_terminal(monkeypatch, capsys):
-    monkeypatch.setenv("COLUMNS", "80")
     monkeypatch.setenv("FORCE_COLOR", "1")
     monkeypatch.setenv("TERM", "xterm")
     output_console().print("word " * 100)
@@ -174,20 +170,14 @@ FULL, LOCKED = UserError("no answer\nand no\x1bhope"), JournalError("another age
             2,
             ["no answer", "and no hope", "another agent writes the journal"],
         ),
-        (
-            BaseExceptionGroup("", [LOCKED, KeyboardInterrupt()]),
-            130,
-            ["another agent writes the journal"],
-        ),
+        (BaseExceptionGroup("", [LOCKED, KeyboardInterrupt()]), 130, ["another agent writes the journal"]),
     ],
 )
 def test_a_known_error_ends_a_command_with_its_text_and_code(capsys, error, code, lines):
     with pytest.raises(SystemExit) as ended, exit_on_error("a.toml"):
         raise error
-    assert (ended.value.code, capsys.readouterr().err.splitlines()) == (
-        code,
-        [f"canary: {line}" for line in lines],
-    )
+    assert ended.value.code == code
+    assert capsys.readouterr().err.splitlines() == [f"canary: {line}" for line in lines]
 
 
 def test_a_bug_beside_a_known_error_is_raised():

@@ -2,10 +2,9 @@
 
 import os
 import re
+import socket
 from pathlib import Path
-from queue import Queue
 from random import Random
-from threading import Thread
 
 import pytest
 import trio
@@ -22,6 +21,7 @@ from canary.drivers.net.pinning import PIN
 from canary.drivers.plugins import Drivers
 from canary.outputs.console.summary import diagnosis_text
 from canary.plan import make_plan, spot_check
+from tests.cli.servers import in_thread
 from tests.drivers.conftest import OddNetwork, websocket_that_says
 from tests.drivers.custom.chats import HEAD, PHOENIX, SECRET, PhoenixServer, described
 from tests.proving import invoke, wait_until
@@ -160,19 +160,12 @@ def test_the_template_of_a_preset_is_valid_also_with_every_commented_key(preset)
 @pytest.fixture
 def served():
     """Yield a Phoenix server that runs in a thread, and its URL."""
-    server, started = PhoenixServer(), Queue()
-
-    async def serve():
-        (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
-        with trio.CancelScope() as scope:
-            started.put((listener.socket.getsockname()[1], trio.lowlevel.current_trio_token(), scope))
-            await trio.serve_listeners(server.serve, [listener])
-
-    (thread := Thread(target=trio.run, args=[serve], daemon=True)).start()
-    port, token, scope = started.get()
-    yield server, f"http://127.0.0.1:{port}"
-    token.run_sync_soon(scope.cancel)
-    thread.join()
+    server = PhoenixServer()
+    with socket.create_server(("127.0.0.1", 0)) as bound:
+        listener = trio.SocketListener(trio.socket.from_stdlib_socket(bound))
+        url = f"http://127.0.0.1:{bound.getsockname()[1]}"
+        with in_thread(trio.serve_listeners, server.serve, [listener]):
+            yield server, url
 
 
 def at_one_address(url):
@@ -237,15 +230,7 @@ def test_without_a_terminal_init_writes_the_template_of_the_recognised_preset(se
 def test_on_a_terminal_init_asks_for_the_names_and_again_after_a_failed_step(served, tmp_path, topic):
     server, url = served
     server.token = None
-    usual = [
-        "websocket",
-        "login, or none",
-        "Topic",
-        "post a message",
-        "the text",
-        "Existing room",
-        "newest",
-    ]
+    usual = ["websocket", "login, or none", "Topic", "post a message", "the text", "Existing room", "newest"]
     answers = [
         ("[custom]", ""),
         *((question, "no:{room}" if question == "Topic" else "") for question in usual),
@@ -261,9 +246,8 @@ def test_on_a_terminal_init_asks_for_the_names_and_again_after_a_failed_step(ser
             wait_until(lambda question=question, read=read: question in shown.text[read:])
             read = shown.text.index(question, read) + len(question)
             os.write(shown.master, f"{answer}\n".encode())
-        os.write(
-            shown.master, b"y\n\n"
-        )  # write it anyway, without a collector; on a busy machine also a right one may be inconclusive
+        # Write it anyway, without a collector. On a busy machine also a right one may be inconclusive.
+        os.write(shown.master, b"y\n\n")
         assert shown.wait_ended() == 0, shown.text
     assert "step `subscribe` was refused" in shown.text
     assert ("The chat confirms a join" in shown.text) == (topic == "room:{room}")
@@ -272,8 +256,7 @@ def test_on_a_terminal_init_asks_for_the_names_and_again_after_a_failed_step(ser
 
 
 def test_frames_shows_the_exchange_without_the_secret(served, tmp_path):
-    head = re.sub("nodes = .*", f'url = "{served[1]}"', HEAD)
-    (tmp_path / "regions.toml").write_text(head + PHOENIX.replace("room:", "no:"))
+    (tmp_path / "regions.toml").write_text(at_one_address(served[1]).replace("room:", "no:"))
     done = invoke("check", "--frames", cwd=tmp_path, secret=SECRET, SECRET=SECRET)
     assert done.code == 2
     assert re.search(r"> GET \S+token=\*\*\*\n.* > .*phx_join.*\n.* < .*unauthorized", done.stderr)

@@ -28,29 +28,47 @@ SLOW = {
 AGENT = {"canary.agent", "canary.fleet", "canary.rehearsal", "canary.conformance", "opentelemetry", "jinja2"}
 
 
+PRINTS_MODULES = """
+import contextlib, shlex, sys
+from canary.cli import main
+for command in sys.argv[1:]:
+    sys.argv = shlex.split(command)
+    with contextlib.suppress(SystemExit):
+        main()
+    print("modules:", *sys.modules, file=sys.stderr)
+"""
+"""A program that runs each argument as a command, and then prints the modules that are imported so far."""
+
+
 @pytest.mark.parametrize(
-    ("words", "environ", "unneeded"),
+    ("environ", "unneeded"),
     [
-        (["--help"], {}, SLOW),
-        (["check", "--help"], {}, SLOW),
-        ([], COMPLETE | {"COMP_WORDS": "canary check --shard ", "COMP_CWORD": "3"}, SLOW),
-        (["incidents", "--journal", "/nowhere"], {}, AGENT | {"trio", "httpx", "canary.drivers"}),
-        (["config", "--config", "/nowhere"], {}, AGENT | {"canary.journal"}),
-        (["check", "--config", "/nowhere"], {}, {"canary.rehearsal", "canary.conformance", "jinja2"}),
+        (COMPLETE | {"COMP_WORDS": "canary check --shard ", "COMP_CWORD": "3"}, {"canary": SLOW}),
+        (
+            {},
+            {
+                "canary --help": SLOW,
+                "canary check --help": SLOW,
+                "canary incidents --journal /nowhere": AGENT | {"trio", "httpx", "canary.drivers"},
+            },
+        ),
+        (
+            {},
+            {
+                "canary config --config /nowhere": AGENT | {"canary.journal"},
+                "canary check --config /nowhere": {"canary.rehearsal", "canary.conformance", "jinja2"},
+            },
+        ),
     ],
-    ids=lambda given: " ".join(given) if isinstance(given, list) else "",
+    ids=["completion", "help, incidents", "config, check"],
 )
-def test_a_command_imports_only_what_it_needs(words, environ, unneeded):
-    code = (
-        "import sys\nfrom canary.cli import main\nsys.argv[0] = 'canary'\n"
-        "try:\n    main()\nfinally:\n    print(*sys.modules, file=sys.stderr)"
-    )
-    command = [sys.executable, "-W", "default::DeprecationWarning", "-c", code, *words]
+def test_a_command_imports_only_what_it_needs(environ, unneeded):
+    command = [sys.executable, "-W", "default::DeprecationWarning", "-c", PRINTS_MODULES, *unneeded]
     done = subprocess.run(command, capture_output=True, text=True, cwd=ROOT, env=os.environ | environ)
-    loaded = set(done.stderr.splitlines()[-1].split())
-    assert not environ or "click.shell_completion" in loaded
-    assert "canary.cli" in loaded
-    assert not loaded & unneeded
+    loaded = [set(line.split()) for line in done.stderr.splitlines() if line.startswith("modules:")]
+    for modules, (words, forbidden) in zip(loaded, unneeded.items(), strict=True):
+        assert not modules & forbidden, words
+    assert not environ or "click.shell_completion" in loaded[0]
     assert "DeprecationWarning: canary" not in done.stderr, "it imports a module or a name by its old path"
 
 
@@ -82,11 +100,7 @@ LOST = "from canary.cli.group import *\nwith exit_if_output_is_lost():\n    prin
 
 @pytest.mark.parametrize(
     ("words", "code"),
-    [
-        (["-m", "canary", "--help"], 3),
-        (["-c", LOST.format(0)], 0),
-        (["-c", LOST.format(1)], 1),
-    ],
+    [(["-m", "canary", "--help"], 3), (["-c", LOST.format(0)], 0), (["-c", LOST.format(1)], 1)],
 )
 def test_a_command_whose_output_is_lost_does_not_report_a_failure_of_the_chat(words, code):
     with open("/dev/full", "w") as full:

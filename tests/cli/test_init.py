@@ -1,6 +1,8 @@
 """`canary init` writes a valid configuration. `test_on_cluster.py` tries it on a running chat."""
 
+import locale
 import re
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -15,7 +17,7 @@ from tests.drivers.centrifugo.server import Server
 from tests.drivers.conftest import OddNetwork
 from tests.drivers.matrixserver import Homeserver, InMemory
 from tests.drivers.xmppserver import XmppServer
-from tests.proving import ROOT, canary, invoke
+from tests.proving import ROOT, invoke
 
 
 class ToHomeserver(InMemory):
@@ -54,19 +56,12 @@ def test_environment_variables_replace_the_default_files(tmp_path):
     assert "other.toml: cannot be read" in invoke("check", "--config", "other.toml", **environ).stderr
 
 
-def test_letters_beyond_ascii_are_kept_in_a_locale_without_them(tmp_path):
-    words = [
-        "http://127.0.0.1:1",
-        "--set",
-        "team=käse",
-        "--api-key",
-        "x",
-        "--secret-env",
-        "CHAT",
-        "--offline",
-    ]
-    environ = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0", "CHAT": "secret"}
-    assert canary("init", *words, cwd=tmp_path, **environ).code == 0
+def test_letters_beyond_ascii_are_kept_in_a_locale_without_them(tmp_path, request):
+    request.addfinalizer(partial(locale.setlocale, locale.LC_CTYPE, locale.setlocale(locale.LC_CTYPE)))
+    locale.setlocale(locale.LC_CTYPE, "C")
+    team = "team=käse".encode().decode("ascii", "surrogateescape")  # as Python reads an argument there
+    words = ["http://127.0.0.1:1", "--set", team, "--api-key", "x", "--secret-env", "CHAT", "--offline"]
+    assert invoke("init", *words, cwd=tmp_path, CHAT="secret").code == 0
     assert 'team = "käse"' in (tmp_path / "regions.toml").read_text(encoding="utf-8")
 
 

@@ -48,12 +48,11 @@ def at(
 
 def test_a_check_of_a_healthy_shard_measures_every_route_and_exits_with_0(cluster):
     path = cluster.config("[heartbeat]", f'deadline = "{DEADLINE_S:g}s"')
-    done = at(cluster, path, "check", "--json", run=canary)
+    done = at(cluster, path, "check", "--json")
     assert done.code == 0
     assert done.json["health"] == "healthy"
-    assert (
-        done.json["heartbeats"] == done.json["delivered"] == 2 * 9
-    )  # two heartbeats of each sender, on nine routes
+    # Two heartbeats of each sender, on nine routes.
+    assert done.json["heartbeats"] == done.json["delivered"] == 2 * 9
     assert {(cell["sender_node"], cell["receiver_node"]) for cell in done.json["cells"]} == {
         (f"us-east-{sender}", f"us-east-{receiver}") for sender in (1, 2, 3) for receiver in (1, 2, 3)
     }
@@ -66,9 +65,8 @@ def test_a_quiet_check_of_a_healthy_shard_prints_nothing_and_writes_its_report(c
     report = tmp_path / "check.xml"
     done = at(cluster, cluster.config(), "check", "--quiet", "--junit", report, TMPDIR=str(tmp_path))
     assert (done.code, done.stdout, done.stderr) == (0, "", "")
-    assert (
-        'tests="10" failures="0" errors="0" skipped="0"' in report.read_text()
-    )  # nine cells and the diagnosis
+    # Nine cells and the diagnosis.
+    assert 'tests="10" failures="0" errors="0" skipped="0"' in report.read_text()
     assert list(tmp_path.iterdir()) == [report]
 
 
@@ -252,9 +250,8 @@ def test_three_commands_lead_to_a_verdict(cluster, chat, tmp_path):
     assert set(shard["functions"]) == Drivers()["stream"].functions.keys() - {"webhook"}, done.stderr
     assert (shard["channels"], shard["keep_heartbeats"]) == (24, "1d")
     assert "\n  login: Stream has no login" in done.stderr
-    done = invoke(
-        "check", "--only", "edit,search", cwd=tmp_path, secret=cluster.secret
-    )  # the README types the whole check
+    # The README types the whole check.
+    done = invoke("check", "--only", "edit,search", cwd=tmp_path, secret=cluster.secret)
     assert done.code == 0, done.stderr
     assert "HEALTHY" in done.stdout
     assert "All checked functions work (2)." in " ".join(done.stdout.split())
@@ -270,16 +267,8 @@ def test_the_collector_is_written_only_if_it_accepts_traces(cluster, chat, tmp_p
 
 
 def test_a_check_of_an_address_needs_no_configuration(cluster, chat, tmp_path):
-    done = invoke(
-        "check",
-        *chat,
-        "--secret-env",
-        "CHAT",
-        "--json",
-        cwd=tmp_path,
-        CHAT=cluster.secret,
-        secret=cluster.secret,
-    )
+    words = ["check", *chat, "--secret-env", "CHAT", "--json"]
+    done = invoke(*words, cwd=tmp_path, CHAT=cluster.secret, secret=cluster.secret)
     assert done.code == 0, done.stderr
     assert done.json["delivered"] == 2 * 9
     assert list(tmp_path.iterdir()) == []

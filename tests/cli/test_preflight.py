@@ -84,6 +84,7 @@ def test_canary_config_reads_the_web_configuration(tmp_path):
     assert "missing.pem cannot be read" in done.stderr
 
 
+@pytest.mark.usefixtures("rough_promises")
 def test_canary_config_refuses_an_address_of_another_machine_and_mentions_a_port_in_use(tmp_path):
     done = config_with(tmp_path, 'listen = "192.0.2.1:9464"')
     assert done.code == 2

@@ -84,12 +84,8 @@ def test_a_configured_shard_that_no_journal_has_is_not_kept(place):
     configure(place, f'availability = "80%"\n{LITTLE}', "[shards.us-east]\n[shards.asia]")
     assert invoke(*MONTH, cwd=place).code == 3
     assert invoke(*MONTH, "--shard", "us-east", cwd=place).code == 0
-    assert (
-        invoke(
-            *MONTH, "--shard", "us-east", "--journal", "canary.sqlite", "--journal", "lost", cwd=place
-        ).code
-        == 3
-    )
+    journals = ("--journal", "canary.sqlite", "--journal", "lost")
+    assert invoke(*MONTH, "--shard", "us-east", *journals, cwd=place).code == 3
 
 
 @pytest.mark.parametrize(

@@ -1,10 +1,8 @@
 """`canary status` as a user types it; the agents are real servers of this process."""
 
-import threading
 from contextlib import contextmanager
 
 import pytest
-import trio
 from msgspec.structs import replace
 
 from canary.cli.actions.status import health_of
@@ -15,6 +13,7 @@ from canary.outputs.status.agent_status import PairStatus
 from canary.outputs.status.client import AgentAnswer
 from canary.outputs.text import json_text
 from canary.outputs.web.http_server import bind, serve_pages
+from tests.cli.servers import in_thread
 from tests.outputs.page.states import HEALTHY
 from tests.outputs.records import incident, maintenance
 from tests.proving import canary, invoke
@@ -25,28 +24,8 @@ def agent(status):
     """Serve the state of an agent in a thread, and yield its URL."""
     listener = bind("127.0.0.1:0")
     pages = {"/api/status": lambda _: HttpResponse(200, "application/json", json_text(status).encode())}
-    scope = trio.CancelScope()
-
-    async def serve():
-        with scope:
-            await serve_pages(listener, pages)
-
-    tokens = []
-
-    async def main():
-        tokens.append(trio.lowlevel.current_trio_token())
-        started.set()
-        await serve()
-
-    started = threading.Event()
-    thread = threading.Thread(target=trio.run, args=(main,))
-    thread.start()
-    started.wait()
-    try:
+    with in_thread(serve_pages, listener, pages):
         yield f"http://127.0.0.1:{listener.getsockname()[1]}"
-    finally:
-        tokens[0].run_sync_soon(scope.cancel)
-        thread.join()
 
 
 @pytest.mark.slow

@@ -38,11 +38,12 @@ class Manager:
         return [line for line in taken if not line.startswith("STATUS=")]
 
 
-@pytest.fixture(params=["path", "abstract"])
+@pytest.fixture
 def manager(request, tmp_path):
+    """A manager at a path, unless the test asks for another kind of address."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as bound:
         bound.setblocking(False)
-        if request.param == "path":
+        if getattr(request, "param", "path") == "path":
             bound.bind(str(tmp_path / "notify"))
             yield Manager(bound, bound.getsockname())
         else:
@@ -88,6 +89,7 @@ def play(manager, story, watchdog_s=inf):
     trio.run(main, clock=clock)
 
 
+@pytest.mark.parametrize("manager", ["path", "abstract"], indirect=True)
 def test_ready_is_sent_once_when_the_first_heartbeat_was_sent(manager):
     async def story(rig):
         await rig.pass_time(3, beating=False)
@@ -183,42 +185,26 @@ def test_the_watchdog_counts_only_for_the_process_that_systemd_names(environ, pa
     assert SystemdNotifier.from_environ(environ, pytest.fail)._watchdog_pause_s == pause_s
 
 
-def test_a_socket_that_does_not_exist_is_reported_once_and_ends_nothing(tmp_path):
-    lines = []
-    notifier = SystemdNotifier.from_environ({"NOTIFY_SOCKET": str(tmp_path / "gone")}, lines.append)
-
-    async def main():
-        await notifier.report_reload()
-        await notifier.report_stop()
-
-    trio.run(main)
-    (line,) = lines
-    assert (
-        line
-        == f"canary: cannot report to systemd at {tmp_path}/gone (NOTIFY_SOCKET): No such file or directory"
-    )
+async def test_a_socket_that_does_not_exist_is_reported_once_and_ends_nothing(tmp_path):
+    lines, gone = [], tmp_path / "gone"
+    notifier = SystemdNotifier.from_environ({"NOTIFY_SOCKET": str(gone)}, lines.append)
+    await notifier.report_reload()
+    await notifier.report_stop()
+    assert lines == [f"canary: cannot report to systemd at {gone} (NOTIFY_SOCKET): No such file or directory"]
 
 
-def test_the_agent_does_not_wait_for_a_systemd_that_reads_nothing(manager):
+async def test_the_agent_does_not_wait_for_a_systemd_that_reads_nothing(manager, autojump_clock):
     notifier = SystemdNotifier(manager.address, inf, pytest.fail)
-
-    async def main():
-        for _ in range(1000):
-            began_at = trio.current_time()
-            await notifier.report_stop()
-            if trio.current_time() > began_at:
-                return trio.current_time() - began_at
-        return None
-
-    assert trio.run(main, clock=MockClock(autojump_threshold=0)) == SEND_MAX_S
-
-
-def test_without_a_socket_nothing_is_sent():
-    notifier = SystemdNotifier.from_environ({}, pytest.fail)
-
-    async def main():
-        notifier.follow(PERIOD_S)
-        await notifier.keep_reporting()  # returns at once
+    began_at = trio.current_time()
+    for _ in range(1000):
         await notifier.report_stop()
+        if trio.current_time() > began_at:
+            break
+    assert trio.current_time() - began_at == pytest.approx(SEND_MAX_S)
 
-    trio.run(main)
+
+async def test_without_a_socket_nothing_is_sent():
+    notifier = SystemdNotifier.from_environ({}, pytest.fail)
+    notifier.follow(PERIOD_S)
+    await notifier.keep_reporting()  # returns at once
+    await notifier.report_stop()

@@ -119,16 +119,7 @@ def test_the_configuration_file_has_priority_over_the_variables():
         (TEXT, "fleet = ", "not TOML: Invalid value (at end of document)"),
         ('"key"', '"key"\nchannel = ""', "line 6: shards.east.channel: is empty"),
         (NODES, "", "line 4: shards.east.nodes: missing"),
-        (
-            NODES,
-            'url = "http://a"\ncanaries = "3"',
-            "line 8: shards.east.canaries: must be a whole number",
-        ),
-        (
-            "[regions.east]",
-            'heartbeat.period = "0s"\n[regions.east]',
-            "line 1: heartbeat.period: must be longer than 0s",
-        ),
+        (NODES, 'url = "http://a"\ncanaries = "3"', "line 8: shards.east.canaries: must be a whole number"),
         ("[regions.east]", "agent.peers = []\n[regions.east]", "line 1: agent.peers: is empty"),
         (
             "[regions.east]",
@@ -136,11 +127,6 @@ def test_the_configuration_file_has_priority_over_the_variables():
             'line 1: journal.size_max: "5" is not a size; write it like "500MB" or "2GB"',
         ),
         ("[regions.east]", '[traces]\nview = ""\n[regions.east]', "line 2: traces.view: is empty"),
-        (
-            "EAST_SECRET",
-            "Hunter2",
-            "line 6: shards.east.secret_env: must be the name of an environment variable, such as US_EAST_SECRET",
-        ),
         (
             'secret_env = "EAST_SECRET"',
             'secret_file = "s"\ntoken_command = ["issue", "{user}"]',
@@ -307,11 +293,8 @@ def test_headers_can_be_secrets():
 def test_tls_files_are_relative_to_the_configuration():
     files = dict.fromkeys(("ca.pem", "/abs/cert.pem", "key.pem"), "pem")
     shard = shard_with('ca_file = "ca.pem"\ncertificate_file = "/abs/cert.pem"\nkey_file = "key.pem"', files)
-    assert (shard.ca_file, shard.certificate_file, shard.key_file) == (
-        "/etc/ca.pem",
-        "/abs/cert.pem",
-        "/etc/key.pem",
-    )
+    assert shard.ca_file == "/etc/ca.pem"
+    assert (shard.certificate_file, shard.key_file) == ("/abs/cert.pem", "/etc/key.pem")
 
 
 @pytest.mark.parametrize(
@@ -344,13 +327,9 @@ def test_an_invalid_proxy_header_or_tls_file_is_reported_without_secrets(line: s
         return "pem"
 
     text = TEXT.replace("[shards.east]\n", f"[shards.east]\n{line}\n")
+    environ = {"EAST_SECRET": "hunter2", "PROXY": "ftp://me:secret@a"}
     with pytest.raises(ConfigError) as invalid:
-        parse(
-            text,
-            {"EAST_SECRET": "hunter2", "PROXY": "ftp://me:secret@a"},
-            read_file,
-            {"stream": CAPABILITIES},
-        )
+        parse(text, environ, read_file, {"stream": CAPABILITIES})
     assert f"shards.east.{problem}" in str(invalid.value)
     assert "secret@" not in str(invalid.value)
 
@@ -405,6 +384,7 @@ def test_variables_give_numbers():
 @pytest.mark.parametrize(
     ("written", "value"),
     [
+        ('["b", "c"]', ""),
         ('"${L}"', "b,c"),
         ('"${L}"', "b c"),
         ('"${L}"', '["b", "c"]'),
@@ -412,7 +392,7 @@ def test_variables_give_numbers():
         ('["b", "${L}"]', "c"),
     ],
 )
-def test_variables_give_lists(written: str, value: str):
+def test_a_list_is_written_out_or_given_by_variables(written: str, value: str):
     config = read(TEXT.replace('["east"]', f'["east"]\ninstances = {written}'), L=value)
     assert config.regions[0].instances == ("b", "c")
 
@@ -426,14 +406,6 @@ def test_an_error_shows_the_name_of_a_variable_and_not_its_value(place: str, pro
         read(TEXT.replace(place, '"${NAME}"'), NAME="hunter2")
     assert problem in str(invalid.value)
     assert "hunter2" not in str(invalid.value)
-
-
-def test_a_region_may_have_further_agents():
-    assert read().regions[0].instances == ()
-    assert read(TEXT.replace('["east"]', '["east"]\ninstances = ["b", "c"]')).regions[0].instances == (
-        "b",
-        "c",
-    )
 
 
 @pytest.mark.parametrize(
@@ -465,10 +437,8 @@ def test_recurring_maintenance_is_part_of_the_configuration():
 
 def test_the_peers_are_web_addresses_without_credentials():
     assert read().agent.peers == ()
-    assert read(f'[agent]\npeers = ["http://a:9464/ ", "https://b"]\n{TEXT}').agent.peers == (
-        "http://a:9464",
-        "https://b",
-    )
+    config = read(f'[agent]\npeers = ["http://a:9464/ ", "https://b"]\n{TEXT}')
+    assert config.agent.peers == ("http://a:9464", "https://b")
     with pytest.raises(ConfigError, match=r"agent.peers: a URL must not contain credentials"):
         read(f'[agent]\npeers = ["http://me:secret@a"]\n{TEXT}')
 

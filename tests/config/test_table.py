@@ -24,7 +24,6 @@ from canary.config import (
     Secret,
     Traces,
     parse,
-    seconds,
 )
 from canary.drivers.stream import CAPABILITIES
 from tests.proving import ROOT
@@ -75,11 +74,8 @@ def test_the_shipped_configuration_is_valid_and_has_the_documented_values():
     assert config.fleet == "demo"
     assert [shard.name for shard in config.shards] == ["us-east", "singapore"]
     assert config.shard("singapore").secret.reveal() == "the secret in .cluster/secret"
-    assert [entry.name for entry in config.shard("us-east").entries] == [
-        "us-east-1",
-        "us-east-2",
-        "us-east-3",
-    ]
+    names = [entry.name for entry in config.shard("us-east").entries]
+    assert names == ["us-east-1", "us-east-2", "us-east-3"]
     assert config.shard("us-east").entries[0].seen_from == {"singapore": "http://127.1.2.1:8800"}
     assert config.heartbeat == Heartbeats()
     assert config.detection == replace(Detection(), resolve_hold_s=10.0)
@@ -92,7 +88,7 @@ def test_a_missing_key_has_its_default():
     assert (config.traces, config.metrics, config.journal) == (Traces(), Metrics(), Retention())
     assert config.agent == OwnHealth((), 60.0)
     assert config.shard("east").region == "east"
-    assert config.region("east").watches == ("east",)
+    assert (config.region("east").watches, config.region("east").instances) == (("east",), ())
     assert config.alerts == Alerts()
 
 
@@ -159,12 +155,9 @@ def test_a_session_is_not_renewed_before_it_was_used(renew: str):
 
 
 def test_a_channels_name_leaves_room_for_those_derived_from_it():
-    for letters in (55, 56):
-        text = changed('api_key = "key"', f'api_key = "key"\nchannel = "team:{"c" * letters}"')
-        if letters == 55:
-            assert read(text)
-        else:
-            assert "with an id of at most 55 letters" in problems(text)[0]
+    text = changed('api_key = "key"', f'api_key = "key"\nchannel = "team:{"c" * 55}"')
+    assert read(text)
+    assert "with an id of at most 55 letters" in problems(text.replace("team:", "team:c"))[0]
 
 
 def test_a_node_is_a_url_or_a_table_with_an_address_for_each_region():
@@ -224,14 +217,6 @@ def test_a_control_target_must_be_an_address_that_accepts_connections(control: s
     assert "secret" not in problem.text
 
 
-@pytest.mark.parametrize(
-    ("text", "value"),
-    [("500ms", 0.5), ("5s", 5.0), ("1.5m", 90.0), ("2h", 7200.0), ("30d", 2592000.0)],
-)
-def test_a_duration_is_a_number_with_its_unit(text: str, value: float):
-    assert seconds(text) == value
-
-
 # --- what is wrong: one error for each mistake, with its place --------------------------------------------------------
 
 
@@ -265,11 +250,7 @@ def test_a_duration_is_a_number_with_its_unit(text: str, value: float):
             "[regions.West]\nwatches = ['east']\n[regions.east]",
             "line 1: regions.West: a name is made of a-z, 0-9 and `-`",
         ),
-        (
-            'api_key = "key"',
-            'api_key = "key"\nregion = ""',
-            "line 6: shards.east.region: is empty",
-        ),
+        ('api_key = "key"', 'api_key = "key"\nregion = ""', "line 6: shards.east.region: is empty"),
         (
             'api_key = "key"',
             'api_key = "key"\nchannel = "heartbeats"',
@@ -284,11 +265,7 @@ def test_a_duration_is_a_number_with_its_unit(text: str, value: float):
         ('east-1 = "http://10.0.0.1"', "east-1 = 7", "line 9: shards.east.nodes.east-1: must be a URL"),
         ('east-1 = "http://10.0.0.1"', "east-1 = {}", "line 9: shards.east.nodes.east-1.url: missing"),
         ("east-1 =", "East-1 =", "line 9: shards.east.nodes.East-1: a name is made of a-z, 0-9 and `-`"),
-        (
-            "from = {",
-            "form = {",
-            "line 10: shards.east.nodes.east-2.form: unknown key; did you mean `from`?",
-        ),
+        ("from = {", "form = {", "line 10: shards.east.nodes.east-2.form: unknown key; did you mean `from`?"),
         (
             "from = { east =",
             'from = { east = "http://a", eats =',
@@ -658,11 +635,8 @@ url_env = "CHAT"
     assert pager == Destination(
         "pager", "pagerduty", (Secret("https://events.pagerduty.com/v2/enqueue"),), Secret("0" * 32)
     )
-    assert (mail.server, mail.tls, mail.to) == (
-        "smtp.example.com:465",
-        "tls",
-        ("a@example.com", "b@example.com"),
-    )
+    assert (mail.server, mail.tls) == ("smtp.example.com:465", "tls")
+    assert mail.to == ("a@example.com", "b@example.com")
     assert (ping.interval_s, ping.fail) == (60.0, "")
 
 
@@ -690,16 +664,10 @@ kind = "alertmanager"
 url = "http://a"
 expires = "1d"
 """).destinations
-    assert (pager.urls, pager.severity) == (
-        (Secret("https://events.eu.pagerduty.com/v2/enqueue/"),),
-        "warning",
-    )
-    assert (mail.tls, mail.sender, mail.user, mail.secret) == (
-        "starttls",
-        "canary@example.com",
-        "me",
-        Secret("hush"),
-    )
+    assert pager.urls == (Secret("https://events.eu.pagerduty.com/v2/enqueue/"),)
+    assert pager.severity == "warning"
+    assert (mail.tls, mail.sender) == ("starttls", "canary@example.com")
+    assert (mail.user, mail.secret) == ("me", Secret("hush"))
     assert ping == Destination(
         "ping", "heartbeat", (Secret("http://[fe80::1%eth0]/ping/"),), interval_s=1.0, fail="/fail"
     )

@@ -2,11 +2,14 @@
 
 import re
 
+import pytest
+
 from tests.proving import ROOT, invoke
 
 HOW_TO = (ROOT / "docs" / "howto" / "stream.md").read_text()
 
 
+@pytest.mark.usefixtures("rough_promises")
 def test_the_configuration_is_valid_and_has_the_bill_on_the_page(tmp_path):
     (configuration,) = re.findall(r"^```toml\n(.*?)^```", HOW_TO, re.MULTILINE | re.DOTALL)
     (bill,) = re.findall(r"^    (Billed to .*)$", HOW_TO, re.MULTILINE)
