@@ -195,41 +195,41 @@ def test_a_rollback_that_has_not_helped_is_no_longer_advised():
     assert has_other_advice(after, before)
 
 
-FORWARD_FIX = ((30.0, "b7"), (100.0, "b8"), (160.0, "v1"))
+FORWARD_FIX = ((10.0, "b7"), (50.0, "b8"), (90.0, "v1"))
 ON_ALL_NODES = dict.fromkeys(("n1", "n2", "n3"), FORWARD_FIX)
 
 
 def test_a_fix_that_makes_it_worse_is_named_at_once_with_the_build_to_return_to():
-    changes = with_deploys(ON_ALL_NODES, between_nodes(30, 100), fails(TEXT, "lost", 100, 160), until=185)
-    brief = briefing(state_at(changes, 115))
+    changes = with_deploys(ON_ALL_NODES, between_nodes(10, 50), fails(TEXT, "lost", 50, 90), until=115)
+    brief = briefing(state_at(changes, 65))
     assert brief.next_step == "Next: roll back b8 to v1."
-    assert "n1 got build b8 1 min 10 s later" in brief.changed
-    assert state_at(changes, 185).recovering.gone_builds == ("b7", "b8")
+    assert "n1 got build b8 40 s later" in brief.changed
+    assert state_at(changes, 115).recovering.gone_builds == ("b7", "b8")
     assert len({change.incident.id for change in changes}) == 1
 
 
 def test_a_fix_that_changes_nothing_is_not_called_a_rollback():
-    changes = with_deploys({"n1": FORWARD_FIX}, between_nodes(30, 160, "n1"), until=130)
-    assert briefing(state_at(changes, 130)).next_step == "Next: roll back b8 to v1."
+    changes = with_deploys({"n1": FORWARD_FIX}, between_nodes(10, 90, "n1"), until=80)
+    assert briefing(state_at(changes, 80)).next_step == "Next: roll back b8 to v1."
 
 
-@pytest.mark.parametrize(("rolled_back_at", "incidents"), [(100.0, 1), (160.0, 2)])
+@pytest.mark.parametrize(("rolled_back_at", "incidents"), [(50.0, 1), (90.0, 2)])
 def test_a_fix_that_fails_on_its_first_node_continues_the_incident_if_the_old_build_is_gone(
     rolled_back_at, incidents
 ):
     changes = with_deploys(
-        {"n1": FORWARD_FIX, "n2": ((50.0, "b7"), (rolled_back_at, "v1"))},
-        between_nodes(30, 100, "n1"),
-        between_nodes(50, rolled_back_at, "n2"),
-        fails(TEXT, "lost", 100, 160, "sender.node=n1"),
-        until=175,
+        {"n1": FORWARD_FIX, "n2": ((20.0, "b7"), (rolled_back_at, "v1"))},
+        between_nodes(10, 50, "n1"),
+        between_nodes(20, rolled_back_at, "n2"),
+        fails(TEXT, "lost", 50, 90, "sender.node=n1"),
+        until=105,
     )
     assert len({change.incident.id for change in changes}) == incidents
     assert any(briefing(change.incident).next_step.startswith("Next: roll back b8") for change in changes)
 
 
 def test_a_fix_that_works_is_not_suspected():
-    changes = with_deploys(ON_ALL_NODES, between_nodes(30, 100), until=175)
+    changes = with_deploys(ON_ALL_NODES, between_nodes(10, 50), until=105)
     assert {deploy.build for change in changes for deploy in change.incident.deploys} == {"b7"}
 
 

@@ -105,7 +105,7 @@ def test_functions_are_one_incident_if_they_begin_together_or_share_a_build_or_a
 
 def test_one_build_that_breaks_three_functions_opens_recovers_and_resolves_once():
     plan = plan_with(["edit", "delete", "read_marker", "search"], period_s=1e5)
-    fleet = ProbedFleet(plan, fails("edit delete read_marker", "lost", 10, 200), silent=[TEXT]).run(380)
+    fleet = ProbedFleet(plan, fails("edit delete read_marker", "lost", 10, 110), silent=[TEXT]).run(290)
     assert [one.change for one in fleet.changes if one.change is not UPDATED] == [OPENED, RESOLVED]
     opened, last = fleet.changes[0].incident, fleet.changes[-1].incident
     assert briefing(opened).headline.startswith("chat: edits, deletions and read markers do not arrive")
@@ -114,11 +114,11 @@ def test_one_build_that_breaks_three_functions_opens_recovers_and_resolves_once(
     recovering_at, first = next(
         (one.at, state) for one in fleet.changes if (state := one.incident.recovering)
     )
-    assert recovering_at < 200 + 60
+    assert recovering_at < 110 + 60
     assert last.resolved_wall == pytest.approx(first.resolves_wall, abs=5)
     assert not any(RELAPSE in change.reason for change in fleet.changes)
-    assert last.resolved_wall < 200 + 180
-    assert briefing(last).headline.endswith("did not arrive, from 00:00:17 UTC for 2 min 47 s")
+    assert last.resolved_wall < 110 + 180
+    assert briefing(last).headline.endswith("did not arrive, from 00:00:17 UTC for 1 min 29 s")
     assert "100% of the tests of edits failed." in briefing(last).effect
 
 

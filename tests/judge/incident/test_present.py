@@ -163,10 +163,10 @@ def test_of_two_equally_frequent_errors_the_later_is_quoted():
     [([REFUSING, GOOD, GOOD], REFUSING), ([LOCAL] * 3, Build(dropped=1.0))],
 )
 def test_a_total_failure_inside_an_incident_pages_at_most_5_s_later_than_alone(before, total):
-    by_itself = night({45: [total] * 3}, until=62, period_s=5.0).incidents()[0]
+    by_itself = night({15: [total] * 3}, until=32, period_s=5.0).incidents()[0]
     inside = night({5: before, 45: [total] * 3}, until=67, period_s=5.0).incidents()
     page = next(change for change in inside if change.incident.escalations)
-    assert 45 < page.at <= by_itself.at + 5
+    assert 0 < page.at - 45 <= by_itself.at - 15 + 5
     assert scope_nodes(page.incident.scope) == []
 
 
