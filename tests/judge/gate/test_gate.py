@@ -238,10 +238,12 @@ def test_a_slot_of_the_schedule_counts_once_for_each_node_however_many_extra_hea
     assert [test.messages for test in tests] == [8, 4]
 
 
-@pytest.mark.parametrize(("bug", "wrong"), [(False, {"sessions ended": 1}), (True, {})])
-def test_failed_attempts_to_connect_are_no_ended_sessions(bug, wrong):
+@pytest.mark.parametrize(
+    ("build", "bug", "wrong"), [(NEW, False, {"sessions ended": 1}), (NEW, True, {}), (OLD, False, {})]
+)
+def test_only_sessions_that_the_candidate_ends_are_listed_and_no_failed_attempts(build, bug, wrong):
     gate = new_gate()
-    gate.observe(Attached(CanaryName("c"), 1.0, "n0", NEW, "connection"))
+    gate.observe(Attached(CanaryName("c"), 1.0, "n0", build, "connection"))
     gate.observe(Detached(CanaryName("c"), 10.0, "closed with 1000", bug=bug))
     for at in (20.0, 30.0):
         gate.observe(Detached(CanaryName("c"), at, "connection refused"))
