@@ -3,6 +3,7 @@
 import json
 import os
 import signal
+from pathlib import Path
 
 import pytest
 
@@ -42,6 +43,8 @@ def test_acknowledged_messages_survive_the_loss_of_a_nats_server(
     servers = json.loads((up.state / "cluster.json").read_text())["processes"]
     lost = servers["nats:lossy-1"]["pid"]
     os.kill(lost, signal.SIGSTOP)
+    threads = list(Path(f"/proc/{lost}/task").glob("*/status"))  # on a busy machine, some run for a while
+    wait_until(lambda: all("State:\tT" in thread.read_text() for thread in threads))
     cut_off = cluster.call(None, 1, "GET", f"/messages/{message}")
     assert (cut_off.status_code, cut_off.json()["code"]) == (408, 23), (
         "a node without its store must not answer from memory"
