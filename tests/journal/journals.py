@@ -113,7 +113,7 @@ def limited(kind, limit):
 async def until(condition):
     """Wait until `condition()` is true. Files and other threads give no signal."""
     with trio.fail_after(HANG_S):
-        while not condition():  # noqa: ASYNC110
+        while not condition():  # noqa: ASYNC110 - a condition has no event to wait for
             await trio.sleep(0.01)
 
 
