@@ -67,7 +67,7 @@ class DiagnosedSymptom(Symptom):
             if self._begin_at < begin_at <= trials[-1].due_at:
                 self._begin_at = begin_at
                 self._shown.forget(self._window(history, -inf))  # a relapse may be anywhere
-            cells = self.rates_by_labels()
+            cells = self._rates_until_last_failure(history)
             self.located = self._shown.with_shown_properties(self.scope, cells, trials)
             shown = self._shown.shown_part(self.located, cells, trials)
             latest, changed_at = self._since_last_changes(trials)
@@ -102,6 +102,17 @@ class DiagnosedSymptom(Symptom):
             from_at = times[bisect_left(times, begin_at)] - SAME_TIME_S
         trials = [one for one in history.since(self.source, from_at) if one.due_at <= times[-1] + SAME_TIME_S]
         return [one for one in trials if one.shows(self.alarm) is not None and self.is_counted(one)]
+
+    def _rates_until_last_failure(self, history: TrialHistory) -> Cells:
+        # Later successes show that the failure is over, not where it was.
+        later = history.since(self.source, self.failure_times()[-1] + SAME_TIME_S)
+        successes = Counter(
+            one.labels for one in later if one.shows(self.alarm) is False and self.is_counted(one)
+        )
+        return {
+            labels: Rate(rate.missed, max(rate.total - successes[labels], rate.missed))
+            for labels, rate in self.rates_by_labels().items()
+        }
 
     def _since_last_changes(self, trials: Iterable[TrialRecord]) -> tuple[list[TrialRecord], float]:
         """Return the trials of each route since its last change, and the time of the latest change."""

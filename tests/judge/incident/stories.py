@@ -52,6 +52,8 @@ class Story:
     stored: bool = True
     replayed: bool = True
     late: bool = False
+    session: str = ""
+    """The age of all receivers' sessions, as in `Labels`."""
     tries: dict[Aspect, Callable[[Labels], Kind | None]] = field(default_factory=dict)
     """Further trials in every second: a function returns the failure for each set of labels, or None."""
     region_of: dict[str, str] = field(default_factory=dict)
@@ -96,7 +98,7 @@ class Story:
                 self.now,
                 self.now,
                 None,
-                labels,
+                replace(labels, session=self.session) if self.session else labels,
             )
             for route, labels in passages(self.places, self.builds).items()
         ]

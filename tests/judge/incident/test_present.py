@@ -15,7 +15,7 @@ from canary.outputs.briefing.suspects import scope_nodes
 from canary.testing.memory import BORN_WALL, GOOD, Build
 from tests.judge.incident.stories import Story
 from tests.judge.probed_fleet import ProbedFleet, fails, plan_with
-from tests.places import alone, one_region_per_node
+from tests.places import alone, one_region_per_node, only_shard_us, rollout
 from tests.simulated import Simulation, one_shard, simulate, with_period
 
 LOCAL, SLOW, REFUSING = Build(local_fanout=True), Build(delay_s=(2.0, 2.0)), Build(refused=1.0)
@@ -188,6 +188,18 @@ def test_reads_that_go_on_failing_keep_an_incident_from_recovering():
     held = fleet.run(40).changes[-1].incident
     assert (held.is_failing, held.has_paused, held.current.total) == (True, True, 0)
     assert fleet.run(45).changes[-1].incident.recovering
+
+
+def test_the_successes_after_a_rollback_give_the_failure_no_new_place():
+    story = Story(only_shard_us(), session="new")
+    story.builds = rollout(9)
+    story.play(1)
+    story.session, story.loss = "old", lambda labels: 1.0
+    story.play(8)
+    story.page("us", onset_at=0)
+    story.session, story.loss, story.builds = "new", lambda labels: 0.0, rollout(0)
+    story.play(8)
+    assert {place for change in story.changes for place in change.incident.scope.places} == {()}
 
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 6))])
