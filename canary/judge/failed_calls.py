@@ -1,4 +1,4 @@
-"""Keeps the times of the renewals and reads that have failed in a row, for the duration of an incident.
+"""Keeps the times of the attempts to connect, renewals and reads that have failed in a row, for the duration of an incident.
 
 Not each of them becomes a trial. The ledger drops those that a restart may explain, and a rollback is a restart. So the trials lack the
 last half minute of the failure. That is right for a page, but an incident lasts from its first failure to its last.
@@ -15,7 +15,7 @@ GAP_MAX_S = 90.0
 
 @dataclass(slots=True)
 class FailedRow:
-    """Calls of one kind that have failed in a row, during one session of one canary."""
+    """Calls of one kind that have failed in a row for one canary, during one session or between two."""
 
     first_at: float
     last_at: float
@@ -29,6 +29,8 @@ class FailedCalls:
 
     def __init__(self) -> None:
         self._rows: dict[tuple[CanaryName, Aspect, Oracle | None], FailedRow] = {}
+        self._absences: dict[CanaryName, FailedRow] = {}
+        """The end of each canary's last session, with the attempts to connect that have failed since."""
         self._detached: set[CanaryName] = set()
 
     def observe(self, call: Tried) -> None:
@@ -36,18 +38,20 @@ class FailedCalls:
             return
         key = call.canary, call.aspect, call.oracle
         row = self._rows.get(key)
-        if not call.error:
-            if row is not None:
-                row.has_ended = True
-        elif row is None or row.has_ended or call.at > row.last_at + GAP_MAX_S:
-            self._rows[key] = FailedRow(call.at, call.at, call.began_at)
-        else:
-            row.last_at, row.began_at = call.at, call.began_at
+        if call.error:
+            self._rows[key] = _with_failure(row, call.began_at, call.at)
+        elif row is not None:
+            row.has_ended = True
 
     def observe_session(self, fact: Attached | Detached) -> None:
+        absence = self._absences.get(fact.canary)
         if isinstance(fact, Attached):
             self._detached.discard(fact.canary)
+            if absence is not None:
+                absence.has_ended = True
             return
+        if not fact.bug:
+            self._absences[fact.canary] = _with_failure(absence, fact.at, fact.at)
         self._detached.add(fact.canary)
         for (canary, _, _), row in self._rows.items():
             if canary == fact.canary:
@@ -73,5 +77,14 @@ class FailedCalls:
         self, aspect: Aspect, canaries: Collection[CanaryName], first_at: float, last_at: float
     ) -> list[FailedRow]:
         """Return the rows of these canaries that overlap the time from `first_at` to `last_at`."""
-        rows = (row for (canary, of, _), row in self._rows.items() if of is aspect and canary in canaries)
+        if aspect is Aspect.SESSION:
+            rows = (row for canary, row in self._absences.items() if canary in canaries)
+        else:
+            rows = (row for (canary, of, _), row in self._rows.items() if of is aspect and canary in canaries)
         return [row for row in rows if row.first_at <= last_at and first_at <= row.last_at]
+
+
+def _with_failure(row: FailedRow | None, began_at: float, at: float) -> FailedRow:
+    if row is None or row.has_ended or at > row.last_at + GAP_MAX_S:
+        return FailedRow(at, at, began_at)
+    return FailedRow(row.first_at, at, began_at)

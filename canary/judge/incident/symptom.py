@@ -211,7 +211,7 @@ class Symptom:
 
     def add_failed_calls(self, calls: FailedCalls) -> float:
         """Count the calls that have failed in a row with its trials for the duration. Return the time of the first, or infinity."""
-        if self.source not in (Aspect.CONNECT, Aspect.READ):
+        if self.source not in (Aspect.SESSION, Aspect.CONNECT, Aspect.READ):
             return inf
         canaries = {route.receiver for route in self.affected}
         rows = calls.overlapping(self.source, canaries, self.onset_at, self._last_failure_at(inf))

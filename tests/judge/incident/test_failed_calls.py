@@ -53,6 +53,29 @@ def test_the_calls_that_fail_while_the_node_restarts_are_no_part_of_it():
     assert span_of(refusing_story(refused(20, 29, 45, 52), detached_at=50)) == (20, 45)
 
 
+@pytest.mark.parametrize(
+    ("later", "last_at"),
+    [
+        pytest.param([(24, "refused"), (27, "refused")], 27, id="attempts that fail"),
+        pytest.param([(24, "refused"), (27, "bug")], 24, id="a bug of the agent"),
+        pytest.param([(24, "attached"), (27, "refused")], 21, id="another absence"),
+    ],
+)
+def test_lost_sessions_last_until_the_last_attempt_to_connect_that_has_failed(later, last_at):
+    story = Story(own_region_per_node(), now=21)
+    route, labels = next(iter(alone(story.places, story.builds).items()))
+    story.incidents.observe_session(Detached(route.receiver, 20, "closed"))
+    story.tell(Aspect.SESSION, Kind.DETACHED, route, labels)
+    story.page("us", onset_at=20, kind=Kind.DETACHED)
+    for at, what in later:
+        attached = Attached(route.receiver, at, labels.receiver.node, "v1", "c")
+        detached = Detached(route.receiver, at, what, bug=what == "bug")
+        story.incidents.observe_session(attached if what == "attached" else detached)
+    story.incidents.advance(28)
+    story.changes += story.incidents.recount(90)
+    assert span_of(story) == (20, last_at)
+
+
 def test_a_stale_lookup_is_the_last_failure_unless_a_lookup_has_worked_before_it():
     story = Story(own_region_per_node())
     route, labels = next(iter(passages(story.places, story.builds).items()))
