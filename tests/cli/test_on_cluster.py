@@ -150,13 +150,11 @@ def test_a_wrong_secret_is_reported_in_one_line(cluster, tmp_path):
 @pytest.mark.parametrize(
     ("hours", "complaint"),
     [
-        pytest.param(-2, "this machine's clock is slow by an hour or more: set it", id="expired"),
-        pytest.param(2, "this machine's clock is fast: set it", id="not yet valid"),
+        pytest.param(-2, "this machine's clock is an hour or more behind the server's", id="expired"),
+        pytest.param(2, "this machine's clock is ahead of the server's", id="not yet valid"),
     ],
 )
-def test_an_expired_token_is_reported_as_a_wrong_clock_of_this_machine(
-    cluster, monkeypatch, hours, complaint
-):
+def test_an_expired_token_is_reported_as_a_difference_of_the_clocks(cluster, monkeypatch, hours, complaint):
     """Tokens are created when they are needed, so only a wrong clock causes an expired one."""
     real = time.time
     monkeypatch.setattr(time, "time", lambda: real() + hours * 3600)

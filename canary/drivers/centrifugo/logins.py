@@ -139,7 +139,8 @@ def _refused(error: CommandError, url: str, shard: Shard) -> AttachError:
         return TooManyLogins(reason)
     if error.code == EXPIRED:
         return Unauthorized(
-            reason, "the token is valid by this machine's clock, so that clock is slow: set it"
+            reason,
+            "the token is valid by this machine's clock, which is behind the server's: correct the wrong one",
         )
     if error.code in (UNKNOWN_CHANNEL, DENIED, NOT_AVAILABLE):
         namespace = shard.channel.partition(":")[0]

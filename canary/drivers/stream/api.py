@@ -457,9 +457,9 @@ def problem_of(response: httpx.Response) -> StreamErrorResponse:
 REMEDIES = {
     2: "the shard does not know this `api_key`: check `api_key` of shard `{shard}`",
     5: "the shard cannot read the token: check that `api_key` and the secret of shard `{shard}` belong together",
-    40: "the token was new, so this machine's clock is slow by an hour or more: set it",
-    41: "the token was new, so this machine's clock is fast: set it",
-    42: "the token was new, so this machine's clock is fast: set it",
+    40: "the token was new, so this machine's clock is an hour or more behind the server's: correct the wrong one",
+    41: "the token was new, so this machine's clock is ahead of the server's: correct the wrong one",
+    42: "the token was new, so this machine's clock is ahead of the server's: correct the wrong one",
     43: "the secret of shard `{shard}` is not the one of this `api_key`: check `secret_env` or `secret_file`",
 }
 """Stream's error code -> what the operator must do."""

@@ -323,7 +323,7 @@ async def test_a_rejected_handshake_raises_the_matching_error(odd, driver, canar
 @pytest.mark.parametrize(
     ("answer", "kind", "text", "is_violation"),
     [
-        (error(109), Unauthorized, "clock is slow", True),
+        (error(109), Unauthorized, "behind the server's", True),
         (error(100), AttachError, "code 100", False),
         (3001, AttachError, "ended it: the chat closed with 3001", False),
         (3501, AttachError, "ended it: the chat closed with 3501", True),
