@@ -16,7 +16,7 @@ Each node has one file of JSON lines, which is appended to across restarts. `t` 
 {..., "what": "accept", "message": M, "cid": CID, "user": U}   acknowledged and stored
 {..., "what": "accept", ..., "stored": "no"}                   acknowledged by a faulty build, but not stored
 {..., "what": "hand", "message": M, "connection": C, "user": U, "type": EVENT}   written to that websocket
-{..., "what": "refuse", "call": NAME, "status": 503, "began": 1.2}   a call, or "Connect", got 408, 429 or 5xx
+{..., "what": "refuse", "call": NAME, "status": 503, "began": 1.2}   a call, or "Connect", failed through a fault of the node
 {..., "what": "ask", "message": M}                             a client read this message by its id
 {..., "what": "omit", "message": M, "answer": "read" | "replay"}   that answer lacked the message
 {"t": 1.5, "node": "cluster", "build": "", "what": "fault" | "heal", "fault": KIND, "target": T, "hit": NAMES}

@@ -382,7 +382,8 @@ class Node:
 
         A client's own mistake is not logged, and neither is a refusal by a node that is not ready.
         """
-        is_fault_of_node = error.status in (408, 429) or error.status >= 500
+        is_due_to_clock = error.status == 401 and self.build.clock_ahead_s != 0
+        is_fault_of_node = error.status in (408, 429) or error.status >= 500 or is_due_to_clock
         if is_fault_of_node and self.state is NodeState.READY:
             self.log.write("refuse", call=call, status=error.status, began=began_wall)
 

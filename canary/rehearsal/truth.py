@@ -79,7 +79,7 @@ class OutsideFault:
 
 
 class FailureKind(Enum):
-    """A kind of failure that a client can meet, and that the logs show. Refused means answered with 408, 429 or 5xx."""
+    """A kind of failure that a client can meet, and that the logs show. Refused means that the node, not the client, was at fault."""
 
     REFUSED_SEND = "refused-send"
     REFUSED_SESSION = "refused-session"

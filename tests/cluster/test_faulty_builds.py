@@ -380,8 +380,10 @@ def test_too_many_alternates_between_refusing_and_serving_calls(broken, name):
 
 
 @pytest.mark.parametrize(("build", "code"), [("token-expired", 40), ("clock-skew", 42)])
-def test_a_node_with_a_wrong_clock_refuses_valid_tokens(broken, connected, name, build, code):
-    broken.deploy(build, FAULTY)
+def test_a_node_with_a_wrong_clock_refuses_valid_tokens(
+    start_conversation, broken, connected, name, build, code
+):
+    conversation = start_conversation(build)
     user, now_s = name("alice"), int(time.time())
     token = broken.token(user, iat=now_s - 60, exp=now_s + 3600)
     assert broken.call(user, 1, "GET", "/rate_limits", token=token).status_code == 200
@@ -389,6 +391,7 @@ def test_a_node_with_a_wrong_clock_refuses_valid_tokens(broken, connected, name,
     assert (refused.status_code, refused.json()["code"]) == (401, code)
     client = connected(broken, user, FAULTY, token=token)
     assert client.hello["error"]["code"] == code
+    assert conversation.log_lines("refuse", build=build, call="Connect", status=401)
 
 
 def test_slow_delays_calls_and_events(start_conversation):
