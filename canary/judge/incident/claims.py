@@ -94,11 +94,16 @@ class Claims:
         return is_shown
 
     def _is_everywhere(self, trials: Sequence[TrialRecord]) -> bool:
-        """Return True if each node has failed at each end. Without their names, that is known only if nearly all trials fail."""
+        """Return True if each node has failed at each end, and no single node explains that by failing in both directions.
+
+        Without their names, that is known only if nearly all trials fail.
+        """
         if not self._senders <= {trial.route.sender for trial in trials}:
             return False
         failed, ends = [trial for trial in trials if trial.shows(self._kind)], _named_ends(trials)
-        return _named_ends(failed) == ends if ends else len(failed) >= NEARLY_ALL * len(trials)
+        if not ends:
+            return len(failed) >= NEARLY_ALL * len(trials)
+        return _named_ends(failed) == ends and _nodes_in_all(failed) == _nodes_in_all(trials)
 
     def _has_controls(
         self, place: Conjunction, literal: Literal, scope: Scope, trials: Sequence[TrialRecord]
@@ -151,3 +156,7 @@ def _properties(place: Conjunction) -> set[str]:
 def _named_ends(trials: Iterable[TrialRecord]) -> set[tuple[int, str]]:
     pairs = {(trial.labels.sender.node, trial.labels.receiver.node) for trial in trials}
     return {(end, node) for pair in pairs for end, node in enumerate(pair) if node != UNKNOWN}
+
+
+def _nodes_in_all(trials: Iterable[TrialRecord]) -> set[str]:
+    return set.intersection(*({one.labels.sender.node, one.labels.receiver.node} for one in trials))

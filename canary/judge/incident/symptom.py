@@ -63,6 +63,9 @@ A rollback ends the sessions of a node before the deadline of its last heartbeat
 GIVEN_UP_S = 6.0
 """A failed trial has hung for at most this long. A later verdict, such as that of a lookup, says nothing about the time in between."""
 
+REPAIR_S = 5.0
+"""The errors of this time before the last failure may be those of the restart that has ended it."""
+
 UNSETTLED_MAX = 50
 """Stale lookups that are kept. Those of one audit window are needed."""
 
@@ -147,6 +150,7 @@ class Symptom:
         """When the last heartbeat that has arrived on an affected route was due."""
         self._cut_short_at = -inf
         """When the last failure was due that counts only for the duration."""
+        self._paged_at = -inf
         self._ended_at = self._given_up_at = -inf
         """The last failure at the latest call of `ending`, and when it became known."""
         self._unsettled = deque[TrialRecord](maxlen=UNSETTLED_MAX)
@@ -177,6 +181,7 @@ class Symptom:
                 self._count(trial, -1)
         self._since[alarm.shard] = after
         self.onset_at = min(self.onset_at, alarm.onset_at)
+        self._paged_at = alarm.at
         self.shards.add(alarm.shard)
         for trial in shard:
             if trial.due_at < before:
@@ -484,7 +489,9 @@ class Symptom:
 
     def reason(self) -> str:
         """Return the usual error text of the latest failures, or an empty string."""
-        return usual_reason(self.alarm, self._failures.values()) or self._said.reason
+        until_at = max(self._paged_at, max(self.failure_times(), default=-inf) - REPAIR_S)
+        failures = (one for one in self._failures.values() if one.due_at <= until_at)
+        return usual_reason(self.alarm, failures) or self._said.reason
 
     def evidence(self) -> str:
         """Return how many trials failed, as text such as `3 of 20 sends`.

@@ -190,6 +190,27 @@ def test_reads_that_go_on_failing_keep_an_incident_from_recovering():
     assert fleet.run(45).changes[-1].incident.recovering
 
 
+def test_a_node_that_is_slow_in_both_directions_is_not_everywhere():
+    story = Story(only_shard_us())
+    story.tries[Aspect.ARRIVAL] = lambda labels: (
+        Kind.LATE if "us-1" in (labels.sender.node, labels.receiver.node) and story.now % 3 == 0 else None
+    )
+    story.play(10)
+    story.page("us", onset_at=0, kind=Kind.LATE)
+    story.play(2)
+    assert () not in {place for change in story.changes for place in change.incident.scope.places}
+
+
+def test_the_error_of_the_rollback_is_not_that_of_the_whole_incident():
+    story = Story(only_shard_us())
+    story.tries[Aspect.SESSION] = lambda labels: Kind.DETACHED if story.now < 5 else None
+    story.reason = lambda now: "no hello" if now < 2 else "going away"
+    story.play(2)
+    story.page("us", onset_at=0, kind=Kind.DETACHED)
+    story.play(12)
+    assert (story.incident.is_failing, story.incident.reason) == (False, "no hello")
+
+
 def test_the_successes_after_a_rollback_give_the_failure_no_new_place():
     story = Story(only_shard_us(), session="new")
     story.builds = rollout(9)
