@@ -27,10 +27,11 @@ class FailedRow:
 class FailedCalls:
     """The last row of each canary and each kind of call."""
 
-    def __init__(self) -> None:
-        self._rows: dict[tuple[CanaryName, Aspect, Oracle | None], FailedRow] = {}
+    def __init__(self, unjudged_s: float) -> None:
+        self._unjudged_s = unjudged_s
+        """How long after the end of a session failed attempts to connect are kept. The ledger judges a longer absence itself."""
         self._absences: dict[CanaryName, FailedRow] = {}
-        """The end of each canary's last session, with the attempts to connect that have failed since."""
+        self._rows: dict[tuple[CanaryName, Aspect, Oracle | None], FailedRow] = {}
         self._detached: set[CanaryName] = set()
 
     def observe(self, call: Tried) -> None:
@@ -38,20 +39,23 @@ class FailedCalls:
             return
         key = call.canary, call.aspect, call.oracle
         row = self._rows.get(key)
-        if call.error:
-            self._rows[key] = _with_failure(row, call.began_at, call.at)
-        elif row is not None:
-            row.has_ended = True
+        if not call.error:
+            if row is not None:
+                row.has_ended = True
+        elif row is None or row.has_ended or call.at > row.last_at + GAP_MAX_S:
+            self._rows[key] = FailedRow(call.at, call.at, call.began_at)
+        else:
+            row.last_at, row.began_at = call.at, call.began_at
 
     def observe_session(self, fact: Attached | Detached) -> None:
-        absence = self._absences.get(fact.canary)
         if isinstance(fact, Attached):
             self._detached.discard(fact.canary)
-            if absence is not None:
-                absence.has_ended = True
             return
-        if not fact.bug:
-            self._absences[fact.canary] = _with_failure(absence, fact.at, fact.at)
+        if fact.canary not in self._detached:
+            self._absences[fact.canary] = FailedRow(fact.at, fact.at, fact.at)
+        absence = self._absences[fact.canary]
+        if not fact.bug and fact.at <= absence.first_at + self._unjudged_s:
+            absence.last_at = fact.at
         self._detached.add(fact.canary)
         for (canary, _, _), row in self._rows.items():
             if canary == fact.canary:
@@ -82,9 +86,3 @@ class FailedCalls:
         else:
             rows = (row for (canary, of, _), row in self._rows.items() if of is aspect and canary in canaries)
         return [row for row in rows if row.first_at <= last_at and first_at <= row.last_at]
-
-
-def _with_failure(row: FailedRow | None, began_at: float, at: float) -> FailedRow:
-    if row is None or row.has_ended or at > row.last_at + GAP_MAX_S:
-        return FailedRow(at, at, began_at)
-    return FailedRow(row.first_at, at, began_at)

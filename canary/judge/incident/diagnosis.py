@@ -186,7 +186,7 @@ class DiagnosedSymptom(Symptom):
         missing = dict.fromkeys(trial.heartbeat for trial in self._failed_now if trial.heartbeat)
         is_looked_up = any(trial.due_at <= last_at - LOOKED_UP_S for trial in self._failed_now)
         has_moved = bool(scope.rules) and rule_set(scope) != rule_set(self.past.scope)
-        may_differ = (is_looked_up or has_moved) and len(missing) < self.missing_count
+        may_differ = (is_looked_up or has_moved) and len(missing) < len(self._missing)
         if self.alarm is Kind.STALE and self._failed_now:
             present = replace(present, kind=lookups.name_stale(self._failed_now))
         elif self.alarm is Kind.UNDELIVERED and may_differ:

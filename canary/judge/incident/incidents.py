@@ -118,7 +118,7 @@ class Incidents:
         self._new_id = DistinctIds(new_id, carried)
         self._history = TrialHistory(kept)
         self._lookups = LookupResults()
-        self._failed_calls = FailedCalls()
+        self._failed_calls = FailedCalls(self._unjudged_s)
         self._deliveries = IncidentDeliveries(heartbeats, wall_offset_s, carried, self._history)
         self._nodes = Nodes(canaries, detection.session_down_s / 2, wall_offset_s)
         self._shard_of = {canary.name: canary.shard for canary in canaries}

@@ -295,11 +295,6 @@ class Symptom:
         if sign > 0:
             put_bounded(self._failures, (trial.route, trial.due_at), trial, FAILURES_MAX)
 
-    @property
-    def missing_count(self) -> int:
-        """The number of heartbeats that have shown this failure."""
-        return len(self._missing)
-
     def failure_times(self) -> list[float]:
         """Return the different due times of the latest failed trials, oldest first."""
         return sorted({due_at for _, due_at in self._failures})
@@ -488,7 +483,7 @@ class Symptom:
         return tuple(dict.fromkeys([*first[: EXAMPLES_MAX - 1], *last]))
 
     def reason(self) -> str:
-        """Return the usual error text of the latest failures, or an empty string."""
+        """Return the usual error text of the latest failures before a possible repair, or an empty string."""
         until_at = max(self._paged_at, max(self.failure_times(), default=-inf) - REPAIR_S)
         failures = (one for one in self._failures.values() if one.due_at <= until_at)
         return usual_reason(self.alarm, failures) or self._said.reason

@@ -59,6 +59,7 @@ def test_the_calls_that_fail_while_the_node_restarts_are_no_part_of_it():
         pytest.param([(24, "refused"), (27, "refused")], 27, id="attempts that fail"),
         pytest.param([(24, "refused"), (27, "bug")], 24, id="a bug of the agent"),
         pytest.param([(24, "attached"), (27, "refused")], 21, id="another absence"),
+        pytest.param([(24, "refused"), (50, "refused")], 24, id="an absence that the ledger leaves out"),
     ],
 )
 def test_lost_sessions_last_until_the_last_attempt_to_connect_that_has_failed(later, last_at):
@@ -71,8 +72,8 @@ def test_lost_sessions_last_until_the_last_attempt_to_connect_that_has_failed(la
         attached = Attached(route.receiver, at, labels.receiver.node, "v1", "c")
         detached = Detached(route.receiver, at, what, bug=what == "bug")
         story.incidents.observe_session(attached if what == "attached" else detached)
-    story.incidents.advance(28)
-    story.changes += story.incidents.recount(90)
+    story.incidents.advance(51)
+    story.changes += story.incidents.recount(120)
     assert span_of(story) == (20, last_at)
 
 
@@ -91,7 +92,7 @@ def test_a_stale_lookup_is_the_last_failure_unless_a_lookup_has_worked_before_it
 
 
 def test_a_call_that_began_during_an_incident_keeps_it_in_doubt_until_the_next_one_works():
-    calls = FailedCalls()
+    calls = FailedCalls(unjudged_s=15.0)
     calls.observe(Tried("ann", Aspect.READ, 5.0, 10.0, "no answer"))
     assert calls.since(began_at=12.0, ended_at=2.0) == {("ann", Aspect.READ)}
     calls.observe(Tried("ann", Aspect.READ, 14.0, 14.1))
