@@ -56,8 +56,8 @@ HANGING_S = 10.0
 """The onset of lost sessions is searched this far before their end, among the heartbeats that they have missed."""
 
 MOVED_S = 18.0
-"""A failure that a single canary has seen is recovering only after this time. Behind one address, the canary may have moved to another
-node, and other calls need the time to meet the failing one."""
+"""A failure that a single canary has seen, or one of calls behind a load balancer, is recovering only after this time. The canary may have
+moved to another node, and a call needs the time to meet the failing one and to time out."""
 
 UNREACHED_S = 600.0
 """An incident waits this long for a canary to return to its failed node: three renewals by default. The node is then probably drained."""
@@ -317,8 +317,11 @@ class Incidents:
             return False
         last_at, paging = incident.last_failure_wall - self._wall_offset_s, self.paging
         named = {name for place in incident.scope.places for name, _ in place}
+        has_calls = any(ASPECTS[kind] in CALL_RULES for kind in incident.kinds)
+        is_balanced = not self._nodes.balanced.isdisjoint(incident.shards)
+        may_miss_node = bool(named & {"sender", "receiver"}) or (has_calls and is_balanced)
         # A session returns within a period after its last failure, and gets its first heartbeat within another.
-        tested_s = inf if named & {"sender", "receiver"} else 2 * self._schedule.period_s + OVERTAKEN_S
+        tested_s = inf if may_miss_node else 2 * self._schedule.period_s + OVERTAKEN_S
         if now < last_at + min(tested_s, MOVED_S):
             return True
         return any(

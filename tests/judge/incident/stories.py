@@ -11,6 +11,7 @@ from canary.config import Detection, Heartbeats
 from canary.events import (
     Alarm,
     Aspect,
+    Canary,
     HeartbeatId,
     Incident,
     IncidentChanged,
@@ -58,6 +59,7 @@ class Story:
     """Further trials in every second: a function returns the failure for each set of labels, or None."""
     region_of: dict[str, str] = field(default_factory=dict)
     """The remote shards, each with the region from which this agent connects to it."""
+    canaries: tuple[Canary, ...] = ()
 
     def __post_init__(self) -> None:
         numbers = count(1)
@@ -68,6 +70,7 @@ class Story:
             lambda wall: IncidentId(f"{wall:.0f}-{next(numbers)}"),
             self.carried,
             self.region_of,
+            self.canaries,
         )
         self.builds: Callable[[Place], str] = rollout(0)
         self.loss: Loss = lambda labels: 0.0

@@ -6,7 +6,7 @@ from itertools import count
 import pytest
 import trio
 
-from canary.events import UNKNOWN, Aspect, Incident, Kind, Tried
+from canary.events import UNKNOWN, Aspect, Canary, Incident, Kind, Tried
 from canary.functions import TEXT
 from canary.judge.incident.diagnosis import last_change
 from canary.outputs.briefing import is_down
@@ -188,6 +188,18 @@ def test_reads_that_go_on_failing_keep_an_incident_from_recovering():
     held = fleet.run(40).changes[-1].incident
     assert (held.is_failing, held.has_paused, held.current.total) == (True, True, 0)
     assert fleet.run(45).changes[-1].incident.recovering
+
+
+@pytest.mark.parametrize(("node", "recovers_soon"), [("us-0", True), ("", False)])
+def test_reads_behind_a_load_balancer_get_the_time_to_fail_again_before_the_recovery(node, recovers_soon):
+    story = Story(only_shard_us(), canaries=(Canary("ann", "us", "us", "http://x", True, node=node),))
+    story.tries[Aspect.READ] = lambda labels: Kind.UNREADABLE if story.now < 4 else None
+    story.play(4)
+    story.page("us", onset_at=0, kind=Kind.UNREADABLE)
+    story.play(12)
+    assert any(change.incident.recovering for change in story.changes) is recovers_soon
+    story.play(8)
+    assert story.incident.recovering
 
 
 def test_a_node_that_is_slow_in_both_directions_is_not_everywhere():
