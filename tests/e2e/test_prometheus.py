@@ -11,6 +11,7 @@ import signal
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from threading import Thread
@@ -239,19 +240,19 @@ def test_the_exemplars_of_latencies_lead_to_exported_traces(seen, server):
     exemplars = getattr(seen, server).exemplars(f"canary_delivery_latency_seconds{suffix}")
     assert exemplars
     for exemplar in exemplars:
-        records = found_in(seen.journals, exemplar["labels"]["trace_id"])
-        assert any(is_exported(record, Traces().successes) for record in records)
-        latencies_s = [delivery.latency_s for record in records for delivery in record.settled]
-        assert float(exemplar["value"]) in latencies_s
+        # The agents still run, and write a record up to a second after they expose its exemplar.
+        record = wait_until(partial(record_of, exemplar, seen.journals))
+        assert is_exported(record, Traces().successes)
 
 
-def found_in(journals: Sequence[Path], trace_id: str) -> list[Closed]:
-    """Return the records of a heartbeat: one of each agent that judged it."""
-    found = []
+def record_of(exemplar: dict[str, Any], journals: Sequence[Path]) -> Closed | None:
+    """Return the record with the trace id and the latency of an exemplar, or None if no journal has it."""
     for journal in journals:
         with follow(journal) as follower:
-            found.append(follower.find(trace_id))
-    return [record for record in found if record is not None]
+            record = follower.find(exemplar["labels"]["trace_id"])
+        if record and float(exemplar["value"]) in [delivery.latency_s for delivery in record.settled]:
+            return record
+    return None
 
 
 def series(one: Prometheus) -> set[tuple[frozenset[tuple[str, str]], bool]]:
