@@ -1,6 +1,6 @@
 """Words the first line of a briefing: what fails now, that it has stopped, or how much failed and for how long."""
 
-from canary.events import Incident, Kind, Scope
+from canary.events import ASPECTS, Aspect, Incident, Kind, Scope
 from canary.functions import DO_NOT_ARRIVE, TEXT
 from canary.outputs.briefing.functions import function_symptom, functions_symptom, nouns_text
 from canary.outputs.briefing.past import clock_text, since_wall
@@ -122,6 +122,7 @@ def _when(incident: Incident, shown_s: float) -> str:
     if incident.is_failing:
         return f"since {onset}"
     period = f"from {onset} for {duration_text(incident.duration_s)}"
-    # Renewals and visits are minutes apart, so such a failure may have begun long before the first one met it.
-    is_seldom_tested = incident.kind is Kind.UNCONNECTABLE or incident.users is not None
+    # Lookups, renewals, probes and visits have long gaps, so a failure may begin before the first that meets it, and end after the last.
+    is_sampled = ASPECTS[incident.kind] in (Aspect.LOOK, Aspect.READ, Aspect.CONNECT)
+    is_seldom_tested = is_sampled or incident.function != TEXT or incident.users is not None
     return f"{period} or longer" if is_seldom_tested else period
