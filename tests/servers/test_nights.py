@@ -39,6 +39,13 @@ SHORT = '[detection]\nresolve_hold = "5s"\ntolerated_latency = "4s"\n'
 STAGES = {"incident.opened": "PAGE", "incident.updated": "UPDATE", "incident.resolved": "RESOLVED"}
 
 
+def stage_of(webhook: Json) -> str:
+    stage, data = STAGES.get(webhook["type"], webhook["type"]), webhook["data"]
+    if data.get("is_recovering"):
+        return "RECOVERING"
+    return "TICKET" if stage == "PAGE" and data.get("is_ticket") else stage
+
+
 @dataclass(slots=True)
 class OnCall:
     """An agent, and what a person gets from it."""
@@ -52,11 +59,13 @@ class OnCall:
         """Return the data of the webhooks of these stages, or of all, each with its `stage` and its arrival as `wall`."""
         found = []
         for request in self.receiver.requests:
-            kind, data = request.json["type"], request.json["data"]
-            stage = "RECOVERING" if data.get("is_recovering") else STAGES.get(kind, kind)
+            stage = stage_of(request.json)
             if stage in stages or not stages:
-                found.append(data | {"stage": stage, "wall": request.wall})
+                found.append(request.json["data"] | {"stage": stage, "wall": request.wall})
         return found
+
+    def subjects(self, stage: str) -> set[str]:
+        return {message["subject"] for message in self.messages(stage)}
 
     def outages(self) -> list[Json]:
         """Return what is down according to the latest state of an incident."""
@@ -71,10 +80,7 @@ class OnCall:
         return {kind.value for one in present for kind in (one.kind, *one.also)}
 
     def wait_resolved(self) -> None:
-        def subjects(stage: str) -> set[str]:
-            return {message["subject"] for message in self.messages(stage)}
-
-        self.receiver.wait(lambda _: subjects("PAGE") <= subjects("RESOLVED"), RESOLVED_WITHIN_S)
+        self.receiver.wait(lambda _: self.subjects("PAGE") <= self.subjects("RESOLVED"), RESOLVED_WITHIN_S)
 
     def note(self, text: str) -> float:
         self.notes.append((time.time(), f"## {text} (load {os.getloadavg()[0]:.1f})"))
@@ -128,7 +134,7 @@ def play(act: Act, on_call: OnCall, lag_s: float) -> Iterator[str]:
         if kinds := on_call.failing() - act.kinds:
             yield f"the status has {sorted(kinds)}"
         time.sleep(act.lasts_s - LAG_S)
-        messages, outages = on_call.messages(*STAGES.values(), "RECOVERING"), on_call.outages()
+        messages, outages = on_call.messages(*STAGES.values(), "TICKET", "RECOVERING"), on_call.outages()
         on_call.note("repair begins")
     if act.kinds and not messages:
         yield "no message"
@@ -159,12 +165,14 @@ def test_night(name: str, tmp_path: Path):
         on_call.wait_resolved()
     wrong += [
         f"{one['stage']} after the repair"
-        for one in on_call.messages("PAGE", "UPDATE")
+        for one in on_call.messages("TICKET", "PAGE", "UPDATE")
         if one["wall"] > repaired_wall + LAG_S
     ]
     stages = [message["stage"] for message in on_call.messages()]
     assert not wrong, "\n".join(wrong)
     assert stages.count("PAGE") == night.pages
+    # A function that makes only a ticket may be the first to show the cause.
+    assert on_call.subjects("TICKET") <= on_call.subjects("PAGE")
     assert stages[-2:] == (["RECOVERING", "RESOLVED"] if night.pages else [])
     assert "configuration error" not in on_call.agent.err.read_text()
 
