@@ -42,7 +42,7 @@ test: .venv/ready ## run the tests that need no root and only loopback
 # The files are deleted first, so that no text stays whose test is gone.
 golden: .venv/ready ## renew the texts in tests/golden/ after a change of wording
 	@rm -f tests/golden/*.txt
-	@CANARY_RENEW_GOLDEN=1 $(QUICK_TESTS) $$(grep -rl --include='test_*.py' 'tests.golden' tests)
+	@CANARY_RENEW_GOLDEN=1 $(QUICK_TESTS) $$(grep -rl --include='test_*.py' 'tests.support.golden' tests)
 
 ci:              ## run .ci/run, the gate for every change: also the suites with real servers
 	@.ci/run
@@ -161,7 +161,7 @@ docs: .venv/ready ## build the site from docs/ and check its links
 	@echo "open build/site/index.html"
 
 pictures: .venv/ready ## renew the screenshots of the documentation, from the real page during an incident
-	@$(BIN)/python -m tests.pictures
+	@$(BIN)/python -m tests.support.pictures
 
 reference: .venv/ready ## generate the pages of docs/reference/ that come from the code
 	@$(BIN)/python -m tools.reference

@@ -21,7 +21,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from xdist.scheduler import LoadScopeScheduling
 
-from tests.shares import rank_of, share_of
+from tests.support.shares import rank_of, share_of
 
 for profile, examples in (("repeatable", 10), ("thorough", 100)):
     settings.register_profile(

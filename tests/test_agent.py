@@ -66,9 +66,9 @@ from canary.testing.memory import BORN_WALL, GOOD, LOCAL_FANOUT, MemoryNetwork
 from tests.journal.journals import damage_results, written
 from tests.outputs.receiver import Receiver
 from tests.outputs.records import closed, failed, heartbeat, incident
-from tests.ports import free_port
-from tests.proving import HANG_S
-from tests.simulated import demo_config, one_shard, own_regions, two_nodes
+from tests.support.ports import free_port
+from tests.support.proving import HANG_S
+from tests.support.simulated import demo_config, one_shard, own_regions, two_nodes
 
 T = TypeVar("T")
 

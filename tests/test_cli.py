@@ -28,8 +28,8 @@ from tests.cli.virtual_time import invoke_in_virtual_time
 from tests.drivers.https_server import tls_pair
 from tests.outputs.receiver import Receiver
 from tests.outputs.records import closed, failed, heartbeat
-from tests.ports import free_port
-from tests.proving import ROOT, Done, canary, canary_running, invoke
+from tests.support.ports import free_port
+from tests.support.proving import ROOT, Done, canary, canary_running, invoke
 
 NET = 70
 SECRET = "a secret that must never be seen anywhere"

@@ -39,8 +39,8 @@ from canary.events import Heartbeat, Shape
 from canary.testing.memory import BORN_WALL, MemoryNetwork
 from tests.drivers.conftest import SHARD as UNNAMED
 from tests.drivers.https_server import tls_pair
-from tests.fast_chat import TEXT, frame
-from tests.proving import canary, cluster_running, invoke
+from tests.support.fast_chat import TEXT, frame
+from tests.support.proving import canary, cluster_running, invoke
 
 NET = 110
 SHARD = replace(UNNAMED, entries=tuple(replace(entry, node=entry.name) for entry in UNNAMED.entries))

@@ -4,7 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.golden import RENEW_VARIABLE, assert_golden
+from tests.support.golden import RENEW_VARIABLE, assert_golden
 
 
 def test_a_missing_or_changed_text_fails_until_it_is_renewed(tmp_path, monkeypatch):

@@ -11,7 +11,7 @@ from canary.journal import follow, open_journal
 from tests.journal.several_agents import outage_away, write
 from tests.outputs.records import WALL_OFFSET_S, closed, heartbeat
 from tests.outputs.report.outages import VIEW, export_all, outage_journal
-from tests.proving import invoke
+from tests.support.proving import invoke
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from canary.drivers.stream import CAPABILITIES
 from canary.drivers.xmpp import CAPABILITIES as XMPP
 from canary.events import CanaryName, Route, Shape
 from canary.plan import Plan, gate_fleet, make_plan, of_shards, shape_of, spot_check
-from tests.plan_configs import TWO, config, plan, shard
+from tests.support.plan_configs import TWO, config, plan, shard
 
 STREAM = CAPABILITIES.limits
 LANES = 4

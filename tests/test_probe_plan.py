@@ -8,7 +8,7 @@ from canary.config import Config, ConfigError
 from canary.functions import FUNCTIONS
 from canary.plan import Plan, spot_check
 from canary.probe_plan import probe_users
-from tests.plan_configs import config, plan, shard
+from tests.support.plan_configs import config, plan, shard
 
 
 def probed(*names: str, nodes: int = 3, period_s: float | None = None, channel: str = "canary:c") -> Config:

@@ -14,8 +14,8 @@ from canary.events import Attached
 from canary.plan import MONTH_S, make_plan
 from canary.testing import chat
 from canary.usage import usage_of
-from tests.proving import invoke
-from tests.simulated import one_shard, simulate
+from tests.support.proving import invoke
+from tests.support.simulated import one_shard, simulate
 
 pytestmark = pytest.mark.usefixtures("rough_promises")
 

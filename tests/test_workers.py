@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 
 @pytest.mark.parametrize(

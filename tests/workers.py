@@ -13,7 +13,7 @@ from multiprocessing.sharedctypes import Synchronized
 
 import pytest
 
-from tests.shares import rank_of, share_of
+from tests.support.shares import rank_of, share_of
 
 WORKERS = 6
 """Three times the cores of a small machine, because many tests wait for processes and timers."""

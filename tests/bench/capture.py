@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 from canary.drivers.net.arrival import SO_TIMESTAMPNS, TIMESPEC
 from tests.bench.peer import FULL
-from tests.fast_chat import PORT
+from tests.support.fast_chat import PORT
 
 NODES = {f"n{number}": f"127.0.33.{number}" for number in range(1, 11)}
 REGIONS = 100 if FULL else 10

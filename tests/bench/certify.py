@@ -28,7 +28,10 @@ from canary.judge.gate import GateAnswer
 from canary.judge.incident import Incidents
 from canary.judge.incident.scope import explain, spell
 from tests.bench.months import DAY_S, MONTH_S, Life, Month, gap
-from tests.clockwork import (
+from tests.judge.gate.rollouts import heartbeats_to_answer
+from tests.judge.probed_fleet import ProbedFleet, fails, plan_with
+from tests.judge.probed_fleet import healthy as healthy_probes
+from tests.support.clockwork import (
     SOMEWHERE,
     TEN_SECONDS,
     Clockwork,
@@ -44,10 +47,7 @@ from tests.clockwork import (
     load_balanced,
     one_route,
 )
-from tests.judge.gate.rollouts import heartbeats_to_answer
-from tests.judge.probed_fleet import ProbedFleet, fails, plan_with
-from tests.judge.probed_fleet import healthy as healthy_probes
-from tests.places import (
+from tests.support.places import (
     NEW_BUILD_TO_OTHER_NODE,
     Place,
     both_regions_per_node,

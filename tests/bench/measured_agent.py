@@ -13,8 +13,8 @@ import httpx
 
 from canary.events import Verdict
 from canary.journal import follow
-from tests.fast_chat import PORT
-from tests.proving import ROOT
+from tests.support.fast_chat import PORT
+from tests.support.proving import ROOT
 
 FULL = os.environ.get("CANARY_BENCH") == "full"
 WINDOWS, WINDOW_S = (12, 10.0) if FULL else (3, 2.0)

@@ -37,7 +37,7 @@ from canary.events import (
 from canary.judge.detector import QUIET_S
 from canary.judge.detector.learned import BUCKETS_S, SAMPLES_MAX, Silences
 from canary.judge.ledger import Ledger
-from tests.clockwork import Clockwork, Rig, grid, healthy_latency_s, resolved
+from tests.support.clockwork import Clockwork, Rig, grid, healthy_latency_s, resolved
 
 DAY_S = 86_400
 MONTH_S = 30 * DAY_S

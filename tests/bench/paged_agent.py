@@ -24,7 +24,7 @@ from canary.events import (
     Sent,
 )
 from canary.outputs.monitor import MonitorConfig, monitoring
-from tests.rollout import NODES, REGIONS, _name
+from tests.support.rollout import NODES, REGIONS, _name
 
 CANARIES = [
     Canary(

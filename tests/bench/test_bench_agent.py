@@ -24,8 +24,8 @@ from tests.bench.measured_agent import (
     deliveries,
     verdicts,
 )
-from tests.fast_chat import fast_chat_running
-from tests.proving import canary_running, wait_until
+from tests.support.fast_chat import fast_chat_running
+from tests.support.proving import canary_running, wait_until
 
 pytestmark = pytest.mark.bench
 

@@ -14,8 +14,8 @@ from canary.events import Live
 from canary.judge.detector import Detector
 from canary.judge.incident.scope import explain
 from tests.bench.peer import FULL, compare
-from tests.clockwork import TEN_SECONDS, Rig, grid
-from tests.places import Loss, cells, local_fanout, one_region_per_node, passages, rollout, shaped
+from tests.support.clockwork import TEN_SECONDS, Rig, grid
+from tests.support.places import Loss, cells, local_fanout, one_region_per_node, passages, rollout, shaped
 
 pytestmark = pytest.mark.bench
 

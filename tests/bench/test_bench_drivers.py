@@ -21,10 +21,10 @@ from tests.bench.figures import show
 from tests.bench.measured_agent import cpu_s, verdicts
 from tests.bench.peer import FULL
 from tests.bench.tls_front import TLS_PORT, tls_front_running
-from tests.proving import Cluster, canary_running, cluster_running, wait_until
 from tests.servers import prosody, synapse
 from tests.servers.centrifugo import AUDIENCE, ISSUER, Centrifugo
 from tests.servers.custom.stacks import SocketIo
+from tests.support.proving import Cluster, canary_running, cluster_running, wait_until
 
 WINDOWS, WINDOW_S, WARM_UP_S = (6, 10.0, 30.0) if FULL else (1, 3.0, 2.0)
 PROBES_WINDOW_S, PROBES_WARM_UP_S = (280.0, 30.0) if FULL else (20.0, 5.0)

@@ -1,6 +1,6 @@
 """Measures what fleets of several sizes cost one agent: the share of a core, and the memory of a canary.
 
-The server is the one of `tests/fast_chat.py`, in a process of its own. The memory is compared with that of a bare client of
+The server is the one of `tests/support/fast_chat.py`, in a process of its own. The memory is compared with that of a bare client of
 `websockets.trio` with as many connections, which get as many messages. Set `CANARY_BENCH=full` for the figures that docs may quote.
 """
 
@@ -21,8 +21,8 @@ from tests.bench.figures import show
 from tests.bench.measured_agent import bare_clients_running, cpu_s, verdicts
 from tests.bench.memory import memory_bytes
 from tests.bench.peer import FULL
-from tests.fast_chat import PORT, TLS_PORT, fast_chat_running
-from tests.proving import canary_running, wait_until
+from tests.support.fast_chat import PORT, TLS_PORT, fast_chat_running
+from tests.support.proving import canary_running, wait_until
 
 NODES, REGIONS = 3, 2
 HOSTS_IN_NETWORK = 250

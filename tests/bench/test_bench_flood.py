@@ -17,8 +17,8 @@ from tests.bench.figures import show
 from tests.bench.measured_agent import NODES, config, deliveries
 from tests.bench.memory import memory_bytes
 from tests.bench.peer import FULL
-from tests.fast_chat import fast_chat_running
-from tests.proving import canary_running, wait_until
+from tests.support.fast_chat import fast_chat_running
+from tests.support.proving import canary_running, wait_until
 
 FLOOD_S = 30.0 if FULL else 5.0
 RECOVERY_S = 10.0

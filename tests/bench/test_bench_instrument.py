@@ -25,8 +25,8 @@ from tests.bench.capture import (
 )
 from tests.bench.figures import show
 from tests.bench.peer import FULL
-from tests.fast_chat import PORT, fast_chat_running
-from tests.proving import canary_running, wait_until
+from tests.support.fast_chat import PORT, fast_chat_running
+from tests.support.proving import canary_running, wait_until
 
 HEARTBEATS = 20 if FULL else 10
 PERIOD_S = 10 if FULL else 2

@@ -24,8 +24,8 @@ from tests.bench.capture import Times, busy_core, capturing, errors_s
 from tests.bench.figures import show
 from tests.bench.measured_agent import CHANNELS, NODES, RECEIVERS, WARM_UP_S, config, cost_us
 from tests.bench.peer import FULL
-from tests.fast_chat import PORT, fast_chat_running
-from tests.proving import ROOT, Running, canary_running, wait_until
+from tests.support.fast_chat import PORT, fast_chat_running
+from tests.support.proving import ROOT, Running, canary_running, wait_until
 
 LOCUST_HOST = "127.0.31.11"
 """Locust connects to this address of the server, so that the capture can separate its deliveries from those of canary."""

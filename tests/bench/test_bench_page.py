@@ -13,9 +13,9 @@ import httpx
 import pytest
 
 from tests.bench.figures import show
-from tests.ports import free_port
-from tests.proving import ROOT, wait_until
-from tests.rollout import write_rollout
+from tests.support.ports import free_port
+from tests.support.proving import ROOT, wait_until
+from tests.support.rollout import write_rollout
 
 pytestmark = pytest.mark.bench
 

@@ -13,7 +13,7 @@ from canary.outputs.report.page import render_page
 from canary.outputs.report.reading import incident_report
 from tests.bench.figures import show
 from tests.bench.peer import show_ratios, spent_s
-from tests.rollout import write_rollout
+from tests.support.rollout import write_rollout
 
 pytestmark = pytest.mark.bench
 

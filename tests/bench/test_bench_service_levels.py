@@ -9,8 +9,8 @@ from canary.outputs.slo.recent import RecentLevels
 from tests.bench.figures import show
 from tests.bench.peer import FULL, spent_s
 from tests.outputs.page.states import HEALTHY
-from tests.proving import invoke
-from tests.simulated_month import BEGIN_WALL, MONTH_S, write_month
+from tests.support.proving import invoke
+from tests.support.simulated_month import BEGIN_WALL, MONTH_S, write_month
 
 pytestmark = pytest.mark.bench
 

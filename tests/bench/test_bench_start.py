@@ -12,7 +12,7 @@ import sys
 import pytest
 
 from tests.bench.figures import show
-from tests.proving import CANARY, ROOT
+from tests.support.proving import CANARY, ROOT
 
 pytestmark = pytest.mark.bench
 

@@ -16,7 +16,7 @@ from canary.outputs.report.page import render_page
 from canary.outputs.report.reading import span_report
 from canary.outputs.report.timeline import TimeSpan
 from tests.bench.figures import show
-from tests.rollout import write_rollout
+from tests.support.rollout import write_rollout
 
 pytestmark = pytest.mark.bench
 

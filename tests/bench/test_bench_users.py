@@ -12,7 +12,7 @@ import pytest
 
 from tests.bench.figures import show
 from tests.bench.measured_agent import FULL, cpu_s
-from tests.proving import canary_running, cluster_running
+from tests.support.proving import canary_running, cluster_running
 
 pytestmark = [pytest.mark.bench, pytest.mark.long]
 

@@ -9,7 +9,7 @@ from canary.events import Alarm, Alive, Aspect, Kind, Route, Tier
 from canary.judge.detector.learned import Silences
 from canary.judge.detector.rounds import SETTLED
 from tests.bench.months import Facts, Life, Month, Trouble, teach
-from tests.clockwork import Missing, Rig, grid, healthy_latency_s, independently, one_route
+from tests.support.clockwork import Missing, Rig, grid, healthy_latency_s, independently, one_route
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ from pathlib import Path
 import trio
 import trustme
 
-from tests.proving import ROOT
+from tests.support.proving import ROOT
 
 TLS_PORT = 8443
 

@@ -25,7 +25,7 @@ from canary.events import (
 from canary.judge.watch import Watch
 from canary.plan import Plan, make_plan, shape_of
 from canary.wire import heartbeat_id
-from tests.simulated import demo_config
+from tests.support.simulated import demo_config
 
 WALL_OFFSET_S = 1_700_000_000.0
 

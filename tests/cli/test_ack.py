@@ -18,7 +18,7 @@ from canary.outputs.status.agent_status import AgentStatus
 from canary.outputs.status.client import AgentAnswer
 from tests.journal.journals import written
 from tests.outputs.records import incident, incident_changed
-from tests.proving import HANG_S, invoke
+from tests.support.proving import HANG_S, invoke
 
 SPEED = 25
 

@@ -15,8 +15,8 @@ from canary.drivers.net.tls import TlsFileError
 from canary.outputs.web.http_server import EndpointError
 from canary.plan import Plan, make_plan
 from canary.supervision import current_supervisor
-from tests.proving import HANG_S
-from tests.simulated import demo_config
+from tests.support.proving import HANG_S
+from tests.support.simulated import demo_config
 
 FIRST, SECOND = (make_plan(demo_config(), Random(seed)) for seed in (1, 2))
 Agent = Callable[[trio.Event], Awaitable[None]]

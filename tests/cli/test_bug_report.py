@@ -8,7 +8,7 @@ import pytest
 
 from canary.cli.bug_report import print_bug_report
 from canary.errors import UserError
-from tests.proving import ROOT
+from tests.support.proving import ROOT
 
 
 def raised(error: BaseException) -> BaseException:

@@ -20,8 +20,8 @@ from canary.plan import make_plan
 from tests.outputs.collector import Collector
 from tests.outputs.console.summaries import limited
 from tests.outputs.records import closed, failed, heartbeat
-from tests.proving import HANG_S
-from tests.simulated import demo_config
+from tests.support.proving import HANG_S
+from tests.support.simulated import demo_config
 
 
 @pytest.mark.parametrize(("status", "is_exported"), [(200, True), (400, False)], ids=["accepts", "refuses"])

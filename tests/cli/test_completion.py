@@ -16,7 +16,7 @@ from canary.cli.completion import completion, incident_ids
 from canary.events import Change, IncidentChanged, trace_id
 from canary.journal import open_journal
 from tests.outputs.records import WALL_OFFSET_S, incident
-from tests.proving import CANARY, HANG_S, ROOT, invoke
+from tests.support.proving import CANARY, HANG_S, ROOT, invoke
 
 BASH = """\
 source "{script}"

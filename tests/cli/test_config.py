@@ -8,7 +8,7 @@ from canary.cli.actions.costs import is_hosted
 from canary.config import parse
 from canary.drivers.plugins import Drivers
 from canary.outputs.console.terminal import wrap
-from tests.proving import invoke
+from tests.support.proving import invoke
 
 SECRET = "s" * 32
 

@@ -33,7 +33,7 @@ from canary.plan import make_plan
 from canary.rehearsal.confusion import FaultScore, catalogue_score
 from tests.journal.journals import limited
 from tests.outputs.records import FAR, closed, heartbeat
-from tests.simulated import own_regions
+from tests.support.simulated import own_regions
 
 
 def test_a_long_line_is_wrapped_to_the_width_of_a_terminal_but_not_in_a_pipe(monkeypatch, capsys):

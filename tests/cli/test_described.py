@@ -24,8 +24,8 @@ from canary.plan import make_plan, spot_check
 from tests.cli.servers import in_thread
 from tests.drivers.conftest import OddNetwork, websocket_that_says
 from tests.drivers.custom.chats import HEAD, PHOENIX, SECRET, PhoenixServer, described
-from tests.proving import invoke, wait_until
-from tests.terminal import terminal
+from tests.support.proving import invoke, wait_until
+from tests.support.terminal import terminal
 
 
 class Network(OddNetwork):

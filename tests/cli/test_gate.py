@@ -9,7 +9,7 @@ from canary.cli.options import parse_share
 from canary.config import ConfigError
 from tests.outputs.console.decisions import BAD, GOOD
 from tests.outputs.records import closed, failed, heartbeat
-from tests.simulated import demo_config
+from tests.support.simulated import demo_config
 
 
 @pytest.mark.parametrize("tolerated", [0.001, 0.0011, 0.0123456789, 1e-6])

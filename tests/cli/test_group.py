@@ -12,7 +12,7 @@ from click.testing import CliRunner
 
 from canary.cli import COMMANDS, cli
 from canary.journal import follow
-from tests.proving import ROOT
+from tests.support.proving import ROOT
 
 COMPLETE = {"_CANARY_COMPLETE": "bash_complete"}
 SLOW = {

@@ -17,7 +17,7 @@ from tests.drivers.centrifugo.server import Server
 from tests.drivers.conftest import OddNetwork
 from tests.drivers.matrixserver import Homeserver, InMemory
 from tests.drivers.xmppserver import XmppServer
-from tests.proving import ROOT, invoke
+from tests.support.proving import ROOT, invoke
 
 
 class ToHomeserver(InMemory):

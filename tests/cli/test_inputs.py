@@ -7,7 +7,7 @@ import pytest
 
 from tests.journal.journals import written
 from tests.outputs.records import closed, heartbeat
-from tests.proving import invoke
+from tests.support.proving import invoke
 
 CONFIG = """\
 [metrics]

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cluster.jetstream import find_binary
-from tests.proving import ROOT, check_said
+from tests.support.proving import ROOT, check_said
 
 pytestmark = pytest.mark.slow
 

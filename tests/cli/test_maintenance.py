@@ -12,7 +12,7 @@ from canary.journal import open_journal
 from canary.journal.maintenance import agent_notes
 from tests.cli.virtual_time import SleeplessTime
 from tests.journal.journals import written
-from tests.proving import ROOT, canary, canary_running, invoke, wait_until
+from tests.support.proving import ROOT, canary, canary_running, invoke, wait_until
 
 WHY = ("--why", "new disks")
 DAILY = RecurringMaintenance("backup", "00:00", 3600.0, "UTC", "nightly\nbackup", shards=("eu",))

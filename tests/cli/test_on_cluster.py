@@ -19,8 +19,17 @@ from canary.api import Health, check, check_async
 from canary.drivers import Unauthorized
 from canary.drivers.plugins import Drivers
 from tests.outputs.collector import Collector
-from tests.proving import Cluster, Done, Json, canary, canary_running, cluster_running, invoke, wait_until
-from tests.terminal import terminal
+from tests.support.proving import (
+    Cluster,
+    Done,
+    Json,
+    canary,
+    canary_running,
+    cluster_running,
+    invoke,
+    wait_until,
+)
+from tests.support.terminal import terminal
 
 NET = 200
 SECRET = "a secret that must never be seen anywhere"

@@ -13,7 +13,7 @@ from canary.drivers import Unauthorized, Unreachable
 from canary.drivers.plugins import Drivers
 from canary.outputs.web.http_server import bind
 from canary.plan import make_plan
-from tests.proving import invoke
+from tests.support.proving import invoke
 
 CONFIG = """\
 [regions.r]

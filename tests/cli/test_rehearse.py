@@ -6,8 +6,8 @@ import pytest
 
 from canary.cli.actions.rehearse import _cluster_options
 from canary.config import Traces
-from tests.proving import invoke
-from tests.simulated import demo_config
+from tests.support.proving import invoke
+from tests.support.simulated import demo_config
 
 
 @pytest.mark.parametrize(

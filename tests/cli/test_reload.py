@@ -8,8 +8,17 @@ import subprocess
 
 import pytest
 
-from tests.proving import CANARY, HANG_S, ROOT, canary, canary_running, cluster_running, invoke, wait_until
-from tests.terminal import terminal
+from tests.support.proving import (
+    CANARY,
+    HANG_S,
+    ROOT,
+    canary,
+    canary_running,
+    cluster_running,
+    invoke,
+    wait_until,
+)
+from tests.support.terminal import terminal
 
 NET = 66
 

@@ -14,7 +14,7 @@ from canary.judge.coverage import one_node_text
 from canary.judge.spotcheck import Health
 from canary.plan import make_plan
 from tests.outputs.records import counted, incident
-from tests.simulated import demo_config, one_shard
+from tests.support.simulated import demo_config, one_shard
 
 HERE = Path("canary.sqlite")
 

@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from canary.cli.score_text import score_lines
 from canary.rehearsal.score import RegionScore, Score
-from tests.golden import assert_golden
+from tests.support.golden import assert_golden
 
 FAULT = "sender.build=bad, same_node=no"
 NOTHING = RegionScore(None, None, None, None, None, None, None, [], [], [], None, None)

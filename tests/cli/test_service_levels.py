@@ -10,7 +10,7 @@ from canary.outputs.slo.stored import objectives_note
 from tests.outputs.records import WALL_OFFSET_S
 from tests.outputs.report.html_pages import words_of
 from tests.outputs.report.outages import outage_journal
-from tests.proving import invoke
+from tests.support.proving import invoke
 
 MONTH = ("report", "--month", "2023-11")
 LITTLE = 'watched = "0.001%"'

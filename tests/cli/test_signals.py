@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from canary.cli.signals import run_until_signal
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])

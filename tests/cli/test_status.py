@@ -16,7 +16,7 @@ from canary.outputs.web.http_server import bind, serve_pages
 from tests.cli.servers import in_thread
 from tests.outputs.page.states import HEALTHY
 from tests.outputs.records import incident, maintenance
-from tests.proving import canary, invoke
+from tests.support.proving import canary, invoke
 
 
 @contextmanager

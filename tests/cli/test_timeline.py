@@ -4,7 +4,7 @@ import httpx
 
 from canary.cli.timeline import Timeline
 from canary.rehearsal.on_call import on_call
-from tests.simulated import one_shard
+from tests.support.simulated import one_shard
 
 
 async def test_steps_and_alerts_are_one_line_each_and_a_proxy_does_not_get_them(tmp_path, capfd, monkeypatch):

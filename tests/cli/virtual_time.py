@@ -9,7 +9,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from tests.proving import Done, invoke
+from tests.support.proving import Done, invoke
 
 
 class SleeplessTime:

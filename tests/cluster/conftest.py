@@ -22,7 +22,7 @@ from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
 from cluster import control
-from tests.proving import HANG_S, run_cluster, stop
+from tests.support.proving import HANG_S, run_cluster, stop
 
 ROOT = Path(__file__).parents[2]
 ANSWER_WITHIN_S = HANG_S

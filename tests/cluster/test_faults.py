@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from cluster import control
-from tests.proving import run_cluster, wait_until
+from tests.support.proving import run_cluster, wait_until
 
 pytestmark = pytest.mark.slow
 

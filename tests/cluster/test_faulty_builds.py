@@ -13,7 +13,7 @@ from cluster.builds import BUILDS, UnknownBuild, build_named, chance
 from cluster.hub import Socket, frame
 from cluster.protocol import ApiError
 from tests.cluster.conftest import Client
-from tests.proving import wait_until
+from tests.support.proving import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -6,7 +6,7 @@ import time
 from pathlib import Path
 
 from cluster.gate import GateCommand
-from tests.proving import wait_until
+from tests.support.proving import wait_until
 
 
 def run_gate(text: str, output: Path, *, interrupt_after_s: float | None = None, **facts: str) -> int | None:

@@ -4,7 +4,7 @@ import asyncio
 import json
 
 from cluster.hub import OUTBOUND_EVENTS_MAX, Hub, LiveEvent
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 CID = "messaging:room"
 

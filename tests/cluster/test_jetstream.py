@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cluster.jetstream import BinaryMissing, find_binary
-from tests.proving import wait_until
+from tests.support.proving import wait_until
 
 
 def test_a_nats_server_is_found_on_path_then_beside_python_then_in_the_folder_of_debian(

@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 import httpx
 import pytest
 
-from tests.proving import wait_until
+from tests.support.proving import wait_until
 
 
 def message_new(events):

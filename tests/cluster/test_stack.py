@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from cluster.addresses import Layout
-from tests.proving import HANG_S, ROOT, run_cluster, wait_until
+from tests.support.proving import HANG_S, ROOT, run_cluster, wait_until
 
 SMALL = ("--regions", "lone", "--nodes", 1)
 

@@ -8,7 +8,7 @@ import pytest
 from websockets.exceptions import ConnectionClosed
 
 from cluster.wan import Link
-from tests.proving import HANG_S, wait_until
+from tests.support.proving import HANG_S, wait_until
 
 
 def run_over_link(delay_s, jitter_s, check):

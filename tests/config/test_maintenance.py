@@ -9,7 +9,7 @@ from canary.config import Config, ConfigError, RecurringMaintenance, parse
 from canary.config.records import WEEKDAYS
 from canary.drivers.stream import CAPABILITIES
 from canary.judge.incident.maintenance import coming_windows
-from tests.proving import ROOT
+from tests.support.proving import ROOT
 
 FLEET = """\
 [regions.eu]

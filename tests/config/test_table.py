@@ -26,7 +26,7 @@ from canary.config import (
     parse,
 )
 from canary.drivers.stream import CAPABILITIES
-from tests.proving import ROOT
+from tests.support.proving import ROOT
 
 DRIVERS = {"stream": CAPABILITIES}
 CANARIES_MAX = 100

@@ -10,7 +10,7 @@ from typing import Any
 
 import httpx
 
-from tests.proving import ROOT, wait_until
+from tests.support.proving import ROOT, wait_until
 
 BIN = ROOT / ".kubernetes/bin"
 HOST = "127.0.29.1"

@@ -8,7 +8,7 @@ from typing import Any
 import yaml
 
 from tests.deploy.manifests import DEPLOY
-from tests.proving import HANG_S, ROOT
+from tests.support.proving import HANG_S, ROOT
 
 KUBERNETES, WORKFLOW = DEPLOY / "kubernetes", DEPLOY / "ci/github-actions.yml"
 

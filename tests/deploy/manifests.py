@@ -1,5 +1,5 @@
 """The folder deploy/."""
 
-from tests.proving import ROOT
+from tests.support.proving import ROOT
 
 DEPLOY = ROOT / "deploy"

@@ -10,7 +10,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from tests.deploy.manifests import DEPLOY
-from tests.proving import HANG_S, ROOT
+from tests.support.proving import HANG_S, ROOT
 
 CONTAINERFILE = DEPLOY / "container/Containerfile"
 

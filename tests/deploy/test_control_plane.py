@@ -15,7 +15,7 @@ import yaml
 
 from tests.deploy.control_plane import BIN, ControlPlane, Object, control_plane_running
 from tests.deploy.kustomize import KUBERNETES, build
-from tests.proving import ROOT, wait_until
+from tests.support.proving import ROOT, wait_until
 
 pytestmark = [
     pytest.mark.e2e,

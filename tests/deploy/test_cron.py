@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.deploy.manifests import DEPLOY
-from tests.proving import HANG_S, ROOT
+from tests.support.proving import HANG_S, ROOT
 
 CRONTAB = DEPLOY / "cron/canary"
 STATE = "/var/lib/canary-check"

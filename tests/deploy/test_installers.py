@@ -14,7 +14,7 @@ from threading import Thread
 
 import pytest
 
-from tests.proving import HANG_S, ROOT
+from tests.support.proving import HANG_S, ROOT
 
 SUM = "h1:0KgkoNTrYY7vmOCs9BW2AHxLvvpoY9nEUzgBHiPUr0k="  # of actionlint v1.7.7, as in tools/linters.py
 GO = """#!/bin/sh

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.deploy.manifests import DEPLOY
-from tests.proving import CANARY, HANG_S
+from tests.support.proving import CANARY, HANG_S
 
 UNITS = DEPLOY / "systemd"
 SERVICES = sorted(UNITS.glob("*.service"))

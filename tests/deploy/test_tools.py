@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from tests.deploy.kustomize import KUBERNETES, WORKFLOW, build, tool
-from tests.proving import ROOT
+from tests.support.proving import ROOT
 
 pytestmark = [
     pytest.mark.e2e,

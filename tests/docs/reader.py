@@ -37,7 +37,7 @@ from pathlib import Path
 
 from markdown_it import MarkdownIt
 
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 ROWS, COLUMNS = 50, 110
 COMMAND_WITHIN_S = 300.0

@@ -9,7 +9,7 @@ from canary.drivers.plugins import Drivers
 from canary.events import trace_url
 from canary.outputs.traces.spans import ATTRIBUTES
 from tests.outputs.records import heartbeat
-from tests.proving import ROOT
+from tests.support.proving import ROOT
 
 PAGE = (ROOT / "docs/howto/from-page-to-cause.md").read_text()
 

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.proving import HANG_S, ROOT, wait_until
+from tests.support.proving import HANG_S, ROOT, wait_until
 
 GATE = """\
 #!/bin/sh

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.proving import ROOT, invoke
+from tests.support.proving import ROOT, invoke
 
 HOW_TO = (ROOT / "docs" / "howto" / "stream.md").read_text()
 

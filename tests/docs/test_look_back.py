@@ -9,8 +9,8 @@ import pytest
 
 from canary.events import Closed
 from canary.journal import follow, open_journal
-from tests.proving import ROOT, invoke
-from tests.rollout import VIEW, events
+from tests.support.proving import ROOT, invoke
+from tests.support.rollout import VIEW, events
 
 HOW_TO = (ROOT / "docs" / "howto" / "look-back.md").read_text()
 COMMANDS = re.findall(r"^    (canary [^#\n]*[^# \n])", HOW_TO, re.MULTILINE)

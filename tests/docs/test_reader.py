@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from tests.docs.reader import Astray, follow, missing, steps
-from tests.jaeger import want_binary
-from tests.proving import ROOT
+from tests.support.jaeger import want_binary
+from tests.support.proving import ROOT
 
 FOLLOWED = ("README.md", "docs/tutorial/first-incident.md", "docs/howto/from-page-to-cause.md")
 """Pages whose ```console blocks are run, one after the other. To test a how-to, add it here."""

@@ -4,7 +4,7 @@ import re
 
 from canary.rehearsal.catalogue import parse_catalogue
 from canary.rehearsal.scenario import parse_scenario
-from tests.proving import ROOT
+from tests.support.proving import ROOT
 
 CATALOGUE = ROOT / "scenarios" / "catalogue" / "faults.toml"
 HOWTO = ROOT / "docs" / "howto" / "rehearse.md"

@@ -14,7 +14,7 @@ from canary.events import Kind
 from canary.outputs.metrics.definitions import INSTRUMENTS
 from canary.outputs.metrics.exposition import prometheus_name
 from canary.rehearsal.catalogue import parse_catalogue
-from tests.proving import ROOT
+from tests.support.proving import ROOT
 
 RUNBOOKS = ROOT / "docs" / "runbooks"
 PAGES = sorted(path for path in RUNBOOKS.glob("*.md") if path.name != "index.md")

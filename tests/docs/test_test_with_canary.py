@@ -10,7 +10,7 @@ import pytest
 from markdown_it import MarkdownIt
 
 from canary.testing import memory
-from tests.proving import ROOT
+from tests.support.proving import ROOT
 
 PAGE = ROOT / "docs" / "howto" / "test-with-canary.md"
 

@@ -9,7 +9,7 @@ from textwrap import indent
 import pytest
 from markdown_it import MarkdownIt
 
-from tests.proving import ROOT, canary, invoke
+from tests.support.proving import ROOT, canary, invoke
 from tools.python_interface import names
 
 PAGE = ROOT / "docs" / "howto" / "write-a-driver.md"

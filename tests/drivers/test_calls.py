@@ -23,7 +23,7 @@ from canary.drivers import (
 from canary.drivers.calls import Calls, decode_acknowledgement, decode_found
 from canary.drivers.network import Sockets
 from canary.events import Canary, CanaryName
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 ANSWER_BYTES_MAX = 8 * 2**20
 """The limits are written as numbers here, so that a changed one fails a test."""

@@ -26,7 +26,7 @@ from canary.events import Stamp
 from tests.drivers.net.scripted import BINARY, ScriptedLink
 from tests.drivers.xmpp import accounts as xmpp
 from tests.drivers.xmppserver import MANAGEMENT
-from tests.fast_chat import PING, TEXT, frame, frames_in
+from tests.support.fast_chat import PING, TEXT, frame, frames_in
 
 ARRIVED = Arrival(7, 41.5, Stamp.KERNEL)
 """An arrival time that differs from the present."""

@@ -30,7 +30,7 @@ from canary.drivers.websocket import open_websocket
 from canary.events import Canary, CanaryName
 from tests.drivers.conftest import SHARD
 from tests.drivers.https_server import HttpsServer, new_authority, write_client_certificate
-from tests.forward_proxy import ForwardProxy
+from tests.support.forward_proxy import ForwardProxy
 
 CALL_S = 5.0
 """The limits are written as numbers here, so that a changed one fails a test."""

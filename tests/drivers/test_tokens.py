@@ -18,7 +18,7 @@ from canary.drivers import AttachError, LookFailed, OwnFault, Part, SendRefused,
 from canary.drivers.network import Sockets
 from canary.drivers.tokens import COMMANDS_MAX, IssuedTokens, sign_token
 from tests.drivers.conftest import SHARD
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 COMMAND_S, EXPIRY_S, RETRY_S = 5.0, 10.0, 5.0
 OUTPUT_BYTES_MAX = 8192

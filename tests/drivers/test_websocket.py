@@ -20,7 +20,7 @@ from canary.drivers.network import Sockets
 from canary.drivers.websocket import open_websocket
 from tests.drivers.conftest import open_and_close
 from tests.drivers.stream.resets import Reset
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 ANSWER_BYTES_MAX, UNREAD_MAX = 8 * 2**20, 16
 """The limits are written as numbers here, so that a changed one fails a test."""

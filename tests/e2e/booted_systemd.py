@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.proving import HANG_S, wait_until
+from tests.support.proving import HANG_S, wait_until
 
 BOOT = """\
 set -e

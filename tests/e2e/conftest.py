@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.browser import Browser, browser
-from tests.jaeger import Jaeger, new_jaeger
-from tests.proving import ROOT
+from tests.support.browser import Browser, browser
+from tests.support.jaeger import Jaeger, new_jaeger
+from tests.support.proving import ROOT
 
 
 @pytest.fixture(scope="session")

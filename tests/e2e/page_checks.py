@@ -1,6 +1,6 @@
 """Checks of a page in the real browser."""
 
-from tests.browser import Browser
+from tests.support.browser import Browser
 
 OVERHANG = """
 [...document.querySelectorAll('main *')]

@@ -11,8 +11,8 @@ from typing import Any
 import httpx
 
 from tests.monitoring.promql import MONITORING, RULES, program
-from tests.ports import free_ports
-from tests.proving import wait_until
+from tests.support.ports import free_ports
+from tests.support.proving import wait_until
 
 
 @contextmanager

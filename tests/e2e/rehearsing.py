@@ -4,7 +4,7 @@ import json
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.proving import Done, Json, canary
+from tests.support.proving import Done, Json, canary
 
 REHEARSAL_WITHIN_S = 240.0
 

@@ -51,8 +51,8 @@ from canary.outputs.status.agent_status import AgentFacts, AgentStatus, agent_st
 from canary.outputs.status.client import AgentAnswer
 from canary.plan import Plan, make_plan
 from canary.rehearsal.catalogue import Fault
-from tests.proving import Json
-from tests.simulated import demo_config
+from tests.support.proving import Json
+from tests.support.simulated import demo_config
 
 TYPES = {name: kind for kind, name in EVENT_NAMES.items()}
 

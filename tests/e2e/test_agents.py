@@ -12,7 +12,7 @@ from pathlib import Path
 import jwt
 import pytest
 
-from tests.proving import CANARY, Cluster, Running, canary_running, cluster_running, wait_until
+from tests.support.proving import CANARY, Cluster, Running, canary_running, cluster_running, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.quiet]
 

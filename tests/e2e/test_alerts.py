@@ -28,8 +28,17 @@ from tests.e2e import quick_alerts
 from tests.outputs.alerts.alertmanager_model import AlertmanagerModel
 from tests.outputs.receiver import Receiver
 from tests.outputs.records import incident
-from tests.ports import free_ports
-from tests.proving import HANG_S, ROOT, Cluster, Running, canary, canary_running, cluster_running, wait_until
+from tests.support.ports import free_ports
+from tests.support.proving import (
+    HANG_S,
+    ROOT,
+    Cluster,
+    Running,
+    canary,
+    canary_running,
+    cluster_running,
+    wait_until,
+)
 
 pytestmark = pytest.mark.e2e
 

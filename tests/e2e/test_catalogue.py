@@ -20,8 +20,8 @@ from canary.journal import follow
 from canary.outputs.traces.resend import named_spans
 from canary.rehearsal.play_catalogue import journal_path
 from tests.e2e.surfaces import Play
-from tests.proving import ROOT, Done, Json, canary, check_said, wait_until
-from tests.terminal import processes_with, terminal
+from tests.support.proving import ROOT, Done, Json, canary, check_said, wait_until
+from tests.support.terminal import processes_with, terminal
 
 pytestmark = pytest.mark.catalogue
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from tests.outputs.collector import Collector
-from tests.proving import Cluster, canary, cluster_running, wait_until
-from tests.terminal import terminal
+from tests.support.proving import Cluster, canary, cluster_running, wait_until
+from tests.support.terminal import terminal
 
 pytestmark = pytest.mark.e2e
 

@@ -32,8 +32,8 @@ from canary.rehearsal.truth import DeliveryOutcome, read_truth
 from tests.outputs.collector import Collector, Fussy, GrpcCollector
 from tests.outputs.receiver import Receiver
 from tests.outputs.records import WALL_OFFSET_S, failed, heartbeat
-from tests.ports import free_port
-from tests.proving import (
+from tests.support.ports import free_port
+from tests.support.proving import (
     HANG_S,
     ROOT,
     Cluster,

@@ -9,8 +9,8 @@ from contextlib import ExitStack
 import httpx
 import pytest
 
-from tests.ports import free_port
-from tests.proving import canary_running, cluster_running, wait_until
+from tests.support.ports import free_port
+from tests.support.proving import canary_running, cluster_running, wait_until
 
 pytestmark = pytest.mark.e2e
 

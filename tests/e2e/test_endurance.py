@@ -18,7 +18,7 @@ from threading import Event
 import pytest
 
 from canary.drivers.plugins import Drivers
-from tests.proving import (
+from tests.support.proving import (
     HANG_S,
     ROOT,
     Cluster,

@@ -16,7 +16,7 @@ from canary.drivers.stream.probes import SUPPORT
 from canary.functions import FUNCTIONS, Reach
 from cluster.builds import chance
 from cluster.defects import DEFECTS
-from tests.proving import Cluster, canary, canary_running, cluster_running, wait_until
+from tests.support.proving import Cluster, canary, canary_running, cluster_running, wait_until
 
 pytestmark = pytest.mark.e2e
 

@@ -22,7 +22,7 @@ from canary.journal import follow
 from tests.e2e.failing_relay import Mode, Relay, Relays
 from tests.outputs.collector import Collector
 from tests.outputs.receiver import Receiver
-from tests.proving import Cluster, Running, canary_running, cluster_running, wait_until
+from tests.support.proving import Cluster, Running, canary_running, cluster_running, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.quiet]
 

@@ -13,12 +13,12 @@ import pytest
 
 from canary.outputs.page.history import History
 from canary.outputs.page.views import Views
-from tests.browser import Browser
 from tests.e2e.page_checks import OVERHANG, browser_errors
 from tests.outputs.page.demo_fleet import SCENES
 from tests.outputs.page.views_rig import page
-from tests.ports import free_port
-from tests.proving import Cluster, Running, canary, canary_running, cluster_running, wait_until
+from tests.support.browser import Browser
+from tests.support.ports import free_port
+from tests.support.proving import Cluster, Running, canary, canary_running, cluster_running, wait_until
 
 pytestmark = pytest.mark.e2e
 

@@ -12,7 +12,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import httpx
 import pytest
 
-from tests.proving import HANG_S, ROOT, Cluster, canary, canary_running, cluster_running, wait_until
+from tests.support.proving import HANG_S, ROOT, Cluster, canary, canary_running, cluster_running, wait_until
 
 pytestmark = pytest.mark.e2e
 

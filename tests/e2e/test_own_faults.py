@@ -17,7 +17,7 @@ import pytest
 
 from canary.journal import follow
 from tests.e2e import isolated_network
-from tests.proving import ROOT, Cluster, Json, Running, cluster_running, wait_until
+from tests.support.proving import ROOT, Cluster, Json, Running, cluster_running, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.quiet]
 

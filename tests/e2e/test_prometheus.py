@@ -38,7 +38,7 @@ from tests.e2e.prometheus_server import (
     running,
 )
 from tests.monitoring.promql import MONITORING, panels, queries
-from tests.proving import Cluster, Running, canary_running, cluster_running, wait_until
+from tests.support.proving import Cluster, Running, canary_running, cluster_running, wait_until
 
 pytestmark = pytest.mark.e2e
 

@@ -17,11 +17,11 @@ import pytest
 import trustme
 
 from tests.drivers.https_server import write_client_certificate
-from tests.forward_proxy import ForwardProxy, TlsEnd, serving
 from tests.outputs.collector import Collector, GrpcCollector
 from tests.outputs.metrics.collectors import grpc_collector, http_collector
 from tests.outputs.receiver import Receiver
-from tests.proving import Cluster, canary, canary_running, cluster_running
+from tests.support.forward_proxy import ForwardProxy, TlsEnd, serving
+from tests.support.proving import Cluster, canary, canary_running, cluster_running
 
 pytestmark = pytest.mark.e2e
 

@@ -12,8 +12,8 @@ from canary.outputs.metrics.definitions import SEND_LAG, SENT, Family
 from canary.outputs.metrics.histogram import Histogram
 from canary.outputs.metrics.push import metrics_data, open_exporter
 from tests.e2e.prometheus_server import Prometheus, prometheus
-from tests.ports import free_ports
-from tests.proving import canary_running, wait_until
+from tests.support.ports import free_ports
+from tests.support.proving import canary_running, wait_until
 
 pytestmark = pytest.mark.e2e
 

@@ -16,8 +16,8 @@ import pytest
 
 from cluster.addresses import Layout
 from tests.e2e.rehearsing import REHEARSAL_WITHIN_S, Played, play
-from tests.proving import Done, Json, canary, check_said, wait_until
-from tests.terminal import processes_with, terminal
+from tests.support.proving import Done, Json, canary, check_said, wait_until
+from tests.support.terminal import processes_with, terminal
 
 pytestmark = [pytest.mark.e2e, pytest.mark.quiet]
 

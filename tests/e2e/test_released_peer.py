@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from tests.outputs.receiver import Receiver
-from tests.proving import CANARY, ROOT, canary, canary_running, cluster_running
+from tests.support.proving import CANARY, ROOT, canary, canary_running, cluster_running
 
 pytestmark = [pytest.mark.e2e, pytest.mark.long]
 

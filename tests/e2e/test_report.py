@@ -9,9 +9,9 @@ from canary.outputs.report.page import render_page
 from tests.e2e.page_checks import OVERHANG, browser_errors
 from tests.outputs.report.html_pages import HOSTILE
 from tests.outputs.report.html_pages import hostile as hostile_report
-from tests.proving import canary, invoke
-from tests.rollout import write_rollout
-from tests.simulated_month import BEGIN_WALL, MONTH_S, write_month
+from tests.support.proving import canary, invoke
+from tests.support.rollout import write_rollout
+from tests.support.simulated_month import BEGIN_WALL, MONTH_S, write_month
 
 pytestmark = pytest.mark.e2e
 

@@ -12,7 +12,7 @@ from canary.events import FAILED, Closed, HeartbeatId, Verdict
 from canary.journal import follow
 from canary.rehearsal.truth import DeliveryOutcome, read_truth
 from tests.outputs.collector import Collector
-from tests.proving import ROOT, Cluster, Running, canary, canary_running, cluster_running, wait_until
+from tests.support.proving import ROOT, Cluster, Running, canary, canary_running, cluster_running, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.quiet]
 

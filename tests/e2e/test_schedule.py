@@ -17,7 +17,7 @@ from canary.events import Verdict
 from canary.journal import JournalError, follow, open_journal
 from tests.e2e.booted_systemd import Systemd, systemd_running
 from tests.outputs.receiver import Receiver
-from tests.proving import (
+from tests.support.proving import (
     CANARY,
     ROOT,
     Cluster,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.proving import canary, cluster_running
+from tests.support.proving import canary, cluster_running
 
 pytestmark = pytest.mark.e2e
 

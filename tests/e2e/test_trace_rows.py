@@ -16,11 +16,11 @@ from msgspec.structs import replace
 from canary.events import GRAVITY, Closed, Flag, Kind, Refused, Verdict
 from canary.journal import Author, open_journal
 from canary.outputs.traces.builder import spans_of, spans_since
-from tests.jaeger import Jaeger
 from tests.judge.ledger_rig import FAR, OUTSIDER, PATIENCE, SENDER, Rig, sample, unanswered
 from tests.outputs.records import FAR as FAR_AWAY
 from tests.outputs.records import closed, complete_record, heartbeat, labels, settled
-from tests.proving import HANG_S, ROOT, wait_until
+from tests.support.jaeger import Jaeger
+from tests.support.proving import HANG_S, ROOT, wait_until
 
 pytestmark = pytest.mark.e2e
 

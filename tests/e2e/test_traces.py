@@ -15,7 +15,7 @@ from canary.outputs.traces.process import TraceExport, export_rest
 from tests.e2e.jaeger_spans import Span, spans_of
 from tests.monitoring.promql import DASHBOARD
 from tests.outputs.probes import probed, refused
-from tests.proving import ROOT, canary, wait_until
+from tests.support.proving import ROOT, canary, wait_until
 
 pytestmark = pytest.mark.e2e
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.proving import (
+from tests.support.proving import (
     CANARY,
     ROOT,
     Cluster,

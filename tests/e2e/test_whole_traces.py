@@ -12,8 +12,8 @@ from canary.config import Traces
 from canary.events import HeartbeatId, trace_id
 from canary.outputs.traces.sampling import is_sampled
 from tests.e2e.jaeger_spans import Span, spans_of
-from tests.jaeger import Jaeger
-from tests.proving import Cluster, canary_running, cluster_running, wait_until
+from tests.support.jaeger import Jaeger
+from tests.support.proving import Cluster, canary_running, cluster_running, wait_until
 
 pytestmark = [pytest.mark.e2e, pytest.mark.quiet]
 

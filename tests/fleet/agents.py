@@ -9,7 +9,7 @@ from trio.testing import MockClock
 from canary.config import Config
 from canary.plan import make_plan
 from canary.testing.memory import MemoryNetwork
-from tests.simulated import Simulation, fleet_on
+from tests.support.simulated import Simulation, fleet_on
 
 
 class Agents:

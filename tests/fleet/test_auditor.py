@@ -26,7 +26,7 @@ from canary.fleet.client import Client
 from canary.plan import make_plan
 from canary.testing.memory import Build
 from tests.fleet.planned import PlannedDriver, PlannedSession
-from tests.simulated import Simulation, demo_config, simulate
+from tests.support.simulated import Simulation, demo_config, simulate
 
 CONFIRM_S, REPLAY_MARGIN_S = 1.0, 5.0
 """The limits are written as numbers here, so that a changed one fails a test."""

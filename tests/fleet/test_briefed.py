@@ -10,7 +10,7 @@ from canary.judge.availability import counts_of_run, total
 from canary.outputs.briefing import briefing, is_down
 from canary.outputs.briefing.suspects import scope_nodes, suspected_builds
 from canary.testing.builds import Build
-from tests.simulated import Simulation, simulate, two_nodes
+from tests.support.simulated import Simulation, simulate, two_nodes
 
 
 @pytest.mark.slow

@@ -10,7 +10,7 @@ import pytest
 import trio
 import trio.lowlevel
 
-import tests.simulated
+import tests.support.simulated
 from canary.config import Shard
 from canary.config.proxies import proxy_from_environment
 from canary.drivers import Driver, OwnFault, Part, SessionEnded
@@ -20,7 +20,7 @@ from canary.fleet.bugs import NO_THREAD, BugReporter
 from canary.fleet.sender import InFlight
 from canary.testing.memory import Build
 from tests.fleet.planned import PlannedDriver, PlannedSession
-from tests.simulated import Simulation, own_regions, simulate, with_period
+from tests.support.simulated import Simulation, own_regions, simulate, with_period
 
 REPEAT_AFTER_S = 60.0
 """The limits are written as numbers here, so that a changed one fails a test."""
@@ -65,7 +65,7 @@ def singapore(monkeypatch) -> BuggyDriver:
             else:
                 yield driver
 
-    monkeypatch.setattr(tests.simulated, "open_driver", open_buggy)
+    monkeypatch.setattr(tests.support.simulated, "open_driver", open_buggy)
     return buggy
 
 

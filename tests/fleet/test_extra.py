@@ -16,7 +16,7 @@ from canary.judge.extra_budget import Budget, Extra
 from canary.outputs.briefing import briefing
 from canary.plan import Plan, make_plan
 from tests.outputs.records import alarm, incident
-from tests.simulated import one_shard
+from tests.support.simulated import one_shard
 
 SHARD, CANARY = "us-east", "us-east-at-us-east-1"
 

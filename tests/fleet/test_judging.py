@@ -40,7 +40,7 @@ from canary.judge.batches import Deliveries, Expected
 from canary.outputs.feed import SelectiveView
 from canary.testing.memory import MemoryNetwork
 from tests.outputs.records import FAR, deliveries, heartbeat, settled
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 FACTS_MAX, LOOKUPS_MAX, RECEIPTS_MAX, JUDGED_TOGETHER = 10_000, 1000, 5000, 100
 """The limits are written as numbers here, so that a changed one fails a test."""

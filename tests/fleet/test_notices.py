@@ -9,7 +9,7 @@ from canary.fleet.remote import RemoteReader, SendHistory
 from canary.plan import Plan
 from tests.fleet.world import OFFSET_S, World
 from tests.outputs import records
-from tests.plan_configs import TWO, config, plan, shard
+from tests.support.plan_configs import TWO, config, plan, shard
 
 NAMED_MAX, KNOWN_MAX, REPEATS = 500, 8192, 3
 """The limits are written as numbers here, so that a changed one fails a test."""

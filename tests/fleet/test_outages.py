@@ -13,7 +13,7 @@ from canary.events import Alarm, Aspect, Attempted, Change, Kind, Tier, Trial, T
 from canary.outputs.briefing import briefing
 from canary.outputs.log.entries import LogBuilder
 from canary.testing.memory import Build, MemoryNetwork
-from tests.simulated import Simulation, one_shard, simulate, two_nodes, with_period
+from tests.support.simulated import Simulation, one_shard, simulate, two_nodes, with_period
 
 NODES = ("us-east-1", "us-east-2", "us-east-3")
 HISTORY, REPLAY, SEND = "messages", "sync", "message"

@@ -8,7 +8,7 @@ import trio
 from canary.drivers import DriverError
 from canary.fleet.removal import keep_removing
 from canary.supervision import supervising
-from tests.plan_configs import config, plan, shard
+from tests.support.plan_configs import config, plan, shard
 
 DAY_S, HOUR_S = 86400.0, 3600.0
 

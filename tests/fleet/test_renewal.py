@@ -12,7 +12,7 @@ from canary.fleet.schedule import Timetable
 from canary.fleet.sender import InFlight
 from canary.testing.memory import Build, MemoryNetwork
 from tests.fleet.planned import BEAT, CANARY, SPAN, PlannedDriver, PlannedSession
-from tests.simulated import Simulation, simulate, two_nodes, with_period
+from tests.support.simulated import Simulation, simulate, two_nodes, with_period
 
 OVERLAP_S = 1.0
 """The limits are written as numbers here, so that a changed one fails a test."""

@@ -43,7 +43,7 @@ from canary.plan import MONTH_S, Plan, make_plan
 from canary.testing.memory import GOOD, Build, MemoryNetwork
 from canary.wire import heartbeat_id
 from tests.fleet.agents import Agents, simulate_agents
-from tests.simulated import Simulation, demo_config, one_shard, own_regions, simulate, two_nodes
+from tests.support.simulated import Simulation, demo_config, one_shard, own_regions, simulate, two_nodes
 
 RENEW_S = 20.0
 RENEWING_S = 90

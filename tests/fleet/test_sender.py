@@ -16,7 +16,7 @@ from canary.fleet.bugs import BugReporter
 from canary.fleet.schedule import Timetable
 from canary.fleet.sender import InFlight, Sender
 from canary.testing.memory import GOOD, Build
-from tests.simulated import Simulation, demo_config, simulate, two_nodes
+from tests.support.simulated import Simulation, demo_config, simulate, two_nodes
 
 CANARY = Canary(CanaryName("one"), "r", "s", "http://n1", sends=True)
 HOLD_MAX_S = 60.0

@@ -7,7 +7,7 @@ import trio
 
 from canary.events import Alarm, Delayed, Kind, Verdict
 from canary.testing.memory import Build
-from tests.simulated import Simulation, one_shard, simulate
+from tests.support.simulated import Simulation, one_shard, simulate
 
 LEARNED_S = 210.0
 """Seconds after which the usual latency of each route is learned."""

@@ -8,7 +8,7 @@ import trio
 from canary.events import Acked, Attached, Detached, Looked, Sent
 from canary.fleet.judging import FactQueue
 from canary.supervision import supervising
-from tests.simulated import simulate, two_nodes
+from tests.support.simulated import simulate, two_nodes
 
 
 @pytest.mark.parametrize("kind", [Attached, Detached, Sent, Acked, Looked])

@@ -13,7 +13,7 @@ from canary.outputs.alerts.notifications import NotificationOrigin, notification
 from canary.outputs.alerts.receivers.alertmanager import alertmanager_body
 from canary.testing.memory import LOCAL_FANOUT, Build
 from tests.fleet.agents import Agents, simulate_agents
-from tests.simulated import Simulation, Timeline, demo_config, with_period
+from tests.support.simulated import Simulation, Timeline, demo_config, with_period
 
 REGIONS = ("us-east", "singapore")
 

@@ -17,7 +17,7 @@ from canary.fleet.users.spares import SpareUsers
 from canary.plan import make_plan
 from canary.testing.memory import LOCAL_FANOUT, Build
 from tests.fleet.agents import Agents, simulate_agents
-from tests.simulated import Simulation, demo_config, one_shard, simulate
+from tests.support.simulated import Simulation, demo_config, one_shard, simulate
 
 OWN = "us-east-at-us-east-2"
 FAILING = {OWN, "us-east-user-us-east-5", "us-east-user-us-east-17"}

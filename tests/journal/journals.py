@@ -13,7 +13,7 @@ import trio
 from canary.journal import open_journal
 from canary.journal.file import FileIntervals
 from tests.outputs.records import WALL_OFFSET_S
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 KEPT = (86_400.0, 10**9)
 """Limits of a journal in most tests: its age in seconds and its size in bytes."""

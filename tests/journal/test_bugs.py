@@ -19,7 +19,7 @@ from canary.supervision import supervising
 from tests.journal.journals import KEPT, opened, unexpected, without_sums, written
 from tests.outputs.probes import all_nodes
 from tests.outputs.records import alarm, closed, heartbeat, incident, incident_changed, maintenance, sent
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 OFTEN = WriterLimits(write_every_s=0.01)
 

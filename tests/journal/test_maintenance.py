@@ -20,7 +20,7 @@ from canary.journal.maintenance import (
 )
 from tests.journal.journals import AT_EACH_CALL, full_disk, opened, written
 from tests.outputs.records import incident_changed
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 NOW = 1_000_000.0
 WINDOW = MaintenanceWindow("w1", NOW, NOW + 60.0, ("us-east",), "new disks")

@@ -8,7 +8,7 @@ import trio
 from canary.journal.database import JournalMissing
 from canary.journal.polling import polling
 from tests.journal.journals import AT_EACH_CALL, opened, written
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 
 def notes(journal) -> dict[str, str]:

@@ -14,7 +14,7 @@ from canary.journal.sentlog import SentLog
 from canary.journal.thread import BACKLOG_MAX, PRUNE_EVERY, WriterLimits
 from tests.journal.journals import KEPT, damage, full_disk, killed, opened, selected, unexpected, until
 from tests.outputs.records import alarm, closed, failed, heartbeat, incident, incident_changed, sent, settled
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 OFTEN, RARELY = WriterLimits(write_every_s=0.02, retry_s=0.02), WriterLimits(write_every_s=60.0)
 

@@ -18,7 +18,7 @@ from canary.journal.sums.reading import sums_between
 from canary.judge.availability import DeliveryPlan, by_shard, counts_of_run, total
 from canary.plan import make_plan
 from canary.testing.memory import BORN_WALL, LOCAL_FANOUT, MemoryNetwork
-from tests.simulated import Simulation, demo_config, fleet_on, one_shard, simulate, two_nodes
+from tests.support.simulated import Simulation, demo_config, fleet_on, one_shard, simulate, two_nodes
 
 NODES = ("us-east-1", "us-east-2")
 ROUTES = len(NODES) ** 2

@@ -18,7 +18,7 @@ from canary.outputs.live import LiveState
 from canary.outputs.metrics.definitions import REACH
 from canary.outputs.metrics.metrics import Measurements, Metrics
 from tests.bench.traffic import WALL_OFFSET_S, fleet, traffic, watch_over
-from tests.proving import ROOT
+from tests.support.proving import ROOT
 
 PLAN = fleet(1)
 SECONDS = 230

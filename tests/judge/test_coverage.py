@@ -2,7 +2,7 @@
 
 from canary.events import UNKNOWN
 from canary.judge.coverage import one_node_text, single_nodes
-from tests.golden import assert_golden
+from tests.support.golden import assert_golden
 
 
 def test_only_shards_with_one_node_are_returned():

@@ -5,8 +5,8 @@ from msgspec.structs import replace
 
 from canary.events import Closed, Flag, Kind, Oracle, Verdict
 from canary.judge.failures import GRAVITY, failures
-from tests.golden import assert_golden
 from tests.outputs.records import FAR, NEAR, OUTSIDER, SENDER, closed, failed, heartbeat, looked, settled
+from tests.support.golden import assert_golden
 
 
 def kinds(of: Closed) -> list[Kind]:

@@ -37,7 +37,7 @@ from canary.judge.incident.owner import Owner
 from canary.judge.incident.restart import can_continue
 from canary.judge.users import UserWatch
 from canary.judge.users.shard import ShardUsers
-from tests.plan_configs import config, plan, shard
+from tests.support.plan_configs import config, plan, shard
 
 PLAN = plan(config(replace(shard("east"), users=24), east=("east",)), outsiders=True)
 ONE, TWO, THREE = (CanaryName(f"east-at-east-{number}") for number in (1, 2, 3))

@@ -14,7 +14,7 @@ import yaml
 
 from canary.outputs.metrics.definitions import INSTRUMENTS, MetricType
 from canary.outputs.metrics.exposition import prometheus_name
-from tests.proving import ROOT
+from tests.support.proving import ROOT
 
 MONITORING = ROOT / "monitoring"
 RULES = MONITORING / "rules" / "canary.yml"

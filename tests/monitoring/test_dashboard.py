@@ -23,7 +23,7 @@ from tests.monitoring.promql import (
     panels,
     queries,
 )
-from tests.proving import ROOT
+from tests.support.proving import ROOT
 
 HERE = Path(__file__).parent
 TSC = [

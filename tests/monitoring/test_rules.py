@@ -16,7 +16,7 @@ from tests.monitoring.promql import (
     rules,
     run,
 )
-from tests.proving import ROOT
+from tests.support.proving import ROOT
 
 BROKEN = {
     "delivery": {

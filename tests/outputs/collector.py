@@ -22,7 +22,7 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import (
 )
 
 from tests.outputs.receiver import stop_serving
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 
 class Span:

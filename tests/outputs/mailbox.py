@@ -11,8 +11,8 @@ from email.message import EmailMessage
 from aiosmtpd.controller import Controller
 from aiosmtpd.smtp import SMTP, AuthResult, Envelope, LoginPassword, Session
 
-from tests.ports import free_port
-from tests.proving import HANG_S
+from tests.support.ports import free_port
+from tests.support.proving import HANG_S
 
 ACCEPT = "250 OK"
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import trustme
 
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 HANG = 599
 """As the status of an answer: send nothing until the receiver ends."""

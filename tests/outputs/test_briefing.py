@@ -17,8 +17,8 @@ from canary.outputs.briefing import (
     symptom_text,
 )
 from canary.outputs.briefing.suspects import explanations, suspected_builds
-from tests.golden import assert_golden
 from tests.outputs.records import incident
+from tests.support.golden import assert_golden
 
 ONSET = incident().onset_wall
 NODES = ("us-1", "us-2", "us-3")

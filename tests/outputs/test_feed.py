@@ -5,7 +5,7 @@ import trio.testing
 
 from canary.events import Alive, Sent, Stalled
 from canary.outputs.feed import GATHERED_S, Feed, SelectiveView
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 
 async def read(feed, read):

@@ -21,9 +21,9 @@ from canary.outputs.console.incidents import incident_text
 from canary.outputs.feed import Feed
 from canary.outputs.log.entries import LogBuilder
 from canary.outputs.log.lines import json_line
-from tests.golden import assert_golden
 from tests.outputs.alerts.notices import AT, HERE, told
 from tests.outputs.probes import NODES, PROBERS, function_incident, probed, refused, skipped
+from tests.support.golden import assert_golden
 
 
 def notice(function: str) -> Notification:

@@ -42,8 +42,8 @@ from tests.outputs.records import (
     settled,
     trial,
 )
-from tests.ports import free_port
-from tests.proving import HANG_S
+from tests.support.ports import free_port
+from tests.support.proving import HANG_S
 
 
 @pytest.fixture

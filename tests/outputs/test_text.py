@@ -25,7 +25,6 @@ from canary.outputs.text import (
     statistics_lines,
     window_text,
 )
-from tests.golden import assert_golden
 from tests.outputs.records import (
     FAR,
     LOCAL_FANOUT,
@@ -34,6 +33,7 @@ from tests.outputs.records import (
     incident,
     maintenance,
 )
+from tests.support.golden import assert_golden
 
 
 def test_every_event_has_a_name_of_its_own():

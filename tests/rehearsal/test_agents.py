@@ -28,8 +28,8 @@ from canary.rehearsal.scenario import parse_scenario
 from canary.rehearsal.score import Score
 from canary.rehearsal.truth import DeliveryOutcome, GroundTruth, OwedDelivery
 from tests.outputs import records
-from tests.proving import HANG_S
-from tests.simulated import demo_config
+from tests.support.proving import HANG_S
+from tests.support.simulated import demo_config
 
 BEGAN_WALL = 1_600_000_000.0
 SECONDS = range(2, 30)

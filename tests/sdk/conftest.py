@@ -15,7 +15,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.proving import stop
+from tests.support.proving import stop
 
 HERE = Path(__file__).resolve().parent
 REGION = "us-east"

@@ -24,7 +24,7 @@ from stream_chat.base.exceptions import StreamAPIException
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import ClientConnection, connect
 
-from tests.proving import HANG_S, cluster_running, wait_until
+from tests.support.proving import HANG_S, cluster_running, wait_until
 
 pytestmark = pytest.mark.sdk
 

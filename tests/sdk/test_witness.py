@@ -26,7 +26,7 @@ import pytest
 
 from cluster.addresses import Layout
 from cluster.protocol import API_KEY
-from tests.proving import READY_WITHIN_S, Json, canary_running, wait_until
+from tests.support.proving import READY_WITHIN_S, Json, canary_running, wait_until
 
 pytestmark = pytest.mark.sdk
 

@@ -6,8 +6,8 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
 
-from tests.proving import ROOT
 from tests.servers.on_redis import HTTP_PORT, NodesOnRedis
+from tests.support.proving import ROOT
 
 PROGRAM = ROOT / ".servers" / "bin" / "centrifugo"
 NAMESPACE = "canary"

@@ -7,9 +7,9 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.proving import ROOT
 from tests.servers.postgres import USER, postgres_running
 from tests.servers.synapse import CLIENT_PORT, Installed, Processes, client_url, write_config
+from tests.support.proving import ROOT
 
 PROGRAM = ROOT / ".servers" / "bin" / "dendrite"
 HOST, POSTGRES = "127.0.37.1", "127.0.37.9"

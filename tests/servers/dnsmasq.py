@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.proving import ROOT, stop, wait_until
+from tests.support.proving import ROOT, stop, wait_until
 
 HOST = "nodes.chat.localhost"
 """Without TLS, drivers send a password only to such a name."""

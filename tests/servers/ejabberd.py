@@ -19,8 +19,8 @@ from pathlib import Path
 
 import httpx
 
-from tests.proving import HANG_S, ROOT, wait_until
 from tests.servers.postgres import Postgres, postgres_running
+from tests.support.proving import HANG_S, ROOT, wait_until
 
 DOMAIN = "canary.test"
 ROOMS = f"conference.{DOMAIN}"

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, Any
 
-from tests.proving import Json, Running, canary_running, wait_until
+from tests.support.proving import Json, Running, canary_running, wait_until
 
 FULL = os.environ.get("CANARY_SERVERS") == "full"
 ROUNDS = range(3 if FULL else 1)

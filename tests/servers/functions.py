@@ -8,8 +8,8 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 from canary.functions import FUNCTIONS
-from tests.proving import Done, Json, canary
 from tests.servers.fleet import fleet_on, is_page
+from tests.support.proving import Done, Json, canary
 
 HEALTHY_S = 1800.0
 """How long a fleet watches all functions of a healthy server."""

@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import ClassVar, Self
 
-from tests.proving import ROOT, wait_until
+from tests.support.proving import ROOT, wait_until
 
 HTTP_PORT, REDIS_PORT = 8000, 6379
 

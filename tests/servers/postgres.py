@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.proving import HANG_S, wait_until
+from tests.support.proving import HANG_S, wait_until
 
 PORT = 5432
 USER = "postgres"

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import httpx
 
-from tests.proving import wait_until
+from tests.support.proving import wait_until
 
 DOMAIN = "prosody.test"
 ROOMS = f"conference.{DOMAIN}"

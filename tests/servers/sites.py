@@ -8,11 +8,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from tests.proving import HANG_S, ROOT, canary
 from tests.servers import centrifugo, ejabberd, prosody
 from tests.servers.custom.stacks import SocketIo
 from tests.servers.on_redis import HTTP_PORT
 from tests.servers.synapse import homeserver_running, register
+from tests.support.proving import HANG_S, ROOT, canary
 
 NGINX = "/usr/sbin/nginx"
 NGINX_CONFIG = """

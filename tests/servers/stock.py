@@ -24,9 +24,9 @@ from canary.config import Secret, Shard
 from canary.drivers.xmpp import CAPABILITIES
 from canary.events import Canary, Heartbeat, Shape
 from canary.wire import heartbeat_id
-from tests.proving import wait_until
 from tests.servers.ejabberd import COOKIE, DISTRIBUTION_PORT, LIBRARIES
 from tests.servers.postgres import USER
+from tests.support.proving import wait_until
 
 PASSWORD = "the password of the canaries"
 PROSODY_CONFIG = Path("/etc/prosody/prosody.cfg.lua")

@@ -21,9 +21,9 @@ import httpx
 import trustme
 import yaml
 
-from tests.proving import HANG_S, ROOT, wait_until
 from tests.servers.postgres import PORT as POSTGRES_PORT
 from tests.servers.postgres import USER, Postgres, postgres_running
+from tests.support.proving import HANG_S, ROOT, wait_until
 
 PYTHON = ROOT / ".servers" / "synapse" / "bin" / "python"
 CLIENT_PORT, REPLICATION_PORT, FEDERATION_PORT, REDIS_PORT = 8008, 9093, 8448, 6379

@@ -24,12 +24,12 @@ from canary.drivers.network import Sockets
 from canary.drivers.xmpp import open_driver
 from canary.events import Canary
 from tests.outputs.receiver import Receiver
-from tests.proving import HANG_S, ROOT, canary, wait_until
 from tests.servers import centrifugo, ejabberd
 from tests.servers.postgres import USER, postgres_running
 from tests.servers.sites import on_ejabberd
 from tests.servers.stock import PASSWORD, beat, shard_of, stock_ejabberd, stock_prosody
 from tests.servers.synapse import Person, installed_running, register
+from tests.support.proving import HANG_S, ROOT, canary, wait_until
 
 pytestmark = [pytest.mark.servers, pytest.mark.long]
 

@@ -22,10 +22,10 @@ from canary.drivers.centrifugo import CAPABILITIES, open_driver
 from canary.drivers.centrifugo.logins import TOKEN_LIFE_S
 from canary.drivers.network import Sockets
 from canary.events import Canary, CanaryName, Heartbeat, HeartbeatId, Shape
-from tests.proving import HANG_S, ROOT, Json
 from tests.servers.centrifugo import API_KEY, AUDIENCE, ISSUER, Centrifugo, publish_proxy
 from tests.servers.fleet import FULL, QUICK_CHECKS, ROUNDS, Fleet, fleet_on, tell, watching
 from tests.servers.functions import listing, not_working, switched_off, watch_healthy
+from tests.support.proving import HANG_S, ROOT, Json
 
 pytestmark = pytest.mark.servers
 

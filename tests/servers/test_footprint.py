@@ -9,11 +9,11 @@ from hashlib import sha1
 
 import pytest
 
-from tests.proving import CANARY, ROOT, canary, canary_running, wait_until
 from tests.servers import ejabberd
 from tests.servers.postgres import USER
 from tests.servers.sites import on_ejabberd, on_synapse
 from tests.servers.synapse import Person
+from tests.support.proving import CANARY, ROOT, canary, canary_running, wait_until
 
 pytestmark = [pytest.mark.servers, pytest.mark.long]
 

@@ -22,9 +22,9 @@ from canary.drivers.matrix import open_driver
 from canary.drivers.matrix.homeserver import NEWS_MAX
 from canary.drivers.plugins import Drivers
 from canary.events import Canary, CanaryName, Heartbeat, HeartbeatId, Shape
-from tests.proving import HANG_S, ROOT, Json, canary
 from tests.servers.fleet import DRIVER_CHECK, FULL, ROUNDS, Fleet, fleet_on, is_page, rules, tell, watching
 from tests.servers.synapse import LIMITS, Homeserver, homeserver_running
+from tests.support.proving import HANG_S, ROOT, Json, canary
 
 pytestmark = pytest.mark.servers
 

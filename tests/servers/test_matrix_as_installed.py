@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.proving import ROOT
 from tests.servers.fleet import FULL, Fleet, fleet_on, is_page
 from tests.servers.synapse import LIMITS, Installed, installed_running
+from tests.support.proving import ROOT
 
 pytestmark = pytest.mark.servers
 

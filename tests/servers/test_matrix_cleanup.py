@@ -14,8 +14,8 @@ from canary.drivers.matrix.actions import FILE_NAME
 from canary.drivers.probes import FIELD
 from tests.drivers.conftest import CANARIES, FLEET
 from tests.drivers.matrixserver import CHAT
-from tests.proving import wait_until
 from tests.servers.synapse import LIMITS, Person, installed_running, register
+from tests.support.proving import wait_until
 
 pytestmark = pytest.mark.servers
 

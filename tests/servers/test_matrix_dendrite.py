@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.proving import canary
 from tests.servers.dendrite import dendrite_running
 from tests.servers.synapse import Installed
+from tests.support.proving import canary
 
 pytestmark = [pytest.mark.servers, pytest.mark.long]
 

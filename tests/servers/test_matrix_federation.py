@@ -11,9 +11,9 @@ import pytest
 
 from canary.events import Incident
 from canary.outputs.briefing import Briefing, briefing
-from tests.proving import ROOT, Json, canary
 from tests.servers.fleet import FULL, ROUNDS, Fleet, fleet_on, is_page, rules, tell, watching
 from tests.servers.synapse import Federation, federation_running
+from tests.support.proving import ROOT, Json, canary
 
 pytestmark = pytest.mark.servers
 

@@ -16,7 +16,6 @@ import pytest
 
 from canary.drivers.matrix.functions import SUPPORT
 from canary.functions import FUNCTIONS
-from tests.proving import Done, Json, canary
 from tests.servers.fleet import FULL, fleet_on, is_page
 from tests.servers.synapse import LIMITS, installed_running, log_settings, write_config
 from tests.servers.synapse_workers import (
@@ -28,6 +27,7 @@ from tests.servers.synapse_workers import (
     agent_settings,
     specialised_running,
 )
+from tests.support.proving import Done, Json, canary
 
 pytestmark = pytest.mark.servers
 only_in_full = pytest.mark.skipif(not FULL, reason="needs CANARY_SERVERS=full")

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.proving import Json, wait_until
 from tests.servers.fleet import Fleet, fleet_on, is_page, watching
 from tests.servers.synapse import WORKERS, Homeserver, homeserver_running
+from tests.support.proving import Json, wait_until
 
 pytestmark = [pytest.mark.servers, pytest.mark.long, pytest.mark.timeout(1500)]
 

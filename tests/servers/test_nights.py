@@ -21,9 +21,9 @@ from canary.events import Incident
 from canary.functions import TEXT
 from canary.outputs.briefing import briefing
 from tests.outputs.receiver import Receiver
-from tests.proving import Json, Running, canary_running, invoke, wait_until
 from tests.servers.nights import NIGHTS, Act, Night
 from tests.servers.sites import Site
+from tests.support.proving import Json, Running, canary_running, invoke, wait_until
 
 pytestmark = pytest.mark.servers
 

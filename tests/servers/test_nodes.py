@@ -10,13 +10,13 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.proving import Cluster, canary, cluster_running, stop, wait_until
 from tests.servers import prosody
 from tests.servers.centrifugo import AUDIENCE, ISSUER, Centrifugo
 from tests.servers.custom.stacks import SocketIo
 from tests.servers.dnsmasq import HOST, Dnsmasq, dnsmasq_running, in_namespaces
 from tests.servers.fleet import fleet_on, watching
 from tests.servers.synapse import LIMITS, installed_running
+from tests.support.proving import Cluster, canary, cluster_running, stop, wait_until
 
 pytestmark = [pytest.mark.servers, pytest.mark.long]
 

@@ -19,9 +19,9 @@ import yaml
 
 from tests.deploy.control_plane import BIN, ControlPlane, Object, control_plane_running, coredns_running
 from tests.deploy.kustomize import KUBERNETES
-from tests.proving import ROOT, Cluster, canary, cluster_running, stop, wait_until
 from tests.servers.dnsmasq import in_namespaces, resolve_on_loopback
 from tests.servers.fleet import fleet_on
+from tests.support.proving import ROOT, Cluster, canary, cluster_running, stop, wait_until
 
 pytestmark = [pytest.mark.servers, pytest.mark.long]
 

@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 import trustme
 
-from tests.proving import canary
 from tests.servers.centrifugo import AUDIENCE, ISSUER, Centrifugo
 from tests.servers.ejabberd import SCHEMA
 from tests.servers.fleet import FULL, fleet_on, is_page
 from tests.servers.postgres import postgres_running
 from tests.servers.stock import stock_ejabberd, stock_prosody
 from tests.servers.synapse import installed_running
+from tests.support.proving import canary
 
 pytestmark = [pytest.mark.servers, pytest.mark.skipif(not FULL, reason="it takes half an hour")]
 

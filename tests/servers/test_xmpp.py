@@ -22,12 +22,12 @@ from canary.drivers.network import Sockets
 from canary.drivers.xmpp import CAPABILITIES, open_driver
 from canary.events import Canary, CanaryName, Heartbeat, Shape
 from canary.wire import heartbeat_id
-from tests.proving import Json, canary
 from tests.servers import ejabberd, prosody
 from tests.servers.ejabberd import TICK_S, Ejabberd, ejabberd_running
 from tests.servers.fleet import DRIVER_CHECK, FULL, ROUNDS, Fleet, fleet_on, is_page, rules, watching
 from tests.servers.functions import listing, not_working
 from tests.servers.prosody import Prosody, prosody_running
+from tests.support.proving import Json, canary
 
 pytestmark = pytest.mark.servers
 

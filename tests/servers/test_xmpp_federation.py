@@ -12,9 +12,9 @@ import pytest
 
 from canary.events import Incident
 from canary.outputs.briefing import briefing
-from tests.proving import canary, wait_until
 from tests.servers.fleet import fleet_on, watching
 from tests.servers.synapse import Processes
+from tests.support.proving import canary, wait_until
 
 pytestmark = [pytest.mark.servers, pytest.mark.long]
 

@@ -18,10 +18,10 @@ from canary.drivers import LookFailed, Unauthorized
 from canary.drivers.network import Sockets
 from canary.drivers.xmpp import CAPABILITIES, open_driver
 from canary.events import Canary, CanaryName, Stamp
-from tests.proving import HANG_S, wait_until
 from tests.servers.fleet import FULL, fleet_on, is_page, watching
 from tests.servers.functions import listing, not_working, switched_off, watch_healthy
 from tests.servers.stock import PASSWORD, Stock, beat, shard_of, stock_ejabberd, stock_prosody
+from tests.support.proving import HANG_S, wait_until
 
 pytestmark = pytest.mark.servers
 

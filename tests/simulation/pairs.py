@@ -25,12 +25,12 @@ from canary.plan import make_plan
 from canary.rehearsal.catalogue import Catalogue, Fault, parse_catalogue
 from canary.rehearsal.score import explanations
 from canary.testing.memory import GOOD, Build
-from tests.simulated import demo_config
 from tests.simulation import disruptions
 from tests.simulation.chat import Chat, DirectSession, Node, World
 from tests.simulation.clock import VirtualClock
 from tests.simulation.disruptions import GOING_AWAY, Stage
 from tests.simulation.play import run_seeded
+from tests.support.simulated import demo_config
 
 CATALOGUE = Path(__file__).parents[2] / "scenarios" / "catalogue" / "faults.toml"
 WELL_S, ALONE_S = 20.0, 40.0

@@ -5,7 +5,7 @@ import trio
 
 from canary.events import Change, Kind, Verdict
 from canary.testing.memory import LOCAL_FANOUT, Build
-from tests.simulated import Simulation, own_regions, simulate, two_nodes
+from tests.support.simulated import Simulation, own_regions, simulate, two_nodes
 
 SHARDS = ("us-east", "singapore")
 

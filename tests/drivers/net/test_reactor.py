@@ -34,8 +34,8 @@ from canary.drivers.net.reactor import (
 from canary.drivers.websocket import DatedConnection
 from tests.drivers.https_server import tls_pair
 from tests.drivers.net.scripted import BINARY, CONTINUATION, ScriptedLink, accept
-from tests.fast_chat import CLOSE, PING, PONG, TEXT, frame, frames_in
-from tests.proving import HANG_S
+from tests.support.fast_chat import CLOSE, PING, PONG, TEXT, frame, frames_in
+from tests.support.proving import HANG_S
 
 STREAMS, STREAMS_AT_ONCE = 60, 15
 """`make test` compares the first of these streams, `make slow` the others."""

@@ -13,7 +13,7 @@ from canary.drivers.websocket import DatedConnection
 from canary.supervision import supervising
 from tests.drivers.net.loopback import loopback
 from tests.drivers.net.scripted import accept
-from tests.fast_chat import TEXT, frame
+from tests.support.fast_chat import TEXT, frame
 
 
 def supervised():

@@ -14,7 +14,7 @@ from trio.testing import memory_stream_pair
 from canary.drivers.net.dates import ServerDates
 from canary.drivers.net.transport import REPEATABLE, DialledTransport
 from tests.drivers.https_server import HttpsServer, tls_pair
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 
 def client_of(dial, idle_s: float = 2.0) -> httpx.AsyncClient:

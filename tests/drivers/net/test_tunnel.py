@@ -14,8 +14,8 @@ from canary.drivers import Part
 from canary.drivers.net.tunnel import open_tunnel
 from canary.drivers.own_fault import ProxyFault, own_fault
 from tests.drivers.https_server import tls_pair
-from tests.forward_proxy import ForwardProxy
-from tests.proving import HANG_S
+from tests.support.forward_proxy import ForwardProxy
+from tests.support.proving import HANG_S
 
 
 @pytest.fixture

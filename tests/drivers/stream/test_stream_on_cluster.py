@@ -22,7 +22,7 @@ from canary.drivers.websocket import ASK_CHECKS, ASKS_MAX, CHECK_EVERY_S
 from canary.events import Canary, CanaryName, Heartbeat, Stamp
 from canary.plan import shape_of
 from canary.wire import heartbeat_id
-from tests.proving import HANG_S, cluster_running
+from tests.support.proving import HANG_S, cluster_running
 
 NET = 100
 FLEET = "drill"

@@ -18,7 +18,7 @@ from tests.drivers.conftest import open_and_close
 from tests.drivers.net.loopback import loopback
 from tests.drivers.xmpp.accounts import CANARY, PASSWORD, SHARD, prepare, stanza
 from tests.drivers.xmppserver import TcpXmppServer
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 NAMES_MAX, STANZA_BYTES_MAX = 5000, 2**20
 """The limits are written as numbers here, so that a changed one fails a test."""

@@ -33,10 +33,10 @@ from canary.fleet import Fleet, run_fleet
 from canary.judge.watch import Watch
 from canary.plan import make_plan
 from canary.testing.memory import GOOD, LOCAL_FANOUT, Build
-from tests.simulated import with_period
 from tests.simulation.chat import Chat, World
 from tests.simulation.clock import VirtualClock
 from tests.simulation.play import run_seeded
+from tests.support.simulated import with_period
 
 CONFIG = """
 fleet = "test"

@@ -18,8 +18,8 @@ from canary.fleet.nodes.name import NodeName
 from canary.fleet.nodes.routing import Occupants, RoutedDriver
 from canary.fleet.nodes.seats import Seat, Seating
 from tests.drivers.https_server import HttpsServer
-from tests.forward_proxy import ForwardProxy
-from tests.simulated import one_shard
+from tests.support.forward_proxy import ForwardProxy
+from tests.support.simulated import one_shard
 
 HOST = "chat.example"
 

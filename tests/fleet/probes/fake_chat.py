@@ -35,7 +35,7 @@ from canary.judge.own_health.pace import CALM_TICK_S
 from canary.judge.watch import watch_of
 from canary.plan import Plan
 from canary.supervision import supervising
-from tests.plan_configs import config, plan, shard
+from tests.support.plan_configs import config, plan, shard
 
 HOP_S = 0.01
 BUILD = "1"

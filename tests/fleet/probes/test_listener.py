@@ -12,7 +12,7 @@ from canary.drivers.network import Sockets
 from canary.drivers.probes import HookAnswer, Notice, Signal
 from canary.fleet.bugs import BugReporter
 from canary.fleet.probes.listener import LIMITS, CannotListen, Listener
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 
 class Reader:

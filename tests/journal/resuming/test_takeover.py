@@ -28,7 +28,7 @@ from canary.plan import make_plan
 from canary.testing.memory import BORN_WALL, MemoryNetwork
 from tests.journal.journals import REPOSITORY, execute, opened, write_released
 from tests.outputs.receiver import Receiver
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 CONFIG = parse(
     (REPOSITORY / "tests/released/format-8.toml").read_text(), {"SECRET": "s" * 32}, lambda _: "", Drivers()

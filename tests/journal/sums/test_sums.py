@@ -38,7 +38,7 @@ from tests.outputs.records import (
     settled,
 )
 from tests.outputs.report.outages import outage
-from tests.rollout import BEGIN_WALL, events
+from tests.support.rollout import BEGIN_WALL, events
 
 DAY_S = 86400
 ALL = WALL_OFFSET_S - DAY_S, WALL_OFFSET_S + 500 * DAY_S

@@ -14,7 +14,7 @@ from canary.judge.detector.budget import (
     tolerated_share,
 )
 from canary.judge.detector.learned import EXCEEDED
-from tests.clockwork import grid
+from tests.support.clockwork import grid
 
 
 @pytest.mark.parametrize("routes", [grid(1, 1, 1), grid(1, 3, 6), grid(4, 3, 3)])

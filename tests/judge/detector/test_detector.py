@@ -22,7 +22,7 @@ from canary.events import (
     Trial,
 )
 from canary.judge.detector.budget import TOLERATED, WEIGHTS
-from tests.clockwork import (
+from tests.support.clockwork import (
     LIVE_WEIGHT,
     Clockwork,
     Missing,

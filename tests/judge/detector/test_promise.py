@@ -8,9 +8,9 @@ import pytest
 from canary.events import Tier
 from canary.judge.detector.promise import SHARES, Delay, LossExtent, Promise, promises
 from canary.plan import make_plan
-from tests.clockwork import Clockwork, Missing, Rig, grid, independently, one_route, rounds_to_page
-from tests.plan_configs import config, shard
-from tests.simulated import demo_config
+from tests.support.clockwork import Clockwork, Missing, Rig, grid, independently, one_route, rounds_to_page
+from tests.support.plan_configs import config, shard
+from tests.support.simulated import demo_config
 
 DEMO = make_plan(demo_config(), Random(1))
 LIKE_THE_DEMO = grid(shards=2, senders=3, receivers=6)

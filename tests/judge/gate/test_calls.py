@@ -19,8 +19,8 @@ from canary.events import (
     Tried,
 )
 from canary.judge.gate import Decision, GateAnswer, Reason
-from tests.golden import assert_golden
 from tests.judge.gate.rollouts import NEW, OLD, Fleet, new_gate
+from tests.support.golden import assert_golden
 
 Step = Callable[[str, float, bool], Event]
 """Returns the event of a call on this build at this time, which failed or not."""

@@ -8,9 +8,9 @@ from canary.events import Kind
 from canary.judge.gate import Decision, GateAnswer, Reason
 from canary.judge.gate.functions import Comparison, comparison_text
 from canary.outputs.console.decision import decision_text, junit
-from tests.golden import assert_golden
 from tests.judge.gate.rollouts import NEW, OLD, Fleet, new_gate
-from tests.probed import group, never, round_of, switched_off
+from tests.support.golden import assert_golden
+from tests.support.probed import group, never, round_of, switched_off
 
 EDIT, IDLE = (replace(group(name), shard="shard") for name in ("edit", "idle_session"))
 

@@ -27,8 +27,8 @@ from canary.events import (
     Verdict,
 )
 from canary.judge.gate import Decision, Gate, GateAnswer, Reason, stratum_text
-from tests.golden import assert_golden
 from tests.judge.gate.rollouts import FIVE_PER_CENT, NEW, OLD, Fleet, Lost, heartbeats_to_answer, new_gate
+from tests.support.golden import assert_golden
 
 
 def local_fanout(labels: Labels) -> float:

@@ -11,8 +11,8 @@ import pytest
 from canary.events import Labels
 from canary.judge.gate import GateAnswer, Reason
 from canary.judge.gate.latency import SLOW_EXCLUDED, SLOW_TOLERATED, WARM_UP_S, LatencyTest
-from tests.golden import assert_golden
 from tests.judge.gate.rollouts import NEW, OLD, Fleet
+from tests.support.golden import assert_golden
 
 Latency = Callable[[Labels, float], float]
 

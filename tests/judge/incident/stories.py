@@ -30,7 +30,7 @@ from canary.events import (
 )
 from canary.judge.incident import Incidents
 from canary.judge.incident.symptom import Symptom
-from tests.places import (
+from tests.support.places import (
     Loss,
     Place,
     alone,

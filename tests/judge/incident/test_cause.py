@@ -24,7 +24,7 @@ from canary.events import (
 from canary.judge.incident import Incidents
 from canary.judge.incident.cause import TOGETHER_S, Fault, Place, have_one_cause, place_of
 from tests.judge.incident.stories import OFFSET_S, Story
-from tests.places import (
+from tests.support.places import (
     alone,
     both_regions_per_node,
     local_fanout,

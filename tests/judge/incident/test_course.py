@@ -26,7 +26,7 @@ from canary.outputs.briefing import briefing, has_other_advice
 from canary.outputs.log.entries import LogBuilder
 from tests.judge.incident.stories import OFFSET_S, Story
 from tests.judge.probed_fleet import Fault, ProbedFleet, fails, plan_with
-from tests.places import only_shard_us, own_region_per_node
+from tests.support.places import only_shard_us, own_region_per_node
 
 PLAN = plan_with([], period_s=2.0)
 

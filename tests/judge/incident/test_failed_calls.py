@@ -5,7 +5,7 @@ import pytest
 from canary.events import Aspect, Attached, Detached, Kind, Tried
 from canary.judge.failed_calls import FailedCalls
 from tests.judge.incident.stories import OFFSET_S, Story, alone, passages
-from tests.places import own_region_per_node
+from tests.support.places import own_region_per_node
 
 NODE = "us-2"
 

@@ -24,9 +24,9 @@ from canary.events import (
     Trial,
 )
 from canary.judge.incident.symptom import CELLS_MAX, MISSING_MAX
-from tests.golden import assert_golden
 from tests.judge.incident.stories import OFFSET_S, Story
-from tests.places import (
+from tests.support.golden import assert_golden
+from tests.support.places import (
     NEW_BUILD_TO_OTHER_NODE,
     Place,
     alone,

@@ -15,8 +15,8 @@ from canary.outputs.briefing.suspects import scope_nodes
 from canary.testing.memory import BORN_WALL, GOOD, Build
 from tests.judge.incident.stories import Story
 from tests.judge.probed_fleet import ProbedFleet, fails, plan_with
-from tests.places import alone, one_region_per_node, only_shard_us, rollout
-from tests.simulated import Simulation, one_shard, simulate, with_period
+from tests.support.places import alone, one_region_per_node, only_shard_us, rollout
+from tests.support.simulated import Simulation, one_shard, simulate, with_period
 
 LOCAL, SLOW, REFUSING = Build(local_fanout=True), Build(delay_s=(2.0, 2.0)), Build(refused=1.0)
 DOWN = None

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from canary.events import CanaryName, Incident, IncidentId, Kind, Rate, Route, Scope
 from canary.judge.incident.restart import can_continue
 from canary.plan import Plan, make_plan
-from tests.simulated import demo_config
+from tests.support.simulated import demo_config
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from canary.events import UNKNOWN, Aspect, End, Labels, Rate, Rule, Scope, Shape
 from canary.judge.incident.scope import add_region, covers, explain, remove_region
 from canary.plan import shape_of
-from tests.places import (
+from tests.support.places import (
     NEW_BUILD_TO_OTHER_NODE,
     Loss,
     Place,

@@ -28,7 +28,6 @@ from canary.judge.batches import flat
 from canary.judge.ledger import Ledger
 from canary.judge.ledger.entry import LedgerEntry
 from canary.judge.ledger.lookups import AUDIT_AFTER_S, LAST_ANSWER_S
-from tests.golden import assert_golden
 from tests.judge.ledger_rig import (
     AFAR,
     ANSWER_S,
@@ -43,6 +42,7 @@ from tests.judge.ledger_rig import (
     canary,
     flags,
 )
+from tests.support.golden import assert_golden
 
 # --- delivered and late ----------------------------------------------------------------------------------------------
 

@@ -15,8 +15,8 @@ from canary.events import (
     Unanswered,
     Verdict,
 )
-from tests.golden import assert_golden
 from tests.judge.ledger_rig import DEADLINE, FAR, SENDER, Rig, unanswered
+from tests.support.golden import assert_golden
 
 # --- what the shard answered -----------------------------------------------------------------------------------------
 

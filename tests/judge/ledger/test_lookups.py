@@ -20,7 +20,6 @@ from canary.events import (
 from canary.judge.ledger import Ledger
 from canary.judge.ledger.lookups import AUDIT_AFTER_S, AUDIT_EVERY_S, LAST_ANSWER_S
 from canary.plan import shape_of
-from tests.golden import assert_golden
 from tests.judge.ledger_rig import (
     AFAR,
     ANSWER_S,
@@ -35,6 +34,7 @@ from tests.judge.ledger_rig import (
     canary,
     sample,
 )
+from tests.support.golden import assert_golden
 
 # --- trials of the look-up -------------------------------------------------------------------------------------------
 

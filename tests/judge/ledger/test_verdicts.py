@@ -10,8 +10,8 @@ from canary.events import (
     Verdict,
 )
 from canary.judge.ledger.lookups import AUDIT_EVERY_S, LAST_ANSWER_S
-from tests.golden import assert_golden
 from tests.judge.ledger_rig import ANSWER_S, DEADLINE, FAR, PATIENCE, SENDER, Rig
+from tests.support.golden import assert_golden
 
 
 def test_a_missing_heartbeat_that_is_stored_and_replayed_is_undelivered():

@@ -2,7 +2,7 @@
 
 from canary.events import Acked, Attached, Blind, CanaryName, Detached, HeartbeatId, Stalled, Unanswered
 from canary.judge.own_health.blind import CALM_S, BlindDetector
-from tests.golden import assert_golden
+from tests.support.golden import assert_golden
 
 
 def stall(

@@ -7,7 +7,7 @@ import pytest
 
 from canary.events import CanaryName, ClockWrong, Discovered, HeartbeatId, SenderReport
 from canary.judge.own_health.clock import AGENT_FRESH_S, AGENTS_MAX, CALM_S, ClockCheck
-from tests.golden import assert_golden
+from tests.support.golden import assert_golden
 
 HERE, THERE, ELSEWHERE = "aa", "bb", "cc"
 REGIONS = {CanaryName("far-1"): "far", CanaryName("other-1"): "other"}

@@ -9,9 +9,9 @@ from canary.events import UNKNOWN, Excuse, Kind, Shape
 from canary.judge.probe_results import FunctionState
 from canary.judge.spotcheck import Health, judge_spot_check
 from canary.judge.spotcheck.functions import check_functions
-from tests.golden import assert_golden
 from tests.outputs.records import closed, failed, heartbeat
-from tests.probed import group, round_of, switched_off
+from tests.support.golden import assert_golden
+from tests.support.probed import group, round_of, switched_off
 
 EDIT = group("edit")
 ALL = ["n1", "n2", "n3"]

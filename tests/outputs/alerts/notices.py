@@ -10,7 +10,7 @@ from canary.events import Blind, Change, ClockWrong, IncidentId, Kind, Rate, Rul
 from canary.outputs.alerts.notifications import Notification, NotificationOrigin, notification_of
 from canary.outputs.alerts.times import AlertTimes
 from tests.outputs.records import LOCAL_FANOUT, WALL_OFFSET_S, heartbeat, incident_changed
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 VIEW = "http://jaeger.example.com/trace/{trace_id}"
 HERE = NotificationOrigin("demo", "singapore, us-east", VIEW, "https://wiki.example.com/canary/{kind}")

@@ -11,9 +11,9 @@ import trio
 import trustme
 
 from canary.outputs.alerts.attempt import ATTEMPT_S, REDIRECT, AttemptResult, HttpRequest, HttpSender
-from tests.forward_proxy import ForwardProxy
 from tests.outputs.receiver import BREAK_OFF, HANG, Receiver
-from tests.proving import HANG_S
+from tests.support.forward_proxy import ForwardProxy
+from tests.support.proving import HANG_S
 
 
 async def answered(status: int, **answer: str) -> AttemptResult:

@@ -16,7 +16,6 @@ from canary.outputs.alerts.notifications import (
 )
 from canary.outputs.briefing import briefing
 from canary.outputs.text import EXAMPLES_MAX
-from tests.golden import assert_golden
 from tests.outputs.alerts.notices import (
     AT,
     HERE,
@@ -29,6 +28,7 @@ from tests.outputs.alerts.notices import (
     wrong_clock,
 )
 from tests.outputs.records import LOCAL_FANOUT, WALL_OFFSET_S, heartbeat, incident_changed
+from tests.support.golden import assert_golden
 
 
 def on_node(name: str) -> Scope:

@@ -40,7 +40,7 @@ from tests.journal.journals import child, full_disk, killed, opened
 from tests.outputs.alerts.notices import QUICK, TRACE, VIEW, OperatorMessages
 from tests.outputs.receiver import BREAK_OFF, HANG, Receiver, loopback_tls
 from tests.outputs.records import WALL_OFFSET_S, incident, incident_changed, silent, trial
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 KEY = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 TOKEN = "a-token-that-nobody-may-see"

@@ -20,7 +20,7 @@ from canary.supervision import supervising
 from tests.journal.journals import opened
 from tests.outputs.alerts.notices import HERE, QUICK
 from tests.outputs.records import WALL_OFFSET_S, incident, incident_changed
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 OPENED, RESOLVED = incident_changed(), incident_changed(Change.RESOLVED, at=160.0)
 OTHER = replace(OPENED, incident=incident(name="i2"))

@@ -10,8 +10,8 @@ from canary.judge.gate import Coverage, Decision, GateAnswer, Reason
 from canary.judge.gate.calls import CallKind, ComparedCalls
 from canary.judge.gate.latency import ComparedLatency
 from canary.outputs.console.decision import decision_text, junit, progress_text
-from tests.golden import assert_golden
 from tests.outputs.console.decisions import BAD, GOOD, SAME
+from tests.support.golden import assert_golden
 
 HELD = replace(GOOD, answer=GateAnswer.INCONCLUSIVE, reason=Reason.NOT_COVERED, text="the time was too short")
 

@@ -8,9 +8,9 @@ import pytest
 from canary.outputs.console.diagnosis import FollowUp
 from canary.outputs.console.summary import Summary, diagnosis_text, junit, render_summary, summarise
 from canary.outputs.console.terminal import TextConsole
-from tests.golden import assert_golden
 from tests.outputs.records import closed, failed, heartbeat
-from tests.probed import group, round_of
+from tests.support.golden import assert_golden
+from tests.support.probed import group, round_of
 
 
 def checked(nodes: int = 3, text=closed) -> Summary:

@@ -38,7 +38,6 @@ from canary.outputs.console.redrawing import show_live
 from canary.outputs.console.screen import INCIDENTS_MAX, ScreenState, render, run_screen
 from canary.outputs.log.entries import LogEntry
 from canary.supervision import supervising
-from tests.golden import assert_golden
 from tests.outputs.console.live_events import attached, canary, demonstration, leak, outcome
 from tests.outputs.page.demo_fleet import RECOVERING_INCIDENT
 from tests.outputs.probes import all_nodes, function_incident, group
@@ -56,7 +55,8 @@ from tests.outputs.records import (
     sent,
     with_counts,
 )
-from tests.proving import HANG_S
+from tests.support.golden import assert_golden
+from tests.support.proving import HANG_S
 
 
 def state_of(*events):

@@ -41,7 +41,6 @@ from canary.outputs.console.summary import (
     render_summary,
     summarise,
 )
-from tests.golden import assert_golden
 from tests.outputs.console.summaries import limited
 from tests.outputs.records import (
     FAR,
@@ -55,6 +54,7 @@ from tests.outputs.records import (
     sent,
     settled,
 )
+from tests.support.golden import assert_golden
 
 REFUSED = {FAR: "connection refused"}
 WHERE = Scope((Rule((LOCAL_FANOUT,), Rate(2, 2)),), Rate(0, 2))

@@ -29,7 +29,6 @@ from canary.outputs.log.entries import GROUPS_MAX, LogBuilder
 from canary.outputs.log.lines import json_line, run_lines
 from canary.outputs.log.sessions import FORGOTTEN_S, KnownSessions
 from canary.supervision import supervising
-from tests.golden import assert_golden
 from tests.outputs.records import (
     FAR,
     NEAR,
@@ -49,6 +48,7 @@ from tests.outputs.records import (
     silent,
     trial,
 )
+from tests.support.golden import assert_golden
 
 
 async def lines_of(*events, as_json=False):

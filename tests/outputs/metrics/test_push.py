@@ -15,7 +15,7 @@ from canary.outputs.metrics.histogram import Exemplar, Histogram
 from canary.outputs.metrics.push import keep_pushing, metrics_data, open_exporter
 from tests.journal.journals import until
 from tests.outputs.metrics.collectors import grpc_collector, http_collector
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 RESOURCE = Resource({"service.name": "canary"})
 

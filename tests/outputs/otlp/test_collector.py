@@ -31,7 +31,7 @@ from tests.outputs.collector import Collector
 from tests.outputs.collector import GrpcCollector as GrpcReceiver
 from tests.outputs.metrics.collectors import grpc_collector, http_collector
 from tests.outputs.records import failed, heartbeat
-from tests.ports import free_port
+from tests.support.ports import free_port
 
 ACCEPTED, REFUSED, UNAVAILABLE = ExportOutcome
 SPANS = spans_of(failed(heartbeat()), Author("demo", "laptop", "1.0"))

@@ -14,7 +14,7 @@ from canary.outputs.page import process as process_module
 from canary.outputs.page.process import ANSWER_S, IDLE_S, RESTART_S, WAITING_MAX, AnswerHead, PageProcess
 from tests.outputs.page.states import HEALTHY
 from tests.outputs.report.outages import journal_of, outage
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 
 @pytest.fixture

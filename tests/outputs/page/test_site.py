@@ -20,7 +20,7 @@ from canary.outputs.web.http_server import bind, serve_pages
 from canary.supervision import RESTART_FIRST_S, supervising
 from tests.outputs.page.states import HEALTHY
 from tests.outputs.report.outages import outage_journal
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 HTML = {"accept": "text/html,application/xhtml+xml"}
 

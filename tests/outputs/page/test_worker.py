@@ -16,7 +16,7 @@ from canary.outputs.page.views import Views
 from canary.outputs.page.worker import _answer
 from tests.outputs.page.states import HEALTHY
 from tests.outputs.records import closed, heartbeat
-from tests.proving import HANG_S, wait_until
+from tests.support.proving import HANG_S, wait_until
 
 
 @pytest.mark.slow

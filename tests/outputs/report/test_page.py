@@ -11,7 +11,6 @@ from canary.journal import follow
 from canary.outputs.report.page import render_page
 from canary.outputs.report.reading import incident_report, last_report
 from canary.outputs.report.report import ExampleHeartbeat
-from tests.golden import assert_golden
 from tests.outputs.records import (
     FAR,
     NEAR,
@@ -25,6 +24,7 @@ from tests.outputs.records import (
 )
 from tests.outputs.report.html_pages import Elements, words_of
 from tests.outputs.report.outages import built, journal_of, outage, outage_journal, plain_outage_report
+from tests.support.golden import assert_golden
 
 
 def test_the_page_of_a_period_shows_all_incidents_shards_agents_and_examples():

@@ -4,9 +4,9 @@ from msgspec.structs import replace
 
 from canary.events import Detached, Kind, Rate, Rule, Scope, Stalled, Verdict
 from canary.outputs.report.postmortem import render_postmortem
-from tests.golden import assert_golden
 from tests.outputs.records import FAR, NEAR, closed, heartbeat, settled
 from tests.outputs.report.outages import attached, outage_report, plain_outage_report
+from tests.support.golden import assert_golden
 
 
 def sections(text: str) -> dict[str, list[str]]:

@@ -14,7 +14,7 @@ from tests.journal.several_agents import grouped, outage_away, write
 from tests.outputs.records import FAR, closed, heartbeat, settled
 from tests.outputs.report.outages import outage
 from tests.outputs.slo.levels_rig import BAD_MINUTE, BEGIN_AT, TEN_MINUTES, beats, report_of, watched_journal
-from tests.simulated_month import BEGIN_WALL, MONTH_S, OUTAGES, PLANNED, UNWATCHED, write_month
+from tests.support.simulated_month import BEGIN_WALL, MONTH_S, OUTAGES, PLANNED, UNWATCHED, write_month
 
 
 def test_a_minute_in_which_half_fails_uses_half_a_minute_of_the_budget(tmp_path):

@@ -9,10 +9,10 @@ from canary.config import Objectives
 from canary.outputs.slo.records import ObjectiveResult
 from canary.outputs.slo.render import BADGE_COLOURS, render_badge, render_markdown, render_page
 from canary.outputs.slo.words import exact_share_text
-from tests.golden import assert_golden
 from tests.journal.several_agents import write
 from tests.outputs.report.html_pages import HOSTILE, Elements
 from tests.outputs.slo.levels_rig import BAD_MINUTE, beats, report_of, watched_journal
+from tests.support.golden import assert_golden
 
 
 @pytest.mark.parametrize(

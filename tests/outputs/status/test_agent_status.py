@@ -33,7 +33,6 @@ from canary.outputs.status.agent_status import (
     median_and_p99,
     overall_state,
 )
-from tests.golden import assert_golden
 from tests.outputs.console.live_events import SHARDS, canary, demonstration
 from tests.outputs.page.states import CANARIES, HEALTHY, ROUTES, VIEW, attached, heard, status_of
 from tests.outputs.records import (
@@ -48,6 +47,7 @@ from tests.outputs.records import (
     trial,
     with_counts,
 )
+from tests.support.golden import assert_golden
 
 MISSED = [*attached(), *heard(1, Live.MISSED), *heard(2, Live.MISSED)]
 BLIND = Blind(109.0, 100.0, "no network", over=False)

@@ -18,8 +18,8 @@ from canary.outputs.web.web_config import WebAccess
 from tests.outputs.metrics.web_configs import PASSWORD, TLS, USERS, write_certificate, written
 from tests.outputs.page.states import HEALTHY
 from tests.outputs.records import incident
-from tests.ports import free_port
-from tests.proving import HANG_S
+from tests.support.ports import free_port
+from tests.support.proving import HANG_S
 
 pytestmark = pytest.mark.usefixtures("mock_clock")  # it stands still, so no timeout comes before an answer
 

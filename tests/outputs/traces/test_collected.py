@@ -23,7 +23,7 @@ from tests.journal.journals import full_disk
 from tests.outputs.collector import Collector
 from tests.outputs.records import WALL_OFFSET_S, closed, failed, heartbeat, incident
 from tests.outputs.traces.all_spans import refused_attempt
-from tests.proving import HANG_S, wait_until
+from tests.support.proving import HANG_S, wait_until
 
 VIEW = "http://jaeger.example.com/{trace_id}"
 

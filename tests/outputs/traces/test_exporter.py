@@ -38,7 +38,7 @@ from tests.outputs.records import (
     heartbeat,
     settled,
 )
-from tests.proving import HANG_S, wait_until
+from tests.support.proving import HANG_S, wait_until
 
 REPOSITORY = Path(__file__).parents[3]
 

@@ -5,7 +5,7 @@ import trio
 from canary.journal import open_journal
 from canary.outputs.traces.collected import NOT_TRIED, note_collector
 from canary.outputs.traces.view import READ_EVERY_S, CollectorState
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 
 async def test_a_running_agent_follows_the_note(tmp_path, nursery, clock):

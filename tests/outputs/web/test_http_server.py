@@ -32,7 +32,7 @@ from canary.outputs.web.http_server import (
 )
 from canary.outputs.web.web_config import WebAccess
 from tests.outputs.metrics.web_configs import PASSWORD, USERS, written
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 
 @asynccontextmanager

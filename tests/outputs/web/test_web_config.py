@@ -16,7 +16,7 @@ from canary.outputs.web.go_tls import TLS12_SUITES
 from canary.outputs.web.http_server import bind, serve_pages
 from canary.outputs.web.web_config import COST_MAX, WebAccess, WebConfigError, read_web_config
 from tests.outputs.metrics.web_configs import HASHED, PASSWORD, SALT, TLS, USERS, write_certificate, written
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 OF_CLIENTS = "  client_ca_file: ca.pem\n  client_auth_type: RequireAndVerifyClientCert\n"
 

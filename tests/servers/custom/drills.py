@@ -10,9 +10,9 @@ from typing import ClassVar
 
 import pytest
 
-from tests.proving import Json, canary, wait_until
 from tests.servers.custom.stacks import Stack
 from tests.servers.fleet import FULL, Fleet, fleet_on, is_page, rules, tell
+from tests.support.proving import Json, canary, wait_until
 
 CHECKED_WITHIN_S, NAMED_WITHIN_S, HEALED_WITHIN_S = 600.0, 60.0, 200.0
 HEALTHY_S = 300.0 if FULL else 0.0

@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import ClassVar
 
-from tests.proving import ROOT
 from tests.servers.fleet import watching
 from tests.servers.on_redis import HTTP_PORT, NodesOnRedis
+from tests.support.proving import ROOT
 
 APPS = Path(__file__).parent / "apps"
 RABBITMQ = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.proving import canary
 from tests.servers.custom.drills import NO_STORE, checks_not_passed
 from tests.servers.custom.stacks import SimpleChats
+from tests.support.proving import canary
 
 pytestmark = pytest.mark.servers
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.proving import canary
 from tests.servers.custom.drills import NO_REPLAY, SeveralNodes
 from tests.servers.custom.stacks import SocketIo
 from tests.servers.fleet import watching
+from tests.support.proving import canary
 
 pytestmark = pytest.mark.servers
 

@@ -7,9 +7,9 @@ import pytest
 
 from canary.journal import follow
 from tests.e2e.jaeger_spans import spans_of
-from tests.jaeger import new_jaeger
-from tests.proving import ROOT, canary, wait_until
 from tests.servers.custom.stacks import SocketIo
+from tests.support.jaeger import new_jaeger
+from tests.support.proving import ROOT, canary, wait_until
 
 pytestmark = pytest.mark.servers
 

@@ -25,7 +25,7 @@ from tests.outputs.alerts.notices import AT, HERE, QUICK, configured
 from tests.outputs.mailbox import Mailbox
 from tests.outputs.receiver import Receiver
 from tests.outputs.records import incident
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 pytestmark = [pytest.mark.filterwarnings("ignore:.imghdr. is deprecated"), pytest.mark.slow]
 

@@ -21,7 +21,6 @@ from canary.outputs.alerts.queue import DueNotification
 from canary.outputs.alerts.receiver import Surroundings
 from canary.outputs.alerts.receivers import mail
 from canary.outputs.alerts.receivers.mail import REFUSED_PAUSE_S, mail_of, send_mail
-from tests.golden import assert_golden
 from tests.journal.journals import opened
 from tests.outputs.alerts.notices import (
     AT,
@@ -36,7 +35,8 @@ from tests.outputs.alerts.notices import (
 from tests.outputs.mailbox import ACCEPT, Mailbox
 from tests.outputs.receiver import loopback_tls
 from tests.outputs.records import incident_changed
-from tests.proving import HANG_S
+from tests.support.golden import assert_golden
+from tests.support.proving import HANG_S
 
 # aiosmtpd leaves the connections of clients that gave up to the garbage collector.
 pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")

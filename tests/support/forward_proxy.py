@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 import trio
 
-from tests.proving import HANG_S
+from tests.support.proving import HANG_S
 
 
 class ForwardProxy:

@@ -14,7 +14,7 @@ import os
 import re
 from pathlib import Path
 
-FOLDER = Path(__file__).parent / "golden"
+FOLDER = Path(__file__).parents[1] / "golden"
 RENEW_VARIABLE = "CANARY_RENEW_GOLDEN"
 HEADING = re.compile(r"^=== (.+) ===\n", re.MULTILINE)
 

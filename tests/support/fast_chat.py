@@ -1,7 +1,7 @@
 """A chat server that costs much less CPU time than its clients: enough of Centrifugo's protocol for a fleet of canaries.
 
 A publication becomes one frame, which is built once and written to every subscriber. There is one thread, and no library
-between epoll and the frames. `python -m tests.fast_chat 127.0.31.1 127.0.31.2 ...` serves on PORT of these addresses until
+between epoll and the frames. `python -m tests.support.fast_chat 127.0.31.1 127.0.31.2 ...` serves on PORT of these addresses until
 standard input ends. With `--certificates FOLDER`, it also serves TLS on TLS_PORT, with the certificate `FOLDER/ADDRESS.pem`. Over HTTP
 it also answers:
 
@@ -28,7 +28,7 @@ from urllib.parse import parse_qs, urlsplit
 
 import msgspec
 
-from tests.proving import ROOT
+from tests.support.proving import ROOT
 
 PORT, TLS_PORT = 8000, 8443
 KEPT = 1000
@@ -315,7 +315,7 @@ def fast_chat_running(*hosts: str, certificates: Path | None = None) -> Iterator
     With a folder of `certificates`, it also serves TLS.
     """
     tls = [] if certificates is None else ["--certificates", str(certificates)]
-    words = [sys.executable, "-m", "tests.fast_chat", *tls, *hosts]
+    words = [sys.executable, "-m", "tests.support.fast_chat", *tls, *hosts]
     with subprocess.Popen(
         words, cwd=ROOT, text=True, stdin=subprocess.PIPE, stdout=subprocess.PIPE
     ) as server:

@@ -21,9 +21,9 @@ from canary.drivers.stream.probes import SUPPORT
 from canary.events import EVENT_NAMES, ProbeFact
 from canary.functions import FUNCTIONS
 from canary.outputs.console.screen import ScreenState, render
-from tests.browser import Browser, browser
-from tests.ports import free_port
-from tests.proving import ROOT, Cluster, Running, canary, canary_running, cluster_running, wait_until
+from tests.support.browser import Browser, browser
+from tests.support.ports import free_port
+from tests.support.proving import ROOT, Cluster, Running, canary, canary_running, cluster_running, wait_until
 
 NET = 180
 REGIONS = ("us-east", "singapore")

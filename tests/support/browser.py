@@ -15,7 +15,7 @@ import httpx
 import pytest
 from websockets.sync.client import ClientConnection, connect
 
-from tests.proving import HANG_S, wait_until
+from tests.support.proving import HANG_S, wait_until
 
 FLAGS = (
     "--headless",

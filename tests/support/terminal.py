@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.proving import CANARY, HANG_S, ROOT, wait_until
+from tests.support.proving import CANARY, HANG_S, ROOT, wait_until
 
 
 @dataclass(slots=True)

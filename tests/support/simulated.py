@@ -34,7 +34,7 @@ from canary.plan import Plan, make_plan
 from canary.testing.memory import MemoryNetwork
 from canary.wire import heartbeat_id
 
-REGIONS = Path(__file__).parent.parent / "regions.toml"
+REGIONS = Path(__file__).parents[2] / "regions.toml"
 E = TypeVar("E", bound=Event)
 
 

@@ -12,10 +12,10 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.ports import free_ports
-from tests.proving import HANG_S
+from tests.support.ports import free_ports
+from tests.support.proving import HANG_S
 
-REPOSITORY = Path(__file__).resolve().parent.parent
+REPOSITORY = Path(__file__).resolve().parents[2]
 TOOL = REPOSITORY / "tools" / "jaeger.py"
 BINARY = REPOSITORY / ".jaeger" / "bin" / "jaeger"
 PORTS = ("JAEGER_OTLP_HTTP_PORT", "JAEGER_OTLP_GRPC_PORT", "JAEGER_QUERY_PORT", "JAEGER_QUERY_GRPC_PORT")

@@ -19,7 +19,7 @@ from click.testing import CliRunner
 from canary.cli import cli
 from cluster.__main__ import main as cluster_cli
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 CANARY = Path(sys.executable).parent / "canary"
 HANG_S = 120.0
 """The bound of every wait for a process. Only a process that hangs takes so long, however busy the machine is."""
