@@ -56,7 +56,7 @@ from canary.plan import Plan
 from canary.probe_plan import ProbeGroup
 
 JOINED = frozenset({Received, Sent, Acked, Alive})
-"""The frequent facts, of which `Watch.observe_all` accepts several in one call. Only the ledger needs them."""
+"""The frequent facts, of which `Watch.observe_all` accepts several in one call."""
 
 
 class Watch:
@@ -131,7 +131,7 @@ class Watch:
         )
         # One stall voids the heartbeats of a whole deadline, and may void the only trials of a period.
         spoilt_s = max(config.heartbeat.deadline_s, period_s)
-        self._blind = BlindDetector(config.agent.void_alarm_s, spoilt_s)
+        self._blind = BlindDetector(config.agent.void_alarm_s, spoilt_s, config.heartbeat.deadline_s)
         self._meter = AvailabilityMeter(DeliveryPlan.of(config, canaries, remote_senders))
         self._is_ending = False
         self._urls = {str(canary.name): canary.url for canary in (*canaries, *remote_senders)}
@@ -190,7 +190,10 @@ class Watch:
             for each in facts:
                 findings += self._take_remote(self._remote.observe(each))
         findings += self._follow(self._ledger.observe_all(facts))
-        if type(fact) in JOINED:  # nearly all facts, which the other parts do not need
+        if type(fact) in JOINED:  # nearly all facts, which most other parts do not need
+            for each in facts if self._blind.awaits_success else ():
+                if type(each) is Acked:
+                    findings += self._blind.observe_attempt(each)
             return self._count(findings)
         self._meter.handlers(fact)
         self._pager.observe(fact)

@@ -6,6 +6,7 @@ knows the faults of the agent, and nothing of shards, verdicts or incidents.
 """
 
 from collections.abc import Set
+from dataclasses import dataclass
 from math import inf
 
 from canary.events import (
@@ -21,113 +22,169 @@ from canary.events import (
 )
 
 CALM_S = 10.0
-"""A fault keeps the agent from judging for at least this long after its end: no session is judged so soon after a stall."""
+"""A stall keeps the agent from judging for at least this long after its end, because no session is judged
+so soon. The alarm outlasts every fault by this time."""
 
 Attempt = Attached | Detached | Acked | Refused | Unanswered
 """The result of an attempt to open or keep a session, or to send a heartbeat."""
 
 
+@dataclass(eq=False, slots=True)
+class _Faults:
+    """Adds up the faults of the whole agent, or those of one canary.
+
+    A fault counts for its duration and for up to `spoilt_s` seconds after it. All other time is watched, and
+    is subtracted. So short faults add up if they leave less than half of the time watched. If they leave
+    more, the failure of a shard is detected in that time.
+    """
+
+    alarm_after_s: float
+    spoilt_s: float
+    since_at: float = inf
+    """When the first of the faults began that add up. Infinite while there is none."""
+    last_at: float = 0.0
+    """The end of the latest fault."""
+    watched_s: float = 0.0
+    longest_pause_s: float = 0.0
+    reason: str = ""
+    is_lasting: bool = False
+    """Whether the latest fault has not ended."""
+    is_too_long: bool = False
+
+    def add(self, began_at: float, at: float, reason: str) -> None:
+        pause_s = began_at - self.last_at
+        self.watched_s += max(pause_s - self.spoilt_s, 0.0)
+        self.longest_pause_s = max(self.longest_pause_s, pause_s)
+        # Once half of the time since the first fault was watched, the faults add up from 0 again.
+        is_made_up_for = not self.is_too_long and 0 < began_at - self.since_at <= 2 * self.watched_s
+        if self.since_at == inf or is_made_up_for:
+            self.since_at, self.watched_s, self.longest_pause_s = began_at, 0.0, 0.0
+        self.last_at, self.reason = at, reason
+        self.is_too_long |= at >= self._alarm_at
+
+    def advance(self, now: float) -> None:
+        if self.is_lasting:
+            self.last_at = now
+            self.is_too_long |= now >= self._alarm_at
+        elif self.is_too_long and now >= self._over_at:
+            self.since_at, self.is_too_long = inf, False
+
+    @property
+    def changes_at(self) -> float:
+        """When `is_too_long` changes unless a fault begins or ends. May be infinite."""
+        if self.is_too_long:
+            return inf if self.is_lasting else self._over_at
+        return self._alarm_at if self.is_lasting else inf
+
+    @property
+    def _alarm_at(self) -> float:
+        return self.since_at + self.alarm_after_s + 2 * self.watched_s
+
+    @property
+    def _over_at(self) -> float:
+        # Faults that came with pauses may come again, so the alarm outlasts twice their longest pause.
+        calm_s = max(self.spoilt_s, CALM_S)
+        return self.last_at + max(calm_s, 2 * min(self.longest_pause_s, calm_s))
+
+
 class BlindDetector:
-    """Raises the alarm `Blind` when the faults of the agent add up to `alarm_after_s` seconds, and ends it.
+    """Raises the alarm `Blind` when faults add up to `alarm_after_s` seconds, and ends it after the last.
 
-    A fault counts for its duration and for up to `spoilt_s` seconds after it, at least `CALM_S`: the time whose results one
-    fault can void. All other time is watched, and is subtracted. So short faults add up to an alarm if they leave less than
-    half of the time watched. If they leave more, the failure of a shard is detected in that time.
-
-    The alarm ends after `spoilt_s` seconds without a fault, or up to twice as long if there were pauses between its faults.
-    So faults that repeat raise one alarm.
+    The stalls of the agent add up, and so do the faults of each canary. Those of different canaries do not,
+    because in a large fleet some login has always just expired. A stall voids the results of `spoilt_s`
+    seconds, at least `CALM_S`, and a fault of a canary those of `deadline_s`.
 
     Pass every stall to `observe`, and the result of every connection or send to `observe_attempt`. Call `advance` at the
     time that `next_deadline` returns.
     """
 
-    def __init__(self, alarm_after_s: float, spoilt_s: float = CALM_S) -> None:
-        self._alarm_after_s = alarm_after_s
-        self._spoilt_s = max(spoilt_s, CALM_S)
-        self._since_at = inf
-        """When the first of the faults began that add up. Infinite while there is none."""
-        self._watched_s = 0.0
-        """The time since then that no fault has spoilt."""
-        self._longest_pause_s = 0.0
-        """The longest time between two of these faults."""
-        self._last_at = 0.0
-        """The end of the latest fault."""
-        self._reason = ""
-        self._reported = False
-        self._bugs: set[tuple[CanaryName, str]] = set()
-        """The canaries whose last attempt was ended by a bug of the agent, each with what it attempted."""
+    def __init__(self, alarm_after_s: float, spoilt_s: float = CALM_S, deadline_s: float = CALM_S) -> None:
+        self._alarm_after_s, self._deadline_s = alarm_after_s, deadline_s
+        self._stalls = _Faults(alarm_after_s, max(spoilt_s, CALM_S))
+        self._of_canaries: dict[tuple[CanaryName, str], _Faults] = {}
+        """By the canary and its action: `connect` or `send`."""
+        self._failing: set[tuple[CanaryName, str]] = set()
+        """The keys of those whose last attempt was void."""
+        self._due: dict[_Faults, float] = {}
+        """Each `changes_at` that is finite."""
+        self._too_long: set[_Faults] = set()
+        self._blind_since: float | None = None
 
     @property
     def disabled(self) -> Set[CanaryName]:
-        """The canaries that cannot connect or send because of a bug of the agent."""
-        return {canary for canary, _ in self._bugs}
+        """The canaries that cannot connect or send because of a fault of the agent."""
+        return {canary for canary, _ in self._failing}
+
+    @property
+    def awaits_success(self) -> bool:
+        """False while a successful attempt would change nothing, so that it need not be passed."""
+        return bool(self._failing)
 
     def observe(self, stalled: Stalled) -> list[Blind]:
-        return self._add(stalled.at - stalled.lasted_s, stalled.at, stalled.reason)
+        began_at = stalled.at - stalled.lasted_s
+        findings = self.advance(began_at)
+        self._stalls.add(began_at, stalled.at, stalled.reason)
+        return findings + self._follow(self._stalls, stalled.at)
 
     def observe_attempt(self, attempt: Attempt) -> list[Blind]:
-        """Process a canary's attempt to connect or send. A failure counts only if a bug of the agent caused it.
+        """Process a canary's attempt to connect or send. A failure counts only if it is marked as `bug`.
 
-        The fault lasts until the same canary makes the same kind of attempt without the bug, or loses its session through the chat.
-        Returns an event if such faults have lasted too long, and another one when they are over.
+        Such a fault lasts until the canary's next attempt of the same kind has another result. A single void
+        send does not last, because the next one may be minutes away.
         """
-        bug = attempt.reason if isinstance(attempt, Detached | Unanswered) and attempt.bug else None
-        if bug is None and not self._bugs:
-            return []
-        if isinstance(attempt, Attached | Detached):
-            canary, action = attempt.canary, "connect"
-        else:
-            canary, action = sender_of(attempt.heartbeat), "send"
-        findings = self.advance(attempt.at)  # with the bugs that were known until now
-        if bug is None:
-            self._bugs.discard((canary, action))
-            if isinstance(attempt, Detached):  # the chat now keeps it from sending
-                self._bugs.discard((canary, "send"))
-            return findings
-        findings += self._add(attempt.at, attempt.at, f"canary {canary} cannot {action}: {bug}")
-        self._bugs.add((canary, action))
-        return findings
-
-    def _add(self, began_at: float, at: float, reason: str) -> list[Blind]:
-        findings = self.advance(began_at)
-        pause_s = began_at - self._last_at
-        self._watched_s += max(pause_s - self._spoilt_s, 0.0)
-        self._longest_pause_s = max(self._longest_pause_s, pause_s)
-        # Once half of the time since the first fault was watched, the faults add up from 0 again.
-        is_made_up_for = not self._reported and 0 < began_at - self._since_at <= 2 * self._watched_s
-        if self._since_at == inf or is_made_up_for:
-            self._since_at, self._watched_s, self._longest_pause_s = began_at, 0.0, 0.0
-        self._last_at, self._reason = at, reason
-        return findings + self._report_if_long(at)
-
-    @property
-    def _alarm_at(self) -> float:
-        # The time at which the time not watched, less the time watched, reaches the limit if the present fault lasts.
-        return self._since_at + self._alarm_after_s + 2 * self._watched_s
-
-    @property
-    def _over_at(self) -> float:
-        # Faults that came with pauses may come again, so the alarm outlasts twice their longest pause.
-        pause_s = min(self._longest_pause_s, self._spoilt_s)
-        return self._last_at + max(self._spoilt_s, 2 * pause_s)
-
-    def _report_if_long(self, now: float) -> list[Blind]:
-        if self._reported or now < self._alarm_at:
-            return []
-        self._reported = True
-        return [Blind(now, self._since_at, self._reason, over=False)]
+        at = attempt.at
+        match attempt:
+            case Attached():
+                return self._end(attempt.canary, "connect", at)
+            case Detached(bug=True):
+                return self._add(attempt.canary, "connect", at, attempt.reason)
+            case Detached():  # the chat now keeps it from sending too
+                return self._end(attempt.canary, "connect", at) + self._end(attempt.canary, "send", at)
+            case Unanswered(bug=True):
+                return self._add(sender_of(attempt.heartbeat), "send", at, attempt.reason)
+            case _:
+                return self._end(sender_of(attempt.heartbeat), "send", at)
 
     def advance(self, now: float) -> list[Blind]:
-        if self._bugs:
-            self._last_at = now
-            return self._report_if_long(now)
-        if not self._reported or now < self._over_at:
-            return []
-        over = Blind(now, self._since_at, self._reason, over=True)
-        self._since_at, self._reported = inf, False
-        return [over]
+        due = [faults for faults, due_at in self._due.items() if due_at <= now]
+        return [finding for faults in due for finding in self._follow(faults, now)]
 
     def next_deadline(self) -> float | None:
-        if self._reported:
-            return None if self._bugs else self._over_at
-        return self._alarm_at if self._bugs else None
+        return min(self._due.values(), default=None)
+
+    def _add(self, canary: CanaryName, action: str, at: float, reason: str) -> list[Blind]:
+        key = canary, action
+        faults = self._of_canaries.setdefault(key, _Faults(self._alarm_after_s, self._deadline_s))
+        findings, is_repeated = self._follow(faults, at), key in self._failing
+        faults.add(faults.last_at if is_repeated else at, at, f"canary {canary} cannot {action}: {reason}")
+        faults.is_lasting = is_repeated or action == "connect"
+        self._failing.add(key)
+        return findings + self._follow(faults, at)
+
+    def _end(self, canary: CanaryName, action: str, at: float) -> list[Blind]:
+        if (canary, action) not in self._failing:
+            return []
+        self._failing.remove((canary, action))
+        faults = self._of_canaries[canary, action]
+        faults.advance(at)
+        faults.is_lasting = False
+        return self._follow(faults, at)
+
+    def _follow(self, faults: _Faults, now: float) -> list[Blind]:
+        """Bring one sum of faults up to date, and return the begin or the end of the alarm that follows."""
+        faults.advance(now)
+        if faults.changes_at < inf:
+            self._due[faults] = faults.changes_at
+        else:
+            self._due.pop(faults, None)
+        if faults.is_too_long:
+            self._too_long.add(faults)
+        else:
+            self._too_long.discard(faults)
+        if self._too_long and self._blind_since is None:
+            self._blind_since = faults.since_at
+            return [Blind(now, faults.since_at, faults.reason, over=False)]
+        if not self._too_long and self._blind_since is not None:
+            since_at, self._blind_since = self._blind_since, None
+            return [Blind(now, since_at, faults.reason, over=True)]
+        return []

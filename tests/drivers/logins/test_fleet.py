@@ -14,7 +14,7 @@ from websockets.protocol import State
 
 from canary.config import Secret
 from canary.drivers.custom import open_driver
-from canary.events import Acked, Alarm, Attached, Blind, Detached, IncidentId, Tier
+from canary.events import Acked, Alarm, Attached, Blind, Detached, IncidentId, Tier, Unanswered
 from canary.fleet import Fleet, run_fleet
 from canary.judge.watch import Watch
 from canary.plan import make_plan
@@ -195,3 +195,16 @@ async def test_a_changed_password_locks_no_account_and_the_new_one_is_used_at_on
     assert max(chat.wrong_passwords.values()) <= 2
     assert pages(events)
     assert connected(events) == [True] * 4
+
+
+async def test_an_agent_whose_sends_were_held_back_for_a_moment_does_not_become_blind(odd, autojump_clock):
+    chat = Chat(lambda: httpx.Response(401))
+
+    async def timeline():
+        await trio.sleep(WINDOW_S - 3)
+        chat.logins_max, chat.expiries = 4, dict.fromkeys(chat.expiries, -inf)
+        await trio.sleep(70)
+
+    events = await watch(odd, chat, LOGIN + SESSION + POST, timeline)
+    assert sum(isinstance(event, Unanswered) and event.bug for event in events) > 4
+    assert not [event for event in events if isinstance(event, Alarm | Blind)]

@@ -1,5 +1,7 @@
 """An agent that stalls for too long is reported as blind once, and once more when it can observe again."""
 
+import pytest
+
 from canary.events import Acked, Attached, Blind, CanaryName, Detached, HeartbeatId, Stalled, Unanswered
 from canary.judge.own_health.blind import CALM_S, BlindDetector
 from tests.support.golden import assert_golden
@@ -93,11 +95,12 @@ def test_a_canary_that_a_bug_keeps_away_raises_the_alarm_although_the_bug_is_rep
 def test_a_canary_whose_sends_fail_by_a_bug_is_disabled_until_a_send_works():
     detector = BlindDetector(5.0)
     detector.observe_attempt(Unanswered(HeartbeatId("e.ann.1"), 100.0, "a bug", bug=True))
+    detector.observe_attempt(Unanswered(HeartbeatId("e.ann.2"), 101.0, "a bug", bug=True))
     assert detector.observe_attempt(attach(101.0)) == []
     assert detector.disabled == {ANN}
     (blind,) = detector.advance(105.0)
     assert_golden("judge", "blind: a bug in a send", blind.reason)
-    detector.observe_attempt(Acked(HeartbeatId("e.ann.2"), 106.0, "node-1", "good-1"))
+    detector.observe_attempt(Acked(HeartbeatId("e.ann.3"), 106.0, "node-1", "good-1"))
     assert detector.disabled == set()
 
 
@@ -116,3 +119,34 @@ def test_a_chat_that_refuses_the_canary_is_no_fault_of_the_agent():
     detector.observe_attempt(Detached(ANN, 101.0, "a bug", bug=True))
     detector.observe_attempt(Detached(ANN, 102.0, "refused"))
     assert detector.disabled == set()
+
+
+def test_one_void_send_raises_no_alarm_however_late_the_next_one_is_due():
+    detector = BlindDetector(60.0, spoilt_s=300.0)
+    assert detector.observe_attempt(Unanswered(HeartbeatId("e.ann.1"), 100.0, "expired", bug=True)) == []
+    assert detector.observe_attempt(Unanswered(HeartbeatId("e.ben.1"), 250.0, "expired", bug=True)) == []
+    assert detector.advance(399.0) == []
+    assert detector.observe_attempt(Acked(HeartbeatId("e.ann.2"), 400.0, "node-1", "good-1")) == []
+    (blind,) = detector.observe_attempt(Unanswered(HeartbeatId("e.ben.2"), 550.0, "held", bug=True))
+    assert blind.since_at == 250.0
+
+
+@pytest.mark.parametrize(("canaries", "alarms"), [(1, 1), (30, 0)])
+def test_short_faults_add_up_only_for_the_same_canary(canaries, alarms):
+    detector, found = BlindDetector(60.0), []
+    for number in range(100):
+        canary, at = CanaryName(f"bird{number % canaries}"), 6.0 * number
+        found += detector.observe_attempt(Detached(canary, at, "the login has expired", bug=True))
+        found += detector.observe_attempt(attach(at + 0.2, canary))
+    assert len(found) == alarms
+
+
+def test_one_alarm_lasts_until_the_last_of_its_reasons_has_ended():
+    detector = BlindDetector(5.0)
+    for canary in (ANN, BEN):
+        detector.observe_attempt(Detached(canary, 100.0, "held", bug=True))
+    assert len(detector.advance(105.0)) == 1
+    assert detector.observe_attempt(attach(110.0)) + detector.advance(200.0) == []
+    assert detector.observe_attempt(attach(200.0, BEN)) + stall(detector, 208.0, lasted_s=6.0) == []
+    assert detector.advance(217.0) == []
+    assert detector.advance(218.0) == [Blind(218.0, 100.0, "no network", over=True)]
