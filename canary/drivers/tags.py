@@ -16,9 +16,8 @@ from hashlib import blake2b
 from html import unescape
 from typing import Any
 
-import msgspec
-
 from canary import wire
+from canary.drivers.lenient_json import read_json
 from canary.events import Heartbeat, HeartbeatId
 
 WORD = "cnry1"
@@ -145,7 +144,7 @@ def tagged_strings(document: Any) -> Iterator[str]:
         elif isinstance(value, str) and WORD in value:
             if level < NESTING_MAX and value.startswith(("{", "[", '"')):
                 try:
-                    unread.append((msgspec.json.decode(value), level + 1))
+                    unread.append((read_json(value.encode()), level + 1))
                     continue
                 except (ValueError, RecursionError):
                     pass

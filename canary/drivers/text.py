@@ -57,6 +57,12 @@ def body_text(body: bytes | bytearray) -> str:
     return " ".join(unescape(re.sub(r"<[^<>]*>?", " ", text)).split())
 
 
+def kind_and_size(data: bytes | bytearray) -> str:
+    """Describe data that must not be quoted, because a user of the chat may have written a part of it."""
+    kinds = {b"{": "JSON", b"[": "JSON", b"<": "markup"}
+    return f"{len(data)} bytes of {kinds.get(bytes(data[:100].lstrip()[:1]), 'text')}"
+
+
 def clean_name(text: str) -> str:
     """Return a name from the chat, such as of a node, build or connection, as one clean line of at most 253 characters."""
     return clean_text(text, NAME_CHARS_MAX)

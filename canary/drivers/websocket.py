@@ -1,7 +1,8 @@
 """Websockets whose messages have arrival times, and whose silent failure is detected.
 
-What the messages mean, and how a rejected handshake is reported, is left to the driver. A message has at most `ANSWER_BYTES_MAX` bytes. None
-is ever unpacked: compression is not offered, and a compressed frame ends the connection.
+What the messages mean, and how a rejected handshake is reported, is left to the driver. A message of more
+than `ANSWER_BYTES_MAX` bytes is skipped. None is ever unpacked: compression is not offered, and a compressed
+frame ends the connection.
 """
 
 import logging
@@ -29,7 +30,7 @@ from websockets.uri import parse_uri
 from canary.drivers import AttachError, SessionEnded, Unreachable, WrongProtocol
 from canary.drivers.calls import ANSWER_BYTES_MAX, InvalidRequest
 from canary.drivers.net.arrival import Arrival
-from canary.drivers.net.frames import Binary, FrameReader
+from canary.drivers.net.frames import Binary, FrameReader, Skipped
 from canary.drivers.net.reactor import BROKEN, Link, StreamLink, TlsLink, reactor_running
 from canary.drivers.net.tracing import stage, trace_headers
 from canary.drivers.net.waiting import WaitingTasks
@@ -227,6 +228,8 @@ class DatedConnection:
         """The data of the frames of an unfinished message."""
         self._is_in_binary = False
         """Whether the first of these frames was binary."""
+        self._is_skipping = False
+        """Whether their message is too large."""
         self._text_only = text_only
         self._has_failed = False
         """True after invalid text. The messages that followed it in the same read are discarded."""
@@ -284,7 +287,9 @@ class DatedConnection:
         collected until it is complete. Other frames are ignored, because the package `websockets` has answered them
         already. The answer to the handshake is stored in `response`.
         """
-        if isinstance(event, bytes):
+        if type(event) is Skipped:
+            self._is_skipping = True
+        elif isinstance(event, bytes):
             self._pass_on(event)
         elif isinstance(event, Response):
             self.response = event
@@ -296,7 +301,9 @@ class DatedConnection:
             if event.fin:
                 message = bytes(self._parts)
                 self._parts.clear()
-                self._pass_on(Binary(message) if self._is_in_binary else message)
+                if not self._is_skipping:
+                    self._pass_on(Binary(message) if self._is_in_binary else message)
+                self._is_skipping = False
 
     def _pass_on(self, message: bytes) -> None:
         if type(message) is Binary:

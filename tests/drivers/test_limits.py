@@ -6,9 +6,9 @@ import pytest
 from websockets.client import ClientProtocol
 from websockets.uri import parse_uri
 
-from canary.drivers.calls import ANSWER_BYTES_MAX
 from canary.drivers.custom.framings import PRESETS
 from canary.drivers.custom.messages import MASK, masked
+from canary.drivers.lenient_json import read_json
 from canary.drivers.net.http1 import AnswerReader
 from canary.drivers.tags import recognise_text
 from canary.drivers.text import READ_CHARS_MAX, clean_text
@@ -47,6 +47,7 @@ READERS = {
     "XML, many stanzas": lambda n: read_xml(b"<a>b</a>" * n),
     "XML, nested": lambda n: read_xml(b"<a>" * n, b"</a>" * n),
     "XML, a text in parts": lambda n: read_xml(b"<a>", *[b"x" * 100] * n),
+    "JSON to repair": lambda n: read_json(rb'{"\ud83d":[1e999,' * n + b"%d" % time.time_ns() + b"]}" * n),
     "HTTP chunks": read_chunks,
     "tags": lambda n: recognise_text({"a": ["cnry1 e.a.1 fleet aaaa0 " * n]}, "fleet"),
 }
@@ -68,8 +69,8 @@ def test_the_cost_is_linear(name):
 @pytest.mark.parametrize(
     "messages",
     [
-        [STOMP_HEAD + b"content-length:%d\n\n" % (ANSWER_BYTES_MAX + 1)],
-        [STOMP_HEAD + b"\n", *[b"x" * 2**20] * 9],
+        [STOMP_HEAD + b"content-length:%d\n\n" % (100 * 2**20 + 1)],
+        [STOMP_HEAD + b"\n", *[b"x" * 2**20] * 101],
         [STOMP_HEAD, b"a:b\n" * 20_000],
     ],
     ids=["announced", "body", "head"],
@@ -77,6 +78,13 @@ def test_the_cost_is_linear(name):
 def test_a_stomp_frame_beyond_a_limit_is_refused(messages):
     with pytest.raises(ValueError, match="too large"):
         read_frames("stomp", *messages)
+
+
+@pytest.mark.parametrize("length", [b"", b"content-length:%d\n" % (10 * 2**20)])
+def test_a_stomp_body_that_is_too_large_is_dropped(length):
+    framing = PRESETS["stomp"]({})
+    messages = [STOMP_HEAD + length + b"\n", *[b"x" * 2**20] * 10, b"\0" + STOMP_HEAD + b"\nnext\0"]
+    assert [part.content["body"] for one in messages for part in framing.read(one)] == ["", "next"]
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ from canary._released.drivers import LiveSocket
 from canary.drivers import AttachError, SessionEnded, Unreachable, WrongProtocol
 from canary.drivers.net.reactor import reactor_running
 from canary.drivers.network import Sockets
-from canary.drivers.websocket import open_websocket
+from canary.drivers.websocket import is_violation, open_websocket
 from tests.drivers.conftest import open_and_close
 from tests.drivers.stream.resets import Reset
 from tests.support.proving import HANG_S
@@ -59,20 +59,37 @@ async def test_a_handshake_that_redirects_is_reported_with_the_target(
     assert "authorization" not in str(refused.value)  # the token is in the websocket's address
 
 
-async def test_a_message_that_is_too_large_ends_the_session_and_is_named(odd, odd_driver, says, canary):
-    odd.websocket = says("x" * (ANSWER_BYTES_MAX + 1))
-    async with odd_driver.attach(canary) as session:
-        with pytest.raises(SessionEnded, match="message too big") as ending:
-            await anext(session.receipts())
-    assert ending.value.violation
+@pytest.mark.parametrize("frames", [1, 3])
+async def test_a_message_that_is_too_large_is_skipped(odd, canary, frames):
+    async def serve(stream):
+        protocol, part = await accepted(stream), b"x" * (ANSWER_BYTES_MAX // frames + 1)
+        protocol.send_text(part, fin=frames == 1)
+        for number in range(2, frames + 1):
+            protocol.send_continuation(part, fin=number == frames)
+        protocol.send_text(b"ne", fin=False)
+        protocol.send_continuation(b"xt", fin=True)
+        protocol.send_close()
+        await stream.send_all(b"".join(protocol.data_to_send()))
+        await stream.send_eof()
 
-
-async def test_a_ping_after_the_end_of_the_connection_is_discarded(odd, canary, says):
-    odd.websocket = says("x" * (ANSWER_BYTES_MAX + 1), hello=None)
+    odd.websocket = serve
     async with opened(odd, canary.url) as websocket:
-        with pytest.raises(ConnectionClosed):
+        assert (await websocket.receive())[0] == b"next"
+
+
+async def test_a_message_that_no_client_accepts_ends_the_connection_and_a_later_ping_is_discarded(
+    odd, canary, autojump_clock
+):
+    async def serve(stream):
+        protocol = await accepted(stream)
+        await stream.send_all(b"".join(protocol.data_to_send()) + b"\x81\x7f" + (100 * 2**20 + 1).to_bytes(8))
+
+    odd.websocket = serve
+    async with opened(odd, canary.url) as websocket:
+        with pytest.raises(ConnectionClosed, match="message too big") as ending:
             await websocket.receive()
         websocket.post_ping()
+    assert is_violation(ending.value)
 
 
 async def test_a_message_in_several_frames_has_one_arrival_time(odd, canary, autojump_clock):

@@ -12,6 +12,7 @@ from websockets.exceptions import ConnectionClosed
 
 from canary.drivers.custom.event_stream import EventStream
 from canary.drivers.custom.framings.framing import Framing
+from canary.drivers.custom.quoting import Heard
 from canary.drivers.net.arrival import Arrival
 from canary.drivers.websocket import DatedConnection
 from canary.events import Canary
@@ -29,7 +30,7 @@ class Connection:
     """False for a connection that only sends."""
     account: Canary
     """The canary whose login it uses."""
-    heard: list[str] | None = field(default_factory=list)
+    heard: list[Heard] | None = field(default_factory=list)
     """The first messages since connecting, or since a frame whose answer is not awaited. None once something has worked."""
     silent_checks: int = 0
     """The checks since the last message."""

@@ -8,7 +8,9 @@ from html import escape
 from typing import Any
 
 from canary.drivers.custom.description import DescribedStep
-from canary.drivers.custom.framings.framing import to_json
+from canary.drivers.custom.framings.framing import Meaning, from_json_or_text, to_json
+from canary.drivers.custom.quoting import quotable
+from canary.drivers.custom.steps.answers import meaning_of
 from canary.drivers.custom.steps.complaints import is_complaint, remedy_for, words_of
 from canary.drivers.custom.templates import BASE64, PLACEHOLDER, Values, fill_text, placeholders
 from canary.drivers.text import READ_CHARS_MAX, body_text, clean_text
@@ -144,8 +146,10 @@ def failure_text(
 def http_failure_text(
     step: DescribedStep, problem: str, status: int, body: bytes, values: Values, private: Collection[str]
 ) -> str:
+    answer = from_json_or_text(body)
+    is_error = status >= 400 or (isinstance(answer, dict) and meaning_of(answer, {}) is not Meaning.ANSWER)
     # Masked first, because removing the markup could change a secret.
-    hidden = masked(body[:READ_CHARS_MAX].decode(errors="replace"), values, private)
+    hidden = masked(quotable(answer, is_error, step), values, private)
     return failure_text(step, problem, body_text(hidden.encode()), values, private, status)
 
 

@@ -21,8 +21,9 @@ from canary.drivers.custom.accounts import with_uuid
 from canary.drivers.custom.connections import Connection, Connections, Room
 from canary.drivers.custom.description import DescribedHistory, DescribedStep, Description
 from canary.drivers.custom.event_stream import BUFFERED, EventStream, StreamClosed
-from canary.drivers.custom.framings.framing import OLDEST, IncomingPart, Meaning, OutgoingFrame, to_json
+from canary.drivers.custom.framings.framing import OLDEST, IncomingPart, Meaning, OutgoingFrame
 from canary.drivers.custom.messages import failure_text, log, masked
+from canary.drivers.custom.quoting import HEARD_CHARS_MAX, Heard, as_text, heard_of, quotable, text_of
 from canary.drivers.custom.steps.answers import meaning_of
 from canary.drivers.custom.steps.backlog import Backlog
 from canary.drivers.custom.steps.complaints import (
@@ -37,15 +38,15 @@ from canary.drivers.live import LiveSession, RecentHeartbeats
 from canary.drivers.net.arrival import Arrival
 from canary.drivers.net.frames import Binary
 from canary.drivers.tags import WORD, recognise_text
-from canary.drivers.text import clean_name
+from canary.drivers.text import clean_name, kind_and_size
 from canary.drivers.websocket import ASK_CHECKS, CHECK_EVERY_S
 from canary.events import UNKNOWN, Canary, HeartbeatId
 
 MARK = "cnry0 "
 """Begins the word that identifies a message which is no heartbeat: the test of a subscription, or a probe."""
 
-HEARD_MAX, HEARD_CHARS_MAX = 100, 2000
-"""How many messages are kept, of which the error of a step quotes one, and how much of each."""
+HEARD_MAX = 100
+"""How many messages are kept, of which the error of a step names one."""
 
 DEAD_CHECKS = 10
 """An event stream is dead if it has brought no data at so many checks in a row, although a heartbeat was due."""
@@ -67,7 +68,7 @@ class Awaited:
     """The id of a heartbeat, or a mark, whose delivery to this session is the answer."""
     answer: IncomingPart | None = None
     at: float = 0.0
-    heard: list[str] = field(default_factory=list)
+    heard: list[Heard] = field(default_factory=list)
     """The first messages meanwhile that were neither deliveries nor the answers to other steps."""
 
 
@@ -207,25 +208,43 @@ class CustomSession(LiveSession):
             await self._raise_if_expired(ending)
             raise
 
-    def complaint(self) -> str:
-        """Return the first message that reads like an error and follows a frame whose answer was not awaited, or an empty text."""
-        heard = (message for connection in self.connections for message in connection.heard or ())
-        return next(filter(is_complaint, heard), "")
+    def complaint(self) -> Heard | None:
+        """Return a message that reads like an error and follows a frame whose answer was not awaited."""
+        first = first_answer([one for connection in self.connections for one in connection.heard or ()])
+        return first if first and (first.is_error or is_complaint(first.text)) else None
+
+    def _in_place_of_answer(self, awaited: Awaited) -> Heard:
+        earlier = [complaint] if (complaint := self.complaint()) else []
+        return first_answer(earlier + (awaited.heard or awaited.connection.heard or [])) or Heard("", "")
 
     def reply_to(self, awaited: Awaited) -> str:
-        """Return the answer to a step, or else what the chat has sent in its place. Empty if it has sent nothing."""
+        """Return the answer to a step, or what the chat has sent in its place. Never show this text."""
         if awaited.answer is not None:
-            return _as_text(awaited.answer.content)
-        return self.complaint() or first_answer(awaited.heard or awaited.connection.heard or ())
+            return as_text(awaited.answer.content)
+        return self._in_place_of_answer(awaited).text
 
     def failure_text(self, awaited: Awaited, problem: str, hint: str = "") -> str:
         """Return the message about a failed step. `hint` is as in `messages.failure_text`."""
-        reply = self.reply_to(awaited)
-        if reply and awaited.answer is None:
+        step, answer = awaited.step, awaited.answer
+        if answer is not None:
+            is_error = answer.meaning is Meaning.REFUSAL
+            is_error |= meaning_of(answer.content, awaited.values) is not Meaning.ANSWER
+            return failure_text(
+                step,
+                problem,
+                quotable(answer.content, is_error, step),
+                awaited.values,
+                self._description.private,
+                hint=hint,
+            )
+        heard, remedy = self._in_place_of_answer(awaited), ""
+        if shown := heard.shown:
             problem += "; the chat sent"
-        return failure_text(
-            awaited.step, problem, reply, awaited.values, self._description.private, hint=hint
-        )
+        if not heard.is_error and is_complaint(heard.text):
+            shown += ", which reads like an error (`canary check --frames` shows it)"
+            remedy = remedy_for(heard.text, step.name)
+        text = failure_text(step, problem, shown, awaited.values, self._description.private, hint=hint)
+        return text + remedy
 
     # --- receiving -----------------------------------------------------------------------------------------------------
 
@@ -247,18 +266,16 @@ class CustomSession(LiveSession):
         try:
             return list(connection.framing.read(data))
         except JUNK:
-            step = DescribedStep("receive")
-            problem = f"got a frame that is not valid for the preset `{connection.framing.name}`"
+            framing = connection.framing
+            shown = f"a frame that is not valid for the preset `{framing.name}`: {kind_and_size(data)}"
             if isinstance(data, Binary):
-                problem += " (it is binary, as with MessagePack, which canary does not support)"
-            text = failure_text(
-                step,
-                problem,
-                data.decode(errors="replace"),
-                connection.framing.values,
-                self._description.private,
-            )
-            raise SessionEnded(text, violation=True) from None
+                shown += " (it is binary, as with MessagePack, which canary does not support)"
+            is_greeting = any(one.step.name == "connect" and one.answer is None for one in self._awaited)
+            if is_greeting or not framing.skips_invalid:
+                raise SessionEnded(f"step `receive` got {shown}", violation=True) from None
+            for kept in self._listeners(connection):
+                kept.append(Heard("", shown))
+            return []
 
     def _handle_part(
         self, connection: Connection, part: IncomingPart, arrival: Arrival
@@ -278,17 +295,21 @@ class CustomSession(LiveSession):
                         break
                 else:
                     if part.meaning is not Meaning.ANSWER:
-                        self._hear(connection, part.content)
+                        self._hear(connection, part.content, is_error=True)
         return []
 
-    def _hear(self, connection: Connection, content: Any) -> None:
-        """Keep a message for the errors of the steps that it may answer."""
+    def _listeners(self, connection: Connection) -> list[list[Heard]]:
+        """Return the lists that keep the next message for the errors of the steps that it may answer."""
         lists = [connection.heard, *(one.heard for one in self._awaited if one.connection is connection)]
-        if with_room := [heard for heard in lists if heard is not None and len(heard) < HEARD_MAX]:
-            text = _as_text(content)
+        return [kept for kept in lists if kept is not None and len(kept) < HEARD_MAX]
+
+    def _hear(self, connection: Connection, content: Any, is_error: bool = False) -> None:
+        if listeners := self._listeners(connection):
+            text = as_text(content)
             if (WORD not in text and MARK not in text) or meaning_of(content, {}) is not Meaning.ANSWER:
-                for heard in with_room:
-                    heard.append(text[:HEARD_CHARS_MAX])
+                heard = heard_of(content, is_error)
+                for kept in listeners:
+                    kept.append(heard)
 
     def _handle_event(self, connection: Connection, event: Any, arrival: Arrival) -> list[wire.Recognised]:
         description, ping = self._description, self._description.ping
@@ -422,17 +443,6 @@ class CustomSession(LiveSession):
         self.post(
             connection, connection.framing.send(fill(template, with_uuid({})), "", 0, wants_answer=False)
         )
-
-
-def text_of(event: Any) -> str:
-    try:
-        return to_json(event)
-    except JUNK:  # nested too deep
-        return ""
-
-
-def _as_text(content: Any) -> str:
-    return content if isinstance(content, str) else text_of(content)
 
 
 def _is_page(history: DescribedHistory, event: Any) -> bool:

@@ -15,6 +15,15 @@ VALID = frozenset(fin | opcode for fin in (0, 0x80) for opcode in (0, 1, 2, 8, 9
 CONTROL = 0x08
 """The bit that control frames have in their first byte."""
 HEAD_END = b"\r\n\r\n"
+SKIPPED_BYTES_MAX = 100 * 2**20
+"""A message up to this size is skipped if it is too large to read, because the chat's own clients accept it.
+It is the default limit of `ws`, their websocket library in Node.js. A larger one ends the connection."""
+
+
+class Skipped(bytes):
+    """Precedes a frame whose data was dropped. The message of that frame must be discarded."""
+
+    __slots__ = ()
 
 
 class Binary(bytes):
@@ -28,17 +37,19 @@ class FrameReader:
 
     `protocol` is the object in which the package `websockets` keeps the state of the connection. Messages that consist
     of several frames, and frames that are no messages, such as pings, are parsed by that package. `bytes_max` is the
-    `max_size` that `protocol` was given: from a larger frame on, that package gets all bytes.
+    `max_size` that `protocol` was given: the data of a larger message is dropped, see `Skipped`.
     """
 
     __slots__ = (
         "_bytes_max",
         "_is_in_message",
         "_is_invalid",
+        "_message_bytes",
         "_missing",
         "_more",
         "_protocol",
         "_rest",
+        "_to_drop",
     )
 
     def __init__(self, protocol: ClientProtocol, bytes_max: int = 2**20) -> None:
@@ -52,6 +63,10 @@ class FrameReader:
         """The number of bytes that this frame still needs. 0 if that is not known."""
         self._is_in_message = False
         """True between the frames of one message."""
+        self._message_bytes = 0
+        """The size of its frames so far."""
+        self._to_drop = 0
+        """The number of bytes that are still to come of a skipped frame."""
         self._is_invalid = False
         """True after the beginning of an invalid frame. The library gets everything that follows."""
 
@@ -86,10 +101,11 @@ class FrameReader:
 
     def _split(self, data: bytes) -> list[bytes | Event]:
         found: list[bytes | Event] = []
-        place, length = 0, len(data)
+        place, length = self._to_drop, len(data)
         while place < length:
             if self._is_invalid or self._protocol.state is not State.OPEN:
-                return found + self._feed_library(data[place:])
+                found += self._feed_library(data[place:])
+                break
             start = place + 2
             if length < start:
                 self._rest = data[place:]
@@ -102,22 +118,30 @@ class FrameReader:
                     break
                 size = int.from_bytes(data[place + 2 : start])
             elif size > 127:  # masked, which no server may do
-                size = self._bytes_max + 1
-            if first not in VALID or size > self._bytes_max:
+                size = SKIPPED_BYTES_MAX + 1
+            total = size if first & CONTROL else size + self._message_bytes
+            if first not in VALID or total > (self._bytes_max if first & CONTROL else SKIPPED_BYTES_MAX):
                 self._is_invalid = True
                 continue
             end = start + size
-            if length < end:
+            if total > self._bytes_max:
+                found += [Skipped(), *self._feed_frame(bytes([first, 0]), total)]
+            elif length < end:
                 self._rest, self._missing = data[place:], end - length
                 break
-            if first in WHOLE and not self._is_in_message:
+            elif first in WHOLE and not self._is_in_message:
                 found.append(data[start:end] if first == WHOLE[0] else Binary(data[start:end]))
             else:
-                found += self._feed_library(data[place:end])
-                if not first & CONTROL:
-                    self._is_in_message = first < 0x80
+                found += self._feed_frame(data[place:end], total)
             place = end
+        self._to_drop = place - length if place > length else 0
         return found
+
+    def _feed_frame(self, frame: bytes, message_bytes: int) -> list[bytes | Event]:
+        if not frame[0] & CONTROL:
+            self._is_in_message = frame[0] < 0x80
+            self._message_bytes = message_bytes if self._is_in_message else 0
+        return self._feed_library(frame)
 
     def _feed_handshake(self, data: bytes) -> list[bytes | Event]:
         # Frames may follow the answer in the same read.

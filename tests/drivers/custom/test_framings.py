@@ -15,6 +15,7 @@ from canary.drivers.custom.framings.socketio import SocketIo
 from canary.drivers.custom.framings.sse import EventReader
 from canary.drivers.custom.framings.stomp import Stomp
 from canary.drivers.net.frames import Binary
+from tests.support.stranger import ODD_VALUES
 
 RECORDED = {
     "json": [b'{"message": "HB"}', b"HB"],
@@ -196,6 +197,28 @@ def test_an_event_stream_is_read_however_it_is_divided(end, size):
 
 
 @pytest.mark.parametrize("end", [b"", b"\n"])
-def test_an_event_has_a_limit(end):
-    with pytest.raises(ValueError, match="8 MiB"):
-        list(EventReader().feed((b"data:" + b"x" * 2**20 + end) * 9))
+def test_an_event_beyond_the_limit_is_skipped(end):
+    large = (b"data:" + b"x" * 2**20 + end) * 9
+    assert list(EventReader().feed(large + b"data:end\n\ndata:next\n\n")) == [b"message\nnext"]
+
+
+@pytest.mark.parametrize("preset", PRESETS)
+@pytest.mark.parametrize("value", ODD_VALUES)
+def test_what_a_user_can_put_into_a_message_is_read(preset, value):
+    frames = [frame for frame in RECORDED[preset] if b'"HB"' in frame]
+    for frame in frames or [b'{"id":"1","type":"next","payload":"HB","event":"message","data":"HB"}']:
+        *_, part = PRESETS[preset]({}).read(frame.replace(b'"HB"', b'[%b,"HB"]' % ODD_VALUES[value]))
+        assert "HB" in str(part.content)
+
+
+@pytest.mark.parametrize(
+    ("preset", "frame"),
+    [
+        *(("socket.io", frame) for frame in (b"42", b"42[7]", b"3probe", b"5", b"41/other,")),
+        ("signalr", b'{"type":1,"target":"a","arguments":null}\x1e{"type":99}\x1e'),
+        ("phoenix", b'["1","1","other","phx_close",{}]'),
+        ("stomp", b"CONNECTED\n\n\0NEWS\n\n\0MESSAGE\nname:\xff\n\n\0"),
+    ],
+)
+def test_an_odd_frame_ends_no_session(preset, frame):
+    assert Meaning.END not in [part.meaning for part in PRESETS[preset]({}).read(frame)]

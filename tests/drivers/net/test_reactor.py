@@ -99,14 +99,14 @@ async def seen_by_library(data: bytes) -> Seen:
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(serve)
-        options = {"stream": near, "compression": None, "max_size": SIZE_MAX, "ping_interval": None}
+        options = {"stream": near, "compression": None, "max_size": None, "ping_interval": None}
         async with connect("ws://chat/", **options) as websocket:
             try:
                 while True:
                     messages.append(await websocket.recv(decode=False))
             except ConnectionClosed as error:
                 ended = ending(error)
-    return messages, ended, answered(bytes(written))
+    return [message for message in messages if len(message) <= SIZE_MAX], ended, answered(bytes(written))
 
 
 async def seen_by_canary(cut: Callable[[bytes], list[bytes]], *later: bytes) -> Seen:

@@ -17,6 +17,7 @@ from canary.drivers.custom.framings.framing import (
     to_json,
 )
 from canary.drivers.custom.framings.names import ASK_SEND, ROOM, TEXT, Name
+from canary.drivers.lenient_json import read_json
 
 
 class _Message(msgspec.Struct):
@@ -59,7 +60,7 @@ class ActionCable(Framing):
         return OutgoingFrame(to_json(command))
 
     def read(self, message: bytes) -> Iterator[IncomingPart]:
-        received = msgspec.json.decode(message, type=_Message)
+        received = read_json(message, _Message)
         match received.type:
             case "welcome":
                 self._is_welcome = True

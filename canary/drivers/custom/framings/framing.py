@@ -13,6 +13,7 @@ import msgspec
 
 from canary.drivers.custom.framings.names import ASK_JOIN, ASK_SEND, ROOM, TEXT, Name
 from canary.drivers.custom.templates import Values
+from canary.drivers.lenient_json import read_json, read_with
 
 HELLO, LOGIN = "hello", "login"
 """The keys of the answers in a greeting. All other keys are the numbers of requests, as text."""
@@ -102,6 +103,8 @@ class Framing:
     """The connection is dead if no message arrives for this long. Websocket pongs do not count, because a proxy may send them.
 
     `read` may change it to what the server announces."""
+    skips_invalid: ClassVar[bool] = True
+    """Whether the library's own client stays connected after a message that it cannot read."""
     spans_messages: bool = False
     """Whether what `read` got last may continue in the next websocket message.
 
@@ -143,7 +146,11 @@ class Framing:
         A message that begins with `{` and is not valid JSON breaks the framing.
         """
         # The chat's clients cannot read a broken object, so it must not count as a delivery.
-        events = OBJECTS.decode_lines(message) if message.startswith(b"{") else [from_json_or_text(message)]
+        events = (
+            read_with(OBJECTS.decode_lines, message)
+            if message.startswith(b"{")
+            else [from_json_or_text(message)]
+        )
         for event in events:
             yield IncomingPart(Meaning.EVENT, event)
 
@@ -159,6 +166,6 @@ def to_json(document: Any) -> str:
 
 def from_json_or_text(data: bytes) -> Any:
     try:
-        return msgspec.json.decode(data)
+        return read_json(data)
     except (ValueError, RecursionError):
         return data.decode(errors="replace")

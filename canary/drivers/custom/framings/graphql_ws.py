@@ -17,6 +17,7 @@ from canary.drivers.custom.framings.framing import (
     to_json,
 )
 from canary.drivers.custom.framings.names import Name
+from canary.drivers.lenient_json import read_json
 
 SUBSCRIPTION = Name("subscription($r: ID!) { messages(room: $r) { text } }", "Subscription to the room $r")
 MUTATION = Name(
@@ -37,6 +38,7 @@ class GraphqlWs(Framing):
     path = "/graphql"
     subprotocol = "graphql-transport-ws"
     has_auth = needs_subscription = acknowledges = True
+    skips_invalid = False
     silence_max_s = 12.0
     protocol_refusals: ClassVar[Mapping[int, str]] = {
         1002: "the server may speak the older protocol of subscriptions-transport-ws, which this preset does not",
@@ -70,7 +72,7 @@ class GraphqlWs(Framing):
         return '{"type":"ping"}'
 
     def read(self, message: bytes) -> Iterator[IncomingPart]:
-        received = msgspec.json.decode(message, type=_Message)
+        received = read_json(message, _Message)
         key = received.id or ""
         is_subscription = key in self._subscriptions
         match received.type:

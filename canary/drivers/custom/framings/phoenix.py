@@ -10,6 +10,7 @@ import msgspec
 
 from canary.drivers.custom.framings.framing import Framing, IncomingPart, Meaning, OutgoingFrame, to_json
 from canary.drivers.custom.framings.names import ASK_SEND, TEXT, Name
+from canary.drivers.lenient_json import read_json, read_with
 
 BINARY_KINDS = (b"\0", b"\1", b"\2", b"\3")
 """The first byte of a push, reply or broadcast with a binary payload. Other users of a room may send those."""
@@ -28,7 +29,7 @@ class _Message(msgspec.Struct):
     ref: str | int | None = None
 
 
-_Listed = tuple[str | int | None, str | int | None, str, str, Any]
+LISTED = msgspec.json.Decoder(tuple[str | int | None, str | int | None, str, str, Any])
 """A message of the serializer 2.0.0: the ref of the join, its own ref, topic, event and payload."""
 
 
@@ -39,7 +40,7 @@ def _read_user_broadcast(message: bytes) -> Iterator[IncomingPart]:
         event_at = 5 + topic_bytes
         metadata_at = event_at + event_bytes
         topic, event = message[5:event_at].decode(), message[event_at:metadata_at].decode()
-        content = msgspec.json.decode(message[metadata_at + metadata_bytes :])
+        content = read_json(message[metadata_at + metadata_bytes :])
         payload = {"type": "broadcast", "event": event, "payload": content}
         yield IncomingPart(Meaning.EVENT, {"topic": topic, "event": "broadcast", "payload": payload})
 
@@ -94,15 +95,16 @@ class Phoenix(Framing):
             yield from _read_user_broadcast(message)
             return
         if message.startswith(b"["):
-            _, ref, topic, event, payload = msgspec.json.decode(message, type=_Listed)
+            _, ref, topic, event, payload = read_with(LISTED.decode, message)
         else:
-            topic, event, payload, ref = msgspec.structs.astuple(msgspec.json.decode(message, type=_Message))
+            topic, event, payload, ref = msgspec.structs.astuple(read_json(message, _Message))
         if event == "phx_reply":
             if not isinstance(payload, dict):
                 raise ValueError("a reply has no status")
             meaning = Meaning.REFUSAL if payload.get("status") == "error" else Meaning.ANSWER
             yield IncomingPart(meaning, payload.get("response"), str(ref))
-        elif event in ("phx_error", "phx_close"):  # the websocket stays open
+        elif event in ("phx_error", "phx_close") and topic in dict(self._joins.values()):
+            # The websocket stays open.
             yield IncomingPart(Meaning.END, f"the server ended the subscription to {topic} with {event}")
         else:
             yield IncomingPart(Meaning.EVENT, {"topic": topic, "event": event, "payload": payload})

@@ -23,6 +23,7 @@ from canary.drivers.custom.framings.framing import (
 )
 from canary.drivers.custom.framings.names import ASK_SEND, TEXT, Name
 from canary.drivers.custom.templates import Values
+from canary.drivers.lenient_json import read_json
 
 EVENTS_PATH = re.compile(r"/apps/[^/]+/events$")
 """The call of Pusher's HTTP API that publishes. Other paths are the application's own, and get no signature."""
@@ -88,7 +89,7 @@ class Pusher(Framing):
         return '{"event":"pusher:ping","data":{}}'
 
     def read(self, message: bytes) -> Iterator[IncomingPart]:
-        received = msgspec.json.decode(message, type=_Message)
+        received = read_json(message, _Message)
         data = from_json_or_text(received.data.encode()) if isinstance(received.data, str) else received.data
         match received.event:
             case "pusher:connection_established":

@@ -17,6 +17,7 @@ from canary.drivers.custom.framings.framing import (
     to_json,
 )
 from canary.drivers.custom.framings.names import ASK_JOIN, ASK_SEND, Name
+from canary.drivers.lenient_json import read_json
 
 SEPARATOR = "\x1e"
 """Ends each record. A websocket message may have several."""
@@ -30,7 +31,7 @@ class _Record(msgspec.Struct, rename="camel"):
     type: int | None = None
     invocation_id: str | None = None
     target: str = ""
-    arguments: list[Any] = msgspec.field(default_factory=list)
+    arguments: Any = None
     result: Any = None
     error: str | None = None
 
@@ -38,6 +39,7 @@ class _Record(msgspec.Struct, rename="camel"):
 class SignalR(Framing):
     name = "signalr"
     confirms = acknowledges = True
+    skips_invalid = False
     silence_max_s = SILENCE_MAX_S
     usual_frames: ClassVar[Mapping[str, Any]] = {
         "subscribe": [Name("Join", ASK_JOIN), "{room}"],
@@ -63,9 +65,10 @@ class SignalR(Framing):
         if rest:
             raise ValueError("a record has no end")
         for text in records:
-            record = msgspec.json.decode(text, type=_Record)
+            record = read_json(text, _Record)
             if record.type == INVOCATION:
-                yield IncomingPart(Meaning.EVENT, [record.target, *record.arguments])
+                arguments = record.arguments if isinstance(record.arguments, list) else []
+                yield IncomingPart(Meaning.EVENT, [record.target, *arguments])
             elif record.type in (None, COMPLETION):  # the answer to the greeting has no type and no id
                 # A method that fails may have sent the message, so its error is no refusal.
                 meaning = Meaning.ANSWER if record.error is None else Meaning.FAILURE

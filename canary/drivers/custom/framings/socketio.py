@@ -21,13 +21,15 @@ from canary.drivers.custom.framings.framing import (
     to_json,
 )
 from canary.drivers.custom.framings.names import ASK_JOIN, ASK_SEND, ROOM, TEXT, Name
+from canary.drivers.lenient_json import read_json
 from canary.drivers.net.frames import Binary
 
 PACKET = re.compile(rb"4([0-6])(?:([0-9]{1,9})-)?(?:(/[^,]*),?)?([0-9]{0,18})(.*)", re.DOTALL)
 """Type, number of attachments, namespace, number of the answer, and JSON."""
 CONNECT, DISCONNECT, EVENT, CONNECT_ERROR, BINARY_EVENT = b"0", b"1", b"2", b"4", b"5"
 """Types of packets of Socket.IO. The other two are answers."""
-ENGINE_OPEN, ENGINE_CLOSE, ENGINE_PING, ENGINE_PONG, ENGINE_NOOP = b"0", b"1", b"2", b"3", b"6"
+ENGINE_OPEN, ENGINE_CLOSE, ENGINE_PING, ENGINE_PONG = b"0", b"1", b"2", b"3"
+ENGINE_UPGRADE, ENGINE_NOOP = b"5", b"6"
 """Types of packets of Engine.IO. The type 4 contains a packet of Socket.IO."""
 
 
@@ -42,6 +44,7 @@ class SocketIo(Framing):
     query: ClassVar[Mapping[str, str]] = {"EIO": "4", "transport": "websocket"}
     options = ("namespace",)
     has_auth = confirms = acknowledges = True
+    skips_invalid = False
     protocol_refusals: ClassVar[Mapping[int, str]] = {
         1005: "the server could not read the greeting; it may use MessagePack or another parser, which this preset does not",
     }
@@ -86,14 +89,14 @@ class SocketIo(Framing):
         elif packet := PACKET.fullmatch(message):
             yield from self._read_packet(packet)
         elif message.startswith(ENGINE_OPEN):
-            opened = msgspec.json.decode(message[1:], type=_Opened)
+            opened = read_json(message[1:], _Opened)
             self.silence_max_s = (opened.ping_interval + opened.ping_timeout) / 1000
             yield IncomingPart(Meaning.ANSWER, None, HELLO)
-        elif message == ENGINE_PING:
+        elif message.startswith(ENGINE_PING):
             yield IncomingPart(Meaning.PING, "3")
         elif message == ENGINE_CLOSE:
             yield IncomingPart(Meaning.END, "the server closed the Engine.IO session")
-        elif message not in (ENGINE_PONG, ENGINE_NOOP):
+        elif not message.startswith((ENGINE_PONG, ENGINE_UPGRADE, ENGINE_NOOP)):
             raise ValueError("no Socket.IO packet")
 
     def _read_packet(self, packet: re.Match[bytes]) -> Iterator[IncomingPart]:
@@ -105,7 +108,7 @@ class SocketIo(Framing):
         if (namespace or b"/").decode() != self._namespace:
             return
         key = number.decode()
-        part = _part(kind, key, msgspec.json.decode(payload or b"null"))
+        part = _part(kind, key, read_json(payload or b"null"))
         yield part
         if part.meaning is Meaning.EVENT and key:
             # The server waits for the client's callback, and may deliver the event again without it.
@@ -119,6 +122,8 @@ def _part(kind: bytes, key: str, content: Any) -> IncomingPart:
         return IncomingPart(Meaning.REFUSAL, content, LOGIN)
     if kind == DISCONNECT:
         return IncomingPart(Meaning.END, "the server disconnected the client")
+    if content is None:
+        content = []
     if not isinstance(content, list):
         raise ValueError("the arguments of a packet are no list")
     if kind in (EVENT, BINARY_EVENT):

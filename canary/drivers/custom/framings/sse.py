@@ -8,7 +8,8 @@ from codecs import BOM_UTF8
 from collections.abc import Iterator
 
 from canary.drivers.calls import ANSWER_BYTES_MAX
-from canary.drivers.custom.framings.framing import OBJECTS, Framing, IncomingPart, Meaning, from_json_or_text
+from canary.drivers.custom.framings.framing import Framing, IncomingPart, Meaning, from_json_or_text
+from canary.drivers.lenient_json import read_json
 
 
 class EventReader:
@@ -18,6 +19,7 @@ class EventReader:
         self._line = bytearray()
         self._name = b""
         self._data = bytearray()
+        self._is_too_large = False
         self._is_first_line = True
         self._is_after_cr = False
 
@@ -27,13 +29,15 @@ class EventReader:
         return bool(self._data) or self._line.startswith(b"data:")
 
     def feed(self, part: bytes) -> Iterator[bytes]:
-        """Yield the events that this part completes. It must not be empty. Raises ValueError if an event is too large."""
+        """Yield the events that this part completes. It must not be empty. A too large event is skipped."""
         rest = part.removeprefix(b"\n") if self._is_after_cr else part
         self._is_after_cr = part.endswith(b"\r")
         for piece in rest.splitlines(keepends=True):
             self._line += piece
             if len(self._line) + len(self._data) + len(self._name) > ANSWER_BYTES_MAX:
-                raise ValueError(f"an event is larger than {ANSWER_BYTES_MAX >> 20} MiB")
+                self._is_too_large = True
+                self._name, self._data = b"", bytearray()
+                del self._line[1:]  # enough to distinguish it from the empty line that ends the event
             if piece.endswith((b"\n", b"\r")) and (event := self._end_line()):
                 yield event
 
@@ -48,8 +52,8 @@ class EventReader:
         elif field == b"data":
             self._data += value.removeprefix(b" ") + b"\n"
         elif not line:
-            name, data = self._name or b"message", self._data
-            self._name, self._data = b"", bytearray()
+            name, data = self._name or b"message", b"" if self._is_too_large else self._data
+            self._name, self._data, self._is_too_large = b"", bytearray(), False
             return name + b"\n" + data[:-1] if data else b""
         return b""
 
@@ -63,5 +67,5 @@ class ServerSentEvents(Framing):
     def read(self, message: bytes) -> Iterator[IncomingPart]:
         name, _, data = message.decode(errors="replace").partition("\n")
         # JSON may be spread over several lines of data. A broken object is no delivery, as with a websocket.
-        content = OBJECTS.decode(data) if data.startswith("{") else from_json_or_text(data.encode())
+        content = read_json(data.encode()) if data.startswith("{") else from_json_or_text(data.encode())
         yield IncomingPart(Meaning.EVENT, [name, content])

@@ -20,6 +20,7 @@ from canary.drivers.custom.framings.framing import (
     to_json,
 )
 from canary.drivers.custom.framings.names import TEXT, Name
+from canary.drivers.net.frames import SKIPPED_BYTES_MAX
 
 HEART_BEAT_MS = 2000
 """How often the server is asked to send a sign of life."""
@@ -29,7 +30,7 @@ OFFER_MIN_MS = 5000
 """The shortest interval of signs of life that canary promises. A session sends one every 4 s."""
 
 HEAD_BYTES_MAX = 64 * 1024
-"""The maximum size of the command and the headers of a frame. Its body may have `ANSWER_BYTES_MAX` bytes."""
+"""The maximum size of the command and the headers of a frame. A body over `ANSWER_BYTES_MAX` is dropped."""
 
 SIGNS_OF_LIFE = re.compile(rb"[\r\n]*")
 COMMAND_START = re.compile(rb"[A-Z]{0,11}(\r?\n|\r?\Z)")
@@ -45,6 +46,7 @@ class Stomp(Framing):
     path = "/ws"
     subprotocol = "v12.stomp"
     spans_messages = has_auth = needs_subscription = confirms = acknowledges = True
+    skips_invalid = False  # the beginning of the next frame is not known
     usual_auth: ClassVar[Mapping[str, str]] = {"login": "{user}", "passcode": "{secret}"}
     usual_frames: ClassVar[Mapping[str, Any]] = {
         "subscribe": {
@@ -101,7 +103,7 @@ class Stomp(Framing):
                 if not self._is_connected:
                     yield IncomingPart(Meaning.REFUSAL, reason, LOGIN)
                 yield IncomingPart(Meaning.END, f"the server sent ERROR: {reason}")
-            else:
+            elif not self._is_connected:
                 raise ValueError("no STOMP frame")
 
 
@@ -122,6 +124,8 @@ class _FrameReader:
         """The number of unread bytes in which the end of the head, or of the body, cannot begin."""
         self._head: _Head | None = None
         """The head of the frame whose body is awaited."""
+        self._dropped = 0
+        """The number of bytes that were dropped of this body, because it is too large."""
 
     def feed(self, data: bytes) -> Iterator[tuple[_Head, bytes]]:
         """Yield the head and body of each frame that is complete now. Raises ValueError for invalid data and beyond a limit."""
@@ -145,7 +149,7 @@ class _FrameReader:
             self._searched = max(len(self._unread) - len(b"\r\n\r"), 0)
             return None
         head_bytes = self._take(end.end())[: end.start()]
-        command, *lines = re.split(r"\r?\n", head_bytes.decode())
+        command, *lines = re.split(r"\r?\n", head_bytes.decode(errors="replace"))
         headers: dict[str, str] = {}
         for line in lines:
             name, _, value = line.partition(":")
@@ -157,15 +161,20 @@ class _FrameReader:
     def _take_body(self, head: _Head) -> bytes | None:
         announced = head.headers.get("content-length", "")
         if announced.isdecimal():
-            length = int(announced)
+            length = int(announced) - self._dropped
         elif (length := self._unread.find(b"\0", self._searched)) < 0:
             length = self._searched = len(self._unread)  # at least
-        if length > ANSWER_BYTES_MAX:
+        if self._dropped + length > SKIPPED_BYTES_MAX:
             raise ValueError("a frame is too large")
+        if self._dropped + length > ANSWER_BYTES_MAX:
+            count = len(self._take(length))
+            self._dropped += count
+            length -= count
         if length >= len(self._unread):
             return None
         if self._unread[length] != 0:
             raise ValueError("a frame is longer than its content-length")
+        self._dropped = 0
         return self._take(length + 1)[:length]
 
     def _take(self, count: int) -> bytes:

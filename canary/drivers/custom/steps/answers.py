@@ -126,7 +126,10 @@ def meaning_of(answer: Any, values: Values) -> Meaning:
     if code >= 500:
         return Meaning.FAILURE
     is_negative = answer.get("ok") is False or answer.get("success") is False
-    has_error_state = str(answer.get("status")).lower() in ERROR_STATES or answer.get("type") == "error"
+    status = answer.get("status")
+    has_error_state = (isinstance(status, str) and status.lower() in ERROR_STATES) or answer.get(
+        "type"
+    ) == "error"
     return Meaning.REFUSAL if error or code or is_negative or has_error_state else Meaning.ANSWER
 
 

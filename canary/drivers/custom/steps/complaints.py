@@ -9,6 +9,7 @@ from typing import Any
 
 from canary.backoff import names_rate_limit
 from canary.drivers.custom.framings.framing import from_json_or_text
+from canary.drivers.custom.quoting import Heard
 from canary.drivers.custom.steps.answers import ERROR_WORDS
 
 WORD_FIELDS = ("error", "errors", "err", "error_description", "reason", "message", "msg", "detail", "text")
@@ -60,12 +61,12 @@ def is_refusal(message: str) -> bool:
     return is_complaint(message) and not may_pass
 
 
-def first_answer(messages: Sequence[str]) -> str:
-    """Return the first message that reads like an error, else the first one, else an empty text.
+def first_answer(messages: Sequence[Heard]) -> Heard | None:
+    """Return the first error, else the first message that reads like one, else the first message.
 
     A welcome or the news of another user may come before the error, and later errors often only follow from the first.
     """
-    return next(filter(is_complaint, messages), messages[0] if messages else "")
+    return max(messages, key=lambda one: (one.is_error, is_complaint(one.text)), default=None)
 
 
 def remedy_for(words: str, step: str) -> str:

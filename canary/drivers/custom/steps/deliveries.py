@@ -1,12 +1,13 @@
 """Relates what the sessions of a shard receive to what its canaries have sent."""
 
+import re
 from collections import deque
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from canary.bounded import put_bounded
 from canary.drivers.custom.steps.backlog import KnownHeartbeats
-from canary.drivers.tags import tagged_strings
+from canary.drivers.tags import TAG, tagged_strings
 from canary.drivers.text import clean_text
 from canary.events import HeartbeatId
 
@@ -64,12 +65,19 @@ class ChangedTexts:
         if self._is_described or (sent := dict(self._sent).get(heartbeat)) is None:
             return
         received = next((text for text in tagged_strings(event) if heartbeat in text), "")
-        received = received[max(received.find(sent[:12]), 0) :]  # without what the chat puts before a text
+        tag = next((tag for tag in TAG.finditer(received) if tag[1] == heartbeat), None)
+        if tag is None:
+            return
+        # The same string may have the messages of users before and after the heartbeat.
+        beginnings = re.finditer(re.escape(sent[:12]), received[: tag.end()], re.IGNORECASE)
+        begins_at = max((found.start() for found in beginnings), default=tag.start())
+        is_cut = sent.startswith(received[begins_at:])
+        received = received[begins_at : tag.end()]
         differences = (at for at, letter in enumerate(sent) if received[at : at + 1] != letter)
         start = max(next(differences, 0) - QUOTED_CHARS // 2, 0)
         sent_part, received_part = (clean_text(text[start:], QUOTED_CHARS) for text in (sent, received))
         remedy = "if it does so by design, write `verbatim = false`"
-        if sent.startswith(received):
+        if is_cut:
             remedy = f"write `text_max = {len(received)}`"
         self._remark = f'the chat changed a text: sent "{sent_part}", received "{received_part}"; {remedy}'
         self._is_described = True

@@ -26,7 +26,6 @@ from canary.drivers.custom.description import DescribedStep, Description
 from canary.drivers.custom.framings.framing import Meaning, OutgoingFrame
 from canary.drivers.custom.session import Awaited, CustomSession
 from canary.drivers.custom.steps.answers import NotTaken, taken
-from canary.drivers.custom.steps.complaints import is_complaint
 from canary.drivers.custom.steps.deliveries import MessageIds
 from canary.drivers.custom.templates import Values, fill, matches
 from canary.events import Canary, HeartbeatId
@@ -288,7 +287,7 @@ async def _acknowledgement(session: CustomSession, awaited: Awaited, deadline_at
     waited_s = COMPLAINT_S
     with trio.move_on_at(deadline_at - ANSWER_S + COMPLAINT_S):
         await session.answer(awaited)
-    if awaited.answer is None and not any(map(is_complaint, awaited.heard)):
+    if awaited.answer is None and not any(heard.is_error for heard in awaited.heard):
         waited_s = CALL_S
         with trio.move_on_at(deadline_at):
             await session.answer(awaited)
