@@ -297,6 +297,43 @@ def test_the_test_cluster_does_not_import_canary():
         assert not any(name.split(".")[0] == "canary" for name in imports(path)), shown(path)
 
 
+PUBLIC_OPENTELEMETRY = {
+    "opentelemetry.exporter.otlp.proto.common.metrics_encoder",
+    "opentelemetry.exporter.otlp.proto.common.trace_encoder",
+    "opentelemetry.exporter.otlp.proto.http.trace_exporter",
+    "opentelemetry.sdk.metrics",
+    "opentelemetry.sdk.metrics.export",
+    "opentelemetry.sdk.resources",
+    "opentelemetry.sdk.trace",
+    "opentelemetry.sdk.trace.export",
+    "opentelemetry.sdk.util.instrumentation",
+    "opentelemetry.trace",
+    "opentelemetry.trace.propagation.tracecontext",
+    "opentelemetry.trace.status",
+    "opentelemetry.util.types",
+}
+"""The modules that OpenTelemetry offers to programs. Read its documentation before you add one."""
+
+
+def uses_private_opentelemetry(path: Path) -> bool:
+    modules = {name for name in imports(path) if name.startswith("opentelemetry")}
+    if not modules:
+        return False
+    names = [
+        alias.name
+        for node in outline(path).imports
+        if isinstance(node, ast.ImportFrom) and node.module in modules
+        for alias in node.names
+    ]
+    builds_spans = "ReadableSpan(" in path.read_text(encoding="utf-8")
+    return builds_spans or not modules <= PUBLIC_OPENTELEMETRY or any(name.startswith("_") for name in names)
+
+
+def test_one_module_uses_private_parts_of_opentelemetry():
+    users = [shown(path) for path in CANARY + CLUSTER if uses_private_opentelemetry(path)]
+    assert users == ["canary/outputs/otlp/sdk.py"]
+
+
 def test_a_function_fits_on_a_screen():
     for path in CANARY + CLUSTER:
         for first, last in outline(path).functions:

@@ -13,8 +13,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from urllib.parse import SplitResult, unquote, urlsplit
 
-from opentelemetry.util.re import parse_env_headers
-
 from canary.config.table import is_url
 
 PORTS = {"http/protobuf": 4318, "grpc": 4317}
@@ -77,6 +75,7 @@ def read_settings(
     or empty, the standard variables such as OTEL_EXPORTER_OTLP_ENDPOINT apply. An invalid variable is reported in
     `ignored`.
     """
+    from canary.outputs.otlp.sdk import parse_headers  # here because `canary init` needs no SDK
 
     def variable(name: str) -> str:
         own = environ.get(f"OTEL_EXPORTER_OTLP_{signal.upper()}_{name}")
@@ -95,7 +94,7 @@ def read_settings(
     return OtlpSettings(
         url=address.geturl(),
         shown_url=shown.geturl(),
-        headers=_credentials(parts) | dict(parse_env_headers(variable("HEADERS"), liberal=True)),
+        headers=_credentials(parts) | parse_headers(variable("HEADERS")),
         timeout_s=_timeout_s(variable("TIMEOUT"), ignored),
         compression=_compression(variable("COMPRESSION"), protocol, ignored),
         ca_file=variable("CERTIFICATE") or None,

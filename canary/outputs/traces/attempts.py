@@ -1,13 +1,13 @@
 """Builds the spans of an attempt, such as one to connect, after the fact. `spans.py` describes them."""
 
 from opentelemetry.sdk.trace import ReadableSpan
-from opentelemetry.trace import SpanContext, TraceFlags
 from opentelemetry.trace.status import Status, StatusCode
 
 from canary.events import Attempted, Stage, span_id, trace_id
 from canary.journal import Author
+from canary.outputs.otlp.sdk import finished_span
 from canary.outputs.traces import spans
-from canary.outputs.traces.builder import SCOPE, resource_of
+from canary.outputs.traces.builder import resource_of
 
 
 def failing_stage(attempt: Attempted) -> Stage | None:
@@ -36,10 +36,6 @@ def attempt_spans(attempt: Attempted, author: Author) -> list[ReadableSpan]:
 
 
 def _readable(stage: Stage, parent_id: str, error: str, attempt: Attempted, author: Author) -> ReadableSpan:
-    def context(own_id: str) -> SpanContext:
-        trace = int(trace_id(attempt.id), 16)
-        return SpanContext(trace, int(own_id, 16), is_remote=False, trace_flags=TraceFlags(1))
-
     fields: spans.Attributes = {
         spans.ATTEMPT_ID: attempt.id,
         spans.USER: attempt.canary,
@@ -55,15 +51,15 @@ def _readable(stage: Stage, parent_id: str, error: str, attempt: Attempted, auth
     start_us, end_us = (
         round((attempt.began_at + since_s) * 1e6) for since_s in (stage.began_s, stage.ended_s)
     )
-    return ReadableSpan(
-        name=stage.name,
-        context=context(stage.span_id),
-        parent=context(parent_id) if parent_id else None,
+    return finished_span(
+        stage.name,
+        trace_id=trace_id(attempt.id),
+        span_id=stage.span_id,
+        parent_id=parent_id,
         resource=resource_of(author, attempt.region, attempt.shard),
         attributes=known | {spans.FAILED_AT_ALL: bool(error and attempt.error)},
         kind=(spans.STAGE if parent_id else spans.ATTEMPT).kind,
         status=Status(StatusCode.ERROR, error) if error else Status(),
-        start_time=start_us * 1000,
-        end_time=max(start_us + 1, end_us) * 1000,
-        instrumentation_scope=SCOPE,
+        start_us=start_us,
+        end_us=max(start_us + 1, end_us),
     )

@@ -16,8 +16,6 @@ from functools import cache
 
 from opentelemetry.sdk.resources import Resource
 from opentelemetry.sdk.trace import ReadableSpan
-from opentelemetry.sdk.util.instrumentation import InstrumentationScope
-from opentelemetry.trace import SpanContext, TraceFlags
 from opentelemetry.trace.status import Status, StatusCode
 from opentelemetry.util.types import AttributeValue
 
@@ -32,6 +30,7 @@ from canary.judge.failures import (
     send_failures,
 )
 from canary.judge.spotcheck import UNJUDGED
+from canary.outputs.otlp.sdk import finished_span
 from canary.outputs.traces import spans
 from canary.outputs.traces.spans import AUDIT, LEAK, RECEIVE, ROOT, SEND, WORST_FIRST, Attributes, SpanType
 
@@ -45,7 +44,6 @@ SERVER_CLOCK_ERROR_MAX_S = 60.0
 MESSAGING_SYSTEM = "chat"
 SLOWER = "within the deadline, on a route that is slower than usual"
 
-SCOPE = InstrumentationScope("canary")
 _NO_REACH = UNJUDGED | {Verdict.REJECTED}
 
 
@@ -304,26 +302,22 @@ class _TraceBuilder:
     ) -> ReadableSpan:
         if status.status_code is StatusCode.ERROR:
             attributes = {spans.ERROR_TYPE: attributes.get(spans.KIND, "_OTHER"), **attributes}
-        parent = self._context(parent_id or self._own_id(self.top_role), is_remote=bool(parent_id))
-        return ReadableSpan(
-            name=name,
-            context=self._context(self._own_id(role)),
-            parent=None if role == self.top_role else parent,
+        return finished_span(
+            name,
+            trace_id=self.closed.heartbeat.trace_id,
+            span_id=self._own_id(role),
+            parent_id="" if role == self.top_role else parent_id or self._own_id(self.top_role),
+            is_parent_remote=bool(parent_id),
             resource=resource_of(self.author, region, self.closed.heartbeat.shard),
             attributes=attributes,
             kind=form.kind,
             status=status,
-            start_time=start_us * 1000,
-            end_time=end_us * 1000,
-            instrumentation_scope=SCOPE,
+            start_us=start_us,
+            end_us=end_us,
         )
 
     def _own_id(self, role: str) -> str:
         return self.named_ids.get(role) or span_id(role, self.closed.heartbeat.id)
-
-    def _context(self, own_id: str, is_remote: bool = False) -> SpanContext:
-        trace_id = int(self.closed.heartbeat.trace_id, 16)
-        return SpanContext(trace_id, int(own_id, 16), is_remote=is_remote, trace_flags=TraceFlags(1))
 
 
 def _microseconds(at: float) -> int:

@@ -9,14 +9,14 @@ from hashlib import blake2b
 from typing import NamedTuple
 
 from opentelemetry.sdk.trace import ReadableSpan
-from opentelemetry.trace import SpanContext, TraceFlags
 from opentelemetry.trace.status import Status, StatusCode
 
 from canary.events import UNKNOWN, Kind, Probed, round_of, trace_id
 from canary.journal import Author
 from canary.outputs.functions import failure_text
+from canary.outputs.otlp.sdk import finished_span
 from canary.outputs.traces import spans
-from canary.outputs.traces.builder import SCOPE, resource_of
+from canary.outputs.traces.builder import resource_of
 from canary.outputs.traces.spans import PROBE, RESULT, ROUND, STEP, Attributes, SpanType
 
 TICK_S = 1e-6
@@ -139,11 +139,6 @@ def _id(role: str) -> str:
 
 
 def _readable(part: _Part, parent_id: str, probed: Probed, author: Author) -> ReadableSpan:
-    def context(span_id: str) -> SpanContext:
-        return SpanContext(
-            int(trace_id(probed.id), 16), int(span_id, 16), is_remote=False, trace_flags=TraceFlags(1)
-        )
-
     attributes: Attributes = {spans.USER: probed.sender.canary} | part.attributes
     if parent_id:
         attributes |= {
@@ -156,15 +151,15 @@ def _readable(part: _Part, parent_id: str, probed: Probed, author: Author) -> Re
     if part.error:
         attributes[spans.ERROR_TYPE] = part.kind.value if part.kind else "_OTHER"
     start_us = round(part.begins_at * 1e6)
-    return ReadableSpan(
-        name=part.name,
-        context=context(part.span_id),
-        parent=context(parent_id) if parent_id else None,
+    return finished_span(
+        part.name,
+        trace_id=trace_id(probed.id),
+        span_id=part.span_id,
+        parent_id=parent_id,
         resource=resource_of(author, probed.sender.region, probed.shard),
         attributes=attributes,
         kind=part.form.kind,
         status=Status(StatusCode.ERROR, part.error) if part.error else Status(),
-        start_time=start_us * 1000,
-        end_time=max(start_us + 1, round(part.ends_at * 1e6)) * 1000,
-        instrumentation_scope=SCOPE,
+        start_us=start_us,
+        end_us=max(start_us + 1, round(part.ends_at * 1e6)),
     )
