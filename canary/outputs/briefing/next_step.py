@@ -1,5 +1,7 @@
 """Chooses and words the next step that a briefing recommends."""
 
+from collections.abc import Sequence
+
 from msgspec.structs import replace
 
 from canary.backoff import names_rate_limit
@@ -14,7 +16,9 @@ from canary.outputs.briefing.suspects import (
     explanations,
     is_down,
     is_on_a_link,
+    leaves_a_node,
     names_a_canary,
+    node_pairs,
     scope_nodes,
     suspected_builds,
 )
@@ -104,15 +108,17 @@ def _step_without_deploy(incident: Incident) -> str:
         return "check that the homeservers run"
     if is_down(incident):
         return _with_shared_parts(WORDINGS[Kind.DETACHED].everywhere, incident.topology)
-    nodes_down = [node for outage in incident.outages if not outage.is_total for node in outage.down]
-    if nodes_down and is_federated:
+    partial_outages = [outage for outage in incident.outages if not outage.is_total]
+    nodes_down = [node for outage in partial_outages for node in outage.down]
+    is_none_left = any(len(outage.down) >= outage.nodes for outage in partial_outages if outage.down)
+    if nodes_down and (is_federated or is_none_left):
         return f"read the logs of {names_text(nodes_down)}"
     if nodes_down and incident.current.share < NEARLY_ALL:  # else the other nodes fail too
         return f"{_drain(nodes_down)}, then read {agreeing('its', 'their', nodes_down)} logs"
     if incident.function != TEXT:
         return _function_step(incident)
     step = topology_step(incident.scope, incident.kind, incident.topology, incident.stored, incident.stranded)
-    return step or _place_step(incident.scope) or _shard_step(incident)
+    return step or _place_step(incident.scope, nodes_down) or _shard_step(incident)
 
 
 def _shard_step(incident: Incident) -> str:
@@ -156,7 +162,7 @@ def scope_step(scope: Scope, kind: Kind) -> str:
     return _place_step(scope) or _kind_step(scope, kind)
 
 
-def _place_step(scope: Scope) -> str:
+def _place_step(scope: Scope, nodes_down: Sequence[str] = ()) -> str:
     if is_on_a_link(scope):
         return "check the network between the regions, and whether the shard works from its own region"
     if any(len(explanations(rule)) > 1 for rule in scope.rules if rule.conjunctions):
@@ -171,11 +177,19 @@ def _place_step(scope: Scope) -> str:
 
     nodes, builds = scope_nodes(scope), scope.builds
     steps = []
-    if len(nodes) == 1 or (nodes and not builds):  # several nodes with a faulty build may be all nodes
-        steps.append(_drain(nodes))
+    if len(nodes) == 1 or (nodes and not builds):  # several nodes with a faulty build need only the rollback
+        steps.append(_nodes_step(scope, nodes_down))
     if builds:
         steps.append(_roll_back_if_new(builds))
     return ", and ".join(steps)
+
+
+def _nodes_step(scope: Scope, nodes_down: Sequence[str]) -> str:
+    if pairs := node_pairs(scope):
+        directions = list_text([f"from {sender} to {receiver}" for sender, receiver in pairs])
+        return f"check how messages pass {directions}"
+    nodes = scope_nodes(scope)
+    return _drain(nodes) if leaves_a_node(scope, nodes_down) else f"read the logs of {names_text(nodes)}"
 
 
 def _function_step(incident: Incident) -> str:

@@ -42,8 +42,7 @@ def explanations(rule: Rule) -> list[Conjunction]:
     # Two conjunctions are one explanation if they name the same properties of messages, and both or neither blame the link.
     distinct = {(property_words(best), is_link(best)): best}
     for other in others:
-        is_whole_shard = [key for key, _ in other] == ["shard"]
-        blames_link = is_link(best) and not is_whole_shard
+        blames_link = is_link(best) and not _is_whole_shard(other)
         distinct.setdefault((property_words(other), blames_link), other)
     return list(distinct.values())
 
@@ -64,6 +63,33 @@ def scope_nodes(scope: Scope) -> list[str]:
     """Return the nodes to which the failure is limited; none if it is not, or if they have no names."""
     ends = [(rule, end) for rule in scope.rules if rule.conjunctions for end in ENDS]
     return sorted({node for rule, end in ends for node in end_nodes(rule, rule.conjunctions[0], end)})
+
+
+def node_pairs(scope: Scope) -> list[tuple[str, str]]:
+    """Return each sending and receiving node if only messages from one node to another fail; else none."""
+    pairs = []
+    for place in map(dict, scope.places):
+        sender, receiver = (place.get(f"{end}.node", UNKNOWN) for end in ENDS)
+        if sender == receiver or UNKNOWN in (sender, receiver):
+            return []
+        pairs.append((sender, receiver))
+    return pairs
+
+
+def leaves_a_node(scope: Scope, nodes_down: Sequence[str]) -> bool:
+    """Return True if a node is known to remain without the nodes of `scope` and those that are down.
+
+    A single node is named because it differs from others, unless the whole shard fits as well. Several nodes
+    may be all, so each rule must have seen a further one at the other end of its messages.
+    """
+    removed = {*scope_nodes(scope), *nodes_down}
+    if len(removed) == 1:
+        return not any(_is_whole_shard(one) for rule in scope.rules for one in rule.conjunctions)
+    return all({*rule.sender_nodes, *rule.receiver_nodes} - removed for rule in scope.rules)
+
+
+def _is_whole_shard(conjunction: Conjunction) -> bool:
+    return [key for key, _ in conjunction] == ["shard"]
 
 
 def deploys_in_scope(incident: Incident) -> list[Deploy]:
