@@ -2,6 +2,7 @@
 
 import re
 import unicodedata
+from collections.abc import Sequence
 from contextlib import suppress
 from ipaddress import IPv6Address
 from typing import NamedTuple
@@ -71,3 +72,13 @@ def _is_label(label: str) -> bool:
         return False
     name = label[4:].encode().decode("punycode") if label.lower().startswith("xn--") else "a"
     return all(letter == "-" or unicodedata.category(letter)[0] in "LMN" for letter in name)
+
+
+def peers_warning(peers: Sequence[str], listen: str) -> str:
+    """Return a warning if an agent has peers but no address at which they can reach it; else nothing."""
+    if listen or not peers:
+        return ""
+    return (
+        "[agent] peers is set, but this agent listens on no address, so its peers will page that it is "
+        'silent. Set [metrics] listen = ":9464", or give `canary run` an address with --listen.'
+    )

@@ -8,6 +8,7 @@ from canary.cli.actions.costs import is_hosted
 from canary.config import parse
 from canary.drivers.plugins import Drivers
 from canary.outputs.console.terminal import wrap
+from tests.support.ports import free_port
 from tests.support.proving import invoke
 
 SECRET = "s" * 32
@@ -58,3 +59,25 @@ def test_the_details_of_a_complete_configuration_have_each_function_and_no_warni
 def test_only_the_domain_of_the_provider_is_hosted(host, hosted):
     config = parse(fleet_text(1, f"https://{host}"), {"SECRET": SECRET}, lambda _: "", Drivers())
     assert is_hosted(config.shards[0]) is hosted
+
+
+@pytest.mark.usefixtures("rough_promises")
+@pytest.mark.parametrize("listens", [True, False])
+def test_peers_without_an_address_to_listen_on_cause_a_warning(tmp_path, listens):
+    peers = '[agent]\npeers = ["http://127.0.0.1:1"]\n'
+    metrics = f'[metrics]\nlisten = "127.0.0.1:{free_port()}"\n' if listens else ""
+    (tmp_path / "regions.toml").write_text(fleet_text(1) + peers + metrics)
+    shown = invoke("config", cwd=tmp_path, SECRET=SECRET).stdout
+    assert ("Warning: [agent] peers is set" in shown) is not listens
+
+
+@pytest.mark.parametrize(
+    ("options", "warns"), [((), True), (("--listen", "127.0.0.1:9464"), False), (("--for", "1m"), False)]
+)
+def test_a_permanent_agent_gives_that_warning_at_its_start(tmp_path, options, warns):
+    """A journal that is a folder ends the run before it connects."""
+    peers = '[agent]\npeers = ["http://127.0.0.1:1"]\n'
+    (tmp_path / "regions.toml").write_text(fleet_text(1, "http://127.0.0.1:1") + peers)
+    (tmp_path / "canary.sqlite").mkdir()
+    done = invoke("run", *options, cwd=tmp_path, SECRET=SECRET)
+    assert (done.code, "[agent] peers is set" in done.stderr) == (2, warns)

@@ -17,6 +17,7 @@ from canary.cli.console import exit_on_error, output_console, print_json
 from canary.cli.options import SHIPPED_FILES
 from canary.cli.preflight import check_listen, check_web_config
 from canary.config import Shard
+from canary.config.addresses import peers_warning
 from canary.drivers.network import Sockets
 from canary.judge.detector.promise import promises
 from canary.judge.incident.maintenance import coming_windows
@@ -99,6 +100,7 @@ def _warnings(plan: Plan) -> list[str]:
     """Return what the operator should change or know. Raises UserError if the agent cannot listen on its address."""
     warnings = [
         "" if plan.config.alerts.destinations else NO_DESTINATION,
+        peers_warning(plan.config.agent.peers, plan.config.metrics.listen),
         *budget_lines(plan.config),
         *application_lines(plan, only_excess=True),
         "" if plan.config.agent.control else NO_CONTROL,

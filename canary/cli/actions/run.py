@@ -22,6 +22,7 @@ from canary.cli.preflight import check_changed_shards, check_web_config
 from canary.cli.reload import AgentRunner
 from canary.cli.systemd import SystemdNotifier
 from canary.cli.view import changes_view, view_of
+from canary.config.addresses import peers_warning
 from canary.drivers.network import Sockets
 from canary.events import (
     Attached,
@@ -76,6 +77,10 @@ def run(
             plan = _able_to_resolve(plan, for_s)
         offset_s = wall_offset_s()
         metrics = plan.config.metrics.listen if for_s is None else ""
+        address = (metrics if listen is None else listen).removesuffix("none")
+        # A run of limited time only asks its peers, and need not answer them.
+        if for_s is None and (warning := peers_warning(plan.config.agent.peers, address)):
+            say(f"canary: {warning}")
         result.plan = plan
         outputs = [result.handlers]
         if systemd.address:
@@ -87,7 +92,7 @@ def run(
             offset_s,
             say=say,
             journal=journal,
-            listen=(metrics if listen is None else listen).removesuffix("none"),
+            listen=address,
             views=[changes_view(offset_s) if json_changes else view(plan, offset_s)],
             outputs=outputs,
             stop=stop,
