@@ -45,24 +45,15 @@ def cli() -> None:
 
     They detect within seconds that messages are not delivered, and report what fails and where.
 
-    \b
-    canary rehearse 2020-12-09     replay an incident on a local cluster
-    canary init                    write regions.toml for your own chat service
-    canary config                  check regions.toml and show the load it causes
-    canary check                   spot check: a few heartbeats on every route
-    canary run                     monitor until stopped
-    canary status                  show the state of running agents
-    canary incidents               list the incidents so far
-    canary ack                     stop the updates and reminders of an incident
-    canary report                  write the last incident as an HTML page
-    canary trace --last-failed     show the path of a failed heartbeat
-    canary gate --candidate 7.3.1  compare a new build with the old one
-    canary alerts --test           send a test alert to every destination
-    canary maintenance start 30m   hold alerts back during planned work
-    canary driver-check --help     test a driver against a real server
-    canary completion bash         print the completion script for bash
+    To begin, type `canary init`, then `canary check`, then `canary run`. Without a chat of your own, try
+    `canary rehearse 2020-12-09`.
 
-    A heartbeat is a test message that one synthetic client sends to others. A route is a pair of sender and receiver.
+    \b
+    heartbeat  a test message that one synthetic client sends to others
+    route      a pair of sender and receiver
+    shard      one deployment of the chat service, with all its nodes
+    agent      a running `canary run`
+    journal    the SQLite file in which an agent records results and incidents
     """
 
 

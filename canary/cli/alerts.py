@@ -8,13 +8,15 @@ from canary.cli.options import config_option, json_option
 
 
 @click.command()
-@click.option("--test", is_flag=True, help="Send one test alert to every destination.")
+@click.option("--test", is_flag=True, help="Send one test alert to every destination. It really pages.")
 @config_option
 @json_option
 def alerts(**options: Any) -> None:
     """List the alert destinations, or send each a test alert (with --test).
 
     A destination is a table [alerts.NAME] of the configuration. URLs are not shown, because they may contain secrets.
+
+    The test alert really pages, so warn the person on call first.
 
     Exit codes: 0 all destinations accepted the test alert, or were listed; 1 at least one refused; 2 configuration
     error, or no destination configured.

@@ -43,7 +43,8 @@ def config(**options: Any) -> None:
     canary config                             check regions.toml in this directory
     canary config --region singapore          what `canary run --region singapore` does
     canary config --config ours.toml --json   print the whole plan as JSON
-    canary config --example > regions.toml    create a first configuration
+
+    To create a first configuration, use `canary init`.
     """
     from canary.cli.actions.config import config  # here because it loads most of canary
 

@@ -32,8 +32,8 @@ def incidents(**options: Any) -> None:
 
     With the journals of several agents, the incidents that have one cause are shown as one, with the agents that saw it.
 
-    Exit codes: 0 printed, even if an incident is open; 2 no such incident, or no journal; 3 printed without a journal that
-    cannot be read.
+    Exit codes: 0 printed, even if an incident is open; 2 no such incident, or no journal; 3 printed, but
+    incomplete, because one of several journals cannot be read.
 
     \b
     canary incidents                                 list all incidents

@@ -32,8 +32,8 @@ def trace(send: str | None = None, **options: Any) -> None:
 
     With --send, nothing is shown. The collector gets the traces of the whole journal, those of the incident ID, or the trace ID.
 
-    Exit codes: 0 printed or sent; 2 no such heartbeat or incident, or no journal; 3 printed without a journal that cannot be read,
-    or the collector did not accept everything.
+    Exit codes: 0 printed or sent; 2 no such heartbeat or incident, or no journal; 3 incomplete, because one
+    of several journals cannot be read, or the collector did not accept everything.
 
     \b
     canary trace --last-failed

@@ -287,7 +287,9 @@ class OwnHealth:
     too if the clock of its machine is wrong by seconds for longer than this."""
     peers: tuple[str, ...] = ()
     """The URLs of all agents of the fleet, such as `http://eu.example.com:9464`. They send each alert once, share maintenance and
-    acknowledgements, and page if one of them is silent. The live page and `canary status` show them all. A password belongs into `~/.netrc`."""
+    acknowledgements, and page if one of them is silent. The live page
+    and `canary status` show them all. Each agent needs `[metrics] listen`. A password belongs into
+    `~/.netrc`, or into the file that the variable `NETRC` names."""
 
 
 ALERT_EXPIRES_S = 240.0

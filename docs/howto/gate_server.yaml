@@ -31,3 +31,17 @@ metadata: { name: canary-gate, namespace: observability }
 spec:
   selector: { app: canary-gate }
   ports: [{ port: 8080 }]
+---
+# The server requires no password. Admit only the namespace of your rollout controller.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: { name: canary-gate, namespace: observability }
+spec:
+  podSelector: { matchLabels: { app: canary-gate } }
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - namespaceSelector:
+            matchExpressions:
+              - { key: kubernetes.io/metadata.name, operator: In, values: [argo-rollouts, flagger-system] }
+      ports: [{ protocol: TCP, port: 8080 }]

@@ -1,5 +1,6 @@
 """Asks running agents for their state over HTTP, for `canary status`, the live page and shared alerts."""
 
+import os
 import re
 import ssl
 from netrc import NetrcParseError
@@ -141,7 +142,7 @@ def _texts_of(status: AgentStatus) -> list[str]:
 async def _refusal(response: httpx.Response) -> str:
     code = response.status_code
     if code == 401:
-        return "a password is required; put it into ~/.netrc"
+        return f"a password is required; put it into {_netrc_path()}"
     if code == 404:
         return "HTTP 404; only an agent of this version or a later one has /api/status"
     # An agent gives no other status, so this is the answer of a proxy or of another program.
@@ -152,9 +153,14 @@ async def _refusal(response: httpx.Response) -> str:
     return one_line(f"{status}: {detail}" if detail.strip() else status)[:QUOTED_MAX]
 
 
+def _netrc_path() -> str:
+    # A service may have no home folder.
+    return os.environ.get("NETRC") or "~/.netrc"
+
+
 def _passwords() -> httpx.Auth | None:
     # A password in the URL takes precedence.
-    file = Path("~/.netrc").expanduser()
+    file = Path(_netrc_path()).expanduser()
     try:
         return httpx.NetRCAuth(str(file)) if file.is_file() else None
     except (NetrcParseError, OSError):

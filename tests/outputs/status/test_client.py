@@ -133,6 +133,15 @@ async def test_a_problem_names_the_proxy_through_which_the_agent_was_asked(monke
     assert answer.problem == "Connection refused; sent through the proxy http://127.0.0.1:1"
 
 
+async def test_a_variable_names_the_netrc_file_of_a_service_without_a_home(serve, monkeypatch, tmp_path):
+    file = tmp_path / "passwords"
+    monkeypatch.setenv("NETRC", str(file))
+    url = await serve(page(200, json_text(HEALTHY).encode()), WebAccess(written(tmp_path, USERS)))
+    assert str(file) in (await ask_agents([url]))[0].problem
+    file.write_text(f'machine 127.0.0.1 login prometheus password "{PASSWORD}"\n')
+    assert (await ask_agents([url]))[0].status == HEALTHY
+
+
 async def test_a_password_is_read_from_the_netrc_file(serve, monkeypatch, tmp_path):
     monkeypatch.setenv("HOME", str(tmp_path))
     access = WebAccess(written(tmp_path, USERS))
