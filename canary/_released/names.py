@@ -666,6 +666,9 @@ MEMBERS: dict[str, dict[str, str]] = {
         "FrameReader.is_between_messages": "canary._released.drivers.is_between_messages",
         "FrameReader.single": "canary._released.drivers.single",
     },
+    "canary.events.alarms": {
+        "Incident.phase": "canary._released.events.phase",
+    },
     "canary.fleet.client": {"Client.keep_beating": "canary._released.fleet.keep_beating"},
     "canary.fleet.judging": {"FactQueue.put_answer": "canary._released.fleet.put_answer"},
     "canary.fleet.schedule": {"Timetable.probes": "canary._released.fleet.timetable_probes"},

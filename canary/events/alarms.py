@@ -181,9 +181,11 @@ class Topology(Struct, frozen=True, gc=False):
 
 
 class Phase(Word):
-    """The phase of an incident. `canary/judge/incident/course.py` has the table of its changes."""
+    """The phase of an incident. `canary/judge/incident/phases.py` has the table of its transitions."""
 
     FAILING = "failing"
+    PAUSED = "paused"
+    """No test fails any more, but the tests do not yet show that the failure has stopped."""
     RECOVERING = "recovering"
     RESOLVED = "resolved"
 
@@ -351,12 +353,6 @@ class Incident(Struct, frozen=True, gc=False):
         return [node for outage in self.outages for node in outage.down]
 
     @property
-    def phase(self) -> Phase:
-        if self.resolved_wall is not None:
-            return Phase.RESOLVED
-        return Phase.RECOVERING if self.recovering else Phase.FAILING
-
-    @property
     def by_function(self) -> tuple["Incident", ...]:
         """One record for each function that it lists, with that function's own kind, scope, `is_ticket`, recovery and end."""
         return self.parts or (self,)
@@ -375,8 +371,8 @@ class Incident(Struct, frozen=True, gc=False):
 
     @property
     def is_failing(self) -> bool:
-        """True if it is neither recovering nor resolved."""
-        return self.phase is Phase.FAILING
+        """True if it is neither recovering nor resolved. It may be paused."""
+        return self.recovering is None and self.resolved_wall is None
 
     @property
     def has_stopped(self) -> bool:

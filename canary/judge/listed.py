@@ -8,6 +8,10 @@ from msgspec.structs import replace
 
 from canary.events import Incident, Kind, NodesListed
 from canary.judge.incident.owner import Owner
+from canary.judge.incident.phases import (
+    Ended,
+    after_finding,
+)
 from canary.judge.incident.plain import blank_incident
 
 RETURNS = 3
@@ -36,7 +40,7 @@ class ListedNodes:
     def advance(self, now: float) -> None:
         wall = now + self._owner.wall_offset_s
         for shard in [shard for shard, one in self._tickets.items() if wall >= one.counted_wall + QUIET_S]:
-            ended = self.with_left_nodes(replace(self._tickets.pop(shard), resolved_wall=wall))
+            ended = self.with_left_nodes(after_finding(self._tickets.pop(shard), Ended(wall)))
             self._owner.report(ended, f"no node has dropped out and returned for {QUIET_S:.0f} s")
 
     def with_left_nodes(self, incident: Incident) -> Incident:

@@ -1,12 +1,4 @@
-"""The phases of failures and incidents.
-
-from        to          when
-failing     recovering  trials succeed where the last failures were, and nothing else on its shards may be failing
-recovering  failing     a further trial fails; a late verdict about an old one is no relapse
-either      resolved    each of its failures has stayed away for the hold time, with enough successes (`recovery.py`)
-
-An incident of several functions or agents is failing while any of them is, and is resolved when all are (`with_course`).
-"""
+"""Finds from the trials whether a failure goes on or has stopped. `phases.py` turns that into a phase."""
 
 from collections.abc import Callable, Sequence
 from math import inf
@@ -15,6 +7,13 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from canary.events import Incident, Recovering
+from canary.judge.incident.phases import (
+    Failed,
+    Stopped,
+    Unseen,
+    after_finding,
+    in_joint_phase,
+)
 from canary.judge.incident.recovery import SPARSE_WAIT_S, STOPPED_S, Recovery
 
 RECOVERING, RELAPSE = "the failure has stopped", "the failure has returned"
@@ -111,7 +110,7 @@ class Course:
         gone: tuple[str, ...],
         is_unseen: bool,
     ) -> Incident:
-        """Return `incident` with its present `last_failure_wall`, `recovering` and builds.
+        """Return `incident` with its present phase, `last_failure_wall` and builds.
 
         `gone` are the suspected builds that no node runs. `is_unseen` is True if the canaries no longer meet the failure, although
         no trials have shown its end.
@@ -139,15 +138,17 @@ class Course:
         has_waited = quiet_s >= self._wait_s()
         has_stopped = has_waited and any(one.clean if is_rolled_back else one.has_stopped for one in latest)
         is_certain = has_stopped and not any(one.is_awaited for one in endings)
+        incident = replace(incident, last_failure_wall=last_wall)
+        if has_failed:
+            incident = after_finding(incident, Failed())
         if has_failed or not (is_certain or incident.recovering):
-            is_unseen = is_unseen or (incident.has_paused and not has_failed)
-            has_paused = is_unseen or (quiet_s >= STOPPED_S and any(one.has_paused for one in latest))
-            return replace(incident, last_failure_wall=last_wall, recovering=None, has_paused=has_paused)
+            is_quiet = quiet_s >= STOPPED_S and any(one.has_paused for one in latest)
+            return after_finding(incident, Unseen()) if is_unseen or is_quiet else incident
         if not incident.recovering:
             self.recovered_at = now - STOPPED_S
         over_at = max(self._over_at(ending.recovery, now, hold_s) for ending in endings)
         recovering = Recovering(last_wall, self._announced_wall(incident.recovering, over_at, now), gone)
-        return replace(incident, last_failure_wall=last_wall, recovering=recovering, has_paused=False)
+        return after_finding(incident, Stopped(recovering))
 
     def _over_at(self, recovery: Recovery, now: float, hold_s: float) -> float:
         if not self._is_sparse:
@@ -175,26 +176,10 @@ def recount_s(incident: Incident, wall: float) -> float:
 
 
 def with_course(incident: Incident, records: Sequence[Incident]) -> Incident:
-    """Return `incident` with the times from the first onset to the last end of `records`."""
-    ends = [record.resolved_wall for record in records if record.resolved_wall is not None]
+    """Return `incident` with the joint phase of `records`, and their times from first to last."""
     return replace(
-        incident,
+        in_joint_phase(incident, records),
         onset_wall=min(record.onset_wall for record in records),
         opened_wall=min(record.opened_wall for record in records),
-        resolved_wall=max(ends) if len(ends) == len(records) else None,
         last_failure_wall=max(record.last_failure_wall or 0.0 for record in records) or None,
-        recovering=_recovering(records),
-        has_paused={record.has_paused for record in records if record.is_failing} == {True},
-    )
-
-
-def _recovering(records: Sequence[Incident]) -> Recovering | None:
-    states = [record.recovering for record in records if record.recovering]
-    if not states or any(record.is_failing for record in records):
-        return None
-    last_wall = max(record.last_failure_wall or 0.0 for record in records)
-    return Recovering(
-        since_wall=max(last_wall, *(state.since_wall for state in states)),
-        resolves_wall=max(state.resolves_wall for state in states),
-        gone_builds=tuple(sorted({build for state in states for build in state.gone_builds})),
     )

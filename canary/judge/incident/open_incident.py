@@ -43,6 +43,10 @@ from canary.judge.incident.episodes import Episodes, is_brief
 from canary.judge.incident.escalation import LATER_S, NEARLY_ALL, Escalation
 from canary.judge.incident.history import ARRIVED, TrialChange, TrialHistory, TrialRecord
 from canary.judge.incident.lookups import LASTING_S, LookupResults
+from canary.judge.incident.phases import (
+    Ended,
+    after_finding,
+)
 from canary.judge.incident.plain import blank_incident, with_alarm
 from canary.judge.incident.recovery import STOPPED_S
 from canary.judge.incident.scope import RuleSet, add_region, covers, outside, remove_region, rule_set, spell
@@ -216,9 +220,7 @@ class OpenIncident:
         return replace(now, counted_wall=last.counted_wall) != last
 
     def resolve(self, wall: float) -> None:
-        self.incident = replace(
-            self.incident, resolved_wall=wall, recovering=None, has_paused=False, current=Rate(0, 0)
-        )
+        self.incident = replace(after_finding(self.incident, Ended(wall)), current=Rate(0, 0))
         self.describe()
 
     def add_failed_calls(self, calls: FailedCalls) -> None:

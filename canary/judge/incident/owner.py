@@ -1,7 +1,7 @@
 """The one owner of an agent's incidents: it groups failures by their causes, and emits every event about them.
 
 The judges of text, functions, accounts and pods report *failures*. A failure has the type `Incident`, with its own kind, place, error,
-begin and end. It stays in the incident that it has joined first. `course.py` has the table of phases.
+begin and end. It stays in the incident that it has joined first.
 """
 
 from collections.abc import Iterator, Sequence

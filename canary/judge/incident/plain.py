@@ -26,6 +26,11 @@ from canary.events import (
 )
 from canary.judge.incident.cause import may_belong
 from canary.judge.incident.course import RELAPSE
+from canary.judge.incident.phases import (
+    Ended,
+    Failed,
+    after_finding,
+)
 from canary.judge.incident.recovery import Recovery, tolerated_share
 from canary.judge.incident.scope import carried_loss
 from canary.judge.incident_ids import NewId
@@ -112,6 +117,11 @@ def _shows(event: Outcome | Trial, kind: Kind) -> bool | None:
     return None
 
 
+def _failing_again(failure: Incident) -> Incident:
+    # These nodes explained why no test was failing. Without a diagnosis, nothing else would remove them.
+    return replace(after_finding(failure, Failed()), unreached_nodes=(), left_nodes=())
+
+
 class PlainFailures:
     """While there are `symptoms`, pass every outcome and trial to `observe`, and call `advance` about once a second."""
 
@@ -141,11 +151,10 @@ class PlainFailures:
         )
         before = self.failure_for(alarm) or blank_incident(self._new_id(wall), alarm.kind, wall)
         failure = self._open[before.id] = replace(
-            with_alarm(before, alarm, self._wall_offset_s),
+            with_alarm(_failing_again(before), alarm, self._wall_offset_s),
             # It keeps its kind, because an adopted scope describes that kind.
             also=tuple(sorted({*before.also, alarm.kind} - {before.kind}, key=GRAVITY.index)),
             routes=before.routes or alarm.routes,
-            recovering=None,
             counted_wall=before.counted_wall or wall,
         )
         return failure, f"{alarm_text(alarm)}; a bug in canary keeps it from locating this failure"
@@ -162,14 +171,14 @@ class PlainFailures:
             symptoms = [one for (shard, _), one in self.symptoms.items() if shard in failure.shards]
             seen_wall = failure.last_failure_wall or failure.counted_wall
             last_wall = max(seen_wall, *(one.last_at + self._wall_offset_s for one in symptoms))
-            present = replace(failure, last_failure_wall=last_wall, recovering=None)
+            present = replace(failure, last_failure_wall=last_wall)
             if None not in [one.recovery.quiet_s(now, hold_s) for one in symptoms]:
                 yield (
-                    replace(present, resolved_wall=now + self._wall_offset_s),
+                    after_finding(present, Ended(now + self._wall_offset_s)),
                     f"nothing failed for {hold_s:.0f} s",
                 )
-            elif failure.recovering and last_wall > seen_wall:
-                self._open[failure.id] = present
+            elif failure.has_stopped and last_wall > seen_wall:
+                present = self._open[failure.id] = _failing_again(present)
                 yield present, RELAPSE
 
     def drop(self, name: IncidentId) -> None:

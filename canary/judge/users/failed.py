@@ -8,6 +8,13 @@ from msgspec.structs import replace
 
 from canary.events import CanaryName, FailingUsers, Incident, Kind, Rate, Recovering, Rule, Scope, Visited
 from canary.judge.incident.owner import Owner
+from canary.judge.incident.phases import (
+    Ended,
+    Failed,
+    Stopped,
+    after_finding,
+    phase_of,
+)
 from canary.judge.incident.plain import blank_incident
 
 TOGETHER_S = 15.0
@@ -104,10 +111,10 @@ class FailedUsers:
         before = self._failure or blank_incident(self._owner.new_id(wall), Kind.UNDELIVERED, wall)
         self._failure = after = self._described(before, wall)
         news = ""
-        if (after.users, after.phase) != (before.users, before.phase):
+        if (after.users, phase_of(after)) != (before.users, phase_of(before)):
             news = FAILING if after.is_failing else "no test user fails any more"
         if after.recovering and now >= self._resolves_at():
-            after = replace(after, resolved_wall=wall, recovering=None)
+            after = after_finding(after, Ended(wall))
             self._failure, self.users, news = None, {}, f"no test user has failed for {self._hold_s:.0f} s"
         self._owner.report(after, news, opens_at)
 
@@ -135,7 +142,7 @@ class FailedUsers:
         last_wall = max(user.failed_at for user in users) + self._wall_offset_s
         recovering = Recovering(last_wall, self._resolves_at() + self._wall_offset_s)
         return replace(
-            incident,
+            after_finding(incident, Failed() if still_failing else Stopped(recovering)),
             shards=(self._shard,),
             kind=Kind.REJECTED if failing.can_receive else Kind.UNDELIVERED,
             scope=Scope((rule,), Rate(0, total - len(names))),
@@ -147,5 +154,4 @@ class FailedUsers:
             current=Rate(still_failing, total if still_failing else 0),
             worst=worst,
             last_failure_wall=last_wall,
-            recovering=None if still_failing else recovering,
         )

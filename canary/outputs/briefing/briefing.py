@@ -7,6 +7,9 @@ from msgspec.structs import replace
 
 from canary.events import Deploy, Episode, Incident, Kind, Rate, Scope, Topology
 from canary.functions import TEXT
+from canary.judge.incident.phases import (
+    phase_of,
+)
 from canary.lists import list_text
 from canary.outputs.briefing.federation import stranded_sentence
 from canary.outputs.briefing.functions import described_parts, other_parts_sentences, tests_sentence
@@ -135,7 +138,7 @@ def briefing_gist(incident: Incident) -> object:
     lookups = _store_lookups(incident)
     has_further_loss = bool(share_clause(incident)) and not WORDINGS[incident.kind].share_is_symptom
     return (
-        (incident.phase, incident.has_paused, incident.unreached_nodes),
+        (phase_of(incident), incident.unreached_nodes),
         (incident.kind, incident.also, incident.reason, has_further_loss and not is_down(incident)),
         (incident.shards, incident.outages, incident.users, incident.restarting, scope_nodes(incident.scope)),
         [(explanations(rule), is_partial(rule.inside)) for rule in incident.scope.rules if rule.conjunctions],
