@@ -1,9 +1,18 @@
-"""Decides when an open incident pages again: when users suffer far more than the last page stated. A relapse alone does not page."""
+"""Measures whether users suffer far more than at the last page. A relapse alone is no escalation.
 
-from collections.abc import Mapping
+That takes the single trials, which only the judge has. So it counts in `Incident.escalations`, and the count
+is evidence for `canary.outputs.news`, which decides on messages.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from enum import Enum
 from math import inf
 
-from canary.events import Incident
+from msgspec import Struct
+from msgspec.structs import replace
+
+from canary.events import Incident, Kind, severity_of
 
 LATER_S = 30.0
 """Harm that begins within this time after the onset belongs to the first page. Lookups take that long to show a loss of data."""
@@ -20,58 +29,122 @@ SAME_OUTAGE_S = 60.0
 """Clients give up their sessions with a frozen chat within this time. The page about its unanswered sends covers that."""
 
 
-def is_far_more(share: float, paged_share: float) -> bool:
-    return share >= max(FAR_MORE_FACTOR * paged_share, paged_share + FAR_MORE_SHARE)
+class Harm(Struct, frozen=True):
+    """What users suffer. What was not measured keeps its default."""
+
+    severity: int = 0
+    down_shards: frozenset[str] = frozenset()
+    share: float = 0.0
+    """Of the deliveries or accounts, those that keep failing."""
+    is_total: bool = False
+    """True if nearly all deliveries fail, however briefly."""
 
 
-class Escalation:
-    """The harm for which one incident has paged. `paged_at` is when it did so last."""
+class Escalation(Enum):
+    DOWN = "no client can connect to a further shard"
+    GRAVER = "something stops working that was only slow, repeated or out of order; or data is lost or leaked"
+    TOTAL = "nearly all deliveries fail"
+    FAR_MORE = (
+        f"{FAR_MORE_FACTOR:.0f} times as many accounts or deliveries fail, "
+        f"and {100 * FAR_MORE_SHARE:.0f} % of all more"
+    )
 
-    def __init__(self, incident: Incident, paged_at: float) -> None:
-        self.severity = incident.severity
-        self._paged_at = paged_at
-        self._share = incident.worst.share if incident.worst.total else None
-        self._far_more_since = inf
-        self._down = {shard for episode in incident.episodes for shard in episode.down_shards}
-        self._down |= set(incident.down_shards)
+
+ESCALATIONS: dict[Escalation, Callable[[Harm, Harm], bool]] = {
+    Escalation.DOWN: lambda paged, harm: not harm.down_shards <= paged.down_shards,
+    Escalation.GRAVER: lambda paged, harm: harm.severity > paged.severity,
+    Escalation.TOTAL: lambda paged, harm: harm.is_total and not paged.is_total,
+    Escalation.FAR_MORE: lambda paged, harm: (
+        harm.share >= max(FAR_MORE_FACTOR * paged.share, paged.share + FAR_MORE_SHARE)
+    ),
+}
+
+
+def escalation_between(paged: Harm, harm: Harm) -> Escalation | None:
+    """Return the first way in which `harm` far exceeds that of the last page, or None."""
+    return next((escalation for escalation, applies in ESCALATIONS.items() if applies(paged, harm)), None)
+
+
+class HarmMeter:
+    """Measures the harm of one failure, and how much of it the last page covers.
+
+    At each evaluation, call the `note_` methods in their order, and then `take_escalation`.
+
+    Args:
+        paged_at: when it has paged last.
+        delivered_at: when each shard last delivered a message. The caller keeps it up to date.
+    """
+
+    def __init__(self, incident: Incident, paged_at: float, delivered_at: Mapping[str, float]) -> None:
+        self._paged_at, self._delivered_at = paged_at, delivered_at
+        down = frozenset(incident.down_shards).union(*(one.down_shards for one in incident.episodes))
+        self._paged = self._present = Harm(incident.severity, down)
+        self._has_paged_share = False
+        """A page can come before its share is known."""
+        if incident.worst.total:
+            self._cover_share(incident.worst.share)
+        self._share: float | None = None
+        """That of this evaluation."""
+        self._shares: deque[tuple[float, float]] = deque()
+        """The times and shares since the last page, as far back as FAR_MORE_S needs."""
 
     def is_total(self, incident: Incident) -> bool:
         """Return True if nothing works, and a page has stated that."""
-        is_down = set(incident.shards) <= self._down & set(incident.down_shards)
-        return is_down or min(incident.current.share, self._share or 0.0) >= NEARLY_ALL
+        is_down = set(incident.shards) <= self._paged.down_shards & set(incident.down_shards)
+        return is_down or (self._paged.is_total and incident.current.share >= NEARLY_ALL)
 
-    def graver(self, severity: int, after_onset_s: float, now: float) -> bool:
-        """Note a failure with a higher `severity` than so far, which began so long after the onset. Return True if it pages."""
-        self.severity = severity
-        return after_onset_s >= LATER_S and self._page(now)
+    def note_down(self, shards: Sequence[str], now: float) -> None:
+        further = set(shards) - self._present.down_shards
+        if not further:
+            return
+        down, severity = self._present.down_shards | further, self._present.severity
+        self._present = Harm(max(severity, severity_of(Kind.DETACHED)), down)
+        if severity and now <= self._paged_at + SAME_OUTAGE_S and not self._has_delivered(further):
+            self._paged = replace(self._paged, down_shards=down)
 
-    def down(self, incident: Incident, delivered_at: Mapping[str, float], now: float) -> bool:
-        """Return True if a shard has gone down since the last page. `delivered_at` is when each shard last delivered a message."""
-        shards = set(incident.down_shards) - self._down
-        if not shards:
-            return False
-        self._down |= shards
-        has_worked = any(delivered_at.get(shard, -inf) > self._paged_at for shard in shards)
-        is_news = has_worked or not self.severity or now > self._paged_at + SAME_OUTAGE_S
-        self.severity = max(self.severity, 1)
-        return is_news and self._page(now)
+    def note_kind(self, kind: Kind, after_onset_s: float) -> None:
+        """Note a present kind of failure, which began so long after the onset."""
+        self._present = replace(self._present, severity=max(self._present.severity, severity_of(kind)))
+        if after_onset_s < LATER_S:
+            self._paged = replace(self._paged, severity=max(self._paged.severity, severity_of(kind)))
 
-    def far_more(self, incident: Incident, delivered_at: Mapping[str, float], now: float) -> bool:
-        """Return True if far more deliveries fail than at the last page, or nearly all."""
+    def note_share(self, incident: Incident, now: float) -> None:
         if incident.down_shards:
             self._share = 1.0
-        if not incident.current.total:
-            return False
-        share = incident.current.share
-        if self._share is None:
-            # A page can come before its share is known. If none follows soon, no delivery was failing.
-            self._share = share if now <= self._paged_at + LATER_S else 0.0
-        self._far_more_since = min(self._far_more_since, now) if is_far_more(share, self._share) else inf
-        has_worked = max(delivered_at.values(), default=-inf) > self._paged_at
-        is_total = share >= NEARLY_ALL > self._share
-        has_lasted = now >= self._far_more_since + FAR_MORE_S
-        return has_worked and (is_total or has_lasted) and self._page(now, share)
+            self._cover_share(1.0)
+        if incident.down_shards or not incident.current.total:
+            return
+        share = self._share = incident.current.share
+        if not self._has_paged_share:  # if none has followed the page soon, no delivery was failing then
+            self._cover_share(share if now <= self._paged_at + LATER_S else 0.0)
+        lasting = self._lasting_share(share, now)
+        if self._has_delivered(self._delivered_at):
+            self._present = replace(self._present, share=lasting, is_total=share >= NEARLY_ALL)
 
-    def _page(self, now: float, share: float | None = None) -> bool:
-        self._paged_at, self._share, self._far_more_since = now, share, inf
-        return True
+    def take_escalation(self, now: float) -> Escalation | None:
+        """End the evaluation. If it returns an escalation, the present harm counts as paged from now on."""
+        escalation = escalation_between(self._paged, self._present)
+        self._present = Harm(self._present.severity, self._present.down_shards)
+        if escalation:
+            self._paged, self._paged_at, self._has_paged_share = self._present, now, False
+            self._shares.clear()
+            if self._share is not None:
+                self._cover_share(self._share)
+        self._share = None
+        return escalation
+
+    def _cover_share(self, share: float) -> None:
+        self._paged = replace(self._paged, share=share, is_total=share >= NEARLY_ALL)
+        self._has_paged_share = True
+
+    def _lasting_share(self, share: float, now: float) -> float:
+        """Record a share, and return the lowest of the last FAR_MORE_S."""
+        shares = self._shares
+        shares.append((now, share))
+        while len(shares) > 1 and now >= shares[1][0] + FAR_MORE_S:
+            shares.popleft()
+        return min(one for _, one in shares) if now >= shares[0][0] + FAR_MORE_S else 0.0
+
+    def _has_delivered(self, shards: Iterable[str]) -> bool:
+        # If nothing has arrived since the last page, only the figures have caught up with its failure.
+        return any(self._delivered_at.get(shard, -inf) > self._paged_at for shard in shards)

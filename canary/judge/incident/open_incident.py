@@ -40,7 +40,7 @@ from canary.judge.incident.claims import SAME_TIME_S
 from canary.judge.incident.course import RECOVERING, RELAPSE, Course, Ending, Schedule, recount_s
 from canary.judge.incident.diagnosis import DiagnosedSymptom
 from canary.judge.incident.episodes import Episodes, is_brief
-from canary.judge.incident.escalation import LATER_S, NEARLY_ALL, Escalation
+from canary.judge.incident.escalation import LATER_S, NEARLY_ALL, Escalation, HarmMeter
 from canary.judge.incident.history import ARRIVED, TrialChange, TrialHistory, TrialRecord
 from canary.judge.incident.lookups import LASTING_S, LookupResults
 from canary.judge.incident.phases import (
@@ -106,13 +106,13 @@ class OpenIncident:
         self._region_of = region_of
         self._wall_offset_s = wall_offset_s
         self._course = Course(wall_offset_s, incident if carried else None, schedule)
-        self._escalation = Escalation(incident, incident.opened_wall - wall_offset_s)
         self._episodes = Episodes(incident.episodes, {incident.kind: alarm_kind_of(incident)})
         self._carried_kinds = incident.kinds - {incident.kind}
         self._delivered_at: dict[str, float] = {}
         """For each of its shards, when the last heartbeat that has arrived was due."""
         self._delivery_gap_s = 0.0
         """The longest time between two of them."""
+        self._harm = HarmMeter(incident, incident.opened_wall - wall_offset_s, self._delivered_at)
         self._silent_at = -inf
         """When a shard last stopped to deliver anything. Single routes need several periods to show such a change."""
         self._endings: dict[Kind, Ending] = {}
@@ -298,24 +298,33 @@ class OpenIncident:
                 self._silent_at = max(self._silent_at, at + SAME_TIME_S)
 
     def escalate(self, has_own_share: bool, now: float) -> list[str]:
-        """Return the reason if the incident pages again. `has_own_share` is False if `current` may count other failures too."""
-        incident, escalation, reason = self.incident, self._escalation, ""
+        """Count an escalation if there is one, and return a sentence about it.
+
+        `has_own_share` is False if `current` may count other failures too.
+        """
+        incident, kinds = self.incident, list[Kind]()
         if not incident.is_failing:
             return []
-        if now >= self._down_since_at + STEADY_S and escalation.down(incident, self._delivered_at, now):
-            reason = "no client can connect"
+        if now >= self._down_since_at + STEADY_S:
+            self._harm.note_down(incident.down_shards, now)
         for symptom in self._present():
-            kind, after_onset_s = symptom.present.kind, self._begin_wall(symptom) - incident.onset_wall
+            after_onset_s = self._begin_wall(symptom) - incident.onset_wall
             # A failure that seems to have another cause gets the time to become an incident, with a page of its own.
             wait_s = STEADY_S if self._own_rules.get(symptom.alarm) else LASTING_S
-            is_steady = after_onset_s < LATER_S or self._lasted_s(symptom) >= wait_s
-            is_graver = severity_of(kind) > escalation.severity
-            if is_graver and is_steady and escalation.graver(severity_of(kind), after_onset_s, now):
-                reason = kind.value
-        if has_own_share and escalation.far_more(incident, self._delivered_at, now):
-            reason = f"{incident.current.share:.0%} fail"
-        if not reason:
-            return []
+            if after_onset_s < LATER_S or self._lasted_s(symptom) >= wait_s:
+                self._harm.note_kind(symptom.present.kind, after_onset_s)
+                kinds.append(symptom.present.kind)
+        if has_own_share:
+            self._harm.note_share(incident, now)
+        match self._harm.take_escalation(now):
+            case None:
+                return []
+            case Escalation.DOWN:
+                reason = "no client can connect"
+            case Escalation.GRAVER:
+                reason = max(kinds, key=severity_of).value
+            case Escalation.TOTAL | Escalation.FAR_MORE:
+                reason = f"{incident.current.share:.0%} fail"
         self.incident = replace(incident, escalations=incident.escalations + 1)
         return [f"much graver than before: {reason}"]
 
@@ -491,7 +500,7 @@ class OpenIncident:
 
         `proof` is the `Fault.evidence` that each needs.
         """
-        if self.incident.escalations and self._escalation.is_total(self.incident):
+        if self.incident.escalations and self._harm.is_total(self.incident):
             return []  # it has paged for this already
         confirmed = []
         for kind, symptom in self.symptoms.items():

@@ -14,7 +14,7 @@ from canary.functions import TEXT, Function
 from canary.judge.bugs import OnBug
 from canary.judge.incident.cause import begin_together, follows_accounts, have_one_cause
 from canary.judge.incident.course import RECOUNTED, recount_s, with_course
-from canary.judge.incident.escalation import is_far_more
+from canary.judge.incident.escalation import Harm, escalation_between
 from canary.judge.incident.maintenance import AlertHold
 from canary.judge.incident.recorded import fault_of
 from canary.judge.incident.restart import continued_parts
@@ -45,10 +45,11 @@ class _Group:
         self.recount_at = -inf
         """From when on an event without news is due."""
 
-    def is_graver(self, failure: Incident) -> bool:
-        """Return True if `failure` is much graver than all that this incident has paged for."""
-        paged = [one.severity for one in self.failures.values() if not one.is_ticket]
-        return bool(paged) and not failure.is_ticket and failure.severity > max(paged)
+    @property
+    def paged(self) -> Harm:
+        """The harm for which it has paged."""
+        severities = (one.severity for one in self.failures.values() if not one.is_ticket)
+        return Harm(max(severities, default=0), share=self.paged_share)
 
     def take_outlasting(self) -> list[Incident]:
         """Remove and return the open failures, if all that paged are resolved and one that only makes a ticket goes on."""
@@ -143,9 +144,9 @@ class Owner:
         reports, so that its first alert is complete. If its failures stop meanwhile, it has no event.
         """
         group = self._group_of(failure)
-        pages_again = group.reported is not None and self._pages_again(failure, group)
-        group.escalations += pages_again
-        if pages_again or group.reported is None:
+        has_escalated = group.reported is not None and self._has_escalated(failure, group)
+        group.escalations += has_escalated
+        if has_escalated or group.reported is None:
             group.paged_share = failure.current.share
         for other in list(group.failures.values()):
             if other.function == failure.function and other.id != failure.id:
@@ -209,15 +210,26 @@ class Owner:
         known = [fault_of(other, functions) for other in others if other.function != TEXT]
         return any(have_one_cause(fault, one) for one in known if overlaps or begin_together(fault, one))
 
-    def _pages_again(self, failure: Incident, group: _Group) -> bool:
+    def _has_escalated(self, failure: Incident, group: _Group) -> bool:
+        if group.failures.keys() == {failure.id} and not failure.users:  # its judge has measured all the harm
+            return failure.escalations > group.failures[failure.id].escalations
+        return escalation_between(group.paged, self._added_harm(failure, group)) is not None
+
+    def _added_harm(self, failure: Incident, group: _Group) -> Harm:
+        """Return the harm of `failure`, as far as it has come after the page of its incident."""
         if failure.users:
-            return is_far_more(failure.current.share, group.paged_share)
-        if before := group.failures.get(failure.id):
-            has_escalated = failure.escalations > before.escalations
-            return has_escalated and (len(group.failures) == 1 or group.is_graver(failure))
+            return Harm(share=failure.current.share)
+        if failure.is_ticket or all(one.is_ticket for one in group.failures.values()):
+            return Harm()
+        before = group.failures.get(failure.id)
+        is_added = failure.escalations > before.escalations if before else self._is_further(failure, group)
+        return Harm(failure.severity) if is_added else Harm()
+
+    def _is_further(self, failure: Incident, group: _Group) -> bool:
+        """Return True if a function that joins an incident has certainly begun to fail after the others."""
         functions, others = self._functions.get(failure.shards[0], {}), group.failures.values()
         function = functions.get(failure.function)
-        if function is None or not group.is_graver(failure):
+        if function is None:
             return False
         fault = fault_of(failure, functions)
         is_later = not any(begin_together(fault, fault_of(one, functions)) for one in others)

@@ -17,9 +17,11 @@ from canary.events import (
     Scope,
 )
 from canary.judge.incident.cause import have_one_cause
-from canary.judge.incident.merging import AgentIncident, are_one_incident, combined, merge_incidents
+from canary.judge.incident.combining import FIELDS, combined
+from canary.judge.incident.merging import AgentIncident, are_one_incident, merge_incidents
 from canary.judge.incident.recorded import fault_of
 from canary.judge.incident.scope import add_region
+from canary.outputs.briefing import briefing
 
 ON_BAD_BUILD = (("sender.build", "bad"), ("same_node", "no"))
 
@@ -307,3 +309,36 @@ def test_a_kind_of_message_is_not_named_if_another_agent_sees_all_kinds_fail_the
     wide, narrow = place(("sender.node", "us-1")), place(("sender.node", "us-1"), further)
     scope = combined([incident("i1", scope=wide), incident("i2", scope=narrow)]).scope
     assert scope.rules == (*wide.rules, *narrow.rules)[:rules]
+
+
+def test_each_field_of_an_incident_has_a_rule_for_merging():
+    of_the_phase = {"has_paused", "recovering", "resolved_wall"}
+    times = {"onset_wall", "opened_wall", "last_failure_wall"}
+    of_the_alert = {"id", "parts", "maintenance", "paged_wall", "escalations"}
+    assert FIELDS.keys() == set(Incident.__struct_fields__) - of_the_phase - times - of_the_alert
+
+
+PAUSED = incident(resolved_wall=None, has_paused=True)
+REFUSED = incident(kind=Kind.REJECTED, resolved_wall=None, function="edit")
+
+
+@pytest.mark.parametrize(
+    ("record", "field", "values", "expected"),
+    [
+        (PAUSED, "unreached_nodes", [("n1",), ()], ("n1",)),
+        (incident(), "left_nodes", [("n2",), ("n1",)], ("n1", "n2")),
+        (incident(resolved_wall=None), "restarting", [("n2",), ("n1",)], ("n1", "n2")),
+        (REFUSED, "is_rate_limited", [True, False], False),
+    ],
+)
+def test_the_message_does_not_depend_on_which_agent_opened_first(record, field, values, expected):
+    one, other = (replace(record, **{field: value}) for value in values)
+    first = combined([one, replace(other, opened_wall=107.0)])
+    second = combined([other, replace(one, opened_wall=107.0)])
+    assert getattr(first, field) == getattr(second, field) == expected
+    assert briefing(first) == briefing(second)
+
+
+def test_a_node_is_not_called_untested_while_the_failure_shows_at_another_agent():
+    records = [replace(PAUSED, unreached_nodes=("n1",)), incident("i2", resolved_wall=None)]
+    assert combined(records).unreached_nodes == ()

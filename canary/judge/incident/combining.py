@@ -1,0 +1,214 @@
+"""Combines the records that several agents have of one incident. `FIELDS` has the rule for each field.
+
+For example, one agent misses 8 of 10 deliveries and another 2 of 10. The combined record misses 10 of 20.
+"""
+
+from collections.abc import Callable, Iterable, Sequence, Set
+from itertools import chain, zip_longest
+from typing import TypeVar
+
+from msgspec.structs import replace
+
+from canary.events import (
+    GRAVITY,
+    Conjunction,
+    Deploy,
+    FailingUsers,
+    Incident,
+    Kind,
+    Outage,
+    Rate,
+    Rule,
+    Scope,
+)
+from canary.judge.incident.claims import PROPERTIES
+from canary.judge.incident.course import with_course
+from canary.judge.incident.escalation import Harm, escalation_between
+from canary.judge.incident.scope import node_names
+
+T = TypeVar("T")
+
+LATER_S = 60.0
+"""A failure that one agent records this long after the onset at another one is no part of the first page."""
+
+
+class _Records:
+    """The records of one function, in the order in which they opened."""
+
+    def __init__(self, records: Sequence[Incident]) -> None:
+        self.all = records
+        failing = [one for one in records if one.is_failing]
+        self.present = [one for one in failing if not one.has_paused] or failing or records
+        """While it fails for one agent, the past of the others is left out."""
+        self.gravest = min(self.present, key=lambda one: (not one.down_shards, GRAVITY.index(one.kind)))
+        self.alike = [one for one in self.present if one.kind is self.gravest.kind]
+        """Those of the gravest kind. Rates of other kinds count other things, such as sessions."""
+
+
+FIELDS: dict[str, Callable[[_Records], object]] = {
+    # What fails
+    "function": lambda records: records.gravest.function,
+    "kind": lambda records: records.gravest.kind,
+    "also": lambda records: _other_kinds(records.present, records.gravest.kind),
+    "is_ticket": lambda records: all(one.is_ticket for one in records.all),
+    "is_rate_limited": lambda records: all(one.is_rate_limited for one in records.alike),
+    # Where
+    "shards": lambda records: _union(one.shards for one in records.all),
+    "topology": lambda records: records.gravest.topology,
+    "scope": lambda records: _scope([one.scope for one in records.alike]),
+    "routes": lambda records: _union(one.routes for one in records.alike),
+    "outages": lambda records: _common_outages(records.present),
+    "users": lambda records: _most_users(records.present),
+    "restarting": lambda records: _all_nodes(one.restarting for one in records.present),
+    "deploys": lambda records: _first_deploys(records.all),
+    "cleared_builds": lambda records: _union(one.cleared_builds for one in records.all),
+    "withdrawn_builds": lambda records: _union(one.withdrawn_builds for one in records.all),
+    # How much
+    "current": lambda records: _mean_share([one.current for one in records.all]),
+    "deliveries": lambda records: Rate.sum_of(one.deliveries for one in records.all),
+    "worst": lambda records: _worst(records.all),
+    "late_s": lambda records: max(one.late_s or 0.0 for one in records.all) or None,
+    # On what evidence
+    "reason": lambda records: _first_error([records.gravest, *records.present]),
+    "examples": lambda records: _in_turn([one.examples for one in records.present]),
+    "counted_wall": lambda records: min(one.counted_wall for one in records.alike),
+    "unreached_nodes": lambda records: _all_nodes(one.unreached_nodes for one in records.present),
+    "left_nodes": lambda records: _all_nodes(one.left_nodes for one in records.present),
+    # Two agents look up the same heartbeat if both miss it, so these counts cannot be added up.
+    "stored": lambda records: _largest_sample(one.stored for one in records.alike),
+    "replayed": lambda records: _largest_sample(one.replayed for one in records.alike),
+    "unfound": lambda records: max(one.unfound for one in records.alike),
+    "stranded": lambda records: max(one.stranded for one in records.alike),
+    # The histories of two agents would list each change twice.
+    "earlier": lambda records: records.gravest.earlier,
+    "episodes": lambda records: records.gravest.episodes,
+}
+"""The rules for one function. `with_course` adds phase and times, and `combined` the fields of the alert."""
+
+
+def combined(records: Sequence[Incident]) -> Incident:
+    """Return the records as one, with the id of that which opened first."""
+    if len(records) == 1:
+        return records[0]
+    incidents = sorted(records, key=lambda incident: (incident.opened_wall, incident.id))
+    by_function: dict[str, list[Incident]] = {}
+    for part in (part for incident in incidents for part in incident.by_function):
+        by_function.setdefault(part.function, []).append(part)
+    parts = [_of_one_function(same) for same in by_function.values()]
+    parts.sort(key=lambda part: (part.is_ticket, part.resolved_wall is not None))
+    alerted = [wall for incident in incidents if (wall := incident.alerted_wall) is not None]
+    return replace(
+        with_course(parts[0], incidents),
+        id=incidents[0].id,
+        parts=tuple(parts) if len(parts) > 1 else (),
+        shards=_union(one.shards for one in incidents),
+        maintenance="" if alerted else incidents[0].maintenance,
+        paged_wall=min(alerted, default=None),
+        deploys=_first_deploys(incidents),
+        escalations=_escalations(incidents),
+    )
+
+
+def _of_one_function(incidents: Sequence[Incident]) -> Incident:
+    records = _Records(incidents)
+    fields = {name: rule(records) for name, rule in FIELDS.items()}
+    return replace(with_course(records.gravest, incidents), **fields)
+
+
+def _escalations(records: Sequence[Incident]) -> int:
+    # An agent that sees only the graver of two failures has no escalation in its own record.
+    first = min(records, key=lambda record: record.onset_wall)
+    later = [one for one in records if one.onset_wall > first.onset_wall + LATER_S and not one.is_ticket]
+    harm = Harm(max((one.severity for one in later), default=0))
+    has_escalated = not first.is_ticket and escalation_between(Harm(first.severity), harm) is not None
+    return max(first.escalations + has_escalated, *(record.escalations for record in records))
+
+
+def _worst(records: Sequence[Incident]) -> Rate:
+    if not any(record.worst.total for record in records):
+        return Rate(0, 0)
+    worst = _mean_share([record.worst if record.worst.total else record.deliveries for record in records])
+    return max(worst, Rate.sum_of(record.deliveries for record in records), key=lambda rate: rate.share)
+
+
+def _other_kinds(incidents: Sequence[Incident], leading: Kind) -> tuple[Kind, ...]:
+    kinds = {kind for incident in incidents for kind in (incident.kind, *incident.also)}
+    return tuple(sorted(kinds - {leading}, key=GRAVITY.index))
+
+
+def _most_users(incidents: Sequence[Incident]) -> FailingUsers | None:
+    return max(
+        (one.users for one in incidents if one.users), key=lambda users: len(users.names), default=None
+    )
+
+
+def _first_error(incidents: Sequence[Incident]) -> str:
+    return next((incident.reason for incident in incidents if incident.reason), "")
+
+
+def _largest_sample(rates: Iterable[Rate]) -> Rate:
+    return max(rates, key=lambda rate: rate.total)
+
+
+def _first_deploys(incidents: Sequence[Incident]) -> tuple[Deploy, ...]:
+    # Each agent sees a deploy at a time of its own.
+    first: dict[tuple[str, str, str], Deploy] = {}
+    for deploy in sorted(_union(one.deploys for one in incidents), key=lambda one: one.wall):
+        first.setdefault((deploy.shard, deploy.node, deploy.build), deploy)
+    return tuple(first.values())
+
+
+def _common_outages(incidents: Sequence[Incident]) -> tuple[Outage, ...]:
+    # A node that one agent reaches is not down, so the smallest outage of each shard counts.
+    smallest: dict[str, Outage] = {}
+    outages = _union(one.outages for one in incidents)
+    for outage in sorted(outages, key=lambda one: (one.is_total, len(one.down))):
+        smallest.setdefault(outage.shard, outage)
+    return tuple(smallest.values())
+
+
+def _union(lists: Iterable[Iterable[T]]) -> tuple[T, ...]:
+    return tuple(dict.fromkeys(chain.from_iterable(lists)))
+
+
+def _all_nodes(lists: Iterable[Iterable[str]]) -> tuple[str, ...]:
+    return tuple(sorted(_union(lists)))
+
+
+def _in_turn(lists: Sequence[Sequence[T]]) -> tuple[T, ...]:
+    # The first of each, then the second of each: a reader who sees only a few gets one of each agent.
+    return tuple(dict.fromkeys(one for turn in zip_longest(*lists) for one in turn if one is not None))
+
+
+def _scope(scopes: Sequence[Scope]) -> Scope:
+    """Merge the rules that have a conjunction in common, and add up their failure rates."""
+    rules: list[Rule] = []
+    for rule in (rule for scope in scopes for rule in scope.rules):
+        for number, known in enumerate(rules):
+            common = tuple(words for words in known.conjunctions if words in rule.conjunctions)
+            if common:
+                rules[number] = Rule(
+                    common,
+                    Rate.sum_of([known.inside, rule.inside]),
+                    node_names(known.sender_nodes + rule.sender_nodes),
+                    node_names(known.receiver_nodes + rule.receiver_nodes),
+                )
+                break
+        else:
+            rules.append(rule)
+    # All agents test all kinds of messages. If only one has found a kind that is spared, that was chance.
+    places = {words for rule in rules for words in rule.conjunctions if words}
+    scope = Scope(tuple(rules), Rate.sum_of(scope.outside for scope in scopes))
+    return scope.only(lambda rule: not _has_properties_within(rule.conjunctions[0], places))
+
+
+def _has_properties_within(words: Conjunction, places: Set[Conjunction]) -> bool:
+    place = tuple(literal for literal in words if literal[0] not in PROPERTIES)
+    return place != words and place in places
+
+
+def _mean_share(rates: Sequence[Rate]) -> Rate:
+    # A smaller share is measured over a longer time, which must not give it more weight.
+    known = [rate for rate in rates if rate.total]
+    total = max((rate.total for rate in known), default=0)
+    return Rate(round(sum(rate.share for rate in known) * total), total * len(known))
