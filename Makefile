@@ -12,7 +12,7 @@ without = $(addprefix --ignore=tests/,$(1))
 marked = -m "($(1))$(if $(MARKS), and ($(MARKS)))"
 COMPILE := $(BIN)/uv pip compile -q --generate-hashes --no-header --no-emit-index-url
 
-.PHONY: help ci demo demo-jaeger demo-socketio test golden long endurance lowest slow properties sim sim-agents sim-week mutants check style types e2e e2e-shared e2e-quiet servers nights catalogue catalogue-short sdk slow-and-sdk bench bench-short certify tools tools-e2e tools-servers tools-long docs pictures reference jaeger wheel release lock clean
+.PHONY: help ci demo demo-jaeger demo-socketio test golden long endurance lowest newest slow properties sim sim-agents sim-week mutants check style types e2e e2e-shared e2e-quiet servers nights catalogue catalogue-short sdk slow-and-sdk bench bench-short certify tools tools-e2e tools-servers tools-long docs pictures reference jaeger wheel release lock clean
 
 FIRST_TARGETS := demo test check golden reference ci
 described = grep -E "^$(1):.*\#\#" Makefile | sed 's/:.*\#\#/\t/' | expand -t 17
@@ -31,10 +31,13 @@ demo-jaeger: .venv/ready ## play the demo into Jaeger, and link to a failed and 
 demo-socketio: .venv/ready ## take the Redis adapter from one of three Socket.IO nodes, and show canary naming that node
 	@PATH="$(CURDIR)/$(BIN):$$PATH" examples/socketio/demo.sh
 
+# Twice the cores of a small machine, because many tests wait for processes and timers.
+WORKERS ?= 4
+
 # In a time zone that is not UTC, because times that are marked as UTC would be right by accident there. With a single certificate
 # authority, because reading those of the system takes 40 ms for each client and process, which was a tenth of the time.
 QUICK_TESTS := TZ=XST-5:45 SSL_CERT_FILE="$(AUTHORITIES)/only.pem" SSL_CERT_DIR="$(AUTHORITIES)" \
-	$(BIN)/pytest -q -p tests.workers -o console_output_style=classic -m "not e2e and not slow"
+	$(BIN)/pytest -q -n $(WORKERS) -m "not e2e and not slow"
 
 test: .venv/ready ## run the tests that need no root and only loopback
 	@$(QUICK_TESTS) $(call without,bench e2e sdk servers)
@@ -71,6 +74,9 @@ lowest: .venv/ready ## test with the lowest version of each dependency that pypr
 	@[ ! -e $(BIN)/nats-server ] || cp $(BIN)/nats-server build/lowest/bin/
 	@build/lowest/bin/pytest -q -n 2 --dist loadscope -p no:cacheprovider $(LOWEST_TESTS) -m "not e2e and not slow"
 
+newest:          ## run the demo and the tests with the newest supported Python, in a copy of this tree
+	@$(PYTHON) tools/newest_python.py demo test
+
 slow: .venv/ready ## run the tests that take seconds, such as every fault that the cluster can inject
 	@$(BIN)/pytest -q -n 3 --dist loadfile $(call without,e2e sdk servers) -m slow
 
@@ -92,7 +98,7 @@ mutants: .venv/ready ## plant thirty bugs, one at a time, and check that the tes
 check: style types test ## run before a commit: lint, types, tests
 
 style: .venv/ready
-	@$(BIN)/ruff check . && $(BIN)/ruff format --check .
+	@$(BIN)/ruff check . && $(BIN)/ruff format --check . && $(BIN)/python tools/line_length.py
 
 types: .venv/ready
 	@$(BIN)/mypy
@@ -188,7 +194,7 @@ lock: .venv/ready ## renew every lock file of Python packages
 	@$(COMPILE) --upgrade --only-binary :all: tools/locks/locust.in -o tools/locks/locust.lock
 
 clean:           ## remove everything that the targets created
-	@rm -rf .venv .cluster .rehearsals build dist .jaeger .kubernetes .linters .locust .prometheus .servers .mypy_cache .pytest_cache .ruff_cache .hypothesis tests/sdk/node_modules tests/monitoring/node_modules
+	@rm -rf .venv .cluster .rehearsals build dist .jaeger .kubernetes .linters .locust .prometheus .python .servers .mypy_cache .pytest_cache .ruff_cache .hypothesis tests/sdk/node_modules tests/monitoring/node_modules
 
 # pip installs uv, and uv installs the rest in a third of the time that pip takes. Both check every package against its hash.
 # All of it is compiled, so that the first start of a command or of a test cluster is as fast as the others.

@@ -1,24 +1,14 @@
-"""Marks the long tests, ends those that hang, and avoids work that every test would repeat.
+"""Selects the quick tests by default, marks the long ones, and divides the tests among the workers of xdist.
 
 Property tests draw the same examples each time and have no time limit of their own, so that a change alone decides whether they
 pass. `make properties` tries ten times as many. To draw others: `pytest --hypothesis-profile=default`.
 """
 
-import gc
 import os
-import sys
-from collections.abc import Iterator
-from contextlib import nullcontext
-from functools import cache
-from importlib import import_module
-from importlib.metadata import EntryPoints, entry_points
-from pathlib import Path
-from tempfile import mkdtemp
 from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, settings
-from hypothesis.internal.conjecture import providers
 from xdist.scheduler import LoadScopeScheduling
 
 from tests.support.shares import rank_of, share_of
@@ -78,30 +68,11 @@ MINUTES_MARKS = ("bench", "catalogue", "e2e", "sdk", "servers", "slow")
 MINUTES_HANG_S = 2400
 """Only a test that hangs takes longer, even if the machine is busy."""
 
-YOUNG_MAX = 10_000
-"""Python searches for garbage each time this many objects were created and not deleted, instead of 700."""
 
-
-@pytest.hookimpl(wrapper=True)
-def pytest_collection(session: pytest.Session) -> Iterator[None]:
-    """Exclude all modules and tests from garbage collection. They last until the end of the process.
-
-    An agent ends with `gc.unfreeze`, after which each full collection would take 0.3 s. So agents in this process do not freeze the heap.
-    """
-    gc.disable()
-    if session.config.getoption("--hypothesis-profile", None) is None:
-        # Hypothesis takes examples from the constants of all imported modules. They would depend on the files that ran before.
-        providers.is_local_module_file = lambda _: False
-    if session.config.pluginmanager.has_plugin("tests.workers"):
-        import_module("canary.agent")  # once for all workers
-    try:
-        return (yield)
-    finally:
-        gc.enable()
-        gc.freeze()
-        gc.set_threshold(YOUNG_MAX)
-        if agent := sys.modules.get("canary.agent"):
-            agent.frozen_heap = nullcontext
+def pytest_configure(config: pytest.Config) -> None:
+    """Leave out the tests that take minutes, unless the command line has paths or `-m`."""
+    if config.args_source is not pytest.Config.ArgsSource.ARGS and not config.option.markexpr:
+        config.option.markexpr = f"not ({' or '.join(MINUTES_MARKS)})"
 
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects by the marks
@@ -117,27 +88,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 @pytest.fixture
-def tmp_path(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Replace the fixture of pytest, which lists the folders of all earlier tests to find a free name."""
-    return Path(mkdtemp(dir=tmp_path_factory.getbasetemp()))
-
-
-@cache
-def _entry_points(group: str, _path: tuple[str, ...]) -> EntryPoints:
-    return entry_points(group=group)
-
-
-@pytest.fixture(scope="session", autouse=True)
-def drivers_searched_once() -> Iterator[None]:
-    """Search the installed packages for drivers once for each `sys.path`. It takes 17 ms, and most configurations need it."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(
-            "canary.drivers.plugins.entry_points", lambda group: _entry_points(group, tuple(sys.path))
-        )
-        yield
-
-
-@pytest.fixture
 def rough_promises(monkeypatch: pytest.MonkeyPatch) -> None:
     """Estimate the times of alerts from few simulated losses. The usual number takes most of the time of `canary config`."""
     monkeypatch.setattr("canary.judge.detector.promise.RUNS", 2)
@@ -150,5 +100,4 @@ class ByPlace(LoadScopeScheduling):
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> ByPlace:
-    config.option.loadscopereorder = False  # it would begin with the files that have the most tests
     return ByPlace(config, log)

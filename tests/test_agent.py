@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from trio.testing import MockClock
 
 import canary
-from canary.agent import Agent, _monitor, _open_journal, _trace_view, frozen_heap, origin, run_agent
+from canary.agent import Agent, _monitor, _open_journal, _trace_view, origin, run_agent
 from canary.config import (
     Alerts,
     Config,
@@ -254,17 +254,7 @@ def test_the_journal_names_its_agent_and_is_kept_as_long_as_configured(tmp_path)
         assert follower.dropped()["heartbeats"] == 1
 
 
-@pytest.fixture
-def unfrozen_heap(monkeypatch):
-    """Undo for one test what `tests/conftest.py` changes about garbage collection."""
-    monkeypatch.setattr("canary.agent.frozen_heap", frozen_heap)
-    gc.unfreeze()
-    yield
-    gc.freeze()
-
-
 @pytest.mark.slow
-@pytest.mark.usefixtures("unfrozen_heap")
 async def test_objects_that_live_as_long_as_the_agent_are_not_collected(tmp_path, nursery):
     config = demo_config()
     network, frozen = MemoryNetwork(config.shards, 1, nursery), []

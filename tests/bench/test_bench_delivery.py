@@ -150,7 +150,6 @@ def test_pause_for_garbage_collection() -> None:
     """The peer is a full collection before the agent freezes the objects that live as long as it does."""
     plan = fleet(200 if FULL else 20)
     watch, facts = watch_over(plan), traffic(plan, 5)
-    gc.unfreeze()  # conftest.py has frozen the heap
     unfrozen_s = median(spent_s(gc.collect) for _ in range(5))
     frozen_s = []
     with frozen_heap():

@@ -1,7 +1,8 @@
 """Measures what fleets of several sizes cost one agent: the share of a core, and the memory of a canary.
 
-The server is the one of `tests/support/fast_chat.py`, in a process of its own. The memory is compared with that of a bare client of
-`websockets.trio` with as many connections, which get as many messages. Set `CANARY_BENCH=full` for the figures that docs may quote.
+The server is the one of `tests/support/fast_chat.py`, in a process of its own. The memory is compared with
+that of a bare client of `websockets.trio` with as many connections, which get as many messages. Set
+`CANARY_BENCH=full` for the figures that docs may quote.
 """
 
 import os

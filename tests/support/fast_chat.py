@@ -1,9 +1,9 @@
 """A chat server that costs much less CPU time than its clients: enough of Centrifugo's protocol for a fleet of canaries.
 
-A publication becomes one frame, which is built once and written to every subscriber. There is one thread, and no library
-between epoll and the frames. `python -m tests.support.fast_chat 127.0.31.1 127.0.31.2 ...` serves on PORT of these addresses until
-standard input ends. With `--certificates FOLDER`, it also serves TLS on TLS_PORT, with the certificate `FOLDER/ADDRESS.pem`. Over HTTP
-it also answers:
+A publication becomes one frame, which is built once and written to every subscriber. There is one thread, and
+no library between epoll and the frames. `python -m tests.support.fast_chat 127.0.31.1 127.0.31.2 ...` serves
+on PORT of these addresses until standard input ends. With `--certificates FOLDER`, it also serves TLS on
+TLS_PORT, with the certificate `FOLDER/ADDRESS.pem`. Over HTTP it also answers:
 
     /published          the number of publications so far
     /flood?seconds=S    fills every websocket named `canary` for S seconds with heartbeats that no agent has sent
