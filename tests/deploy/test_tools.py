@@ -99,6 +99,6 @@ def test_agents_of_several_regions_share_a_namespace_and_the_job_of_the_alerting
     assert [labels[region] for labels in services] == ["eu", "us", "asia", "eu"]
 
 
-def test_actionlint_accepts_the_workflow():
-    done = tool("actionlint", WORKFLOW)
+def test_actionlint_accepts_the_workflows():
+    done = tool("actionlint", WORKFLOW, ROOT / ".github/workflows/check.yml")
     assert (done.returncode, done.stdout) == (0, "")

@@ -1,0 +1,30 @@
+# Style, types and the quick tests, on each supported Python. The suites with real servers run in `.ci/run`.
+name: check
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  check:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.12", "3.13", "3.14"]
+    steps:
+      - uses: actions/checkout@d23441a48e516b6c34aea4fa41551a30e30af803  # v6.1.0
+        with:
+          fetch-depth: 0            # tools/line_length.py compares with an earlier commit
+          persist-credentials: false
+      - uses: actions/setup-python@e797f83bcb11b83ae66e0230d6156d7c80228e7c  # v6.0.0
+        with:
+          python-version: ${{ matrix.python }}
+      - name: Update the package lists, from which make downloads nats-server
+        run: sudo apt-get update
+      - name: Run make check, which ends with make test
+        run: make check
