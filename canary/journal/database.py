@@ -143,7 +143,11 @@ class FollowedDatabase(Database):
         self._must_exist, self._check_every_s = must_exist, check_every_s
         self._file: tuple[int, int] | None = None
         self._check_at = 0.0
-        self._follow_path()
+        try:
+            self._follow_path()
+        except BaseException:
+            self.close()
+            raise
         if self._file is None:
             create_tables(self._connection)
             self._connection.execute("PRAGMA query_only = ON")  # a cursor saved here would be lost

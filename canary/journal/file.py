@@ -6,7 +6,7 @@ import shutil
 import sqlite3
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
@@ -141,6 +141,7 @@ class JournalFile(Database):
         except JournalUnwritable as error:
             if not wait_for_disk:
                 raise JournalError(f"cannot write the journal {self.path}: {error}") from error
+            self._connection.close()
             self._connection = self._read_into_memory()
 
     def close(self) -> None:
@@ -355,15 +356,14 @@ class JournalFile(Database):
             database.execute("PRAGMA journal_mode = MEMORY")
             database.execute("PRAGMA synchronous = OFF")  # it is synchronised once, when it is complete
             create_tables(database)
-            try:
+            with ExitStack() as cleanup:
+                cleanup.callback(repaired.unlink, missing_ok=True)
                 old = self._source(new, repaired)
+                if old is not None and old is not self._connection:
+                    cleanup.callback(old.close)
                 rows = copy_rows(old, database, kept, shutil.disk_usage(new.parent).free // 2, last)
                 if old is not None:
                     copy_sums(old, database)
-                if old not in (None, self._connection):
-                    old.close()
-            finally:
-                repaired.unlink(missing_ok=True)
         with new.open("rb") as file:
             os.fsync(file.fileno())
         return rows

@@ -13,6 +13,7 @@ The Python names are those of `docs/reference/python.md` and the events. The lis
 
 import inspect
 from collections.abc import Iterator
+from enum import EnumType
 from importlib import import_module
 from typing import Any
 
@@ -35,6 +36,8 @@ def offered() -> Iterator[str]:
 
 def parameters(thing: Any) -> dict[str, inspect.Parameter]:
     """Return the parameters of a callable by name. Empty if it is no callable, or if Python has no signature for it."""
+    if isinstance(thing, EnumType):
+        return {}  # its signature belongs to Python, and differs between versions
     try:
         return dict(inspect.signature(thing).parameters)
     except (TypeError, ValueError):
