@@ -15,8 +15,8 @@ class Stamp(Word):
     KERNEL = "kernel"
     """The kernel's timestamp for the arrival of the bytes."""
     COALESCED = "coalesced"
-    """The kernel's timestamp for one read that contained several frames. For all frames but the last it is an upper
-    bound."""
+    """The kernel's time for one read that contained several frames, or that waited for a resent packet. It is
+    an upper bound."""
     USER = "user"
     """The time at which the program read the frame. The program's own load can make it later than the arrival."""
 

@@ -3,6 +3,9 @@
 The kernel records when a segment arrives (SO_TIMESTAMPNS), long before this program gets to read it. So a latency
 measured from this time does not grow with the program's own load. `ArrivalStream` lies below TLS: it sees encrypted
 records, and it contains nothing about frames or heartbeats.
+
+Data has arrived when a program could first have read it. The timestamp of a read is that of its last segment,
+which may have waited for an earlier one that was lost and resent. `Dating` adds that wait.
 """
 
 import errno
@@ -10,10 +13,12 @@ import socket
 import struct
 import sys
 import time
+from math import inf
 
 import trio
 from msgspec import Struct
 
+from canary.drivers.net.tcp_info import AnySocket, in_order_age_s
 from canary.events import Stamp
 
 SO_TIMESTAMPNS = 35
@@ -28,6 +33,8 @@ longer than a session's own liveness limit needs no exact arrival time."""
 STEP_NS_MAX = 50 * 1_000_000
 """The largest difference, 50 ms, by which wall clock and monotonic clock may drift apart between two reads. A clock that
 is slewed drifts by a thousandth of the elapsed time. An error below this limit does not change a verdict."""
+WAIT_MIN_S = 0.005
+"""A shorter wait for a resent segment is ignored. TCP counts time in ticks of the kernel, usually of 4 ms."""
 TLS_HEADER_BYTES = 5
 
 SOL_SOCKET, KERNEL, USER = socket.SOL_SOCKET, Stamp.KERNEL, Stamp.USER
@@ -72,11 +79,14 @@ class Dating:
 
     The kernel reports the arrival time as Unix time, which is converted to monotonic time. If the system clock was
     changed since the previous read, the time of the read itself is used.
+
+    Without `sock`, the socket that is read, a wait for a resent segment is not noticed.
     """
 
-    __slots__ = ("_offset_ns", "_reads")
+    __slots__ = ("_dated_socket", "_offset_ns", "_reads")
 
-    def __init__(self) -> None:
+    def __init__(self, sock: AnySocket | None = None) -> None:
+        self._dated_socket = sock
         self._offset_ns = read_clocks().offset_ns
         self._reads = 0
 
@@ -89,8 +99,16 @@ class Dating:
         was_ns, self._offset_ns = self._offset_ns, now.offset_ns
         if -STEP_NS_MAX <= now.offset_ns - was_ns <= STEP_NS_MAX:
             at, stamp = date(control, now.at, now.ns)
+            if now.at - at > WAIT_MIN_S and (in_order_at := self._in_order_at()) - at > WAIT_MIN_S:
+                # An upper bound, because further data may have arrived since the read.
+                at, stamp = min(in_order_at, now.at), Stamp.COALESCED
             return Arrival(self._reads, at, stamp)
         return Arrival(self._reads, now.at, USER)
+
+    def _in_order_at(self) -> float:
+        """Return when data last became readable, or -inf if the timestamps need no correction."""
+        age_s = None if self._dated_socket is None else in_order_age_s(self._dated_socket)
+        return -inf if age_s is None else trio.current_time() - age_s
 
 
 class ArrivalStream(Dating, trio.abc.HalfCloseableStream):
@@ -108,10 +126,10 @@ class ArrivalStream(Dating, trio.abc.HalfCloseableStream):
     # because the layers above return the frames one at a time.
 
     def __init__(self, stream: trio.abc.HalfCloseableStream, tls: bool = False) -> None:
-        super().__init__()
         self._stream = stream
         is_stamped = isinstance(stream, trio.SocketStream) and stamp_arrivals(stream)
         self._socket = stream.socket if isinstance(stream, trio.SocketStream) and is_stamped else None
+        super().__init__(self._socket)
         self._records = _TlsRecordCounter() if tls else None
         self.arrival = Arrival(0, trio.current_time(), Stamp.USER)
 

@@ -346,12 +346,12 @@ class SocketLink(Dating):
     )
 
     def __init__(self, reactor: Reactor, stream: trio.SocketStream) -> None:
-        super().__init__()
         self.receive: Receive = _discard
         self.failure: Exception | None = None
         stamp_arrivals(stream)
         self._reactor = reactor
         self._socket = socket.socket(fileno=stream.socket.detach())
+        super().__init__(self._socket)
         self._socket.setblocking(False)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, KERNEL_BYTES)
         self._events = select.EPOLLIN
