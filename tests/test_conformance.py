@@ -18,7 +18,8 @@ from canary import wire
 from canary.capabilities import Limits
 from canary.conformance import CHECKS, PROBE_CHECKS, Rig, Standing, duty_of, name_of, run_check
 from canary.conformance.interceptor import InterceptingNetwork, url_without_tls
-from canary.conformance.rig import RateLimiter
+from canary.conformance.malformed import MALFORMATIONS
+from canary.conformance.rig import CheckFailed, RateLimiter
 from canary.drivers import (
     AttachError,
     Found,
@@ -84,6 +85,22 @@ async def test_a_correct_driver_passes_the_check(name, network, autojump_clock):
     assert result.standing is Standing.PASSED, result.seen
 
 
+@pytest.mark.parametrize("name", [name_of(check) for check in CHECKS if "strange" in name_of(check)])
+async def test_each_kind_of_invalid_data_is_tried_with_a_client_of_its_own(name, network, autojump_clock):
+    """They are tried at the same time, and a chat limits how often one client may send."""
+    clients = []
+
+    class NeverOpened(Rig):
+        @asynccontextmanager
+        async def tampered(self, canary):
+            clients.append(canary.name)
+            raise CheckFailed("only the client matters here")
+            yield
+
+    await run_check(check_named(name), NeverOpened(SHARD, open_driver, network))
+    assert len(set(clients)) == len(clients) == len(MALFORMATIONS)
+
+
 @pytest.mark.parametrize("check", [*CHECKS, *PROBE_CHECKS], ids=name_of)
 def test_the_duty_of_a_check_comes_from_its_docstring(check):
     summary = check.__doc__.partition("\n")[0]
@@ -134,6 +151,20 @@ async def test_a_websocket_is_changed_message_by_message_however_it_arrives(nurs
         await trio.testing.wait_all_tasks_blocked()
     assert b"".join(received) == head + frame(b"HELLO", TEXT) + pong + frame(b"AGAIN", TEXT)
     nursery.cancel_scope.cancel()
+
+
+async def test_without_a_fault_data_passes_unchanged_and_at_once(network, autojump_clock):
+    near, far = trio.testing.memory_stream_pair()
+
+    async def dial(host, port):
+        return near
+
+    network.dial = dial
+    stream, began_at = await InterceptingNetwork(network, []).dial("chat.example", 80), trio.current_time()
+    for sender, receiver in ((stream, far), (far, stream)):
+        await sender.send_all(b"hello")
+        assert await receiver.receive_some() == b"hello"
+    assert trio.current_time() == began_at
 
 
 async def test_the_checks_respect_the_rate_limits_that_the_driver_states(autojump_clock):

@@ -7,6 +7,7 @@ import yaml
 
 import canary.rehearsal.score
 from canary import config
+from canary.drivers.plugins import Drivers
 from tools import python_interface, reference
 from tools.reference import PAGES, PROMETHEUS_RULE, REFERENCE, RULES, prometheus_rule
 
@@ -41,6 +42,18 @@ def test_every_reference_page_is_generated_or_listed_as_handwritten():
     assert {path.name for path in REFERENCE.glob("*.md")} == PAGES.keys() | BY_HAND
 
 
+def test_every_key_that_the_shipped_configuration_has_is_in_the_reference():
+    page = (REFERENCE / "configuration.md").read_text()
+    shipped = config.keys((reference.ROOT / "regions.toml").read_text(), Drivers())
+    ends = {path.rpartition(".")[2] for path, key in shipped.items() if key.words != "a table"}
+    assert ends - {"singapore", "us-east"} <= {
+        cell.strip("| `").rpartition(".")[2]
+        for line in page.splitlines()
+        if line.startswith("| `")
+        for cell in [line.split(" | ")[0]]
+    }
+
+
 def test_a_key_without_a_sample_configuration_is_an_error():
     samples = [sample.replace("runbook", "# runbook") for sample in reference.SAMPLES]
     with pytest.raises(SystemExit, match=r"Alerts\.runbook"):
@@ -50,6 +63,16 @@ def test_a_key_without_a_sample_configuration_is_an_error():
 def test_a_key_without_a_description_is_an_error():
     with pytest.raises(SystemExit, match=r"shards\.NAME\.new"):
         reference._meaning("shards.NAME.new")
+
+
+def test_the_keys_of_a_driver_are_only_in_its_own_table():
+    _, _, below = PAGES["configuration.md"]().partition("## `[shards.NAME]`")
+    common, *tables = below.partition("\n## ")[0].split("\n### ")
+    assert [text.partition("\n")[0] for text in tables] == [f"Keys of `{name}`" for name in reference.FIXED]
+    for driver, text in zip(reference.FIXED.values(), tables, strict=True):
+        for option in driver.options:
+            assert f"| `{option.name}` |" in text
+            assert f"| `{option.name}` |" not in common
 
 
 def test_a_key_of_the_score_without_an_explanation_is_reported():

@@ -72,6 +72,13 @@ def test_init_exceeds_the_smallest_plan_if_asked_and_config_warns_of_it(tmp_path
     assert re.search(r'plan includes 2 million. With `period = "\d+s"` in \[heartbeat\] they fit', said)
 
 
+def test_init_and_config_mention_no_plan_for_other_addresses(tmp_path):
+    said, usage = written(tmp_path, "--functions", "text")
+    assert 6_000_000 < usage["calls"] < 6_200_000
+    assert usage["stored_messages"] == usage["messages"] / 30
+    assert "plan" not in said
+
+
 def test_init_writes_periods_of_heartbeats_and_probes_that_fit_a_budget(tmp_path):
     _, usage = written(tmp_path, "--calls", "2000000", "--functions", "edit,search,attachment,typing,history")
     assert 1_500_000 < usage["calls"] <= 2_000_000

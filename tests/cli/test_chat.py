@@ -42,6 +42,27 @@ def settings_in(text: str) -> list[str]:
     return [line for line in text.partition("[shards.chat]\n")[2].splitlines() if line and line[0] != "#"]
 
 
+def test_a_chat_behind_one_address_gets_three_canaries_and_each_setting_is_explained():
+    text = configuration_text(
+        Chat(("https://a.test",), "stream", {"api_key": "k"}, "SECRET", secret=Secret("hush"))
+    )
+    assert settings_in(text) == [
+        'driver = "stream"',
+        'region = "here"',
+        'url = "https://a.test"',
+        "canaries = 3",
+        'api_key = "k"',
+        'channel = "messaging:canary"',
+        'secret_env = "SECRET"',
+    ]
+    assert 'period = "2s"' in text
+    assert "hush" not in text
+    driver = capabilities("stream")
+    for comment in (driver.options[0].means, driver.options[1].means, driver.secret):
+        assert f"\n# {comment}\n" in text
+    assert '\n# team = "..."\n' in text
+
+
 def test_the_nodes_of_a_chat_have_their_names_or_a_number():
     urls = ("https://a.test/x=1", "b c=https://b.test", "c=https://c.test/${NAME}")
     text = configuration_text(Chat(urls, "matrix", {"sessions": "s"}, secret_file="secret"))

@@ -24,16 +24,22 @@ from tests.support.proving import HANG_S
 from tests.support.simulated import demo_config
 
 
-@pytest.mark.parametrize(("status", "is_exported"), [(200, True), (400, False)], ids=["accepts", "refuses"])
+@pytest.mark.parametrize(
+    ("status", "is_exported"),
+    [(200, True), (400, False), (503, False)],
+    ids=["accepts", "refuses", "is down"],
+)
 async def test_the_journal_is_kept_unless_the_collector_has_all_traces(tmp_path, status, is_exported):
     """It is the only record of the failure otherwise."""
     file = CommandJournal(tmp_path / "journal.sqlite", is_kept=False)
     with open_journal(file.path, "demo", 0.0, trace_view="http://traces/{trace_id}") as journal:
         journal.append([failed(heartbeat())])
     # A collector that refuses an empty request too is not taken for one that refuses the spans.
-    with Collector(lambda spans: status if spans else 200) as collector:
+    with Collector(lambda spans: status if spans or status == 503 else 200) as collector:
         config = replace(demo_config(), traces=Traces(endpoint=collector.endpoint))
-        check = CommandCheck(make_plan(config, Random(1)), "canary check", export_s=HANG_S)
+        check = CommandCheck(
+            make_plan(config, Random(1)), "canary check", export_s=1.0 if status == 503 else HANG_S
+        )
         found = summarise([failed(heartbeat())], {}, None)
         assert await check._has_exported(file, found, []) is is_exported
     assert file.is_kept is not is_exported

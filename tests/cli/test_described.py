@@ -3,6 +3,7 @@
 import os
 import re
 import socket
+import tomllib
 from pathlib import Path
 from random import Random
 
@@ -16,7 +17,7 @@ from canary.cli.chat import Chat, configuration_text, parse_chat
 from canary.cli.preflight import try_shard
 from canary.config import Secret, parse
 from canary.drivers.custom.framings import PRESETS
-from canary.drivers.custom.guide import recognise
+from canary.drivers.custom.guide import describe, recognise
 from canary.drivers.net.pinning import PIN
 from canary.drivers.plugins import Drivers
 from canary.outputs.console.summary import diagnosis_text
@@ -155,6 +156,30 @@ def test_the_template_of_a_preset_is_valid_also_with_every_commented_key(preset)
     assert shard_of(chat, text).driver.description.framing.name == preset
     everything = re.sub(r"^# (\[[a-z.]+\]|[a-z_]+ = .*)$", r"\1", text, flags=re.MULTILINE)
     assert shard_of(chat, everything).driver.oracles
+
+
+def test_the_answers_become_the_description():
+    answers = {
+        "its login": "/session",
+        "has the user": "e-mail address",
+        "has the token": "data.jwt",
+        "post a message": 'say "${IT}"',
+    }
+
+    def ask(question, usual, choices):
+        return next((answer for words, answer in answers.items() if words in question), usual)
+
+    draft = describe({"preset": "socket.io"}, ask)
+    chat = Chat(("a=https://a.test",), "custom", secret_file="typed", secret=Secret("s"), draft=draft)
+    shard = tomllib.loads(configuration_text(chat))["shards"]["chat"]
+    assert draft.needs_secret
+    assert shard["login"] == {
+        "post": "/session",
+        "json": {"e-mail address": "{user}", "password": "{secret}"},
+        "take": {"token": "data.jwt"},
+    }
+    assert shard["connect"] == {"path": "/socket.io/", "auth": {"token": "{token}"}}
+    assert shard["send"] == {"frame": ['say "$${IT}"', {"room": "{room}", "text": "{text}"}]}
 
 
 @pytest.fixture

@@ -48,6 +48,7 @@ for command in sys.argv[1:]:
             {},
             {
                 "canary --help": SLOW,
+                "canary --version": SLOW,
                 "canary check --help": SLOW,
                 "canary incidents --journal /nowhere": AGENT | {"trio", "httpx", "canary.drivers"},
             },
@@ -100,7 +101,12 @@ LOST = "from canary.cli.group import *\nwith exit_if_output_is_lost():\n    prin
 
 @pytest.mark.parametrize(
     ("words", "code"),
-    [(["-m", "canary", "--help"], 3), (["-c", LOST.format(0)], 0), (["-c", LOST.format(1)], 1)],
+    [
+        (["-m", "canary", "config", "--example"], 3),
+        (["-m", "canary", "--help"], 3),
+        (["-c", LOST.format(0)], 0),
+        (["-c", LOST.format(1)], 1),
+    ],
 )
 def test_a_command_whose_output_is_lost_does_not_report_a_failure_of_the_chat(words, code):
     with open("/dev/full", "w") as full:

@@ -36,6 +36,22 @@ def on(place: Path, *words: object):
     return invoke("maintenance", *words, cwd=place)
 
 
+def test_maintenance_is_started_listed_and_ended(place):
+    done = on(place, "start", "30m", "--shard", "eu", *WHY)
+    assert done.code == 0
+    assert done.stdout.startswith("in effect  20")
+    assert "  eu\n  new disks [" in done.stdout
+    assert "no running agent has confirmed this within 5 s" in done.stderr
+    (window,) = on(place, "list", "--json").json
+    assert (window["shards"], window["why"], window["in_effect"]) == (["eu"], "new disks", True)
+    assert window["end_wall"] - window["begin_wall"] == pytest.approx(1800.0)
+    assert on(place, "list").stdout == done.stdout
+    assert on(place, "end").stdout == f"Ended: eu, new disks [{window['id']}]\n"
+    assert on(place, "list").stdout == "No maintenance is in effect or planned.\n"
+    done = on(place, "end")
+    assert (done.code, done.stdout) == (0, "No maintenance is in effect.\n")
+
+
 def test_maintenance_is_planned_and_cancelled_by_its_id(place):
     done = on(place, "start", "2h", *WHY, "--at", "2099-12-24T02:00+01:00")
     assert done.stderr == ""

@@ -69,6 +69,18 @@ def test_a_check_of_a_healthy_shard_measures_every_route_and_exits_with_0(cluste
     assert done.json["took_s"] < DEADLINE_S, "the check waited although all heartbeats had arrived"
 
 
+def test_a_check_prints_a_table_and_a_diagnosis_and_keeps_the_journal_that_the_option_names(
+    cluster, tmp_path
+):
+    kept = tmp_path / "check.sqlite"
+    done = at(cluster, cluster.config(), "check", "--journal", kept)
+    assert done.code == 0
+    assert "HEALTHY Every delivery was in time, on every route (18 of 18)." in flat(done.stdout)
+    rows = [line for line in done.stdout.splitlines() if line.startswith("us-east-")]
+    assert [row.count(" ms") for row in rows] == [3, 3, 3]
+    assert "DELIVERED" in invoke("trace", "--journal", kept).stdout
+
+
 def test_a_quiet_check_of_a_healthy_shard_prints_nothing_and_writes_its_report(cluster, tmp_path):
     """Cron runs commands without a terminal and mails everything that they print."""
     report = tmp_path / "check.xml"
@@ -116,6 +128,13 @@ def test_a_check_above_its_latency_limit_exits_with_4_and_keeps_the_trace(cluste
     assert "DELIVERED" in invoke(*shlex.split(command)).stdout
 
 
+def test_a_check_with_too_few_heartbeats_for_its_latency_limit_names_the_number_needed(cluster):
+    done = at(cluster, cluster.config(), "check", "--max-p95", "30s", "--heartbeats", 1)
+    assert done.code == 3
+    assert "it needs 20 deliveries" in flat(done.stdout)
+    assert "Leave out --heartbeats, or give at least 4." in done.stdout
+
+
 @pytest.mark.slow
 def test_ctrl_c_ends_a_check_and_prints_what_is_known(cluster):
     with terminal("check", "--heartbeats", 1000, "--config", cluster.config()) as shown:
@@ -154,6 +173,14 @@ def test_a_wrong_secret_is_reported_in_one_line(cluster, tmp_path):
     (line,) = done.complaints
     assert "the secret of shard `us-east` is not the one of this `api_key`" in line
     assert SECRET not in line
+
+
+def test_a_wrong_api_key_is_reported_in_one_line(cluster, tmp_path):
+    path = cluster.config(api_key="another")
+    done = at(cluster, path, "run", "--for", "20s", "--journal", tmp_path / "journal.sqlite")
+    assert done.code == 2
+    (line,) = done.complaints
+    assert "the shard does not know this `api_key`: check `api_key` of shard `us-east`" in line
 
 
 @pytest.mark.parametrize(

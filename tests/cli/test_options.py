@@ -1,9 +1,12 @@
 """The values of command-line options: durations, moments and shares, as people type them."""
 
+from pathlib import Path
+
 import click
 import pytest
+from click.testing import CliRunner
 
-from canary.cli.options import parse_duration, parse_moment, parse_share
+from canary.cli.options import chat_options, journals_option, parse_duration, parse_moment, parse_share
 
 
 def parsed(parse, value):
@@ -42,3 +45,28 @@ def parsed(parse, value):
 )
 def test_an_option_is_read_as_people_type_it_or_refused_with_an_example(parse, given, expected):
     assert parsed(parse, given) == expected
+
+
+def test_a_command_gets_all_options_of_a_chat_and_each_journal():
+    given = {}
+
+    @click.command()
+    @chat_options
+    @journals_option
+    def command(**options: object) -> None:
+        given.update(options)
+
+    words = (
+        "--driver xmpp --api-key k --secret-env S --secret-file f --set a=b --set c=d --journal 1 --journal 2"
+    )
+    assert CliRunner().invoke(command, words.split()).exit_code == 0
+    assert given == {
+        "driver": "xmpp",
+        "api_key": "k",
+        "secret_env": "S",
+        "secret_file": "f",
+        "settings": ("a=b", "c=d"),
+        "journals": (Path("1"), Path("2")),
+    }
+    assert CliRunner().invoke(command, env={"CANARY_JOURNAL": "a:b c"}).exit_code == 0
+    assert given["journals"] == (Path("a:b c"),), "the variable has one path"

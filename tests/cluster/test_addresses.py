@@ -24,3 +24,15 @@ def test_events_have_three_replicas_if_there_are_three_nodes(nodes, replicas):
 def test_invalid_region_names_are_refused(regions):
     with pytest.raises(LayoutError):
         Layout(regions, 3)
+
+
+def test_regions_nodes_and_relays_are_numbered_as_documented():
+    layout = Layout(("us-east", "singapore"), 3)
+    node = layout.shard("singapore")[1]
+    assert (node.name, node.url, node.nats_url) == (
+        "singapore-2",
+        "http://127.2.0.2:8800",
+        "nats://127.2.0.2:4222",
+    )
+    assert layout.relay_host("us-east", node) == "127.2.1.2"
+    assert list(layout.links()) == [("us-east", "singapore"), ("singapore", "us-east")]

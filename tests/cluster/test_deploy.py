@@ -123,6 +123,30 @@ def builds(cluster, region):
     return [(node["build"], node["state"]) for node in nodes]
 
 
+def test_a_build_can_be_deployed_to_one_node_and_rolled_back(shared):
+    events = shared.request("deploy", build="good-2", regions=[], nodes=["us-east-2"], pause_s=0)
+    assert [event["node"] for event in events if event["event"] == "drain"] == ["us-east-2"]
+    assert [build for build, _ in builds(shared, "us-east")] == ["good-1", "good-2", "good-1"]
+    events = shared.request("rollback", regions=[], pause_s=0)
+    assert [event["node"] for event in events if event["event"] == "drain"] == ["us-east-2"]
+    assert builds(shared, "us-east") == [("good-1", "ready")] * 3
+
+
+def test_a_call_sent_just_after_the_websockets_closed_is_still_served(shared, connected, name):
+    user = name("alice")
+    channel = shared.make_channel(user)
+    client = connected(shared, user, 1)
+    words = ["--build", "good-2", "--node", "us-east-1", "--json"]
+    command = [sys.executable, "-m", "cluster", "deploy", "--state", str(shared.up.state), *words]
+    try:
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL) as deploy:
+            assert client.close_code() == 1001
+            assert shared.send(user, 1, channel, text="on the way").status_code == 201
+            assert deploy.wait() == 0
+    finally:
+        shared.events("rollback", "--region", "us-east", "--pause", "0")
+
+
 def test_regions_are_deployed_in_parallel_and_a_node_closes_its_websockets_and_keeps_its_messages(
     shared, connected, name
 ):

@@ -156,6 +156,16 @@ def test_a_search_finds_whole_words_in_the_channels_of_its_filter(room):
         assert [result["message"]["id"] for result in results] == found
 
 
+def test_the_history_is_paged_and_truncated_by_time(room):
+    second, third = room.send(), room.send()
+    assert room.history(created_at_before=third["created_at"], limit=1) == [second["id"]]
+    assert room.history(created_at_after=second["created_at"]) == [third["id"]]
+    room.call(
+        None, 1, "POST", f"{room.path}/truncate", {"truncated_at": second["created_at"], "hard_delete": True}
+    )
+    assert (room.history(), room.replay()) == ([third["id"]], ["message.new", "channel.truncated"])
+
+
 def test_nothing_remains_of_a_new_channel_after_a_hard_delete(room, name):
     before, room.id = room.stored(), name("fresh")
     room.call(room.alice, 1, "POST", f"{room.path}/query", {"data": {"members": [room.alice, room.bob.user]}})

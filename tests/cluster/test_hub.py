@@ -29,6 +29,32 @@ def run_with_hub(check):
     return asyncio.run(go())
 
 
+def test_watchers_receive_the_event_and_other_members_a_notification():
+    def check(hub, first, second, bob):
+        hub.watch(first, CID)
+        assert hub.deliver(live(members=("alice", "bob")), {"cid": CID}) == 3
+        assert [event["type"] for event in queued(first)] == ["message.new"]
+        for socket in (second, bob):
+            assert [(event["type"], event["channel"]) for event in queued(socket)] == [
+                ("notification.message_new", {"cid": CID})
+            ]
+
+    run_with_hub(check)
+
+
+def test_a_detached_or_unwatched_socket_receives_nothing():
+    def check(hub, first, second, bob):
+        for socket in (first, second):
+            hub.watch(socket, CID)
+        hub.unwatch(first, CID)
+        hub.detach(second)
+        assert hub.deliver(live(), None) == 0
+        assert hub.watcher_count(CID) == 0
+        assert hub.find("c1", "alice") is None
+
+    run_with_hub(check)
+
+
 def test_a_socket_is_found_for_its_user_and_for_a_server_token():
     def check(hub, first, second, bob):
         assert hub.find("c2", "bob") is hub.find("c2", None) is bob

@@ -1,14 +1,19 @@
 """The configuration of nats-server, and a shard that loses one of its servers."""
 
+import asyncio
 import json
 import os
 import signal
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from nats.errors import NoServersError
 
-from cluster.jetstream import BinaryMissing, find_binary
-from tests.support.proving import wait_until
+from cluster.addresses import Layout
+from cluster.jetstream import BinaryMissing, configuration, find_binary, start_server
+from cluster.store import Store
+from tests.support.proving import HANG_S, wait_until
 
 
 def test_a_nats_server_is_found_on_path_then_beside_python_then_in_the_folder_of_debian(
@@ -59,3 +64,36 @@ def test_acknowledged_messages_survive_the_loss_of_a_nats_server(
     assert watcher.until(message=after)[-1]["type"] == "message.new"
     up.process.terminate()
     assert up.ended() == 0
+
+
+def test_opening_the_stream_stores_nothing(tmp_path):
+    layout = Layout(("waiting",), 1, net=46)
+    node = layout.shard("waiting")[0]
+
+    async def go():
+        server = await start_server(find_binary(), layout, node, tmp_path, tmp_path / "stderr")
+        try:
+            store = await connect(node)
+            await store.join(1, lambda sequence, event: None)
+            assert await store.last_sequence() == 0
+            assert await store.append({"type": "message.new"}) == 1
+            await store.close()
+        finally:
+            await server.terminate(HANG_S)
+
+    async def connect(node):
+        while True:  # until the server listens
+            with suppress(NoServersError):
+                return await Store.connect(node.nats_url, node.name)
+
+    asyncio.run(go())
+
+
+def test_a_nats_server_has_routes_to_its_peers_and_no_cluster_section_without_peers(tmp_path):
+    alone = Layout(("a",), 1)
+    assert "cluster" not in json.loads(configuration(alone, alone.shard("a")[0], tmp_path))
+    three = Layout(("a", "b"), 3)
+    first, second, third = three.shard("b")
+    settings = json.loads(configuration(three, second, tmp_path))
+    assert settings["cluster"]["routes"] == [first.route_url, third.route_url]
+    assert settings["listen"] == "127.2.0.2:4222"

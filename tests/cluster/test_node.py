@@ -1,15 +1,18 @@
 """The protocol that a node follows towards its clients, tested on a real shard of three nodes."""
 
+import asyncio
 import json
 import socket
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 
 import httpx
 import pytest
 
+from cluster.process import listen
 from tests.support.proving import wait_until
 
 
@@ -31,6 +34,17 @@ def pair(shared, connected, name):
     return alice, bob, channel
 
 
+def test_the_hello_contains_the_connection_id_with_node_and_build(shared, connected, name):
+    client = connected(shared, name("alice"), 2)
+    assert client.hello["type"] == "health.check"
+    assert client.hello["me"]["mutes"] == client.hello["me"]["channel_mutes"] == []
+    node, build, rest = client.connection.split(".")
+    assert (node, build) == ("us-east-2", "good-1")
+    assert [len(part) for part in rest.split("-")] == [8, 8, 4, 12]
+    headers = client.socket.response.headers
+    assert (headers["x-chat-node"], headers["x-chat-build"]) == ("us-east-2", "good-1")
+
+
 def test_a_ping_is_answered_with_a_health_check(shared, connected, name):
     client = connected(shared, name("alice"))
     client.socket.send(json.dumps([{"type": "health.check", "client_id": "x"}]))
@@ -49,6 +63,21 @@ def test_a_message_accepted_by_one_node_reaches_watchers_on_other_nodes(shared, 
         assert event["cid"] == f"messaging:{channel}"
         assert event["message"] == message
         assert event["message"]["beat"] == {"seq": 1}
+
+
+def test_the_connections_of_a_node_send_without_delay():
+    """With Nagle's algorithm, every second answer would wait 40 ms for an acknowledgement."""
+
+    async def has_no_delay() -> bool:
+        accepted = asyncio.Queue()
+        listener = listen("127.0.0.1", 0)
+        async with await asyncio.start_server(lambda _, writer: accepted.put_nowait(writer), sock=listener):
+            with socket.create_connection(listener.getsockname()), closing(await accepted.get()) as writer:
+                return bool(
+                    writer.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+                )
+
+    assert asyncio.run(has_no_delay())
 
 
 def test_watching_starts_before_the_snapshot_is_taken(shared, connected, name):
@@ -103,6 +132,37 @@ def test_a_user_cannot_start_a_watch_on_another_users_websocket(shared, connecte
     assert answer.json()["code"] == 46
 
 
+def test_stop_watching_works_from_another_node(shared, pair):
+    alice, bob, channel = pair
+    stopped = shared.call(
+        bob.user, 1, "POST", f"/channels/messaging/{channel}/stop-watching", {}, connection_id=bob.connection
+    )
+    assert stopped.status_code == 201
+    message = shared.send(alice.user, 1, channel, text="x").json()["message"]["id"]
+    assert bob.until(message=message)[-1]["type"] == "notification.message_new"
+
+
+def test_members_who_do_not_watch_are_notified_on_every_node(shared, connected, name):
+    bob, alice = connected(shared, name("bob"), 2), name("alice")
+    channel = shared.make_channel(alice, bob.user)
+    message = shared.send(alice, 1, channel, text="x").json()["message"]["id"]
+    event = bob.until(message=message)[-1]
+    assert event["type"] == "notification.message_new"
+    assert event["channel"]["cid"] == f"messaging:{channel}"
+
+
+def test_a_repeated_message_id_is_refused_by_every_node(shared, pair, name):
+    alice, bob, channel = pair
+    message = name("m")
+    assert shared.send(alice.user, 1, channel, id=message, text="once").status_code == 201
+    for node in (1, 2, 3):
+        again = shared.send(alice.user, node, channel, id=message, text="twice")
+        assert (again.status_code, again.json()["code"]) == (400, 4)
+        assert "already exists" in again.json()["message"]
+    after = shared.send(alice.user, 1, channel, text="after").json()["message"]["id"]
+    assert message_new(bob.until(message=after)) == [message, after]
+
+
 def test_a_message_id_sent_to_all_nodes_at_once_is_accepted_by_one(shared, name):
     alice = name("alice")
     channel = shared.make_channel(alice)
@@ -127,6 +187,18 @@ def test_a_message_acknowledged_by_one_node_is_found_on_every_node_at_once(share
             assert shared.call(None, node, "GET", f"/messages/{message}").status_code == 200, turn
     many = shared.call(alice.user, 2, "GET", f"/channels/messaging/{channel}/messages", ids=f"{message},none")
     assert [found["id"] for found in many.json()["messages"]] == [message]
+
+
+def test_sync_replays_the_events_stored_since_a_time(shared, pair):
+    alice, bob, channel = pair
+    since = ago(60)
+    sent = [shared.send(alice.user, 1, channel, text=str(n)).json()["message"]["id"] for n in range(3)]
+    body = {"channel_cids": [f"messaging:{channel}"], "last_sync_at": since}
+    answer = shared.call(bob.user, 2, "POST", "/sync", body)
+    assert answer.status_code == 201
+    assert message_new(answer.json()["events"]) == sent
+    later = {**body, "last_sync_at": answer.json()["events"][-2]["created_at"]}
+    assert message_new(shared.call(bob.user, 3, "POST", "/sync", later).json()["events"])[-1:] == sent[-1:]
 
 
 @pytest.mark.parametrize(
@@ -196,6 +268,42 @@ def test_a_hidden_channel_is_shown_again_after_the_next_message(shared, pair):
     assert shared.call(bob.user, 2, "POST", f"{path}/query", {}).json()["channel"]["hidden"] is True
     shared.send(alice.user, 3, channel, text="x")
     assert shared.call(bob.user, 2, "POST", f"{path}/query", {}).json()["channel"]["hidden"] is False
+
+
+def test_the_same_members_without_a_channel_id_get_the_same_channel(shared, name):
+    alice, bob = name("alice"), name("bob")
+    body = {"data": {"members": [alice, bob], "created_by_id": alice}}
+    first = shared.call(None, 1, "POST", "/channels/messaging/query", body).json()
+    body["data"]["members"].reverse()
+    second = shared.call(None, 2, "POST", "/channels/messaging/query", body).json()
+    assert first["channel"]["cid"] == second["channel"]["cid"]
+    assert len(second["members"]) == 2
+
+
+def test_query_channels_finds_and_watches_by_cid(shared, connected, name):
+    """Official clients do this after a reconnect."""
+    bob = connected(shared, name("bob"), 2)
+    channel = shared.make_channel(bob.user)
+    shared.send(None, 1, channel, text="missed", user_id=bob.user)
+    body = {"filter_conditions": {"cid": {"$in": [f"messaging:{channel}"]}}, "watch": True, "state": True}
+    found = shared.call(bob.user, 3, "POST", "/channels", body, connection_id=bob.connection).json()[
+        "channels"
+    ]
+    assert [message["text"] for message in found[0]["messages"]] == ["missed"]
+    live = shared.send(None, 1, channel, text="live", user_id=bob.user).json()["message"]["id"]
+    assert bob.until(message=live)[-1]["type"] == "message.new"
+    unsupported = shared.call(bob.user, 1, "POST", "/channels", {"filter_conditions": {"color": "red"}})
+    assert (unsupported.status_code, unsupported.json()["code"]) == (400, 4)
+
+
+def test_an_updated_user_is_visible_on_all_nodes(shared, name):
+    alice = name("alice")
+    body = {"users": {alice: {"id": alice, "name": "Alice", "team": "red"}}}
+    answer = shared.call(None, 1, "POST", "/users", body)
+    assert answer.json()["users"][alice]["team"] == "red"
+    channel = shared.make_channel(alice)
+    sent = shared.send(alice, 2, channel, text="x").json()["message"]
+    assert sent["user"]["name"] == "Alice"
 
 
 def wait_for_a_minute_with(seconds_left: float) -> None:

@@ -36,6 +36,19 @@ def code_of(call, *arguments):
     return caught.value.code
 
 
+@pytest.mark.parametrize(
+    ("wall_ns", "text"),
+    [
+        (0, "1970-01-01T00:00:00Z"),
+        (1_500_000_000, "1970-01-01T00:00:01.5Z"),
+        (1_000_000_001, "1970-01-01T00:00:01.000000001Z"),
+        (1_795_341_076_942_968_600, "2026-11-22T09:51:16.9429686Z"),
+    ],
+)
+def test_times_are_formatted_without_trailing_zeros(wall_ns, text):
+    assert rfc3339(wall_ns) == text
+
+
 @given(st.integers(0, 1 << 61))
 def test_a_formatted_time_is_parsed_back_to_the_microsecond(wall_ns):
     assert parse_rfc3339(rfc3339(wall_ns)) == microseconds(wall_ns)

@@ -64,6 +64,23 @@ def test_a_node_never_returns_the_same_time_twice(node):
     assert sorted(set(moments)) == moments
 
 
+@pytest.mark.parametrize(
+    ("wanted", "is_match"),
+    [
+        ({}, True),
+        ({"cid": CID}, True),
+        ({"cid": {"$in": ["a:b", CID]}}, True),
+        ({"cid": {"$in": []}}, False),
+        ({"members": {"$in": ["bob", "alice"]}, "type": "messaging"}, True),
+        ({"members": {"$in": ["bob"]}}, False),
+        ({"type": {"$eq": "livestream"}}, False),
+    ],
+)
+def test_filters_are_equalities_joined_by_and(wanted, is_match):
+    channel = Channel(CID, "alice", {}, members={"alice": "now"})
+    assert matches(channel, wanted) is is_match
+
+
 @pytest.mark.parametrize("wanted", [{"color": "red"}, {"cid": {"$ne": CID}}, {"cid": 5}])
 def test_an_unsupported_filter_is_refused(wanted):
     with pytest.raises(ApiError, match="cannot filter"):

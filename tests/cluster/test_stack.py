@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from cluster.__main__ import describe
 from cluster.addresses import Layout
 from tests.support.proving import HANG_S, ROOT, run_cluster, wait_until
 
@@ -27,6 +28,21 @@ def recorded(state: Path) -> int:
     """Return the number of processes that a starting cluster has recorded so far."""
     record = state / "cluster.json"
     return len(json.loads(record.read_text())["processes"]) if record.exists() else 0
+
+
+def test_the_nodes_and_their_addresses_fit_into_eighty_columns():
+    node = {"state": "ready", "build": "local-fanout", "url": "http://127.200.0.1:8800"}
+    node["from"] = {"singapore": "http://127.200.2.1:8800", "us-east": "http://127.200.3.1:8800"}
+    event = {
+        "regions": {"r": {"nodes": {"singapore-1": node}}},
+        "api_key": "k",
+        "secret_file": "s",
+        "log": "l",
+    }
+    lines = describe(event)
+    assert max(map(len, lines)) <= 80
+    assert [line.split()[-1] for line in lines[1:4]] == [node["url"], *node["from"].values()]
+    assert len({line.index("http://") for line in lines[1:4]}) == 1
 
 
 def assert_leaves_nothing(up):

@@ -33,6 +33,17 @@ def test_a_message_sent_in_version_2_can_be_read_in_both_versions(shared, channe
     assert shared.call(user, 2, "POST", "/api/v2/chat/sync", request).status_code == 400
 
 
+def test_an_update_adds_members_to_an_existing_channel_and_a_query_does_not(shared, channel, name):
+    user, room = channel
+    bob, path = name("bob"), f"/channels/messaging/{room}"
+    query = {"data": {"created_by_id": user, "members": [bob]}}
+    assert shared.call(None, 1, "POST", f"{path}/query", query).status_code == 201
+    assert shared.call(bob, 1, "POST", f"{path}/query", {}).status_code == 403
+    added = {"add_members": [{"user_id": bob}]}
+    assert shared.call(None, 2, "POST", path, added).status_code == 201
+    assert shared.call(bob, 3, "POST", f"{path}/query", {}).status_code == 201
+
+
 def test_the_build_version_2_serves_only_version_2_and_the_websocket(shared, connected, channel):
     user, room = channel
     shared.deploy("version-2", 3)

@@ -1,5 +1,7 @@
 """How the view of a node combines stored events into users, channels and messages."""
 
+import asyncio
+
 import pytest
 
 from cluster.protocol import ApiError, parse_rfc3339
@@ -153,6 +155,21 @@ def test_a_limit_of_members_leaves_out_the_others_but_not_the_reader_or_their_nu
     state = view.state_document(view.channel(CID), "bob", [], 0, member_limit=1)
     assert [one["user"]["id"] for one in (*state["members"], *state["read"])] == ["alice", "alice"]
     assert (state["membership"]["user_id"], state["channel"]["member_count"]) == ("bob", 2)
+
+
+def test_wait_for_returns_once_the_event_is_applied():
+    async def check():
+        view = view_of(created())
+        await view.wait_for(1)
+        waiting = asyncio.create_task(view.wait_for(3))
+        await asyncio.sleep(0)
+        view.apply(2, message(2))
+        await asyncio.sleep(0)
+        assert not waiting.done()
+        view.apply(3, message(3))
+        await waiting
+
+    asyncio.run(check())
 
 
 def test_an_unknown_event_type_fails_an_assertion():

@@ -49,6 +49,22 @@ def test_bytes_arrive_in_order_despite_jitter():
     assert run_over_link(0.005, 0.005, check) == sent
 
 
+def test_a_round_trip_takes_twice_the_delay():
+    async def check(link, connect):
+        reader, writer = await connect()
+        writer.write(b"first")
+        await reader.read(100)
+        started = time.monotonic()
+        writer.write(b"x")
+        await reader.read(100)
+        took = time.monotonic() - started
+        writer.close()
+        return took
+
+    assert run_over_link(0.05, 0.005, check) >= 0.09
+    wait_until(lambda: run_over_link(0.05, 0.005, check) < 0.5)  # a busy machine delays some trips
+
+
 def test_a_stalled_link_delivers_the_held_bytes_once_it_is_healed():
     async def check(link, connect):
         reader, writer = await connect()
@@ -82,6 +98,26 @@ def test_a_stalled_link_buffers_a_limited_number_of_bytes():
         return swallowed
 
     assert run_over_link(0.001, 0.0, check) < 40_000_000
+
+
+def test_a_cut_link_resets_connections_and_refuses_new_ones_until_it_is_healed():
+    async def check(link, connect):
+        reader, writer = await connect()
+        writer.write(b"a")
+        assert await reader.read(1) == b"a"
+        await link.cut()
+        with pytest.raises(ConnectionResetError):
+            await reader.read(1)
+        with pytest.raises(ConnectionRefusedError):
+            await connect()
+        await link.heal()
+        reader, writer = await connect()
+        writer.write(b"b")
+        received = await reader.read(1)
+        writer.close()
+        return received
+
+    assert run_over_link(0.001, 0.0, check) == b"b"
 
 
 # On a real cluster ------------------------------------------------------------------------------------------

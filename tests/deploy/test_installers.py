@@ -155,6 +155,8 @@ def test_a_folder_without_the_web_pages_of_jaeger_is_one_error(clone, tmp_path):
 @pytest.mark.parametrize(
     ("words", "code"),
     [
+        (["tools/jaeger.py", "--help"], 0),
+        (["tools/prometheus.py", "--help"], 0),
         (["tools/prometheus.py", "path", "prometheus-3"], 1),
         (["tools/servers.py", "install", "nothing"], 2),
         (["tools/linters.py"], 2),

@@ -12,7 +12,7 @@ from canary.config import Entry, Secret
 from canary.drivers import SessionEnded
 from canary.drivers.stream import open_driver
 from canary.events import Shape
-from canary.testing.memory import BORN_WALL, GOOD, Build, MemoryNetwork
+from canary.testing.memory import BORN_WALL, GOOD, LOCAL_FANOUT, Build, MemoryNetwork
 
 HEARTBEATS = 6
 
@@ -46,6 +46,12 @@ class Fleet:
     def ids(self, canary):
         return [receipt.heartbeat for receipt in self.heard[canary.name]]
 
+    async def lost_to_the_oracles(self):
+        asker = self.canaries[2]
+        stored = await self.driver.stored(asker, self.beats)
+        replayed = await self.driver.replayed(asker, self.beats, self.network.wall() - 3600)
+        return len(self.sent) - len(stored.ids), len(self.sent) - len(replayed.ids)
+
 
 @pytest.fixture
 async def fleet(driver, network, canaries, beat, nursery):
@@ -53,6 +59,66 @@ async def fleet(driver, network, canaries, beat, nursery):
     for canary in canaries:
         await nursery.start(fleet.listen, canary)
     return fleet
+
+
+async def test_local_fanout_loses_deliveries_to_other_nodes_only(fleet, network, canaries, autojump_clock):
+    network.nodes["us-east-1"].build = LOCAL_FANOUT
+    await fleet.send(canaries[0])
+    assert fleet.ids(canaries[0]) == fleet.sent
+    assert fleet.ids(canaries[1]) == fleet.ids(canaries[2]) == []
+    assert await fleet.lost_to_the_oracles() == (0, 0)
+    withheld = [delivery for delivery in network.deliveries if not delivery.handed]
+    assert {(delivery.accepted_by, delivery.node) for delivery in withheld} == {
+        ("us-east-1", "us-east-2"),
+        ("us-east-1", "us-east-3"),
+    }
+
+
+async def test_the_recorded_deliveries_equal_the_received_heartbeats(
+    fleet, network, canaries, autojump_clock
+):
+    network.nodes["us-east-1"].build = Build("leaky", dropped=0.4)
+    await fleet.send(canaries[0], 40)
+    for canary in canaries:
+        handed = [d.message for d in network.deliveries if d.user == canary.name and d.handed]
+        assert fleet.ids(canary) == handed
+        assert 0.2 < 1 - len(handed) / len(fleet.sent) < 0.6
+    assert await fleet.lost_to_the_oracles() == (0, 0)
+
+
+async def test_a_deaf_node_loses_heartbeats_from_other_nodes(fleet, network, canaries, autojump_clock):
+    network.nodes["us-east-2"].build = Build("deaf", deaf=1.0)
+    await fleet.send(canaries[0])
+    assert fleet.ids(canaries[1]) == []
+    assert fleet.ids(canaries[2]) == fleet.sent
+    await fleet.send(canaries[1], 1)
+    assert fleet.ids(canaries[1]) == fleet.sent[-1:]
+
+
+@pytest.mark.parametrize(
+    ("build", "unstored", "unreplayed"),
+    [(Build(unstored=1.0), HEARTBEATS, HEARTBEATS), (Build(unreplayed=1.0), 0, HEARTBEATS)],
+)
+async def test_a_broken_store_or_replay_does_not_affect_live_delivery(
+    fleet, network, canaries, build, unstored, unreplayed, autojump_clock
+):
+    network.nodes["us-east-1"].build = build
+    await fleet.send(canaries[0])
+    assert fleet.ids(canaries[1]) == fleet.sent
+    assert await fleet.lost_to_the_oracles() == (unstored, unreplayed)
+
+
+async def test_a_lagging_store_finds_a_heartbeat_later(driver, network, canaries, beat, autojump_clock):
+    network.nodes["us-east-1"].build = Build("lagging", store_lag_s=8.0)
+    heartbeat = beat(canaries[0])
+    await driver.send(canaries[0], heartbeat)
+    found = []
+    for _ in range(2):
+        stored = await driver.stored(canaries[1], [heartbeat])
+        replayed = await driver.replayed(canaries[1], [heartbeat], network.wall() - 60)
+        found.append((len(stored.ids), len(replayed.ids)))
+        await trio.sleep(8)
+    assert found == [(0, 0), (1, 1)]
 
 
 async def test_a_replay_starts_at_the_requested_time(driver, network, canaries, beat, autojump_clock):
@@ -67,6 +133,13 @@ async def test_a_duplicated_event_arrives_twice(fleet, network, canaries, autoju
     network.nodes["us-east-1"].build = Build("twice", duplicated=1.0)
     await fleet.send(canaries[0])
     assert sorted(fleet.ids(canaries[1])) == sorted(fleet.sent * 2)
+
+
+async def test_a_corrupted_event_is_not_intact(fleet, network, canaries, autojump_clock):
+    network.nodes["us-east-1"].build = Build("garbling", corrupted=1.0)
+    await fleet.send(canaries[0])
+    assert fleet.ids(canaries[1]) == fleet.sent
+    assert not any(receipt.intact for receipt in fleet.heard[canaries[1].name])
 
 
 async def test_a_delayed_event_arrives_late_and_out_of_order(fleet, network, canaries, autojump_clock):
@@ -108,6 +181,56 @@ async def test_a_node_may_lose_only_large_or_unicode_heartbeats(
     assert fleet.ids(canaries[1]) == spared != [one.id for one in sent]
     assert fleet.ids(canaries[2]) == [one.id for one in sent]
     assert all(receipt.intact for receipt in fleet.heard[canaries[2].name])
+
+
+async def test_a_node_may_lose_deliveries_to_old_websockets_only(
+    driver, network, fleet, canaries, nursery, autojump_clock
+):
+    network.nodes["us-east-2"].build = Build("old", deaf_after_s=60.0)
+    await fleet.send(canaries[0], 1)
+    await trio.sleep(60)
+    await fleet.send(canaries[0], 1)
+    assert fleet.ids(canaries[1]) == fleet.sent[:1]
+    await nursery.start(fleet.listen, canaries[1])
+    await fleet.send(canaries[0], 1)
+    assert fleet.ids(canaries[1]) == [fleet.sent[0], fleet.sent[2]]
+
+
+async def test_a_leaking_node_delivers_to_clients_outside_the_channel(
+    driver, network, fleet, canaries, nursery, autojump_clock
+):
+    outsiders = [
+        structs.replace(canary, name=f"outside-{number}", sends=False, member=False)
+        for number, canary in enumerate(canaries)
+    ]
+    await driver.prepare([*canaries, *outsiders])
+    for outsider in outsiders:
+        fleet.heard[outsider.name] = []
+        await nursery.start(fleet.listen, outsider)
+    await fleet.send(canaries[0], 5)
+    assert network.leaked == []
+    network.nodes["us-east-2"].build = Build("leaky", leaks=True)
+    await fleet.send(canaries[0], 5)
+    assert [fleet.ids(outsider) for outsider in outsiders] == [[], fleet.sent[5:], []]
+    assert [(one.message, one.user) for one in network.leaked] == [
+        (name, "outside-1") for name in fleet.sent[5:]
+    ]
+    assert all(fleet.ids(canary) == fleet.sent for canary in canaries)
+    assert {one.user for one in network.deliveries} == {canary.name for canary in canaries}
+
+
+async def test_an_address_for_another_region_adds_delay_in_both_directions(
+    driver, canaries, beat, autojump_clock
+):
+    near, far = canaries[0], structs.replace(canaries[0], name="sg-us-east-1", url="http://127.1.2.1:8800")
+    await driver.prepare([near, far])
+    took = []
+    for canary in (near, far):
+        heartbeat = beat(canary)
+        accepted = await driver.send(canary, heartbeat)
+        assert accepted.node == "us-east-1"
+        took.append(accepted.at - heartbeat.due_at)
+    assert took[0] < 0.01 < 0.17 < took[1] < 0.2
 
 
 async def test_entries_with_one_address_are_one_node(shard, nursery, autojump_clock):

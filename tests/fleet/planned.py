@@ -29,6 +29,7 @@ class PlannedSession:
     node: str = "n"
     build: str = "b"
     opens_s: float = 0.0
+    closes_s: float = 0.0
     begins: trio.Event | None = None
     receipt_s: float | None = None
     silent_since_at: float | None = None
@@ -82,6 +83,9 @@ class PlannedDriver:
         try:
             yield outcome
         finally:
+            if outcome.closes_s:
+                with trio.CancelScope(shield=True):
+                    await trio.sleep(outcome.closes_s)
             self.open.remove(outcome)
         if self._closing is not None:
             raise self._closing

@@ -7,7 +7,20 @@ import trio
 from msgspec.structs import replace
 
 from canary.drivers import SessionEnded
-from canary.events import Acked, Attached, Detached, Fact, HeartbeatId, Received, Sent, Stamp, Tried, Verdict
+from canary.events import (
+    Acked,
+    Attached,
+    Detached,
+    Fact,
+    Flag,
+    HeartbeatId,
+    Received,
+    Sent,
+    Stamp,
+    Tried,
+    Verdict,
+)
+from canary.fleet.bugs import BugReporter
 from canary.fleet.schedule import Timetable
 from canary.fleet.sender import InFlight
 from canary.testing.memory import Build, MemoryNetwork
@@ -67,6 +80,53 @@ async def test_a_heartbeat_that_is_delivered_again_after_a_new_connection_is_rep
     nursery.start_soon(driver.client().keep_session)
     await trio.sleep(5)
     assert driver.kinds() == [Attached, Received, Detached, Attached, Received]
+
+
+@pytest.mark.parametrize("has_bug", [False, True])
+async def test_it_is_reported_again_although_the_session_was_renewed_before(nursery, autojump_clock, has_bug):
+    """The second session gets a copy, and the third a duplicate. A bug may end the first in the renewal."""
+    renews_after_s, bugs = first_renewal_s(RENEW_S), []
+    driver = PlannedDriver(
+        PlannedSession(
+            0.1 if has_bug else 1e6, KeyError("a bug"), receipt_s=renews_after_s + 0.5, closes_s=2.0
+        ),
+        PlannedSession(15.0, connection="second", opens_s=1.0, receipt_s=0.0),
+        PlannedSession(connection="third", receipt_s=0.0),
+    )
+    nursery.start_soon(driver.client(RENEW_S, bugs=BugReporter(bugs.append)).keep_session)
+    await trio.sleep(renews_after_s + 18.0)
+    assert driver.kinds() == [Attached, Received, Attached, Tried, Detached, Attached, Received]
+    assert len(bugs) == has_bug
+
+
+@pytest.mark.parametrize(
+    ("old_s", "opens_s", "new_s"),
+    [(-9.0, 0.0, 0.8), (0.5, 1.0, 1.2), (OVERLAP_S - 0.1, 0.0, OVERLAP_S + 9.8)],
+)
+async def test_a_heartbeat_that_the_new_session_has_up_to_ten_seconds_later_is_reported_once(
+    nursery, autojump_clock, old_s, opens_s, new_s
+):
+    """The times count from the begin of the renewal. The new session is open `opens_s` seconds later."""
+    renews_after_s = first_renewal_s(3 * RENEW_S)
+    driver = PlannedDriver(
+        PlannedSession(receipt_s=renews_after_s + old_s),
+        PlannedSession(connection="new", opens_s=opens_s, receipt_s=new_s - opens_s),
+    )
+    nursery.start_soon(driver.client(3 * RENEW_S).keep_session)
+    await trio.sleep(renews_after_s + new_s + 0.1)
+    assert sorted(driver.kinds(), key=str) == [Attached, Attached, Received, Tried]
+
+
+async def test_a_heartbeat_that_is_sent_during_the_overlap_may_still_arrive_over_the_old_session(
+    nursery, autojump_clock
+):
+    driver, in_flight = PlannedDriver(PlannedSession(), PlannedSession()), InFlight(5.0, 5.0)
+    nursery.start_soon(driver.client(RENEW_S, in_flight=in_flight).keep_session)
+    await trio.sleep(first_renewal_s(RENEW_S) + OVERLAP_S / 2)
+    in_flight.add(BEAT, trio.current_time())
+    for after_s, sessions in ((4.9, 2), (0.3, 1)):
+        await trio.sleep(after_s)
+        assert len(driver.open) == sessions
 
 
 async def test_a_canary_has_never_more_than_two_sessions(nursery, autojump_clock):
@@ -194,6 +254,19 @@ def first_renewals() -> list[tuple[float, str]]:
     return sorted((at, name) for name, at in renewals(undisturbed).items() if "outside" not in name)
 
 
+@pytest.mark.parametrize("delay_s", [1.5, 4.5])
+def test_a_slow_heartbeat_may_arrive_over_the_old_session(delay_s: float):
+    async def timeline(simulation: Simulation) -> None:
+        for node in simulation.network.nodes.values():
+            node.build = Build("slow", delay_s=(delay_s, delay_s))
+        await trio.sleep(1.3 * RENEW_S)
+
+    simulation = simulate(timeline, config=two_nodes(RENEW_S))
+    assert renewals(simulation)
+    assert set(simulation.verdicts()) == {Verdict.DELIVERED}
+    assert not any(one.flags for one in simulation.settled())
+
+
 def test_heartbeats_lost_with_a_replaced_session_that_breaks_count_as_detached(first_renewals):
     renewed_at, name = first_renewals[0]
 
@@ -226,6 +299,22 @@ def test_heartbeats_lost_with_a_session_that_was_dead_before_its_renewal_count_a
     simulation = simulate(timeline, config=two_nodes(RENEW_S))
     assert set(simulation.verdicts()) == {Verdict.DELIVERED, Verdict.DETACHED}
     assert [event.canary for event in simulation.of(Detached)] == [name]
+
+
+def test_copies_from_a_replaced_session_are_not_duplicates_when_the_new_session_ends(first_renewals):
+    renewed_at, name = first_renewals[0]
+
+    async def timeline(simulation: Simulation) -> None:
+        await trio.sleep_until(renewed_at + 0.5)
+        sockets = [
+            one for node in simulation.network.nodes.values() for one in node.sockets if one.user == name
+        ]
+        _, new = sorted(sockets, key=lambda socket: socket.since)
+        await new.end(1001, "")
+        await trio.sleep(10)
+
+    simulation = simulate(timeline, config=with_period(two_nodes(RENEW_S), 2.0))
+    assert not any(Flag.DUPLICATED in one.flags for one in simulation.settled())
 
 
 # --- a fault of new sessions ---------------------------------------------------------------------------------------------------------

@@ -5,6 +5,7 @@ import gc
 import itertools
 from collections import Counter
 from dataclasses import replace
+from email.utils import formatdate
 from functools import partial
 from random import Random
 from types import SimpleNamespace
@@ -15,6 +16,8 @@ import trio
 from trio.testing import memory_stream_pair
 
 from canary.drivers import LookFailed, Unauthorized, WrongProtocol
+from canary.drivers.net.dates import ServerDates
+from canary.drivers.stream import StreamDriver
 from canary.events import (
     Alarm,
     Aspect,
@@ -22,6 +25,7 @@ from canary.events import (
     Blind,
     Canary,
     CanaryName,
+    ClockWrong,
     Delayed,
     Detached,
     Event,
@@ -109,6 +113,19 @@ def test_each_sender_has_its_own_moment_of_the_plan(healthy):
     assert {one.id.partition(".")[0] for one in sent} == {"e1"}, "the epoch of the run"
 
 
+def test_a_canary_reports_each_reason_for_its_detachment_once_and_reconnects():
+    async def timeline(simulation: Simulation) -> None:
+        await trio.sleep(2)
+        await simulation.network.restart("us-east-1", down_s=4)
+        await trio.sleep(8)
+
+    simulation = simulate(timeline)
+    left = [event.reason for event in simulation.of(Detached) if event.canary == "us-east-at-us-east-1"]
+    assert len(left) == len(set(left)) == 2  # the node closed the session; then it refused connections
+    back = [event for event in simulation.of(Attached) if event.canary == "us-east-at-us-east-1"]
+    assert len(back) == 2
+
+
 def test_canaries_connect_once_a_shard_that_was_down_at_the_start_is_up():
     async def timeline(simulation: Simulation) -> None:
         down = [node for node in simulation.network.nodes.values() if node.shard == "singapore"]
@@ -130,6 +147,24 @@ def test_canaries_connect_once_a_shard_that_was_down_at_the_start_is_up():
     assert Verdict.DELIVERED in {
         one.verdict for one in simulation.settled() if one.labels.shard == "singapore"
     }
+
+
+def test_a_shard_is_prepared_by_its_senders_first(monkeypatch):
+    """The first canary makes the calls, and senders are near the shard."""
+    prepared, prepare = [], StreamDriver.prepare
+
+    async def recorded(driver, canaries) -> None:
+        prepared.append([canary.sends for canary in canaries])
+        await prepare(driver, canaries)
+
+    monkeypatch.setattr(StreamDriver, "prepare", recorded)
+
+    async def timeline(simulation: Simulation) -> None:
+        await trio.sleep(0.1)
+
+    simulate(timeline, config=own_regions())
+    assert len(prepared) == 2
+    assert all(set(sends) == {True, False} and sends == sorted(sends, reverse=True) for sends in prepared)
 
 
 class Rejecting:
@@ -358,6 +393,25 @@ def test_the_agents_network_is_down_if_a_control_target_answers_in_none_of_the_w
     )
 
 
+def test_a_wrong_clock_of_the_machine_is_reported_after_the_configured_time():
+    class Network(MemoryNetwork):
+        dates = ServerDates()
+
+    async def timeline(simulation: Simulation) -> None:
+        network = simulation.network
+        for _ in range(6):
+            date = {"date": formatdate(network.wall() - 30.0, usegmt=True)}
+            for server in ("one", "two"):
+                network.dates.note(server, date, trio.current_time())
+            await trio.sleep(1)
+
+    config = own_regions()
+    config = replace(config, agent=replace(config.agent, void_alarm_s=3.0))
+    simulation = simulate(timeline, config=config, network=Network)
+    (wrong,) = simulation.of(ClockWrong)
+    assert wrong.at - wrong.since_at == pytest.approx(3.0, abs=0.5)
+
+
 # --- outsiders -----------------------------------------------------------------------------------------------------
 
 
@@ -542,6 +596,22 @@ def test_a_lack_of_file_descriptors_is_reported_as_the_agents_own_fault():
     assert set(simulation.verdicts()) == {Verdict.DELIVERED, Verdict.VOID}
     void = {one.reason for one in simulation.settled() if one.verdict is Verdict.VOID}
     assert void == {"this machine cannot connect: Too many open files"}
+
+
+def test_a_session_that_cannot_open_without_file_descriptors_is_no_fault_of_the_shard():
+    async def timeline(simulation: Simulation) -> None:
+        await trio.sleep(3)
+        simulation.network.error = OSError(errno.EMFILE, "Too many open files")
+        await simulation.network.restart("us-east-1", down_s=0.5)
+        await trio.sleep(15)
+        simulation.network.error = None
+        await trio.sleep(10)
+
+    simulation = simulate(timeline, network=Failing)
+    left = {event.reason for event in simulation.of(Detached) if event.at > simulation.of(Stalled)[0].at}
+    assert "this machine cannot connect: Too many open files" in left
+    assert simulation.pages() == []
+    assert simulation.incidents() == []
 
 
 def test_an_agent_without_file_descriptors_at_the_start_waits_and_reports_it():

@@ -101,6 +101,14 @@ def test_runs_with_a_wrong_clock_delete_nothing_and_each_jump_is_reported_once(p
     assert left_of(path, 0) == left_of(path, jump_s + 100) == EVERYTHING
 
 
+@pytest.mark.parametrize("jump_s", [2 * YEAR, -2 * YEAR, 20 * HOUR])
+def test_a_clock_that_is_wrong_at_every_other_start_makes_no_record_older(path, jump_s):
+    for at in range(0, 500, 100):
+        run(path, at, keep_s=2 * DAY)
+        run(path, jump_s + at + 50, keep_s=2 * DAY)
+    assert left_of(path, 0) == EVERYTHING
+
+
 def test_a_wrong_clock_deletes_nothing_from_a_journal_without_a_history(path):
     run(path, 0)
     with opened(path) as journal:
@@ -180,6 +188,17 @@ def test_after_a_wrong_clock_each_delivery_counts_once_also_if_the_agent_is_kill
             assert deliveries(file, -9 * YEAR, 9 * YEAR) == 160
             with running(file, 800) as journal:
                 assert last_due_wall(journal) == WALL_OFFSET_S + 741
+
+
+@JUMPS
+def test_the_rows_of_a_time_are_found_among_those_of_a_wrong_clock(path, jump_s):
+    for begin_at, count in ((0, 10), (jump_s, 60), (3 * HOUR, 10)):
+        with running(path, begin_at) as journal:
+            journal.append(beats(begin_at, count))
+    with follow(path) as journal:
+        for at in (0, jump_s, 3 * HOUR):
+            period = WALL_OFFSET_S + at + 2, WALL_OFFSET_S + at + 5
+            assert len(list(journal.heartbeats_between(*period, journal.positions_between(*period)))) == 3
 
 
 def test_the_last_incident_is_not_one_with_a_wrong_year(path):

@@ -95,6 +95,18 @@ def switched_off(number: int) -> list[object]:
     return [sent(at, name), ProbeFact("edit", step, at, name), Refused(name, at, "HTTP 403")]
 
 
+def test_a_probe_that_works_is_reported_at_once_with_its_steps():
+    before, after = ProbeStep("post", PROBERS[0], 0.5, 0.9), ProbeStep("wait", PROBERS[1], 1.0, 1.3)
+    steps = [ProbeFact("edit", step, step.at, PROBE) for step in (before, after)]
+    fleet = by_hand(*worked(), *steps, until=2.0)
+    (result,) = fleet.results
+    assert (result.function, result.sender.node, result.steps) == ("edit", "n1", (before, after))
+    assert [(one.receiver.node, one.failed, one.latency_s) for one in result.observations] == [
+        (node, None, pytest.approx(0.2)) for node in ("n1", "n2", "n3")
+    ]
+    assert not fleet.watch.unsettled
+
+
 # --- the result of one probe
 
 

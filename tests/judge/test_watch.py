@@ -125,3 +125,7 @@ def test_look_ups_reach_the_incident_before_the_verdicts_do():
 def test_every_outcome_is_returned_once():
     outcomes = [(one.heartbeat, one.route, one.live) for one in broken_twice().of(Outcome)]
     assert len(set(outcomes)) == len(outcomes) > 0
+
+
+def test_the_same_facts_at_the_same_times_give_the_same_findings():
+    assert broken_twice.__wrapped__().findings == broken_twice().findings

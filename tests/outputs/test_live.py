@@ -5,7 +5,13 @@ from msgspec.structs import replace
 
 from canary._released.outputs import tier_of
 from canary.events import (
+    Acked,
+    Aspect,
+    Attached,
+    Blind,
     Change,
+    ClockWrong,
+    Detached,
     End,
     Live,
     Rate,
@@ -13,12 +19,15 @@ from canary.events import (
     Sent,
     SentElsewhere,
     Tier,
+    Tolerated,
 )
+from canary.judge.batches import Successes
 from canary.judge.spotcheck import MatrixPlace
 from canary.outputs.live import FORGOTTEN_S, HEARTBEATS_KNOWN, HEARTBEATS_SHOWN, LATENCIES_MAX, LiveState
-from tests.outputs.console.live_events import outcome
+from tests.outputs.console.live_events import attached, canary, leak, outcome
 from tests.outputs.records import (
     FAR,
+    NEAR,
     SENDER,
     WALL_OFFSET_S,
     alarm,
@@ -27,6 +36,7 @@ from tests.outputs.records import (
     incident,
     incident_changed,
     labels,
+    maintenance,
     settled,
     with_counts,
 )
@@ -46,6 +56,15 @@ def test_a_rate_counts_the_missing_ones_among_the_last_heartbeats():
     assert (state.rates(), state.cells()) == ({CELL: Rate(2, 5)}, {CELL: 0.6})
 
 
+def test_a_receiver_that_moved_to_another_node_counts_only_there():
+    moved = replace(
+        outcome(2), labels=replace(outcome(2).labels, receiver=End("us-east", "us-east-3", "good-1"))
+    )
+    there = attached("us-east", 2, "us-east", at=1.5)
+    state = state_of(outcome(1, Live.MISSED, at=1.0), replace(there, node="us-east-3"), moved)
+    assert state.rates() == {CELL._replace(receiver_node="us-east-3"): Rate(0, 1)}
+
+
 def test_a_sender_that_moved_to_another_node_counts_there_from_then_on():
     moved = replace(
         outcome(2), labels=replace(outcome(2).labels, sender=End("us-east", "us-east-3", "good-1"))
@@ -63,6 +82,15 @@ def test_a_route_without_heartbeats_is_forgotten_after_two_minutes_and_counts_ag
     assert state.rates() == {CELL: Rate(0, 1)}
     state.observe(outcome(199))  # an event that is reported late does not set the time back
     assert (state.now, state.wall) == (200.1, WALL_OFFSET_S + 200.1)
+
+
+def test_the_last_node_of_a_canary_is_kept_when_its_session_ends():
+    name = canary("us-east", 2, "us-east")
+    state = state_of(
+        outcome(1), Attached(name, 2.0, "us-east-2", "good-1", "c"), Detached(name, 3.0, "closed")
+    )
+    assert (state.sessions, state.last_nodes) == ({name: None}, {name: "us-east-2"})
+    assert state.rates() == {CELL: None}
 
 
 def test_the_latency_from_another_agent_counts_from_the_estimated_time_and_has_its_error():
@@ -119,6 +147,22 @@ def test_a_heartbeat_that_arrived_everywhere_counts_like_one_event_for_each_rece
         assert getattr(joined, part) == getattr(separate, part)
     assert [*joined.latencies["us-east", True]] == [0.375 if elsewhere else 0.25] * 13
     assert [*joined.latencies["us-east", False]] == [0.625 if elsewhere else 0.5] * 26
+
+
+def test_successful_tests_count_like_one_event_for_each():
+    joined, separate = state_of(leak(1, True)), state_of(leak(1, True))
+    route = leak(1, True).route
+    for aspect in (Aspect.LEAK, Aspect.SEND):
+        others = Route(SENDER, NEAR), Route(SENDER, FAR)
+        successes = Successes(aspect, 2.0, 2.5, None, others, (labels("us-east-2"),) * 2)
+        joined.observe_successes(successes)
+        for one in successes.events():
+            separate.observe(one)
+    assert joined == separate
+    assert (joined.leaked("us-east"), joined.outsiders) == (
+        pytest.approx(1 / 3),
+        {"us-east": {route.receiver, NEAR, FAR}},
+    )
 
 
 def test_memory_is_bounded_on_a_route_that_never_changes():
@@ -182,3 +226,28 @@ def test_each_shard_has_a_state_a_reach_and_latencies_of_its_own():
     assert state.tier is Tier.OK
     state.observe(alarm(Tier.SUSPECT))
     assert state.tier is Tier.SUSPECT
+
+
+def test_builds_leaks_blindness_and_the_learned_loss_are_the_latest():
+    blind = Blind(5.0, 1.0, "no network", over=False)
+    state = state_of(
+        attached("us-east", 1, "us-east", at=1.0, build="old"),
+        Acked(heartbeat().id, 1.5, "us-east-2", "good-1"),
+        attached("us-east", 1, "us-east", at=2.0, build="new"),
+        attached("us-east", 1, "us-east", at=2.5, build="new"),
+        Tolerated("us-east", 0.5, 1, 2, 2.9),
+        Tolerated("us-east", 0.25, 1, 4, 3.0),
+        *(leak(seq, failed) for seq, failed in ((1, True), (2, False), (3, False), (4, False))),
+        blind,
+    )
+    assert state.builds == {"us-east-1": "new", "us-east-2": "good-1"}
+    assert state.build_changed_at == {"us-east-1": 2.0}
+    assert (state.tolerated, state.leaked("us-east"), state.blind) == ({"us-east": 0.25}, 0.25, blind)
+    state.observe(maintenance(at=7.0))
+    assert list(state.maintenance.values()) == [maintenance().window]
+    wrong = ClockWrong(8.0, 1.0, "3 s ahead", over=False)
+    state.observe(wrong)
+    assert state.clock == wrong
+    for event in (blind, wrong):
+        state.observe(replace(event, at=9.0, over=True))
+    assert (state.blind, state.clock) == (None, None)

@@ -4,15 +4,18 @@ from typing import get_args
 import pytest
 from msgspec.structs import replace
 
-from canary.events import EVENT_NAMES, KIND_TEXTS, Event, Kind, Rate, Route, Rule, Scope
+from canary.events import EVENT_NAMES, KIND_TEXTS, Change, Event, Kind, Rate, Route, Rule, Scope
 from canary.outputs.briefing import briefing, incident_headline
 from canary.outputs.console.incidents import incident_text
 from canary.outputs.text import (
     QUOTED_MAX,
     conjunction_text,
+    extra_clauses,
     json_text,
     kind_text,
+    kinds_text,
     latency_error_text,
+    maintenance_text,
     one_line,
     percent,
     printable,
@@ -20,6 +23,8 @@ from canary.outputs.text import (
     rates_text,
     route_text,
     same_line,
+    scope_lines,
+    scope_text,
     seen_from_text,
     short_names,
     statistics_lines,
@@ -31,7 +36,9 @@ from tests.outputs.records import (
     SENDER,
     heartbeat,
     incident,
+    incident_changed,
     maintenance,
+    silent,
 )
 from tests.support.golden import assert_golden
 
@@ -141,6 +148,37 @@ def test_every_attribute_has_a_phrase_for_every_kind():
             assert "with" not in conjunction_text(((key, "x"),), kind), (kind, key)
 
 
+def test_several_rules_and_equal_explanations_are_all_mentioned():
+    rules = (
+        Rule((LOCAL_FANOUT, (("sender.node", "a"),), (("sender.node", "b"),)), Rate(1, 1)),
+        Rule(((("receiver.node", "c"),),), Rate(1, 1)),
+    )
+    assert scope_text(Scope(rules, Rate(0, 1)), Kind.UNDELIVERED) == (
+        "messages accepted on build local-fanout and received on another node "
+        "(or 2 equally good explanations); "
+        "also messages received on node c"
+    )
+    two = Scope((Rule(((("sender.node", "a"),), (("sender.node", "b"),)), Rate(1, 1)),), Rate(0, 1))
+    assert scope_text(two, Kind.LATE) == "messages accepted on node a (or 1 equally good explanation)"
+    nowhere = Scope((), Rate(1, 9))
+    assert scope_text(nowhere, Kind.UNDELIVERED) == "no scope found yet"
+    assert "no scope found yet" in statistics_lines(replace(incident(), scope=nowhere))
+
+
+@pytest.mark.parametrize(
+    ("count", "last"),
+    [
+        (1, "messages accepted on node 1"),
+        (4, "or messages accepted on node 4"),
+        (5, "or 2 other explanations that fit equally well"),
+    ],
+)
+def test_many_equal_explanations_are_counted(count, last):
+    rule = Rule(tuple((("sender.node", str(number)),) for number in range(1, count + 1)), Rate(1, 1))
+    lines = scope_lines(Scope((rule,), Rate(0, 1)), Kind.UNDELIVERED)
+    assert (len(lines), lines[-1]) == (min(count, 4), last)
+
+
 def test_a_share_is_rounded_to_100_or_0_per_cent_only_if_it_is_exact():
     assert [percent(share) for share in (0.0, 0.001, 0.5, 0.999, 1.0)] == ["0%", "<1%", "50%", ">99%", "100%"]
     assert [percent(share) for share in (0.01, 0.99)] == ["1%", "99%"]
@@ -159,9 +197,36 @@ def test_an_incident_is_a_paragraph_with_traces_to_open():
     assert_golden("console", "incidents: a resolved one", detailed)
 
 
+def test_the_rates_of_an_open_incident_have_the_time_of_their_count():
+    counted = replace(incident(), counted_wall=incident().onset_wall + 4.0)
+    rates = "missing inside 100% (16/16), outside 0% (0/56)"
+    assert f"{rates}, as of 22:15:04Z" in statistics_lines(counted)
+    assert rates in statistics_lines(replace(counted, resolved_wall=counted.onset_wall + 60.0))
+    # Incidents of earlier versions have no such time.
+    assert rates in statistics_lines(incident())
+
+
 def test_a_trace_that_no_page_shows_is_named_by_the_command_for_it():
     text = incident_text(incident(), "", "canary trace --journal x")
     assert text.splitlines()[-1] == f"  its trace: canary trace --journal x {heartbeat().id}"
+
+
+def test_other_kinds_and_the_shards_reason_are_lines_of_the_paragraph():
+    refused = replace(
+        incident(),
+        kind=Kind.REJECTED,
+        also=(Kind.DUPLICATED, Kind.LATE),
+        reason="HTTP 429:\n slow down",
+        scope=Scope((Rule(((("sender.build", "local-fanout"),),), Rate(16, 16)),), Rate(0, 56)),
+        stored=Rate(0, 0),
+        replayed=Rate(0, 0),
+    )
+    assert statistics_lines(refused) == [
+        "messages sent to build local-fanout",
+        "rejected inside 100% (16/16), outside 0% (0/56)",
+        "also duplicated and late",
+        'the reason given: "HTTP 429: slow down"',
+    ]
 
 
 def test_a_rate_is_labelled_with_what_the_kind_of_failure_counts():
@@ -176,6 +241,16 @@ def test_the_route_of_a_delivery_has_two_ends_and_that_of_a_send_has_one():
     assert route_text(to_itself, Kind.REJECTED) == route_text(to_itself, Kind.DETACHED) == SENDER
     assert route_text(to_itself, Kind.DUPLICATED) == f"{SENDER} -> {SENDER}"
     assert route_text(Route(SENDER, FAR), Kind.REJECTED) == f"{SENDER} -> {FAR}"
+
+
+def test_kinds_are_listed_as_a_phrase():
+    kinds = [Kind.DUPLICATED, Kind.LATE, Kind.LOST]
+    assert [kinds_text(kinds[:n]) for n in (1, 2, 3)] == [
+        "duplicated",
+        "duplicated and late",
+        "duplicated, late and lost",
+    ]
+    assert kinds_text(kinds[::-1]) == "lost, late and duplicated"
 
 
 def test_a_quotation_is_one_short_line_without_control_characters():
@@ -218,12 +293,30 @@ def test_a_headline_is_one_sentence_of_what_where_when_and_which():
     assert "2023-11-14" in incident_headline(incident(), 86400.0)
 
 
+def test_maintenance_is_one_line_with_what_until_when_and_why():
+    window = maintenance().window
+    assert maintenance_text(window) == "Maintenance of us-east until 22:44:50Z, no alerts: new disks"
+    everywhere = replace(window, shards=(), end_wall=window.begin_wall + 86400.0, why="new\ndisks")
+    assert maintenance_text(everywhere) == (
+        "Maintenance of all shards until 2023-11-15 22:14:50Z, no alerts: new disks"
+    )
+
+
 def test_planned_maintenance_has_its_times_and_its_id():
     window = maintenance().window
     when = "2023-11-14 22:14:50Z to 2023-11-14 22:44:50Z  us-east"
     reason = f"\n  new disks [{window.id}]"
     assert window_text(window, is_current=True) == f"in effect  {when}{reason}"
     assert window_text(window, is_current=False) == f"planned  {when}{reason}"
+
+
+def test_the_texts_of_an_incident_without_an_alert_name_the_maintenance():
+    quiet = silent(incident_changed(Change.RESOLVED)).incident
+    assert "maintenance" in incident_headline(quiet)
+    assert extra_clauses(quiet) == ['no alert, because it began during maintenance: "new disks"']
+    paged = replace(quiet, paged_wall=quiet.opened_wall)  # at the end of the maintenance
+    assert extra_clauses(paged) == []
+    assert "maintenance" not in incident_headline(paged)
 
 
 def test_a_store_that_was_not_asked_has_no_rate():
@@ -258,3 +351,11 @@ def test_an_open_incident_names_all_shards_kinds_and_explanations_and_some_trace
 def test_names_are_shortened_only_while_they_differ():
     assert short_names(["us-1", "us-2", "us-1"]) == {"us-1": "1", "us-2": "2"}
     assert short_names(["us-1", "eu-1"]) == {"us-1": "us-1", "eu-1": "eu-1"}
+
+
+@pytest.mark.parametrize(
+    ("value", "words"),
+    [("a,b,c", "a, b and c"), (",".join("abcdefghij"), "a, b, c, d, e, f, g and 3 more")],
+)
+def test_several_broken_channels_are_named(value: str, words: str):
+    assert conjunction_text((("channel", value),), Kind.UNDELIVERED) == f"messages in channels {words}"

@@ -51,3 +51,14 @@ def test_a_level_is_shown_in_relation_to_the_median():
     assert level_bars([0.2, 0.1, 0.1]) == "█▄▄"
     assert level_bars([None, None]) == "  "
     assert level_bars([0.0]) == "▁"
+
+
+def test_a_ratio_covers_the_length_of_the_window():
+    window = RatioWindow(length_s=10.0, step_s=0.5)
+    window.put(1.0, 0, 1)
+    window.put(8.0, 1, 1)
+    window.put(8.5, 1, 1)
+    assert window.ratio(11.0) == 2 / 3
+    assert window.ratio(11.1) == 1.0
+    assert window.ratio(12.0) == 1.0
+    assert window.ratio(40.0) is None

@@ -67,6 +67,15 @@ def test_every_fault_of_the_catalogue_can_be_injected_into_its_cluster(fault):
         assert fault.page_within_s < fault.lasts_s
 
 
+def test_a_fault_has_its_steps_and_the_expected_report():
+    fault = only_fault(TEXT)
+    assert [(step.do, step.build, step.node) for step in fault.steps] == [("deploy", "bad", "east-2")]
+    assert (fault.kind, fault.page_within_s, fault.lasts_s) == ("undelivered", 7, 40)
+    assert fault.scope is not None
+    assert fault.scope.fits(["same_node=no", "sender.build=bad"])
+    assert only_fault(TEXT, "good").kind is None
+
+
 @pytest.mark.parametrize(
     ("step", "shards"),
     [

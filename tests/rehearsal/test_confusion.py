@@ -151,6 +151,21 @@ class Play:
         return GroundTruth(deliveries, nodes, faults, failures)
 
 
+def test_a_correct_report_passes():
+    score = Play().incident().score()
+    assert score.failures == []
+    assert score.ok
+    assert (score.fault, score.expected, score.said, score.also) == (
+        "bad",
+        "undelivered",
+        "undelivered",
+        ["late"],
+    )
+    assert (score.scope_said, score.scope_expected) == ([RIGHT, "same_node=no"], RIGHT)
+    assert (score.flagged_after_s, score.flagged_within_s, score.resolved_after_s) == (6.0, 7.0, 10.0)
+    assert (score.healthy_s, score.false_pages, score.heartbeats, score.took_s) == (22.0, [], 99, 50.0)
+
+
 @pytest.mark.parametrize(
     ("last_failure", "is_right"), [(31.0, False), (33.0, True), (35.5, True), (37.0, False)]
 )

@@ -46,10 +46,38 @@ def test_the_scenario_of_9_december_has_its_expected_report():
     assert expect.scopes[1] == ScopeTest(exactly="sender.build=local-fanout, same_node=no")
 
 
+def test_a_gated_deploy_has_options_for_the_gate_and_limits_for_the_exposure():
+    path = next(path for path in SCENARIOS if path.stem == "2020-12-09-gated")
+    scenario = parse_scenario(path.stem, path.read_text())
+    assert scenario.steps[0].gate == "--exclude-loss 5% --timeout 2m"
+    assert scenario.steps[1].gate is None
+    assert (scenario.expect.exposed_nodes, scenario.expect.exposed_at_most_s) == (1, 15.0)
+    assert scenario.expect.promoted_within_s is None
+
+
 def test_an_expectation_that_is_not_given_is_none():
     expect = parse_scenario("x", TEXT).expect
     assert (expect.pages, expect.stored, expect.reach) == (None, None, None)
     assert expect.scopes == (None, ScopeTest(exactly="sender.build=bad"), None)
+
+
+def test_steps_can_inject_and_heal_a_fault_and_deploy_to_one_node():
+    steps = """do = "fault"
+kind = "cut"
+target = "east->west"
+both_ways = true
+[[step]]
+do = "heal"
+target = "east->west"
+[[step]]
+do = "deploy"
+build = "bad"
+node = "east-2"
+"""
+    cut, heal, deploy = parse_scenario("x", TEXT.replace('do = "end"\n', steps)).steps[1:]
+    assert (cut.kind, cut.target, cut.both_ways) == ("cut", "east->west", True)
+    assert heal.target == "east->west"
+    assert (deploy.build, deploy.node) == ("bad", "east-2")
 
 
 def test_scenarios_support_every_fault_of_the_cluster():

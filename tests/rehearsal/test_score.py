@@ -161,6 +161,16 @@ def without(rehearsal: Rehearsal, kind: type[Event]) -> None:
     rehearsal.events = [event for event in rehearsal.events if not isinstance(event, kind)]
 
 
+def test_reports_that_match_the_clusters_log_pass():
+    score = ninth_of_december().score()
+    assert score.failures == []
+    assert score.ok
+    assert (score.scenario, score.seed) == ("x", 7)
+    assert (score.pages, score.false_pages, score.withheld, score.missed, score.invented) == (1, 0, 19, 0, 0)
+    assert (score.heartbeats, score.routes, score.routes_covered) == (35, 2, 2)
+    assert score.verdicts == {"delivered": 51, "undelivered": 19}
+
+
 def test_times_count_from_the_first_withheld_delivery():
     east = ninth_of_december().score().regions["east"]
     assert east.first_withheld_at == 11.0

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from canary.rehearsal.truth import LATE_S, MARGIN_S, DeliveryOutcome, read_truth, shard_of
+from canary.rehearsal.truth import LATE_S, MARGIN_S, DeliveryOutcome, NodeEvent, read_truth, shard_of
 
 DEADLINE_S = 5.0
 CID = "canary:heartbeats"
@@ -164,6 +164,17 @@ def test_a_delivery_is_withheld_if_neither_socket_got_it_and_the_newer_one_staye
     logs.write(11, "east-1", "close", connection="old", user="a")
     logs.accept(10)
     assert logs.outcomes() == {("m", "a"): DeliveryOutcome.WITHHELD}
+
+
+def test_node_events_are_sorted_by_time_across_all_files(logs: Logs):
+    logs.write(3, "east-1", "ready")
+    logs.write(1, "east-2", "start")
+    logs.watch(4, "east-1", "a")
+    logs.accept(5)
+    assert read_truth(logs.directory, DEADLINE_S).nodes == (
+        NodeEvent(1, "east-2", "good-1", "start"),
+        NodeEvent(3, "east-1", "good-1", "ready"),
+    )
 
 
 def test_the_name_of_a_node_contains_its_shard():

@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from canary.events import Change, Kind, Verdict
+from canary.events import Change, Detached, Kind, Verdict
 from canary.testing.memory import LOCAL_FANOUT, Build
 from tests.support.simulated import Simulation, own_regions, simulate, two_nodes
 
@@ -124,3 +124,17 @@ def test_each_kind_of_failure_has_its_verdict_and_its_incident(build: Build, ver
     from_it = [one for one in simulation.settled() if one.route.sender == "us-east-at-us-east-1"]
     assert verdict in {one.verdict for one in from_it}
     assert simulation.incidents()[-1].incident.kind is kind
+
+
+def test_a_half_open_socket_is_detected_and_closed():
+    async def timeline(simulation: Simulation) -> None:
+        await trio.sleep(3)
+        simulation.network.nodes["us-east-1"].build = Build("half-open", silent=True)
+        await trio.sleep(20)
+
+    simulation = simulate(timeline)
+    left = [event for event in simulation.of(Detached) if event.canary.endswith("at-us-east-1")]
+    assert left
+    assert left[0].at < 3 + 1 + 8
+    assert {(page.shard, page.kind) for page in simulation.pages()} == {("us-east", Kind.DETACHED)}
+    assert set(simulation.verdicts()) == {Verdict.DELIVERED, Verdict.DETACHED}

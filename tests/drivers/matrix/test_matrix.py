@@ -668,6 +668,20 @@ async def test_an_invalid_sync_answer_ends_the_session(driver, homeserver, canar
         assert caught.value.violation
 
 
+@pytest.mark.parametrize(
+    ("status", "is_permanent"), [(404, True), (429, False), (500, False), (502, False), (503, False)]
+)
+async def test_an_error_page_is_wrong_protocol_only_if_a_retry_cannot_help(
+    opened, homeserver, canaries, status: int, is_permanent: bool, autojump_clock
+):
+    """A proxy answers with 500 and above while the homeserver behind it is restarted."""
+    homeserver.odd = lambda _: httpx.Response(status, content=b"<html>")
+    async with opened() as driver:
+        with pytest.raises(AttachError) as caught:
+            await driver.prepare(canaries)
+    assert isinstance(caught.value, WrongProtocol) is is_permanent
+
+
 @pytest.mark.parametrize("content", STRANGE)
 async def test_a_server_that_is_not_a_homeserver_is_wrong_protocol(
     homeserver, canaries, content, autojump_clock

@@ -13,6 +13,7 @@ import httpx
 import jwt
 import pytest
 import trio
+import trustme
 from msgspec import structs
 from websockets.server import ServerProtocol
 
@@ -36,7 +37,7 @@ from canary.drivers.stream import CAPABILITIES, open_driver
 from canary.drivers.tokens import RETRY_S
 from canary.events import Canary, CanaryName, Heartbeat, Shape, Stamp
 from canary.testing.memory import Build
-from tests.drivers.conftest import CANARIES, SHARD, open_and_close, require_proxy
+from tests.drivers.conftest import CANARIES, HELLO, SHARD, open_and_close, require_proxy
 from tests.drivers.stream.resets import Reset
 
 CALL_S, TOKEN_LIFE_S = 5.0, 3600.0
@@ -91,6 +92,29 @@ async def test_a_heartbeat_is_accepted_received_stored_and_replayed(
     replayed = await driver.replayed(receiver, asked, network.wall() - 60)
     assert stored.ids == replayed.ids == {heartbeat.id}
     assert stored.node == replayed.node == "us-east-2"
+
+
+async def test_a_heartbeat_in_a_binary_frame_is_not_received(odd, odd_driver, canary, beat, autojump_clock):
+    """Stream's JavaScript client reads only text frames."""
+
+    def event(seq: int) -> bytes:
+        return json.dumps(
+            {"type": "message.new", "message": wire.encode(beat(canary, seq), "drill", 1.0)}
+        ).encode()
+
+    async def accept(stream):
+        protocol = ServerProtocol()
+        protocol.receive_data(await stream.receive_some())
+        protocol.send_response(protocol.accept(protocol.events_received()[0]))
+        protocol.send_text(HELLO.encode())
+        protocol.send_binary(event(1))
+        protocol.send_text(event(2))
+        await stream.send_all(b"".join(protocol.data_to_send()))
+        await trio.sleep_forever()
+
+    odd.websocket = accept
+    async with odd_driver.attach(canary) as session:
+        assert (await anext(session.receipts())).heartbeat == beat(canary, 2).id
 
 
 async def test_other_traffic_is_skipped(odd, odd_driver, says, canary, beat, autojump_clock):
@@ -514,6 +538,13 @@ async def test_a_node_that_is_down_is_unreachable(driver, network, canary, autoj
     assert canary.url in str(error)
 
 
+async def test_a_port_that_never_answers_is_unreachable(driver, network, canary, autojump_clock):
+    network.nodes["us-east-1"].build = Build("stuck", silent=True)
+    started = trio.current_time()
+    assert isinstance(await refusal(driver, canary), Unreachable)
+    assert trio.current_time() - started < 11
+
+
 async def test_a_connection_dropped_before_an_answer_is_unreachable(odd, odd_driver, canary, autojump_clock):
     async def drop(stream):
         await stream.receive_some()
@@ -582,6 +613,14 @@ async def test_a_driver_closes_its_connections_for_calls_at_the_end(odd, canary,
     async with open_driver(SHARD, "drill", 1.0, odd) as driver, driver.attach(canary):
         assert [one.is_open for one in transports] == [True]
     assert [one.is_open for one in transports] == [False]
+
+
+async def test_a_watch_without_answer_is_unreachable(odd, odd_driver, canary, autojump_clock):
+    def fail(request):
+        raise httpx.ReadTimeout("")
+
+    odd.rest = fail
+    assert isinstance(await refusal(odd_driver, canary), Unreachable)
 
 
 @pytest.mark.parametrize(
@@ -710,6 +749,32 @@ async def test_wrong_credentials_are_unauthorized_at_once(opened, canaries, chan
         assert remedy in refused.remedy
         with pytest.raises(Unauthorized, match=remedy):
             await driver.prepare(canaries)
+
+
+def at_port(listener: trio.SocketListener, scheme: str) -> Canary:
+    port = listener.socket.getsockname()[1]
+    return Canary(CanaryName("c"), "r", "s", f"{scheme}://127.0.0.1:{port}", sends=False)
+
+
+async def test_an_untrusted_certificate_is_wrong_protocol(shard, nursery):
+    server = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    trustme.CA().issue_cert("127.0.0.1").configure_cert(server)
+
+    async def greet(stream):
+        with pytest.raises((trio.BrokenResourceError, ssl.SSLError)):
+            await stream.do_handshake()
+        await trio.aclose_forcefully(stream)
+
+    (listener,) = await trio.open_ssl_over_tcp_listeners(0, server, host="127.0.0.1")
+    nursery.start_soon(trio.serve_listeners, greet, [listener])
+    there = at_port(listener.transport_listener, "https")
+    async with open_driver(shard, "drill", 1.0, Sockets()) as driver:
+        attaching = await refusal(driver, there)
+        with pytest.raises(WrongProtocol, match="certificate") as preparing:
+            await driver.prepare([there])
+    assert isinstance(attaching, WrongProtocol)
+    assert "certificate" in str(attaching)
+    assert "certificate" in str(preparing.value)
 
 
 async def test_https_on_an_http_port_is_reported_as_missing_tls(shard, nursery):
@@ -876,6 +941,12 @@ async def test_a_node_that_stops_before_its_answer_leaves_the_send_unanswered(
         await driver.send(canary, beat(canary))
 
 
+async def test_a_repeated_id_is_refused_with_the_shards_message(driver, canary, beat, autojump_clock):
+    await driver.send(canary, beat(canary))
+    with pytest.raises(SendRefused, match="already exists"):
+        await driver.send(canary, beat(canary))
+
+
 @pytest.mark.parametrize(
     ("message", "reason"),
     [
@@ -976,6 +1047,16 @@ async def test_a_lookup_without_a_usable_answer_raises_look_failed(
         await odd_driver.replayed(canary, [beat(canary)], 0.0)
 
 
+async def test_a_lookup_has_a_timeout(odd, odd_driver, canary, beat, autojump_clock):
+    async def hang(_):
+        await trio.sleep_forever()
+
+    odd.rest, started = hang, trio.current_time()
+    with pytest.raises(LookFailed):
+        await odd_driver.stored(canary, [beat(canary)])
+    assert trio.current_time() - started == pytest.approx(CALL_S)
+
+
 async def test_the_websocket_url_has_the_parameters_of_the_protocol(
     odd, odd_driver, shard, canary, autojump_clock
 ):
@@ -996,6 +1077,20 @@ async def test_the_websocket_url_has_the_parameters_of_the_protocol(
     agent = lines[0].partition("User-Agent: ")[2].partition("\r\n")[0]
     assert agent.startswith("canary-fleet/")
     assert query == {"api_key": shard.options["api_key"], "stream-auth-type": "jwt", "X-Stream-Client": agent}
+
+
+class Garbled(httpx.AsyncByteStream):
+    async def __aiter__(self):
+        yield b"this is not gzip"
+
+
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning", "ignore::ResourceWarning")
+async def test_an_answer_that_cannot_be_decompressed_counts_as_none(odd, odd_driver, canary, beat):
+    odd.rest = lambda _: httpx.Response(201, headers={"content-encoding": "gzip"}, stream=Garbled())
+    with pytest.raises(SendUnanswered):
+        await odd_driver.send(canary, beat(canary))
+    with pytest.raises(LookFailed):
+        await odd_driver.stored(canary, [beat(canary)])
 
 
 # --- faults of this machine ---------------------------------------------------------------------------------------

@@ -62,7 +62,7 @@ class Backlog(FakeChat):
 # --- the pace
 
 
-@pytest.mark.parametrize("function", ["search", "unread_count"])
+@pytest.mark.parametrize("function", ["edit", "search", "typing", "unread_count"])
 def test_a_function_pages_within_a_minute_and_resolves_within_three_and_then_has_its_regular_pace(function):
     result = play(FakeChat({function}), function, broken_s=100, until=450)
     assert result.pages[function].at < BEGIN_S + 65
@@ -100,8 +100,9 @@ def recovering_at(result: Run) -> float:
     return next(change.at for change in result.changes if change.incident.recovering)
 
 
-def test_short_probes_prove_a_broken_catch_up_and_its_end():
-    result = play(FakeChat({"catch_up"}, "east-2"), "catch_up", broken_s=250, until=750)
+@pytest.mark.parametrize("node", ["", "east-2"])
+def test_short_probes_prove_a_broken_catch_up_and_its_end(node):
+    result = play(FakeChat({"catch_up"}, node), "catch_up", broken_s=250, until=750)
     fixed_at = BEGIN_S + 250
     assert result.pages["catch_up"].at < BEGIN_S + 180
     assert fixed_at < recovering_at(result) < fixed_at + 60
@@ -188,7 +189,9 @@ def test_a_rate_limit_that_never_allowed_the_call_is_no_failure():
 # --- late results
 
 
-@pytest.mark.parametrize(("function", "delay_s"), [("edit", 60), ("typing", 50)])
+@pytest.mark.parametrize(
+    ("function", "delay_s"), [("edit", 60), ("typing", 60), ("typing", 50), ("typing", 20)]
+)
 def test_events_that_are_behind_are_late_with_their_time_and_answer_no_later_probe(function, delay_s):
     chat = Backlog({function})
     chat.delay_s = delay_s

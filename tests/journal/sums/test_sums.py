@@ -110,6 +110,13 @@ def test_a_killed_agent_leaves_the_same_figures_and_the_next_run_goes_on(path, t
     assert counts(copy)[0] == counts(copy, width_s=EXACT)[0] == Availability(520, 160)
 
 
+def test_a_batch_has_the_same_sums_as_its_whole_record(path, tmp_path):
+    written(path, *beats(range(100), completed))
+    written(tmp_path / "whole", *beats(range(100), lambda of: completed(of).closed()))
+    with follow(path) as first, follow(tmp_path / "whole") as second:
+        assert [*sums_between(first, *ALL)] == [*sums_between(second, *ALL)] != []
+
+
 def test_a_refused_transaction_counts_once_when_it_is_repeated(path):
     with opened(path) as journal:
         journal.append(beats(range(100)))

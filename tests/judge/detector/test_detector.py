@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from itertools import count
+from math import inf
 from random import Random
 from statistics import mean
 
@@ -21,6 +22,7 @@ from canary.events import (
     Tolerated,
     Trial,
 )
+from canary.judge.detector import POLL_S
 from canary.judge.detector.budget import TOLERATED, WEIGHTS
 from tests.support.clockwork import (
     LIVE_WEIGHT,
@@ -135,6 +137,15 @@ def test_declared_restarts_never_page() -> None:
     )
 
 
+def test_an_hour_of_excused_heartbeats_is_no_evidence() -> None:
+    rig = Rig(grid(1, 1, 1))
+    before = rig.detector.evidence("shard-0")
+    for _ in range(4000):
+        rig.play_round(set(), excused=set(rig.shard_of))
+    assert rig.alarms == []
+    assert rig.detector.evidence("shard-0") == before
+
+
 @pytest.mark.parametrize(
     "routes", [grid(1, 1, 1), grid(1, 1, 2), grid(1, 3, 6), grid(4, 3, 3), grid(1, 20, 20)]
 )
@@ -174,6 +185,18 @@ def test_a_group_has_no_evidence_before_all_its_heartbeats_are_due() -> None:
     rig.detector.advance(50.9)
     # The second route's round has begun and adds 1. The group's round added 1 from its beginning, and has not changed.
     assert rig.detector.evidence("shard-0").suspect_rounds == pytest.approx(early + 0.25 * LIVE_WEIGHT)
+
+
+def test_a_group_does_not_wait_for_an_excused_route() -> None:
+    rig = Rig(grid(1, 1, 2))
+    away, silent = rig.shard_of
+    rig.tell(Live.EXPECTED, away, 0.0, 0.0)
+    rig.tell(Live.EXCUSED, away, 0.0, 0.0)
+    rig.tell(Live.EXPECTED, silent, 0.0, 0.0)
+    rig.tell(Live.MISSED, silent, 0.0, 10.0)
+    rig.detector.advance(10.0)
+    expected = 0.75 * mean(scores(1000)) + 0.25 * mean(scores())
+    assert rig.detector.evidence("shard-0").suspect_rounds == pytest.approx(evidence(expected))
 
 
 def test_a_heartbeat_sent_after_its_slot_is_a_round_of_its_own() -> None:
@@ -261,6 +284,61 @@ def test_a_healthy_shard_needs_no_polls() -> None:
     assert clockwork.polls == 0
 
 
+def test_only_shards_with_a_silent_heartbeat_are_evaluated(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise one slow heartbeat among hundreds of shards would keep the agent busy."""
+    clockwork = Clockwork(Rig(grid(5, 2, 2)), Random(5))
+    clockwork.latency_s = lambda: 0.1
+    clockwork.lost = lambda route, due_at: route.sender == "s3-0" and 10 <= due_at < 11
+    evaluated, evaluate = set(), clockwork.rig.detector._evaluate
+    monkeypatch.setattr(
+        clockwork.rig.detector,
+        "_evaluate",
+        lambda shard, now: evaluated.add(shard.name) or evaluate(shard, now),
+    )
+    clockwork.run(30)
+    assert evaluated == {"shard-3"}
+
+
+def test_the_next_evaluation_is_the_earliest_of_all_shards(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Through silence, alarms and the end of an incident."""
+    clockwork = Clockwork(Rig(grid(4, 2, 2)), Random(6))
+    clockwork.lost = lambda route, due_at: route.sender.startswith("s1") and 10 <= due_at < 40
+    detector, compared = clockwork.rig.detector, count()
+    next_deadline = detector.next_deadline
+
+    def checked() -> float | None:
+        found = next_deadline()
+        if not detector._failed:
+            next(compared)
+            earliest_at = min(shard.next_evaluation_at() for shard in detector._shards.values())
+            assert (inf if found is None else found) == max(earliest_at, detector._evaluated_at + POLL_S)
+        return found
+
+    monkeypatch.setattr(detector, "next_deadline", checked)
+    assert [alarm.tier for alarm in clockwork.run(50)] == [Tier.SUSPECT, Tier.PAGE]
+    detector.observe(resolved("shard-1", 50.0))
+    assert clockwork.run(80) == []
+    assert next(compared) > 1000
+
+
+def test_the_onset_of_a_silence_is_the_due_time_of_its_first_miss() -> None:
+    rig = Rig(grid(1, 3, 6))
+    silent = {route for route in rig.shard_of if route.sender == "s0-1" and route.receiver != "r0-1"}
+    rig.play_round({next(iter(silent))})  # a stray miss, long before
+    for _ in range(50):
+        rig.play_round(set())
+    for _ in range(3):
+        rig.play_round(silent)
+    assert [(alarm.was, alarm.tier) for alarm in rig.alarms] == [
+        (Tier.OK, Tier.SUSPECT),
+        (Tier.SUSPECT, Tier.PAGE),
+    ]
+    for alarm in rig.alarms:
+        assert alarm.onset_at == 51
+        assert alarm.loss == 1.0
+        assert set(alarm.routes) == silent
+
+
 # --- alarms ---------------------------------------------------------------------------
 
 
@@ -279,6 +357,16 @@ def test_the_onset_is_exact_when_heartbeats_are_sent_at_different_times() -> Non
         clockwork.lost = lost
         for alarm in clockwork.run(60, stop=Tier.PAGE):
             assert alarm.onset_at == lost_at[0]
+
+
+def test_the_onset_is_the_earlier_one_of_two_routes_with_equal_evidence() -> None:
+    rig = Rig(grid(1, 2, 1))
+    late, early = rig.shard_of
+    for number in range(3):
+        for route, due_at in ((early, number + 0.1), (late, number + 0.5)):
+            rig.tell(Live.EXPECTED, route, due_at, due_at)
+            rig.tell(Live.MISSED, route, due_at, due_at)
+    assert {alarm.onset_at for alarm in rig.detector.advance(3)} == {0.1}
 
 
 def test_the_estimated_loss_is_near_the_true_one() -> None:
@@ -366,6 +454,18 @@ def test_silence_until_a_slow_answer_is_normal_where_answers_are_slow() -> None:
     before = rig.detector.evidence("shard-0").suspect_rounds
     rig.detector.advance(60.85)
     assert rig.detector.evidence("shard-0").suspect_rounds < 1.5 * before
+
+
+def test_a_miss_is_evaluated_at_once() -> None:
+    rig = Rig(grid(1, 1, 1))
+    (route,) = rig.shard_of
+    assert rig.detector.next_deadline() is None
+    rig.tell(Live.EXPECTED, route, 10, 10)
+    assert rig.detector.next_deadline() == 10.25
+    rig.tell(Live.MISSED, route, 10, 15)
+    assert rig.detector.next_deadline() == 15
+    rig.detector.advance(15)
+    assert rig.detector.next_deadline() is None
 
 
 # --- other kinds of failure ----------------------------------------------------------------------------------------

@@ -1,10 +1,12 @@
 """The promised delays match those of the real detector."""
 
+from dataclasses import replace
 from random import Random
 from statistics import mean
 
 import pytest
 
+from canary.config import Detection
 from canary.events import Tier
 from canary.judge.detector.promise import SHARES, Delay, LossExtent, Promise, promises
 from canary.plan import make_plan
@@ -25,6 +27,15 @@ def demo() -> Promise:
 
 def page(promise: Promise, share: float, reach: LossExtent) -> Delay:
     return next(one.page for one in promise.flagged if (one.share, one.reach) == (share, reach))
+
+
+def test_each_loss_rate_has_delays_for_one_route_one_sender_and_all_routes(demo: Promise) -> None:
+    assert (demo.shards, demo.routes) == (("us-east", "singapore"), 18)
+    assert [(one.share, one.reach) for one in demo.flagged] == [
+        (s, reach) for s in SHARES for reach in LossExtent
+    ]
+    for one in demo.flagged:
+        assert one.suspect.mean_s < one.page.mean_s < one.page.nine_of_ten_s
 
 
 @pytest.mark.parametrize(
@@ -84,3 +95,19 @@ def test_a_fleet_of_a_thousand_routes_needs_one_more_heartbeat_to_page_for_silen
         for nodes in (3, 32)
     )  # fmt: skip
     assert large.mean_s == pytest.approx(small.mean_s + 10)
+
+
+def test_shards_of_different_sizes_have_separate_promises() -> None:
+    fleet = config(
+        shard("east"), shard("west", 5), shard("north", region="east"), east=("east", "north"), west=("west",)
+    )
+    assert [promise.shards for promise in promises(make_plan(fleet, Random(1)), Random(0))] == [
+        ("east", "north"),
+        ("west",),
+    ]
+
+
+def test_a_smaller_budget_of_false_alarms_delays_the_page(demo: Promise) -> None:
+    patient = replace(DEMO.config, detection=Detection(page_budget_s=365 * 86400.0))
+    (promise,) = promises(replace(DEMO, config=patient), Random(0))
+    assert page(promise, 0.05, LossExtent.ROUTE).mean_s > page(demo, 0.05, LossExtent.ROUTE).mean_s

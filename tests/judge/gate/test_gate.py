@@ -6,7 +6,7 @@ from statistics import mean, quantiles
 
 import pytest
 
-from canary.config import Heartbeats
+from canary.config import Detection, Heartbeats
 from canary.events import (
     UNKNOWN,
     Attached,
@@ -238,6 +238,28 @@ def test_a_slot_of_the_schedule_counts_once_for_each_node_however_many_extra_hea
     assert [test.messages for test in tests] == [8, 4]
 
 
+def test_an_overdue_heartbeat_that_arrives_before_the_deadline_is_clean():
+    gate = Gate(NEW, None, FIVE_PER_CENT, Heartbeats(), Detection())
+    labels = Labels("shard", End("us", "n0", NEW), End("us", "n0", NEW))
+    route = Route(CanaryName("s"), CanaryName("r"))
+    for live, at in ((Live.EXPECTED, 0.0), (Live.OVERDUE, 3.0), (Live.ARRIVED, 4.0)):
+        gate.observe(Outcome(HeartbeatId("e.s.0"), route, live, 0.0, at, None, labels))
+    (path,) = gate.coverage()
+    assert (path.clean, path.missed) == (1, 0)
+
+
+def test_the_examples_of_a_decision_are_messages_that_were_lost():
+    gate = Gate(NEW, None, FIVE_PER_CENT, Heartbeats(), Detection())
+    labels = Labels("shard", End("us", "n0", NEW), End("us", "n1", OLD))
+    route = Route(CanaryName("s"), CanaryName("r"))
+    for number in range(6):
+        name = HeartbeatId(f"e.s.{number}")
+        became = (Live.OVERDUE, Live.MISSED) if number == 4 else (Live.ARRIVED,)
+        for live in (Live.EXPECTED, *became):
+            gate.observe(Outcome(name, route, live, number, number, None, labels))
+    assert gate.give_up(10.0).examples == (HeartbeatId("e.s.4"),)
+
+
 @pytest.mark.parametrize(
     ("build", "bug", "wrong"), [(NEW, False, {"sessions ended": 1}), (NEW, True, {}), (OLD, False, {})]
 )
@@ -275,6 +297,19 @@ def test_a_gate_is_inconclusive_if_no_node_runs_the_candidate():
     decision = Fleet(builds=(OLD, OLD, OLD)).run(10)
     assert (decision.answer, decision.reason) == (GateAnswer.INCONCLUSIVE, Reason.NO_CANDIDATE)
     assert NEW in decision.text
+
+
+def test_a_gate_is_inconclusive_if_the_time_was_too_short():
+    decision = Fleet().run(20)
+    assert (decision.answer, decision.reason) == (GateAnswer.INCONCLUSIVE, Reason.NOT_COVERED)
+    assert decision.strata[0].clean_needed > 0
+
+
+def test_a_path_without_sessions_keeps_the_gate_inconclusive():
+    decision = Fleet(builds=(NEW, NEW, OLD), silent={"n2"}).run(100)
+    assert decision.reason is Reason.NOT_COVERED
+    assert decision.strata[0].stratum.received == "baseline"
+    assert decision.strata[0].clean == 0
 
 
 def test_a_node_whose_build_is_unknown_holds_the_rollout_and_its_losses_count_against_no_build():
@@ -509,6 +544,26 @@ def test_a_gate_waits_while_it_is_unclear_whether_the_baseline_loses_messages_to
     assert script.gate.give_up(40.0).reason is Reason.ENVIRONMENT
 
 
+def test_the_weights_of_the_evidence_add_up_to_one():
+    """Otherwise a healthy build would be rolled back more often than in one gate of a thousand."""
+    script, other = Script(), End("us", "n2", NEW)
+    for sender, receiver in (
+        (NEW_NODE, NEW_NODE),
+        (NEW_NODE, other),
+        (NEW_NODE, OLD_NODE),
+        (OLD_NODE, NEW_NODE),
+    ):
+        script.tell(0, Live.EXPECTED, sender=sender, receiver=receiver)
+    decision = script.gate.give_up(0.0)
+    assert [stratum_text(one.stratum) for one in decision.strata] == [
+        "baseline -> new, other node",
+        "new -> baseline, other node",
+        "new -> new, other node",
+        "new -> new, same node",
+    ]
+    assert (decision.evidence, decision.evidence_beside) == (pytest.approx(1.0), pytest.approx(1.0))
+
+
 def test_overdue_messages_that_arrive_are_no_evidence_against_the_candidate():
     script = Script()
     script.tell(0, *ARRIVED, sender=OLD_NODE, receiver=OLD_NODE)
@@ -519,6 +574,15 @@ def test_overdue_messages_that_arrive_are_no_evidence_against_the_candidate():
         script.tell(number, Live.ARRIVED)
     assert script.gate.advance(3.5) is None
     assert script.gate.give_up(4.0).reason is Reason.NOT_COVERED
+
+
+def test_a_gate_that_ends_reads_the_newest_messages_once_more():
+    script = Script()
+    assert script.gate.advance(1.0) is None
+    for number in range(2):
+        script.tell(number, *LOST)
+    assert script.gate.advance(1.05) is None, "the evidence is evaluated ten times a second"
+    assert script.gate.give_up(1.0).reason is Reason.CANDIDATE_LOSES_ALONE
 
 
 def test_a_short_stall_does_not_void_a_gate_that_observed_enough():
@@ -559,6 +623,11 @@ def test_a_build_that_loses_everything_is_rejected_in_two_heartbeats():
 def test_a_clean_build_passes_in_160_heartbeats_on_average_and_300_at_p99():
     average, slow = measured(1e-4, 300, GateAnswer.PROMOTE)
     assert (average <= 160, slow <= 300) == (True, True)
+
+
+def test_a_build_with_the_loss_to_exclude_is_rejected_in_80_heartbeats_on_average():
+    average, _ = measured(0.05, 200, GateAnswer.ROLL_BACK)
+    assert average <= 80
 
 
 @pytest.mark.parametrize("receivers", [1, 6])

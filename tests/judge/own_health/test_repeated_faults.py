@@ -39,9 +39,9 @@ def seconds_until_alert(facts: list[Fact], period_s: float, session_down_s: floa
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-@pytest.mark.parametrize("session_down_s", [10.0, 60.0])
+@pytest.mark.parametrize("session_down_s", [10.0, 15.0, 60.0])
 def test_an_alert_comes_at_every_rhythm_of_faults(fault: str, session_down_s: float):
-    for every_s in (5, 11, 14, 23, 61):
+    for every_s in (5, 9, 11, 12, 14, 17, 20, 23, 30, 45, 61):
         facts = [
             fact for at in range(2, 62 + 3 * int(session_down_s), every_s) for fact in FAULTS[fault](at + 0.2)
         ]

@@ -79,6 +79,19 @@ def test_junit_has_a_case_for_the_decision_and_one_for_each_path(decision, cases
     assert suite["time"] == "6.900"
 
 
+def test_an_example_has_the_command_for_its_trace_if_no_page_shows_it():
+    assert "its trace: canary trace e.s.1" in decision_text(BAD, "canary trace").splitlines()
+
+
+def test_in_junit_a_failed_decision_has_its_reason_and_a_path_the_missing_messages():
+    decision, same, other, _ = ElementTree.fromstring(junit(BAD, 6.9))
+    assert decision.get("classname") == "canary.gate.new"
+    assert decision[0].attrib == {"type": "candidate-loses", "message": BAD.text}
+    assert decision[0].text == decision_text(BAD)
+    assert same[0].get("message") == "10 messages clean, 0 missed, 128 more clean ones needed"
+    assert other[0].get("message") == "0 messages clean, 7 missed, 138 more clean ones needed"
+
+
 def compared(latency: ComparedLatency) -> Decision:
     return replace(GOOD, strata=(Coverage(SAME, 138, 0, 0, latency),))
 

@@ -34,6 +34,16 @@ def rows(summary: Summary) -> list[str]:
     return [" ".join(line.split()) for line in lines[first : first + 5]]
 
 
+def test_the_table_has_a_column_for_each_node():
+    assert rows(checked(6)) == [
+        "functions of chat n1 n2 n3 n4 n5 n6",
+        "edit ok FAILED ok ok ok ok",
+        "delete ok ok ok ok ok ok",
+        "search ? ok ok ok ok ok not judged",
+        "idle_session - - - - - - not checked",
+    ]
+
+
 def test_of_many_nodes_only_those_that_are_not_ok_are_named():
     assert rows(checked(20)) == [
         "functions of chat on 20 nodes",

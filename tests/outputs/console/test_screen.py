@@ -19,6 +19,7 @@ from canary.events import (
     Change,
     ClockWrong,
     Detached,
+    End,
     HeartbeatId,
     Kind,
     Live,
@@ -81,6 +82,17 @@ def words(lines):
 def row(lines, start):
     """Return the words after `start` in the first line that begins with it."""
     return next(line.removeprefix(start).split() for line in lines if line.startswith(start))
+
+
+def test_a_cell_is_the_reach_of_the_last_heartbeats_only():
+    cell = MatrixPlace("us-east", "us-east-1", "us-east", "us-east-2")
+    state = state_of(*(outcome(seq, Live.MISSED) for seq in range(20)))
+    assert state.cells() == {cell: 0.0}
+    for seq in range(20, 24):
+        state.observe(outcome(seq))
+    assert state.cells() == {cell: pytest.approx(0.8)}
+    state.observe(outcome(24))
+    assert state.cells() == {cell: 1.0}
 
 
 # --- what it counts ------------------------------------------------------------------------------------------------
@@ -170,6 +182,15 @@ def test_old_leaks_are_removed_and_their_memory_is_bounded():
         state.observe(leak(seq, False))
     assert state.leaked("us-east") == 0.0
     assert state.leaked("singapore") == 0.0
+
+
+def test_a_build_is_new_for_half_a_minute_after_it_changed():
+    old, new = (attached("us-east", 1, "us-east", at, build) for at, build in ((1.0, "a"), (50.0, "b")))
+    state = state_of(old, outcome(2), new)
+    for now, text in ((79.0, "us-east-1 b*"), (81.0, "us-east-1 b")):
+        state.observe(outcome(now, at=now))
+        assert next(line for line in drawn(state) if line.startswith("us-east-1")).split("  ")[0] == text
+    assert "*" not in "".join(drawn(state_of(old, outcome(2))))
 
 
 # --- what it shows -------------------------------------------------------------------------------------------------
@@ -306,6 +327,26 @@ def test_an_incident_of_an_earlier_run_is_a_page_from_the_first_picture():
     assert not any("no incident is open" in line for line in lines)
 
 
+def test_leaks_stand_below_their_shard():
+    leaking = drawn(state_of(*demonstration(), leak(16, True), leak(17, False)), height=40)
+    at = leaking.index("! 50% reaches canaries outside the channel")
+    assert leaking[at - 1].startswith("us-east-3")
+    quiet = drawn(state_of(outcome(1), leak(1, False)))
+    assert "no incident is open; 1 listening outside the channel" in quiet
+    assert not any("reaches canaries" in line for line in quiet)
+
+
+def test_an_incident_shows_a_trace_to_open():
+    state = state_of(incident_changed())
+    state.trace_view = "http://jaeger.example.com/trace/{trace_id}"
+    # The URL has room on the line, and the heartbeat's id after it has not.
+    assert any(f"http://jaeger.example.com/trace/{heartbeat().trace_id}" in line for line in drawn(state))
+    state.has_collector = lambda: False
+    assert f"  its trace: canary trace {heartbeat().id}" in drawn(state)
+    state.trace_command = "canary trace --journal .rehearsals/2020-12-09/journal.sqlite"
+    assert f"  {state.trace_command} --last-failed" in drawn(state)  # the id would be cut off
+
+
 @pytest.mark.parametrize(
     ("events", "word"),
     [
@@ -364,7 +405,7 @@ def test_a_state_without_incidents_and_heartbeats_is_shown_as_such():
     assert "no incident is open" in lines
 
 
-@pytest.mark.parametrize("width", [40, 80, 200])
+@pytest.mark.parametrize("width", [40, 60, 80, 120, 200])
 def test_no_line_is_wrapped_and_the_picture_fits(width):
     state = state_of(*demonstration())
     lines = drawn(state, width, 24)
@@ -372,6 +413,17 @@ def test_no_line_is_wrapped_and_the_picture_fits(width):
     assert len(lines[-1]) <= width - len("^C")  # the terminal prints it there
     assert len(lines) <= 24
     assert lines[0].startswith(" PAGE ")
+
+
+@pytest.mark.parametrize(
+    ("nodes", "head"), [(("us-1", "eu-1"), ["eu-1", "us-1"]), (("x-alpha1", "x-alpha2"), ["pha1", "pha2"])]
+)
+def test_a_column_has_the_end_of_a_long_name_and_a_whole_one_where_short_names_would_be_equal(nodes, head):
+    events = []
+    for number, node in enumerate(nodes):
+        one = outcome(2, receiver=number)
+        events.append(replace(one, labels=replace(one.labels, receiver=End("us-east", node, "good-1"))))
+    assert row(drawn(state_of(*events)), "accepted \\ received  us-east:") == head
 
 
 def test_more_nodes_than_fit_become_one_column_for_each_region():
@@ -392,10 +444,36 @@ def test_only_some_incidents_are_shown_and_the_others_counted():
     assert not any("more incidents" in line for line in drawn(state_of(*opened[:INCIDENTS_MAX]), height=60))
 
 
+@pytest.mark.parametrize(("width", "cells"), [(80, ["100%", "..."]), (38, ["100%"])])
+def test_a_receiver_without_a_session_is_shown_as_waiting(width, cells):
+    state = state_of(
+        outcome(1, sender=3), outcome(2, receiver=3), outcome(2), outcome(2, sender=3, receiver=3)
+    )
+    state.observe(Detached(canary("us-east", 3, "us-east"), 3.0, "closed"))
+    lines = drawn(state, width)
+    assert row(lines, "us-east-1") == cells
+    labels = [line.split()[0] for line in lines if line.startswith("us-east-")]
+    assert labels == ["us-east-1", "us-east-3"]
+
+
 def test_latencies_are_quantiles_of_the_arrived_heartbeats():
     beats = [replace(outcome(seq), latency_s=seq / 1000) for seq in range(1, 101)]
     lines = drawn(state_of(*beats, outcome(101, Live.MISSED)))
     assert any("latency p50/p99 same region 51/100 ms" in line for line in lines)
+
+
+@pytest.mark.parametrize(
+    ("error_s", "shown"),
+    [
+        (0.0, "cross-region 187/187 ms"),
+        (0.01, "cross-region 187/187 ms"),
+        (0.04, "cross-region 187/187 ms ±40 ms"),
+        (None, "cross-region 187/187 ms above the fastest"),
+    ],
+)
+def test_the_error_of_latencies_between_two_machines_is_shown_where_it_matters(error_s, shown):
+    state = state_of(outcome(1, region="singapore"), SentElsewhere(heartbeat(), 100.1, 100.0, error_s))
+    assert next(line for line in drawn(state) if line.startswith("us-east OK")).rstrip().endswith(shown)
 
 
 def test_the_error_of_latencies_is_compared_with_the_median():
@@ -413,6 +491,19 @@ def test_the_screen_states_that_no_heartbeat_was_due_only_until_the_first_result
 def later(now):
     """An event that changes nothing but the time."""
     return [Stalled(now, 0.0)]
+
+
+def test_each_shard_has_bars_for_its_reach_and_its_latencies():
+    """Three steps of ten seconds: all arrives, half is missing, then all arrives twice as late as before."""
+    beats = [outcome(seq, Live.MISSED if 10 <= seq < 20 and seq % 2 else Live.ARRIVED) for seq in range(20)]
+    late = [replace(outcome(seq), latency_s=0.008) for seq in range(20, 30)]
+    assert "availability █▄█  latency ▄▄█" in drawn(state_of(*beats, *late, *later(34.0)))
+    broken = [outcome(seq, Live.MISSED if seq < 10 else Live.ARRIVED) for seq in range(20)]
+    assert "availability ▁█  latency  ▄" in drawn(state_of(*broken, *later(24.0)))
+    far = [outcome(seq, region="singapore") for seq in range(30)]
+    assert "availability █▆█  same region ▄▄█  cross-region ▄▄▄" in drawn(
+        state_of(*beats, *late, *far, *later(34.0))
+    )
 
 
 def test_a_terminal_that_is_too_narrow_shows_no_bars():
@@ -573,3 +664,11 @@ async def test_a_terminal_that_does_not_read_delays_no_event(nursery):
     rescue.cancel()
     terminal.may_write.set()
     await send.aclose()
+
+
+def test_maintenance_is_one_line_below_the_header_until_it_ends():
+    state = state_of(*demonstration(), maintenance(at=16.0))
+    line = "Maintenance of us-east until 22:44:50Z, no alerts: new disks"
+    assert drawn(state)[2] == line
+    state.observe(maintenance(over=True, at=17.0))
+    assert line not in drawn(state)

@@ -1,5 +1,6 @@
 """The result of a spot check is one word, one sentence and one table that agree with the events."""
 
+import re
 from xml.etree import ElementTree
 
 import pytest
@@ -14,6 +15,7 @@ from canary.events import (
     Counted,
     DeliveryGroup,
     Detached,
+    End,
     Flag,
     Kind,
     Measured,
@@ -96,6 +98,17 @@ def test_all_delivered_is_healthy():
     assert (summary.heartbeats, summary.delivered, summary.judged) == (4, 4, 4)
 
 
+@pytest.mark.parametrize(
+    "verdict", [Verdict.LATE, Verdict.UNDELIVERED, Verdict.UNREPLAYED, Verdict.LOST, Verdict.REJECTED]
+)
+def test_one_failure_is_failing_and_named(verdict: Verdict):
+    summary = check(good(1), beat(2, verdict))
+    assert summary.health is Health.FAILING
+    assert summary.diagnosis.startswith(f"{verdict.name}: ")
+    assert "(1 of 4 deliveries)" in summary.diagnosis
+    assert summary.next_step.startswith(f"Example: heartbeat {heartbeat(2).id}, {SENDER} -> {FAR}: ")
+
+
 @pytest.mark.parametrize("verdict", [Verdict.DETACHED, Verdict.VOID, Verdict.UNACKED])
 def test_a_delivery_that_cannot_be_judged_is_inconclusive(verdict: Verdict):
     summary = check(good(1), beat(2, verdict))
@@ -123,6 +136,29 @@ def test_some_attached_and_some_not_is_the_shards_failure():
     assert summary.health is Health.FAILING
     assert summary.diagnosis == f"{FAR} has no session: connection refused."
     assert summary.troubles == {FAR: "connection refused"}
+
+
+def test_each_node_without_a_session_has_a_row_with_its_configured_name():
+    nodes = {SENDER: "us-east-1", NEAR: "us-east-1", FAR: "us-east-2", OUTSIDER: "us-east-3"}
+    canaries = [
+        Canary(name, "us-east", "us-east", "http://x", True, node=node) for name, node in nodes.items()
+    ]
+    troubles = REFUSED | {OUTSIDER: "connection refused"}
+    summary = check(good(), troubles=troubles, evidence=FollowUp(canaries=canaries))
+    assert summary.silent_nodes == [SilentNode("us-east", "us-east-2"), SilentNode("us-east", "us-east-3")]
+    rows = [line.split() for line in shown(summary).splitlines() if line.startswith("us-east-")]
+    assert rows[1:3] == [["us-east-2", "no", "session", "-"], ["us-east-3", "no", "session", "-"]]
+    canaries[2] = replace(canaries[2], shard="singapore", node="singapore-1")
+    nothing = check(troubles=dict.fromkeys(nodes, "refused"), evidence=FollowUp(canaries=canaries))
+    assert [line.split()[:2] for line in shown(nothing).splitlines()[:7]] == [
+        ["shard", "singapore"],
+        ["accepted", "\\"],
+        ["singapore-1", "no"],
+        ["shard", "us-east"],
+        ["accepted", "\\"],
+        ["us-east-1", "no"],
+        ["us-east-3", "no"],
+    ]
 
 
 def test_losses_precede_missing_sessions_in_the_diagnosis():
@@ -244,6 +280,17 @@ def test_a_heartbeat_that_was_closed_again_counts_once_as_last_known():
     assert summary.heartbeats == 2
 
 
+def test_a_failure_leads_to_its_trace_where_a_collector_has_it():
+    evidence = FollowUp(view="https://jaeger/trace/{trace_id}", journal="kept.sqlite")
+    summary = check(*(beat(seq, Verdict.LOST) for seq in range(1, 6)), evidence=evidence)
+    urls = [f"https://jaeger/trace/{trace_id(heartbeat(seq).id)}" for seq in (1, 2, 3)]
+    assert summary.next_step.endswith(f" Open its trace: {urls[0]}")
+    assert [example.url for example in summary.examples] == urls
+    assert diagnosis_text(summary).splitlines()[2:] == [
+        f"Another example: heartbeat {heartbeat(seq).id}, trace {urls[seq - 1]}" for seq in (2, 3)
+    ]
+
+
 # --- the next step -------------------------------------------------------------------------------------------------
 
 
@@ -316,6 +363,15 @@ def interrupted(*records) -> Summary:
     return summarise([sent(), *records], None, None, FollowUp(expected=8))
 
 
+def test_an_interrupted_check_states_how_many_deliveries_were_judged():
+    summary = interrupted(good(1), settled(heartbeat(2)), settled(heartbeat(2), FAR, Verdict.VOID, None))
+    assert (summary.health, summary.interrupted) == (Health.INCONCLUSIVE, True)
+    assert diagnosis_text(summary) == (
+        "INCONCLUSIVE  Interrupted: 3 of 8 deliveries were judged, all in time."
+    )
+    assert interrupted().diagnosis == "Interrupted: 0 of 8 deliveries were judged."
+
+
 def test_an_interrupted_check_shows_the_failures_that_are_known():
     summary = interrupted(good(1), beat(2, Verdict.LOST))
     assert summary.health is Health.FAILING
@@ -361,12 +417,45 @@ def test_junit_has_a_case_for_each_canary_without_a_session():
     assert cases(check(troubles=REFUSED)) == {"diagnosis": "error", FAR: "error"}
 
 
+def test_junit_has_the_reason_of_an_inconclusive_check():
+    for summary, reason in (
+        (check(troubles=REFUSED), "no-session"),
+        (check(beat(1, Verdict.VOID)), "not-judged"),
+    ):
+        suite = ElementTree.fromstring(junit(summary, 5.0))
+        found = {case.get("classname"): case[0].get("type") for case in suite if len(case)}
+        assert found["canary.check"] == reason
+        assert found.get("canary.check.sessions", "no-session") == "no-session"
+        assert len(found) == 2
+    for summary, reason in ((limited(10, 0.4), "not-judged"), (limited(11, 0.4), "slow")):
+        assert ElementTree.fromstring(junit(summary, 5.0))[0][0].get("type") == reason
+
+
 # --- the table -----------------------------------------------------------------------------------------------------
 
 
 def test_all_sentences_are_wrapped_in_a_narrow_terminal():
     text = printed(render_summary(check(beat(1, Verdict.VOID))), width=40, soft_wrap=True)
     assert "If it stays so, look at this machine's\nown network, and check again:\n" in text
+
+
+def test_failures_are_red_and_a_region_is_named_above_the_first_of_its_nodes():
+    of = heartbeat(1)
+    away = settled(of, OUTSIDER, latency_s=None)
+    away = replace(away, labels=replace(away.labels, receiver=End("singapore", "us-east-2", "good-1")))
+    console = Console(width=100, force_terminal=True, color_system="standard")
+    with console.capture() as capture:
+        summary = check(closed(of, settled(of), settled(of, FAR, Verdict.LOST, None), away))
+        console.print(render_summary(summary))
+    header, row = capture.get().splitlines()[1:3]
+    assert re.split(r"\s{2,}", re.sub(r"\x1b\[\d+m", "", header).strip())[1:] == [
+        "singapore: 2",
+        "us-east: 1",
+        "2",
+    ]
+    coloured = re.findall(r"\x1b\[(3\d)m *([^\x1b]*)", row)
+    assert coloured == [("31", "!100%"), ("32", "4 ms"), ("31", "!0%")]
+    assert "\x1b[1;31mFAILING  LOST" in capture.get()
 
 
 def test_a_cell_without_a_judged_heartbeat_has_three_dots():
@@ -393,6 +482,26 @@ def test_two_nodes_without_a_route_between_them_are_a_dash():
 
 def test_the_exit_codes_are_those_of_the_command():
     assert [health.value for health in (Health.HEALTHY, Health.FAILING, Health.INCONCLUSIVE)] == [0, 1, 3]
+
+
+def test_a_cell_shows_the_most_frequent_flag_instead_of_the_latency():
+    summary = check(flagged(1, Flag.DUPLICATED), flagged(2, Flag.DUPLICATED, Flag.REORDERED))
+    assert summary.cells[1].flags == {"duplicated": 2, "reordered": 1}
+    row = next(line for line in shown(summary).splitlines() if line.startswith("us-east-1"))
+    assert "4 ms" in row
+    assert "!duplicated" in row
+    assert "!corrupted" in shown(check(flagged(1, Flag.CORRUPTED)))
+
+
+def test_a_case_of_junit_has_the_kind_of_failure_and_the_counts_of_its_cell():
+    suite = ElementTree.fromstring(junit(check(good(1), beat(2, Verdict.LOST)), 5.0))
+    found = {case.get("name"): (case.get("classname"), dict(case[0].attrib)) for case in suite if len(case)}
+    assert found[FAR_CELL] == ("canary.check.us-east", {"type": "lost", "message": "of 2 deliveries 1 lost"})
+    both = junit(check(beat(1, Verdict.LATE, 7.0), beat(2, Verdict.LOST)), 5.0)
+    assert "of 2 deliveries 1 late, 1 lost" in both
+    assert found["diagnosis"][0] == "canary.check"
+    assert found["diagnosis"][1]["type"] == "lost"
+    assert found["diagnosis"][1]["message"].startswith("LOST: ")
 
 
 def test_the_whole_result_of_a_check_with_several_failures():
@@ -452,6 +561,18 @@ def test_the_whole_result_of_a_check_with_several_failures():
         ("canary.check.sessions", OUTSIDER, {"type": "no-session", "message": "refused now"}, None),
         ("canary.check.sessions", NEAR, {"type": "no-session", "message": "closed"}, None),
     ]
+
+
+@pytest.mark.parametrize(
+    ("journal", "step"),
+    [
+        (None, "Keep its trace next time: canary check --journal check.sqlite"),
+        ("my checks.sqlite", f"canary trace {heartbeat(1).id} --journal 'my checks.sqlite'"),
+    ],
+)
+def test_the_command_for_a_trace_can_be_copied(journal, step):
+    summary = check(beat(1, Verdict.LOST), evidence=FollowUp(journal=journal))
+    assert summary.next_step.endswith(step)
 
 
 # --- what the deliveries do not show -------------------------------------------------------------------------------

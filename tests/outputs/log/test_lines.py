@@ -10,6 +10,7 @@ from canary.events import (
     Attached,
     Blind,
     Change,
+    ClockWrong,
     Closed,
     Detached,
     Flag,
@@ -18,10 +19,14 @@ from canary.events import (
     Rate,
     Refused,
     Route,
+    Rule,
+    Scope,
+    Skipped,
     Stalled,
     Tier,
     Tolerated,
     Trial,
+    Unanswered,
     Verdict,
 )
 from canary.outputs.briefing import briefing
@@ -110,12 +115,38 @@ async def test_successful_heartbeats_write_no_plain_lines():
     assert await plain(sent(), settled(heartbeat()), closed(heartbeat())) == []
 
 
+def test_the_log_needs_few_events_and_the_end_of_a_heartbeat_only_while_entries_wait():
+    """The agent passes no others, to save CPU time."""
+    end, refused = closed(heartbeat()), Refused(heartbeat().id, 1.0, "busy")
+    for waiting in (refused, Attached(NEAR, 1.0, "us-east-1", "good-1", "c1"), Detached(NEAR, 1.0, "closed")):
+        log = LogBuilder(WALL_OFFSET_S)
+        assert [log.needs(event) for event in (refused, end, sent(), settled(heartbeat()))] == [True] + [
+            False
+        ] * 3
+        assert log.observe(waiting) == []
+        assert [log.needs(event) for event in (end, sent(), settled(heartbeat()))] == [True, True, False]
+        assert len(log.observe(end)) == 1
+
+
 async def test_sessions_that_attach_together_are_one_line():
     assert await plain(
         Attached(FAR, 1.0, "us-east-2", "good-1", "c2"),
         Attached(NEAR, 1.2, "us-east-1", "good-1", "c1"),
         sent(due_at=3.0),
     ) == [["SESSION", "2 canaries attached to us-east-1 and us-east-2 (good-1)"]]
+
+
+async def test_a_node_that_restarts_with_another_build_is_reported_with_both_builds():
+    await assert_log(
+        "a restart with another build",
+        "SESSION SESSION SESSION",
+        Attached(NEAR, 1.0, "us-east-1", "good-1", "c1"),
+        Attached(FAR, 1.0, "us-east-1", "good-1", "c2"),
+        Detached(NEAR, 5.0, "1001 going away"),
+        Detached(FAR, 5.1, "1001 going away"),
+        Attached(NEAR, 8.0, "us-east-1", "local-fanout", "c3"),
+        Attached(FAR, 8.1, "us-east-1", "local-fanout", "c4"),
+    )
 
 
 async def test_a_renewed_session_is_reported_only_with_a_new_node_or_build():
@@ -175,6 +206,21 @@ async def test_alarms_and_incidents_are_reported_at_once():
     )
 
 
+async def test_an_entry_has_all_shards_of_an_incident_and_all_flags_of_a_delivery():
+    opened = incident_changed()
+    scope = Scope((Rule(((("sender.node", "a"),),), Rate(5, 6)), Rule(((),), Rate(3, 4))), Rate(1, 40))
+    wide = replace(opened.incident, shards=("eu", "us"), kind=Kind.REJECTED, scope=scope)
+    opened = replace(opened, incident=wide)
+    await assert_log(
+        "an incident on two shards, and after a restart", "INCIDENT PAGE", opened, carried(opened)
+    )
+    odd = settled(heartbeat(), flags=frozenset({Flag.CORRUPTED, Flag.DUPLICATED}))
+    assert [text for _, text in await plain(odd)] == [
+        "1 delivery corrupted on us-east",
+        "1 delivery duplicated on us-east",
+    ]
+
+
 async def test_a_resolved_incident_is_reported_with_its_duration():
     await assert_log(
         "a resolved incident", "RESOLVED", incident_changed(Change.RESOLVED, reason="clean for 30 s")
@@ -226,6 +272,16 @@ async def test_the_beginning_and_the_end_of_blindness_are_reported():
     )
 
 
+async def test_a_wrong_clock_is_reported_in_one_plain_line():
+    why = "the clock of this machine is 3 s ahead of the clocks of 6 chat servers"
+    await assert_log(
+        "a wrong clock",
+        "CLOCK CLOCK",
+        ClockWrong(220.0, 100.0, why, over=False),
+        ClockWrong(250.0, 100.0, why, over=True),
+    )
+
+
 async def test_a_lasting_fault_of_the_agent_is_reported_once():
     network = [Stalled(100.0 + second, 1.0, "no network") for second in range(60)]
     told = await plain(
@@ -237,8 +293,30 @@ async def test_a_lasting_fault_of_the_agent_is_reported_once():
     assert ["network" in text for _, text in told] == [True, False, True]
 
 
+async def test_a_fault_of_the_agent_is_reported_with_its_reason_and_its_duration_if_any():
+    await assert_log(
+        "faults of the agent",
+        "AGENT AGENT",
+        Stalled(100.5, 2.0, "own network is down"),
+        Stalled(100.5, 0.0, "the wall clock stepped by +3600 s"),
+    )
+
+
 async def test_a_change_of_the_tolerated_loss_is_reported():
     await assert_log("a learned loss", "LEARNED", Tolerated("us-east", 0.0031, 103, 100_000, 9.0))
+
+
+async def test_a_breach_of_the_protocol_is_marked_and_precedes_more_frequent_reasons():
+    assert await plain(
+        Attached(NEAR, 1.0, "us-east-1", "good-1", "c1"),
+        Attached(FAR, 1.0, "us-east-1", "good-1", "c2"),
+        Detached(NEAR, 5.0, "1001 going away"),
+        Detached(NEAR, 5.0, "1001 going away"),
+        Detached(FAR, 5.1, "closed with 1000", violation=True),
+    ) == [
+        ["SESSION", "2 canaries attached to us-east-1 (good-1)"],
+        ["SESSION", "2 canaries detached from us-east-1: closed with 1000 (against the protocol)"],
+    ]
 
 
 async def test_leaks_and_failed_lookups_are_reported_and_good_ones_are_not():
@@ -270,6 +348,28 @@ async def test_the_begin_and_end_of_maintenance_and_what_it_holds_back_are_repor
     assert await plain(maintenance(over=True, shards=())) == [
         ["PLANNED", "The maintenance of all shards has ended: new disks"]
     ]
+
+
+async def test_an_entry_has_the_time_of_its_event_and_a_group_that_of_its_first():
+    refusals = [Refused(heartbeat().id, at, "busy") for at in (100.0, 100.9, 101.5, 101.9, 102.5)]
+    assert await lines_of(alarm(Tier.OK, Tier.PAGE, at=99.0), *refusals) == [
+        "22:14:59Z  OK        us-east delivers again\n",
+        "22:15:00Z  SEND      2 heartbeats refused by the shard: busy\n",
+        "22:15:02Z  SEND      3 more times until 22:15:02Z: heartbeat refused by the shard: busy\n",
+    ]
+
+
+async def test_heartbeats_without_an_answer_and_those_that_were_skipped_are_reported_apart():
+    skipped = Skipped(SENDER, 1, 100.0, 100.0, "no session")
+    session = Attached(NEAR, 100.5, "us-east-1", "good-1", "c1")
+    await assert_log(
+        "unanswered and skipped heartbeats",
+        "SESSION SEND SEND",
+        Unanswered(heartbeat().id, 100.0, "time-out"),
+        skipped,
+        skipped,
+        session,
+    )
 
 
 async def test_a_changed_incident_is_logged_only_if_more_than_its_counts_have_changed():

@@ -71,6 +71,13 @@ def test_a_name_contains_the_unit_and_total():
     assert len({prometheus_name(one) for one in metrics.INSTRUMENTS}) == len(metrics.INSTRUMENTS)
 
 
+def test_prometheus_own_parser_reads_the_text():
+    counted = Family(metrics.SENT, [(("us-east", 'a"b\\c\nd'), 7)])
+    (sample,) = text_of(counted)["canary_heartbeats_sent"].samples
+    assert sample.labels == {"fleet": "demo", "shard": "us-east", "sender": 'a"b\\c\nd'}
+    assert sample.value == 7.0
+
+
 def test_a_classic_histogram_counts_exactly_at_powers_of_two():
     values = [2.0**-10, 0.002, 0.25, 0.2500001, 0.5, 3.0, 20.0, 0.0]
     found = text_of(latencies(*values))["canary_delivery_latency_seconds"]
@@ -234,6 +241,17 @@ def test_protobuf_has_the_latest_exemplar_of_each_bucket():
 
 def test_the_text_format_has_no_exemplars():
     assert "trace_id" not in exposition([traced_latencies()], FLEET, "text/plain")[1].decode()
+
+
+def test_openmetrics_names_a_counter_without_total():
+    counted = Family(metrics.SENT, [(("us-east", 'a"b\\c\nd'), 7)])
+    (family,) = openmetrics.text_string_to_metric_families(
+        exposition([counted], FLEET, OPENMETRICS)[1].decode()
+    )
+    assert (family.name, family.type) == ("canary_heartbeats_sent", "counter")
+    (sample,) = family.samples
+    assert (sample.name, sample.value) == ("canary_heartbeats_sent_total", 7)
+    assert sample.labels == {"fleet": "demo", "shard": "us-east", "sender": 'a"b\\c\nd'}
 
 
 # --- the choice of the format --------------------------------------------------------------------------------------

@@ -206,6 +206,13 @@ async def test_a_collector_that_is_down_is_reported_once_and_gets_the_totals_lat
     assert exporter.taken
 
 
+async def test_the_final_totals_are_pushed_at_the_end():
+    exporter = FailingExporter(0)
+    with trio.move_on_after(0.05):
+        await keep_pushing(families, exporter, RESOURCE, 60.0, lambda: 1000.0, print)
+    assert len(exporter.taken) == 1
+
+
 async def test_the_counters_of_all_pushes_count_from_the_start_of_the_agent():
     """A collector takes a later start for a restart, and adds the totals again."""
     exporter, now = FailingExporter(0), iter(range(1000, 2000))

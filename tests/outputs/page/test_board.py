@@ -12,7 +12,7 @@ from canary.events.alarms import FailingUsers
 from canary.outputs.briefing import briefing
 from canary.outputs.page.grid import CELLS_SHOWN, LOOKS, fleet_grid, hour_bars
 from canary.outputs.page.history import History
-from canary.outputs.page.nodes import fleet_matrix
+from canary.outputs.page.nodes import fleet_matrix, function_rows
 from canary.outputs.page.views import Views
 from canary.outputs.status.agent_status import CellStatus
 from canary.outputs.status.coordination import acknowledgement_text
@@ -20,6 +20,7 @@ from canary.outputs.status.fleet_status import FleetAgent, fleet_status
 from canary.outputs.text import maintenance_text
 from tests.journal.journals import written
 from tests.outputs.page.demo_fleet import (
+    BROKEN_FUNCTIONS,
     FUNCTION_INCIDENT,
     SCENES,
     TEXT_INCIDENT,
@@ -69,6 +70,18 @@ def test_several_incidents_have_their_own_headlines(shown):
     said = words_of(shown(*scene(TEXT_INCIDENT, FUNCTION_INCIDENT)))
     assert "PAGE 2 incidents are open on us-east" in said
     assert [said.count(briefing(one).headline) for one in (TEXT_INCIDENT, FUNCTION_INCIDENT)] == [1, 1]
+
+
+def test_the_grid_marks_each_function_of_an_incident_and_its_table_joins_equal_rows():
+    own, other = SCENES["function incident"]
+    marked = looks(own, other)
+    assert set(marked) == {("us-east", name) for name in BROKEN_FUNCTIONS}
+    assert (marked["us-east", "edit"], marked["us-east", "typing"]) == ("fails", "fails, ticket")
+    table = function_rows(fleet_status(own, [other]), "us-east", BROKEN_FUNCTIONS)
+    assert [(row.functions, [word for _, word in row.cells]) for row in table.rows] == [
+        (["edit", "delete", "reaction", "thread"], ["ok", "FAILED", "ok"]),
+        (["read_marker", "typing", "presence"], ["ok", "FAILED", "ok"]),
+    ]
 
 
 def test_a_function_that_is_late_does_not_read_as_failed():

@@ -4,6 +4,7 @@ import time
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from canary.events import (
     NO_SESSION,
@@ -28,10 +29,12 @@ from tests.outputs.records import (
     closed,
     failed,
     heartbeat,
+    incident,
     incident_changed,
+    labels,
     settled,
 )
-from tests.outputs.report.outages import journal_of
+from tests.outputs.report.outages import journal_of, outage
 
 NOW = WALL_OFFSET_S + 280.0  # 22:18:00
 
@@ -42,6 +45,15 @@ def read(journal, clock=lambda: NOW):
     while not history.read(journal):
         pass
     return history
+
+
+def test_an_hour_has_the_steps_of_a_report_by_minute_and_begins_with_the_journal(tmp_path):
+    with journal_of(tmp_path, outage()) as journal:
+        past = read(journal, lambda: NOW - 7.0).period("hour")
+        assert past.steps == span_report(journal, TimeSpan(NOW - 7200.0, NOW)).steps
+    assert (past.shown.end_wall, past.shown.lasted_s, past.step_s) == (NOW, 600.0, 60.0)
+    assert past.read_from_wall < past.shown.begin_wall
+    assert [incident.id for incident in past.incidents] == ["i1"]
 
 
 def test_new_heartbeats_are_added_and_a_changed_verdict_replaces_the_old_one(tmp_path):
@@ -138,6 +150,25 @@ def test_a_journal_without_sums_is_read_in_slices(tmp_path):
         assert sum(step.judged for step in history.period("hour").steps) == 500
 
 
+def accepted_by(of, build):
+    one = settled(of)
+    sender = replace(one.labels.sender, build=build)
+    return closed(of, replace(one, labels=replace(one.labels, shard=of.shard, sender=sender)))
+
+
+def test_each_shard_has_the_builds_that_accepted_its_heartbeats(tmp_path):
+    def beat(seq, build):
+        return accepted_by(heartbeat(seq, float(seq)), build)
+
+    builds = ["a"] * 60 + ["a", "b"] * 30 + ["b"] * 60
+    with journal_of(tmp_path, [beat(seq, build) for seq, build in enumerate(builds, 40)]) as journal:
+        (lane,) = read(journal).period("hour").builds
+    assert (lane.name, [segment.text for segment in lane.segments]) == ("us-east", ["a", "a + b", "b"])
+    times = [(one.begin_wall - WALL_OFFSET_S, one.end_wall - WALL_OFFSET_S) for one in lane.segments]
+    assert times == [(40.0, 100.0), (100.0, 160.0), (160.0, 220.0)]
+    assert {segment.look for segment in lane.segments} == {"build"}
+
+
 def test_heartbeats_older_than_an_hour_are_removed_from_the_hour_and_kept_in_the_day(tmp_path):
     now = [NOW]
     with journal_of(tmp_path, [closed(heartbeat(1, 1.0)), closed(heartbeat(2, 61.0))]) as journal:
@@ -176,6 +207,15 @@ def test_an_empty_journal_is_complete_at_once(tmp_path):
         assert history.period("hour").steps == ()
 
 
+def test_an_incident_is_shown_in_the_periods_in_which_it_was_open(tmp_path):
+    other = replace(incident_changed(), incident=incident(True, "i2"))
+    with journal_of(tmp_path, [*outage(), other]) as journal:
+        history = read(journal, lambda: NOW + 7200.0)
+        partly = read(journal, lambda: WALL_OFFSET_S + 100.0 + 3600.0)  # it was open from 100 to 160
+    assert [len(history.period(span).incidents) for span in ("hour", "day", "month")] == [0, 2, 2]
+    assert len(partly.period("hour").incidents) == 2
+
+
 def test_an_incident_is_shown_while_it_is_open_and_when_it_has_ended(tmp_path):
     with open_journal(tmp_path / "j", "test", WALL_OFFSET_S) as journal:
         journal.append([incident_changed()])
@@ -185,3 +225,22 @@ def test_an_incident_is_shown_while_it_is_open_and_when_it_has_ended(tmp_path):
             journal.append([incident_changed(Change.RESOLVED)])
             history.read(follower)
             assert [one.resolved_wall for one in history.period("hour").incidents] == [WALL_OFFSET_S + 160.0]
+
+
+def test_latencies_between_regions_are_counted_apart(tmp_path):
+    of = heartbeat(10, 10.0)
+    away = replace(settled(of, FAR, latency_s=0.2), labels=labels("us-east-2", "singapore"))
+    with journal_of(tmp_path, [closed(of, settled(of), away)]) as journal:
+        (step,) = read(journal).period("hour").steps
+    assert (step.same_region.count, step.cross_region.count) == (1, 1)
+    assert step.cross_region.p50 > 0.1 > step.same_region.p50
+
+
+def test_the_builds_of_two_shards_have_lanes_of_their_own(tmp_path):
+    away = accepted_by(replace(heartbeat(2, 61.0), shard="singapore"), "good-7")
+    with journal_of(tmp_path, [closed(heartbeat(1, 1.0)), away]) as journal:
+        lanes = read(journal).period("hour").builds
+    assert [(lane.name, lane.segments[0].text) for lane in lanes] == [
+        ("singapore", "good-7"),
+        ("us-east", "good-1"),
+    ]

@@ -36,6 +36,15 @@ def test_a_cell_has_its_own_failures_and_the_newest_come_first(tmp_path):
     assert (nowhere.failed, nowhere.fine, nowhere.is_complete) == ([], [], True)
 
 
+def test_a_time_has_exactly_the_heartbeats_that_were_due_in_it(tmp_path):
+    with journal_of(tmp_path, beats(500)) as journal:
+        span = HeartbeatFilter(begin_wall=WALL_OFFSET_S + 195.0, end_wall=WALL_OFFSET_S + 205.0)
+        found = find_heartbeats(journal, span)
+    assert numbers(found.failed) == [200]
+    assert numbers(found.fine) == [204, 203, 202, 201, 199, 198, 197, 196, 195]
+    assert found.is_complete
+
+
 @pytest.mark.parametrize("last", [300, 428])
 def test_a_time_has_a_heartbeat_whose_result_was_known_later_than_that_of_others(tmp_path, last):
     """A missing heartbeat is stored after its audit, behind those that were due some seconds later."""

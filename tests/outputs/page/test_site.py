@@ -120,6 +120,15 @@ async def test_a_viewer_gets_all_parts_first_and_then_those_that_changed(tmp_pat
         assert "Something else.</h1>" in parts["state"]
 
 
+async def test_a_viewer_gets_the_timeline_of_its_own_period(tmp_path):
+    async with served(tmp_path) as client:
+        for asked, span, other in (("day", "day", "hour"), ("hour", "hour", "day"), ("year", "hour", "day")):
+            async with viewer(client, asked) as next_parts:
+                timeline = (await next_parts())["timeline"]
+            assert f'aria-current="true">last {span}<' in timeline
+            assert f'aria-current="true">last {other}<' not in timeline
+
+
 async def test_a_viewer_that_missed_an_update_gets_all_parts(autojump_clock):
     """Otherwise its page would keep the parts that only the missed update changed."""
     pages = iter([{"state": "ok", "time": "1"}, *({"state": "page", "time": time} for time in "123")])

@@ -1,6 +1,8 @@
 """The text and the links of the pages, and that text from outside cannot become markup in them."""
 
 import re
+from html import unescape
+from math import inf
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -10,17 +12,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from canary.events import Blind
+from canary.events import Availability, Blind
 from canary.journal import follow
 from canary.outputs.briefing import briefing
 from canary.outputs.page import views as views_module
-from canary.outputs.page.history import History
-from canary.outputs.page.views import POLICY, Views, _incident_lanes
+from canary.outputs.page.history import History, PastPeriod
+from canary.outputs.page.views import POLICY, Views, _incident_lanes, _step_links
 from canary.outputs.report.charts import Axis, Bar, Scale
+from canary.outputs.report.steps import ChartStep
 from canary.outputs.report.timeline import TimeSpan
-from canary.outputs.text import DAY_S, printable
+from canary.outputs.status.agent_status import CellStatus
+from canary.outputs.text import DAY_S, one_line, printable, statistics_lines
 from tests.outputs.hostile_text import SURROGATE, hostile_events, texts, thorough
-from tests.outputs.page.states import HEALTHY, status_of
+from tests.outputs.page.states import HEALTHY, attached, heard, status_of
 from tests.outputs.page.views_rig import FAILING, ask, links, page
 from tests.outputs.records import (
     FAR,
@@ -30,7 +34,7 @@ from tests.outputs.records import (
     heartbeat,
     incident,
 )
-from tests.outputs.report.html_pages import Elements, words_of
+from tests.outputs.report.html_pages import HOSTILE, Elements, words_of
 from tests.outputs.report.outages import journal_of, outage, outage_journal
 
 NOW = WALL_OFFSET_S + 280.0
@@ -58,6 +62,50 @@ def views(tmp_path_factory):
     return Views(tmp_path / "canary.sqlite", history)
 
 
+def test_the_live_page_shows_a_healthy_fleet(views):
+    said = words_of(page(views, "/"))
+    for words in (
+        "fleet demo 2023-11-14 22:15:10Z OK All is well: messages arrive in time.",
+        "This agent us-east, on the host host",
+        "availability 100% arrived in time, of all that was due in 10 s",
+        "us-east \N{CHECK MARK} text ok",
+        "us-east 4.0 / 4.0 ms",
+        "us-east-1 good-1 100% 100%",
+        "undelivered 50",
+        "this agent blind no network",
+    ):
+        assert words in said
+    assert "still being read" not in said
+    assert re.findall('<i class="(whole|failed)"', page(views, "/")) == ["whole", "failed", "whole"]
+
+
+def test_each_shard_has_a_matrix_whose_cells_lead_to_their_heartbeats(views):
+    (shard,) = HEALTHY.shards
+    away = replace(shard, name="singapore", text="all is quiet", leaked=0.25, tolerated_loss=0.01)
+    cell = CellStatus("singapore", "sg-1", "good-2", "eu", "sg-2", 0.5)
+    text = page(views, "/", replace(HEALTHY, shards=(shard, away), cells=(*HEALTHY.cells, cell)))
+    for words in (
+        "to clients in us-east, on node sent through 1 2 us-east-1 good-1 100% 100%",
+        "to clients in eu, on node sent through 2 sg-1 good-2 \N{MULTIPLICATION X} 50%",
+        "usual loss 1.00% 25% of the last heartbeats reached clients outside the channel.",
+    ):
+        assert words in words_of(text)
+    assert [href for href in links(text) if href.startswith("heartbeats?shard")] == [
+        "heartbeats?shard=singapore&from=sg-1&region=eu&to=sg-2",
+        "heartbeats?shard=us-east&from=us-east-1&region=us-east&to=us-east-1",
+        "heartbeats?shard=us-east&from=us-east-1&region=us-east&to=us-east-2",
+    ]
+
+
+def test_a_search_has_its_conditions_as_its_title(views):
+    for query, title in (
+        ("region=eu", "Heartbeats in eu"),
+        ("shard=s&from=a&region=eu&to=b", "Heartbeats on s, accepted by a, received on b in eu"),
+        ("from=a&to=b", "Heartbeats accepted by a, received on b"),
+    ):
+        assert f"<h1>{title}</h1>" in page(views, f"/heartbeats?{query}")
+
+
 def test_the_timeline_is_rendered_again_after_a_pause(tmp_path):
     now = [0.0]
     with follow(outage_journal(tmp_path)) as journal:
@@ -69,6 +117,27 @@ def test_the_timeline_is_rendered_again_after_a_pause(tmp_path):
     for second, is_new in ((9.9, False), (10.0, True)):
         now[0] = second
         assert ("undelivered 50" in words_of(page(views, "/"))) is is_new
+
+
+def test_an_open_incident_has_its_scope_its_first_steps_and_its_links(views):
+    text = page(views, "/", FAILING)
+    said = words_of(text)
+    (opened,) = FAILING.incidents
+    brief = briefing(opened)
+    for words in (
+        f"PAGE {brief.headline}",
+        brief.body,
+        *map(one_line, statistics_lines(opened)),
+        "Statistics: UNDELIVERED Began at 2023-11-14 22:15:00Z, noticed 4 s later",
+        "\N{MULTIPLICATION X} 0%",
+    ):
+        assert words in said
+    assert f"heartbeat?id={heartbeat().id}" in links(text)
+    assert f"http://127.0.0.1:16686/trace/{heartbeat().trace_id}" in links(text)
+    assert {"incident?id=i1", "runbook?kind=undelivered"} <= set(links(text))
+    own = replace(FAILING, runbook="https://example.com/{kind}", trace_view="")
+    assert "https://example.com/undelivered" in links(page(views, "/", own))
+    assert "Its trace" not in page(views, "/", own)
 
 
 def test_a_cell_and_a_point_lead_to_their_heartbeats_and_these_to_their_spans(views):
@@ -110,6 +179,30 @@ def test_incidents_that_were_open_together_have_lanes_of_their_own():
             (Bar(20.0, 30.0), what, titles["i1"], "incident?id=i1"),
             (Bar(70.0, 10.0), what, titles["i4"], "incident?id=i4"),
         ],
+    ]
+
+
+def test_a_step_of_the_timeline_has_its_position_its_times_and_its_share():
+    shown = TimeSpan(0.0, 120.0)
+    counts = (Availability(failed=2), Availability(unwatched=1), Availability(1, 1))
+    steps = tuple(ChartStep(30.0 * number, {}, None, None, one) for number, one in enumerate(counts))
+    past = PastPeriod(shown, 30.0, steps, (), (), (), -inf)
+    assert [link[:3] for link in _step_links(past, Axis(Scale(shown), [], []))] == [
+        (
+            Bar(0.0, 25.0),
+            "heartbeats?begin=0&end=30",
+            "1970-01-01 00:00:00Z to 00:00:30Z: availability 0%: 0 of 2 deliveries in time",
+        ),
+        (
+            Bar(25.0, 25.0),
+            "heartbeats?begin=30&end=60",
+            "1970-01-01 00:00:30Z to 00:01:00Z: availability unknown: no delivery was measured",
+        ),
+        (
+            Bar(50.0, 25.0),
+            "heartbeats?begin=60&end=90",
+            "1970-01-01 00:01:00Z to 00:01:30Z: availability 50%: 1 of 2 deliveries in time",
+        ),
     ]
 
 
@@ -185,6 +278,15 @@ def test_the_parts_are_those_of_the_page(views):
     assert all(f'id="{name}"' in text and html in text for name, html in parts.items())
 
 
+def test_each_period_has_a_timeline_of_its_own_with_steps_that_lead_to_their_heartbeats(views):
+    for span, step_s in (("hour", 60), ("day", 900)):
+        text = page(views, f"/?span={span}")
+        assert f'aria-current="true">last {span}<' in text
+        step = next(href for href in links(text) if href.startswith("heartbeats?begin"))
+        begin, end = (int(number) for number in re.findall(r"=(\d+)", step))
+        assert end - begin == step_s
+
+
 def test_the_list_of_periods_has_the_newest_first(views):
     found = [href for href in links(page(views, "/steps")) if href.startswith("heartbeats?begin")]
     assert found == sorted(found, reverse=True)
@@ -226,6 +328,15 @@ def test_text_from_the_chat_and_the_configuration_stays_text(tmp_path, text, add
     with journal_of(tmp_path, [*hostile_events(text), bad]):
         views = Views(tmp_path / "canary.sqlite", History(tmp_path / "canary.sqlite", lambda: NOW))
         assert_harmless(page(views, address, status))
+
+
+def test_markup_is_shown_as_it_was_written(views):
+    status = status_of(*attached(), *heard(1), text=HOSTILE)
+    text = page(views, "/", status)
+    assert_harmless(text)
+    assert f"fleet demo{HOSTILE}" in unescape(text)
+    cell = next(href for href in links(text) if href.startswith("heartbeats?shard"))
+    assert_harmless(page(views, f"/{cell}", status))
 
 
 def test_a_heartbeat_has_a_row_for_each_receiver(views):

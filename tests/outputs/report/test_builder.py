@@ -6,9 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from canary.events import (
+    Blind,
     CanaryName,
     Change,
     Closed,
+    Detached,
     Flag,
     HeartbeatId,
     IncidentChanged,
@@ -19,7 +21,7 @@ from canary.events import (
 )
 from canary.journal import follow, open_journal
 from canary.outputs.briefing import briefing
-from canary.outputs.report.builder import TEXT_MAX, TEXTS_SHOWN
+from canary.outputs.report.builder import ROUTES_MAX, TEXT_MAX, TEXTS_SHOWN
 from canary.outputs.report.page import render_page
 from canary.outputs.report.reading import (
     MARGIN_S,
@@ -29,6 +31,7 @@ from canary.outputs.report.reading import (
     last_report,
     span_report,
 )
+from canary.outputs.report.report import ReportCell
 from canary.outputs.report.steps import ChartStep
 from canary.outputs.report.timeline import TimeSpan
 from canary.outputs.text import EXAMPLES_MAX
@@ -50,6 +53,7 @@ from tests.outputs.records import (
 from tests.outputs.report.outages import (
     VIEW,
     at,
+    attached,
     built,
     journal_of,
     outage,
@@ -69,6 +73,32 @@ def test_an_incident_is_counted_from_its_onset_to_its_end_and_shown_with_a_margi
     assert sum(sum(step.verdicts.values()) for step in report.steps) == 2 * 180
     assert report.worst is not None
     assert report.worst.reach == 0.5
+
+
+def test_the_impact_has_figures_with_their_notes():
+    facts = {fact.name: (fact.value, fact.note) for fact in plain_outage_report().impact()}
+    assert facts == {
+        "lasted": ("1 min", "22:15:00Z to 22:16:00Z"),
+        "paged after": ("4 s", "at 22:15:04Z"),
+        "availability": ("58%", "on us-east"),
+        "deliveries failed": ("42%", "50 of 120"),
+        "heartbeats affected": ("83%", "50 of 60 sent"),
+        "availability at its worst": ("50%", "at 22:15:00Z"),
+        "not stored / replayed": ("0% / 0%", "of 16 missing live"),
+    }
+
+
+def test_the_impact_has_separate_rates_for_the_store_and_the_replay():
+    report = plain_outage_report()
+    for stored, replayed, found in (
+        (Rate(4, 16), Rate(16, 20), ("not stored / replayed", "25% / 80%", "of 20 missing live")),
+        (Rate(4, 16), Rate(0, 0), ("not stored", "25%", "of 16 missing live")),
+        (Rate(0, 0), Rate(4, 16), ("not replayed", "25%", "of 16 missing live")),
+    ):
+        looked_up = replace(report.incident, stored=stored, replayed=replayed)
+        assert replace(report, incident=looked_up).impact()[-1] == found
+    without = replace(report.incident, stored=Rate(0, 0), replayed=Rate(0, 0))
+    assert replace(report, incident=without).impact()[-1].name == "heartbeats affected"
 
 
 def test_an_incident_during_maintenance_is_reported_as_not_paged(tmp_path):
@@ -179,6 +209,32 @@ def test_the_reach_of_a_step_is_a_share_of_what_could_be_judged(verdicts, reach)
     assert ChartStep(0.0, verdicts, None, None).reach == reach
 
 
+def test_only_the_counted_time_has_numbers_and_a_worst_moment():
+    events = [
+        event
+        for second in (5.0, 45.0, 80.0)
+        for event in (
+            attached(NEAR, second, f"node-{second}", "good-1"),
+            attached(NEAR, second + 0.5, f"node-{second}", "good-1"),  # renewed
+            attached(FAR, second + 0.5, f"node-{second}", "good-1"),
+            Detached(NEAR, second + 1, "closed"),
+            Skipped(NEAR, 1, second, second, "no session"),
+        )
+    ]
+    half = failed(heartbeat(45, 45.0))
+    report = built(
+        *events, lost(5, NEAR), half, closed(heartbeat(50, 50.0)), lost(80, NEAR), counted=(40, 60)
+    )
+    tried = report.tried
+    assert (tried.heartbeats, tried.deliveries) == (Rate(1, 2), Rate(1, 4))
+    assert report.watched_s == 20
+    assert report.is_watched
+    assert (tried.attached, tried.detached, tried.skipped) == (2, {"closed": 1}, {"no session": 1})
+    assert report.worst is not None
+    assert (report.worst.begin_wall, report.worst.reach) == (at(45), 0.5)
+    assert [step.begin_wall for step in report.steps] == [at(5), at(45), at(50), at(80)]
+
+
 def test_a_pause_is_unknown_time_only_if_it_is_longer_than_any_heartbeat_period():
     beats = [closed(heartbeat(seq, float(seq))) for seq in (0, 15, 32, 99)]
     gaps = [(one.begin_wall, one.end_wall) for one in built(*beats).silences]
@@ -205,6 +261,17 @@ def test_a_delivery_without_a_verdict_is_judged_by_its_flags():
     assert (tried.deliveries, tried.unjudged) == (Rate(1, 1), 1)
 
 
+def test_the_worst_routes_come_first_and_good_ones_are_left_out():
+    names = [f"receiver-{number:02}" for number in range(ROUTES_MAX + 3)]
+    good = [closed(of := heartbeat(seq, 3.0), settled(of, FAR)) for seq in (3, 4)]
+    half = closed(of := heartbeat(5, 5.0), settled(of, CanaryName(names[0])))
+    tried = built(lost(1, *names), lost(2, names[-1]), half, *good).tried
+    assert tried.routes == len(names) + 1
+    assert [route.receiver for route, _ in tried.worst_routes] == [names[-1], *names[1:ROUTES_MAX]]
+    everything = built(half, *good, lost(6, names[0])).tried.worst_routes
+    assert [(route.receiver, rate) for route, rate in everything] == [(names[0], Rate(1, 2))]
+
+
 def test_rare_answers_are_counted_together_and_long_ones_cut_off():
     answers = ["x" * (TEXT_MAX + 50), "", *(f"HTTP {500 + number}" for number in range(TEXTS_SHOWN))]
     beats = [
@@ -216,6 +283,42 @@ def test_rare_answers_are_counted_together_and_long_ones_cut_off():
     assert (len(found), found["others"]) == (TEXTS_SHOWN + 1, 2)
 
 
+def test_latencies_within_a_region_and_between_regions_are_apart():
+    of = heartbeat(1, 1.0)
+    away = replace(settled(of, FAR, latency_s=0.2), labels=labels("us-east-2", "singapore"))
+    report = built(closed(of, settled(of), settled(of, FAR), away))
+    assert [(*feature.literal, feature.failed.total) for feature in report.tried.features] == [
+        ("same_node", "no", 2),
+        ("same_node", "yes", 1),
+        ("same_region", "no", 1),
+        ("same_region", "yes", 2),
+    ]
+    (step,) = report.steps
+    assert step.same_region is not None
+    assert step.cross_region is not None
+    assert (step.same_region.count, step.cross_region.count) == (2, 1)
+    assert (step.same_region.p99, step.cross_region.p50) == pytest.approx((0.004, 0.2), rel=0.05)
+
+
+def test_the_headline_counts_incidents_and_own_blindness(tmp_path):
+    events = [Blind(20.0, 10.0, "no network", False), Blind(40.0, 10.0, "no network", True)]
+    with journal_of(tmp_path, [*outage(), *events]) as journal:
+        headline = last_report(journal, 230.0).headline
+    assert headline.startswith("1 incident between 2023-11-14 22:13:29Z and 22:17:19Z: ")
+    assert headline.endswith(" in time, and this agent was blind for 30 s.")
+
+
+def test_the_headline_has_the_time_that_was_watched(tmp_path):
+    beats = [closed(heartbeat(seq, float(seq))) for seq in (*range(3000, 3007), *range(3590, 3601))]
+    with journal_of(tmp_path, beats) as journal:
+        report = last_report(journal, 3600.0)
+    assert report.watched_s == pytest.approx(17, abs=0.1)
+    assert not report.is_watched
+    assert report.headline.startswith(
+        "No incident in the 17 s that were watched between 2023-11-14 22:13:20Z and 23:13:20Z: "
+    )
+
+
 def test_the_example_of_a_success_arrived_everywhere_and_unchanged(tmp_path):
     beats = [heartbeat(seq, float(seq)) for seq in (1, 2, 3)]
     altered = replace(settled(beats[0]), flags=frozenset({Flag.CORRUPTED}))
@@ -223,6 +326,14 @@ def test_the_example_of_a_success_arrived_everywhere_and_unchanged(tmp_path):
     with journal_of(tmp_path, events) as journal:
         examples = last_report(journal, 60.0).examples
     assert [example.closed.heartbeat.seq for example in examples if not example.failed] == [3]
+
+
+def test_times_in_a_report_of_a_day_or_more_have_dates(tmp_path):
+    with journal_of(tmp_path, [*outage(), closed(heartbeat(1, 90_000.0))]) as journal:
+        report = last_report(journal, 90_000.0)
+    assert " between 2023-11-14 22:13:20Z and 2023-11-15 23:13:20Z: " in report.headline
+    (worst,) = [fact.note for fact in report.impact() if fact.name == "availability at its worst"]
+    assert worst.startswith("at 2023-11-14 22:")
 
 
 # --- what is shown -------------------------------------------------------------------------------------------------
@@ -242,6 +353,22 @@ def test_the_examples_are_those_of_the_incident_and_a_successful_heartbeat(tmp_p
         (150, False),
     ]
     assert report.examples[0].url == VIEW.replace("{trace_id}", heartbeat(100).trace_id)
+
+
+def test_without_an_incident_the_first_failures_are_the_examples(tmp_path):
+    with journal_of(
+        tmp_path, [closed(heartbeat(1, 1.0)), failed(heartbeat(2, 2.0))], view="javascript:alert(1)"
+    ) as journal:
+        report = last_report(journal, 60.0)
+    assert [(example.closed.heartbeat.seq, example.failed, example.url) for example in report.examples] == [
+        (2, True, ""),
+        (1, False, ""),
+    ]
+    assert (
+        report.headline
+        == "No incident in the 1 s that were watched between 2023-11-14 22:12:22Z and 22:13:22Z: "
+        "availability 75%: 3 of 4 deliveries in time."
+    )
 
 
 def test_of_many_failures_the_first_ones_are_the_examples(tmp_path):
@@ -265,6 +392,15 @@ def test_latency_quantiles_are_exact_to_5_per_cent(tmp_path):
     for told, rank in ((step.same_region.p50, 199), (step.same_region.p95, 379), (step.same_region.p99, 395)):
         assert told == pytest.approx(sorted(drawn)[rank], rel=0.05)
     assert step.cross_region is None
+
+
+def test_an_unknown_incident_is_an_error_that_lists_the_latest_ones(tmp_path):
+    others = [replace(incident_changed(), incident=incident(name=f"i{number}")) for number in range(2, 8)]
+    with (
+        journal_of(tmp_path, [*outage(), *others]) as journal,
+        pytest.raises(NothingToReport, match=r"no incident i9; the last ones are i3, i4, i5, i6, i7$"),
+    ):
+        find_incident(journal, "i9")
 
 
 # --- bounds --------------------------------------------------------------------------------------------------------
@@ -295,11 +431,32 @@ def test_an_incident_without_heartbeats_in_the_journal_is_reported(tmp_path):
     assert (report.counted.end_wall, report.tried.heartbeats) == (at(104), Rate(0, 0))
 
 
+def test_other_incidents_of_the_same_time_are_named(tmp_path):
+    other = replace(incident_changed(Change.OPENED, 150.0), incident=incident(True, "i0"))
+    report = outage_report(tmp_path, other)
+    assert [one.id for one in report.others] == ["i0"]
+    with journal_of(tmp_path, []) as journal:
+        assert last_report(journal, 230.0).headline.startswith("2 incidents between ")
+        assert [find_incident(journal, name).id for name in ("i0", "i1")] == ["i0", "i1"]
+
+
 def test_an_incident_that_began_after_the_period_is_left_out(tmp_path):
     later = replace(incident(name="i5"), onset_wall=WALL_OFFSET_S + 400, opened_wall=WALL_OFFSET_S + 404)
     with journal_of(tmp_path, [*outage(), replace(incident_changed(at=404.0), incident=later)]) as journal:
         report = span_report(journal, TimeSpan(WALL_OFFSET_S + 20, WALL_OFFSET_S + 240))
     assert [one.id for one in report.others] == ["i1"]
+
+
+def test_each_shard_has_its_own_cells():
+    of = heartbeat(1, 1.0)
+    lost = settled(of, FAR, Verdict.LOST, None)
+    here = labels("us-east-2", build="good-2")
+    away = replace(lost, labels=replace(here, shard="singapore"))
+    cells = built(closed(of, replace(settled(of, FAR), labels=here), away)).cells
+    assert cells == (
+        ReportCell("singapore", "us-east-1", "good-2", "us-east", "us-east-2", Rate(1, 1), {"lost": 1}),
+        ReportCell("us-east", "us-east-1", "good-2", "us-east", "us-east-2", Rate(0, 1), {}),
+    )
 
 
 def test_records_that_the_journal_lost_are_reported(tmp_path):

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from canary.events import Availability, Detached, Rate, Recovering, Skipped, Stalled, Verdict
 from canary.journal import follow
+from canary.outputs.briefing import briefing
 from canary.outputs.report.page import render_page
 from canary.outputs.report.reading import incident_report, last_report
 from canary.outputs.report.report import ExampleHeartbeat
@@ -53,6 +54,15 @@ def test_the_page_of_a_period_shows_all_incidents_shards_agents_and_examples():
     assert " agents stalled no CPU " in said  # the name of the lanes, and the first of them
 
 
+def test_the_incident_is_tinted_and_its_page_has_a_line():
+    """The page shows 180 s from 22:14:00. The incident lasted from 22:15 to 22:16."""
+    report = plain_outage_report()
+    late = replace(report.incident, paged_wall=report.incident.onset_wall + 30.0)
+    page = render_page(replace(report, incident=late))
+    assert '<i class="band" style="left:33.333%;width:33.334%">' in page
+    assert '<i class="paged" style="left:50.0%">' in page
+
+
 def test_an_incident_lasts_to_its_last_failure_and_has_its_worst_and_mean_share(tmp_path):
     whole = replace(
         incident(), last_failure_wall=WALL_OFFSET_S + 149.0, worst=Rate(2, 3), deliveries=Rate(50, 100)
@@ -71,6 +81,16 @@ def test_an_incident_lasts_to_its_last_failure_and_has_its_worst_and_mean_share(
     said = words_of(render_page(report))
     assert "RECOVERING" in said
     assert "edit undelivered for 49 s; 67% at its worst, 50% on average; still failing" in said
+
+
+def test_a_failed_and_a_delivered_heartbeat_are_drawn_span_by_span(tmp_path):
+    beats = [closed(heartbeat(1, 1.0)), failed(heartbeat(2, 2.0)), failed(heartbeat(3, 3.0))]
+    with journal_of(tmp_path, beats) as journal:
+        page = render_page(last_report(journal, 60.0))
+    assert page.count('class="waterfall failed"') == 1
+    assert page.count('class="waterfall"') == 1
+    assert page.count("audit replayed") == 1
+    assert f'href="http://127.0.0.1:16686/trace/{heartbeat(2).trace_id}"' in page
 
 
 def test_the_page_loads_nothing():
@@ -96,6 +116,14 @@ def test_a_period_that_was_partly_watched_is_grey_and_not_green(tmp_path):
     assert '<span class="badge unsure">PARTLY WATCHED</span>' in page
     assert "No incident in the 6 s that were watched between" in page
     assert "WELL" not in page
+
+
+def test_the_log_of_a_day_or_more_has_dates(tmp_path):
+    with journal_of(tmp_path, [*outage(), closed(heartbeat(1, 90_000.0))]) as journal:
+        said = words_of(render_page(last_report(journal, 90_000.0)))
+    assert "2023-11-14 22:15:04Z incident" in said
+    assert briefing(incident(resolved=True), 90_000.0).headline in said
+    assert " 11-15 " in said
 
 
 def test_a_period_without_judged_deliveries_has_no_figure_and_is_not_marked_as_well(tmp_path):
@@ -126,3 +154,21 @@ def test_the_page_grows_with_the_plan_and_not_with_time(tmp_path):
     beats = [closed(heartbeat(seq, seq / 10)) for seq in range(1, 1000)]
     with journal_of(tmp_path, [*outage()[:-220], *beats]) as journal:
         assert len(render_page(last_report(journal, 1000 / 10))) < 60_000
+
+
+def test_the_page_shows_what_happened_and_the_evidence():
+    said = words_of(render_page(plain_outage_report()))
+    for words in (
+        briefing(incident(resolved=True)).headline,
+        "missing inside 100% (16/16), outside 0% (0/56)",
+        "PAGE undelivered",
+        "undelivered 50",
+        "the share that arrived as they should, and in time, during the incident.",
+        "!17%",
+        "messages received on another node 83% (50/60)",
+        "us-east-1-a → us-east-2-a 83% (50/60)",
+        "UNDELIVERED messages do not arrive live",
+        "not yet noticed",
+        "1 canary attached to us-east-2 (local-fanout, was good-1)",
+    ):
+        assert words in said

@@ -2,7 +2,8 @@
 
 import pytest
 
-from canary.outputs.report.steps import StepCounts, WatchedTime, silences, step_width
+from canary.journal.sums import LatencyHistogram
+from canary.outputs.report.steps import STEPS_MAX, StepCounts, WatchedTime, silences, step_width
 from canary.outputs.report.timeline import TimeSpan
 
 
@@ -49,6 +50,15 @@ def test_only_a_longer_time_without_heartbeats_is_a_silence():
     assert silences(TimeSpan(60.0, 330.0), steps, 30.0) == [TimeSpan(60.0, 100.0), TimeSpan(220.0, 280.0)]
 
 
+def test_the_quantiles_are_the_median_and_those_of_one_in_twenty_and_one_in_a_hundred():
+    latencies = LatencyHistogram()
+    for number in range(1, 1001):
+        latencies.put(number / 1000)
+    found = latencies.summary()
+    assert found is not None
+    assert (found.count, found.p50, found.p95, found.p99) == pytest.approx((1000, 0.5, 0.95, 0.99), rel=0.026)
+
+
 @pytest.mark.parametrize("order", [1, -1], ids=["oldest first", "newest first"])
 def test_only_long_pauses_and_no_time_outside_the_period_are_unwatched(order):
     watched = WatchedTime()
@@ -58,3 +68,12 @@ def test_only_long_pauses_and_no_time_outside_the_period_are_unwatched(order):
     assert watched.within(TimeSpan(100.0, 150.0)) == 34.0  # without 125 to 141
     assert watched.within(TimeSpan(80.0, 165.0)) == 85.0 - 20.0 - 16.0
     assert watched.within(TimeSpan(142.0, 149.0)) == 7.0
+
+
+@pytest.mark.parametrize(
+    ("lasted_s", "width_s"),
+    [(1, 1), (120, 1), (121, 2), (3600, 30), (86400, 900), (86400 * 60, 43200), (86400 * 400, 4 * 86400)],
+)
+def test_a_chart_has_the_shortest_round_steps_that_can_be_drawn(lasted_s, width_s):
+    assert step_width(lasted_s) == width_s
+    assert lasted_s / width_s <= STEPS_MAX

@@ -1,8 +1,10 @@
 """What happened when: lanes and the story, from the transitions of an incident."""
 
-from canary.events import Blind, ClockWrong, Detached, Event, IncidentId, Stalled
-from canary.outputs.report.timeline import STORY_ENTRIES_MAX, TROUBLES_MAX, Timeline, TimeSpan
-from tests.outputs.records import FAR, NEAR, alarm
+from msgspec.structs import replace
+
+from canary.events import Blind, Change, ClockWrong, Detached, Event, IncidentId, Stalled, Tier
+from canary.outputs.report.timeline import STORY_ENTRIES_MAX, TROUBLES_MAX, Timeline, TimeSpan, Trouble
+from tests.outputs.records import FAR, NEAR, alarm, incident_changed
 from tests.outputs.report.outages import at, attached, built, outage_report, plain_outage_report
 
 
@@ -31,6 +33,12 @@ def test_alarms_and_explanations_have_lanes_and_the_time_before_the_page_is_one(
 def test_a_session_that_is_renewed_on_the_same_node_is_not_in_the_timeline():
     report = built(*(attached(NEAR, float(at), "us-east-1", "good-1") for at in (-10, *range(10, 30))))
     assert (report.tried.attached, [*report.story]) == (0, [])
+
+
+def test_a_canary_that_moves_leaves_its_node(tmp_path):
+    report = outage_report(tmp_path, attached(FAR, 130.0, "us-east-3", "good-1"))
+    lanes = {lane.name: lane.segments for lane in report.nodes}
+    assert lanes["us-east-2"][-1].end_wall == at(130)
 
 
 def test_faults_of_the_agent_have_lanes_and_a_total(tmp_path):
@@ -85,10 +93,53 @@ def test_a_span_includes_its_beginning_and_not_its_end():
     assert [span.holds(wall) for wall in (0.9, 1.0, 2.9, 3.0)] == [False, True, True, False]
 
 
+def test_a_gap_that_is_too_narrow_to_see_is_not_drawn():
+    events = [
+        attached(NEAR, -50.0, "n", "b"),
+        Detached(NEAR, 100.0, "restart"),
+        attached(NEAR, 100.9, "n", "b"),
+        Detached(NEAR, 200.0, "restart"),
+        attached(NEAR, 201.1, "n", "b"),
+        attached(FAR, 300.0, "n", "c"),
+    ]
+    assert drawn(timeline_of(*events).nodes) == {
+        "n": [(0.0, 200.0, "b"), (201.1, 300.0, "b"), (300.0, 400.0, "c")]
+    }
+
+
 def test_a_node_is_drawn_until_its_last_canary_leaves():
     both = [attached(NEAR, 10.0, "n", "b"), attached(FAR, 10.0, "n", "b")]
     gone = [Detached(NEAR, 20.0, "closed"), Detached(FAR, 30.0, "closed"), Detached(FAR, 40.0, "refused")]
     assert drawn(timeline_of(*both, *gone).nodes) == {"n": [(10.0, 30.0, "b")]}
+
+
+def test_an_alarm_is_drawn_from_its_first_tier_to_its_end_or_that_of_the_chart():
+    over = [alarm(Tier.SUSPECT, Tier.OK, 10.0), alarm(Tier.PAGE, Tier.SUSPECT, 20.0), alarm(Tier.OK, at=30.0)]
+    timeline = timeline_of(*over, alarm(Tier.SUSPECT, Tier.OK, 390.0))
+    assert drawn(timeline.alarms) == {
+        "us-east": [
+            (10.0, 20.0, "SUSPECT undelivered"),
+            (20.0, 30.0, "PAGE undelivered"),
+            (390.0, 400.0, "SUSPECT undelivered"),
+        ]
+    }
+    (lane,) = timeline.alarms.lanes()
+    assert [segment.look for segment in lane.segments] == ["suspect", "page", "suspect"]
+
+
+def test_only_the_incident_of_the_report_is_explained():
+    opened = incident_changed(Change.OPENED, 104.0)
+    opened = replace(opened, incident=replace(opened.incident, onset_wall=100.0))
+    updated = replace(opened, change=Change.UPDATED, at=120.0)
+    what = "messages accepted on build local-fanout and received on another node"
+    assert drawn(timeline_of(opened, updated).explained) == {
+        "incident": [(100.0, 104.0, "not yet noticed"), (104.0, 400.0, what)]
+    }
+    other = Timeline(TimeSpan(0.0, 400.0), IncidentId("i2"))
+    other.observe(opened)
+    other.finish()
+    assert not other.explained.lanes()
+    assert [entry.mark for entry in other.story()] == ["incident"]
 
 
 def test_blindness_counts_only_within_the_shown_time_and_lasts_if_it_does_not_end():
@@ -136,3 +187,56 @@ def test_the_log_has_alarms_and_other_entries_in_the_order_of_time():
         Stalled(100.0, 1.0, "first"), alarm(at=200.0), Stalled(300.0, 1.0, "last"), session
     )
     assert [entry.wall for entry in timeline.story()] == [100.0, 200.0, 300.0, 350.0]
+
+
+def test_each_of_two_agents_has_lanes_log_entries_and_faults_of_its_own():
+    why = "no network"
+    timeline = Timeline(TimeSpan(0.0, 400.0), IncidentId("i1"))
+    for event, later_s in (
+        (Stalled(100.0, 10.0, why), 1.0),
+        (alarm(at=104.0), 1.0),
+        (incident_changed(Change.OPENED, 104.0), 1.0),
+        (Blind(200.0, 190.0, why, over=False), 5.0),
+        (ClockWrong(300.0, 290.0, "3 s ahead", over=False), 1.0),
+        (Detached(FAR, 350.0, "closed"), 1.0),
+    ):
+        timeline.observe(event, "eu")
+        timeline.observe(replace(event, at=event.at + later_s), "us")
+    timeline.observe(Blind(220.0, 190.0, why, over=True), "eu")
+    timeline.finish()
+    assert drawn(timeline.alarms) == {
+        "us-east (eu)": [(104.0, 400.0, "PAGE undelivered")],
+        "us-east (us)": [(105.0, 400.0, "PAGE undelivered")],
+    }
+    assert drawn(timeline.agent) == {
+        "blind (eu)": [(190.0, 220.0, why)],
+        "blind (us)": [(190.0, 400.0, why)],
+        "clock (eu)": [(290.0, 400.0, "3 s ahead")],
+        "clock (us)": [(290.0, 400.0, "3 s ahead")],
+        "stalled (eu)": [(90.0, 100.0, why)],
+        "stalled (us)": [(91.0, 101.0, why)],
+    }
+    assert drawn(timeline.explained).keys() == {"incident (eu)", "incident (us)"}
+    assert timeline.blind_s == 30.0 + 210.0
+    assert [(entry.wall, entry.mark, entry.text[-4:]) for entry in timeline.story()] == [
+        *((100.0, "agent", "(eu)"), (101.0, "agent", "(us)")),
+        *(
+            (104.0, "page", "(eu)"),
+            (104.0, "incident", "(eu)"),
+            (105.0, "page", "(us)"),
+            (105.0, "incident", "(us)"),
+        ),
+        *((200.0, "blind", "(eu)"), (205.0, "blind", "(us)"), (220.0, "blind", "(eu)")),
+        *((300.0, "clock", "(eu)"), (301.0, "clock", "(us)")),
+        *((350.0, "session", "(eu)"), (351.0, "session", "(us)")),
+    ]
+    assert timeline.troubles() == (Trouble(f"{why} (eu)", 1, 10.0), Trouble(f"{why} (us)", 1, 10.0))
+
+
+def test_the_log_leaves_out_the_middle_and_other_entries_displace_no_alarm():
+    alarms = [alarm(at=float(number)) for number in range(STORY_ENTRIES_MAX + 7)]
+    timeline = timeline_of(*alarms, *(Stalled(300.0 + number, 1.0, f"{number}") for number in range(3)))
+    walls = [entry.wall for entry in timeline.story()]
+    half = STORY_ENTRIES_MAX // 2
+    assert walls == [*range(half), *range(half + 7, STORY_ENTRIES_MAX + 7), 300, 301, 302]
+    assert timeline.untold == 7

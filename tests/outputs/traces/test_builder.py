@@ -142,6 +142,18 @@ def test_the_resource_names_the_agent_and_leaves_out_what_is_unknown():
     assert root.instrumentation_scope.name == "canary"
 
 
+def test_a_route_without_a_receipt_has_a_span_that_is_not_live_and_names_the_expected_receiver():
+    root, send, _, missed = spans_of(replace(failed(heartbeat()), looks=()), DEMO)
+    assert root.attributes["canary.send_lag_s"] == pytest.approx(0.001)
+    assert (send.attributes["messaging.client.id"], missed.attributes["messaging.client.id"]) == (SENDER, FAR)
+    assert (send.attributes["messaging.operation.type"], missed.attributes["messaging.operation.type"]) == (
+        "send",
+        "receive",
+    )
+    found = {name: missed.attributes[f"canary.{name}"] for name in ("live", "stored", "route.same_node")}
+    assert found == {"live": False, "stored": True, "route.same_node": False}
+
+
 def span_named(name: str, of: Closed):
     (found,) = (span for span in spans_of(of, DEMO) if span.name == name)
     return found

@@ -5,7 +5,7 @@ import signal
 import subprocess
 import sys
 import threading
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from random import Random
@@ -25,17 +25,20 @@ from canary.outputs.traces import exporter as traces
 from canary.outputs.traces import process as process_module
 from canary.outputs.traces import rows
 from canary.outputs.traces.builder import spans_of
-from canary.outputs.traces.exporter import RETRY_AFTER_MAX_S
+from canary.outputs.traces.exporter import BATCH_MAX, RETRY_AFTER_MAX_S
 from canary.outputs.traces.process import TraceExport, export_rest, exporter_process
 from canary.supervision import supervising
 from tests.outputs.collector import HANG, Collector, Fussy, GrpcCollector
 from tests.outputs.probes import NODES, PROBERS, probed, refused
 from tests.outputs.records import (
     FAR,
+    OUTSIDER,
     WALL_OFFSET_S,
+    alarm,
     closed,
     failed,
     heartbeat,
+    labels,
     settled,
 )
 from tests.support.proving import HANG_S, wait_until
@@ -100,6 +103,17 @@ def test_traces_are_exported_while_the_cursor_cannot_be_saved(journal):
     assert journal.cursor(traces.FAILED_CURSOR) == journal.last_heartbeat()
 
 
+def test_a_grpc_collector_that_fails_gets_the_traces_later(journal):
+    answers = iter([StatusCode.INTERNAL, StatusCode.PERMISSION_DENIED])
+    journal.append([failed(heartbeat(1))])
+    with GrpcCollector(lambda spans: next(answers, StatusCode.OK)) as collector:
+        assert '(gRPC INTERNAL: "as told"); they wait in the journal' in drain(
+            journal, collector, protocol="grpc"
+        )
+    assert len(collector.named("heartbeat")) == 1
+    assert journal.waiting()["traces.failures"] == 0
+
+
 # --- everything at once --------------------------------------------------------------------------------------------
 
 
@@ -159,6 +173,17 @@ def test_a_failed_heartbeat_is_one_trace_with_all_its_spans(journal):
     assert (root.attributes["canary.verdict"], root.attributes["canary.reach"]) == ("undelivered", 0.5)
 
 
+def test_the_service_of_a_span_is_the_region_of_its_canary(journal):
+    away = replace(settled(heartbeat(), FAR), labels=labels("us-east-2", receiver_region="singapore"))
+    told = exported(journal, closed(heartbeat(), settled(heartbeat()), away))
+    assert {span.name: span.service for span in told.spans if span.name != "receive"} == {
+        "heartbeat": "canary-us-east",
+        "send": "canary-us-east",
+    }
+    assert [span.service for span in told.named("receive")] == ["canary-us-east", "canary-singapore"]
+    assert {span.resource["service.namespace"] for span in told.spans} == {"demo"}
+
+
 # --- which ones ----------------------------------------------------------------------------------------------------
 
 
@@ -173,6 +198,17 @@ def test_a_late_arrival_is_added_to_its_trace_once(journal):
     assert (summary.parent, added.parent) == ("", summary.id)
     assert added.attributes["canary.upgrades"] == "undelivered"
     assert added.attributes["canary.latency_s"] == 8.0
+
+
+def test_later_flags_and_leaks_are_added_to_the_trace(journal):
+    first = closed(heartbeat())
+    twice = replace(first.settled[1], flags=frozenset({Flag.DUPLICATED}))
+    second = replace(first, settled=(first.settled[0], twice), leaks=(OUTSIDER,))
+    told = exported(journal, first, second, second)
+    assert len(told.named("heartbeat")) == len(told.named("leak")) == 1
+    (added,) = told.named("receive (delivered, duplicated)")
+    assert added.attributes["canary.kind"] == "duplicated"
+    assert added.failed
 
 
 def test_a_success_that_was_not_exported_gets_a_whole_trace_when_it_turns_out_to_be_a_failure(journal):
@@ -208,6 +244,36 @@ def test_what_changes_after_the_report_of_another_agent_is_added_to_the_trace(jo
     assert [span.name for span in told.spans] == ["heartbeat (duplicated)", "receive (delivered, duplicated)"]
 
 
+def test_more_heartbeats_than_one_batch_are_all_exported(journal):
+    told = exported(journal, *(failed(heartbeat(seq)) for seq in range(BATCH_MAX * 2 + 1)))
+    assert {span.attributes["canary.sequence"] for span in told.named("heartbeat")} == set(
+        range(BATCH_MAX * 2 + 1)
+    )
+    assert len(told.requests) == 3
+
+
+def test_a_collector_that_was_down_gets_every_trace_afterwards(journal):
+    collector = Collector()
+    with collector:
+        pass  # reserves a port, which is closed from now on
+    journal.append([failed(heartbeat(1))])
+    with ExitStack() as stack:
+        steps = lambda: journal.append([failed(heartbeat(2))]), lambda: stack.enter_context(collector)
+        down, up = drain(journal, collector, steps=steps).splitlines()
+    assert f"the collector at {collector.endpoint} does not accept traces (no answer: " in down
+    assert up == "the collector accepts traces again"
+    assert sorted(span.attributes["canary.sequence"] for span in collector.named("heartbeat")) == [1, 2]
+
+
+def test_a_collector_that_hangs_loses_nothing(journal, monkeypatch):
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_TIMEOUT", "1")
+    answers = iter([HANG])
+    journal.append([failed(heartbeat())])
+    with Collector(lambda spans: next(answers, 200)) as collector:
+        assert "(no answer within 1 s)" in drain(journal, collector)
+    assert len(collector.named("heartbeat")) == 1
+
+
 # --- following -----------------------------------------------------------------------------------------------------
 
 
@@ -232,6 +298,18 @@ def test_the_cursor_of_an_earlier_version_applies_to_failures_too(journal):
     assert [span.attributes["canary.sequence"] for span in collector.named("heartbeat")] == [2]
 
 
+def test_traces_stay_in_the_journal_while_a_web_page_answers(journal):
+    journal.append([failed(heartbeat())])
+
+    def repair():
+        assert journal.waiting()["traces.failures"] == 1
+        collector.page = b""
+
+    with Collector(page=b"<title>Jaeger UI</title>") as collector:
+        assert "is the port wrong?" in drain(journal, collector, steps=[repair])
+    assert len(collector.named("heartbeat")) == 1
+
+
 @pytest.mark.parametrize("status", [503, 400], ids=["unavailable", "refuses even an empty request"])
 def test_a_lasting_outage_is_reported_once_and_so_is_its_end_and_no_trace_is_lost(journal, status):
     """If an empty request is refused, the address, the credentials or the server are at fault, not the traces."""
@@ -248,16 +326,18 @@ def test_a_lasting_outage_is_reported_once_and_so_is_its_end_and_no_trace_is_los
     assert (len(collector.named("heartbeat")), journal.dropped()) == (4, {})
 
 
-def test_a_trace_that_can_never_be_accepted_does_not_block_the_queue(journal):
+@pytest.mark.parametrize("code", [400, 500, StatusCode.INTERNAL, 413, StatusCode.RESOURCE_EXHAUSTED])
+def test_a_trace_that_can_never_be_accepted_does_not_block_the_queue(journal, code):
     """It is the only failure, so that no other trace is in its batch."""
     journal.append([failed(heartbeat(1)), closed(heartbeat(2))])
 
     def answer(spans):
         bad = any(span.attributes["canary.sequence"] == 1 for span in spans)
-        return 400 if bad else 200
+        return code if bad else 200 if isinstance(code, int) else StatusCode.OK
 
-    with Collector(answer) as collector:
-        assert "refused 6 spans" in drain(journal, collector, 1.0)
+    with Collector(answer) if isinstance(code, int) else GrpcCollector(answer) as collector:
+        protocol = "http/protobuf" if isinstance(code, int) else "grpc"
+        assert "refused 6 spans" in drain(journal, collector, 1.0, protocol)
     assert {span.attributes["canary.sequence"] for span in collector.spans} == {2}
     assert journal.dropped() == {"refused_traces.failures": 1}
 
@@ -317,6 +397,22 @@ def pauses_of_export(journal, statuses, **headers):
 @pytest.mark.parametrize(("asked", "pause_s"), [("20", 20), ("86400", RETRY_AFTER_MAX_S)])
 def test_the_pause_that_a_collector_asks_for_is_kept_up_to_a_limit(journal, asked, pause_s):
     assert pauses_of_export(journal, [503], **{"Retry-After": asked}) == [pause_s]
+
+
+def test_the_pause_that_a_collector_asked_for_applies_only_once(journal):
+    asked, stop = iter([{"Retry-After": "20"}, {}]), Unhurried()
+    journal.append([failed(heartbeat())])
+
+    def answer(spans):
+        headers = next(asked, None)
+        collector.headers = headers or {}
+        return 200 if headers is None else 503
+
+    with Collector(answer) as collector:
+        to = traces.open_collector(collector.endpoint, "http/protobuf")
+        assert traces.Exporter(journal, to, 1.0, stop, print, Random(1), parent=None).run(True)
+    first, second = stop.pauses
+    assert second <= 2 * traces.BACKOFF_FIRST_S < first == 20
 
 
 def test_the_pauses_grow_while_a_collector_is_down_and_begin_anew_afterwards(journal):
@@ -447,6 +543,15 @@ def test_headers_are_sent_and_never_printed(journal, monkeypatch):
     assert "HTTP 401" in told
 
 
+def test_traces_and_headers_are_sent_over_grpc(journal, monkeypatch):
+    journal.append([failed(heartbeat(1)), failed(heartbeat(2))])
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_HEADERS", "authorization=Bearer%20sesame")
+    with GrpcCollector() as collector:
+        assert drain(journal, collector, protocol="grpc") == ""
+    assert [span.attributes["canary.sequence"] for span in collector.named("heartbeat")] == [1, 2]
+    assert ("authorization", "Bearer sesame") in collector.metadata
+
+
 def test_a_missing_journal_is_one_line_and_exit_code_2(tmp_path, stop, capsys):
     assert traces.main(["--journal", str(tmp_path / "none")], stop) == 2
     (line,) = capsys.readouterr().err.splitlines()
@@ -463,6 +568,16 @@ def same_priority(monkeypatch):
 def stop(same_priority):
     """Return the event that ends `main`."""
     return Unhurried()
+
+
+def test_an_exporter_that_ends_without_its_collector_reports_how_many_heartbeats_remain(
+    journal, stop, capsys
+):
+    journal.start_cursor("alerts.hook", "transitions")
+    journal.append([failed(heartbeat(1)), closed(heartbeat(2)), alarm()])
+    with Collector(lambda spans: stop.set() or 503) as collector:
+        assert traces.main(["--journal", str(journal.path), "--endpoint", collector.endpoint], stop) == 1
+    assert "\n2 heartbeats are not exported; they remain in the journal." in capsys.readouterr().err
 
 
 def test_the_exporter_has_the_given_time_and_reports_the_variables_that_it_ignores(
@@ -571,6 +686,30 @@ async def test_a_line_of_the_exporter_may_arrive_in_two_parts():
     assert told == ["traces: one", "traces: two"]
 
 
+async def test_the_exporter_gets_all_settings_of_the_export(monkeypatch):
+    class Started(Exception): ...
+
+    async def open_process(command, env, **_) -> None:
+        found.append((command, env))
+        raise Started
+
+    found = []
+    monkeypatch.setattr(trio.lowlevel, "open_process", open_process)
+    with pytest.raises(ExceptionGroup):
+        await export_rest(TraceExport(Path("a.journal"), "http://collector", "grpc", 0.25), print)
+    ((command, environ),) = found
+    words = dict(zip(command[3::2], command[4::2], strict=False))
+    expected = {
+        "--journal": "a.journal",
+        "--protocol": "grpc",
+        "--successes": "0.25",
+        "--parent": str(os.getpid()),
+    }
+    assert words.items() >= expected.items()
+    assert command[-2:] == ["--within", str(process_module.DRAIN_S)]
+    assert environ["OTEL_EXPORTER_OTLP_ENDPOINT"] == "http://collector"
+
+
 async def test_an_exporter_that_dies_repeatedly_is_restarted_after_growing_pauses(
     journal, monkeypatch, autojump_clock
 ):
@@ -618,15 +757,23 @@ async def test_the_rest_of_a_journal_is_exported(journal):
     assert not any(journal.waiting().values())
 
 
-async def test_the_wait_for_a_collector_that_accepts_nothing_is_bounded(journal):
+@pytest.mark.parametrize("is_dead", [False, True], ids=["hangs", "is dead"])
+async def test_the_wait_for_a_collector_that_accepts_nothing_is_bounded(journal, is_dead):
     journal.append([failed(heartbeat(1))])
     told: list[str] = []
     with Collector(lambda spans: HANG) as collector, trio.fail_after(HANG_S):
-        endpoint = collector.endpoint
+        endpoint = "http://127.0.0.1:1" if is_dead else collector.endpoint
         assert not await export_rest(TraceExport(journal.path, endpoint), told.append, within_s=0.3)
     assert journal.waiting()["traces.failures"] == 1
-    assert "time is up" in told[-1]
+    assert "time is up" in told[-1] or (is_dead and "not exported" in told[-1])
     assert not exporters_of(journal)
+
+
+async def test_an_exporter_that_cannot_start_does_not_report_success(tmp_path):
+    """Without a cursor there is no backlog, which must not count as finished."""
+    told: list[str] = []
+    assert not await export_rest(TraceExport(tmp_path / "none.sqlite", "http://127.0.0.1:1"), told.append)
+    assert told
 
 
 AGENT = """

@@ -119,7 +119,7 @@ async def send_to_all(receiver: apprise.Apprise, due: DueNotification) -> list[s
 OPENED = DueNotification(told(), "opened", None, 1)
 
 
-@pytest.mark.parametrize("separator", [None, ","])
+@pytest.mark.parametrize("separator", [None, ",", "\n"])
 async def test_a_recipient_that_refuses_repeats_nothing_to_the_others_even_after_a_restart(
     server: Receiver, tmp_path, separator: str | None
 ):
