@@ -41,7 +41,7 @@ from canary.outputs.metrics.exposition import prometheus_name
 from canary.outputs.traces.spans import ATTEMPT_SPANS, ATTRIBUTES, ROUND_SPANS, SPANS, Attribute
 from canary.rehearsal.catalogue import parse_catalogue
 from canary.rehearsal.score import RegionScore, Score
-from tools import python_interface
+from tools import message_tables, python_interface
 
 ROOT = Path(__file__).parent.parent
 REFERENCE = ROOT / "docs" / "reference"
@@ -936,6 +936,7 @@ PAGES: dict[str, Callable[[], str]] = {
 def main() -> None:
     for name, text in PAGES.items():
         (REFERENCE / name).write_text(text())
+    message_tables.PAGE.write_text(message_tables.page())
     PROMETHEUS_RULE.write_text(prometheus_rule())
 
 

@@ -1,7 +1,11 @@
 """Retired members of `canary.events.Incident`."""
 
+from msgspec.structs import replace
+
 from canary.events import Incident, Phase
 from canary.judge.incident.phases import phase_of
+from canary.outputs.news.claim import claim_of
+from canary.outputs.news.differences import News, news_between
 
 
 def _phase(self: Incident) -> Phase:
@@ -10,3 +14,13 @@ def _phase(self: Incident) -> Phase:
 
 
 phase = property(_phase)
+
+
+def is_worse_than(self: Incident, earlier: Incident) -> bool:
+    """Return True if the impact has grown much since the state `earlier`."""
+    return News.WORSE in news_between(claim_of(earlier), claim_of(self))
+
+
+def pages_again_after(self: Incident, earlier: Incident) -> bool:
+    """Return True if a ticket now pages or it has escalated, whatever its phase is."""
+    return News.PAGES in news_between(claim_of(earlier), replace(claim_of(self), phase=Phase.FAILING))

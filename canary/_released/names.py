@@ -62,7 +62,7 @@ MODULES: dict[str, tuple[str, ...]] = {
     "canary.judge.incident.joining.joiner": ("canary.judge.incident.owner",),
     "canary.judge.incident.joining.same_cause": ("canary.judge.incident.cause",),
     "canary.judge.maintenance": ("canary.judge.incident.maintenance",),
-    "canary.judge.merging": ("canary.judge.incident.merging",),
+    "canary.judge.merging": ("canary.judge.incident.merging", "canary.judge.incident.combining"),
     "canary.judge.promise": ("canary.judge.detector.promise",),
     "canary.judge.remote": ("canary.judge.ledger.remote",),
     "canary.judge.restart": ("canary.judge.incident.restart",),
@@ -85,6 +85,11 @@ MODULES: dict[str, tuple[str, ...]] = {
     "canary.moved": ("canary._released.names", "canary._released.finder"),
     "canary.normal": ("canary.judge.detector.learned",),
     "canary.outputs.alerts.alertmanager": ("canary.outputs.alerts.receivers.alertmanager",),
+    "canary.outputs.alerts.fleet.pacing": (
+        "canary.outputs.alerts.fleet.last_message",
+        "canary.outputs.news.situation",
+        "canary.outputs.news.due",
+    ),
     "canary.outputs.alerts.follower": (
         "canary.outputs.alerts.notifier",
         "canary.outputs.alerts.attempt",
@@ -396,6 +401,8 @@ NAMES: dict[str, str] = {
     "canary.events.facts.BUSY_REASONS": "canary._released.small_names.BUSY_REASONS",
     "canary.events.facts.Step": "canary.events.facts.ProbeStep",
     "canary.evidence.Rounds": "canary.judge.detector.evidence.RoundCounter",
+    "canary.events.alarms.GROWN_FACTOR": "canary.outputs.news.differences.GROWN_FACTOR",
+    "canary.events.alarms.GROWN_SHARE": "canary.outputs.news.differences.GROWN_SHARE",
     "canary.failure.Audit": "canary.judge.incident.lookups.LookupResults",
     "canary.failure.Failure": "canary.judge.incident.symptom.Symptom",
     "canary.failure.Reasons": "canary._released.judge.ErrorTexts",
@@ -667,6 +674,8 @@ MEMBERS: dict[str, dict[str, str]] = {
         "FrameReader.single": "canary._released.drivers.single",
     },
     "canary.events.alarms": {
+        "Incident.is_worse_than": "canary._released.events.is_worse_than",
+        "Incident.pages_again_after": "canary._released.events.pages_again_after",
         "Incident.phase": "canary._released.events.phase",
     },
     "canary.fleet.client": {"Client.keep_beating": "canary._released.fleet.keep_beating"},

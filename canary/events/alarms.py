@@ -232,9 +232,6 @@ class FailingUsers(Struct, frozen=True, gc=False):
     """Those of `names` that are no longer tested, and have not worked again."""
 
 
-GROWN_FACTOR, GROWN_SHARE = 1.2, 0.1
-"""A share of failures has grown much if it has grown by this factor, and by at least this share of all."""
-
 _MILD = frozenset({Kind.LATE, Kind.STALE, Kind.REORDERED, Kind.DUPLICATED, Kind.UNMEASURED})
 _IRREVERSIBLE = frozenset({Kind.LOST, Kind.MISDELIVERED})
 
@@ -397,27 +394,6 @@ class Incident(Struct, frozen=True, gc=False):
         """The highest `severity_of` its kinds of failure."""
         return max(severity_of(kind) for part in self.by_function for kind in part.kinds)
 
-    def pages_again_after(self, earlier: "Incident") -> bool:
-        """Return True if people who know the state `earlier` must be paged: a ticket now pages, or it has escalated."""
-        return not self.is_ticket and (earlier.is_ticket or self.escalations > earlier.escalations)
-
-    def is_worse_than(self, earlier: "Incident") -> bool:
-        """Return True if the impact has grown much since the state `earlier`: it needs an update, and ends an acknowledgement.
-
-        It has if it pages again, has a much graver kind, a further shard, function or node that is down, or if its worst share or
-        its number of failing users has grown much. A relapse to a share that it had before is not worse.
-        """
-        if not self.is_failing:
-            return False
-        return (
-            self.pages_again_after(earlier)
-            or self.severity > earlier.severity
-            or not set(self.shards) <= set(earlier.shards)
-            or not set(self.functions) <= set(earlier.functions)
-            or Outage.extent_of(self.outages) > Outage.extent_of(earlier.outages)
-            or _has_grown(self._worst_share(), earlier._worst_share())
-        )
-
     def shifted(self, step_s: float) -> "Incident":
         """Return a copy in which all times are `step_s` later, for a corrected clock."""
         names = (
@@ -440,12 +416,6 @@ class Incident(Struct, frozen=True, gc=False):
         )
         return replace(self, **times, recovering=recovering, parts=parts, deploys=deploys, episodes=episodes)
 
-    def _worst_share(self) -> float | None:
-        if self.users:
-            return Rate(len(self.users.names), self.users.total).share
-        rates = [rate for part in self.by_function for rate in (part.worst, part.deliveries)]
-        return max((rate.share for rate in rates if rate.total), default=None)
-
     @property
     def alerted_wall(self) -> float | None:
         """The Unix time at which the operators were alerted about this incident.
@@ -453,12 +423,6 @@ class Incident(Struct, frozen=True, gc=False):
         None if no alert was sent because of maintenance.
         """
         return self.paged_wall or (None if self.maintenance else self.opened_wall)
-
-
-def _has_grown(share: float | None, earlier: float | None) -> bool:
-    if share is None or earlier is None:
-        return False
-    return share >= max(GROWN_FACTOR * earlier, earlier + GROWN_SHARE)
 
 
 class Occasion(Word):

@@ -14,6 +14,8 @@ from canary.events import Blind, Change, ClockWrong, Incident, IncidentChanged, 
 from canary.functions import TEXT
 from canary.judge.incident.restart import NOT_PLANNED
 from canary.outputs.briefing import briefing, is_down, runbook_name
+from canary.outputs.news.claim import Claim, claim_of
+from canary.outputs.news.differences import News, news_between
 from canary.outputs.status.coordination import PeerStatus, Thread
 from canary.outputs.text import EXAMPLES_MAX, clock_text, conjunction_text, one_line
 
@@ -95,6 +97,8 @@ class Notification:
     """True if it must not be sent because of maintenance. If the incident still fails afterwards, another notification follows."""
     origin: NotificationOrigin
     incident: Incident | None = field(default=None, compare=False, repr=False)
+    claim: Claim | None = field(default=None, compare=False, repr=False)
+    """That of the incident. None too if a bug has prevented its description."""
     occasion: Occasion | None = None
     seen_from: tuple[str, ...] = ()
     """The agents whose figures it has. Empty: only that of `origin`."""
@@ -184,12 +188,14 @@ class Notification:
         return self._gist() == other._gist()
 
     def is_urgent_after(self, earlier: "Notification | None") -> bool:
-        """Return True if it pages a person who has read `earlier`, or is the first to report that the chat is down."""
+        """Return True if it goes before the other notifications that wait, for a reader of `earlier`."""
         if self.over or self.is_ticket or self.is_recovering:
             return False
-        if earlier is None or earlier.over or (self.is_down and not earlier.is_down):
+        if earlier is None or earlier.over:
             return True
-        return bool(self.incident and earlier.incident and self.incident.pages_again_after(earlier.incident))
+        if self.claim and earlier.claim:
+            return News.URGENT in news_between(earlier.claim, self.claim)
+        return not self.reads_like(earlier)  # without claims, any change may be a page
 
     def _gist(self) -> tuple[object, ...]:
         state = self.is_down, self.is_recovering, self.over
@@ -231,6 +237,7 @@ def notification_of(event: AlertEvent, origin: NotificationOrigin) -> Notificati
         traces=traces,
         trace_command=f"Example: canary trace {incident.examples[0]}" if incident.examples else "",
         runbook=origin.runbook.replace("{kind}", runbook_name(incident)),
+        claim=claim_of(incident),
         occasion=event.occasion,
     )
     return notice if traces else notice.without_links()

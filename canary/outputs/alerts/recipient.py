@@ -6,14 +6,22 @@ import trio
 
 from canary.backoff import backoff_s
 from canary.config import Secret
+from canary.judge.incident.phases import phase_of
 from canary.outputs.alerts.attempt import SETTLED, AttemptResult
 from canary.outputs.alerts.fleet.link import FleetLink
 from canary.outputs.alerts.fleet.messages import REVIEW_S, SharedMessages
-from canary.outputs.alerts.fleet.pacing import is_too_late_to_page
 from canary.outputs.alerts.notifications import Notification
 from canary.outputs.alerts.queue import DueNotification, NotificationQueue
 from canary.outputs.alerts.receiver import Receiver
 from canary.outputs.alerts.retries import RETRY_MAX_S, Retries
+from canary.outputs.news.due import Message, message_due
+from canary.outputs.news.situation import (
+    Address,
+    Sent,
+    Silences,
+    Situation,
+    Subject,
+)
 from canary.supervision import RESTART_MAX_S, isolated
 
 
@@ -125,10 +133,13 @@ class Recipient:
     async def _send(self, due: DueNotification) -> AttemptResult:
         if self.messages is not None:
             return await self.messages.send(due, self._deliver, self.queue.latest)
-        if due.stage == "opened" and due.notice.incident is not None:
+        # This service gets every state and paces its messages itself. Only the first one may have to wait.
+        if due.stage == "opened" and (incident := due.notice.incident):
             await self.link.answers.refresh()
-            is_too_late = is_too_late_to_page(due.notice.incident, self.link.answers.wall())
-            if is_too_late or self.link.has_peer_maintenance(due.notice.shards):
+            subject = Subject(phase=phase_of(incident), alerted_wall=incident.alerted_wall or 0.0)
+            silences = Silences(has_maintenance=self.link.has_peer_maintenance(incident.shards))
+            situation = Situation(Sent(), subject, silences, Address(), self.link.answers.wall())
+            if message_due(situation).message is Message.NOTHING:
                 return AttemptResult("later", retry_after_s=REVIEW_S)
         return await self._deliver(due)
 

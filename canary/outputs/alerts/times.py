@@ -2,9 +2,9 @@
 
 from dataclasses import dataclass
 
-from canary.outputs.alerts.fleet.pacing import WORSE_S
 from canary.outputs.alerts.retries import RETRY_FIRST_S
 from canary.outputs.alerts.shared import MISSING_S
+from canary.outputs.news.situation import WORSE_S
 
 POLL_S = 0.5
 """Pause between two reads of the journal. A read takes a thread 0.1 ms."""

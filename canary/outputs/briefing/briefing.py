@@ -148,23 +148,6 @@ def briefing_gist(incident: Incident) -> object:
     )
 
 
-def has_other_advice(incident: Incident, earlier: Incident) -> bool:
-    """Return True if two failing states of an incident differ in their kinds, their place or their next step.
-
-    False if one of them is recovering or resolved: compare with the last failing state that was sent. Also False from a rollback
-    until the next test, whose result is the news.
-    """
-    if not incident.is_failing or not earlier.is_failing or untested_rollback(incident):
-        return False
-    return _advice(incident) != _advice(earlier)
-
-
-def _advice(incident: Incident) -> tuple[object, ...]:
-    nodes = {*scope_nodes(incident.scope), *incident.down_nodes}
-    kinds = {part.kind for part in incident.by_function}
-    return kinds, nodes, is_down(incident), incident_step(incident)
-
-
 def runbook_name(incident: Incident) -> str:
     """Return the name of an incident's runbook: its kind, or `functions` for all functions that are probed."""
     return incident.kind.value if incident.function == TEXT else "functions"

@@ -26,6 +26,8 @@ from canary.outputs.log.entries import TICKS, LogBuilder, LogEntry
 from canary.outputs.log.folding import CountedLine
 from canary.outputs.log.restarts import Interruption, Restarts
 from canary.outputs.log.texts import node_text, nodes_with_build_text
+from canary.outputs.news.claim import claim_of
+from canary.outputs.news.differences import News, news_between
 from canary.outputs.text import clock_text, incident_label
 
 REVIEW_S = 0.25
@@ -145,8 +147,9 @@ class BriefLog(LogBuilder):
 
 
 def _pages_after(logged: Incident, incident: Incident) -> bool:
+    news = news_between(claim_of(logged), claim_of(incident))
     is_released = logged.alerted_wall is None and incident.alerted_wall is not None
-    return incident.is_failing and (is_released or incident.pages_again_after(logged))
+    return (is_released and incident.is_failing) or News.PAGES in news
 
 
 def _texts(incident: Incident, shown_s: float) -> tuple[str, ...]:

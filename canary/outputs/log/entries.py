@@ -64,6 +64,8 @@ from canary.outputs.functions import switched_off_text
 from canary.outputs.log import texts
 from canary.outputs.log.folding import CountedLine, Fold, Folding
 from canary.outputs.log.sessions import KnownSessions
+from canary.outputs.news.claim import claim_of
+from canary.outputs.news.differences import News, news_between
 from canary.outputs.text import (
     clock_text,
     incident_label,
@@ -376,7 +378,7 @@ class LogBuilder:
             text += self._trace_text(incident)
         elif incident.recovering and not is_same:
             mark, text = "recovery", f"{briefing(incident, shown_s).headline}."
-        elif logged and is_same and not incident.is_worse_than(logged):
+        elif logged and is_same and News.WORSE not in news_between(claim_of(logged), claim_of(incident)):
             return []
         elif logged:
             text = self._update_text(incident, logged, shown_s)

@@ -71,6 +71,8 @@ class LastMessage(Struct, frozen=True):
     """The id of the last acknowledgement after whose end it has paged again."""
     paged_wall: float = 0.0
     """When it last paged without an acknowledgement in effect. Earlier ones no longer count."""
+    reason: str = ""
+    """Why it was due. Empty in records of earlier versions."""
 
     @property
     def has_paged(self) -> bool:

@@ -22,9 +22,10 @@ from canary.events import (
 from canary.functions import TEXT
 from canary.judge.incident import open_incident
 from canary.judge.probes.results import Results
-from canary.outputs.briefing import briefing, has_other_advice
+from canary.outputs.briefing import briefing
 from canary.outputs.log.entries import LogBuilder
-from tests.judge.incident.stories import OFFSET_S, Story
+from canary.outputs.news.differences import News
+from tests.judge.incident.stories import OFFSET_S, Story, news
 from tests.judge.probed_fleet import Fault, ProbedFleet, fails, plan_with
 from tests.support.places import only_shard_us, own_region_per_node
 
@@ -79,8 +80,8 @@ def test_the_headline_has_the_share_that_fails_now():
     early, late = (state_at(rollout_and_rollback(), at) for at in (35, 70))
     assert briefing(early).headline == "chat: 22% of messages do not arrive, since 00:00:11 UTC"
     assert late.current.share == pytest.approx(2 / 3, abs=0.08)
-    assert late.is_worse_than(early)
-    assert not early.is_worse_than(late)
+    assert News.WORSE in news(early, late)
+    assert News.WORSE not in news(late, early)
 
 
 @pytest.mark.parametrize("period_s", [1.0, 5.0])
@@ -182,7 +183,7 @@ def test_from_a_rollback_until_the_next_test_the_step_is_to_wait_and_that_is_no_
     assert briefing(before).next_step == "Next: roll back b7."
     assert after.is_failing
     assert briefing(after).next_step == "Next: wait for the next test; b7 is gone."
-    assert not has_other_advice(after, before)
+    assert News.CHANGED not in news(before, after)
 
 
 def test_a_rollback_that_has_not_helped_is_no_longer_advised():
@@ -192,7 +193,7 @@ def test_a_rollback_that_has_not_helped_is_no_longer_advised():
     assert briefing(after).next_step == (
         "Next: check how the nodes pass messages to each other; the rollback of b7 has not helped."
     )
-    assert has_other_advice(after, before)
+    assert News.CHANGED in news(before, after)
 
 
 FORWARD_FIX = ((10.0, "b7"), (50.0, "b8"), (90.0, "v1"))
@@ -248,8 +249,8 @@ def test_a_relapse_continues_the_incident_and_is_no_news_beside_its_first_failur
     first, pause, relapse, after = (state_at(changes, at) for at in (29, 59, 66, 100))
     assert [one.is_failing for one in (first, pause, relapse, after)] == [True, False, True, False]
     assert len({change.incident.id for change in changes}) == 1
-    assert not relapse.is_worse_than(first)
-    assert not has_other_advice(relapse, first)
+    assert News.WORSE not in news(first, relapse)
+    assert News.CHANGED not in news(first, relapse)
     assert after.duration_s == pytest.approx(70, abs=4)
 
 
@@ -279,8 +280,8 @@ def test_a_much_graver_kind_pages_again_unless_it_began_with_the_milder_one(late
     story.page("us", onset_at=later_s)
     story.play(5)
     assert story.incident.id == mild.id
-    assert story.incident.is_worse_than(mild)
-    assert story.incident.pages_again_after(mild) is pages_again
+    assert News.WORSE in news(mild, story.incident)
+    assert (News.PAGES in news(mild, story.incident)) is pages_again
 
 
 def test_late_arrivals_count_for_the_duration_if_they_have_widened_the_scope_only_afterwards():

@@ -27,6 +27,8 @@ from canary.judge.incident.course import RELAPSE
 from canary.judge.incident.plain import blank_incident
 from canary.judge.incident.restart import can_continue
 from canary.outputs.briefing import briefing
+from canary.outputs.news.differences import News
+from tests.judge.incident.stories import news
 from tests.judge.probed_fleet import ProbedFleet, fails, plan_with
 
 NAMES = ["edit", "delete", "typing", "search", "member_removed"]
@@ -128,7 +130,7 @@ def test_a_ticket_pages_when_a_function_that_pages_joins_it():
     ticket = joining.last
     joining.tell(part("edit"))
     assert (joining.last.id, joining.last.function) == (ticket.id, "edit")
-    assert joining.last.pages_again_after(ticket)
+    assert News.PAGES in news(ticket, joining.last)
 
 
 @pytest.mark.parametrize(("onset", "pages_again"), [(20, False), (400, True)])
@@ -137,7 +139,7 @@ def test_a_much_graver_function_pages_again_unless_it_began_together(onset, page
     joining.tell(part("edit", node="n1"))
     before = joining.last
     joining.tell(part("member_removed", onset, "n1", kind=Kind.MISDELIVERED))
-    assert joining.last.pages_again_after(before) is pages_again
+    assert (News.PAGES in news(before, joining.last)) is pages_again
 
 
 def test_the_briefing_lists_what_still_fails_and_it_recovers_with_its_last_function():

@@ -309,7 +309,7 @@ async def test_an_incident_that_outlasts_maintenance_alerts_every_destination_at
 async def test_a_destination_that_received_an_incident_gets_a_later_change_as_an_update(
     path, monkeypatch, during_maintenance
 ):
-    monkeypatch.setattr("canary.outputs.alerts.fleet.pacing.STEADY_S", 0.05)
+    monkeypatch.setattr("canary.outputs.news.due.STEADY_S", 0.05)
     monkeypatch.setattr("canary.outputs.alerts.fleet.messages.REVIEW_S", 0.05)
     with Receiver() as receiver, opened(path) as journal:
         async with telling(path, webhook(receiver)):

@@ -7,7 +7,7 @@ answers.py           the latest status of each peer, with its times on this agen
 acknowledgements.py  those of `canary ack`, from the journal and from the peers
 maintenance.py       the maintenance windows of the whole fleet
 absence.py           the alert about an agent that does not answer
-pacing.py            which change of a failure is worth a message, and when
+last_message.py      the record of a message that was sent
 log.py               what each address has got, and under which key
-messages.py          which agent sends that message
+messages.py          which agent sends the message that `canary.outputs.news` finds due
 """

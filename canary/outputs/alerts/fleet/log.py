@@ -13,8 +13,8 @@ from canary.config import Secret
 from canary.events import Incident
 from canary.judge.incident.merging import are_one_incident
 from canary.outputs.alerts.fleet.absence import absence_subject, is_same_agent
+from canary.outputs.alerts.fleet.last_message import after_message
 from canary.outputs.alerts.fleet.link import FleetLink, SameCause
-from canary.outputs.alerts.fleet.pacing import after_message
 from canary.outputs.alerts.notifications import Notification
 from canary.outputs.alerts.peers import alert_key, first_keys, keys_after, listed_keys
 from canary.outputs.alerts.receiver import Receiver

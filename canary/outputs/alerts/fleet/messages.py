@@ -1,4 +1,4 @@
-"""Decides which message one address gets, and which agent sends it, so that it arrives once from the whole fleet.
+"""Decides which agent sends the message that is due at one address, so that it arrives once from the fleet.
 
 An agent that finds a message due marks it in its status, asks its peers, and compares again with the newest record in any log.
 If `a` and `b` find each other's mark, `b` removes its own because its id is higher. `a` sends, and `b` finds that in the log of `a`.
@@ -8,33 +8,37 @@ No clocks are compared, and a mark delays the others for TURN_S at most.
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
+from math import inf
 
 import trio
 from msgspec import structs
 
 from canary.config import Secret
-from canary.events import Incident
+from canary.events import Incident, Phase
 from canary.events.acknowledgements import Acknowledgement
 from canary.judge.incident.combining import combined
 from canary.outputs.alerts.attempt import SETTLED, AttemptResult
 from canary.outputs.alerts.fleet.absence import is_same_agent
 from canary.outputs.alerts.fleet.answers import GRACE_S, PART
+from canary.outputs.alerts.fleet.last_message import after_message, as_sent, has_paged_since
 from canary.outputs.alerts.fleet.link import FleetLink, SameCause
 from canary.outputs.alerts.fleet.log import NotificationLog
-from canary.outputs.alerts.fleet.pacing import (
-    LATER_S,
-    after_message,
-    has_changed,
-    has_failed_after,
-    has_paged_since,
-    is_too_late_to_page,
-    is_update_due,
-    pages_again,
-)
 from canary.outputs.alerts.notifications import Notification, Stage, with_incident
 from canary.outputs.alerts.peers import alert_key
 from canary.outputs.alerts.queue import DueNotification
 from canary.outputs.alerts.receiver import Receiver
+from canary.outputs.briefing.next_step import incident_step
+from canary.outputs.news.claim import Claim, claim_of
+from canary.outputs.news.differences import News
+from canary.outputs.news.due import Message, message_due
+from canary.outputs.news.situation import (
+    LATER_S,
+    Address,
+    Sent,
+    Silences,
+    Situation,
+    Subject,
+)
 from canary.outputs.status.coordination import LastMessage
 from canary.supervision import isolated
 
@@ -52,6 +56,16 @@ RENEW_S = 300.0
 
 STAMP_STEP_S = 0.001
 """The least difference between the timestamps of two messages about one failure. Their ids are made from them."""
+
+STAGES: dict[Message, Stage | None] = {
+    Message.NOTHING: None,
+    Message.PAGE: "opened",
+    Message.UPDATE: "updated",
+    Message.RECOVERING: "updated",
+    Message.REMINDER: "reminder",
+    Message.ACKNOWLEDGEMENT: "acknowledged",
+    Message.RESOLVED: "resolved",
+}
 
 Deliver = Callable[[DueNotification], Awaitable[AttemptResult]]
 
@@ -75,6 +89,8 @@ class _FleetView:
     acknowledgement: Acknowledgement | None = None
     """The newest one since the last page. It may have ended."""
     is_acknowledged: bool = False
+    reason: str = ""
+    """Why a message is due, or none."""
 
 
 class SharedMessages:
@@ -134,9 +150,8 @@ class SharedMessages:
             if stage == "opened" and not view.is_acknowledged:
                 ended = acknowledgement.id if acknowledgement else sent.paged_after
                 sent = structs.replace(sent, paged_after=ended, paged_wall=sent.sent_wall)
-            self.log.record(
-                subject, structs.replace(sent, key=message.key, is_refused=result.status == "refused")
-            )
+            sent = structs.replace(sent, key=message.key, reason=view.reason)
+            self.log.record(subject, structs.replace(sent, is_refused=result.status == "refused"))
             self._changed_since.pop(subject, None)
         return result
 
@@ -194,71 +209,81 @@ class SharedMessages:
             # A peer may have seen its end first, and an agent that was down may know only an older one.
             if given and not (view.last and has_paged_since(view.last, given)):
                 view.acknowledgement, view.is_acknowledged = given, given.holds_at(self._answers.wall())
-            return view, self._stage(view)
+            situation = self._situation(view)
+            message, view.reason = message_due(situation)
+            self._note_change(notice.subject, situation)
+            return view, STAGES[message]
         # After a bug, each change is sent with the figures of this agent.
         view = _FleetView(notice, self._last.get(notice.subject), incident=notice.incident)
         return view, None if due.is_refresh else due.stage
 
-    def _stage(self, view: _FleetView) -> Stage | None:
-        notice, last, incident = view.notice, view.last, view.incident
-        if notice.over:
-            return "resolved" if self._is_end_due(view) else None
-        now_wall = self._answers.wall()
-        if last is None:
-            return (
-                None if self._is_first_held(notice) or is_too_late_to_page(incident, now_wall) else "opened"
-            )
-        shards = notice.peer.shards if notice.peer else notice.shards
-        if notice.is_held or ((shards or notice.peer) and self._link.has_maintenance(shards)):
-            return None
-        if last.is_over:
-            # A peer has sent the end while it could not reach this agent.
-            if incident is not None:
-                return "opened" if has_failed_after(incident, last.sent_wall) else None
-            return "opened" if notice.peer and now_wall > last.sent_wall + GRACE_S else None
-        if pages_again(last, incident, None if view.is_acknowledged else view.acknowledgement):
-            return "opened"
-        if view.is_acknowledged:
-            return "acknowledged" if self._needs().acknowledgements and not last.is_acknowledged else None
-        if not has_changed(last, incident):
-            self._changed_since.pop(notice.subject, None)
-        elif notice.subject not in self._changed_since:
-            self._changed_since[notice.subject] = now_wall
-        changed_for_s = now_wall - self._changed_since.get(notice.subject, now_wall)
-        quiet_s = now_wall - last.sent_wall
-        if incident and is_update_due(last, incident, quiet_s, changed_for_s, self._pause_s):
-            return "updated"
-        if quiet_s < self._repeat_s or (incident and (incident.recovering or last.recovering_since_wall)):
-            return None
+    def _note_change(self, subject: str, situation: Situation) -> None:
+        if situation.silences.has_maintenance or situation.silences.is_acknowledged:
+            return
+        if News.CHANGED in situation.news:
+            self._changed_since.setdefault(subject, situation.wall)
+        else:
+            self._changed_since.pop(subject, None)
+
+    def _situation(self, view: _FleetView) -> Situation:
+        last, changed_wall = view.last, self._changed_since.get(view.notice.subject, inf)
+        told = _with_advice(last.state) if last and last.state else None
+        sent = as_sent(last, told, changed_wall) if last else Sent()
         # After a start, an incident may be open only because its end has not been measured yet.
-        may_renew = incident is not None and trio.current_time() > self._started_at + RENEW_S
-        return "reminder" if may_renew or not self._renews else None
-
-    def _is_first_held(self, notice: Notification) -> bool:
-        if (absent := notice.peer) is not None:
-            return any(peer.answers and is_same_agent(peer.known, absent) for peer in self._answers.peers)
-        if notice.incident is not None and self._link.has_peer_maintenance(notice.shards):
-            self._held.add(notice.subject)
-            return True
-        has_stopped = notice.incident is not None and notice.incident.has_stopped
-        return notice.subject in self._held and (notice.is_held or has_stopped)
-
-    def _is_end_due(self, view: _FleetView) -> bool:
-        notice, last = view.notice, view.last
-        if last is None:
-            # The address was down meanwhile. If it was this agent's network, the peer has never been absent.
-            return (
-                notice.peer is None and notice.subject not in self._held and not self._is_first_held(notice)
-            )
-        if last.is_over:
-            return False
-        if notice.incident is None:
-            return True
-        is_open_here = any(
-            one.thread == last.thread for name, one in self._last.items() if name in self.log.open
+        may_renew = view.incident is not None and trio.current_time() > self._started_at + RENEW_S
+        address = Address(
+            pause_s=self._pause_s,
+            repeat_s=self._repeat_s if may_renew or not self._renews else inf,
+            takes_acknowledgements=self._needs().acknowledgements,
         )
-        is_open_elsewhere = view.is_open_elsewhere or self.log.is_key_in_use(last.key)
-        return not (is_open_here or is_open_elsewhere or self._answers.may_be_restarting())
+        return Situation(sent, self._subject(view), self._silences(view), address, self._answers.wall())
+
+    def _subject(self, view: _FleetView) -> Subject:
+        notice = view.notice
+        if incident := view.incident:
+            claim = _with_advice(incident)
+            return Subject(
+                phase=claim.phase,
+                claim=claim,
+                alerted_wall=incident.alerted_wall or 0.0,
+                seen_wall=max(claim.evidence.last_failure_wall, incident.opened_wall),
+                is_open_elsewhere=notice.over and self._is_open_elsewhere(view),
+            )
+        phase = Phase.RESOLVED if notice.over else Phase.FAILING
+        if (absent := notice.peer) is None:
+            return Subject(phase=phase)
+        answers = any(peer.answers and is_same_agent(peer.known, absent) for peer in self._answers.peers)
+        return Subject(
+            phase=phase, seen_wall=self._answers.wall() - GRACE_S, is_answering_peer=notice.over or answers
+        )
+
+    def _is_open_elsewhere(self, view: _FleetView) -> bool:
+        if (last := view.last) is None:
+            return False
+        return (
+            view.is_open_elsewhere
+            or any(one.thread == last.thread for name, one in self._last.items() if name in self.log.open)
+            or self.log.is_key_in_use(last.key)
+            or self._answers.may_be_restarting()
+        )
+
+    def _silences(self, view: _FleetView) -> Silences:
+        notice, given = view.notice, view.acknowledgement
+        if view.last is None:
+            # The judge holds a first message for this agent's windows. It gets those of peers seconds later.
+            is_covered = notice.incident is not None and self._link.has_peer_maintenance(notice.shards)
+            if is_covered:
+                self._held.add(notice.subject)
+            was_held = notice.subject in self._held
+            return Silences(has_maintenance=is_covered or (was_held and notice.is_held), was_held=was_held)
+        shards = notice.peer.shards if notice.peer else notice.shards
+        is_covered = bool(shards or notice.peer) and self._link.has_maintenance(shards)
+        return Silences(
+            has_maintenance=is_covered or notice.is_held,
+            is_acknowledged=view.is_acknowledged,
+            was_acknowledged=given is not None and not view.is_acknowledged,
+            has_other_failure=given is not None and given.has_other_failure,
+        )
 
     # --- what the peers have ---
 
@@ -325,6 +350,14 @@ class SharedMessages:
             is_ticket=notice.is_ticket and not last.has_paged,
         )
         return replace(due, notice=notice, stage=stage, is_refresh=stage == "reminder")
+
+
+def _with_advice(incident: Incident) -> Claim:
+    next_step = ""
+    if incident.is_failing:
+        with isolated(PART):  # a bug in the advice must not end the agreement with the peers
+            next_step = incident_step(incident)
+    return claim_of(incident, next_step)
 
 
 def _is_new_fault(due: DueNotification, end: LastMessage) -> bool:

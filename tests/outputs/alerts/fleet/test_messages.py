@@ -10,7 +10,7 @@ from canary.events.acknowledgements import Acknowledgement
 from canary.outputs.alerts.fleet.absence import ABSENT_S, absence_subject
 from canary.outputs.alerts.fleet.answers import GRACE_S, QUICK_S
 from canary.outputs.alerts.fleet.messages import TURN_S
-from canary.outputs.alerts.fleet.pacing import PAUSE_MAX_S, WORSE_S
+from canary.outputs.news.situation import PAUSE_MAX_S, WORSE_S
 from tests.outputs.alerts.fleet.rig import fleet, on_node, paged
 
 

@@ -1,0 +1,118 @@
+"""What a message may claim: what fails now, where, how much, and on what evidence.
+
+Journals and peers have records of the type `Incident`, and `claim_of` reads a claim from one. For several
+agents, pass their combined record: `canary/judge/incident/combining.py` has the rule for each field. The next
+step and the nodes follow from the combined evidence, so they cannot be merged afterwards.
+"""
+
+from msgspec import Struct
+
+from canary.events import Episode, Incident, Kind, Outage, Phase, Rate
+from canary.judge.incident.phases import phase_of
+from canary.outputs.briefing.next_step import untested_rollback
+from canary.outputs.briefing.suspects import is_down, scope_nodes
+
+
+class What(Struct, frozen=True):
+    function: str
+    kind: Kind
+    also: frozenset[Kind]
+    severity: int
+    is_ticket: bool
+
+    @property
+    def kinds(self) -> frozenset[Kind]:
+        return self.also | {self.kind}
+
+
+class Where(Struct, frozen=True):
+    """Each set but `shards` is empty unless the failure is limited to its members."""
+
+    shards: frozenset[str]
+    nodes: frozenset[str]
+    regions_and_channels: frozenset[str]
+    builds: frozenset[str]
+    accounts: frozenset[str]
+
+    @property
+    def places(self) -> frozenset[str]:
+        return self.nodes or self.regions_and_channels
+
+
+class HowMuch(Struct, frozen=True):
+    """A share is None if it is not known."""
+
+    share: float | None
+    worst_share: float | None
+    is_down: bool
+    outages: tuple[int, int]
+    """As from `Outage.extent_of`."""
+    escalations: int
+
+
+class Evidence(Struct, frozen=True):
+    episodes: tuple[Episode, ...]
+    counted_wall: float
+    last_failure_wall: float
+    has_deploys: bool
+    has_untested_rollback: bool
+    has_unreached_nodes: bool
+
+
+class Claim(Struct, frozen=True):
+    phase: Phase
+    what: What
+    where: Where
+    how_much: HowMuch
+    evidence: Evidence
+    next_step: str
+    parts: tuple["Claim", ...]
+    """The claim about each function, if there are several."""
+
+    @property
+    def by_function(self) -> tuple["Claim", ...]:
+        return self.parts or (self,)
+
+
+def claim_of(incident: Incident, next_step: str = "") -> Claim:
+    """Return the claim of a record. Pass `next_step` if a change of the advice matters to the caller."""
+    labels = (label for place in incident.scope.places for label in place)
+    return Claim(
+        phase_of(incident),
+        What(
+            incident.function, incident.kind, frozenset(incident.also), incident.severity, incident.is_ticket
+        ),
+        Where(
+            shards=frozenset(incident.shards),
+            nodes=frozenset([*scope_nodes(incident.scope), *incident.down_nodes]),
+            regions_and_channels=frozenset(
+                value for name, value in labels if name.endswith((".region", "channel"))
+            ),
+            builds=frozenset(incident.scope.builds),
+            accounts=frozenset(incident.users.names if incident.users else ()),
+        ),
+        HowMuch(
+            share=incident.current.share if incident.current.total else None,
+            worst_share=_worst_share(incident),
+            is_down=is_down(incident),
+            outages=Outage.extent_of(incident.outages),
+            escalations=incident.escalations,
+        ),
+        Evidence(
+            episodes=incident.episodes,
+            counted_wall=incident.counted_wall,
+            last_failure_wall=incident.last_failure_wall or 0.0,
+            has_deploys=bool(incident.deploys),
+            has_untested_rollback=bool(untested_rollback(incident)),
+            has_unreached_nodes=bool(incident.unreached_nodes),
+        ),
+        next_step,
+        tuple(map(claim_of, incident.parts)),
+    )
+
+
+def _worst_share(incident: Incident) -> float | None:
+    if incident.users:
+        return Rate(len(incident.users.names), incident.users.total).share
+    rates = [rate for part in incident.by_function for rate in (part.worst, part.deliveries)]
+    return max((rate.share for rate in rates if rate.total), default=None)

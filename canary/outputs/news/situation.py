@@ -1,0 +1,112 @@
+"""All that decides which message one address gets about one failure. All times are Unix times."""
+
+from dataclasses import dataclass
+from enum import Enum
+from functools import cached_property
+from math import inf
+
+from msgspec import Struct
+
+from canary.events import Phase
+from canary.outputs.news.claim import Claim
+from canary.outputs.news.differences import News, news_between
+
+WORSE_S, PAUSE_MAX_S = 45.0, 300.0
+"""Usual and longest pause between a message and an update."""
+
+BURST = 6
+"""After so many messages in a row the pause doubles with each, so that no failure fills a channel."""
+
+LATER_S = 2.0
+"""A failure is later than another one only by more than this. The times may be those of two agents."""
+
+
+class Told(Enum):
+    """What an address has last got about a failure, from any agent."""
+
+    NOTHING = "nothing"
+    FAILURE = "the failure"
+    RECOVERY = "the recovery"
+    END = "the end"
+
+
+class Sent(Struct, frozen=True, kw_only=True):
+    """The last message."""
+
+    told: Told = Told.NOTHING
+    wall: float = -inf
+    claim: Claim | None = None
+    """That of the last message which reported no recovery."""
+    stopped_wall: float = inf
+    """If it reported a recovery, the time of the last failure before that."""
+    in_a_row: int = 0
+    """The recent messages that were no reminders."""
+    is_acknowledged: bool = False
+    """True if the service has got an acknowledgement of the alert."""
+    changed_wall: float = inf
+    """Since when each decision has found `News.CHANGED`."""
+
+
+class Subject(Struct, frozen=True, kw_only=True):
+    """The incident or the fault of an agent, as the fleet has it now."""
+
+    phase: Phase
+    claim: Claim | None = None
+    """None for a fault of an agent."""
+    alerted_wall: float = inf
+    """When its first message was due."""
+    seen_wall: float = -inf
+    """The latest time at which it was certainly present. An end that was sent before that was wrong."""
+    is_open_elsewhere: bool = False
+    """True if another incident of its alert is open, here or at a peer, or if a peer may be restarting."""
+    is_answering_peer: bool = False
+    """True if it is the silence of a peer, which is over. This agent's own network may have been down."""
+
+
+class Silences(Struct, frozen=True, kw_only=True):
+    """What operators have done to get fewer messages."""
+
+    has_maintenance: bool = False
+    was_held: bool = False
+    """True if the first message has waited for maintenance."""
+    is_acknowledged: bool = False
+    was_acknowledged: bool = False
+    """True if an acknowledgement has ended since the last page."""
+    has_other_failure: bool = False
+    """True if `News.OTHER_FAILURE` has ended it."""
+
+
+class Address(Struct, frozen=True, kw_only=True):
+    """The settings and needs of the address."""
+
+    pause_s: float = WORSE_S
+    repeat_s: float = inf
+    takes_acknowledgements: bool = False
+
+
+@dataclass(frozen=True)
+class Situation:
+    last: Sent
+    subject: Subject
+    silences: Silences
+    address: Address
+    wall: float
+
+    @cached_property
+    def news(self) -> dict[News, str]:
+        told, claim = self.last.claim, self.subject.claim
+        return news_between(told, claim) if told and claim else {}
+
+    @property
+    def quiet_s(self) -> float:
+        return self.wall - self.last.wall
+
+    @property
+    def is_pause_over(self) -> bool:
+        doublings = min(max(self.last.in_a_row - BURST, 0), 10)
+        return self.quiet_s >= min(self.address.pause_s * 2.0**doublings, PAUSE_MAX_S)
+
+    @property
+    def has_relapsed(self) -> bool:
+        claim = self.subject.claim
+        return claim is not None and claim.evidence.last_failure_wall > self.last.stopped_wall + LATER_S

@@ -1,0 +1,126 @@
+"""Tests which message is due, and why. tests/outputs/alerts/fleet/ tests the same with whole notifiers."""
+
+import pytest
+from msgspec.structs import replace
+
+from canary.events import Incident, Kind, Outage, Rate, Recovering, Rule, Scope
+from canary.outputs.briefing.next_step import incident_step
+from canary.outputs.news.claim import claim_of
+from canary.outputs.news.differences import News, news_between
+from canary.outputs.news.due import RULES, Message, message_due
+from canary.outputs.news.situation import Address, Sent, Silences, Situation, Subject, Told
+from tests.outputs.records import incident
+from tools import message_tables
+
+
+def on_node(node: str) -> Scope:
+    return Scope((Rule(((("sender.node", node),),), Rate(9, 9)),), Rate(0, 20))
+
+
+FAILING = replace(incident(), scope=on_node("n1"), current=Rate(5, 10), worst=Rate(5, 10))
+PAUSED = replace(FAILING, has_paused=True)
+RECOVERING = replace(FAILING, recovering=Recovering(0.0, 60.0))
+RESOLVED = replace(FAILING, resolved_wall=60.0)
+MOVED = replace(FAILING, scope=on_node("n2"))
+GROWN = replace(FAILING, worst=Rate(7, 10))
+ESCALATED = replace(FAILING, escalations=1)
+
+PAGED = Sent(told=Told.FAILURE, wall=0.0, claim=claim_of(FAILING, incident_step(FAILING)), in_a_row=1)
+OUTDATED = replace(PAGED, changed_wall=40.0)
+RECOVERED = replace(PAGED, told=Told.RECOVERY, stopped_wall=0.0)
+CLOSED = Sent(told=Told.END, wall=0.0)
+TICKETED = replace(PAGED, claim=claim_of(replace(FAILING, is_ticket=True)))
+SILENCED = replace(PAGED, is_acknowledged=True)
+
+
+def at(wall: float, last: Sent, record: Incident, silences: Silences | None = None, **subject) -> Situation:
+    claim = claim_of(record, incident_step(record))
+    return Situation(
+        last,
+        Subject(phase=claim.phase, claim=claim, alerted_wall=0.0, **subject),
+        silences or Silences(),
+        Address(repeat_s=3600.0, takes_acknowledgements=True),
+        wall,
+    )
+
+
+EXAMPLES = {
+    Message.PAGE: [
+        (at(99, Sent(), FAILING), "it is new"),
+        (at(30, Sent(), RECOVERING), "it is new"),
+        (at(1, CLOSED, FAILING, seen_wall=1.0), "since a peer sent the end"),
+        (at(1, TICKETED, FAILING), "has joined a ticket"),
+        (at(1, RECOVERED, ESCALATED), "far more"),
+        (at(1, PAGED, MOVED, Silences(was_acknowledged=True, has_other_failure=True)), "another failure"),
+        (at(1, SILENCED, FAILING, Silences(was_acknowledged=True)), "cannot take it back"),
+    ],
+    Message.UPDATE: [
+        (at(3, RECOVERED, replace(FAILING, last_failure_wall=3.0)), "failed again"),
+        (at(1, PAGED, replace(FAILING, kind=Kind.LOST)), "much graver"),
+        (at(1, PAGED, replace(FAILING, outages=(Outage("us-east", (), 0, True),))), "now down"),
+        (at(45, PAGED, GROWN), "has grown"),
+        (at(45, PAGED, replace(FAILING, shards=("us-east", "eu"))), "further shard"),
+        (at(45, PAGED, replace(FAILING, function="edit")), "further function"),
+        (at(45, PAGED, replace(FAILING, outages=(Outage("us-east", ("n1",), 3, False),))), "more nodes"),
+        (at(45, PAGED, replace(FAILING, kind=Kind.REJECTED)), "new kind"),
+        (at(55, OUTDATED, MOVED), "the place"),
+        (at(55, OUTDATED, replace(FAILING, current=Rate(1, 10))), "share differs"),
+        (at(55, OUTDATED, replace(FAILING, also=(Kind.LATE,))), "further kinds"),
+        (at(55, OUTDATED, replace(PAUSED, unreached_nodes=("n1",))), "no longer be tested"),
+    ],
+    Message.RECOVERING: [
+        (at(1, PAGED, RECOVERING), "has stopped"),
+        (at(90, replace(PAGED, in_a_row=7), RECOVERING), "has stopped"),
+    ],
+    Message.REMINDER: [(at(3600, PAGED, FAILING), "`repeat`")],
+    Message.ACKNOWLEDGEMENT: [(at(1, PAGED, FAILING, Silences(is_acknowledged=True)), "acknowledged")],
+    Message.RESOLVED: [
+        (at(60, PAGED, RESOLVED, Silences(has_maintenance=True, is_acknowledged=True)), "has ended"),
+        (at(60, Sent(), RESOLVED), "has ended"),
+    ],
+    Message.NOTHING: [
+        (at(1, PAGED, ESCALATED, Silences(has_maintenance=True)), "have maintenance"),
+        (at(60, Sent(), RESOLVED, Silences(was_held=True)), "during maintenance"),
+        (at(1, Sent(), FAILING, is_answering_peer=True), "answers again"),
+        (at(31, Sent(), PAUSED), "has waited"),
+        (at(60, PAGED, RESOLVED, is_open_elsewhere=True), "still be needed"),
+        (at(1, SILENCED, RECOVERING, Silences(is_acknowledged=True)), "acknowledged"),
+        (at(89, replace(PAGED, in_a_row=7), RECOVERING), "in a row"),
+        (at(44, PAGED, GROWN), "no news"),
+        (at(54, OUTDATED, MOVED), "no news"),
+        (at(55, OUTDATED, PAUSED), "no news"),
+        (at(3600, RECOVERED, replace(FAILING, last_failure_wall=2.0)), "no news"),
+        (at(1, CLOSED, FAILING), "no news"),
+        (at(60, CLOSED, RESOLVED), "no news"),
+    ],
+}
+CASES = [(now, message, reason) for message, examples in EXAMPLES.items() for now, reason in examples]
+
+
+@pytest.mark.parametrize(("now", "message", "reason"), CASES)
+def test_the_message_and_its_reason(now, message, reason):
+    assert message_due(now).message is message
+    assert reason in message_due(now).reason
+
+
+def test_each_rule_decides_an_example():
+    deciding = [next((rule for rule in RULES if rule.fits(now)), None) for now, _, _ in CASES]
+    assert [rule for rule in RULES if rule not in deciding] == []
+
+
+def test_a_failure_on_another_node_is_another_failure_and_a_larger_share_is_not():
+    assert News.OTHER_FAILURE in news_between(claim_of(FAILING), claim_of(MOVED))
+    assert news_between(claim_of(FAILING), claim_of(GROWN)).keys() == {News.WORSE}
+
+
+def test_the_comparisons_of_released_versions_still_work():
+    records = FAILING, GROWN, ESCALATED, replace(RECOVERING, escalations=1)
+    with pytest.deprecated_call():
+        found = [(one.is_worse_than(FAILING), one.pages_again_after(FAILING)) for one in records]
+    assert found == [(False, False), (True, False), (True, True), (False, True)]
+
+
+def test_the_manual_has_the_present_tables():
+    text = message_tables.PAGE.read_text()
+    assert text == message_tables.page(), "renew it with: make reference"
+    assert all(f"`make reference` from {name} " in text for name in message_tables.TABLES)

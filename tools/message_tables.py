@@ -1,0 +1,79 @@
+"""Fills the tables of docs/explanation/messages.md from the code. `make reference` writes the page."""
+
+import re
+from collections.abc import Set
+from enum import Enum
+from pathlib import Path
+from typing import get_args
+
+from canary.events import Phase
+from canary.judge.incident.escalation import ESCALATIONS
+from canary.judge.incident.phases import TRANSITIONS, Finding
+from canary.outputs.news.differences import DIFFERENCES, News
+from canary.outputs.news.due import RULES, MessageRule
+from canary.outputs.news.situation import Told
+
+PAGE = Path(__file__).parent.parent / "docs/explanation/messages.md"
+
+Rows = list[tuple[str, ...]]
+"""The heads, and then the rows."""
+
+
+def _listed(members: Set[Enum], among: type[Enum]) -> str:
+    return "any" if len(members) == len(among) else ", ".join(one.value for one in among if one in members)
+
+
+def _transitions() -> Rows:
+    phases = dict.fromkeys(phase for phase, _ in TRANSITIONS)
+    return [
+        ("finding", *(f"{phase.value} becomes" for phase in phases)),
+        *(
+            (finding.__doc__, *(TRANSITIONS[phase, finding].value for phase in phases))
+            for finding in get_args(Finding)
+        ),
+    ]
+
+
+def _condition(rule: MessageRule) -> str:
+    return "; ".join(filter(None, [rule.news and f"the claim is *{rule.news.value}*", rule.text]))
+
+
+def _rules() -> Rows:
+    return [
+        ("last told", "phase", "if", "message"),
+        *(
+            (_listed(rule.told, Told), _listed(rule.phases, Phase), _condition(rule), rule.message.value)
+            for rule in RULES
+        ),
+    ]
+
+
+def _differences() -> Rows:
+    return [
+        ("difference", "phase", "the claim is"),
+        *((one.text, _listed(one.phases, Phase), _listed(one.news, News)) for one in DIFFERENCES),
+    ]
+
+
+def _escalations() -> Rows:
+    return [("compared with the last page",), *((escalation.value,) for escalation in ESCALATIONS)]
+
+
+TABLES = {
+    "TRANSITIONS": _transitions,
+    "RULES": _rules,
+    "DIFFERENCES": _differences,
+    "ESCALATIONS": _escalations,
+}
+
+
+def page() -> str:
+    """Return the page with a new table after each comment that names one of TABLES."""
+
+    def filled(found: re.Match[str]) -> str:
+        heads, *rows = TABLES[found[2]]()
+        return found[1] + "".join(f"| {' | '.join(row)} |\n" for row in (heads, ["---"] * len(heads), *rows))
+
+    return re.sub(
+        r"(<!-- Made by `make reference` from (\w+) .*-->\n\n)(?:\|.*\n)+", filled, PAGE.read_text()
+    )
