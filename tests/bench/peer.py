@@ -40,20 +40,6 @@ def spent_s(work: Callable[[], object]) -> float:
     return thread_time() - began
 
 
-def compare(case: str, work: Callable[[], object], steps: int, bar: float, rounds: int = 0) -> None:
-    """Print the CPU time of one step of `work` as a multiple of the peer's. Both run in turns.
-
-    Args:
-        case: what a step is.
-        work: a function that makes all steps.
-        steps: the number of steps in one call.
-        bar: the highest ratio that is good enough.
-        rounds: how often to run both; 0 selects a number that suits `FULL`.
-    """
-    pairs = [(spent_s(work) / steps, parse_s()) for _ in range(rounds or (50 if FULL else 5))]
-    show_pairs(case, pairs, bar)
-
-
 def show_pairs(case: str, pairs: Sequence[tuple[float, float]], bar: float) -> None:
     """Print the ratio of two times in seconds, that of canary and that of its peer, each measured several times."""
     show_ratios(case, [mine / peer for mine, peer in pairs], bar, median(mine for mine, _ in pairs))
