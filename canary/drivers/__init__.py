@@ -25,7 +25,7 @@ it in one line, and goes on as if the call had failed:
      |   +- LookImpossible      the chat could not be asked, and is not the cause
      +- OwnFault                this machine failed before the chat could be asked
 
-Two more errors can end any call, and never count against the chat. `canary.drivers.logins` decides when they apply:
+Two more errors can end any call. `canary.drivers.logins` decides when they apply, and excuse the chat:
 
     LoginHeld                   canary holds back a login: the secret was refused, or the chat limits logins
     LoginExpired                the login has expired, and the next call has a new one

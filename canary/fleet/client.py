@@ -31,6 +31,7 @@ from canary.drivers import (
     WrongProtocol,
 )
 from canary.drivers.driver import as_direct
+from canary.drivers.logins import LongWait
 from canary.events import (
     Alive,
     Aspect,
@@ -48,7 +49,7 @@ from canary.fleet.attempts import Attempts
 from canary.fleet.bugs import BugReporter, DriverBug
 from canary.fleet.copies import CopyFilter, remembered_s
 from canary.fleet.remote import RemoteReader, SendHistory
-from canary.fleet.sender import OWN_MATTERS, InFlight, ReportFact, ReportOwnFault, Sender
+from canary.fleet.sender import OWN_MATTERS, InFlight, ReportFact, ReportOwnFault, Sender, is_own_matter
 from canary.supervision import isolated, keep_running
 
 BACKOFF_FIRST_S, BACKOFF_MAX_S = 0.1, 2.0
@@ -305,9 +306,9 @@ class Client:
             await self._tell(self._detached(ending))
 
     def _detached(self, ending: DriverError) -> Detached:
-        is_own = isinstance(ending, OWN_MATTERS)
+        is_own = is_own_matter(ending)
         has_other_cause = isinstance(ending, Unreachable | Unauthorized | WrongProtocol)
-        is_refused = isinstance(ending, AttachError) and not has_other_cause
+        is_refused = isinstance(ending, AttachError | LongWait) and not has_other_cause
         is_remote = isinstance(ending, RemoteRoomError)
         at = trio.current_time()
         return Detached(self.canary.name, at, str(ending), ending.violation, is_own, is_refused, is_remote)

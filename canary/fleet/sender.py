@@ -12,6 +12,7 @@ from typing import Protocol
 import trio
 from msgspec import UNSET, structs
 
+from canary.backoff import names_rate_limit
 from canary.drivers import (
     Accepted,
     Driver,
@@ -24,6 +25,7 @@ from canary.drivers import (
     SenderRefused,
     SendRefused,
 )
+from canary.drivers.logins import LongWait
 from canary.drivers.net.tracing import Tracing
 from canary.events import (
     AGENT_LATE,
@@ -250,7 +252,7 @@ class Sender:
         self._is_limited = False
         """The chat has refused this canary because it sent too often. For the rest of the run it sends no extra heartbeats."""
         self._accepted = 0
-        """The number of heartbeats that the chat accepted before it first limited this canary."""
+        """The heartbeats that the chat has accepted. Below `PROVEN_SENDS`, a limit resets the number."""
 
     @property
     def is_suspect(self) -> bool:
@@ -432,7 +434,7 @@ class Sender:
             self._held_until = None
         answer = _answer(heartbeat, result, is_excused)
         if isinstance(answer, Acked):
-            self._accepted += not self._is_limited
+            self._accepted += 1
         elif self.throttle is not None:
             self.throttle.note_failure(answer.reason, answer.at)
         return answer
@@ -445,22 +447,31 @@ class Sender:
         self._end_wait(heartbeat)
 
     def _is_excused(self, failure: Accepted | DriverError, sent_at: float) -> bool:
-        if not isinstance(failure, SenderRefused):
+        if not isinstance(failure, SenderRefused) or isinstance(failure, LongWait):
             return False
         has_waited = self._held_until is not None and sent_at >= self._held_until
         # The chat may have accepted another heartbeat that is still without an answer, and then refused this one for its limit.
         if has_waited and len(self._unanswered) == 1:
             return False
+        is_limit = failure.again_s > 0.0 or names_rate_limit(str(failure))
+        is_proven = self._accepted >= PROVEN_SENDS
         # The first limit may be the result of extra heartbeats. None are sent after it.
-        is_new_limit = self._is_limited and failure.again_s > 0.0 and self._accepted >= PROVEN_SENDS
+        is_new_limit = self._is_limited and is_limit and is_proven
         is_awaited = self._held_until is not None and sent_at < self._held_until
-        self._is_limited = self._is_limited or failure.again_s > 0.0
+        self._is_limited |= is_limit
+        if is_limit and not is_proven:
+            self._accepted = 0
         self._held_until = trio.current_time() + min(failure.again_s, HOLD_MAX_S)
         return is_awaited or not is_new_limit
 
 
+def is_own_matter(error: DriverError) -> bool:
+    """Return whether the chat is excused for an error that keeps a canary from sending or from a session."""
+    return isinstance(error, OWN_MATTERS) and not isinstance(error, LongWait)
+
+
 def _is_refusal(result: Accepted | DriverError) -> bool:
-    return isinstance(result, OwnFault | SendRefused) and not isinstance(result, OWN_MATTERS)
+    return isinstance(result, OwnFault | SendRefused) and not is_own_matter(result)
 
 
 def _answer(heartbeat: Heartbeat, result: Accepted | DriverError, is_excused: bool) -> Answer:
@@ -471,7 +482,7 @@ def _answer(heartbeat: Heartbeat, result: Accepted | DriverError, is_excused: bo
         )
     if _is_refusal(result):
         return Refused(heartbeat.id, trio.current_time(), str(result), is_excused)
-    return Unanswered(heartbeat.id, trio.current_time(), str(result), isinstance(result, OWN_MATTERS))
+    return Unanswered(heartbeat.id, trio.current_time(), str(result), is_own_matter(result))
 
 
 async def keep_sending(senders: Sequence[tuple[Sender, Timetable, float]], stop: trio.Event) -> None:

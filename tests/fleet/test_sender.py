@@ -336,6 +336,20 @@ async def test_a_lasting_rate_limit_counts_if_the_chat_has_accepted_this_rate_be
     assert sum(isinstance(fact, Sent) for fact in facts) == 70 + 10
 
 
+@pytest.mark.parametrize("asks_s", [0.0, 0.5])
+async def test_a_limit_on_every_other_heartbeat_counts_despite_a_short_one_at_the_start(
+    asks_s, autojump_clock
+):
+    class Chat(Limited):
+        async def send(self, canary, heartbeat) -> Accepted:
+            if heartbeat.seq in (5, 70, 72, 74):
+                raise SenderRefused("HTTP 429", asks_s)
+            return await super().send(canary, heartbeat)
+
+    facts = await facts_of(Chat(0.0), 80)
+    assert [fact.excused for fact in facts if isinstance(fact, Refused)] == [True, False, False, False]
+
+
 # --- connections -------------------------------------------------------------------------------------------------------
 
 

@@ -29,7 +29,7 @@ from canary.drivers.custom.templates import (
     matches,
     placeholders,
 )
-from canary.drivers.logins import LoginPolicy, Renewal, TooManyLogins, limit_in
+from canary.drivers.logins import LockedOut, LoginPolicy, Renewal, TooManyLogins, limit_in
 from canary.drivers.net.tracing import stage
 from canary.drivers.network import Network
 from canary.drivers.tokens import IssuedTokens, sign_token
@@ -156,7 +156,7 @@ class Accounts:
         number = login.renewal.number
         try:
             login.values = await self._log_in(canary, values)
-        except LoginHeld:
+        except (LoginHeld, LockedOut):
             if login.number is None or not login.renewal.is_optional:
                 raise
         else:
@@ -339,7 +339,7 @@ class Accounts:
             return {}
         user, url = self.user(canary), self._login_url(canary)
         if not self._login_has_password:
-            with self._policy(canary).limited("login", url):
+            with self._policy(canary).limited("login", url, user):
                 return await self._run_login_steps(canary, values)
         async with self._policy(canary).password(user, url, _is_wrong_password, self._login_shows_refusal):
             return await self._run_login_steps(canary, values)

@@ -1,12 +1,14 @@
 """When canary may present a secret to a chat, and when it renews a login. All drivers follow these rules.
 
-    policy.py    a refused secret is not repeated, and limits are respected
+    policy.py    a refused secret is not repeated
+    limits.py    a limit is respected, and counts against the chat if it locks users out
     renewal.py   a login that may have expired is renewed once before the chat is blamed
 
 `docs/reference/logins.md` has the same rules for operators.
 """
 
-from canary.drivers.logins.policy import LoginPolicy, TooManyLogins, limit_in, short_pause_s
+from canary.drivers.logins.limits import LockedOut, LongWait, TooManyLogins, limit_in, short_pause_s
+from canary.drivers.logins.policy import LoginPolicy
 from canary.drivers.logins.renewal import Renewal
 
-__all__ = ["LoginPolicy", "Renewal", "TooManyLogins", "limit_in", "short_pause_s"]
+__all__ = ["LockedOut", "LoginPolicy", "LongWait", "Renewal", "TooManyLogins", "limit_in", "short_pause_s"]

@@ -7,19 +7,18 @@ for each of the three, and the pause spreads from the account to its node, and f
 A token locks no account, and a faulty node may refuse a valid one. Its pauses are short, and concern one user at one node.
 """
 
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AbstractContextManager, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from hashlib import sha256
 from math import inf
 from typing import NamedTuple
 
 import trio
-from websockets.exceptions import InvalidStatus
 
-from canary.backoff import retry_after_s
 from canary.config import Shard
 from canary.drivers import AttachError, LoginHeld, Unauthorized
+from canary.drivers.logins.limits import Limit, limit_behind, short_pause_s
 from canary.drivers.net.pinning import PIN
 
 PASSWORD_PAUSES_S = (45.0, 180.0, 720.0, 2880.0, 3900.0)
@@ -30,43 +29,13 @@ NODE_REFUSALS, SHARD_REFUSALS = 2, 5
 EVIDENCE_S = 60.0
 """For this time after a refusal, a login that is held back fails with the chat's answer. Later the chat may have recovered."""
 
-SHORT_PAUSE_FIRST_S, SHORT_PAUSE_MAX_S = 2.0, 60.0
-"""The first and the longest pause after a failure that locks no account, such as a limit that names no time."""
 TOKEN_PAUSE_MAX_S = 16.0
 """The longest pause after a refused token. The end of an incident is noticed this much later."""
-LIMIT_MAX_S = 3900.0
-"""The longest wait that a limit can ask for."""
 
 ACCOUNT_WAIT_S = 3.0
 """How long a login waits for another one of the same account. It must leave time within the 5 s of a call."""
 NODE_WAIT_S = 1.0
 """How long a login waits for those of other accounts at its node, and how long a success lets them all run at once."""
-
-
-class TooManyLogins(AttachError):
-    """Raised by a driver, inside a block of `LoginPolicy`, when the chat asks it to wait.
-
-    `again_s` is the time that the chat names, or 0. Set `is_outage` if the chat reports a failure of its own, as with HTTP 503.
-    """
-
-    def __init__(self, reason: str, again_s: float = 0.0, *, is_outage: bool = False) -> None:
-        super().__init__(reason)
-        self.again_s = again_s
-        self.is_outage = is_outage
-
-
-def limit_in(status: int, headers: Mapping[str, str], reason: str) -> TooManyLogins | None:
-    """Return the error for an HTTP answer that asks the client to wait: 429, or 503 with `Retry-After`. Else None."""
-    again_s = retry_after_s(headers.get("retry-after", "").strip())
-    if status == 429 or (status == 503 and again_s):
-        return TooManyLogins(reason, again_s, is_outage=status == 503)
-    return None
-
-
-def short_pause_s(failures: int) -> float:
-    """Return the pause after `failures` failed attempts in a row (1 or more) that lock no account."""
-    doublings = min(failures - 1, 10)
-    return min(SHORT_PAUSE_FIRST_S * 2.0**doublings, SHORT_PAUSE_MAX_S)
 
 
 @dataclass(slots=True)
@@ -98,8 +67,8 @@ class _ChatMemory:
     """What one chat has refused. It outlasts a driver, so that a reload ends no pause."""
 
     passwords: dict[_Scope, _Pause] = field(default_factory=dict)
-    limits: dict[tuple[str, str], _Pause] = field(default_factory=dict)
-    """By the kind of request and the address."""
+    limits: dict[str, Limit] = field(default_factory=dict)
+    """By the kind of request."""
 
 
 _memories = trio.lowlevel.RunVar[dict[str, _ChatMemory]]("refused logins")
@@ -132,6 +101,8 @@ class LoginPolicy:
         self._tokens: dict[tuple[str, str], tuple[bytes, _Pause]] = {}
         """By user and address: the fingerprint of the secret at the last refusal, and the pause."""
         self._account_turns: dict[str, trio.Lock] = {}
+        self._failed_logins: set[tuple[str, str]] = set()
+        """Each account and node whose last login has failed."""
         self._node_turns: dict[str, trio.Lock] = {}
         self._accepted_at: dict[str, float] = {}
         """When each address last accepted the password."""
@@ -153,30 +124,13 @@ class LoginPolicy:
 
     # --- limits ----------------------------------------------------------------------------------------------------
 
-    @contextmanager
-    def limited(self, kind: str, url: str) -> Iterator[None]:
+    def limited(self, kind: str, url: str, user: str = "") -> AbstractContextManager[None]:
         """Run a block unless the chat at `url` has asked to wait with this `kind` of request, such as `registration`.
 
-        TooManyLogins, and a websocket handshake that asks to wait, start the wait and become LoginHeld. If they report an
-        outage, they remain errors of the chat.
+        TooManyLogins, and a websocket handshake that asks to wait, start the wait. They become LoginHeld, or
+        LockedOut if the wait counts against the chat. Pass the `user` if the request names one.
         """
-        limits, key = self._memory.limits, (kind, url)
-        earlier = limits.get(key)
-        if earlier is not None and earlier.left_s > 0:
-            raise _limit_error(earlier, kind)
-        try:
-            yield
-        except AttachError as error:
-            if (limit := _limit_behind(error)) is None:
-                raise
-            refusals = earlier.refusals + 1 if earlier else 1
-            longest_s = EVIDENCE_S if limit.is_outage else LIMIT_MAX_S
-            wait_s = min(limit.again_s, longest_s) or short_pause_s(refusals)
-            limits[key] = _Pause(refusals, limit, trio.current_time(), wait_s)
-            raise _limit_error(limits[key], kind) from None
-        # A concurrent attempt may have met the limit meanwhile.
-        if earlier is not None and limits.get(key) is earlier:
-            del limits[key]
+        return self._memory.limits.setdefault(kind, Limit(kind)).respected(url, user)
 
     # --- tokens ----------------------------------------------------------------------------------------------------
 
@@ -191,7 +145,7 @@ class LoginPolicy:
                 if pause.left_s > 0:
                     raise pause.error.with_traceback(None)
         try:
-            with self.limited("session", url):
+            with self.limited("session", url, user):
                 yield
         except Unauthorized as error:
             lasts_s = min(short_pause_s(refusals + 1), TOKEN_PAUSE_MAX_S)
@@ -216,13 +170,13 @@ class LoginPolicy:
         right one, and call `record_success` or `record_refusal` when the result is known.
         """
         self._require_no_pause(account, url)
-        async with self._account_turn(account), self._node_turn(url):
+        async with self._account_turn(account, url), self._node_turn(url):
             self._require_no_pause(account, url)  # an attempt that had its turn before may have been refused
-            with self.limited("login", url):
+            with self.limited("login", url, account):
                 try:
                     yield
                 except AttachError as error:
-                    if _limit_behind(error) is None and is_refusal(error):
+                    if limit_behind(error) is None and is_refusal(error):
                         self.record_refusal(account, url, error)
                     raise
             if is_proof:
@@ -286,13 +240,21 @@ class LoginPolicy:
         return None
 
     @asynccontextmanager
-    async def _account_turn(self, account: str) -> AsyncIterator[None]:
+    async def _account_turn(self, account: str, url: str) -> AsyncIterator[None]:
         """Let one login of an account run at a time, however slowly the chat refuses it."""
         turn = self._account_turns.setdefault(account, trio.Lock())
+        key = account, _node_at(url)
         if not await _acquire_within(turn, ACCOUNT_WAIT_S):
+            if key in self._failed_logins:  # canaries that share an account wait for a login that hangs
+                raise AttachError(f"a login of {account} has failed, and the next one has no answer yet")
             raise LoginHeld(f"another login of {account} has no answer yet")
         try:
             yield
+        except (AttachError, trio.Cancelled):  # the timeout of a call cancels its login
+            self._failed_logins.add(key)
+            raise
+        else:
+            self._failed_logins.discard(key)
         finally:
             turn.release()
 
@@ -316,20 +278,3 @@ async def _acquire_within(lock: trio.Lock, wait_s: float) -> bool:
         await lock.acquire()
         return True
     return False
-
-
-def _limit_behind(error: AttachError) -> TooManyLogins | None:
-    if not isinstance(error.__cause__, InvalidStatus):
-        return error if isinstance(error, TooManyLogins) else None
-    handshake = error.__cause__.response
-    headers = {name.lower(): value for name, value in handshake.headers.raw_items()}
-    return limit_in(handshake.status_code, headers, str(error))
-
-
-def _limit_error(pause: _Pause, kind: str) -> AttachError | LoginHeld:
-    assert isinstance(pause.error, TooManyLogins)
-    if pause.error.is_outage:
-        return AttachError(str(pause.error))
-    return LoginHeld(
-        f"canary waits for the end of the chat's limit on each {kind}: {pause.error}", pause.left_s
-    )

@@ -9,7 +9,7 @@ from math import inf
 
 import trio
 
-from canary.drivers.logins.policy import short_pause_s
+from canary.drivers.logins.limits import short_pause_s
 
 FRESH_S = 10.0
 """A login of this age has not expired. It is also the shortest time between two renewals that do not help."""

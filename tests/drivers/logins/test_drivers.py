@@ -14,6 +14,7 @@ from msgspec import structs
 
 from canary.config import Secret
 from canary.drivers import DriverError, LoginExpired, LoginHeld, Unauthorized, centrifugo, stream, xmpp
+from canary.drivers.logins import LockedOut
 from canary.drivers.probes import LogIn
 from canary.events import CanaryName
 from tests.drivers.centrifugo.server import RESULTS, Server, error
@@ -67,7 +68,7 @@ async def test_a_handshake_with_retry_after_is_not_repeated_before_that_time(
     odd.websocket = refusing_handshakes(handshakes, 429, 100)
     async with plugin.open_driver(shard, FLEET, 1.0, odd) as driver:
         errors = await attach_for(150, driver, [accounts.CANARY])
-    assert (len(handshakes), errors.keys()) == (2, {LoginHeld})
+    assert (len(handshakes), errors.keys()) == (2, {LoginHeld, LockedOut})
 
 
 # --- XMPP ---------------------------------------------------------------------------------------------------------------
@@ -164,14 +165,16 @@ async def test_stream_waits_for_the_limit_of_a_call_that_opens_a_session(odd, au
     assert len(odd.requests) == 1
 
 
-@pytest.mark.parametrize(("code", "raised", "attempts"), [(109, Unauthorized, 10), (111, LoginHeld, 6)])
+@pytest.mark.parametrize(
+    ("code", "raised", "attempts"), [(109, {Unauthorized}, 10), (111, {LoginHeld, LockedOut}, 6)]
+)
 async def test_centrifugo_repeats_a_refused_connect_less_and_less_often(
     odd, code, raised, attempts, autojump_clock
 ):
     server = Server()
     odd.websocket, server.results["connect"] = server.serve, error(code)
     async with centrifugo.open_driver(CENTRIFUGO, FLEET, 1.0, odd) as driver:
-        assert (await attach_for(120, driver, CANARIES[:1])).keys() == {raised}
+        assert (await attach_for(120, driver, CANARIES[:1])).keys() == raised
     assert len(server.asked("connect")) == attempts
 
 

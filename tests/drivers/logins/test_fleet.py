@@ -14,7 +14,7 @@ from websockets.protocol import State
 
 from canary.config import Secret
 from canary.drivers.custom import open_driver
-from canary.events import Acked, Alarm, Attached, Blind, Detached, IncidentId, Tier, Unanswered
+from canary.events import Acked, Alarm, Attached, Blind, Detached, IncidentId, Kind, Tier, Unanswered
 from canary.fleet import Fleet, run_fleet
 from canary.judge.watch import Watch
 from canary.plan import make_plan
@@ -44,6 +44,8 @@ class Chat(ChatServer):
         self.password, self.wrong_passwords = SECRET, Counter()
         self.wrong_password_form = lambda: httpx.Response(401)
         self.logins_max, self.login_times, self.limited = inf, [], 0
+        self.retry_after = None
+        """If set, every login is refused with this header."""
         self.expiries, self.texts = {}, Counter()
 
     def is_valid(self, token):
@@ -71,6 +73,9 @@ class Chat(ChatServer):
         body, now = json.loads(request.content), trio.current_time()
         if request.url.path == "/say":
             return httpx.Response(200, json=OK) if self.publish(body["token"], body) else self.refusal_form()
+        if self.retry_after is not None:
+            self.limited += 1
+            return httpx.Response(429, headers={"Retry-After": self.retry_after})
         recent = [at for at in self.login_times if at > now - WINDOW_S]
         if len(recent) >= self.logins_max:
             self.limited += 1
@@ -208,3 +213,23 @@ async def test_an_agent_whose_sends_were_held_back_for_a_moment_does_not_become_
     events = await watch(odd, chat, LOGIN + SESSION + POST, timeline)
     assert sum(isinstance(event, Unanswered) and event.bug for event in events) > 4
     assert not [event for event in events if isinstance(event, Alarm | Blind)]
+
+
+@pytest.mark.parametrize("retry_after", ["", "2", "300"])
+@pytest.mark.parametrize("ends_sessions", [False, True])
+async def test_a_limit_that_lets_no_user_log_in_pages_for_the_chat(
+    odd, retry_after, ends_sessions, autojump_clock
+):
+    chat = Chat(lambda: httpx.Response(401))
+
+    async def timeline():
+        await trio.sleep(8)
+        chat.expiries, chat.retry_after = {}, retry_after
+        if ends_sessions:
+            chat.change_password(SECRET)
+        await trio.sleep(65)
+
+    events = await watch(odd, chat, LOGIN + SESSION + POST, timeline)
+    assert pages(events)[0].kind is (Kind.DETACHED if ends_sessions else Kind.REJECTED)
+    assert not [event for event in events if isinstance(event, Blind)]
+    assert chat.limited <= {"": 12, "2": 66, "300": 4}[retry_after]

@@ -11,7 +11,7 @@ import trio
 
 from canary.config import Secret
 from canary.drivers import AttachError, DriverError, LoginHeld, Unauthorized, Unreachable
-from canary.drivers.logins import LoginPolicy, Renewal, limit_in
+from canary.drivers.logins import LockedOut, LoginPolicy, Renewal, limit_in
 from tests.drivers.conftest import SHARD
 
 
@@ -62,6 +62,18 @@ async def test_a_slow_refusal_lets_no_second_login_of_the_account_through(autoju
     assert Counter(results) == {(True, Unauthorized): 1, (False, LoginHeld): 2}
 
 
+@pytest.mark.parametrize(("error", "raised"), [(Unreachable("no answer"), AttachError), (None, LoginHeld)])
+async def test_waiting_for_a_shared_account_counts_where_its_logins_fail(
+    error, raised, nursery, autojump_clock
+):
+    policy = LoginPolicy(SHARD)
+    await log_in(policy, "shared", error=error, takes_s=5)
+    nursery.start_soon(log_in, policy, "shared", "n1", error, 10)
+    await trio.sleep(1)
+    assert await log_in(policy, "shared") == (False, raised)
+    assert await log_in(policy, "shared", "n2") == (False, LoginHeld)
+
+
 async def test_one_refusal_holds_only_its_account_and_is_not_repeated_against_the_chat(autojump_clock):
     policy = LoginPolicy(SHARD)
     await log_in(policy, "ann", error=wrong())
@@ -109,7 +121,7 @@ async def test_a_chat_that_does_not_answer_starts_no_pause(autojump_clock):
         assert await log_in(policy, "ann", error=Unreachable("down")) == (True, Unreachable)
 
 
-@pytest.mark.parametrize(("status", "raised"), [(429, LoginHeld), (503, AttachError)])
+@pytest.mark.parametrize(("status", "raised"), [(429, LoginHeld), (503, LockedOut)])
 async def test_a_limit_holds_all_accounts_at_its_node_and_only_an_outage_counts(
     status, raised, autojump_clock
 ):
@@ -122,6 +134,7 @@ async def test_a_limit_holds_all_accounts_at_its_node_and_only_an_outage_counts(
     assert await log_in(policy, "bob") == (False, raised)
     assert await log_in(policy, "bob", "n2") == (True, None)
     await trio.sleep(1)
+    assert await log_in(policy, "bob") == (True, None)
     assert await log_in(policy, "ann") == (True, None)
 
 
@@ -133,7 +146,7 @@ async def test_retry_after_may_be_a_date(autojump_clock):
 async def test_a_limit_without_a_time_is_met_less_and_less_often(autojump_clock):
     policy, asked = LoginPolicy(SHARD), 0
     for _ in range(120):
-        with suppress(LoginHeld), policy.limited("registration", "n1"):
+        with suppress(LoginHeld, LockedOut), policy.limited("registration", "n1"):
             asked += 1
             raise limit_in(429, {}, "wait")
         await trio.sleep(1)

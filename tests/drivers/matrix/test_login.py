@@ -11,6 +11,7 @@ from msgspec import structs
 
 from canary.config import Secret
 from canary.drivers import AttachError, LoginHeld, Unauthorized
+from canary.drivers.logins import LockedOut
 from canary.drivers.tokens import RETRY_S as TOKEN_RETRY_S
 from tests.drivers.conftest import SHARD, open_and_close
 from tests.drivers.matrixserver import Homeserver, at_path, open_on, prepare_on, refused
@@ -173,8 +174,8 @@ async def test_a_rate_limit_is_reported_although_users_cannot_be_registered(
 
     homeserver.odd = answer
     async with opened() as driver:
-        for logins in (1, 1, 2):
-            with pytest.raises(LoginHeld, match="the limit is `rc_login`"):
+        for logins, error in ((1, LoginHeld), (1, LoginHeld), (2, LockedOut)):
+            with pytest.raises(error, match="the limit is `rc_login`"):
                 await driver.prepare(canaries[:1])
             assert len(homeserver.asked("/login")) == logins
             await trio.sleep(5)
