@@ -11,12 +11,26 @@ from trio.testing import memory_stream_pair
 from canary.drivers import Accepted, OwnFault, Part, SenderRefused, SendUnanswered
 from canary.drivers.calls import Calls
 from canary.drivers.network import Sockets
-from canary.events import Acked, Alarm, Canary, CanaryName, Refused, Sent, Skipped, Tier, Unanswered
+from canary.events import (
+    Acked,
+    Alarm,
+    Canary,
+    CanaryName,
+    HeartbeatId,
+    Received,
+    Refused,
+    Sent,
+    Shape,
+    Skipped,
+    Tier,
+    Unanswered,
+    Verdict,
+)
 from canary.fleet.bugs import BugReporter
 from canary.fleet.schedule import Timetable
-from canary.fleet.sender import InFlight, Sender
+from canary.fleet.sender import InFlight, RemoteInFlight, Sender
 from canary.testing.memory import GOOD, Build
-from tests.support.simulated import Simulation, demo_config, simulate, two_nodes
+from tests.support.simulated import Simulation, demo_config, one_shard, simulate, two_nodes
 
 CANARY = Canary(CanaryName("one"), "r", "s", "http://n1", sends=True)
 HOLD_MAX_S = 60.0
@@ -78,6 +92,20 @@ def test_heartbeats_that_were_due_while_the_agent_was_stopped_are_skipped_and_no
         assert 3 <= len(skipped) <= 5
 
 
+def test_heartbeats_of_every_shape_are_sent_on_both_channels_and_delivered():
+    async def timeline(simulation: Simulation) -> None:
+        await trio.sleep(61)
+
+    simulation = simulate(timeline, config=one_shard(1000.0))
+    channels = simulation.plan.config.shards[0].channels
+    shapes = {Shape(*one) for one in itertools.product(channels, ("small", "large"), ("ascii", "unicode"))}
+    for sender in simulation.plan.phase_s:
+        sent = [event.heartbeat for event in simulation.of(Sent) if event.heartbeat.sender == sender]
+        assert {heartbeat.shape for heartbeat in sent} == shapes
+    assert all(event.intact for event in simulation.of(Received))
+    assert set(simulation.verdicts()) == {Verdict.DELIVERED}
+
+
 @pytest.mark.slow
 def test_extra_heartbeats_are_sent_only_on_a_suspected_shard():
     config = demo_config()
@@ -107,6 +135,33 @@ def test_extra_heartbeats_are_sent_only_on_a_suspected_shard():
             assert all(raised <= at <= calmed for at in between)
         else:
             assert between == []
+
+
+async def test_heartbeats_are_due_on_the_schedule_of_the_timetable_until_the_sender_is_stopped(
+    autojump_clock,
+):
+    facts, stop, began_at = [], trio.Event(), trio.current_time()
+
+    class Chat:
+        async def send(self, canary, heartbeat) -> Accepted:
+            await trio.sleep(1.0)
+            return Accepted(trio.current_time(), "n1", "b1", "nearly too often")
+
+    async def tell(fact) -> None:
+        facts.append(fact)
+        if len(facts) == 4:
+            stop.set()
+
+    canary = Canary(CanaryName("one"), "r", "s", "http://n1", sends=True)
+    sender = Sender(canary, Chat(), tell, None, InFlight(5.0, 3.0), lambda: True, BugReporter())
+    timetable = Timetable("e1", began_at, 1000.0, 2.0, ("canary:a", "canary:b"))
+    await sender.keep_sending(timetable, 0.5, stop)
+    sent, acked = [fact.heartbeat for fact in facts[::2]], facts[1::2]
+    assert [(one.seq, one.due_at - began_at, one.due_wall - one.due_at) for one in sent] == [
+        (0, 0.5, 1000.0),
+        (1, 2.5, 1000.0),
+    ]
+    assert acked == [Acked(one.id, one.due_at + 1.0, "n1", "b1", "nearly too often") for one in sent]
 
 
 @pytest.mark.parametrize(("is_suspect", "skipped"), [(False, []), (True, [5.0])])
@@ -180,6 +235,35 @@ def sender_on(
     return Sender(CANARY, chat, tell, admit, in_flight, has_session, BugReporter(pytest.fail), history)
 
 
+async def test_a_sender_awaits_an_answer_from_the_moment_of_sending_on(autojump_clock):
+    """The heartbeat is sent a quarter of a second late."""
+    awaits, began_at = [], trio.current_time()
+
+    class Chat:
+        async def send(self, canary, heartbeat) -> Accepted:
+            awaits.extend(sender.awaits_answer(began_at + after_s) for after_s in (-0.1, 0.0))
+            return Accepted(trio.current_time(), "n1", "b1")
+
+    sender = sender_on(Chat(), [])
+    timetable = Timetable("e1", began_at - 0.25, 0.0, 1.0, ("canary:a", "canary:b"), beats=1)
+    await sender.keep_sending(timetable, 0.0, trio.Event())
+    assert (awaits, sender.awaits_answer(began_at)) == ([False, True], False)
+
+
+async def test_a_message_is_under_way_until_its_deadline(autojump_clock):
+    began_at, in_flight = trio.current_time(), InFlight(5.0, 3.0)
+    for seq in range(3):
+        in_flight.add(HeartbeatId(f"h{seq}"), began_at + seq)
+    assert in_flight.sent_before(began_at + 1.0) == {"h0": began_at}
+    await trio.sleep_until(began_at + 5.0)
+    assert in_flight.sent_before(began_at + 9.0) == {"h1": began_at + 1.0, "h2": began_at + 2.0}
+    remote = RemoteInFlight(5.0, 3.0)
+    assert list(remote.sent_before(began_at + 0.1).values()) == [began_at + 0.1]
+    assert remote.sent_before(began_at) == {}
+    in_flight.add(HeartbeatId("h3"), began_at + 100.0)
+    assert list(in_flight._sent_at) == ["h3"], "the others take no memory"
+
+
 def timetable_from(at: float, period_s: float = 1.0, **options) -> Timetable:
     return Timetable("e1", at, 0.0, period_s, ("canary:a", "canary:b"), **options)
 
@@ -188,6 +272,19 @@ def test_a_timetable_with_an_end_ends_with_a_regular_heartbeat():
     timetable = Timetable("e1", 0.0, 0.0, 5.0, ("canary:c",), beats=3, speedup=5)
     assert [slot for slot in timetable.slots() if slot % 5 == 0] == [0, 5, 10]
     assert max(timetable.slots()) == 10
+
+
+def test_no_extra_heartbeats_are_sent_on_a_shard_at_its_rate_limit():
+    async def timeline(simulation: Simulation) -> None:
+        await trio.sleep(3)
+        simulation.network.nodes["us-east-1"].build = Build("lossy", dropped=1.0)
+        await trio.sleep(8)
+
+    simulation = simulate(timeline)
+    assert simulation.of(Alarm)
+    for sender in simulation.plan.phase_s:
+        due = [event.heartbeat.due_at for event in simulation.of(Sent) if event.heartbeat.sender == sender]
+        assert all(after - before > 0.99 for before, after in itertools.pairwise(due))
 
 
 # --- a chat that refuses the sender -----------------------------------------------------------------------------------
@@ -319,6 +416,17 @@ async def test_the_next_refusal_is_excused_after_the_chat_may_have_accepted_a_he
 
     facts = await facts_of(Chat(0.0), 4)
     assert [fact.excused for fact in facts if isinstance(fact, Refused)] == [True, True, False]
+
+
+async def test_a_shard_that_is_suspect_before_the_first_heartbeat_gets_all_of_them(autojump_clock):
+    facts = []
+    sender = sender_on(Limited(0.0), facts)
+    timetable = Timetable("e1", trio.current_time(), 0.0, 5.0, ("canary:a", "canary:b"), beats=2, speedup=5)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(sender.keep_sending, timetable, 4.0, trio.Event())
+        await trio.sleep(0.5)
+        sender.is_suspect = True
+    assert [fact.at for fact in facts if isinstance(fact, Sent)] == [4.0, 5.0, 6.0, 7.0, 8.0, 9.0]
 
 
 async def test_a_lasting_rate_limit_counts_if_the_chat_has_accepted_this_rate_before(autojump_clock):

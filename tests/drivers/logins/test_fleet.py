@@ -151,7 +151,7 @@ async def test_an_expired_login_is_renewed_without_an_alarm_or_a_repeated_heartb
     assert len(chat.texts) * 0.85 < sum(isinstance(event, Acked) for event in events) < len(chat.texts)
 
 
-@pytest.mark.parametrize("form", ["401", "login page", "error in the ack", "ordinary close"])
+@pytest.mark.parametrize("form", REFUSALS)
 async def test_the_same_refusal_with_a_new_login_pages(odd, form, autojump_clock):
     send, refusal_form = REFUSALS[form]
     chat = Chat(refusal_form)
