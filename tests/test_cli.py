@@ -486,10 +486,10 @@ def test_a_gate_without_a_reachable_shard_is_inconclusive_after_its_timeout(regi
 
 
 def test_a_report_that_cannot_be_written_does_not_change_the_exit_code(regions):
-    words = ["gate", "--candidate", "x", "--timeout", "1s", "--junit", "/nowhere/gate.xml"]
+    words = ["gate", "--candidate", "x", "--timeout", "1s", "--junit", "/dev/null/gate.xml"]
     done = on(regions(), *words, run=invoke_in_virtual_time)
     assert done.code == 3
-    assert done.complaints == ["cannot write /nowhere/gate.xml: No such file or directory"]
+    assert done.complaints == ["cannot write /dev/null/gate.xml: Not a directory"]
     assert done.stdout.splitlines()[-1].startswith("INCONCLUSIVE: no heartbeat passed a node that runs x")
 
 

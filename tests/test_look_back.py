@@ -78,8 +78,8 @@ def test_only_traces_that_a_collector_took_have_links(journal, tmp_path):
     [
         (["report", "--incident", "i9"], "no incident i9; the last ones are i1"),
         (
-            ["report", "-o", "/nowhere/report.html"],
-            "cannot write /nowhere/report.html: No such file or directory",
+            ["report", "-o", "/dev/null/report.html"],
+            "cannot write /dev/null/report.html: Not a directory",
         ),
         (["incidents", "i9"], "no incident i9; the last ones are i1"),
         (["incidents", "i9", "--markdown"], "no incident i9; the last ones are i1"),

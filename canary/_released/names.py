@@ -180,6 +180,7 @@ NAMES: dict[str, str] = {
     "canary.cli.check.CHECK_BEATS": "canary.api.spot_check.CHECK_BEATS",
     "canary.cli.check.FAILED": "canary.events.FAILED",
     "canary.cli.configuration.agent_addresses": "canary._released.cli.agent_addresses",
+    "canary.cli.console.write_report": "canary.cli.result_files.write_report",
     "canary.cli.driver_check.CHECKS": "canary.conformance.CHECKS",
     "canary.cli.driver_check.DUTIES": "canary.cli.actions.driver_check.DUTIES",
     "canary.cli.driver_check.HERE": "canary.cli.actions.driver_check.COMMAND_LINE_SHARD",

@@ -15,9 +15,10 @@ from canary.cli.options import (
     parse_duration,
     shard_option,
 )
+from canary.cli.writing import WritingCommand
 
 
-@click.command()
+@click.command(cls=WritingCommand)
 @click.argument("regions", nargs=-1, metavar="[REGION|URL]...", shell_complete=region_names)
 @click.option(
     "--region",

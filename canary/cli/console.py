@@ -84,21 +84,21 @@ def journal_words(*journals: Path) -> str:
     return "".join(f" --journal {quote(str(path))}" for path in journals)
 
 
-def write_report(path: Path, text: str) -> None:
-    """Write `text` to a file. If that fails, print the reason but raise no error, so that the command keeps its exit code."""
-    try:
-        path.write_text(text, encoding="utf-8")
-    except OSError as error:
-        say(f"canary: cannot write {path}: {error.strerror}")
-
-
 # --- errors --------------------------------------------------------------------------------------------------------
+
+
+class ErrorExit(SystemExit):
+    """Ends a command that has printed the errors in `lines`."""
+
+    def __init__(self, code: int, lines: Sequence[str]) -> None:
+        super().__init__(code)
+        self.lines = lines
 
 
 def exit_with(error: str) -> NoReturn:
     """Print an error to standard error and end the program with exit code 2."""
     say(f"canary: {error}")
-    sys.exit(2)
+    raise ErrorExit(2, [error])
 
 
 def run_main(main: Callable[[], Awaitable[T]]) -> T:
@@ -141,9 +141,10 @@ def _print_and_exit(errors: Sequence[BaseException], config_path: str) -> NoRetu
     The exit code is 130 after Ctrl-C, 2 if the user can correct one of the errors, and else 3. `config_path` is printed
     before each configuration error.
     """
-    for text in dict.fromkeys(text for error in errors for text in _texts(error, config_path)):
+    texts = list(dict.fromkeys(text for error in errors for text in _texts(error, config_path)))
+    for text in texts:
         say(f"canary: {text}")
-    sys.exit(_exit_code(errors))
+    raise ErrorExit(_exit_code(errors), texts)
 
 
 def _texts(error: BaseException, config_path: str) -> list[str]:

@@ -14,6 +14,7 @@ from canary.cli.options import (
     secret_file_option,
     settings_option,
 )
+from canary.cli.writing import WritingCommand
 
 
 def _known_checks(
@@ -33,7 +34,7 @@ def _check_choice() -> "click.Choice[str]":
     return click.Choice(list(DUTIES))
 
 
-@click.command("driver-check")
+@click.command("driver-check", cls=WritingCommand)
 @click.argument("urls", nargs=-1, metavar="[NAME=]URL...")
 @driver_option
 @secret_env_option

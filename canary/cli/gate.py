@@ -14,9 +14,10 @@ from canary.cli.options import (
     parse_share,
     shard_option,
 )
+from canary.cli.writing import WritingCommand
 
 
-@click.command()
+@click.command(cls=WritingCommand)
 @click.option("--candidate", required=True, help="Build to judge, by the name that its nodes report.")
 @click.option("--baseline", help="Compare only with this build; default: with all other builds.")
 @click.option(

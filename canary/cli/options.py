@@ -2,14 +2,13 @@
 
 import time
 from collections.abc import Callable
-from functools import wraps
 from pathlib import Path
-from typing import Any
 
 import click
 
 from canary.cli.completion import shard_names
 from canary.cli.default_files import DEFAULT_CONFIG, DEFAULT_JOURNAL
+from canary.cli.writing import OutputOption
 from canary.functions import FUNCTIONS, TEXT
 
 PACKAGE = Path(__file__).parent.parent
@@ -26,30 +25,6 @@ class _SinglePath(click.Path):
     """
 
     envvar_list_splitter = "\0"  # no variable contains this character
-
-
-def output_option(*names: str, **settings: Any) -> Callable[[Command], Command]:
-    """Return a decorator that adds an option for a file that the command writes, like `click.option`.
-
-    `names` ends with the long option and the name of the parameter. Before the command begins, it exits with code 2 if this file, or
-    the journal that it writes, would replace an input.
-    """
-    option, parameter = names[-2:]
-
-    def add(f: Command) -> Command:  # the name is that in the decorators of click
-        @wraps(f)
-        def checked(**options: Any) -> None:
-            from canary.cli import inputs  # here because completion and --help must be fast
-
-            if options[parameter] is not None:
-                inputs.refuse_overwriting(option, options[parameter], options)
-            if options.get("journal") is not None:
-                inputs.refuse_journal_over_input(options["journal"], options)
-            f(**options)
-
-        return click.option(*names, **{"type": click.Path(path_type=Path), **settings})(checked)
-
-    return add
 
 
 config_option = click.option(
@@ -129,8 +104,12 @@ journals_option = click.option(
     help="Journal file, in which `canary run` stores heartbeats and incidents. Repeat it to read the journals of several agents as one.",
 )
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON instead of text.")
-junit_option = output_option(
-    "--junit", "junit_path", help="Also write the result to this file as JUnit XML, for CI."
+junit_option = click.option(
+    "--junit",
+    "junit_path",
+    cls=OutputOption,
+    result_format="junit",
+    help="Also write the result to this file as JUnit XML, for CI.",
 )
 secret_env_option = click.option(
     "--secret-env", metavar="NAME", help="Environment variable with the secret of the chat service."

@@ -6,8 +6,9 @@ from typing import Any
 import click
 from click.shell_completion import CompletionItem
 
-from canary.cli.options import config_option, output_option
+from canary.cli.options import config_option
 from canary.cli.scenarios import CATALOGUE, known_scenarios
+from canary.cli.writing import OutputOption, WritingCommand
 
 
 def _scenario_names(_: click.Context, __: click.Parameter, incomplete: str) -> list[CompletionItem]:
@@ -23,7 +24,7 @@ def _fault_names(_: click.Context, __: click.Parameter, incomplete: str) -> list
     return [fault.name for fault in faults if fault.name.startswith(incomplete)]
 
 
-@click.command(name="rehearse")
+@click.command(name="rehearse", cls=WritingCommand)
 @click.argument("scenario", required=False, shell_complete=_scenario_names)
 @click.option(
     "--all", "whole", is_flag=True, help="Play every fault of the catalogue scenarios/catalogue/faults.toml."
@@ -43,9 +44,11 @@ def _fault_names(_: click.Context, __: click.Parameter, incomplete: str) -> list
     show_default=True,
     help="Play each fault of the catalogue this many times.",
 )
-@output_option(
+@click.option(
     "--json",
     "score_path",
+    cls=OutputOption,
+    result_format="json",
     help="Write the score to this file as JSON. For a SCENARIO with one agent, every event is written beside it: with score.json, to score.events.jsonl. "
     "Without this option, the score of a SCENARIO is in score.json beside the journal.",
 )

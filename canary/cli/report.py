@@ -6,10 +6,11 @@ from typing import Any
 import click
 
 from canary.cli.completion import incident_ids, shard_names
-from canary.cli.options import journals_option, json_option, output_option, parse_duration
+from canary.cli.options import journals_option, json_option, parse_duration
+from canary.cli.writing import OutputOption, WritingCommand
 
 
-@click.command()
+@click.command(cls=WritingCommand)
 @click.argument("name", required=False, metavar="[ID]", shell_complete=incident_ids)
 @click.option(
     "--incident",
@@ -39,10 +40,11 @@ from canary.cli.options import journals_option, json_option, output_option, pars
     type=click.Path(),
     help="Configuration file with the objectives. Default: those in CANARY_CONFIG or regions.toml, else those that the agent ran with.",
 )
-@output_option(
+@click.option(
     "-o",
     "--output",
     "output",
+    cls=OutputOption,
     type=click.Path(path_type=Path, dir_okay=False),
     default=Path("report.html"),
     show_default=True,

@@ -21,8 +21,8 @@ from canary.cli.console import (
     journal_words,
     output_console,
     trace_command,
-    write_report,
 )
+from canary.cli.result_files import write_report
 from canary.cli.view import LineWriter, view_of
 from canary.config import ConfigError, Problem
 from canary.errors import UserError

@@ -19,7 +19,8 @@ from canary.cli.actions.check_watch import watch_checks
 from canary.cli.actions.description_trial import FRAMES, detailed_errors, try_descriptions
 from canary.cli.actions.journal_file import journal_at
 from canary.cli.chat import chat_from_options, configuration_text, function_lines, parse_chat
-from canary.cli.console import exit_on_error, output_console, print_json, run_main, write_report
+from canary.cli.console import exit_on_error, output_console, print_json, run_main
+from canary.cli.result_files import write_report
 from canary.events import Event
 from canary.judge.spotcheck import Health
 from canary.judge.spotcheck.latency import LatencyLimit

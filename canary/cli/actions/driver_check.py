@@ -17,7 +17,8 @@ from rich.text import Text
 
 from canary.cli.actions.function_trial import obstacle, probe_once
 from canary.cli.chat import NOT_SETTINGS, errors_name_options, likely_driver, parse_settings, split_node
-from canary.cli.console import exit_on_error, output_console, print_json, run_main, say, write_report
+from canary.cli.console import exit_on_error, output_console, print_json, run_main, say
+from canary.cli.result_files import write_report
 from canary.config import Config, ConfigError, Problem, Shard, parse
 from canary.conformance import (
     CHECKS,

@@ -17,7 +17,8 @@ from canary.agent import Agent, run_agent, wall_offset_s
 from canary.api.spot_check import without_used_listener
 from canary.cli.actions.journal_file import CommandJournal, journal_at
 from canary.cli.configuration import load_plan
-from canary.cli.console import exit_with, print_json, run_main, say, trace_command, write_report
+from canary.cli.console import exit_with, print_json, run_main, say, trace_command
+from canary.cli.result_files import write_report
 from canary.config import Config, ConfigError, Problem
 from canary.events import Acked, Attached, Closed, Event, HeartbeatId
 from canary.journal import JournalError, follow

@@ -22,6 +22,7 @@ from canary.cli.console import (
 )
 from canary.cli.inputs import refuse_overwriting
 from canary.cli.options import SHIPPED_FILES
+from canary.cli.result_files import write_report
 from canary.cli.scenarios import CATALOGUE, SCENARIOS, known_scenarios
 from canary.cli.score_text import score_lines
 from canary.cli.signals import run_until_signal
@@ -61,7 +62,8 @@ def rehearse_command(
     """Run `canary rehearse`. The arguments are its options: `whole` is `--all`, `listed` is `--list`, `score_path` is `--json`."""
     if listed:
         print_faults(load_catalogue(only))
-        return
+        sys.exit(0)
+    events_path = _cleared_events_path(score_path) if score_path else None
     config = _configuration(config_path)
     options_of_scenario = {
         "--pace": pace != 1.0,
@@ -82,7 +84,7 @@ def rehearse_command(
     options = _cluster_options(config, net, otlp)
     work = _work_directory(keep, name)
     timeline = Timeline(work / "journal.sqlite", verbose, has_one_agent=not per_region)
-    with _event_file(None if per_region else score_path) as write_event:
+    with _event_file(None if per_region else events_path) as write_event:
         rehearsal = Rehearsal(
             played,
             config,
@@ -100,7 +102,7 @@ def rehearse_command(
         )
         score = run_main(partial(run_until_signal, lambda: rehearse(rehearsal, wall_offset_s())))
     figures = score_path or work / "score.json"
-    _write_score(figures, score)
+    write_report(figures, format_json(score).decode())
     print(f"\n{score.scenario}: {played.title}")
     _print_score(score, work, figures)
     with exit_on_error():
@@ -157,7 +159,8 @@ def _rehearse_catalogue(
     work = _work_directory(keep, "catalogue")
     play = partial(play_all, catalogue, repeat, config, seed, work, net)
     score = run_main(partial(run_until_signal, play))
-    _write_score(score_path, score)
+    if score_path:
+        write_report(score_path, format_json(score).decode())
     print_catalogue_score(score, work)
     sys.exit(_exit_code(score))
 
@@ -171,12 +174,6 @@ def load_catalogue(only: tuple[str, ...]) -> Catalogue:
     """Return the catalogue with the faults `only`, or with all if that is empty. If a name is unknown, print an error and exit."""
     with exit_on_error():
         return parse_catalogue(CATALOGUE.read_text(encoding="utf-8")).only(only)
-
-
-def _write_score(path: Path | None, score: object) -> None:
-    if path is not None:
-        with _writing(path):
-            path.write_bytes(format_json(score))
 
 
 def _scenario_text(scenario: str) -> tuple[str, str]:
@@ -250,14 +247,21 @@ def _work_directory(keep: Path | None, name: str) -> Path:
     return work
 
 
-@contextmanager
-def _event_file(score_path: Path | None) -> Iterator[Callable[[str], object] | None]:
-    # Yields a function that writes to a new file beside the score: for score.json it is score.events.jsonl.
-    if score_path is None:
-        yield None
-        return
+def _cleared_events_path(score_path: Path) -> Path:
+    """Return the path for the events beside a score, and remove the events of an earlier run from it."""
     path = score_path.with_suffix(".events.jsonl")
     refuse_overwriting("the event file", path, click.get_current_context().params)
+    with _writing(path):
+        if path.is_file():
+            path.write_text("")
+    return path
+
+
+@contextmanager
+def _event_file(path: Path | None) -> Iterator[Callable[[str], object] | None]:
+    if path is None:
+        yield None
+        return
     with _writing(path):
         lines = path.open("w", encoding="utf-8")
     with lines:

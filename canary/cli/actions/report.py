@@ -13,6 +13,7 @@ from canary.cli.actions.journals import paths_text, read_journals
 from canary.cli.actions.service_levels import EXIT_CODES, read_levels
 from canary.cli.console import exit_with, print_json, say, write
 from canary.cli.options import incident_id
+from canary.cli.result_files import write_file
 from canary.events import IncidentId
 from canary.journal.group import JournalRecords
 from canary.outputs.report.reading import (
@@ -106,10 +107,8 @@ def _write_page(found: Report | None, levels: LevelReport | None, output: Path, 
     else:
         assert levels is not None
         page = render.render_page(levels)
-    try:
-        output.write_text(page, encoding="utf-8")
-    except OSError as error:
-        exit_with(f"cannot write {output}: {error.strerror}; give another path with -o")
+    if problem := write_file(output, page):
+        exit_with(f"{problem}; give another path with -o")
     if found:
         say(found.headline)
     if levels and (not found or levels.result is not ObjectiveResult.NO_OBJECTIVE):
