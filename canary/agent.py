@@ -6,7 +6,7 @@
 import time
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from random import Random
 from socket import gethostname
@@ -14,8 +14,10 @@ from socket import gethostname
 import trio
 
 import canary as package
+from canary.drivers import Driver, Unauthorized, WrongProtocol
 from canary.drivers.network import Network, Sockets
 from canary.drivers.plugins import Drivers
+from canary.errors import innermost_errors
 from canary.events import (
     CanaryName,
     Change,
@@ -31,6 +33,7 @@ from canary.journal import Journal, open_journal, write_journal
 from canary.journal.maintenance import MaintenanceReporter, agent_notes
 from canary.journal.resuming.baseline import keeping_baseline
 from canary.journal.resuming.fleet import keeping_memory
+from canary.journal.resuming.own_faults import OwnFaults
 from canary.journal.resuming.takeover import ClockCorrection, Takeover, take_over
 from canary.journal.sums.probes import periods_note
 from canary.judge.incident.restart import STILL_OPEN
@@ -40,6 +43,7 @@ from canary.outputs.alerts.fleet.answers import PeerAnswers
 from canary.outputs.alerts.fleet.link import FleetLink
 from canary.outputs.alerts.notifications import NotificationOrigin
 from canary.outputs.alerts.notifier import alert_notifier
+from canary.outputs.alerts.standing import StandingKeys
 from canary.outputs.feed import Feed, SelectiveView
 from canary.outputs.monitor import MonitorConfig, PushConfig, monitoring
 from canary.outputs.slo.stored import objectives_note
@@ -50,6 +54,7 @@ from canary.outputs.traces.view import CollectorState
 from canary.outputs.web.address import page_url
 from canary.outputs.web.web_config import tls_for_peers
 from canary.plan import Plan
+from canary.schedule import ScheduledRun
 from canary.supervision import isolated, supervising
 
 View = Callable[[AsyncIterable[Event]], Awaitable[None]]
@@ -91,7 +96,7 @@ class Agent:
     stop: trio.Event = field(default_factory=trio.Event)
     """Set this event to end the run. Heartbeats that are under way are settled first."""
     patient: bool = False
-    """True for a service: if a shard that worked before rejects the credentials at the start, keep trying.
+    """True: if a shard that worked before rejects the credentials at the start, keep trying.
 
     A shard that never worked, by the journal, still raises the error: it is probably a mistake in the configuration."""
     network: Network = field(default_factory=Sockets)
@@ -107,6 +112,10 @@ class Agent:
     """Gets the lines about the export of traces in place of `say`."""
     rollout: Rollout = field(default_factory=Rollout)
     """After a run with `beats`, it shows whether nodes were replaced meanwhile."""
+    scheduled: ScheduledRun | None = None
+    """Set for `canary run --for`. The caller sets `stop` at its end."""
+    is_unattended: bool = False
+    """True if no person reads its errors. If the chat refuses the start, the destinations get an alert."""
 
 
 async def run_agent(agent: Agent) -> dict[CanaryName, str]:
@@ -121,18 +130,10 @@ async def run_agent(agent: Agent) -> dict[CanaryName, str]:
         WrongProtocol: if a server speaks another protocol than configured. Raised inside an exception group.
     """
     config = agent.plan.config
-    installed = Drivers()
     async with AsyncExitStack() as stack:
         supervisor = stack.enter_context(supervising(agent.say, agent.random))
         journal = _open_journal(stack, agent)
-        drivers = {
-            load.shard: await stack.enter_async_context(
-                installed.open(
-                    config.shard(load.shard), config.fleet, config.heartbeat.period_s, agent.network
-                )
-            )
-            for load in agent.plan.loads
-        }
+        drivers = await _open_drivers(stack, agent)
         if agent.journal is not None and agent.traces and (to := config.traces).endpoint is not None:
             await stack.enter_async_context(
                 exporter_process(
@@ -142,9 +143,13 @@ async def run_agent(agent: Agent) -> dict[CanaryName, str]:
             )
         takeover = Takeover()
         if journal is not None:
-            takeover = take_over(journal, agent.plan, trio.current_time(), agent.correction, agent.say)
+            takeover = take_over(
+                journal, agent.plan, trio.current_time(), agent.correction, agent.say, agent.scheduled
+            )
         carried = takeover.incidents
-        watch = watch_of(agent.plan, agent.wall_offset_s, _incident_id, carried, on_bug=supervisor.record)
+        watch = watch_of(
+            agent.plan, agent.wall_offset_s, _incident_id, carried, supervisor.record, takeover.memory
+        )
         await _continue_learning(stack, agent, watch, takeover)
         trace_view = await stack.enter_async_context(_trace_view(agent))
         link = await stack.enter_async_context(_fleet_link(agent, carried))
@@ -154,7 +159,7 @@ async def run_agent(agent: Agent) -> dict[CanaryName, str]:
             plan=agent.plan,
             drivers=drivers,
             watch=watch,
-            outputs=[*outputs, link.handlers(), *notifiers],
+            outputs=[*outputs, link.handlers(), *notifiers, *takeover.outputs],
             essential_outputs=agent.outputs,
             random=agent.random,
             epoch=f"{round((agent.wall_offset_s + trio.current_time()) * 1000):x}",
@@ -170,9 +175,41 @@ async def run_agent(agent: Agent) -> dict[CanaryName, str]:
             say=agent.say,
             sources=_sources(agent, takeover),
             clock_corrected=agent.clock_corrected,
+            keeps_sessions=agent.scheduled is not None and agent.scheduled.keeps_sessions(agent.plan),
         )
         stack.enter_context(frozen_heap())
-        return await run_fleet(fleet)
+        ending = await _watch(agent, fleet, OwnFaults(takeover.own_faults, fleet.outputs))
+    if isinstance(ending, ExceptionGroup):
+        raise ending
+    return ending
+
+
+async def _watch(
+    agent: Agent, fleet: Fleet, own_faults: OwnFaults
+) -> dict[CanaryName, str] | ExceptionGroup[Exception]:
+    """Run the fleet. Return a refusal that alerts, because raising it would cancel its alerts."""
+    try:
+        troubles = await run_fleet(replace(fleet, outputs=[*fleet.outputs, own_faults.handlers]))
+    except ExceptionGroup as group:
+        errors = innermost_errors(group)
+        is_refusal = all(isinstance(error, Unauthorized | WrongProtocol) for error in errors)
+        if not (is_refusal and agent.is_unattended and agent.plan.config.alerts.destinations):
+            raise
+        own_faults.report_refused_start(str(errors[0]), trio.current_time())
+        return group
+    if agent.scheduled is not None and trio.current_time() >= agent.scheduled.ends_at:
+        own_faults.end_unseen(trio.current_time())
+    return troubles
+
+
+async def _open_drivers(stack: AsyncExitStack, agent: Agent) -> dict[str, Driver]:
+    config, installed = agent.plan.config, Drivers()
+    return {
+        load.shard: await stack.enter_async_context(
+            installed.open(config.shard(load.shard), config.fleet, config.heartbeat.period_s, agent.network)
+        )
+        for load in agent.plan.loads
+    }
 
 
 def origin(plan: Plan, listen: str | None = None) -> NotificationOrigin:
@@ -263,17 +300,22 @@ async def _notifiers(
     alerts = agent.plan.config.alerts
     if agent.journal is None or not alerts.destinations:
         return []
+    sender, standing = origin(agent.plan, agent.listen), None
+    if agent.scheduled is not None:
+        alerts = agent.scheduled.lasting_until_next_run(alerts)
+        standing = StandingKeys(agent.plan, sender, agent.scheduled, serves_status=bool(agent.listen))
     notifier = alert_notifier(
         agent.journal,
         alerts,
-        origin(agent.plan, agent.listen),
+        sender,
         agent.random,
         agent.say,
         agent.wall_offset_s,
         lambda: bool(view()),
         link,
+        standing,
     )
-    return [await stack.enter_async_context(notifier)]
+    return [await stack.enter_async_context(notifier), *([standing.handlers] if standing else [])]
 
 
 def _open_journal(stack: AsyncExitStack, agent: Agent) -> Journal | None:

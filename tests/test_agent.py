@@ -513,7 +513,7 @@ async def test_each_part_of_an_agent_gets_its_settings(tmp_path, nursery, monkey
     assert (monitor.period_s, monitor.web_config, monitor.runbook) == (2.0, Path("web.yml"), "http://wiki")
     assert (monitor.instance, monitor.remote_senders) == ("b", plan.remote_senders)
     assert (monitor.canaries, monitor.routes, monitor.wall_offset_s) == (plan.canaries, plan.routes, 7.5)
-    *settings, has_collector, link = parts["alert_notifier"]
+    *settings, has_collector, link, _standing = parts["alert_notifier"]
     assert settings == [path, config.alerts, origin(plan), agent.random, print, 7.5]
     assert monitor.coordination == link.published
     assert not has_collector(), "none has accepted traces yet"

@@ -36,8 +36,19 @@ ARROWS = {
     "wire": {"events"},
     "plan": {"capabilities", "config", "events", "functions", "probe_plan", "wire"},
     "usage": {"config", "plan", "probe_plan"},
+    "schedule": {"config", "events", "plan"},
     "judge": {"bounded", "config", "events", "functions", "lists", "plan", "probe_plan"},
-    "journal": {"supervision", "errors", "config", "events", "functions", "judge", "plan", "probe_plan"},
+    "journal": {
+        "supervision",
+        "errors",
+        "config",
+        "events",
+        "functions",
+        "judge",
+        "plan",
+        "probe_plan",
+        "schedule",
+    },
     "drivers": {
         "bounded",
         "memory",
@@ -70,6 +81,8 @@ ARROWS = {
         "wire",
     },
     "outputs": {
+        "plan",
+        "schedule",
         "bounded",
         "memory",
         "lists",
@@ -85,6 +98,7 @@ ARROWS = {
         "judge",
     },
     "agent": {
+        "schedule",
         "memory",
         "supervision",
         "errors",
@@ -112,6 +126,7 @@ ARROWS = {
         "probe_plan",
     },
     "cli": {
+        "schedule",
         "memory",
         "lists",
         "loading",

@@ -614,6 +614,7 @@ EVENT_MODULES = (
     "facts",
     "visits",
     "places",
+    "fleet_memory",
     "attempts",
     "verdicts",
     "alarms",

@@ -407,6 +407,8 @@ NAMES: dict[str, str] = {
     "canary.failure.Audit": "canary.judge.incident.lookups.LookupResults",
     "canary.failure.Failure": "canary.judge.incident.symptom.Symptom",
     "canary.failure.Reasons": "canary._released.judge.ErrorTexts",
+    "canary.events.places.FailingSeat": "canary.events.fleet_memory.FailingSeat",
+    "canary.events.places.FleetMemory": "canary.events.fleet_memory.FleetMemory",
     "canary.fleet.auditor.BATCH_WAIT_S": "canary._released.fleet.BATCH_WAIT_S",
     "canary.fleet.auditor.DESK_MAX": "canary.fleet.auditor.QUEUE_MAX",
     "canary.fleet.auditor.GATHER_S": "canary._released.fleet.BATCH_WAIT_S",

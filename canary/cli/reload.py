@@ -28,6 +28,7 @@ from canary.errors import UserError, bug_text, innermost_errors
 from canary.journal.resuming.takeover import ClockCorrection
 from canary.outputs.text import one_line
 from canary.plan import Plan
+from canary.schedule import ScheduledRun
 from canary.supervision import isolated, keep_running, supervising
 
 CORRECTION_EVERY_S = 300.0
@@ -61,6 +62,8 @@ class AgentRunner:
     """Call `read_plan` in a thread, because a secret may come from a pipe or a slow disk, and the agent continues meanwhile."""
     correction: ClockCorrection = field(default=ClockCorrection(), init=False)
     """For the agent that `make_agent` is asked for."""
+    scheduled: ScheduledRun | None = field(default=None, init=False)
+    """For that agent too. None without `for_s`."""
     _started_at: float = field(default=0.0, init=False)
     _corrected_at: float = field(default=-inf, init=False)
     _stop: trio.Event = field(default_factory=trio.Event)
@@ -110,8 +113,8 @@ class AgentRunner:
                 if self.check_plan is not None:
                     nursery.start_soon(keep_running, "secrets", self._keep_trying_secrets, self.check_plan)
                 if self.for_s is not None:
-                    stop_at = self._started_at + self.for_s
-                    nursery.start_soon(keep_running, "time limit", self._stop_at, stop_at)
+                    self.scheduled = ScheduledRun(self._started_at, self.for_s)
+                    nursery.start_soon(keep_running, "time limit", self._stop_at, self.scheduled.ends_at)
                 await self._run_agents(plan)
                 nursery.cancel_scope.cancel()
 

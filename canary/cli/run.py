@@ -37,7 +37,8 @@ from canary.cli.options import (
     "--listen",
     metavar="HOST:PORT",
     help="Serve the live page, /metrics, /healthz and /readyz on this address instead of `[metrics] listen` of the configuration; `:PORT` stands for "
-    "all IPv4 and IPv6 addresses, and `none` serves nothing. With --for, only this option counts, because scheduled runs may overlap.",
+    "all IPv4 and IPv6 addresses, and `none` serves nothing. With --for, only this option counts, "
+    "because a permanent agent may use the configured address.",
 )
 @click.option("--seed", type=int, help="Make the send times repeatable: the same seed gives the same times.")
 @config_option

@@ -118,7 +118,8 @@ class LookFailed(DriverError):
 class LookForbidden(LookFailed):
     """Raised when the chat does not permit a lookup, or does not offer it. `remedy` says in one line what the operator must change.
 
-    It counts against the chat only if the same lookup has worked since the agent started. Otherwise it is a configuration error.
+    It counts against the chat only if the same lookup has worked, in this run or an earlier one.
+    Otherwise it is a configuration error.
     """
 
     def __init__(self, reason: str, remedy: str) -> None:

@@ -72,6 +72,7 @@ from canary.events.facts import (
     Tried,
     Unanswered,
 )
+from canary.events.fleet_memory import FailingSeat, FleetMemory, Retest
 from canary.events.heartbeats import (
     ACCEPTED,
     UNKNOWN,
@@ -96,7 +97,7 @@ from canary.events.heartbeats import (
     trace_id,
     trace_url,
 )
-from canary.events.places import FailingSeat, FleetMemory, NodesListed, UsersRefused
+from canary.events.places import NodesListed, UsersRefused
 from canary.events.probes import Observation, Probed, ProbesDue
 from canary.events.verdicts import (
     ASPECTS,
@@ -204,6 +205,7 @@ __all__ = [
     "RenewalDue",
     "ReportingHeartbeat",
     "Resumed",
+    "Retest",
     "Route",
     "Rule",
     "Scope",

@@ -335,6 +335,8 @@ class Incident(Struct, frozen=True, gc=False):
     """True if no test fails any more, but it is not recovering yet: too few were made where it has failed, or others may be failing."""
     unreached_nodes: tuple[str, ...] = ()
     """Its nodes that are no longer tested, because a load balancer has moved the canaries."""
+    spans_runs: bool = False
+    """True if a scheduled run has continued it. Nothing was tested between the runs."""
 
     @property
     def kinds(self) -> set[Kind]:
@@ -471,6 +473,8 @@ class Blind(Struct, frozen=True, gc=False):
     reason: str
     over: bool
     """True if the agent can judge again. False if its faults have lasted for the time `[agent] void_alarm`."""
+    is_start_refused: bool = False
+    """True if the agent has ended at its start, because the chat refuses it and has never accepted it."""
 
 
 class ClockWrong(Struct, frozen=True, gc=False):

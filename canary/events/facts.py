@@ -248,8 +248,8 @@ class Tried(Struct, frozen=True, gc=False):
     """True if this machine, its proxy, or a bug in canary or its driver caused the error, or a login that was held back or had
     expired. That proves nothing about the shard."""
     remedy: str = ""
-    """What the operator must change, if the chat forbids this call and has not permitted it since the agent started. That is an error
-    in the configuration and no failure of the shard."""
+    """What the operator must change, if the chat forbids this call and has never permitted it.
+    That is an error in the configuration and no failure of the shard."""
     is_slow: bool = False
     """True if the call has succeeded, and counts as failed because it took too long."""
 

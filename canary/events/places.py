@@ -1,4 +1,4 @@
-"""The nodes and accounts that a fleet can test: their events, and what an agent stores about them for its next run."""
+"""The events about the nodes and accounts that a fleet can test."""
 
 from msgspec import Struct
 
@@ -24,20 +24,3 @@ class UsersRefused(Struct, frozen=True, gc=False):
     names: tuple[str, ...]
     """Empty if the chat has now accepted them all."""
     reason: str
-
-
-class FailingSeat(Struct, frozen=True):
-    """The address at which a canary of a shard with `address_per_node` has met failures."""
-
-    address: str
-    failures: int
-    failed_wall: float
-
-
-class FleetMemory(Struct):
-    """What a fleet needs after a restart to go on testing where it has failed. The fleet updates it in place."""
-
-    seats: dict[str, FailingSeat] = {}
-    """By the name of the canary."""
-    users: dict[str, set[str]] = {}
-    """By shard, the spare users that the chat has accepted."""

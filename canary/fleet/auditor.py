@@ -111,6 +111,7 @@ async def keep_auditing(
     sample_s: float = PAUSE_MAX_S,
     due_wall: DueWall = attrgetter("due_wall"),
     limit: ReadLimit | None = None,
+    answered: set[Oracle] | None = None,
 ) -> None:
     """Make the lookups that `due` requests, through `clients`, and pass the results to `tell`. Return when `due` is closed.
 
@@ -121,7 +122,7 @@ async def keep_auditing(
     members = {client.canary.name: client for client in clients if client.canary.member}
     # The members take turns. Twice their usual interval, because a healthy shard may answer for both oracles in one request.
     pause_max_s = min(2 * sample_s * len(members), PAUSE_MAX_S)
-    reads = _Reads(driver, tell, bugs or BugReporter(), pause_max_s, due_wall, members, limit)
+    reads = _Reads(driver, tell, bugs or BugReporter(), pause_max_s, due_wall, members, limit, answered)
     waiting: dict[CanaryName, list[AuditDue]] = {}
 
     async def distribute(nursery: trio.Nursery) -> None:
@@ -176,6 +177,7 @@ class _Reads:
         due_wall: DueWall,
         members: Mapping[CanaryName, Client],
         limit: ReadLimit | None,
+        answered: set[Oracle] | None,
     ) -> None:
         self._limit = limit
         self._is_complete = True
@@ -186,8 +188,8 @@ class _Reads:
         self._tell = tell
         self._bugs = bugs
         self._pause_max_s = pause_max_s
-        self._answered: set[Oracle] = set()
-        """The oracles that have answered any canary."""
+        self._answered = set() if answered is None else answered
+        """The oracles that have answered any canary, also in earlier runs."""
         self._pauses: dict[tuple[CanaryName, Oracle], _Pause] = {}
         """For each canary and oracle whose last read failed."""
 

@@ -33,7 +33,7 @@ from canary.events import (
     Resumed,
     SearchDue,
 )
-from canary.events.places import FleetMemory
+from canary.events.fleet_memory import FleetMemory
 from canary.fleet.attempts import Attempts
 from canary.fleet.auditor import keep_auditing
 from canary.fleet.bugs import BugReporter, print_to_stderr
@@ -109,6 +109,8 @@ class Fleet:
     memory: FleetMemory = field(default_factory=FleetMemory)
     """What the run before has stored. This run updates it."""
     rollout: Rollout | None = None
+    keeps_sessions: bool = False
+    """True: only the outsiders make regular renewals."""
 
 
 async def run_fleet(fleet: Fleet) -> dict[CanaryName, str]:
@@ -167,7 +169,7 @@ async def _run(fleet: Fleet, following: Following, nursery: trio.Nursery) -> dic
             following.reporter(canary, put),
             admit,
             fleet.random,
-            timing.renew_s,
+            inf if fleet.keeps_sessions and canary.member else timing.renew_s,
             in_flight[canary.shard],
             bugs,
             put_receipt,
@@ -351,7 +353,10 @@ def _auditor_of(
         askers = sum(one.member and one.shard == shard for one in plan.canaries)
         reads_singly = getattr(fleet.drivers[shard], "reads_singly", False)
         limit = ReadLimit(extra.budgets[shard], plan.config.heartbeat, sample_s, askers, reads_singly)
-    return partial(keep_auditing, sample_s=sample_s, due_wall=clock.due_wall_at_chat, limit=limit)
+    answered = fleet.memory.oracles.setdefault(shard, set())
+    return partial(
+        keep_auditing, sample_s=sample_s, due_wall=clock.due_wall_at_chat, limit=limit, answered=answered
+    )
 
 
 def _sample_s(plan: Plan, shard: str) -> float:

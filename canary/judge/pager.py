@@ -95,6 +95,7 @@ class Pager:
                 canaries,
                 kept,
                 has_extra_trials,
+                owner.memory.retests,
             )
 
         def on_bug(part: str, error: Exception) -> None:

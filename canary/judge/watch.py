@@ -35,6 +35,7 @@ from canary.events import (
     Tier,
     Tried,
 )
+from canary.events.fleet_memory import FleetMemory
 from canary.functions import TEXT
 from canary.judge.availability import AvailabilityMeter, DeliveryPlan
 from canary.judge.batches import Batch, flat
@@ -70,6 +71,7 @@ class Watch:
         on_bug: gets each exception of the code that joins, separates and locates incidents, and of each function's judge. If it
             returns, the alarms still page, without a diagnosis. By default the exception is raised.
         is_brief: True in a spot check and a gate, which make no extra probes.
+        memory: what earlier runs have stored. The judge updates its `retests`.
     """
 
     def __init__(
@@ -86,6 +88,7 @@ class Watch:
         spare_users: Mapping[str, Sequence[CanaryName]] = {},
         probes: Sequence[ProbeGroup] = (),
         is_brief: bool = False,
+        memory: FleetMemory | None = None,
     ) -> None:
         period_s = config.heartbeat.period_s
         detection = detection_of_text(config.detection, period_s) if probes else config.detection
@@ -106,7 +109,7 @@ class Watch:
         )
         channels = {shard.name: shard.channels for shard in config.shards}
         self._remote = RemoteSenders(remote_senders, canaries, channels, config.heartbeat)
-        self._owner = owner = Owner(carried, probes, wall_offset_s, new_id, on_bug)
+        self._owner = owner = Owner(carried, probes, wall_offset_s, new_id, on_bug, memory)
         self._users = UserWatch(config, canaries, spare_users, owner)
         self._listed = ListedNodes(owner)
         self._pager = Pager(
@@ -285,6 +288,7 @@ def watch_of(
     new_id: NewId,
     carried: Sequence[Incident] = (),
     on_bug: OnBug = raise_bug,
+    memory: FleetMemory | None = None,
 ) -> Watch:
     """Return the judge of a plan. The other arguments are those of `Watch`."""
     return Watch(
@@ -299,6 +303,7 @@ def watch_of(
         spare_users=plan.spare_users,
         probes=plan.probes,
         is_brief=plan.probe_rounds is not None,
+        memory=memory,
     )
 
 

@@ -6,13 +6,14 @@ from random import Random
 
 import pytest
 
-from canary.cli.actions.run import _able_to_resolve, _RunResult
+from canary.cli.actions.run import _RunResult
 from canary.config import Config
 from canary.events import Attached, Availability, Blind, Measured
 from canary.functions import FUNCTIONS
 from canary.judge.coverage import one_node_text
 from canary.judge.spotcheck import Health
 from canary.plan import make_plan
+from canary.schedule import ScheduledRun
 from tests.outputs.records import counted, incident
 from tests.support.simulated import demo_config, one_shard
 
@@ -79,5 +80,8 @@ def test_a_run_warns_once_if_all_canaries_reach_one_node():
 
 def test_a_scheduled_run_is_long_enough_to_resolve_the_incident_of_an_earlier_one():
     plan = make_plan(demo_config(resolve_hold_s=120.0), Random(1))
-    holds = [_able_to_resolve(plan, for_s).config.detection.resolve_hold_s for for_s in (60.0, 600.0)]
+    holds = [
+        ScheduledRun(0.0, for_s).able_to_resolve(plan).config.detection.resolve_hold_s
+        for for_s in (60.0, 600.0)
+    ]
     assert holds == [30.0, 120.0]

@@ -9,7 +9,7 @@ import pytest
 from tests.deploy.manifests import DEPLOY
 from tests.support.proving import HANG_S, ROOT
 
-CRONTAB = DEPLOY / "cron/canary"
+CRONTAB = DEPLOY / "cron/canary-check"
 STATE = "/var/lib/canary-check"
 CANARY = """#!/bin/sh
 echo "$US_EAST_SECRET $*" > "$0.called"

@@ -118,7 +118,9 @@ def crontab(cluster, tmp_path) -> str:
     """Return the command of the shipped crontab, with the paths of this test."""
     secrets = tmp_path / "secrets"
     secrets.write_text(f"CHAT_SECRET={cluster.secret}\n")
-    (line,) = [line for line in (ROOT / "deploy/cron/canary").read_text().splitlines() if line[:1] == "*"]
+    (line,) = [
+        line for line in (ROOT / "deploy/cron/canary-check").read_text().splitlines() if line[:1] == "*"
+    ]
     command = line.split(None, 6)[6]
     for there, here in {
         "/opt/canary/bin/canary": CANARY,

@@ -4,7 +4,7 @@ import os
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -73,8 +73,8 @@ def run(
     systemd = SystemdNotifier.from_environ(os.environ, say)
 
     def make_agent(plan: Plan, stop: trio.Event) -> Agent:
-        if for_s is not None:
-            plan = _able_to_resolve(plan, for_s)
+        if runner.scheduled is not None:
+            plan = runner.scheduled.able_to_resolve(plan)
         offset_s = wall_offset_s()
         metrics = plan.config.metrics.listen if for_s is None else ""
         address = (metrics if listen is None else listen).removesuffix("none")
@@ -96,7 +96,9 @@ def run(
             views=[changes_view(offset_s) if json_changes else view(plan, offset_s)],
             outputs=outputs,
             stop=stop,
-            patient=for_s is None,
+            patient=for_s is None or os.path.isfile(journal),
+            scheduled=runner.scheduled,
+            is_unattended=not sys.stderr.isatty(),
             reload_problem=lambda: runner.problem,
             clock_corrected=runner.follow_clock,
             correction=runner.correction,
@@ -123,14 +125,6 @@ def _finish(result: "_RunResult", journal: Path, for_s: float | None, is_json: b
         say(f"canary: {result.text(journal)}")
     if for_s is not None:
         sys.exit(result.health.value)
-
-
-def _able_to_resolve(plan: Plan, for_s: float) -> Plan:
-    # `resolve_hold` is the time without a failure after which an incident is resolved. It must end within the run: otherwise a
-    # scheduled run could never resolve the incident that an earlier one has opened.
-    detection = plan.config.detection
-    shorter = replace(detection, resolve_hold_s=min(detection.resolve_hold_s, for_s / 2))
-    return replace(plan, config=replace(plan.config, detection=shorter))
 
 
 @dataclass(slots=True)

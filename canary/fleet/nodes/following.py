@@ -27,7 +27,7 @@ from canary.events import (
     Probed,
     Trial,
 )
-from canary.events.places import FailingSeat, FleetMemory
+from canary.events.fleet_memory import FailingSeat, FleetMemory
 from canary.fleet.client import Client
 from canary.fleet.nodes.name import NodeName
 from canary.fleet.nodes.rollout import Rollout

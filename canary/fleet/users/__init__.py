@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 import trio
 
 from canary.events import Attached, CanaryName, EventHandlers, UserChosen, VisitDue
-from canary.events.places import FleetMemory
+from canary.events.fleet_memory import FleetMemory
 from canary.fleet.bugs import BugReporter
 from canary.fleet.client import Client
 from canary.fleet.sender import ReportFact

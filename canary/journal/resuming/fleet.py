@@ -7,7 +7,7 @@ from pathlib import Path
 
 import trio
 
-from canary.events.places import FleetMemory
+from canary.events.fleet_memory import FleetMemory
 from canary.journal.database import JournalUnwritable
 from canary.journal.polling import polling
 from canary.journal.resuming.baseline import STORE_S
@@ -23,7 +23,7 @@ PAUSE_S = 1.0
 @asynccontextmanager
 async def keeping_memory(journal: Path, memory: FleetMemory) -> AsyncIterator[None]:
     """Store `memory` soon after each change, and when the block ends."""
-    stored = deepcopy(memory)
+    stored: FleetMemory | None = None  # the takeover has changed it already
 
     async def store() -> None:
         nonlocal stored

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from canary.events import MaintenanceWindow
-from canary.events.places import FleetMemory
+from canary.events.fleet_memory import FleetMemory
 from canary.journal.availability import PLAN_NOTE, is_usable_plan
 from canary.journal.clock.history import CLOCK_NOTE, ClockHistory
 from canary.journal.reader import Follower

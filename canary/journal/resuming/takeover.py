@@ -18,6 +18,7 @@ from canary.events import (
     Change,
     ClockWrong,
     Closed,
+    EventHandlers,
     Heartbeat,
     HeartbeatId,
     Incident,
@@ -27,10 +28,13 @@ from canary.events import (
     Occasion,
     Resumed,
 )
-from canary.events.places import FleetMemory
+from canary.events.fleet_memory import FleetMemory
 from canary.journal.availability import record_plan
 from canary.journal.maintenance import read_windows
 from canary.journal.resuming.notes import BASELINE_NOTE, FLEET_NOTE
+from canary.journal.resuming.own_faults import is_refused_start
+from canary.journal.resuming.retests import RetestPlanner
+from canary.journal.resuming.worked import WorkedRecord
 from canary.journal.rows import transition_on_wall
 from canary.journal.sums.runs import Setup
 from canary.journal.writer import Journal
@@ -44,6 +48,7 @@ from canary.judge.incident.phases import (
 from canary.judge.incident.restart import NOT_PLANNED, can_continue
 from canary.judge.watch import watch_of
 from canary.plan import Plan
+from canary.schedule import ScheduledRun
 
 FAILED_BACK_S, FAILED_BACK_MAX = 60.0, 100
 """A restarted agent reports again the heartbeats that failed in this time before its start, and at most so many."""
@@ -80,32 +85,53 @@ class Takeover:
     """The heartbeats that failed shortly before. The run before may have ended before it could report them to other agents."""
     windows: Sequence[MaintenanceWindow] = ()
     worked_before: bool = False
-    """True if an earlier run has connected to the chat."""
+    """True if an earlier run has connected to this chat, or has left an incident of it open."""
     baseline: Baseline = field(default_factory=Baseline)
     memory: FleetMemory = field(default_factory=FleetMemory)
+    own_faults: Sequence[Blind | ClockWrong] = ()
+    """Those that stay open until this run shows their end. Their times are on its clock."""
+    outputs: Sequence[EventHandlers] = ()
+    """They need the events of this run, to update `memory` for the next one."""
 
 
 def take_over(
-    journal: Journal, plan: Plan, now: float, correction: ClockCorrection, say: Callable[[str], None]
+    journal: Journal,
+    plan: Plan,
+    now: float,
+    correction: ClockCorrection,
+    say: Callable[[str], None],
+    run: ScheduledRun | None = None,
 ) -> Takeover:
     """Begin a run in its journal at the monotonic time `now`, and return what it continues. Raises nothing.
 
-    Open incidents that the run does not continue are resolved, and the own faults of the run before are ended, so that their alerts
-    end. `say` gets a line about whatever is set aside or left out.
+    Open incidents that the run does not continue are resolved, so that their alerts end. `say` gets a line
+    about whatever is set aside or left out. `run` is None for a permanent agent.
     """
     reader = _TakeoverReader(journal, plan, now, correction, say)
     reader.attempt("the sums", reader.begin_run, None)
     incidents: Sequence[Incident] = reader.attempt("the open incidents", reader.incidents, ())
-    for kind in (Blind, ClockWrong):
-        reader.attempt("a fault of the agent itself", partial(reader.end_own_fault, kind), None)
+    own_faults = [
+        reader.attempt("a fault of the agent itself", partial(reader.own_fault, kind, run is not None), None)
+        for kind in (Blind, ClockWrong)
+    ]
+    memory = reader.attempt("the failing nodes and the users", reader.memory, FleetMemory())
+    if run is not None:
+        incidents = [replace(incident, spans_runs=True) for incident in incidents]
+        run.note_start(memory, journal.on_wall(now))
+    worked, retests = WorkedRecord(plan, memory), RetestPlanner(plan, memory, run, now, journal.on_wall(now))
+    retests.begin(incidents, say)
+    if (worked_before := worked.knows_chat) is None:
+        worked_before = reader.attempt("the last session", reader.worked_before, False)
     return Takeover(
         incidents=incidents,
         heartbeats=reader.attempt("the unsettled heartbeats", partial(reader.heartbeats, incidents), ()),
         failed=reader.attempt("the latest failures", reader.failed_lately, ()),
         windows=reader.attempt("the maintenance", reader.windows, ()),
-        worked_before=reader.attempt("the last session", reader.worked_before, False),
+        worked_before=worked_before or bool(incidents),
         baseline=reader.attempt("the learned latencies", reader.baseline, Baseline()),
-        memory=reader.attempt("the failing nodes and the users", reader.memory, FleetMemory()),
+        memory=memory,
+        own_faults=[fault for fault in own_faults if fault],
+        outputs=[worked.handlers, retests.handlers],
     )
 
 
@@ -159,17 +185,25 @@ class _TakeoverReader:
             if abs(closed.heartbeat.due_wall - self._now_wall) <= FAILED_BACK_S
         ]
 
-    def end_own_fault(self, kind: type[Blind] | type[ClockWrong]) -> None:
-        """Record the end of a fault with which the run before has stopped. This run measures anew, and records a fault of its own."""
+    def own_fault(
+        self, kind: type[Blind] | type[ClockWrong], is_scheduled: bool
+    ) -> Blind | ClockWrong | None:
+        """Return the fault with which the run before has stopped, if it stays open. Else record its end.
+
+        A permanent agent measures anew, and records a fault of its own. Scheduled runs would alert each time.
+        """
         last = self._journal.last_transition(kind, self._journal.newest_transition())
         stored = [] if last is None else [transition_on_wall(last.event, -self._offset_s)]
         faults = [event for event in (*stored, *self._journal.postponed) if isinstance(event, kind)]
         if not faults or faults[-1].over:
-            return
+            return None
         since_at = faults[-1].since_at + self._correction.step_s
+        if is_scheduled or is_refused_start(faults[-1]):
+            return replace(faults[-1], since_at=since_at)
         self._journal.append_or_postpone(
             [kind(self._now, since_at, "the agent was started again", over=True)]
         )
+        return None
 
     # --- incidents ---------------------------------------------------------------------------------------------------
 

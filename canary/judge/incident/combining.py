@@ -73,6 +73,7 @@ FIELDS: dict[str, Callable[[_Records], object]] = {
     "examples": lambda records: _in_turn([one.examples for one in records.present]),
     "counted_wall": lambda records: min(one.counted_wall for one in records.alike),
     "unreached_nodes": lambda records: _all_nodes(one.unreached_nodes for one in records.present),
+    "spans_runs": lambda records: any(one.spans_runs for one in records.alike),
     "left_nodes": lambda records: _all_nodes(one.left_nodes for one in records.present),
     # Two agents look up the same heartbeat if both miss it, so these counts cannot be added up.
     "stored": lambda records: _largest_sample(one.stored for one in records.alike),

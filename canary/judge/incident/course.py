@@ -109,11 +109,12 @@ class Course:
         hold_s: float,
         gone: tuple[str, ...],
         is_unseen: bool,
+        not_before_at: float = -inf,
     ) -> Incident:
         """Return `incident` with its present phase, `last_failure_wall` and builds.
 
         `gone` are the suspected builds that no node runs. `is_unseen` is True if the canaries no longer meet the failure, although
-        no trials have shown its end.
+        no trials have shown its end. `not_before_at` is the earliest time of its resolution.
         """
         last_at = max(ending.last_failure_at for ending in endings)
         last_wall = max(last_at + self._wall_offset_s, self._earlier_wall, incident.onset_wall)
@@ -146,7 +147,7 @@ class Course:
             return after_finding(incident, Unseen()) if is_unseen or is_quiet else incident
         if not incident.recovering:
             self.recovered_at = now - STOPPED_S
-        over_at = max(self._over_at(ending.recovery, now, hold_s) for ending in endings)
+        over_at = max(not_before_at, *(self._over_at(one.recovery, now, hold_s) for one in endings))
         recovering = Recovering(last_wall, self._announced_wall(incident.recovering, over_at, now), gone)
         return after_finding(incident, Stopped(recovering))
 
@@ -170,8 +171,10 @@ class Course:
         return before.resolves_wall if is_near else over_wall
 
 
-def recount_s(incident: Incident, wall: float) -> float:
+def recount_s(incident: Incident, wall: float, is_retested: bool = False) -> float:
     shortest_s, longest_s = RECOUNT_S
+    if is_retested:  # a scheduled run ends soon, and the next one knows only what was reported
+        return shortest_s
     return min(max((wall - incident.opened_wall) / 10, shortest_s), longest_s)
 
 

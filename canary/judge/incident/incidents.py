@@ -29,6 +29,7 @@ from canary.events import (
     Trial,
     Tried,
 )
+from canary.events.fleet_memory import Retest
 from canary.judge.batches import Deliveries, Expected, Successes
 from canary.judge.failed_calls import FailedCalls
 from canary.judge.incident.cause import Fault, find_faults, may_belong
@@ -41,6 +42,7 @@ from canary.judge.incident.nodes import Nodes, unreached_nodes
 from canary.judge.incident.open_incident import OpenIncident
 from canary.judge.incident.plain import alarm_text, blank_incident
 from canary.judge.incident.recovery import tolerated_share
+from canary.judge.incident.retests import Retests
 from canary.judge.incident.scope import spell
 from canary.judge.incident.symptom import OVERTAKEN_S
 from canary.judge.incident_ids import DistinctIds, NewId
@@ -95,6 +97,7 @@ class Incidents:
         canaries: Collection[Canary] = (),
         kept: int | None = None,
         has_extra_trials: Callable[[], bool] = lambda: True,
+        retests: Mapping[IncidentId, Retest] = {},
     ) -> None:
         """Create a tracker of incidents.
 
@@ -105,7 +108,9 @@ class Incidents:
             canaries: the canaries of this agent. Their sessions show deploys and nodes that are down.
             kept: as for `TrialHistory`.
             has_extra_trials: as in `Schedule`.
+            retests: what it takes to end each of `carried`, if more than usual.
         """
+        self._retests = Retests(retests, wall_offset_s)
         self._schedule = Schedule(heartbeats.period_s, has_extra_trials)
         self._look_back_s = heartbeats.period_s / 1000
         self._doubt_s = heartbeats.period_s + heartbeats.deadline_s
@@ -194,7 +199,7 @@ class Incidents:
         return [
             self._report(current, Change.UPDATED, RECOUNTED, now)
             for current in self._open
-            if current.is_outdated(now + self._wall_offset_s)
+            if current.is_outdated(now + self._wall_offset_s, self._retests.is_under_way(current, now))
         ]
 
     def next_deadline(self) -> float | None:
@@ -250,7 +255,11 @@ class Incidents:
         absent = () if self._deliveries.are_separate else self._nodes.absent(shards, now - self._unjudged_s)
         current.await_sessions(absent)
         is_doubtful = bool(absent) or self._may_still_fail(current.incident, now)
-        of_course = current.follow_course(now, gone_builds, is_doubtful, is_unseen)
+        self._retests.add_up(current, now)
+        is_doubtful = is_doubtful or self._retests.has_young_sessions(current, now)
+        of_course = current.follow_course(
+            now, gone_builds, is_doubtful, is_unseen, self._retests.ends_at(current)
+        )
         current.note_outages(outages, self._nodes.last_detached_at(shards), now)
         reasons = current.describe() + of_course
 
@@ -357,7 +366,7 @@ class Incidents:
             yield separated
             where = spell(fault.rule.conjunctions[0])
             reasons.append(f"{fault.kind.value} at {where} has another cause: {separated.incident.id}")
-        if recovered := current.recovery(now):
+        if (recovered := current.recovery(now)) and not self._retests.is_under_way(current, now):
             self.drop(current.incident.id, now)
             for shard, kind in product(current.incident.shards, current.symptoms):
                 self._resolved[shard, kind] = now, current.doublings

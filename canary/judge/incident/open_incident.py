@@ -212,10 +212,10 @@ class OpenIncident:
         elif self._newest_at > self._outages_seen_at + self._period_s:
             self._outages = ()  # the nodes are back, so they do not explain what has failed since
 
-    def is_outdated(self, wall: float) -> bool:
+    def is_outdated(self, wall: float, is_retested: bool = False) -> bool:
         """Return True if the evidence has changed since the last event, and this event is old enough for another one."""
         now, last = self.incident, self.reported
-        if wall - last.counted_wall < recount_s(now, wall):
+        if wall - last.counted_wall < recount_s(now, wall, is_retested):
             return False
         return replace(now, counted_wall=last.counted_wall) != last
 
@@ -230,11 +230,17 @@ class OpenIncident:
             self.incident = replace(self.incident, onset_wall=first_at + self._wall_offset_s)
 
     def follow_course(
-        self, now: float, gone_builds: tuple[str, ...], is_doubtful: bool, is_unseen: bool
+        self,
+        now: float,
+        gone_builds: tuple[str, ...],
+        is_doubtful: bool,
+        is_unseen: bool,
+        not_before_at: float = -inf,
     ) -> list[str]:
         """Update the last failure and the state `recovering`. Return a sentence if the state or its announcement has changed.
 
-        `is_doubtful` is True while something fails on its shards that has not paged yet. `is_unseen` is as for `Course.follow`.
+        `is_doubtful` is True while something fails on its shards that has not paged yet.
+        The last two arguments are those of `Course.follow`.
         """
         # A rollback explains the end of a failure, so it need not stay away for longer than usual.
         self._hold_s = self._detection.resolve_hold_s * 2.0 ** (0 if gone_builds else self.doublings)
@@ -245,7 +251,9 @@ class OpenIncident:
         if self._outages and self._newest_at - self._period_s < self._outages_seen_at < now - 2 * STOPPED_S:
             is_unseen = True  # the nodes that were down have had sessions since
         endings = [one._replace(is_awaited=one.is_awaited or is_doubtful) for one in self._endings.values()]
-        self.incident = self._course.follow(self.incident, endings, now, self._hold_s, gone_builds, is_unseen)
+        self.incident = self._course.follow(
+            self.incident, endings, now, self._hold_s, gone_builds, is_unseen, not_before_at
+        )
         after = self.incident.recovering
         reasons = [
             f"it fails without {build}" for build in self.incident.cleared_builds if build not in cleared

@@ -10,6 +10,7 @@ from math import inf
 from msgspec.structs import replace
 
 from canary.events import Change, Incident, IncidentChanged, IncidentId, Kind, MaintenanceChanged, Rate
+from canary.events.fleet_memory import FleetMemory
 from canary.functions import TEXT, Function
 from canary.judge.bugs import OnBug
 from canary.judge.incident.cause import begin_together, follows_accounts, have_one_cause
@@ -107,7 +108,10 @@ class Owner:
         wall_offset_s: float,
         new_id: NewId,
         on_bug: OnBug,
+        memory: FleetMemory | None = None,
     ) -> None:
+        self.memory = memory or FleetMemory()
+        """What earlier runs have stored."""
         self.new_id = DistinctIds(new_id, carried)
         """Gives the id of a new failure. An incident has the id of its first one."""
         self.wall_offset_s, self.on_bug = wall_offset_s, on_bug
@@ -242,7 +246,8 @@ class Owner:
         wall = now + self.wall_offset_s
         outlasting = group.take_outlasting()
         incident, reason = group.incident(wall), "; ".join(dict.fromkeys(group.news)) or RECOUNTED
-        group.news, group.due_at, group.recount_at = [], inf, now + recount_s(incident, wall)
+        is_retested = any(wall < retest.ends_wall for retest in self.memory.retests.values())
+        group.news, group.due_at, group.recount_at = [], inf, now + recount_s(incident, wall, is_retested)
         change = Change.UPDATED if group.reported else Change.OPENED
         if incident.resolved_wall is not None:
             change = Change.RESOLVED

@@ -105,6 +105,7 @@ class FunctionWatch:
             kept=KEPT,
         )
         self._results = Results(group, owner.wall_offset_s)
+        self._results.has_worked = function.name in owner.memory.functions.get(group.shard, ())
         self._excuses = Excuses(group, health, detection.session_down_s, is_brief)
         self._pace = Pace(group, is_brief, self._results.open)
         self._interrupted: set[HeartbeatId] = set()

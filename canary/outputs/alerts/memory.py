@@ -57,6 +57,8 @@ class AlertMemory(Struct):
     """Cursor -> subject -> the keys of its alerts that may be open, the newest last."""
     absences: dict[str, Absence] = {}
     """By subject, until every destination has the end."""
+    cleared_keys: dict[str, set[str]] = {}
+    """Cursor -> the standing keys under which no alert from before this journal is open."""
 
     def __post_init__(self) -> None:
         for destination, numbers in self.numbers.items():
@@ -82,6 +84,7 @@ class AlertMemory(Struct):
     def forget_cursor(self, cursor: str) -> None:
         self.messages.pop(cursor, None)
         self.open_keys.pop(cursor, None)
+        self.cleared_keys.pop(cursor, None)
 
     def keep_only(self, subjects: Collection[str]) -> None:
         """Forget all other subjects."""

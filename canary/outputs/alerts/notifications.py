@@ -17,7 +17,7 @@ from canary.outputs.briefing import briefing, is_down, runbook_name
 from canary.outputs.news.claim import Claim, claim_of
 from canary.outputs.news.differences import News, news_between
 from canary.outputs.status.coordination import PeerStatus, Thread
-from canary.outputs.text import EXAMPLES_MAX, clock_text, conjunction_text, one_line
+from canary.outputs.text import EXAMPLES_MAX, clock_text, conjunction_text, moment_text, one_line
 
 TEXT_MAX = 1000
 """Longest text, in characters. Some texts come from the shard, and a destination may reject a long one."""
@@ -104,6 +104,8 @@ class Notification:
     """The agents whose figures it has. Empty: only that of `origin`."""
     peer: PeerStatus | None = None
     """The agent that does not answer."""
+    is_start_refused: bool = False
+    """As in `Blind`."""
     paged_parts: tuple[NotifiedPart, ...] = ()
     """`parts` with the kinds of the last page, and with all shards since. They identify alerts that have labels for a key."""
 
@@ -321,7 +323,32 @@ def headline_of(notice: Notification, stage: Stage) -> str:
     return "TICKET" if stage == "opened" else f"TICKET {word}"
 
 
+def _refused_start(event: Blind, minimal: Notification) -> Notification:
+    agent, error = minimal.origin.agent, clipped(event.reason, TEXT_MAX // 2)
+    if event.over:
+        summary, next_step = f"the chat is watched: the agent in {agent} has connected", ""
+        description = f"Its first start had failed at {moment_text(event.since_at)}: {error}"
+    else:
+        summary = f"nothing is watched: the chat refuses the agent in {agent}"
+        next_step = "Next: try the chat as a user. If it works, correct canary's configuration."
+        description = (
+            f"The error: {error}. Canary has no record that it has ever connected there, so either the chat "
+            f"is down or the configuration is wrong. {next_step}"
+        )
+    return replace(
+        minimal, summary=summary, description=description, next_step=next_step, is_start_refused=True
+    )
+
+
 def _own_fault(event: Blind | ClockWrong, minimal: Notification) -> Notification:
+    minimal = replace(
+        minimal,
+        since_wall=event.since_at,
+        opened_wall=event.since_at,
+        runbook=minimal.origin.runbook.replace("{kind}", minimal.about),
+    )
+    if isinstance(event, Blind) and event.is_start_refused:
+        return _refused_start(event, minimal)
     if isinstance(event, Blind):
         summary = f"the agent in {minimal.origin.agent} cannot judge all its shards: {event.reason}"
         effect, repair = "may miss failures of the chat", "it can judge them again"
@@ -334,9 +361,6 @@ def _own_fault(event: Blind | ClockWrong, minimal: Notification) -> Notification
         minimal,
         summary=clipped(summary),
         description=f"a fault of the agent itself since {clock_text(event.since_at)}; {state}",
-        since_wall=event.since_at,
-        opened_wall=event.since_at,
-        runbook=minimal.origin.runbook.replace("{kind}", minimal.about),
     )
 
 

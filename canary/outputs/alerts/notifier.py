@@ -51,6 +51,7 @@ from canary.outputs.alerts.queue import DueNotification
 from canary.outputs.alerts.receiver import Receiver, Surroundings
 from canary.outputs.alerts.recipient import Recipient
 from canary.outputs.alerts.resume import NOTIFIED, StoredAlerts
+from canary.outputs.alerts.standing import StandingKeys
 from canary.outputs.alerts.times import AlertTimes
 from canary.outputs.alerts.unwritten import UnwrittenNotifications
 from canary.supervision import isolated, keep_running
@@ -70,6 +71,9 @@ CURSOR_RETRY_S = 1.0
 ABSENCE_CHECK_S = 1.0
 """Pause between two looks for peers that have stopped or begun to answer."""
 
+EARLIER_ALERTS_S = 20.0
+"""How long a scheduled run tries to resolve the alerts of runs with other journals."""
+
 T = TypeVar("T")
 
 
@@ -83,6 +87,7 @@ async def alert_notifier(
     wall_offset_s: float = 0.0,
     has_collector: Callable[[], bool] = lambda: True,
     link: FleetLink | None = None,
+    standing: StandingKeys | None = None,
     *,
     times: AlertTimes | None = None,
 ) -> AsyncIterator[Callable[[Event], None]]:
@@ -99,6 +104,7 @@ async def alert_notifier(
         has_collector: returns whether a collector receives traces at present. While it does not, notifications have a command
             in place of links to traces.
         link: to the other agents of the fleet. The caller loads and runs it, and passes the events to it.
+        standing: the keys of a scheduled run. The caller passes the events to it.
         times: by default `AlertTimes()`.
 
     Raises:
@@ -108,7 +114,9 @@ async def alert_notifier(
     origin = replace(origin, installation=link.answers.own_id)
     with follow(journal, must_exist=False) as follower:
         stored = await trio.to_thread.run_sync(StoredAlerts, follower, journal, limiter=own_thread())
-        around = Surroundings(HttpSender(), random, say, stored.memory, times or AlertTimes(), has_collector)
+        around = Surroundings(
+            HttpSender(), random, say, stored.memory, times or AlertTimes(), has_collector, standing
+        )
         receivers = _receivers(alerts, around)
         notifier = _Notifier(stored, receivers, around, origin, wall_offset_s, link)
         await notifier.resume()
@@ -129,6 +137,8 @@ async def alert_notifier(
                 notifier.stopping.set()
                 sending.cancel_scope.deadline = trio.current_time() + around.times.drain_s
             background.cancel_scope.cancel()
+        if standing is not None:
+            await notifier.end_earlier_alerts(standing)
         with isolated(PART):
             await notifier.save()
 
@@ -175,7 +185,8 @@ class _Notifier:
         self.recipients: list[Recipient] = []
         self._observers = [receiver for receiver in self._receivers if receiver.events]
         self._memory = self._stored.memory
-        self._absences = AbsenceWatch(self._link, self._memory.absences)
+        expects_peers = self._around.standing is None or self._around.standing.expects_peers
+        self._absences = AbsenceWatch(self._link, self._memory.absences, expects_peers)
         self._thread = own_thread()
         self._position = 0
         self._unwritten = UnwrittenNotifications()
@@ -322,6 +333,12 @@ class _Notifier:
                 self._memory.absences[notice.subject] = absence
                 self.save_soon()
             await trio.sleep(ABSENCE_CHECK_S)
+
+    async def end_earlier_alerts(self, standing: StandingKeys) -> None:
+        with trio.move_on_after(EARLIER_ALERTS_S):
+            async with trio.open_nursery() as nursery:
+                for recipient in self.recipients:
+                    nursery.start_soon(recipient.end_earlier_alerts, standing)
 
     # --- from the queues to the journal ---
 

@@ -14,6 +14,7 @@ from canary.config.table import Table
 from canary.outputs.alerts.attempt import AttemptResult, HttpSender
 from canary.outputs.alerts.memory import AlertMemory
 from canary.outputs.alerts.queue import DueNotification, Refresh
+from canary.outputs.alerts.standing import StandingKeys
 from canary.outputs.alerts.times import AlertTimes
 
 REPEAT_MIN_S = 60.0
@@ -37,6 +38,8 @@ class Surroundings:
     memory: AlertMemory = field(default_factory=AlertMemory)
     times: AlertTimes = field(default_factory=AlertTimes)
     has_collector: Callable[[], bool] = lambda: True
+    standing: StandingKeys | None = None
+    """Set in a scheduled run."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +54,8 @@ class Needs:
     """It gets the stage `acknowledged`."""
     common_suffix: str = ""
     """If a key can be used again after its end: a dot and a digest of the account, with which its keys end."""
+    standing_keys: bool = False
+    """It ignores the end of a key that is not open, so scheduled runs can use those of `standing.py`."""
 
 
 class Receiver(ABC):

@@ -1,6 +1,7 @@
 """Sends the notifications in the queue of one address, and repeats the attempts that fail."""
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 
 import trio
 
@@ -14,6 +15,7 @@ from canary.outputs.alerts.notifications import Notification
 from canary.outputs.alerts.queue import DueNotification, NotificationQueue
 from canary.outputs.alerts.receiver import Receiver
 from canary.outputs.alerts.retries import RETRY_MAX_S, Retries
+from canary.outputs.alerts.standing import StandingKeys, with_first_run_note
 from canary.outputs.news.due import Message, message_due
 from canary.outputs.news.situation import (
     Address,
@@ -103,6 +105,22 @@ class Recipient:
             elif not await self._is_renewed(url, stopping):
                 return
 
+    async def end_earlier_alerts(self, standing: StandingKeys) -> None:
+        """At the end of a scheduled run, resolve what runs with other journals may have left open."""
+        if self.messages is None or not self.receiver.needs(self.address).standing_keys:
+            return
+        cleared = self.receiver.around.memory.cleared_keys.setdefault(self.cursor_name, set())
+        answers = self.link.answers
+        with isolated(self.receiver.part):
+            end = DueNotification(standing.end_notification(answers.wall()), "resolved", None, 0)
+            for key in standing.passed(trio.current_time(), answers.known()):
+                if key in cleared or self.messages.log.is_key_in_use(key):
+                    continue
+                self.retries.note(result := await self._deliver(replace(end, key=key)))
+                if result.status not in SETTLED:
+                    return  # the next run tries again
+                cleared.add(key)
+
     async def _pause(self, failure: AttemptResult, urgent_before: int) -> None:
         # A new page ends the pause, unless the destination has asked for it.
         with trio.move_on_after(self.retries.pause_s(failure)):
@@ -144,6 +162,10 @@ class Recipient:
         return await self._deliver(due)
 
     async def _deliver(self, due: DueNotification) -> AttemptResult:
+        standing = self.receiver.around.standing
+        repeats_pages = self.receiver.is_paced and not self.receiver.needs(self.address).standing_keys
+        if due.stage == "opened" and repeats_pages and standing and standing.is_first_run:
+            due = replace(due, notice=with_first_run_note(due.notice))
         has_collector = self.receiver.around.has_collector()
         return await self.receiver.send(self.address, due if has_collector else due.without_links())
 

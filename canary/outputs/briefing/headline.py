@@ -125,4 +125,4 @@ def _when(incident: Incident, shown_s: float) -> str:
     # Lookups, renewals, probes and visits have long gaps, so a failure may begin before the first that meets it, and end after the last.
     is_sampled = ASPECTS[incident.kind] in (Aspect.LOOK, Aspect.READ, Aspect.CONNECT)
     is_seldom_tested = is_sampled or incident.function != TEXT or incident.users is not None
-    return f"{period} or longer" if is_seldom_tested else period
+    return f"{period} or longer" if is_seldom_tested or incident.spans_runs else period

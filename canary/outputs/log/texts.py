@@ -54,6 +54,8 @@ def resolved_text(changed: IncidentChanged) -> str:
 def blind_text(blind: Blind, wall_offset_s: float) -> str:
     if blind.over:
         return f"this agent sees again; it was blind for {blind.at - blind.since_at:.0f} s: {blind.reason}"
+    if blind.is_start_refused:
+        return "nothing is watched, because the chat refuses this agent; an alert is sent"
     since = clock_text(blind.since_at + wall_offset_s)
     return f"this agent is blind since {since}: {blind.reason}; it may miss failures of the chat"
 

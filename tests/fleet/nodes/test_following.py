@@ -28,7 +28,7 @@ from canary.events import (
     Refused,
     UsersRefused,
 )
-from canary.events.places import FleetMemory
+from canary.events.fleet_memory import FleetMemory
 from canary.fleet import Fleet, run_fleet
 from canary.judge.watch import Watch
 from canary.plan import make_plan

@@ -2,7 +2,7 @@
 
 import trio
 
-from canary.events.places import FailingSeat, FleetMemory
+from canary.events.fleet_memory import FailingSeat, FleetMemory
 from canary.journal.resuming.fleet import keeping_memory
 from canary.journal.resuming.notes import FLEET_NOTE
 from tests.journal.journals import opened

@@ -3,6 +3,7 @@
 import shutil
 from dataclasses import dataclass, field
 from math import inf
+from pathlib import Path
 from random import Random
 from traceback import format_exception
 
@@ -38,6 +39,7 @@ class Host:
     def __init__(self, number: int, machine: Machine, deployment: Deployment) -> None:
         self.machine = machine
         self.journal = machine.folder / "0" / "canary.sqlite"
+        self.journal_lost_at: list[float] = []
         self.lives: list[Life] = []
         self.said: list[tuple[float, str]] = []
         self.crashes: list[str] = []
@@ -52,15 +54,21 @@ class Host:
         self._is_asked_to_end = False
         self._ended = trio.Event()
 
-    async def run(self) -> None:
-        """Run one process until it ends."""
-        self._process, self._ended, self._is_asked_to_end = Process(self.machine), trio.Event(), False
+    async def run(self, for_s: float | None = None) -> None:
+        """Run one process until it ends. `for_s` is its option `--for`."""
+        self._process, self._ended, self._is_asked_to_end = Process(self.machine), trio.Event(), bool(for_s)
         self.task = trio.lowlevel.current_task()
         PROCESS.set(self._process)
         random = Random(self.machine.random.random())
         systemd = SystemdNotifier("", inf, self._say)
         self._runner = AgentRunner(
-            self._make_agent, self._read_plan, systemd, say=self._say, random=random, reads_in_thread=False
+            self._make_agent,
+            self._read_plan,
+            systemd,
+            for_s,
+            say=self._say,
+            random=random,
+            reads_in_thread=False,
         )
         try:
             with trio.CancelScope() as self._running, supervising(self._say, random) as self.supervisor:
@@ -93,10 +101,18 @@ class Host:
         self._is_asked_to_end = self._process.is_killed = True
         self._end_life()
         self.machine.site = None
-        folder = self.machine.folder / str(int(self.journal.parent.name) + 1)
+        folder = self._next_folder()
         shutil.copytree(self.journal.parent, folder, ignore=shutil.ignore_patterns("*-shm"))
         self.journal = folder / self.journal.name
         self._running.cancel()
+
+    def lose_journal(self) -> None:
+        """Let the next process begin without any file, as a job in CI does."""
+        self.journal = self._next_folder() / self.journal.name
+        self.journal_lost_at.append(trio.current_time())
+
+    def _next_folder(self) -> Path:
+        return self.machine.folder / str(int(self.journal.parent.name) + 1)
 
     async def wait_ended(self) -> None:
         await self._ended.wait()
@@ -129,12 +145,14 @@ class Host:
         self.lives.append(life)
         record = {IncidentChanged: lambda event: life.changes.append((trio.current_time(), event))}
         return Agent(
-            plan,
+            runner.scheduled.able_to_resolve(plan) if runner.scheduled else plan,
             Random(self.machine.random.random()),
             wall_offset_s(),
             self._say,
             journal=self.journal,
-            listen=":9464",
+            listen="" if runner.scheduled else ":9464",
+            scheduled=runner.scheduled,
+            is_unattended=True,
             outputs=[EventHandlers(record)],
             stop=stop,
             patient=True,

@@ -35,8 +35,8 @@ def is_same_agent(one: PeerStatus, other: PeerStatus) -> bool:
 class AbsenceWatch:
     """Opens and resolves the alerts about silent peers in `absences`, which has them by subject."""
 
-    def __init__(self, link: FleetLink, absences: dict[str, Absence]) -> None:
-        self._link, self._absences = link, absences
+    def __init__(self, link: FleetLink, absences: dict[str, Absence], expects_peers: bool = True) -> None:
+        self._link, self._absences, self._expects_peers = link, absences, expects_peers
         self._started_at = trio.current_time()
         self._reached_at: dict[str, float] = {}
         """Subject -> when this agent or another one last reached that peer."""
@@ -44,7 +44,8 @@ class AbsenceWatch:
     def changes(self) -> Iterator[Absence]:
         """Yield each absence that has begun or ended. The caller stores it in `absences`."""
         now, now_wall = trio.current_time(), self._link.answers.wall()
-        peers = {absence_subject(peer.known.url): peer for peer in self._link.answers.peers}
+        expected = self._link.answers.peers if self._expects_peers else ()
+        peers = {absence_subject(peer.known.url): peer for peer in expected}
         reached = [subject for subject, peer in peers.items() if self.is_reached(peer.known)]
         self._reached_at |= dict.fromkeys(reached, now)
         for subject, absence in list(self._absences.items()):

@@ -47,6 +47,9 @@ ATTEMPT_S = 90.0
 
 MISSING = "needs the package Apprise; install canary with its extra: pip install 'canary-fleet[apprise]'"
 
+OWN_ACTIONS = re.compile(r"[?&](action=(?!map\b)|:)", re.IGNORECASE)
+"""Matches a URL that chooses what each type of message does. An end may then open an alert."""
+
 TYPES = {"opened": "failure", "updated": "info", "reminder": "info", "resolved": "success"}
 """Stage -> Apprise's type of message. Chats show it as a colour; Opsgenie opens an alert, adds a note, or closes it.
 
@@ -116,8 +119,13 @@ class Apprise(Receiver):
         return addresses
 
     def needs(self, address: Secret) -> Needs:
-        scheme = self._first_targets[address].scheme
-        return Needs(keys=scheme in ID_PARAMETERS, updates_trigger=scheme in BY_DEDUP)
+        target = self._first_targets[address]
+        has_keys = target.scheme in ID_PARAMETERS
+        return Needs(
+            keys=has_keys,
+            updates_trigger=target.scheme in BY_DEDUP,
+            standing_keys=has_keys and not OWN_ACTIONS.search(target.url),
+        )
 
     def identity(self, address: Secret) -> str:
         return "\n".join(

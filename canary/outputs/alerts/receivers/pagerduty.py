@@ -55,7 +55,13 @@ class PagerDuty(Receiver):
     def needs(self, address: Secret) -> Needs:
         # The status shows the keys. A routing key has 32 random characters, which so short a digest does not reveal.
         digest = blake2b(self._routing_key().encode(), digest_size=4).hexdigest()
-        return Needs(keys=True, updates_trigger=True, acknowledgements=True, common_suffix=f".{digest}")
+        return Needs(
+            keys=True,
+            updates_trigger=True,
+            acknowledgements=True,
+            common_suffix=f".{digest}",
+            standing_keys=True,
+        )
 
     def identity(self, address: Secret) -> str:
         return f"{on_this_host(address.reveal())} {self._routing_key()}"

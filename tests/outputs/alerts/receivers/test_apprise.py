@@ -250,3 +250,19 @@ def test_a_scheme_of_apprise_is_not_reported_as_one_without_tls(tmp_path, monkey
     )
     assert load_config(str(path), alerts=True).alerts.destinations
     assert capsys.readouterr().err == ""
+
+
+@pytest.mark.parametrize(
+    ("url", "gets_ends"),
+    [
+        ("opsgenie://hush", True),
+        ("opsgenie://hush?action=map", True),
+        ("opsgenie://hush?action=new", False),
+        ("opsgenie://hush?:success=new", False),
+        (URLS["Telegram"], False),
+    ],
+)
+def test_a_healthy_scheduled_run_sends_ends_only_where_they_notify_no_one(url, gets_ends):
+    destination = configured("apprise", {"URL": url}, url_env="URL")
+    receiver = apprise.Apprise(destination, Surroundings(HttpSender(), Random(1), print))
+    assert receiver.needs(destination.urls[0]).standing_keys is gets_ends

@@ -1,0 +1,52 @@
+"""Continues the test of a failure's end from run to run."""
+
+from collections.abc import Mapping
+from math import inf
+
+from canary.events import IncidentId
+from canary.events.fleet_memory import Retest
+from canary.judge.incident.open_incident import OpenIncident
+
+CLEAN_MAX = 100_000
+"""More clean trials than any failure needs for its end."""
+
+
+class Retests:
+    """The tests of the failures that earlier runs have left open. It updates the records in `planned`."""
+
+    def __init__(self, planned: Mapping[IncidentId, Retest], wall_offset_s: float) -> None:
+        self._planned, self._wall_offset_s = planned, wall_offset_s
+        self._uncounted = {name: min(retest.clean, CLEAN_MAX) for name, retest in planned.items()}
+
+    def ends_at(self, current: OpenIncident) -> float:
+        """Return when this run will have repeated the test that has failed, or -inf if it need not."""
+        retest = self._planned.get(current.incident.id)
+        return retest.ends_wall - self._wall_offset_s if retest else -inf
+
+    def is_under_way(self, current: OpenIncident, now: float) -> bool:
+        return now < self.ends_at(current)
+
+    def has_young_sessions(self, current: OpenIncident, now: float) -> bool:
+        """Return True if the sessions of this run may still be too young to show the failure."""
+        retest = self._planned.get(current.incident.id)
+        return retest is not None and now + self._wall_offset_s < retest.recovers_wall
+
+    def add_up(self, current: OpenIncident, now: float) -> None:
+        """Add the clean trials of earlier runs to those of this one. A small loss needs those of several.
+
+        They count from this run's first clean trial on, and not at all once the failure has returned.
+        """
+        if (failure := current.incident.id) not in self._planned:
+            return
+        if len(current.symptoms) != 1:  # it is not known yet which of them the next run continues
+            self._planned[failure].clean = 0
+            return
+        (symptom,) = current.symptoms.values()
+        ending = symptom.ending(now)
+        recovery, has_returned = ending.recovery, ending.last_failure_at > -inf
+        if not (recovery.clean or has_returned):
+            return
+        earlier = self._uncounted.pop(failure, 0)
+        for _ in range(0 if has_returned else earlier):
+            recovery.bet(failed=False)
+        self._planned[failure].clean = recovery.clean

@@ -1,0 +1,136 @@
+"""Keys of alerts that follow from the configuration, so that scheduled runs need no journal to share them.
+
+A run cannot know whether its journal will be kept. So each run pages under the same key, and a service such
+as PagerDuty wakes a person only for the first. A run that finds all well resolves that key, unless its
+journal shows that an earlier run has done so. The service ignores the event if no alert is open.
+"""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from typing import NamedTuple
+
+from canary.events import Alarm, Availability, EventHandlers, Measured, Probed, Tier
+from canary.functions import TEXT
+from canary.outputs.alerts.fleet.absence import absence_subject
+from canary.outputs.alerts.notifications import TEXT_MAX, Notification, NotificationOrigin, clipped
+from canary.outputs.alerts.peers import alert_key
+from canary.outputs.availability import FAILED_MAX, UNWATCHED_MAX, RunningAvailability
+from canary.outputs.status.coordination import PeerStatus
+from canary.plan import Plan
+from canary.schedule import ScheduledRun
+
+NO_EARLIER_RUN = (
+    "This scheduled run has no record of earlier ones. Unless its journal file is kept, each run reports "
+    "the failure again, and none reports its end."
+)
+
+
+class _Test(NamedTuple):
+    shard: str
+    function: str
+    is_ticket: bool
+
+
+def key_of_agent(origin: NotificationOrigin, subject: str) -> str:
+    """Return the key for a fault of an agent. It has no address in it, which may be what gets corrected."""
+    return alert_key(f"standing/{origin.fleet}/{origin.agent}/{subject}")
+
+
+class StandingKeys:
+    """The keys of one scheduled run, and which of them it may resolve. Pass the events to `handlers`."""
+
+    def __init__(
+        self, plan: Plan, origin: NotificationOrigin, run: ScheduledRun, serves_status: bool
+    ) -> None:
+        self.expects_peers = serves_status
+        """False if silent peers cause no alert. They may be runs like this one, which answers no peer."""
+        self.is_first_run = run.gap_s is None
+        """True if the journal has no earlier run. An alert with any other key might then never end."""
+        self._origin, self._ends_at = origin, run.ends_at
+        self._keys: dict[_Test, str] = {}
+        for test, group in _grouped_tests(plan, run.for_s):
+            # Staging and production may differ in nothing but their addresses.
+            urls = sorted(entry.url for entry in plan.config.shard(test.shard).entries)
+            self._keys[test] = key_of_agent(origin, f"{test.shard}/{group}/{test.is_ticket}/{urls}")
+        self._availability = RunningAvailability()
+        self._tiers: dict[str, Tier] = {}
+        self._is_clean: dict[tuple[str, str], bool] = {}
+        """By shard and function, whether no probe has failed. A function without a result is missing."""
+        self.handlers = EventHandlers(
+            {Measured: self._availability.observe, Alarm: self._observe_alarm, Probed: self._observe_probe}
+        )
+
+    def key_for(self, notice: Notification) -> str:
+        """Return the key for a page, or an empty string if the plan has no test that could end it."""
+        if notice.incident is None:
+            return key_of_agent(self._origin, notice.subject)
+        tests = (_Test(shard, notice.function, notice.is_ticket) for shard in sorted(notice.shards))
+        return next((self._keys[test] for test in tests if test in self._keys), "")
+
+    def passed(self, now: float, peers: Iterable[PeerStatus]) -> list[str]:
+        """Return the keys whose tests have all passed. A run that was stopped early has none."""
+        deliveries = self._availability.whole_run()
+        if now < self._ends_at or not any(counts.arrived for counts in deliveries.values()):
+            return []
+        doubtful = {
+            key
+            for test, key in self._keys.items()
+            if not self._has_passed(test, deliveries.get(test.shard, Availability()))
+        }
+        answering = [absence_subject(peer.url) for peer in peers if peer.silent_since_wall is None]
+        subjects = ("blind", "clock", *(answering if self.expects_peers else ()))
+        of_agents = [key_of_agent(self._origin, subject) for subject in subjects]
+        return [key for key in dict.fromkeys(self._keys.values()) if key not in doubtful] + of_agents
+
+    def end_notification(self, wall: float) -> Notification:
+        """Return the notification that resolves a key of `passed`."""
+        return Notification(
+            about="incident",
+            subject="earlier-run",
+            kind="",
+            summary="a scheduled run has not found the failure any more",
+            description="It has repeated the tests of the earlier runs, and they have passed.",
+            since_wall=wall,
+            opened_wall=wall,
+            at_wall=wall,
+            resolved_wall=wall,
+            origin=self._origin,
+        )
+
+    def _has_passed(self, test: _Test, deliveries: Availability) -> bool:
+        return (
+            (deliveries.share or 0.0) >= 1 - FAILED_MAX
+            and deliveries.unwatched_share <= UNWATCHED_MAX
+            and self._tiers.get(test.shard, Tier.OK) is Tier.OK
+            and (test.function == TEXT or self._is_clean.get((test.shard, test.function), False))
+        )
+
+    def _observe_alarm(self, alarm: Alarm) -> None:
+        self._tiers[alarm.shard] = alarm.tier
+
+    def _observe_probe(self, event: Probed) -> None:
+        name = event.shard, event.function
+        if event.has_failed:
+            self._is_clean[name] = False
+        # A function that is switched off never pages here, and must not keep the alert of others open.
+        elif event.remedy or any(seen.is_judged for seen in event.observations):
+            self._is_clean.setdefault(name, True)
+
+
+def with_first_run_note(notice: Notification) -> Notification:
+    """Return the page of a first run for a destination without keys, such as a chat."""
+    description = clipped(notice.description, TEXT_MAX - len(NO_EARLIER_RUN) - 2).removesuffix(".")
+    return replace(notice, description=f"{description}. {NO_EARLIER_RUN}")
+
+
+def _grouped_tests(plan: Plan, for_s: float) -> Iterator[tuple[_Test, str]]:
+    """Yield each test with the name of the group whose key it has."""
+    for load in plan.loads:
+        yield _Test(load.shard, TEXT, is_ticket=False), TEXT
+        if plan.config.shard(load.shard).address_per_node:  # a pod that keeps crashing
+            yield _Test(load.shard, TEXT, is_ticket=True), TEXT
+    for probes in plan.probes:
+        # If functions fail together, chance decides which is first. So those that each run tests share a key.
+        function = probes.function
+        group = "functions" if 2 * function.period_s <= for_s else function.name
+        yield _Test(probes.shard, function.name, not function.pages), group
