@@ -11,19 +11,23 @@ from tests.journal.journals import PAGE_BYTES, damage, execute, selected, write_
 from tests.outputs.records import closed, heartbeat, incident, incident_changed, sent
 
 
-def copied(path, kept=None, last=None, bytes_max=10**9):
-    """Copy a journal into one in memory. Return the copy and the number of its heartbeats and transitions."""
-    new = empty_journal()
-    with closing(connect(path, "mode=rw")) as old:
-        rows = salvage.copy_rows(old, new, kept or {}, bytes_max, last or {})
-    return new, rows
+@pytest.fixture
+def copied():
+    with closing(empty_journal()) as new:
+
+        def copy(path, kept=None, last=None, bytes_max=10**9):
+            """Copy a journal into memory. Return the copy, and how many heartbeats and transitions it has."""
+            with closing(connect(path, "mode=rw")) as old:
+                return new, salvage.copy_rows(old, new, kept or {}, bytes_max, last or {})
+
+        yield copy
 
 
 def positions(database):
     return [position for (position,) in database.execute("SELECT position FROM heartbeats ORDER BY position")]
 
 
-def test_only_the_rows_of_damaged_pages_are_lost(path, batch_rows):
+def test_only_the_rows_of_damaged_pages_are_lost(path, batch_rows, copied):
     written(path, *(closed(heartbeat(seq)) for seq in range(1, 501)))
     pages = path.stat().st_size // PAGE_BYTES
     with path.open("r+b") as file:
@@ -36,13 +40,13 @@ def test_only_the_rows_of_damaged_pages_are_lost(path, batch_rows):
     assert found[-1] == 500
 
 
-def test_a_row_that_cannot_be_decoded_is_left_out_and_those_before_it_are_copied(path):
+def test_a_row_that_cannot_be_decoded_is_left_out_and_those_before_it_are_copied(path, copied):
     written(path, *(closed(heartbeat(seq)) for seq in range(1, 10)))
     execute(path, "UPDATE heartbeats SET body = zeroblob(300) WHERE position = 5")
     assert positions(copied(path)[0]) == [1, 2, 3, 4, 6, 7, 8, 9]
 
 
-def test_incidents_before_and_behind_a_damaged_page_are_copied(path):
+def test_incidents_before_and_behind_a_damaged_page_are_copied(path, copied):
     changes = [
         replace(incident_changed(), incident=incident(name=f"i{number}")) for number in range(1000, 1400)
     ]
@@ -58,13 +62,13 @@ def test_incidents_before_and_behind_a_damaged_page_are_copied(path):
     assert (found[0], found[-1]) == ("i1000", "i1399")
 
 
-def test_the_newest_rows_are_copied_if_space_is_short(path, batch_rows):
+def test_the_newest_rows_are_copied_if_space_is_short(path, batch_rows, copied):
     written(path, *(closed(heartbeat(seq)) for seq in range(1, 121)))
     found = positions(copied(path, bytes_max=1)[0])
     assert found == list(range(121 - batch_rows, 121))
 
 
-def test_new_rows_continue_after_the_last_position_that_is_known(path):
+def test_new_rows_continue_after_the_last_position_that_is_known(path, copied):
     written(path, closed(heartbeat()))
     damage(path, first_page=1)
     new, rows = copied(path, last={"heartbeats": 70})
@@ -74,7 +78,7 @@ def test_new_rows_continue_after_the_last_position_that_is_known(path):
     assert (rows, positions(new)) == (0, [71])
 
 
-def test_rows_from_memory_replace_those_of_the_file(path):
+def test_rows_from_memory_replace_those_of_the_file(path, copied):
     written(path, incident_changed())
     (row,) = selected(path, "SELECT * FROM incidents")
     changed = (row[0], row[1], 99.0, row[3])
@@ -83,7 +87,7 @@ def test_rows_from_memory_replace_those_of_the_file(path):
     ]
 
 
-def test_a_heartbeat_that_is_no_longer_open_is_not_opened_again(path):
+def test_a_heartbeat_that_is_no_longer_open_is_not_opened_again(path, copied):
     """The damaged file may lack the last changes."""
     written(path, sent(1), sent(2))
     rows = selected(path, "SELECT * FROM open ORDER BY sent_wall, heartbeat")
@@ -109,7 +113,7 @@ def test_only_a_complete_transaction_behind_the_valid_part_of_the_log_is_lost(fr
     assert salvage.has_lost_transaction(log, valid_frames=1) is is_lost
 
 
-def test_a_journal_of_the_first_format_is_copied(path):
+def test_a_journal_of_the_first_format_is_copied(path, copied):
     write_released(path, 1)
     execute(path, "INSERT INTO cursors VALUES ('traces', 1)")
     new, rows = copied(path)
@@ -117,7 +121,7 @@ def test_a_journal_of_the_first_format_is_copied(path):
     assert new.execute("SELECT * FROM cursors").fetchall() == [("traces", 1, "heartbeats")]
 
 
-def test_new_rows_continue_after_the_cursors_of_their_own_table(path):
+def test_new_rows_continue_after_the_cursors_of_their_own_table(path, copied):
     written(path, closed(heartbeat()))
     cursors = [("alerts", 40, "transitions"), ("traces", 70, "heartbeats")]
     new, _ = copied(path, {"cursors": cursors})

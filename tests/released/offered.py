@@ -15,7 +15,7 @@ import inspect
 from collections.abc import Iterator
 from enum import EnumType
 from importlib import import_module
-from typing import Any
+from typing import Any, NewType
 
 import click
 
@@ -36,12 +36,14 @@ def offered() -> Iterator[str]:
 
 def parameters(thing: Any) -> dict[str, inspect.Parameter]:
     """Return the parameters of a callable by name. Empty if it is no callable, or if Python has no signature for it."""
-    if isinstance(thing, EnumType):
+    if isinstance(thing, EnumType | NewType):
         return {}  # its signature belongs to Python, and differs between versions
     try:
         return dict(inspect.signature(thing).parameters)
     except (TypeError, ValueError):
-        return {}
+        # Python 3.11 has no signature for a Struct with a field such as `array[float]`.
+        fields, kind = getattr(thing, "__struct_fields__", ()), inspect.Parameter.POSITIONAL_OR_KEYWORD
+        return {name: inspect.Parameter(name, kind, default=None) for name in fields}
 
 
 def _thing(module: str, name: str) -> Iterator[str]:
