@@ -3,6 +3,7 @@
 Most commands run in the process of the test. `tests/cli/test_on_cluster.py` has those that need a chat.
 """
 
+import dataclasses
 import json
 import re
 import signal
@@ -13,23 +14,30 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import httpx
 import pytest
 import trio
 from click.testing import CliRunner
+from rich.console import Console
 
 from canary.cli import cli
+from canary.cli.actions.config_details import _month_table, _plan_table, _promise_table
 from canary.cli.actions.gate import _CandidateWarning
 from canary.events import Acked, Attached, CanaryName, HeartbeatId
 from canary.journal import open_journal
+from canary.judge.detector import promise
+from canary.plan import make_plan
+from canary.usage import usage_of
 from tests.cli.virtual_time import invoke_in_virtual_time
 from tests.drivers.https_server import tls_pair
 from tests.outputs.receiver import Receiver
 from tests.outputs.records import closed, failed, heartbeat
 from tests.support.ports import free_port
 from tests.support.proving import ROOT, Done, canary, canary_running, invoke
+from tests.support.simulated import demo_config
 
 NET = 70
 SECRET = "a secret that must never be seen anywhere"
@@ -80,6 +88,50 @@ def flat(text: str) -> str:
     return " ".join(text.split())
 
 
+@pytest.mark.usefixtures("rough_promises")
+def test_config_shows_the_plan_and_its_load(regions):
+    done = on(regions(), "config", "--details")
+    assert done.code == 0
+    assert done.stderr == ""
+    # 2 nodes and one region give 2 clients and 4 routes. Each client receives from both senders.
+    # The limit is 60 sends a minute.
+    assert "us-east 2 2 2 4 2 of 5 60 of 60" in flat(done.stdout)
+
+
+def test_the_tables_of_the_plan_do_not_wrap_inside_words():
+    plan = make_plan(demo_config(), Random(1))
+    console = Console(width=80, color_system=None)
+    with console.capture() as shown:
+        console.print(_plan_table(plan), _month_table(usage_of([plan]), (), False))
+    words = set(shown.get().split())
+    assert {"shard", "senders", "receivers", "outsiders", "routes", "connections", "messages"} <= words
+    assert {"live", "messages/s", "client", "sends/min", "user", "us-east", "singapore"} <= words
+
+
+def test_the_tables_of_the_plan_have_the_whole_name_of_a_shard():
+    config, name = demo_config(), "production-asia"
+    shards = tuple(dataclasses.replace(shard, name=name, region="us-east") for shard in config.shards[:1])
+    regions = tuple(dataclasses.replace(region, watches=(name,)) for region in config.regions)
+    plan = make_plan(dataclasses.replace(config, shards=shards, regions=regions), Random(1))
+    console = Console(width=80, color_system=None)
+    for table in (_plan_table(plan), _month_table(usage_of([plan]), (), False)):
+        with console.capture() as shown:
+            console.print(table)
+        assert shown.get().splitlines()[-1].split()[0] == name
+
+
+def test_the_detection_times_fit_into_eighty_columns_without_a_break():
+    slow, quick = promise.Delay(1309.2, 2231.4), promise.Delay(18.84, 33.12)
+    found = tuple(
+        promise.Flagged(0.01, extent, quick, slow if extent is promise.LossExtent.ROUTE else quick)
+        for extent in promise.LossExtent
+    )
+    console = Console(width=80, color_system=None)
+    with console.capture() as shown:
+        console.print(_promise_table(promise.Promise(("us-east",), 18, found)))
+    assert flat(shown.get().splitlines()[-1]) == "1% 19 / 33 1309 / 2231" + " 19 / 33" * 4
+
+
 # --- the configuration file -----------------------------------------------------------------------------------
 
 
@@ -128,11 +180,11 @@ def test_config_shows_the_further_agents_of_a_region_and_their_usage_together(re
     second = flat(on(place, "config", "--details", "--instance", "b").stdout)
     assert "Users and calls include a further agent: canary run --instance b" in first
     assert (
-        "usage of all agents in a month of 30 days shard users connections messages stored calls us-east 8 8 to 16"
-        in first
+        "usage of all agents in a month of 30 days shard users connections messages stored calls "
+        "us-east 8 up to 16" in first
     )
     assert "fleet test, agent b: a heartbeat of each sender every 1 s" in second
-    assert "us-east 4 4 to 8" in second
+    assert "us-east 4 up to 8" in second
     plan = on(place, "config", "--json", CANARY_INSTANCE="b").json
     assert (plan["instance"], plan["canaries"][0]["name"]) == ("b", "us-east-at-us-east-1-agent-b")
     assert on(place, "config", "--json").json["instances"] == ["b"]
@@ -154,6 +206,68 @@ def test_config_names_the_region_whose_agents_it_counts(regions):
     of_one, of_all = on(place, "config", "--details", "--region", "us-east"), on(place, "config", "--details")
     assert f"usage of all agents in us-east {usage} 8 " in flat(of_one.stdout)
     assert f"usage of all agents {usage} 12 " in flat(of_all.stdout)
+
+
+EVERY_MISTAKE = """\
+fleet = "test"
+
+[heartbeat]
+periode = "1s"
+deadline = "5"
+
+[regions.us-east]
+watches = ["us-east", "us-eats", "us-eats", "other"]
+
+[shards.us-east]
+api_key = "key"
+[shards.us-east.nodes]
+us-east-1 = "127.0.0.1:1"
+
+[shards.other]
+region = "mars"
+api_key = "key"
+secret_env = "NOT_SET_HERE"
+[shards.other.nodes]
+us-east-1 = "http://127.0.0.1:1"
+
+[shards.third]
+region = "us-east"
+api_key = 5
+secret_file = "/nowhere/secret"
+[shards.third.nodes]
+"""
+
+
+def test_config_reports_all_errors_at_once_each_with_its_line_and_key(regions):
+    path = regions(text=EVERY_MISTAKE)
+    done = on(path, "config")
+    assert done.code == 2
+    assert done.stdout == ""
+    assert [line.removeprefix(f"{path}: line ").split(": ")[:2] for line in done.complaints] == [
+        ["4", "heartbeat.periode"],
+        ["5", "heartbeat.deadline"],
+        ["8", "regions.us-east.watches"],
+        ["8", "regions.us-east.watches"],
+        ["10", "shards.us-east.secret"],
+        ["13", "shards.us-east.nodes.us-east-1"],
+        ["16", "shards.other.region"],
+        ["18", "shards.other.secret_env"],
+        ["20", "shards.other.nodes.us-east-1"],
+        ["22", "shards.third"],
+        ["24", "shards.third.api_key"],
+        ["25", "shards.third.secret_file"],
+        ["26", "shards.third.nodes"],
+    ]
+    for words in (
+        "unknown key; did you mean `period`?",
+        "missing secret: give either `secret_env` or `secret_file`",
+        "missing secret: the environment variable NOT_SET_HERE is not set",
+        "missing secret: cannot read /nowhere/secret: No such file or directory",
+        "duplicate name: shard `us-east` has a node of this name",
+        '"127.0.0.1:1" is not a URL; write it like "https://chat.example.com"',
+        "there is no shard `us-eats`; did you mean `us-east`?",
+    ):
+        assert words in done.stderr
 
 
 @pytest.mark.parametrize(
@@ -340,6 +454,19 @@ def test_a_rehearsal_whose_address_is_in_use_is_reported_in_one_line(regions, tm
     assert len(done.complaints) == 2  # one line reports that the cluster starts, the other that it failed
 
 
+def test_a_file_that_is_not_a_journal_is_refused_and_not_changed(regions, tmp_path):
+    journal = tmp_path / "letter.txt"
+    journal.write_text("Dear Sir or Madam, this is not a database, however long it may be. " * 99)
+    before = journal.read_bytes()
+    run = on(regions(), "run", "--for", "1s", "--journal", journal)
+    for done in (run, invoke("incidents", "--journal", journal)):
+        assert done.code == 2
+        (line,) = done.complaints
+        assert f"{journal}" in line
+        assert "not a" in line
+    assert journal.read_bytes() == before
+
+
 # --- journals --------------------------------------------------------------------------------------------------------
 
 
@@ -361,6 +488,15 @@ def journal(tmp_path):
     with open_journal(path, "test", 0.0) as journal:
         journal.append([closed(heartbeat(1)), failed(heartbeat(2)), closed(heartbeat(3))])
     return path
+
+
+def test_trace_shows_the_spans_of_the_last_failed_heartbeat(journal):
+    done = invoke("trace", "--last-failed", "--journal", journal)
+    assert done.code == 0, done.stderr
+    assert heartbeat(2).id in done.stdout
+    assert "UNDELIVERED" in done.stdout
+    assert "audit replayed" in done.stdout
+    assert "next: docs/runbooks/undelivered.md" in done.stdout
 
 
 def test_trace_of_a_delivered_heartbeat_suggests_the_last_failed_one(journal):

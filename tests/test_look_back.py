@@ -28,6 +28,17 @@ def calm(tmp_path: Path) -> Path:
     return path
 
 
+def test_the_last_incident_becomes_a_page_and_one_sentence(journal, tmp_path):
+    done = invoke("report", "--journal", journal, cwd=tmp_path)
+    assert done.code == 0, done.stderr
+    sentence, where = done.stderr.splitlines()
+    assert sentence.startswith("us-east: messages did not arrive, from 22:15:00 UTC for 1 min")
+    assert where == "Written to report.html."
+    page = (tmp_path / "report.html").read_text()
+    assert sentence in page
+    assert page.rstrip().endswith("</html>")
+
+
 def test_the_page_is_opened_in_the_browser_or_else_its_path_is_shown(journal, tmp_path, monkeypatch):
     script = tmp_path / "browser"
     script.write_text(f'#!/bin/sh\necho "$1" > {tmp_path}/opened\n')
@@ -73,6 +84,13 @@ def test_only_traces_that_a_collector_took_have_links(journal, tmp_path):
     assert [url in text for text in shown()[1:]] == [True, True]
 
 
+def test_a_report_in_json_has_the_same_numbers_and_writes_no_page(journal, tmp_path):
+    done = invoke("report", "--json", "--journal", journal, cwd=tmp_path)
+    assert done.json["incident"]["id"] == "i1"
+    assert done.json["tried"]["deliveries"] == {"missed": 50, "total": 120}
+    assert not (tmp_path / "report.html").exists()
+
+
 @pytest.mark.parametrize(
     ("words", "complaint"),
     [
@@ -115,6 +133,15 @@ def test_one_incident_is_shown_by_its_id(journal):
     assert invoke("incidents", "i1", "--json", "--journal", journal).json["id"] == "i1"
 
 
+def test_a_post_mortem_begins_with_what_is_known(journal):
+    done = invoke("incidents", "i1", "--markdown", "--journal", journal)
+    assert done.code == 0, done.stderr
+    assert done.stdout.startswith(
+        "# Undelivered on us-east, 2023-11-14\n\n## Summary\n\nus-east: messages did not"
+    )
+    assert done.stdout.endswith("| | | |\n")
+
+
 def test_an_empty_journal_has_nothing_to_report(tmp_path):
     with open_journal(tmp_path / "canary.sqlite", "test", 0.0):
         pass
@@ -153,6 +180,15 @@ def test_two_agents_that_saw_one_incident_show_one(two):
         ("singapore", "i7"),
     ]
     assert invoke("incidents", "i7", "--json", *two).json == found
+
+
+def test_a_report_and_a_post_mortem_of_two_journals_count_the_deliveries_of_both(two, tmp_path):
+    page = tmp_path / "page.html"
+    assert invoke("report", *two, "-o", page).code == 0
+    assert "<span>seen from us-east, singapore</span>" in page.read_text()
+    assert invoke("report", "--json", *two).json["tried"]["deliveries"] == {"missed": 100, "total": 189}
+    post_mortem = invoke("incidents", "i1", "--markdown", *two).stdout
+    assert "Incident `i1` of fleet `test`, seen from `us-east`, `singapore`." in post_mortem
 
 
 def test_the_trace_of_a_heartbeat_has_the_receivers_of_both_agents(two):

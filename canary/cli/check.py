@@ -55,7 +55,8 @@ from canary.cli.writing import WritingCommand
 @click.option(
     "--frames",
     is_flag=True,
-    help="Print all that is exchanged with a described chat to standard error, with secrets masked.",
+    help="Print all that is sent and received to standard error, with secrets masked. Only for shards with "
+    "the driver `custom`.",
 )
 @click.option(
     "--trial",

@@ -69,7 +69,8 @@ def gate(**options: Any) -> None:
     messages or more. Without this option, the share is 5%. The new build must also be as fast as the others, and new
     sessions, reads and the `functions` of the shards must work on it.
 
-    With --journal, the output names the command that shows the trace of a message that was lost past the new build.
+    With --journal, the output names a command that shows the trace of one lost message. That message was
+    sent or due to be received on the new build.
 
     Exit codes: 0 promote the build, 1 roll it back, 2 configuration error, 3 inconclusive: hold the rollout. Hold on
     any other code too.

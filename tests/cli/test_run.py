@@ -27,6 +27,20 @@ def result_of(config: Config, **shards: Availability) -> _RunResult:
     return result
 
 
+def test_the_last_line_of_a_run_has_the_availability_and_names_the_command_for_its_incidents():
+    healthy = result_of(one_shard(), us_east=Availability(1199, 1, unwatched=300))
+    assert healthy.health is Health.HEALTHY
+    assert (
+        healthy.text(HERE)
+        == "availability 99.916%: 1,199 of 1,200 deliveries in time; 20% not watched; no incident"
+    )
+    failing = replace(result_of(one_shard(), us_east=Availability(3, 1)), incident=True).text(Path("a b"))
+    assert (
+        failing == "availability 75%: 3 of 4 deliveries in time; "
+        "`canary incidents --journal 'a b'` shows the incident"
+    )
+
+
 def test_the_last_line_of_a_run_mentions_an_incident_even_without_any_delivery():
     assert replace(result_of(one_shard()), incident=True).text(HERE) == (
         "availability unknown: no delivery was measured; `canary incidents` shows the incident"

@@ -143,7 +143,7 @@ def _month_table(usage: Sequence[Usage], regions: tuple[str, ...], are_several: 
         table.add_column(column, justify="left" if column == "shard" else "right")
     for one in usage:
         figures = (f"{number:,}" for number in (one.messages, one.stored_messages, one.calls))
-        table.add_row(one.shard, str(one.users), f"{one.users} to {one.connections_max}", *figures)
+        table.add_row(one.shard, str(one.users), f"up to {one.connections_max}", *figures)
     return table
 
 
