@@ -3,6 +3,7 @@
 import dataclasses
 import json
 from functools import partial
+from itertools import groupby
 from random import Random
 
 import pytest
@@ -13,7 +14,7 @@ from trio.testing import MockClock
 from canary.agent import Agent, run_agent
 from canary.config import Alerts, Destination, Secret, parse
 from canary.drivers.plugins import Drivers
-from canary.events import Availability, Change, Heartbeat, IncidentChanged, Kind, Occasion, Sent
+from canary.events import Availability, Change, Heartbeat, IncidentChanged, Kind, Occasion, Phase, Sent
 from canary.journal import follow
 from canary.journal.clock.history import CLOCK_NOTE
 from canary.journal.resuming.notes import SET_ASIDE_NOTE
@@ -23,6 +24,7 @@ from canary.journal.sums.probes import probe_sums_between
 from canary.journal.sums.reading import sums_between
 from canary.journal.sums.stored import PROGRESS_NOTE
 from canary.judge.incident.maintenance import AlertHold
+from canary.judge.incident.phases import phase_of
 from canary.judge.ledger import Ledger
 from canary.plan import make_plan
 from canary.testing.memory import BORN_WALL, MemoryNetwork
@@ -110,6 +112,21 @@ def test_a_journal_of_format_8_opens_whole_and_is_resumed(path):
             for read in (journal.heartbeats_after, journal.probes_after, journal.transitions_after)
         ]
     assert list(map(len, rows)) == [27, 10, 9]
+
+
+@pytest.mark.parametrize("number", [3, 6])
+def test_an_open_incident_of_an_earlier_format_recovers_and_ends(tmp_path, number):
+    write_released(path := tmp_path / "earlier.sqlite", number)
+    # The record keeps its form, and gets the names and the date of the chat in memory.
+    renamed = {"us-east-1-a": "eu-at-n1", "us-east-2-a": "eu-at-n2", "us-east": "eu", "17000001": "16075133"}
+    for old, new in renamed.items():
+        execute(path, f"UPDATE incidents SET body = CAST(replace(body, '{old}', '{new}') AS BLOB)")
+    events = []
+    run(path, dataclasses.replace(CONFIG, fleet="demo"), beats=30, views=[partial(collect, events)])
+    incidents = [event.incident for event in events if isinstance(event, IncidentChanged)]
+    assert set(ids(incidents)) == {"i1"}
+    phases = [phase for phase, _ in groupby(map(phase_of, incidents)) if phase is not Phase.PAUSED]
+    assert phases == [Phase.FAILING, Phase.RECOVERING, Phase.RESOLVED]
 
 
 @pytest.mark.parametrize("ahead_s", [0.0, -2 * 365 * 86400.0], ids=["right clock", "wrong year"])

@@ -365,3 +365,11 @@ async def test_maintenance_on_an_agent_holds_back_the_alert_about_its_silence_un
         assert world.words() == []
         await trio.sleep(15)
     assert world.words() == ["PAGE"]
+
+
+async def test_the_status_has_the_reason_of_the_last_message(autojump_clock):
+    async with fleet("a") as world:
+        (agent,) = await paged(world)
+        agent.sees(escalations=1)
+        await trio.sleep(5)
+        assert [one.last.reason for one in agent.status().messages] == ["users suffer far more"]
