@@ -7,6 +7,7 @@ functions failed on some nodes. The result is a `Visited` for the judge. It is a
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import count
+from math import inf
 
 import trio
 
@@ -74,6 +75,10 @@ class AccountTests:
         if not visit.has_failed:
             return visit
         controls = [[other.users[role] for other in self._entries if other is not entry]]
+        if visit.can_send and role in SENDERS:
+            # Both roles receive in one channel, and all users of one role may fail by chance.
+            members = [one for other in self._entries for one in self._senders_of(other) if one is not user]
+            controls = [sorted(members, key=lambda one: one.inbox.last_at, reverse=True)]
         # The canaries show whether open sessions work on its node. But a node may refuse messages only in some channels.
         if visit.can_receive is not False or not controls[0]:
             controls.append([other for other in self._senders_of(entry) if other is not user])
@@ -130,7 +135,8 @@ class AccountTests:
         roles = SENDERS if role in SENDERS else (Role.PEER,)  # the members of its channel
         for sender in [other.users[one] for other in entries for one in roles if one in other.users]:
             if sender is not user and not sender.trouble:
-                with suppress(DriverError):
+                # A probe that fails meanwhile must not replace the silent session, which would void the test.
+                with suppress(DriverError), user.awaiting(-inf):
                     return await self._post(sender, user)
         raise NotJudged("no other user can send")
 
