@@ -43,6 +43,10 @@ class _Records:
         self.gravest = min(self.present, key=lambda one: (not one.down_shards, GRAVITY.index(one.kind)))
         self.alike = [one for one in self.present if one.kind is self.gravest.kind]
         """Those of the gravest kind. Rates of other kinds count other things, such as sessions."""
+        has_failed_sends = any(one.kinds & {Kind.REJECTED, Kind.UNACKED} for one in records)
+        missing = [one for one in records if one.deliveries.missed]
+        self.counting = missing if has_failed_sends and missing else records
+        """Those whose shares count. A receiving agent may not know of failed sends, and miss nothing."""
 
 
 FIELDS: dict[str, Callable[[_Records], object]] = {
@@ -65,8 +69,8 @@ FIELDS: dict[str, Callable[[_Records], object]] = {
     "withdrawn_builds": lambda records: _union(one.withdrawn_builds for one in records.all),
     # How much
     "current": lambda records: _mean_share([one.current for one in records.all]),
-    "deliveries": lambda records: Rate.sum_of(one.deliveries for one in records.all),
-    "worst": lambda records: _worst(records.all),
+    "deliveries": lambda records: Rate.sum_of(one.deliveries for one in records.counting),
+    "worst": lambda records: _worst(records.counting),
     "late_s": lambda records: max(one.late_s or 0.0 for one in records.all) or None,
     # On what evidence
     "reason": lambda records: _first_error([records.gravest, *records.present]),

@@ -56,11 +56,15 @@ class DiagnosedSymptom(Symptom):
         self._shown = Claims(alarm, self.tolerated, said.scope)
         self._diagnosed = rule_set(said.scope)
         self._begin_at = -inf
+        self._scope_before = -inf, said.scope
+        """The latest `begin_at` of `diagnose`, and the scope of the past at that time."""
         self._failed_now: list[TrialRecord] = []
 
     def diagnose(self, history: TrialHistory, lookups: LookupResults, begin_at: float) -> None:
         """Update both descriptions. Failures before `begin_at`, when the incident last recovered or became total, are not the present."""
         past_scope, present_scope = self.past.scope, self.present.scope
+        if begin_at > self._scope_before[0]:
+            self._scope_before = begin_at, past_scope
         is_outdated = self.has_news or self._diagnosed != rule_set(self.scope)
         if is_outdated and (trials := self._window(history, begin_at)):
             self._diagnosed = rule_set(self.scope)
@@ -80,6 +84,9 @@ class DiagnosedSymptom(Symptom):
             for rule in present_scope.rules:
                 self.affected.update(one.route for one in self._failed_now if covers(rule, one.labels))
             past_scope = next((one for one in (shown, past_scope) if one.rules), present_scope)
+        _, before = self._scope_before
+        if self._claims and before.rules and self._last_failure_at(inf) < begin_at:
+            past_scope = before  # what looked like a relapse belongs to another incident
         self.past = self._whole(past_scope)
         self.present = self._present(present_scope, lookups)
 

@@ -1,6 +1,7 @@
 """Words the times of an incident: since when its present failure lasts, and the order of its past ones."""
 
 import time
+from math import inf
 
 from canary.events import Episode, Incident
 from canary.outputs.text import DAY_S
@@ -19,7 +20,9 @@ def since_wall(incident: Incident) -> float:
 
 def successive_episodes(incident: Incident) -> list[Episode]:
     """Return the episodes of a failure that has stopped. The list is empty if they were simultaneous, or if it goes on."""
-    episodes = [one for one in incident.episodes if one.last_wall > one.begin_wall]
+    # An episode that begins after the last failure has moved to another incident.
+    last_wall = incident.last_failure_wall or inf
+    episodes = [one for one in incident.episodes if one.begin_wall < min(one.last_wall, last_wall)]
     if incident.is_failing or len(incident.by_function) > 1 or not episodes:
         return []
     return episodes if episodes[-1].begin_wall > episodes[0].begin_wall + APART_S else []

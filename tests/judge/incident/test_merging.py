@@ -342,3 +342,10 @@ def test_the_message_does_not_depend_on_which_agent_opened_first(record, field, 
 def test_a_node_is_not_called_untested_while_the_failure_shows_at_another_agent():
     records = [replace(PAUSED, unreached_nodes=("n1",)), incident("i2", resolved_wall=None)]
     assert combined(records).unreached_nodes == ()
+
+
+def test_an_agent_that_has_not_seen_the_refused_sends_does_not_lower_their_share():
+    sending = incident(kind=Kind.REJECTED, deliveries=Rate(60, 100), worst=Rate(20, 20))
+    receiving = incident(kind=Kind.UNCONNECTABLE, deliveries=Rate(0, 40), worst=Rate(0, 40))
+    both = combined([sending, receiving])
+    assert (both.deliveries.share, both.worst.share) == (0.6, 1.0)

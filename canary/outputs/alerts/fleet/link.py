@@ -167,7 +167,8 @@ class FleetLink:
             return []
         # Another incident of this agent may fit a record better.
         own = AgentIncident(OWN, incident)
-        others = [AgentIncident(OWN, other) for other in self._open.values() if other.id != incident.id]
+        ended = [] if incident.resolved_wall is None else list(self._ended.values())
+        others = [AgentIncident(OWN, one) for one in (*self._open.values(), *ended) if one.id != incident.id]
         group = next(one for one in merge_incidents([own, *others, *theirs]) if own in one.seen_by)
         return [(statuses[one.agent], one.incident) for one in group.seen_by if one.agent != OWN]
 
