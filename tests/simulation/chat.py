@@ -53,6 +53,8 @@ PONG_WITHIN_S = 4.0
 CLOSE_WITHIN_S = 1.0
 CHECKS_MISSED_S = 30.0
 
+DEAF_ACCOUNT = "deaf account"
+
 ALIEN = 0.002
 """Share of deliveries that are followed by a message that is no heartbeat of this fleet."""
 
@@ -198,6 +200,8 @@ class World:
         """Shards whose store and replay do not answer."""
         self.distrusted: set[str] = set()
         """Nodes that refuse valid tokens."""
+        self.deaf_accounts: set[CanaryName] = set()
+        """The accounts that get no events, on whichever node."""
         self.loss = 0.0
         """Share of deliveries that a healthy shard loses."""
         self.wall_steps_s = 0.0
@@ -692,6 +696,8 @@ class Chat:
         self, origin: Node, node: Node, session: DirectSession, body: dict[str, Any]
     ) -> Iterator[str]:
         chance, build, there = self._world.random.random, origin.build, node.build
+        if session.canary.name in self._world.deaf_accounts:
+            yield DEAF_ACCOUNT
         if build.local_fanout and node is not origin:
             yield "local fan-out"
         if build.dropped and chance() < build.dropped:

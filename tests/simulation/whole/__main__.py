@@ -75,7 +75,7 @@ def story(run: Run) -> Iterator[tuple[float, str]]:
     for alert in run.site.internet.alerts:
         yield alert.at, f"{alert.machine}: {'closes' if alert.closes else 'alerts'} {' '.join(alert.subject)}"
         if alert.incident:
-            yield alert.at, f"    {alert.data['summary']}. {alert.data['description']}"
+            yield alert.at, f"    {alert.text}"
 
 
 def play_all(seeds: Iterable[int]) -> Iterator[Report]:

@@ -40,6 +40,11 @@ class Alert:
         return self.body.get("data", {})
 
     @property
+    def text(self) -> str:
+        """What a person reads in the message of a webhook."""
+        return f"{self.data['summary']}. {self.data['description']}"
+
+    @property
     def functions(self) -> set[str]:
         """The functions that a webhook lists."""
         return set(self.data.get("functions") or [self.data.get("function", TEXT)])

@@ -8,6 +8,7 @@ import trio
 
 from canary.drivers.probes import Action
 from canary.events import Kind
+from canary.probe_plan import probe_users
 from canary.testing.memory import GOOD, Build
 from tests.simulation import disruptions as of_fleet
 from tests.simulation.chat import Node
@@ -15,13 +16,14 @@ from tests.simulation.disruptions import (
     BROKEN,
     GOING_AWAY,
     GONE,
+    LIVE,
     NOTHING,
     Disruption,
     DisruptionSource,
     Play,
     Stage,
 )
-from tests.simulation.whole.deployment import CHANGES, RENEW_MIN_S, Deployment
+from tests.simulation.whole.deployment import CHANGES, RENEW_MIN_S, Deployment, shard_in_chat
 from tests.simulation.whole.destinations import Internet
 from tests.simulation.whole.driver import TEXT_CALLS, Service
 from tests.simulation.whole.host import Host
@@ -131,6 +133,19 @@ async def ban(site: Site, shard: str, lasting_s: float) -> None:
         session.end(BROKEN)
         await trio.sleep(lasting_s)
         world.banned.remove(session.canary.name)
+
+
+async def deafen(site: Site, shard: str, lasting_s: float) -> None:
+    """Let a quarter of the accounts get no events of any kind, as a lost partition of the fan-out does."""
+    world, names = site.stage.world, set[str]()
+    for plan in (host.lives[-1].plan for host in site.hosts):
+        users = (*plan.canaries, *probe_users(plan.probes))
+        names |= {user.name for user in users if shard_in_chat(user.shard) == shard}
+        names.update(*(spares for name, spares in plan.spare_users.items() if shard_in_chat(name) == shard))
+    deaf = set(site.stage.random.sample(sorted(names), len(names) // 4))
+    world.deaf_accounts |= deaf
+    await trio.sleep(lasting_s)
+    world.deaf_accounts -= deaf
 
 
 # --- the agents ------------------------------------------------------------------------------------------------------
@@ -271,6 +286,10 @@ class WholeDisruptions(DisruptionSource):
             yield (
                 Disruption("user banned", f"{shard} users", shard, refused),
                 partial(ban, site, shard, lasting_s),
+            )
+            yield (
+                Disruption("accounts deaf", f"{shard} users", shard, LIVE),
+                partial(deafen, site, shard, 2 * lasting_s),
             )
             for node in site.stage.world.in_service(shard):
                 yield Disruption("pod replaced", node.name, shard, NOTHING), partial(replace_pod, site, node)

@@ -19,12 +19,12 @@ from canary.drivers import (
 )
 from canary.drivers.probes import Action, Notice, Performed, Signal
 from canary.drivers.stream import open_driver
-from canary.events import Canary, Heartbeat, Kind
+from canary.events import Canary, Heartbeat
 from tests.fleet.probes.fake_chat import FakeChat
-from tests.simulation.chat import CALL_S, Chat, DirectSession, Node
+from tests.simulation.chat import CALL_S, DEAF_ACCOUNT, Chat, DirectSession, Node
 from tests.simulation.whole.deployment import shard_in_chat
 from tests.simulation.whole.machine import PROCESS
-from tests.simulation.whole.record import BANNED, NO_SESSION, Party, Record, Use
+from tests.simulation.whole.record import ANY_FUNCTION, BANNED, NO_SESSION, Party, Record, Use
 from tests.simulation.whole.shapes import ShapedWorld
 from tests.simulation.whole.stores import Stores
 
@@ -73,11 +73,13 @@ class Functions(FakeChat):
             self.calls.clear()
         return replace(performed, **self._world.shown(user, node.name, node.build.name))
 
-    def _fails(self, function: str, user: Canary) -> bool:
+    def _party(self, user: Canary) -> Party:
         node = self.nodes[user.name]
-        party, is_broken = Party(user, "", node.name, node.build.name), function in node.broken_functions
-        kinds = frozenset(Kind if is_broken else ())
-        self._record.calls.append(Use(trio.current_time(), "probe", party, party, kinds, function=function))
+        return Party(user, "", node.name, node.build.name)
+
+    def _fails(self, function: str, user: Canary) -> bool:
+        is_broken = function in self.nodes[user.name].broken_functions
+        self._record.add_probe("probe", self._party(user), function, is_broken)
         return is_broken
 
     def _emit(self, function: str, users: Any, notice: Notice, key: str, **more: Any) -> None:
@@ -85,7 +87,11 @@ class Functions(FakeChat):
         if origin.build.local_fanout:
             near = {session.canary.name for session in origin.sessions}
             users = near.intersection(users)
-        super()._emit(function, users, notice, key, **more)
+        deaf = self._world.deaf_accounts
+        for user in (session.user for session in self.sessions if session.user.name in users):
+            cause = DEAF_ACCOUNT if user.name in deaf else ""
+            self._record.add_probe("event", self._party(user), ANY_FUNCTION, bool(cause), cause)
+        super()._emit(function, set(users) - deaf, notice, key, **more)
 
 
 @dataclass
@@ -165,6 +171,16 @@ class Driver:
             raise
         self._record.add_call(use, None)
 
+    @contextmanager
+    def _recorded_probe(self, what: str, user: Canary) -> Iterator[None]:
+        party = self._party(user)
+        try:
+            yield
+        except DriverError:
+            self._record.add_probe(what, party, ANY_FUNCTION, has_failed=True)
+            raise
+        self._record.add_probe(what, party, ANY_FUNCTION, has_failed=False)
+
     # --- heartbeats
 
     async def add_users(self, users: Sequence[Canary], creator: Canary) -> None:
@@ -202,9 +218,16 @@ class Driver:
         with self._recorded("send", canary, heartbeat) as party:
             self._record.senders[heartbeat.id] = party
             async with self._calling("send", canary, SendRefused):
-                accepted = await self._chat.send(canary, heartbeat)
+                accepted = await self._send(canary, heartbeat)
         self._record.senders[heartbeat.id] = party._replace(build=accepted.build)
         return replace(accepted, **self._world.shown(canary, accepted.node, accepted.build))
+
+    async def _send(self, canary: Canary, heartbeat: Heartbeat) -> Any:
+        try:
+            return await self._chat.send(canary, heartbeat)
+        finally:
+            if (message := self._world.truth.messages.get(heartbeat.id)) and message.committed_at:
+                self._record.add_message(message, self._world.config.heartbeat.audit_window_s)
 
     async def stored(self, asker: Canary, heartbeats: Sequence[Heartbeat]) -> Found:
         with self._recorded("read", asker) as party:
@@ -242,8 +265,9 @@ class Driver:
     ) -> AsyncIterator[Any]:
         async with AsyncExitStack() as stack:
             stack.enter_context(self._world.new_session(user))
-            await stack.enter_async_context(self._calling("attach", user, AttachError))
-            node = self._functions.nodes[user.name] = await self._chat.admit(user)
+            with self._recorded_probe("attach", user):
+                await stack.enter_async_context(self._calling("attach", user, AttachError))
+                node = self._functions.nodes[user.name] = await self._chat.admit(user)
             async with self._functions.attach_probe(user, channels, position) as fake:
                 session = ProbeConnection(self._functions, self._world, node, user, "")
                 vars(session).update(self._world.shown(user, session.node, session.build))
@@ -254,6 +278,10 @@ class Driver:
                     yield session
 
     async def perform(self, user: Canary, action: Action) -> Performed:
+        with self._recorded_probe(type(action).__name__, user):
+            return await self._perform(user, action)
+
+    async def _perform(self, user: Canary, action: Action) -> Performed:
         async with self._calling(type(action).__name__, user, SendRefused):
             try:
                 node = await self._chat.reach(user, CALL_S)

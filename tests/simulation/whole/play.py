@@ -101,9 +101,9 @@ def draw_with_chat(seed: int) -> Options:
         has_history=random.random() < 0.7,
         users=random.choice([0, 0, 12]),
     )
-    own = ("pod replaced",) * (chat.access == "pods") + ("user banned",) * (
-        chat.users > 0 and random.random() < 0.5
-    )
+    own = ("pod replaced",) * (chat.access == "pods")
+    if chat.users:
+        own += ("user banned" if random.random() < 0.5 else "accounts deaf",)
     options = replace(
         options, chat=chat, kinds=options.kinds + own, resolve_hold_s=random.choice([10.0, 60.0])
     )

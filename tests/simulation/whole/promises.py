@@ -16,21 +16,18 @@ from canary.judge.ledger import UNKNOWN_ERROR_S
 from canary.judge.ledger.calls import CALL_RULES
 from tests.simulation.capacity import overloads
 from tests.simulation.disruptions import LIVE, Disruption
+from tests.simulation.whole import exemptions
 from tests.simulation.whole.deployment import CHANGES, PROBE_PERIOD_S, shard_in_chat
 from tests.simulation.whole.destinations import Alert
+from tests.simulation.whole.evidence import all_uses
 from tests.simulation.whole.host import Host, Life
 from tests.simulation.whole.play import EVIDENCE_S, RECOVERY_MAX_S, Run
+from tests.simulation.whole.record import Use
 
 RESTARTS_S, ROLLBACK_S = 180.0, 60.0
 """A node may page if it ends its sessions three times within the first time, or twice within the second."""
 VISIT_S = 45.0
 """A longer session is that of a canary."""
-TEXT_ROUNDS = 12
-"""A total loss on some route must be reported within this many rounds and `EVIDENCE_S`."""
-FUNCTION_ROUNDS = 5
-"""The same for a function that fails on all nodes."""
-UNSURE = {"catch_up", "idle_session"}
-"""Their rounds are longer than most disruptions."""
 
 OWN_TROUBLES = {"agent stopped", "agent killed", "clock wrong", "stalled", "unplugged", *CHANGES}
 """The disruptions during which an agent may not see everything."""
@@ -102,8 +99,11 @@ def _has_cause(run: Run, incident: Incident, at: float) -> bool:
             for disruption in recent
         )
     says = {kind for disruption in recent for kind in disruption.says}
-    if run.options.chat.access == "balancer" and Kind.DETACHED in says:
-        says |= {Kind.UNCONNECTABLE, Kind.UNREADABLE}  # canaries with a session elsewhere meet that node too
+    if Kind.DETACHED in says and run.options.chat.access == "balancer":
+        # Canaries with a session elsewhere may have met that node too.
+        calls = (use for use in run.site.service.record.calls if at - EVIDENCE_S - rounds_s < use.at < at)
+        met = {kind for use in calls if use.function == TEXT for kind in use.kinds}
+        says |= met & {Kind.UNCONNECTABLE, Kind.UNREADABLE}
     if incident.kind in says:
         return True
     return incident.kind is Kind.DETACHED and (
@@ -124,38 +124,70 @@ def _most_restarts(run: Run, shards: set[str], from_at: float, until_at: float) 
 
 
 def faults_reported(run: Run) -> Iterator[str]:
-    """Check that the webhook got each sure fault that lasted long enough, if nothing else kept the agents from seeing it."""
+    """Check that the webhook got each fault that the canaries have met, or must have met, often enough."""
+    failed = [use for use in all_uses(run) if use.kinds]
     for fault in run.disruptions:
-        is_whole = fault.share > 0.95 and (fault.says == LIVE or fault.kind == "calls refused")
-        is_whole &= run.options.chat.access != "balancer"  # it may send no canary to that node
-        due = {TEXT: TEXT_ROUNDS * run.options.period_s + 15} if is_whole else {}
-        if fault.place == fault.shard:
-            due |= dict.fromkeys(fault.functions - UNSURE, FUNCTION_ROUNDS * PROBE_PERIOD_S + EVIDENCE_S)
-        for function, within_s in sorted(due.items()):
-            due_at = fault.from_at + within_s
-            if fault.until_at <= due_at or not _is_undisturbed(run, fault, due_at):
-                continue
-            # While an incident of text is open, it stands for the functions of its shard.
-            if not (_was_reported(run, fault, function, due_at) or _was_reported(run, fault, TEXT, due_at)):
-                yield f"{fault.kind} on {fault.place} at {fault.from_at:.0f} s: no alert about {function} by {due_at:.0f} s"
+        for function in (TEXT, *sorted(fault.functions - exemptions.SELDOM_PROBED)):
+            wait_s = exemptions.known_s(run, TEXT) if function == TEXT else EVIDENCE_S
+            if fault.kind in ("user banned", "accounts deaf"):
+                wait_s += exemptions.CROSS_CHECK_S
+            spans = [*_sure_spans(run, fault, function), *_met_spans(run, fault, function, failed)]
+            due_at = min(
+                (end + wait_s for begin, end in spans if _could_report(run, fault, begin, end + wait_s)),
+                default=inf,
+            )
+            if due_at < fault.until_at and not _was_reported(run, fault, function, due_at):
+                name = f"{fault.kind} on {fault.place} at {fault.from_at:.0f} s"
+                yield f"{name}: no alert about {function} by {due_at:.0f} s"
 
 
-def _is_undisturbed(run: Run, fault: Disruption, until_at: float) -> bool:
-    # A full disk and an absent peer excuse nothing.
-    return not any(
-        other is not fault
-        and (other.shard == fault.shard or other.kind in {*OWN_TROUBLES, "destinations down"})
-        and other.touches(fault.from_at - (EVIDENCE_S if other.kind == "destinations down" else 0), until_at)
-        for other in run.disruptions
+def _rounds_of(run: Run, function: str) -> tuple[int, float]:
+    """Return the number of rounds that prove a failure, and their period."""
+    if function == TEXT:
+        return exemptions.PROVING, run.options.period_s
+    return exemptions.PROVING_PROBES, run.options.probe_period_s
+
+
+def _sure_spans(run: Run, fault: Disruption, function: str) -> Iterator[tuple[float, float]]:
+    """Yield the time that proves a total failure. It needs no use, so an agent that stops testing fails."""
+    rounds, period_s = _rounds_of(run, function)
+    until_at = fault.from_at + rounds * period_s
+    is_total = fault.share > 0.95 and (fault.says == LIVE or fault.kind == "calls refused")
+    is_avoidable = exemptions.may_miss_the_node(run, fault) or exemptions.may_be_unlisted(
+        run, fault, until_at
+    )
+    if (is_total or function != TEXT) and not is_avoidable:
+        yield fault.from_at, until_at
+
+
+def _met_spans(
+    run: Run, fault: Disruption, function: str, failed: list[Use]
+) -> Iterator[tuple[float, float]]:
+    """Yield each time in which the uses of one agent have failed in enough rounds to prove a fault."""
+    rounds, period_s = _rounds_of(run, function)
+    by_machine = defaultdict[str, dict[float, float]](dict)
+    for use in failed:
+        is_there = shard_in_chat(use.sender.user.shard) == fault.shard and fault.touches(use.at, use.at)
+        if is_there and use.function == function and (function != TEXT or use.kinds & fault.says):
+            by_machine[use.receiver.machine].setdefault(use.at // period_s, use.at)
+    for first_of_rounds in by_machine.values():
+        times = list(first_of_rounds.values())
+        yield from zip(times, times[rounds - 1 :], strict=False)
+
+
+def _could_report(run: Run, fault: Disruption, from_at: float, until_at: float) -> bool:
+    return not (
+        exemptions.cannot_send(run, min(from_at, until_at - EVIDENCE_S), until_at)
+        or exemptions.has_no_sender(run, fault.shard, from_at, until_at)
     )
 
 
 def _was_reported(run: Run, fault: Disruption, function: str, by_at: float) -> bool:
-    is_open = {}
-    for alert in run.site.internet.alerts:
-        if _is_about(alert, {function}, [fault.shard]) and alert.at <= by_at:
-            is_open[alert.subject] = alert.at >= fault.from_at or not alert.closes
-    return any(is_open.values())
+    # While an incident of text is open, it stands for the functions of its shard.
+    about = [one for one in run.site.internet.alerts if _is_about(one, {function, TEXT}, [fault.shard])]
+    before = {alert.subject: alert for alert in about if alert.at < fault.from_at}
+    since = [alert for alert in about if fault.from_at <= alert.at <= by_at]
+    return any(alert.incident and alert.incident.is_failing for alert in (*before.values(), *since))
 
 
 def _is_about(alert: Alert, functions: Iterable[str], shards: Iterable[str]) -> bool:
@@ -171,22 +203,12 @@ def incidents_alerted(run: Run) -> Iterator[str]:
         machine = host.machine.name
         for life in host.lives:
             for at, event in life.changes:
-                if event.change is not Change.OPENED or _is_unwritten(run, machine, at):
+                if event.change is not Change.OPENED or exemptions.is_unwritten(run, machine, at):
                     continue
                 incident = event.incident
                 about = [alert for alert in alerts if _is_about(alert, incident.functions, incident.shards)]
                 if not any(closed_at[alert.subject] >= at for alert in about):
                     yield f"no alert was open for incident {incident.id} of {machine} at {at:.0f} s, or later"
-
-
-def _is_unwritten(run: Run, machine: str, at: float) -> bool:
-    # What happened at this time may be in no journal, because the agent ended before its disk had room.
-    return any(
-        disruption.kind == "disk full"
-        and disruption.place.startswith(machine)
-        and disruption.touches(at - 1, at + 1)
-        for disruption in run.disruptions
-    )
 
 
 def alerts_closed(run: Run) -> Iterator[str]:

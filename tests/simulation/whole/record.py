@@ -12,10 +12,21 @@ from canary.config import Config
 from canary.drivers import Receipt, SendRefused, SessionEnded
 from canary.events import Canary, Heartbeat, HeartbeatId, Kind
 from canary.functions import TEXT
-from tests.simulation.chat import Delivery, DirectSession, Message, Truth
+from tests.simulation.chat import DEAF_ACCOUNT, Delivery, DirectSession, Message, Truth
 
 NO_SESSION = frozenset({Kind.DETACHED, Kind.UNMEASURED})
 BANNED = "banned"
+OF_ACCOUNTS = {BANNED, DEAF_ACCOUNT}
+ANY_FUNCTION = "any"
+"""The function of a probe's call or session. Several functions share these."""
+BY_A_FAILED_CALL = frozenset({Kind.REJECTED, Kind.UNACKED, Kind.UNDELIVERED, Kind.LATE, Kind.UNMEASURED})
+BY_A_BUILD = {
+    **dict.fromkeys(("login", "connect"), frozenset({Kind.REJECTED})),
+    **dict.fromkeys(("channel_list", "attachment"), frozenset({Kind.CORRUPTED})),
+    "unread_count": frozenset({Kind.CORRUPTED, Kind.UNDELIVERED}),
+    "member_removed": frozenset({Kind.MISDELIVERED}),
+}
+"""How a function fails if a build breaks it. The results of the others do not arrive."""
 CALL_KINDS = {
     "attach": Kind.UNCONNECTABLE,
     "send": Kind.UNACKED,
@@ -41,7 +52,9 @@ class Use(NamedTuple):
     at: float
     """When it began, or when the message was sent that it concerns."""
     what: str
-    """`attach`, `send`, `read`, `replay`, `session`, `delivery`, `leak`, `stored`, `replayed` or `probe`."""
+    """`attach`, `send`, `read`, `replay`, `session`, `delivery`, `leak`, `stored`, `replayed` or `probe`.
+
+    For `ANY_FUNCTION` it is `attach`, `event`, or the name of an action."""
     sender: Party
     receiver: Party
     """The same as `sender` if only one user takes part."""
@@ -81,10 +94,12 @@ class Record:
     calls: list[Use] = field(default_factory=list)
     lookups: dict[tuple[str, HeartbeatId, Party], Use] = field(default_factory=dict)
     senders: dict[HeartbeatId, Party] = field(default_factory=dict)
+    absences: dict[HeartbeatId, set[Kind]] = field(default_factory=dict)
+    """What the store and the replay lacked from the start. Later the clean-up removes each heartbeat."""
     connections: dict[str, Connection] = field(default_factory=dict)
 
     def clear(self) -> None:
-        for kept in (self.calls, self.lookups, self.senders, self.connections):
+        for kept in (self.calls, self.lookups, self.senders, self.absences, self.connections):
             kept.clear()
 
     def add_call(self, use: Use, error: BaseException | None) -> None:
@@ -99,8 +114,16 @@ class Record:
         elif error is None:
             self.calls.append(use)
 
+    def add_probe(self, what: str, party: Party, function: str, has_failed: bool, cause: str = "") -> None:
+        own = BY_A_BUILD.get(function, {Kind.UNDELIVERED})
+        kinds = frozenset((BY_A_FAILED_CALL if function == ANY_FUNCTION else own) if has_failed else ())
+        self.calls.append(Use(trio.current_time(), what, party, party, kinds, cause, function=function))
+
     def _is_connected(self, user: Canary) -> bool:
         return any(one.party.user == user and one.until_at == inf for one in self.connections.values())
+
+    def add_message(self, message: Message, window_s: float) -> None:
+        self.absences[message.heartbeat.id] = _absences(message, window_s)
 
     def add_lookup(self, what: str, asker: Party, message: Message, window_s: float) -> None:
         lag_s = message.readable_at - message.committed_at
@@ -159,7 +182,7 @@ class Record:
             if delivery.heard_at or delivery.withheld or not is_closed_first:
                 kinds = _delivery_kinds(delivery, at, config) | connection.flaws.get(name, set())
                 if not delivery.heard_at:
-                    kinds |= _absences(truth.messages[name], config.heartbeat.audit_window_s)
+                    kinds |= self.absences[name]
                 yield Use(at, "delivery", sender, connection.party, kinds, delivery.withheld, heartbeat)
 
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import trio
 
-from canary.testing.memory import GOOD, LOCAL_FANOUT
+from canary.testing.memory import GOOD, LOCAL_FANOUT, Build
 from tests.simulation.disruptions import LIVE, Disruption
 from tests.simulation.whole import promises
 from tests.simulation.whole.play import Options, Run, Script, draw, simulated
@@ -21,6 +21,14 @@ async def lose_messages(run: Run, lasting_s: float) -> None:
     run.site.stage.world.nodes["s0-1"].build = LOCAL_FANOUT
     await trio.sleep(lasting_s)
     run.site.stage.world.nodes["s0-1"].build, fault.until_at = GOOD, trio.current_time()
+
+
+async def run_everywhere(run: Run, build: Build, lasting_s: float) -> None:
+    for node in run.site.stage.world.nodes.values():
+        node.build = build
+    await trio.sleep(lasting_s)
+    for node in run.site.stage.world.nodes.values():
+        node.build = GOOD
 
 
 def failures_of(chosen: Options, script: Script) -> list[str]:

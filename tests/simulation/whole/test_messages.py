@@ -6,10 +6,17 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from canary.events import FailingUsers, Kind, Outage, Rate, Recovering, Rule, Scope
+from canary.events import FailingUsers, Incident, Kind, Outage, Rate, Recovering, Rule, Scope
+from canary.outputs.briefing import briefing
+from canary.testing.memory import Build
+from tests.simulation.disruptions import LIVE, Disruption
+from tests.simulation.whole.deployment import ChatShape
+from tests.simulation.whole.destinations import Alert
+from tests.simulation.whole.disruptions import break_functions
 from tests.simulation.whole.messages import messages_true
 from tests.simulation.whole.play import Run, simulated
-from tests.simulation.whole.scripts import lose_messages, options
+from tests.simulation.whole.promises import faults_reported
+from tests.simulation.whole.scripts import lose_messages, options, run_everywhere
 
 pytestmark = pytest.mark.slow
 
@@ -44,8 +51,42 @@ def test_a_true_story_passes_and_each_falsified_part_is_found():
     with simulated(options(agents=1), script) as run:
         assert list(messages_true(run)) == []
         page = next(alert for alert in run.site.internet.alerts if alert.incident)
-        page.data["summary"] = "25% of messages do not arrive"
         for part, at, fields in FALSIFIED:
             incident = replace(page.incident, **{"current": Rate(1, 4), **fields})
-            run.site.internet.alerts = [dataclasses.replace(page, at=at, incident=incident)]
-            assert {line.partition(":")[0] for line in messages_true(run)} == {part}, fields
+            assert false_parts(run, page, at, incident) == {part}, fields
+
+
+def false_parts(run: Run, alert: Alert, at: float, incident: Incident) -> set[str]:
+    """Return what is false if the only message is sent at this time, with the headline of this incident."""
+    alert.data.update(summary=briefing(incident).headline, description="")
+    run.site.internet.alerts = [dataclasses.replace(alert, at=at, incident=incident)]
+    return {line.partition(":")[0] for line in messages_true(run)}
+
+
+def test_an_earlier_outage_excuses_no_false_message_about_a_function():
+    async def script(run: Run) -> None:
+        await run.source.play_kind("all down", 30.0)
+        await trio.sleep(120.0)
+        await break_functions(run.site, [run.site.stage.world.nodes["s0-1"]], frozenset({"edit"}), 100.0)
+
+    with simulated(options({"edit"}, agents=1), script) as run:
+        assert list(messages_true(run)) == []
+        page = next(alert for alert in run.site.internet.alerts if alert.functions == {"edit"})
+        both = Rule(((("receiver.build", "bad-n1"),),), Rate(9, 9), receiver_nodes=("s0-1", "s0-2"))
+        for part, fields in [
+            ("kind", {"kind": Kind.REJECTED}),
+            ("place", {"scope": Scope((both,), Rate(0, 9))}),
+        ]:
+            assert false_parts(run, page, 260.0, replace(page.incident, **fields)) == {part}
+
+
+def test_an_alert_is_due_for_a_partial_loss_behind_a_load_balancer():
+    async def script(run: Run) -> None:
+        now = trio.current_time()
+        run.disruptions.append(Disruption("drops", "s0", "s0", LIVE, 0.3, now, now + 120.0))
+        await run_everywhere(run, Build(dropped=0.3), 120.0)
+
+    with simulated(options(agents=1, period_s=2.0, chat=ChatShape(access="balancer")), script) as run:
+        assert list(faults_reported(run)) == []
+        run.site.internet.alerts.clear()
+        assert list(faults_reported(run))

@@ -3,22 +3,15 @@
 import pytest
 import trio
 
+from canary.outputs.briefing.past import successive_episodes
 from canary.testing.memory import GOOD, LOCAL_FANOUT, Build
 from tests.simulation.disruptions import BROKEN, GOING_AWAY
 from tests.simulation.whole.deployment import ChatShape
 from tests.simulation.whole.messages import messages_true
 from tests.simulation.whole.play import WARM_UP_S, Run, simulated
-from tests.simulation.whole.scripts import options
+from tests.simulation.whole.scripts import options, run_everywhere
 
 pytestmark = pytest.mark.slow
-
-
-async def run_everywhere(run: Run, build: Build, lasting_s: float) -> None:
-    for node in run.site.stage.world.nodes.values():
-        node.build = build
-    await trio.sleep(lasting_s)
-    for node in run.site.stage.world.nodes.values():
-        node.build = GOOD
 
 
 async def outage_after_a_slowdown(run: Run) -> None:
@@ -120,6 +113,19 @@ def test_each_message_is_true_in_other_deployments(script, changes):
     with simulated(options(**usual | changes), script) as run:
         assert run.site.internet.alerts
         assert list(messages_true(run)) == []
+
+
+def test_a_fault_that_first_looks_like_a_relapse_leaves_no_trace_in_the_end_of_the_other():
+    async def script(run: Run) -> None:
+        await run_on(run, "s0-1", Build(dropped=0.6), 40.0)
+        await trio.sleep(30.0)
+        await run_on(run, "s0-2", Build(deaf_to_large=True), 60.0)
+
+    with simulated(options(nodes=3, period_s=2.0, resolve_hold_s=60.0), script) as run:
+        assert list(messages_true(run)) == []
+        ends = [alert for alert in run.site.internet.alerts if alert.incident and alert.closes]
+        assert [len(alert.incident.scope.rules) for alert in ends] == [1, 1]
+        assert [successive_episodes(alert.incident) for alert in ends] == [[], []]
 
 
 def test_an_outage_that_is_not_certain_yet_is_no_part_of_the_share_of_a_small_loss():

@@ -1,0 +1,110 @@
+"""The list of all that the checks of messages and alerts let pass, each with the reason why.
+
+An entry must state why no client could do better, and hold only at the time and place of that reason. The
+last section has the exceptions: there a client could do better, and canary cannot yet.
+"""
+
+from canary.events import Incident, Occasion
+from canary.functions import TEXT
+from tests.simulation.disruptions import Disruption
+from tests.simulation.whole.deployment import shard_in_chat
+from tests.simulation.whole.destinations import Alert
+from tests.simulation.whole.play import EVIDENCE_S, Run
+from tests.simulation.whole.record import CALL_KINDS, Use
+
+# --- evidence takes time ------------------------------------------------------------------------------------
+
+SESSION_KNOWN_S = 7.0
+"""A new session is not known to all agents before they have exchanged their states."""
+
+REFUTING = 7.0
+"""A partial failure has pauses. It has ended after so many times the usual number of uses between two
+failures, which chance produces once in a thousand times."""
+
+PROVING = 12
+PROVING_PROBES = 5
+"""Healthy chats lose single messages too. An alert is due after so many rounds with a failure."""
+
+CROSS_CHECK_S = 90.0
+"""An alert about accounts may come so much later. Only trials on other nodes tell an account from a node."""
+
+SHARE_ERROR = 0.15
+"""A share comes from a few dozen deliveries, so it depends on where the count begins."""
+
+LAST_S = 60.0
+"""A false message may stay the last one for so long. Without pauses, updates would flood their reader."""
+
+SELDOM_PROBED = {"catch_up", "idle_session"}
+"""No alert is due for these functions. One test of them waits for longer than most disruptions last."""
+
+
+def known_s(run: Run, function: str) -> float:
+    """The last uses do not count against a message: their results await a deadline or the audit window."""
+    return 15.0 + run.options.period_s if function == TEXT else EVIDENCE_S + run.options.probe_period_s
+
+
+def retest_s(run: Run, function: str) -> float:
+    """A place may count as failing until its next test. The rarest tests are renewals and long waits."""
+    return (600.0 if function in SELDOM_PROBED else run.options.renew_s) + known_s(run, function)
+
+
+# --- the agent cannot see or send ---------------------------------------------------------------------------
+
+
+def cannot_send(run: Run, from_at: float, until_at: float) -> bool:
+    """No message gets through. These disruptions concern all machines, so no peer can send it."""
+    kinds = {"destinations down", "stalled", "unplugged"}
+    return any(one.kind in kinds and one.touches(from_at, until_at) for one in run.disruptions)
+
+
+def has_no_sender(run: Run, shard: str, from_at: float, until_at: float) -> bool:
+    """The agent that sends to a shard has not run all the time. Its peers then have nothing to receive."""
+    return not any(
+        canary.sends and shard_in_chat(canary.shard) == shard
+        for host in run.hosts
+        for life in host.lives
+        if life.from_at <= from_at and until_at <= life.until_at
+        for canary in life.plan.canaries
+    )
+
+
+def is_unwritten(run: Run, machine: str, at: float) -> bool:
+    """An incident is lost if its agent ends before it could send it, and the disk had no room for it."""
+    return any(
+        one.kind == "disk full" and one.place.startswith(machine) and one.touches(at - 1, at + 1)
+        for one in run.disruptions
+    )
+
+
+# --- the operator has ended the test ------------------------------------------------------------------------
+
+
+def is_given_up(message: Alert) -> bool:
+    """The new configuration cannot observe the end of this incident, and its last message states that."""
+    return message.occasion is Occasion.UNPLANNED
+
+
+def may_be_unlisted(run: Run, fault: Disruption, until_at: float) -> bool:
+    """The place or function of a fault may have left the configuration. Uses that fail still count."""
+    kinds = {"shard added or removed", "node added or removed"}
+    kinds |= {"functions changed"} if fault.functions else set()
+    return any(one.kind in kinds and one.touches(fault.from_at, until_at) for one in run.disruptions)
+
+
+# --- one address: open until canaries cover all nodes, and keep a session that fails ------------------------
+
+
+def may_miss_the_node(run: Run, fault: Disruption) -> bool:
+    """The load balancer may send no canary to the faulty node. An alert is still due if it does."""
+    return run.options.chat.access == "balancer" and (fault.place != fault.shard or not fault.functions)
+
+
+def hides_the_node(run: Run, use: Use) -> bool:
+    """A failure may end because its canary has moved, if no answer had the name of the node."""
+    chat = run.options.chat
+    return chat.access == "balancer" and (not chat.names_nodes or use.what in ("session", *CALL_KINDS))
+
+
+def admitted_nodes(incident: Incident) -> tuple[str, ...]:
+    """An incident may end although these nodes still fail. Its message states that they are not tested."""
+    return incident.unreached_nodes

@@ -1,0 +1,136 @@
+"""Compares the percentages in the text of a message with the chat's record."""
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from itertools import pairwise, product
+from math import ceil, inf
+from statistics import fmean
+from typing import NamedTuple
+
+from canary.events import Incident, Kind, Route
+from canary.functions import TEXT
+from canary.plan import Plan
+from tests.simulation.whole import exemptions
+from tests.simulation.whole.deployment import shard_in_chat
+from tests.simulation.whole.destinations import Alert
+from tests.simulation.whole.evidence import Evidence, Falsehood
+from tests.simulation.whole.record import OF_ACCOUNTS, Use
+
+OF_MESSAGES = re.compile(r"([\d.]+)% of messages [a-z ]+(?:\(([\d.]+)% on average\))?, (?:since|from) ")
+OF_TESTS = re.compile(r"([\d.]+)% of the tests of [^.]+? failed(?:, ([\d.]+)% on average)?")
+AT_A_PLACE = re.compile(r"([\d.]+)% of messages (?:sent|to|with|on|for) |, in ([\d.]+)% of the tests")
+
+
+class Bounds(NamedTuple):
+    """The share that has surely failed, and that with the uses whose result a client may count either way."""
+
+    low: float
+    high: float
+
+
+def false_shares(evidence: Evidence, message: Alert) -> Iterator[Falsehood]:
+    incident = message.incident
+    is_text = incident.function == TEXT
+    for of_text, of_function in AT_A_PLACE.findall(message.text):
+        yield from _compare("at a place", of_text or of_function, list(_at_places(evidence, incident)))
+    if not (said := (OF_MESSAGES if is_text else OF_TESTS).search(message.text)):
+        return
+    if not incident.has_stopped:
+        yield from _compare("now", said[1], list(_present(evidence, message.at)))
+        return
+    spans = _spans(evidence, incident)
+    if is_text:
+        series = [rounds for span in spans for rounds in _rounds(evidence, *span)]
+        means = [_mean(part) for rounds in series for part in (rounds, rounds[1:]) if part]
+        yield from _compare("at worst", said[1], [*means, *(one for rounds in series for one in rounds)])
+    else:
+        function = incident.function
+        means = [_of_probes(evidence.between(begin, end + 1.0, function), function) for begin, end in spans]
+    yield from _compare("on average", said[2] or said[1], means)
+
+
+def _compare(when: str, percent: str, truths: Sequence[Bounds]) -> Iterator[Falsehood]:
+    low, high = min((one.low for one in truths), default=0), max((one.high for one in truths), default=0)
+    error = exemptions.SHARE_ERROR
+    if not max(low - error, low / 3) <= float(percent) / 100 <= high + error:
+        yield Falsehood("share", f"{percent}% fail {when}", f"{low:.0%} to {high:.0%} did")
+
+
+def _present(evidence: Evidence, at: float) -> Iterator[Bounds]:
+    """Yield the shares that an agent can have measured in the last rounds with failures."""
+    period_s = evidence.run.options.period_s
+    last_at = max((use.at for use in evidence.between(-inf, at) if use.kinds), default=at)
+    from_at = last_at - exemptions.known_s(evidence.run, TEXT) - 5 * period_s
+    for rounds in _rounds(evidence, from_at, at):
+        if failing := [number for number, one in enumerate(rounds) if one.high]:
+            # A fault of some messages, such as the large ones, leaves clean rounds that belong to its share.
+            yield _mean(rounds[failing[0] :])
+            # The round in which a failure begins has only a part of it.
+            whole = [this for before, this in pairwise(rounds) if before.high and this.high]
+            yield from whole or (rounds[number] for number in failing)
+
+
+def _at_places(evidence: Evidence, incident: Incident) -> Iterator[Bounds]:
+    """Yield the share at each place of an incident: in its whole time, and in its last rounds."""
+    for from_at, until_at in _spans(evidence, incident):
+        last_rounds_at = max(from_at, until_at - exemptions.known_s(evidence.run, incident.function))
+        last_round_at = max(from_at, until_at - evidence.run.options.period_s)
+        for begin_at, place in product((from_at, last_rounds_at, last_round_at), incident.scope.places):
+            uses = evidence.between(begin_at, until_at + 1.0, incident.function)
+            there = [use for use in uses if evidence.fits(use, place)]
+            if incident.function != TEXT:
+                yield _of_probes(there, incident.function)
+                continue
+            for what in ("send", "delivery"):
+                results = [incident.kind in use.kinds for use in there if use.what == what]
+                if any(results):
+                    yield Bounds(fmean(results), fmean(results))
+
+
+def _spans(evidence: Evidence, incident: Incident) -> list[tuple[float, float]]:
+    """Return the time from the first failure to the last, by each clock that an agent has had."""
+    run = evidence.run
+    errors_s = {life.clock_error_s for host in run.hosts for life in host.lives}
+    onsets = (incident.onset_wall - run.site.stage.world.wall_at(0.0) - error_s for error_s in errors_s)
+    return [(at, min(at + incident.duration_s, run.stopped_at)) for at in onsets if 0 < at < run.stopped_at]
+
+
+def _rounds(evidence: Evidence, from_at: float, until_at: float) -> Iterator[list[Bounds]]:
+    """Yield the share in each round of this time, for each agent. Its rounds may begin with any sender."""
+    period_s = evidence.run.options.period_s
+    numbers = range(ceil((until_at - from_at) / period_s) + 1)
+    for shift in (0.01, 0.34, 0.67):
+        begins = [from_at + (number - shift) * period_s for number in numbers]
+        for life in (life for host in evidence.run.hosts for life in host.lives):
+            lived = [at for at in begins if life.from_at <= at <= min(life.until_at, until_at)]
+            yield [_of_round(evidence, life.plan, at) for at in lived]
+
+
+def _of_round(evidence: Evidence, plan: Plan, from_at: float) -> Bounds:
+    uses = evidence.between(from_at, from_at + evidence.run.options.period_s)
+    unsent = {use.heartbeat.sender for use in uses if use.what == "send" and use.kinds}
+    by_route = defaultdict[Route, list[Use]](list)
+    for use in uses:
+        if use.what == "delivery":
+            by_route[Route(use.heartbeat.sender, use.receiver.user.name)].append(use)
+    receivers = {one.name for one in plan.canaries if shard_in_chat(one.shard) in evidence.shards}
+    routes = []
+    for route in (route for route in plan.routes if route.receiver in receivers):
+        if deliveries := by_route[route]:
+            is_sure = all(use.cause and use.cause not in OF_ACCOUNTS for use in deliveries)
+            is_missing = any(Kind.UNDELIVERED in use.kinds for use in deliveries)
+            routes.append(Bounds(is_sure, is_missing or route.sender in unsent))
+        else:
+            routes.append(Bounds(route.sender in unsent, 1.0))
+    return _mean(routes)
+
+
+def _of_probes(uses: Sequence[Use], function: str) -> Bounds:
+    own = _mean([Bounds(bool(use.kinds), bool(use.kinds)) for use in uses if use.function == function])
+    # The record does not have how many probes a failed call or a lost session has cost.
+    return own if all(use.function == function for use in uses) else Bounds(own.low, 1.0)
+
+
+def _mean(shares: Sequence[Bounds]) -> Bounds:
+    return Bounds(*map(fmean, zip(*shares, strict=True))) if shares else Bounds(0.0, 0.0)

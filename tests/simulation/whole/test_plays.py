@@ -1,0 +1,36 @@
+"""Short plays whose faults leave nothing to chance. `make mutants` plants false messages in them."""
+
+import pytest
+import trio
+
+from canary.testing.memory import GOOD, LOCAL_FANOUT, Build
+from tests.simulation.disruptions import BROKEN, GOING_AWAY
+from tests.simulation.whole.messages import messages_true
+from tests.simulation.whole.play import Run, simulated
+from tests.simulation.whole.scripts import options, run_everywhere
+
+
+async def bad_deploy(run: Run) -> None:
+    world = run.site.stage.world
+    await world.restart(world.nodes["s0-1"], 1.0, LOCAL_FANOUT, GOING_AWAY)
+    await trio.sleep(130.0)
+    await world.restart(world.nodes["s0-1"], 1.0, GOOD, GOING_AWAY)
+
+
+async def dead_node(run: Run) -> None:
+    world = run.site.stage.world
+    await world.restart(world.nodes["s0-1"], 50.0, GOOD, BROKEN)
+
+
+async def spreading_loss(run: Run) -> None:
+    run.site.stage.world.nodes["s0-1"].build = Build(dropped=1.0)
+    await trio.sleep(30.0)
+    await run_everywhere(run, Build(dropped=1.0), 100.0)
+
+
+@pytest.mark.parametrize("play", [bad_deploy, dead_node, spreading_loss])
+def test_each_message_is_true(play):
+    # The long hold gives a missing RECOVERING the time to count as outdated.
+    with simulated(options(agents=1, resolve_hold_s=180.0), play) as run:
+        assert list(messages_true(run)) == []
+        assert run.site.internet.alerts
