@@ -92,7 +92,7 @@ sim-agents: .venv/ready ## simulate whole agents with 80 seeds; SEEDS=n sets the
 sim-week: .venv/ready ## simulate whole agents for a week with a deploy every hour, and check that they do not grow
 	@$(BIN)/python -m tests.simulation.whole --days 7
 
-mutants: .venv/ready ## plant thirty bugs, one at a time, and check that the tests find each
+mutants: .venv/ready ## plant bugs and false messages, one at a time, and check that the tests find each
 	@$(BIN)/python tools/mutants.py
 
 check: style types test ## run before a commit: lint, types, tests

@@ -13,9 +13,7 @@ ROOT = Path(__file__).parent.parent
 def test_every_bug_has_a_name_of_its_own_and_tests_that_exist():
     assert len({bug.name for bug in BUGS}) == len(BUGS)
     assert TESTS.keys() <= {bug.module for bug in BUGS}
-    assert all(
-        (ROOT / test.partition("::")[0]).is_file() for bug in BUGS for test in matching_tests(bug.module)
-    )
+    assert all((ROOT / test.partition("::")[0]).is_file() for bug in BUGS for test in bug.tests)
 
 
 def test_a_module_or_a_folder_selects_its_bugs():

@@ -8,8 +8,9 @@ A MODULE such as `drivers` or `drivers/xmpp` selects all bugs in it.
 
 Each bug is a replacement of text in a copy of the source tree. The text must occur exactly once; otherwise the run
 stops with an error, because a list that no longer fits the code would test nothing. The fast tests of the changed
-module then run until the first failure. At the end, the tests that failed must pass without a bug. Exit code 0 if the tests
-catch every bug, else 1.
+module then run until the first failure. A false message must instead be found in a play of the simulation.
+At the end, the tests that failed must pass without a bug. Exit code 0 if the tests catch every bug,
+else 1.
 """
 
 import argparse
@@ -28,7 +29,7 @@ from time import perf_counter
 ROOT = Path(__file__).parent.parent
 sys.path.insert(0, str(ROOT))  # so that this file also runs as a script
 
-from tools.planted import BUGS, Bug, matching_tests  # noqa: E402
+from tools.planted import BUGS, Bug  # noqa: E402
 
 COPIED = ("canary", "cluster", "docs", "tests", "tools", "scenarios", "pyproject.toml", "regions.toml")
 LEFT_OUT = shutil.ignore_patterns("node_modules")
@@ -110,7 +111,7 @@ def proof(bug: Bug, by: str) -> Sequence[str]:
     """Return the tests that must pass without this bug: the one that caught it, or all of the module if they did not end."""
     if by.startswith("tests/"):
         return (by.partition("[")[0],)
-    return matching_tests(bug.module) if by else ()
+    return bug.tests if by else ()
 
 
 def chosen(modules: Sequence[str]) -> list[Bug]:
@@ -133,7 +134,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     for bug in BUGS:  # check the whole list first, because the tests take minutes
         compile(planted(bug, (ROOT / bug.file).read_text()), bug.file, "exec")
     with ThreadPoolExecutor(given.jobs) as pool:
-        caught = [pool.submit(run, bug, matching_tests(bug.module)) for bug in bugs]
+        caught = [pool.submit(run, bug, bug.tests) for bug in bugs]
         print(f"{'planted bug':<80} {'module':<28} {'s':>4}  caught by")
         for bug, one in zip(bugs, caught, strict=True):
             result = one.result()

@@ -15,12 +15,20 @@ class Bug:
     """The changed module, as a path below `canary/` without `.py`."""
     old: str
     new: str
+    play: str = ""
+    """For a false message: the play of `PLAYS` in which the simulation must find it."""
+
+    @property
+    def tests(self) -> tuple[str, ...]:
+        return (f"{PLAYS}[{self.play}]",) if self.play else matching_tests(self.module)
 
     @property
     def file(self) -> str:
         """The path of the changed file from the root of the repository."""
         return f"canary/{self.module}.py"
 
+
+PLAYS = "tests/simulation/whole/test_plays.py::test_each_message_is_true"
 
 BUGS = (
     Bug(
@@ -226,6 +234,76 @@ BUGS = (
         "judge/incident/open_incident",
         "symptom = self.symptoms.get(fault.kind)",
         "symptom = self.symptoms[fault.kind]",
+    ),
+    Bug(
+        "place: the node that sends is named as the one that receives",
+        "outputs/briefing/places",
+        'words.append(f"sent through {senders}")',
+        'words.append(f"to clients of {senders}")',
+        play="bad_deploy",
+    ),
+    Bug(
+        "place: a node that has its sessions is called down",
+        "judge/incident/nodes",
+        "down = named - up",
+        "down = named",
+        play="dead_node",
+    ),
+    Bug(
+        "share: the share that fails now is divided by the failures too",
+        "judge/incident/deliveries",
+        "return _rate(counts) if counts.failed else before",
+        "return Rate(round(counts.failed), round(counts.failed + counts.due)) if counts.failed else before",
+        play="spreading_loss",
+    ),
+    Bug(
+        "share: the mean includes the time after the last failure",
+        "judge/incident/deliveries",
+        "in periods.items() if number <= last_period)",
+        "in periods.items())",
+        play="dead_node",
+    ),
+    Bug(
+        "phase: a failure that goes on is called paused",
+        "judge/incident/course",
+        "if is_unseen or is_quiet else",
+        "if is_unseen or not is_quiet else",
+        play="bad_deploy",
+    ),
+    Bug(
+        "phase: a failure that has stopped is never called recovering",
+        "judge/incident/course",
+        "quiet_s = now - max(",
+        "quiet_s = -now + max(",
+        play="dead_node",
+    ),
+    Bug(
+        "tense: a present failure has a headline in the past tense",
+        "outputs/briefing/headline",
+        "in_tense(suffers, not incident.is_failing)",
+        "in_tense(suffers, True)",
+        play="bad_deploy",
+    ),
+    Bug(
+        "tense: the place of a failure that has ended is in the present tense",
+        "outputs/briefing/briefing",
+        "incident.kind, is_over, incident.function, is_federated",
+        "incident.kind, False, incident.function, is_federated",
+        play="spreading_loss",
+    ),
+    Bug(
+        "cause: the advice is to roll back the good build",
+        "outputs/briefing/suspects",
+        "builds = [deploy.build for",
+        "builds = [deploy.was for",
+        play="bad_deploy",
+    ),
+    Bug(
+        "cause: messages that the store has are called not found",
+        "outputs/briefing/briefing",
+        "    if not lookups.missed:\n",
+        "    if lookups.missed:\n",
+        play="bad_deploy",
     ),
 )
 
