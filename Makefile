@@ -188,6 +188,7 @@ lock: .venv/ready ## renew every lock file of Python packages
 	@$(COMPILE) --upgrade --all-extras pyproject.toml -o requirements.lock
 	@$(COMPILE) -c requirements.lock pyproject.toml -o deploy/requirements.lock
 	@$(COMPILE) -c requirements.lock --extra cluster pyproject.toml -o deploy/cluster.lock
+	@$(COMPILE) -c requirements.lock --extra browser pyproject.toml -o deploy/browser.lock
 	@$(COMPILE) --upgrade tools/locks/uv.in -o tools/locks/uv.lock
 	@$(COMPILE) --upgrade --only-binary :all: tools/locks/synapse.in -o tools/locks/synapse.lock
 	@$(COMPILE) --upgrade --only-binary :all: tools/locks/channels.in -o tools/locks/channels.lock

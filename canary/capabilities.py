@@ -142,9 +142,9 @@ class Guide:
     """Gets a URL and a `Network`, and returns the keys that follow from the server's greeting. Empty if it knows none."""
     describe: Callable[[Mapping[str, str], Ask], Draft]
     """Gets the keys that are known, and asks for the others."""
-    if_repeated: str
+    if_repeated: str = ""
     """The advice if every heartbeat arrived more than once."""
-    if_not_echoed: str
+    if_not_echoed: str = ""
     """The advice if heartbeats reached all receivers except their senders."""
     complete: Callable[[Draft, Any, Any, Callable[[str], None]], Awaitable[Draft]] | None = None
     """Tries the chat, and returns the draft with what the operator cannot know. Raises DriverError.
@@ -246,6 +246,21 @@ class Capabilities:
     """The domains of the provider to which `billed` and `Limits.calls_per_month` apply, with their subdomains. Empty: every address."""
     clean_up: str = ""
     """How the operator gets old heartbeats deleted if `removes_heartbeats` is false, as a clause for people."""
+    default_period_s: float = 1.0
+    """The period of a configuration that gives none. The shortest of its shards applies to all."""
+    default_canaries: int = 3
+    """The canaries behind a `url`, unless the shard gives `canaries`."""
+    renew_s: float | None = None
+    """The interval between two renewals of a session, in place of `[heartbeat] renew`."""
+    opens_pages: bool = False
+    """Whether the addresses are web pages, which another program opens exactly as they are written.
+
+    Such a driver has no frames, and does not connect through `Network`. Its `Guide` needs no answers."""
+
+    @property
+    def logs_frames(self) -> bool:
+        """Whether the configuration describes the chat's frames, which `canary check --frames` prints."""
+        return self.guide is not None and not self.opens_pages
 
     def gap(self, function: str) -> str:
         """Return why the driver cannot probe a function that is not in `functions`, as a clause for people."""

@@ -14,6 +14,7 @@ from tools.reference import PAGES, PROMETHEUS_RULE, REFERENCE, RULES, prometheus
 BY_HAND = {
     "alerts.md",
     "bars.md",
+    "browser.md",
     "custom.md",
     "extra-traffic.md",
     "gate.md",

@@ -383,7 +383,8 @@ def test_the_long_suites_have_their_folders_for_themselves():
 def test_the_declared_dependencies_are_the_imported_ones():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     required = {canonicalize_name(Requirement(line).name) for line in project["dependencies"]}
-    extras = {Requirement(line).name for line in project["optional-dependencies"]["apprise"]}
+    optional = project["optional-dependencies"]
+    extras = {Requirement(line).name for line in optional["apprise"] + optional["browser"]}
     used = {distribution_of(name) for path in CANARY for name in imports(path)} - {None}
     # `OtlpSession` of earlier versions needs requests. The OTLP messages are imported by their names as text.
     assert used - extras - {"requests"} | {"opentelemetry-proto"} == required

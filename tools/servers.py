@@ -50,6 +50,7 @@ SERVERS: dict[str, tuple[CondaPackages | DebianPackage | GoProgram | NodePackage
         DebianPackage("erlang-p1-pgsql", provides="/usr/lib/erlang/lib/p1_pgsql-*"),
         DebianPackage("jq", provides="jq"),
     ),
+    "browser": (DebianPackage("chromium-headless-shell", provides="chromium-headless-shell"),),
     "nginx": (DebianPackage("nginx", provides="/usr/sbin/nginx"),),
     "prosody": (
         DebianPackage("prosody", provides="prosody"),

@@ -10,6 +10,7 @@ CHANNELS = {
     for name, driver in _DRIVERS.items()
     if (channel := driver.initial_channel)
 }
+DOORS = 3
 PERIODS_S = {
     name: driver.initial_period_s for name, driver in _DRIVERS.items() if driver.initial_period_s > 1
 }

@@ -176,6 +176,7 @@ NAMES: dict[str, str] = {
     "canary.cli.actions.rehearse.STEPS_SHOWN": "canary.cli.timeline.STEPS_SHOWN",
     "canary.cli.catalogue.ABBREVIATED": "canary.cli.catalogue.KIND_LETTERS",
     "canary.cli.chat.CHANNELS": "canary._released.cli.CHANNELS",
+    "canary.cli.chat.DOORS": "canary._released.cli.DOORS",
     "canary.cli.chat.PERIODS_S": "canary._released.cli.PERIODS_S",
     "canary.cli.check.CHECK_BEATS": "canary.api.spot_check.CHECK_BEATS",
     "canary.cli.check.FAILED": "canary.events.FAILED",

@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 
 import click
 
-from canary.capabilities import DEFAULT_DRIVER, Capabilities, Draft, DraftKey, Option
+from canary.capabilities import DEFAULT_DRIVER, Capabilities, Draft, DraftKey, Guide, Option
 from canary.config import Config, ConfigError, Problem, Secret, parse
 from canary.config.records import Traces
 from canary.drivers.plugins import Drivers
@@ -29,9 +29,6 @@ from canary.usage import Periods
 
 SHARD, REGION = "chat", "here"
 """Names of the shard and of the region in the configuration."""
-
-DOORS = 3
-"""Canaries behind a single address, as in a configuration without `canaries`."""
 
 LINE_CHARS = 120
 """Longer lists and comments are wrapped in the configuration."""
@@ -110,7 +107,14 @@ def chat_from_options(
     chat = replace(chat, driver=chat.driver or _assumed_driver(chat))
     if recognise is None:
         _require_no_description(chat)
-    return chat
+    chosen = capabilities(chat.driver)
+    return (
+        replace(chat, draft=_usual_draft(chat, chosen.guide)) if chosen.guide and chosen.opens_pages else chat
+    )
+
+
+def _usual_draft(chat: Chat, guide: Guide) -> Draft:
+    return guide.describe(chat.settings, lambda question, usual, choices: usual)
 
 
 def _require_no_description(chat: Chat) -> None:
@@ -303,7 +307,8 @@ def configuration_text(chat: Chat, more: Sequence[str] = (), periods: Periods | 
     if len(nodes) < len(chat.urls):
         raise click.UsageError("two nodes have the same name")
     single = len(chat.urls) == 1 and not split_node(chat.urls[0], 1)[2]
-    period_s = round(periods.heartbeat_s) if periods else _period_s(driver, DOORS if single else len(nodes))
+    senders = driver.default_canaries if single else len(nodes)
+    period_s = round(periods.heartbeat_s) if periods else _period_s(driver, senders)
     audit = MORE_LOOKUPS if driver.initial_period_s > 1 else ""
     lines = [
         HEAD.format(period_s=period_s, audit=audit, region=REGION, shard=SHARD, driver=_quoted(chat.driver))
@@ -312,7 +317,7 @@ def configuration_text(chat: Chat, more: Sequence[str] = (), periods: Periods | 
         lines += [
             "# The address that clients use, and the number of canaries that connect through it, from 1 to 100.",
             f"url = {_quoted(chat.urls[0])}",
-            f"canaries = {DOORS}",
+            f"canaries = {senders}",
         ]
     drafted = _drafted_keys(chat, driver)
     lines += _setting_lines(chat, driver, drafted.pop("", []))
@@ -355,7 +360,7 @@ def _drafted_keys(chat: Chat, driver: Capabilities) -> dict[str, list[DraftKey]]
     """Return the keys of the chat's description by table. Those of the shard itself are under the empty name."""
     tables: dict[str, list[DraftKey]] = {}
     if driver.guide is not None:
-        draft = chat.draft or driver.guide.describe(chat.settings, lambda question, usual, choices: usual)
+        draft = chat.draft or _usual_draft(chat, driver.guide)
         for key in draft.keys:
             table, _, name = key.name.rpartition(".")
             tables.setdefault(table, []).append(replace(key, name=name))

@@ -178,7 +178,7 @@ def _config(top: "Table", receivers: Receivers | None) -> Config:
     shards = tuple(_shard(table, probes, only_region) for table in top.tables("shards"))
     config = Config(
         fleet=top.name("fleet", "canary"),
-        heartbeat=_heartbeats(top.section("heartbeat")),
+        heartbeat=_heartbeats(top.section("heartbeat"), shards),
         detection=_detection(top.section("detection"), shards),
         traces=_traces(top.section("traces")),
         shards=shards,
@@ -196,9 +196,10 @@ def _config(top: "Table", receivers: Receivers | None) -> Config:
     return config
 
 
-def _heartbeats(table: "Table") -> Heartbeats:
+def _heartbeats(table: "Table", shards: Collection[Shard]) -> Heartbeats:
     default = Heartbeats()
-    period_s = table.duration("period", default.period_s)
+    usual_s = min((shard.driver.default_period_s for shard in shards), default=default.period_s)
+    period_s = table.duration("period", usual_s)
     heartbeats = Heartbeats(
         period_s=period_s,
         deadline_s=table.duration("deadline", default.deadline_s),
@@ -333,7 +334,7 @@ def _shard(table: "Table", probes: Probes, only_region: str) -> Shard:
         options={option.name: _option(table, option) for option in driver.options},
         secret=Secret("") if token_command or not has_secret else table.secret("secret"),
         channel=table.text("channel", "canary:heartbeats"),
-        entries=_front_door(table, driver.schemes) if table.has("url") else _nodes(table, driver.schemes),
+        entries=_front_door(table, driver) if table.has("url") else _nodes(table, driver),
         token_command=token_command,
         proxy=_proxy(table),
         headers=read_headers(table.section("headers"), driver.headers),
@@ -413,9 +414,17 @@ def _proxy_url(text: str) -> str:
     return text
 
 
-def _front_door(table: "Table", schemes: Collection[str]) -> tuple[Entry, ...]:
+def _address(table: "Table", key: str, driver: Capabilities) -> str:
+    read = table.exact_url if driver.opens_pages else table.base_url
+    return read(key, driver.schemes)
+
+
+def _front_door(table: "Table", driver: Capabilities) -> tuple[Entry, ...]:
     # Each connection reaches a random node, whose name the session reports. With enough canaries every node gets one.
-    url, count = table.base_url("url", schemes), table.count("canaries", 3, CANARIES_MAX)
+    url, count = (
+        _address(table, "url", driver),
+        table.count("canaries", driver.default_canaries, CANARIES_MAX),
+    )
     return tuple(Entry(f"{table.key}-door-{number}", url, {}) for number in range(1, count + 1))
 
 
@@ -443,18 +452,18 @@ def _check_name_of_nodes(table: "Table", shard: Shard) -> None:
         table.problem("address_per_node", f"needs a host name in `url`, and {address} is an address")
 
 
-def _nodes(table: "Table", schemes: Collection[str]) -> tuple[Entry, ...]:
+def _nodes(table: "Table", driver: Capabilities) -> tuple[Entry, ...]:
     nodes = table.section("nodes", required=True)
     entries = []
     for name in nodes:
         if nodes.is_table(name):
             node = nodes.section(name)
             seen = node.section("from")
-            seen_from = {region: seen.base_url(region, schemes) for region in seen}
-            entry = Entry(name, node.base_url("url", schemes), seen_from, name)
+            seen_from = {region: _address(seen, region, driver) for region in seen}
+            entry = Entry(name, _address(node, "url", driver), seen_from, name)
             node.close()
         else:
-            entry = Entry(name, nodes.base_url(name, schemes), {}, name)
+            entry = Entry(name, _address(nodes, name, driver), {}, name)
         nodes.check_name(name)
         entries.append(entry)
     if not entries and table.has("nodes"):

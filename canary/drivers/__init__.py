@@ -25,15 +25,17 @@ it in one line, and goes on as if the call had failed:
      |   +- LookImpossible      the chat could not be asked, and is not the cause
      +- OwnFault                this machine failed before the chat could be asked
 
-Two more errors can end any call. `canary.drivers.logins` decides when they apply, and excuse the chat:
+Three more errors can end any call, and excuse the chat. `canary.drivers.logins` decides on the first two:
 
     LoginHeld                   canary holds back a login: the secret was refused, or the chat limits logins
     LoginExpired                the login has expired, and the next call has a new one
+    ClientFault                 a program that the driver runs as its client has failed
 """
 
 from canary.drivers.driver import (
     Accepted,
     AttachError,
+    ClientFault,
     DirectSession,
     Driver,
     DriverError,
@@ -65,6 +67,7 @@ from canary.drivers.driver import (
 __all__ = [
     "Accepted",
     "AttachError",
+    "ClientFault",
     "DirectSession",
     "Driver",
     "DriverError",

@@ -145,6 +145,13 @@ class LoginExpired(SessionEnded, LookImpossible):
     """
 
 
+class ClientFault(SessionEnded, LookImpossible):
+    """Raised when a driver's client program, such as a browser, has crashed, lags or cannot observe.
+
+    It can end any call. What it interrupts is void, and if it lasts, the agent reports itself as blind.
+    """
+
+
 class NodeLeft(SessionEnded, LookImpossible):
     """Raised by the fleet, not by a driver, when a session or a call ends because the canary changes its node.
 

@@ -68,6 +68,9 @@ AUDITS_MAX = 1_000
 ATTACH_PATIENCE_S = 5.0
 """The first heartbeats are sent when every canary has a session, or after this time with those that have one."""
 
+PAGE_PATIENCE_S = 30.0
+"""They wait this much longer for a web page that is still loading."""
+
 PARTS_EVERY_S = 60.0
 """The pause between two searches for the canaries that a shard accepts, and between two attempts to prepare the others."""
 
@@ -169,7 +172,7 @@ async def _run(fleet: Fleet, following: Following, nursery: trio.Nursery) -> dic
             following.reporter(canary, put),
             admit,
             fleet.random,
-            inf if fleet.keeps_sessions and canary.member else timing.renew_s,
+            _renew_s(fleet, canary),
             in_flight[canary.shard],
             bugs,
             put_receipt,
@@ -205,7 +208,7 @@ async def _run(fleet: Fleet, following: Following, nursery: trio.Nursery) -> dic
     nursery.start_soon(keep_running, "control targets", control.keep_asking, judging.check)
     for heartbeat in fleet.resumed:
         await facts.put(Resumed(heartbeat, trio.current_time()))
-    await _wait_attached(clients)
+    await _wait_attached(clients, fleet.plan)
     if fleet.beats is not None:
         await _wait_tried(clients, following)
     async with probes.running(nursery, fleet.stop):
@@ -213,6 +216,13 @@ async def _run(fleet: Fleet, following: Following, nursery: trio.Nursery) -> dic
         troubles = {client.canary.name: client.trouble for client in clients if client.trouble}
     await judging.wait_settled()
     return troubles
+
+
+def _renew_s(fleet: Fleet, canary: Canary) -> float:
+    if fleet.keeps_sessions and canary.member:
+        return inf
+    config = fleet.plan.config
+    return config.shard(canary.shard).driver.renew_s or config.heartbeat.renew_s
 
 
 def _pass_on(fleet: Fleet, event: Event) -> None:
@@ -306,19 +316,26 @@ async def _prepare_shard(
         await trio.sleep(backoff_s(failures, BACKOFF_FIRST_S, BACKOFF_MAX_S, fleet.random))
 
 
-async def _wait_attached(clients: Iterable[Client]) -> None:
+async def _wait_attached(clients: Sequence[Client], plan: Plan) -> None:
     with trio.move_on_after(ATTACH_PATIENCE_S):
         for client in clients:
             await client.wait_attached()
+    with_pages = {shard.name for shard in plan.config.shards if shard.driver.opens_pages}
+    await _wait_first_attempts([one for one in clients if one.canary.shard in with_pages], PAGE_PATIENCE_S)
 
 
 async def _wait_tried(clients: Sequence[Client], following: Following) -> None:
     """If no first attempt to open a session has ended yet, wait for all of them. A spot check would end without a reason otherwise."""
     await following.wait_tried()
     if not any(client.attached or client.trouble for client in clients):
-        with trio.move_on_after(2 * ATTACH_PATIENCE_S):
-            while not all(client.attached or client.trouble for client in clients):  # noqa: ASYNC110 - an event would take memory in every client, for this rare wait
-                await trio.sleep(0.1)
+        await _wait_first_attempts(clients, 2 * ATTACH_PATIENCE_S)
+
+
+async def _wait_first_attempts(clients: Sequence[Client], within_s: float) -> None:
+    # It polls, because an event would take memory in every client, for this rare wait.
+    with trio.move_on_after(within_s):
+        while not all(client.attached or client.trouble for client in clients):  # noqa: ASYNC110
+            await trio.sleep(0.1)
 
 
 async def _send_heartbeats(fleet: Fleet, clients: Iterable[Client]) -> None:

@@ -15,6 +15,7 @@ from msgspec import UNSET, structs
 from canary.backoff import names_rate_limit
 from canary.drivers import (
     Accepted,
+    ClientFault,
     Driver,
     DriverError,
     EarlyConnection,
@@ -61,7 +62,7 @@ Answer = Acked | Refused | Unanswered
 PART = "senders"
 """The name under which the supervisor counts the bugs in this module."""
 
-OWN_MATTERS = (DriverBug, LoginHeld, LoginExpired, NodeLeft)
+OWN_MATTERS = (ClientFault, DriverBug, LoginHeld, LoginExpired, NodeLeft)
 """The errors that prove nothing about the chat. What they prevent is void, and if they last, the agent reports itself as blind."""
 
 HOLD_MAX_S = 60.0

@@ -1,4 +1,4 @@
-// One node of a small chat: a login, rooms, a history in Redis, and live edits, reactions and typing indicators.
+// One node of a small chat: a page, a login, rooms, a history in Redis, and live edits, reactions and typing indicators.
 //
 //   CHAT_PASSWORD=... node app.js HOST PORT REDIS_URL [--without-adapter | --local-edits]
 //
@@ -6,6 +6,7 @@
 // to edits alone.
 
 import { createHmac, randomUUID } from "node:crypto";
+import { readFile } from "node:fs/promises";
 import { createServer } from "node:http";
 import { json } from "node:stream/consumers";
 
@@ -46,6 +47,10 @@ async function answer(request) {
 }
 
 const http = createServer(async (request, response) => {
+  if (request.url === "/") {
+    const page = await readFile(new URL("index.html", import.meta.url));
+    return response.writeHead(200, { "content-type": "text/html" }).end(page);
+  }
   const [status, body] = await answer(request).catch((error) => [500, { error: error.message }]);
   response.writeHead(status, { "content-type": "application/json" }).end(JSON.stringify(body));
 });

@@ -83,7 +83,7 @@ def test_the_nodes_of_a_chat_have_their_names_or_a_number():
 
 def test_an_unknown_driver_is_an_error_that_lists_the_others():
     with pytest.raises(
-        ConfigError, match="--driver: there is no driver `irc`; there are centrifugo, custom, matrix, "
+        ConfigError, match="--driver: there is no driver `irc`; there are browser, centrifugo, custom, "
     ):
         capabilities("irc")
 

@@ -84,7 +84,7 @@ def test_an_existing_file_is_not_changed(tmp_path):
         (["init", "http://127.0.0.1:1", "--driver", "xmpp", "--secret-env", "CHAT"], "--set domain: missing"),
         (
             ["init", "http://127.0.0.1:1", "--driver", "irc"],
-            "there is no driver `irc`; there are centrifugo, custom, matrix",
+            "there is no driver `irc`; there are browser, centrifugo, custom, matrix",
         ),
         (
             ["init", "http://127.0.0.1:1", "--secret-file", "none"],

@@ -6,6 +6,7 @@ import sys
 import tomllib
 from pathlib import Path
 
+import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
@@ -65,14 +66,13 @@ def test_production_installs_a_subset_of_the_tested_packages():
     assert not (extras - wanted) & names
 
 
-def test_the_extra_for_rehearsals_installs_tested_packages_beside_those_of_production():
-    tested, run, cluster = (
+@pytest.mark.parametrize("extra", ["browser", "cluster"])
+def test_an_extra_installs_tested_packages_beside_those_of_production(extra):
+    tested, run, with_extra = (
         pins(path)
-        for path in (ROOT / "requirements.lock", DEPLOY / "requirements.lock", DEPLOY / "cluster.lock")
+        for path in (ROOT / "requirements.lock", DEPLOY / "requirements.lock", DEPLOY / f"{extra}.lock")
     )
-    assert run.items() <= cluster.items() <= tested.items()
+    assert run.items() <= with_extra.items() <= tested.items()
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    wanted = {
-        canonicalize_name(Requirement(line).name) for line in project["optional-dependencies"]["cluster"]
-    }
-    assert wanted <= {canonicalize_name(pin.partition("==")[0]) for pin in cluster}
+    wanted = {canonicalize_name(Requirement(line).name) for line in project["optional-dependencies"][extra]}
+    assert wanted <= {canonicalize_name(pin.partition("==")[0]) for pin in with_extra}

@@ -59,7 +59,7 @@ def test_a_driver_of_another_package_is_found(install):
     install("pigeon", PIGEON)
     [shard] = read(REGIONS).shards
     assert (shard.driver.name, shard.options) == ("pigeon", {"loft": "attic", "ring": "red"})
-    assert list(Drivers()) == ["centrifugo", "custom", "matrix", "pigeon", "stream", "xmpp"]
+    assert list(Drivers()) == ["browser", "centrifugo", "custom", "matrix", "pigeon", "stream", "xmpp"]
     given = shard, "drill", 2.5, "a network"
     assert Drivers().open(*given) == given
 

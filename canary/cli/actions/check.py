@@ -112,7 +112,7 @@ def _require_compatible(
 @contextmanager
 def _printing_frames(plan: Plan) -> Iterator[None]:
     """Print the log of frames to standard error during a `with` block. Raises click.UsageError if no driver writes it."""
-    if all(shard.driver.guide is None for shard in plan.config.shards):
+    if not any(shard.driver.logs_frames for shard in plan.config.shards):
         raise click.UsageError("--frames applies only to a chat that the configuration describes")
     handler = logging.StreamHandler()
     FRAMES.addHandler(handler)

@@ -78,6 +78,8 @@ def driver_check(
             {"secret_env": secret_env, "secret_file": secret_file},
             settings,
         )
+    if shard.driver.opens_pages:
+        raise click.UsageError("these checks cannot intercept a browser's connections; use `canary check`")
     declared = [FUNCTION_CHECKS[name] for name in FUNCTIONS if name in shard.driver.functions]
     names = only or [*map(name_of, CHECKS + PROBE_CHECKS * bool(shard.driver.functions)), *declared]
     checks = [check for check in (*CHECKS, *PROBE_CHECKS) if name_of(check) in names]

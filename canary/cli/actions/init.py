@@ -84,6 +84,7 @@ def init(
             if (
                 end.code != 130
                 and chat.draft
+                and sys.stdin.isatty()
                 and click.confirm("Write it anyway, to edit it?", True, err=True)
             ):
                 _write_files(
@@ -178,7 +179,7 @@ def _chosen(config: Config, path: Path, given: Sequence[str], may_try: bool) -> 
 def _node_lines(shard: Shard) -> list[str]:
     """Return the lines of the key `address_per_node` if the shard's `url` seems to list its nodes, and print that it does."""
     entry = shard.entries[0]
-    nodes = 0 if entry.node else trio.run(count_nodes, entry.url, Sockets())
+    nodes = 0 if entry.node or shard.driver.opens_pages else trio.run(count_nodes, entry.url, Sockets())
     if not nodes:
         return []
     say(
@@ -297,7 +298,8 @@ def _next_steps(chat: Chat, config_path: str, own_secret: Path, is_unfinished: b
         )
     if is_unfinished:
         lines.append(
-            "It does not work yet. docs/reference/custom.md has the keys that the questions do not cover."
+            f"It does not work yet. docs/reference/{chat.driver}.md has the keys "
+            "that the questions do not cover."
         )
     if chat.secret is not None:
         lines.append(

@@ -244,7 +244,7 @@ def _diagnose_failures(result: SpotCheckResult, scope: Scope | None, follow_up: 
 
 def _described_shard(name: CanaryName, follow_up: FollowUp) -> str:
     """Return the name of a canary's shard if the operator has described its chat, and else an empty text."""
-    described = {shard.name for shard in follow_up.shards if shard.driver.guide is not None}
+    described = {shard.name for shard in follow_up.shards if shard.driver.logs_frames}
     for canary in follow_up.canaries:
         if canary.name == name and canary.shard in described:
             return canary.shard

@@ -160,9 +160,9 @@ def _advice(result: SpotCheckResult, shards: Sequence[Shard]) -> Iterator[str]:
         if shard.channel_count > 2 and 0 < len(used) < shard.channel_count:
             yield f"{shard.name}: the check used only {len(used)} of {shard.channel_count} channels; more --heartbeats reach the others."
         if (guide := shard.driver.guide) is not None:
-            if result.is_all_repeated(shard.name):
+            if guide.if_repeated and result.is_all_repeated(shard.name):
                 yield f"{shard.name}: {guide.if_repeated}"
-            if result.is_not_echoed(shard.name):
+            if guide.if_not_echoed and result.is_not_echoed(shard.name):
                 yield f"{shard.name}: {guide.if_not_echoed}"
     yield from not_judged_lines(shards)
 

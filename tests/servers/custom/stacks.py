@@ -56,8 +56,20 @@ class SocketIo(Stack):
         history.headers = { Authorization = "Bearer {token}" }
         history.list = "messages"
     """
+    page = """
+        driver = "browser"
+        secret_env = "CHAT_SECRET"
+        login = [
+            { fill = "#user", text = "{user}" },
+            { fill = "#password", text = "{secret}" },
+            { press = "Enter" },
+        ]
+        box = "#message"
+    """
+    """The lines of the shard's table for browsers."""
 
     def command(self, name: str) -> list[str]:
+        shutil.copy(ROOT / "examples" / "socketio" / "index.html", self.place)
         return self._node_command(name, ROOT / "examples" / "socketio" / "app.js", "socketio")
 
     def environ(self, name: str) -> Mapping[str, str]:

@@ -1,0 +1,264 @@
+"""Opens the pages of one shard, and types heartbeats into them."""
+
+import logging
+import os
+from collections import defaultdict
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from hashlib import blake2b
+from uuid import uuid4
+
+import trio
+
+from canary.config import Shard
+from canary.drivers import (
+    Accepted,
+    AttachError,
+    ClientFault,
+    DriverError,
+    Found,
+    LookImpossible,
+    SenderRefused,
+    SendRefused,
+    SendUnanswered,
+    SessionEnded,
+    Unauthorized,
+    WrongProtocol,
+)
+from canary.drivers.browser.deliveries import Deliveries, Sending
+from canary.drivers.browser.description import Description
+from canary.drivers.browser.failures import BrokenScript, WrongStep, attach_error
+from canary.drivers.browser.history import History
+from canary.drivers.browser.messages import (
+    Cause,
+    Failure,
+    Open,
+    Opened,
+    Propose,
+    Proposed,
+    Script,
+    Type,
+    Visitor,
+    filled,
+)
+from canary.drivers.browser.process import Browser, shared_browser
+from canary.drivers.browser.session import PageSession
+from canary.drivers.browser.starvation import LAGS, Stopwatch
+from canary.drivers.logins import LoginPolicy
+from canary.drivers.network import Network, Sockets
+from canary.drivers.tags import encode_text
+from canary.events import Canary, Heartbeat
+from canary.wire import Recognised
+
+EXAMINE_S = 3.0
+"""How long the end of a spot check waits for a screenshot."""
+
+LIMIT_PAUSE_S = 10.0
+"""A canary whose page gets HTTP 429 sends nothing for this long."""
+
+
+class BrowserDriver:
+    """Implements `canary.drivers.Driver`."""
+
+    def __init__(self, shard: Shard, fleet: str, period_s: float, network: Network, browser: Browser) -> None:
+        self._shard, self._fleet, self._period_s = shard, fleet, period_s
+        self._network, self._browser = network, browser
+        self._description: Description = shard.driver.description
+        self._deliveries = Deliveries(fleet, network.wall, browser.waits)
+        self._history = History(self._open_page)
+        self._logins = LoginPolicy(shard, self._description.script)
+        self._account_turns = defaultdict[str, trio.Lock](trio.Lock)
+        self._prepared: dict[Canary, PageSession | DriverError] = {}
+        """The result of each canary's first page, until `attach` takes it."""
+        self._takes_screenshots = logging.getLogger("canary.frames").isEnabledFor(logging.INFO)
+        """True in `canary check` and `canary init`, which ask for detailed errors."""
+
+    def close(self) -> None:
+        for result in self._prepared.values():
+            if isinstance(result, PageSession):
+                result.close()
+
+    async def prepare(self, canaries: Sequence[Canary]) -> None:
+        """Open the first pages, so that a wrong secret or step is found at the start."""
+
+        async def open_first(canary: Canary) -> None:
+            try:
+                self._prepared[canary] = await self._open_page(canary)
+            except DriverError as error:
+                self._prepared[canary] = error
+
+        if self._deliveries.sessions:
+            return
+        async with trio.open_nursery() as nursery:
+            for canary in canaries:
+                if not isinstance(self._prepared.get(canary), PageSession):
+                    nursery.start_soon(open_first, canary)
+        results = [self._prepared[canary] for canary in canaries]
+        if not any(isinstance(result, PageSession) for result in results):
+            for error in results:
+                if isinstance(error, WrongStep):
+                    raise Unauthorized(str(error), "correct it in the configuration")
+                if isinstance(error, Unauthorized | WrongProtocol):
+                    raise error
+
+    @asynccontextmanager
+    async def attach(self, canary: Canary) -> AsyncIterator[PageSession]:
+        try:
+            session = self._prepared.pop(canary, None) or await self._open_page(canary)
+        except BrokenScript as error:
+            # As a user who reloads. A failed renewal alone is at first taken for a node that drains.
+            for old in self._deliveries.sessions_of(canary.name):
+                old.end(SessionEnded(str(error)))
+            raise
+        if isinstance(session, DriverError):
+            raise session
+        self._deliveries.sessions.append(session)
+        try:
+            yield session
+        finally:
+            self._deliveries.sessions.remove(session)
+            if self._takes_screenshots and (session.ending or self._deliveries.has_missed(session)):
+                with trio.move_on_after(EXAMINE_S, shield=True):
+                    await session.examine()
+            session.close()
+
+    async def propose(self, canary: Canary) -> Script:
+        """Find steps that lead to the box of a simple page. Raises DriverError."""
+        with closing(PageSession(canary, self._browser, self._deliveries.observe)) as session:
+            result = await session.call(Propose(session.page, self._visitor(canary)))
+        if isinstance(result, Failure):
+            raise attach_error(result)
+        assert isinstance(result, Proposed)
+        return result.script
+
+    async def _open_page(self, canary: Canary) -> PageSession:
+        visitor = self._visitor(canary)
+        session = PageSession(canary, self._browser, self._deliveries.observe)
+        try:
+            async with self._login(visitor):
+                result = await session.call(Open(session.page, visitor, self._description.script))
+                if isinstance(result, Failure):
+                    may_be_lag = result.is_timeout and result.cause is not Cause.PASSWORD
+                    if may_be_lag and session.stopwatch.is_starved():
+                        raise ClientFault(LAGS)
+                    raise attach_error(result)
+        except BaseException:
+            session.close()
+            raise
+        assert isinstance(result, Opened)
+        session.ready_at, session.box_chars_max = trio.current_time(), result.box_chars_max
+        self._history.note(session)
+        return session
+
+    @asynccontextmanager
+    async def _login(self, visitor: Visitor) -> AsyncIterator[None]:
+        account = visitor.values["user"]
+        if visitor.values["secret"]:
+            # A page takes longer than the policy waits for another login of the account.
+            async with self._account_turns[account], self._logins.password(account, visitor.url):
+                yield
+        else:
+            with self._logins.token(account, visitor.url):
+                yield
+
+    def _visitor(self, canary: Canary) -> Visitor:
+        user = filled(self._description.user, {"canary": canary.name, "short": _short(canary.name)})
+        values = {"user": user, "guest": _short(uuid4().hex), "secret": self._shard.secret.reveal()}
+        screenshot = _screenshot_file(canary) if self._takes_screenshots else ""
+        return Visitor(canary.name, canary.url, values, self._proxy_to(canary.url), screenshot)
+
+    def _proxy_to(self, url: str) -> dict[str, str] | None:
+        proxy = self._network.proxy_to(url) if isinstance(self._network, Sockets) else None
+        if proxy is None:
+            return None
+        credentials = {} if proxy.user is None else {"username": proxy.user, "password": proxy.password}
+        return {"server": str(proxy), **credentials}
+
+    async def send(self, canary: Canary, heartbeat: Heartbeat) -> Accepted:
+        async with AsyncExitStack() as stack:
+            try:
+                sessions = self._deliveries.sessions_of(canary.name)
+                session = sessions[-1] if sessions else await stack.enter_async_context(self.attach(canary))
+            except AttachError as error:
+                raise SendRefused(str(error)) from error
+            others = [one for one in self._deliveries.sessions if one.canary.name != canary.name]
+            sending = self._deliveries.begin(canary, heartbeat.id)
+            stopwatch, failure = Stopwatch(self._browser.waits), None
+            with trio.move_on_after(self._description.appears_within_s):
+                if (failure := await self._type(session, heartbeat, sending)) is None:
+                    await sending.accepted.wait()
+            if sending.accepted.is_set():
+                return Accepted(sending.accepted_at, session.node, session.build)
+            if stopwatch.is_starved():
+                raise ClientFault(LAGS)
+            raise await _why_unseen(session, failure, others)
+
+    async def _type(self, session: PageSession, heartbeat: Heartbeat, sending: Sending) -> Failure | None:
+        text_max = self._description.text_max
+        chars_max = min(text_max, session.box_chars_max or text_max)
+        text = encode_text(heartbeat, self._fleet, self._period_s, chars_max)
+        if len(text) > chars_max:
+            problem = (
+                f"a test message needs {len(text)} characters, and the box or `text_max` allows {chars_max}"
+            )
+            raise ClientFault(f"{problem}; shorten the names of fleet, region and shard")
+        async with session.keyboard:
+            with self._deliveries.typing(session, sending):
+                failure = await session.call(Type(session.page, text))
+        return failure if isinstance(failure, Failure) else None
+
+    async def stored(self, asker: Canary, heartbeats: Sequence[Heartbeat]) -> Found:
+        return await self._history.stored(asker, heartbeats)
+
+    async def replayed(self, asker: Canary, heartbeats: Sequence[Heartbeat], since_wall: float) -> Found:
+        raise LookImpossible("a page has no replay")
+
+
+class SearchingDriver(BrowserDriver):
+    """The driver of a chat with a history. Implements `canary.drivers.HeartbeatSearch` too."""
+
+    async def recent(self, asker: Canary, since_wall: float) -> Sequence[Recognised]:
+        return await self._history.recent(asker)
+
+
+async def _why_unseen(
+    sender: PageSession, of_typing: Failure | None, others: Sequence[PageSession]
+) -> DriverError:
+    """Return the error for a heartbeat that the pages `others` have not shown."""
+    if sender.ending is not None:
+        kind = ClientFault if isinstance(sender.ending, ClientFault) else SendUnanswered
+        return kind(str(sender.ending))
+    if of_typing is not None:
+        kind = ClientFault if of_typing.cause in (Cause.BROWSER, Cause.DESCRIPTION) else SendUnanswered
+        return kind(of_typing.text)
+    witnesses = [session for session in others if session.ending is None]
+    if not witnesses:
+        return ClientFault("no other test user had a page on which the message could appear")
+    problem = "the typed message appeared on no other user's page"
+    failure = await sender.examine()
+    if failure.cause is Cause.LIMIT:
+        return SenderRefused(f"{problem}; {failure.text}", LIMIT_PAUSE_S)
+    troubles = [*failure.text.split("; "), *(await witnesses[-1].examine()).text.split("; ")]
+    return SendUnanswered("; ".join([problem, *dict.fromkeys(filter(None, troubles))]))
+
+
+def _short(name: str) -> str:
+    """Return a name of 12 lower-case letters and digits, which nearly all chats accept."""
+    return f"canary{blake2b(name.encode(), digest_size=3).hexdigest()}"
+
+
+def _screenshot_file(canary: Canary) -> str:
+    cache = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
+    return os.path.join(cache, "canary", "screenshots", f"{canary.name}.png")
+
+
+@asynccontextmanager
+async def open_driver(
+    shard: Shard, fleet: str, period_s: float, network: Network | None = None
+) -> AsyncIterator[BrowserDriver]:
+    """Start the browser, unless another shard has, and yield the driver. Raises NoBrowser."""
+    description: Description = shard.driver.description
+    kind = SearchingDriver if description.has_history else BrowserDriver
+    async with shared_browser(description.executable, description.has_sandbox) as browser:
+        with closing(kind(shard, fleet, period_s, network or Sockets(shard=shard), browser)) as driver:
+            yield driver

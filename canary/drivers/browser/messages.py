@@ -1,0 +1,197 @@
+"""What the agent and the worker exchange, one line of JSON each.
+
+The agent writes a `Call`, and gets one `Reply` with its number. The worker also writes events. Of all that a
+page shows, only the tags of heartbeats reach the agent.
+"""
+
+import re
+from collections.abc import Mapping
+from enum import Enum
+
+from msgspec import Struct
+
+PULSE_S = 1.0
+"""The interval at which the browser, and each page, must show that it runs."""
+
+PLACEHOLDER = re.compile(r"\{(\w+)\}")
+
+
+def filled(template: str, values: Mapping[str, str]) -> str:
+    return PLACEHOLDER.sub(lambda placeholder: values[placeholder[1]], template)
+
+
+class Step(Struct, frozen=True):
+    """One step of `login`."""
+
+    action: str
+    target: str
+    """A selector. For `press` it is a key, and for `call` it is `PATH:NAME`."""
+    text: str = ""
+    """What `fill` types, with placeholders."""
+
+    @property
+    def uses_secret(self) -> bool:
+        return "{secret}" in self.text
+
+    @property
+    def selector(self) -> str:
+        return "" if self.action in ("press", "call") else self.target
+
+
+class Script(Struct, frozen=True):
+    """How a user gets into the chat, and sends a message."""
+
+    login: tuple[Step, ...]
+    box: str
+    button: str = ""
+    """Empty: Enter sends."""
+    state_file: str = ""
+
+
+class Visitor(Struct, frozen=True):
+    """Who opens which page."""
+
+    canary: str
+    url: str
+    values: dict[str, str]
+    """Those of the placeholders, with the secret."""
+    proxy: dict[str, str] | None
+    """In the form that Playwright takes."""
+    screenshot: str
+    """The file for a screenshot of a failure. Empty: none is taken."""
+
+
+class Message(Struct, frozen=True, tag=True):
+    """A record whose JSON names its class."""
+
+
+# --- requests ---
+
+
+class Open(Message, frozen=True):
+    """Load a page and log in. The result is `Opened`."""
+
+    page: int
+    visitor: Visitor
+    script: Script
+
+
+class Propose(Message, frozen=True):
+    """Load a page, and find the way to its box. The result is `Proposed`."""
+
+    page: int
+    visitor: Visitor
+
+
+class Type(Message, frozen=True):
+    """Type a text into the box, and submit it."""
+
+    page: int
+    text: str
+
+
+class Examine(Message, frozen=True):
+    """Report what has gone wrong in a page. The result is `Failure`."""
+
+    page: int
+
+
+class Close(Message, frozen=True):
+    page: int
+
+
+Request = Open | Propose | Type | Examine | Close
+
+
+class Call(Struct, frozen=True):
+    number: int
+    request: Request
+
+
+# --- results ---
+
+
+class Opened(Message, frozen=True):
+    box_chars_max: int | None
+
+
+class Proposed(Message, frozen=True):
+    script: Script
+
+
+class Cause(Enum):
+    """What a failure points to."""
+
+    PAGE = "page"
+    SCRIPT = "script"
+    """A script of the page has raised an error, or could not be loaded."""
+    NETWORK = "network"
+    """The page could not be loaded. The text has Chromium's name of the error."""
+    PASSWORD = "password"
+    LIMIT = "limit"
+    """The chat has answered with HTTP 429."""
+    DESCRIPTION = "description"
+    """A step cannot work on any page."""
+    BROWSER = "browser"
+
+
+class Failure(Message, frozen=True):
+    cause: Cause
+    text: str
+    """For alerts. It has nothing that the page shows."""
+    local_note: str = ""
+    """For the operator's terminal only: the place of the screenshot, and the whole script error."""
+    is_timeout: bool = False
+
+
+Result = Opened | Proposed | Failure | None
+
+
+class Reply(Message, frozen=True):
+    number: int
+    result: Result
+
+
+# --- events ---
+
+
+class Pulse(Message, frozen=True):
+    """The browser has answered the worker."""
+
+    process_group: int
+    """That of the browser."""
+    processes: list[int]
+    """The ids of the browser's processes, and of the worker."""
+
+
+class Ticked(Message, frozen=True):
+    """The page runs its scripts."""
+
+    page: int
+
+
+class Submitted(Message, frozen=True):
+    """The page has got the key or the click that sends a text."""
+
+    page: int
+    wall: float
+
+
+class Shown(Message, frozen=True):
+    """Tags of heartbeats have become visible."""
+
+    page: int
+    wall: float
+    tags: list[str]
+    is_answered: bool
+    """Whether the page has received data since it last submitted a text."""
+
+
+class Ended(Message, frozen=True):
+    page: int
+    failure: Failure
+
+
+PageEvent = Ticked | Submitted | Shown | Ended
+Report = Reply | Pulse | PageEvent | Failure
+"""A line from the worker. A `Failure` by itself means that the browser does not start."""

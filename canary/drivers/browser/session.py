@@ -1,0 +1,97 @@
+"""One open page, as the agent sees it."""
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
+from math import inf
+from uuid import uuid4
+
+import trio
+
+from canary.drivers import ClientFault, Receipt, SessionEnded
+from canary.drivers.browser.messages import (
+    Cause,
+    Ended,
+    Examine,
+    Failure,
+    PageEvent,
+    Request,
+    Result,
+    Shown,
+    Submitted,
+)
+from canary.drivers.browser.process import LAG_S, Browser
+from canary.drivers.browser.starvation import Stopwatch
+from canary.drivers.net.tls import warn_once
+from canary.drivers.text import clean_name, clean_text
+from canary.events import UNKNOWN, Canary, HeartbeatId
+from canary.wire import Recognised
+
+NOTE_CHARS_MAX = 600
+
+
+class PageSession:
+    """Implements `canary.drivers.Session`. `observe` gets what the page submits and shows."""
+
+    def __init__(
+        self, canary: Canary, browser: Browser, observe: Callable[["PageSession", Submitted | Shown], None]
+    ) -> None:
+        self.canary = canary
+        self.node, self.build, self.connection = clean_name(canary.node) or UNKNOWN, UNKNOWN, uuid4().hex
+        self.alive_at = trio.current_time()
+        """When the page last ran its scripts. A page that looks well to its user must show each message."""
+        self.ready_at = inf
+        """When the login was complete. What the page showed before is its history."""
+        self.shown: dict[HeartbeatId, Recognised] = {}
+        self.box_chars_max: int | None = None
+        self.ending: SessionEnded | None = None
+        self.stopwatch = Stopwatch(browser.waits)
+        self.keyboard = trio.Lock()
+        self.page = browser.add_page(self)
+        self._browser, self._observe = browser, observe
+        self._silent_s = 0.0
+        self._arrived, self._unread = trio.open_memory_channel[Receipt](inf)
+
+    async def receipts(self) -> AsyncIterator[Receipt]:
+        async for receipt in self._unread:
+            yield receipt
+        assert self.ending is not None
+        raise self.ending
+
+    def add_receipt(self, receipt: Receipt) -> None:
+        if self.ending is None:
+            self._arrived.send_nowait(receipt)
+
+    def take(self, event: PageEvent) -> None:
+        self.alive_at, self._silent_s = trio.current_time(), 0.0
+        if isinstance(event, Ended):
+            kind = ClientFault if event.failure.cause is Cause.BROWSER else SessionEnded
+            self.end(kind(event.failure.text))
+        elif isinstance(event, Submitted | Shown):
+            self._observe(self, event)
+
+    def watch(self, passed_s: float) -> None:
+        if self.ready_at < inf:
+            self._silent_s += passed_s
+        if self._silent_s > LAG_S:
+            self.end(ClientFault("canary's page lags: its machine is overloaded, or a script does not end"))
+
+    def end(self, ending: SessionEnded) -> None:
+        self.ending = self.ending or ending
+        self._arrived.close()
+
+    def close(self) -> None:
+        self._browser.close_page(self.page)
+
+    async def call(self, request: Request) -> Result:
+        """Return the result of a request, and print the local note of a failure. Raises ClientFault."""
+        result = await self._browser.call(request)
+        if isinstance(result, Failure) and result.local_note:
+            warn_once(f"canary: {clean_text(result.local_note, NOTE_CHARS_MAX)}")
+        return result
+
+    async def examine(self) -> Failure:
+        """Return what has gone wrong in the page. The text is empty if nothing is known."""
+        with suppress(ClientFault):
+            if isinstance(failure := await self.call(Examine(self.page)), Failure):
+                return failure
+        return Failure(Cause.PAGE, "")

@@ -1,0 +1,234 @@
+"""One page: loads it, logs in, types into it, and reports what it shows."""
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack, suppress
+from importlib.resources import files
+from pathlib import Path
+
+from msgspec import structs
+from playwright.async_api import BrowserContext, ConsoleMessage, Dialog, Error, Locator, Page
+
+from canary.drivers.browser.messages import (
+    PULSE_S,
+    Cause,
+    Ended,
+    Failure,
+    Opened,
+    PageEvent,
+    Proposed,
+    Result,
+    Script,
+    Shown,
+    Submitted,
+    Ticked,
+    Visitor,
+)
+from canary.drivers.browser.worker.contexts import Contexts
+from canary.drivers.browser.worker.proposal import propose
+from canary.drivers.browser.worker.steps import (
+    StepFailed,
+    StepTimeout,
+    attempt,
+    find,
+    perform,
+    steps_to_skip,
+    visible,
+)
+from canary.drivers.browser.worker.traffic import Traffic
+from canary.drivers.tags import TAG, WORD
+
+OPEN_S = 25.0
+"""The limit for all steps together. A driver must attach within 30 s."""
+TYPE_S = 3.0
+"""Longer than it takes the agent to notice that a page lags."""
+LOOK_S = 2.0
+"""The limit for a look at a page that has failed, which may hang."""
+
+PREFIX = "canary observes "
+"""Begins the observer's lines on the page's console, which cost less than a binding of Playwright."""
+SETTINGS = {"prefix": PREFIX, "word": WORD, "pattern": TAG.pattern, "tickMs": PULSE_S * 1000}
+OBSERVER = f"({files(__package__).joinpath('observer.js').read_text()})({json.dumps(SETTINGS)})"
+
+CRASHED = Failure(Cause.BROWSER, "a page of canary's own browser has crashed")
+
+
+class Tab:
+    def __init__(
+        self, number: int, visitor: Visitor, contexts: Contexts, report: Callable[[PageEvent], None]
+    ) -> None:
+        self._number, self._visitor, self._contexts, self._report = number, visitor, contexts, report
+        self._traffic = Traffic(visitor.values["secret"], self._on_lost)
+        self._script = Script((), "")
+        self._context: BrowserContext
+        self._page: Page
+        self._box: Locator | None = None
+        """None until the login is complete."""
+        self._has_crashed = self._has_given_secret = self._has_screenshot = False
+        self._cleanup = AsyncExitStack()
+        self._creating = asyncio.Lock()
+
+    async def open(self, script: Script) -> Result:
+        self._script = script
+        was_logged_in = await self._create()
+        result = await self._result_of(self._log_in(was_logged_in))
+        if isinstance(result, Failure):
+            self._contexts.forget(self._context)
+        return result
+
+    async def propose(self) -> Result:
+        await self._create()
+        return await self._result_of(self._propose())
+
+    async def type(self, text: str) -> Result:
+        return await self._result_of(self._type(text))
+
+    async def examine(self, problem: str = "", cause: Cause | None = None) -> Failure:
+        if self._has_crashed:
+            return CRASHED
+        troubles = [] if cause else self._traffic.troubles
+        cause = cause or self._traffic.take_cause()
+        if cause in (Cause.PAGE, Cause.SCRIPT) and await self._is_password_refused():
+            cause = Cause.PASSWORD
+        text = "; ".join(dict.fromkeys(filter(None, [problem, *troubles])))
+        return Failure(cause, text, await self._local_note())
+
+    async def close(self) -> None:
+        async with self._creating:
+            await self._cleanup.aclose()
+
+    async def _create(self) -> bool:
+        """Create the empty page, and return whether its context has logged in before."""
+        async with self._creating:
+            self._context, was_logged_in = await self._contexts.acquire(self._visitor, self._script)
+            self._cleanup.push_async_callback(self._contexts.release, self._context)
+            page = self._page = await self._cleanup.enter_async_context(await self._context.new_page())
+            page.on("crash", self._on_crash)
+            page.on("dialog", self._on_dialog)
+            page.on("console", self._on_console)
+            await page.add_init_script(OBSERVER)
+            devtools = await self._context.new_cdp_session(page)
+            await self._traffic.follow(page, devtools)
+            # A cached script would hide a broken release.
+            await devtools.send("Network.setCacheDisabled", {"cacheDisabled": True})
+            await devtools.send("Network.setBypassServiceWorker", {"bypass": True})
+        return was_logged_in
+
+    async def _result_of(self, steps: Awaitable[Result]) -> Result:
+        try:
+            async with attempt("opening the chat", OPEN_S):
+                return await steps
+        except StepFailed as failed:
+            failure = await self.examine(str(failed), failed.cause)
+            return structs.replace(failure, is_timeout=isinstance(failed, StepTimeout))
+
+    async def _load(self) -> None:
+        async with attempt(f"loading {self._traffic.shown(self._visitor.url)}"):
+            response = await self._page.goto(self._visitor.url, wait_until="domcontentloaded")
+        # Some sites answer with their login form and 401 or 403.
+        if response is not None and response.status >= 400 and response.status not in (401, 403):
+            raise StepFailed("the page does not load")
+
+    async def _log_in(self, was_logged_in: bool) -> Opened:
+        page, script = self._page, self._script
+        await self._load()
+        if script.login:
+            await self._traffic.settle()  # a form may be visible before its script handles it
+        skipped = await steps_to_skip(page, script) if was_logged_in else 0
+        for number, step in enumerate(script.login[skipped:], skipped + 1):
+            if step.uses_secret or (step.action == "call" and not self._has_given_secret):
+                self._has_given_secret, self._traffic.has_login_answer = True, False
+            await perform(page, step, number, self._visitor.values)
+        async with attempt(f"waiting for the message box `{script.box}`"):
+            box = await find(page, script.box)
+            await box.fill("")  # waits until it is enabled
+        await self._traffic.settle()
+        chars_max = await box.evaluate("box => box.maxLength > 0 ? box.maxLength : null")
+        self._box = box
+        self._contexts.keep(self._visitor, script, self._context)
+        return Opened(chars_max)
+
+    async def _propose(self) -> Proposed:
+        await self._load()
+        return Proposed(await propose(self._page, self._visitor.values, self._traffic))
+
+    async def _type(self, text: str) -> None:
+        assert self._box is not None
+        script = self._script
+        name = f"typing into `{script.box}`" + (f" and clicking `{script.button}`" if script.button else "")
+        async with attempt(name, TYPE_S):
+            # Without a limit of its own, Playwright would still type or click after the attempt has ended.
+            await self._box.fill(text, timeout=TYPE_S * 1000)
+            if script.button:
+                await (await find(self._page, script.button)).click(timeout=TYPE_S * 1000)
+            else:
+                await self._page.keyboard.press("Enter")
+
+    async def _is_password_refused(self) -> bool:
+        if self._box is None and self._has_given_secret and self._traffic.has_login_answer:
+            with suppress(Error, TimeoutError):
+                return await asyncio.wait_for(visible(self._page, "[type=password]"), LOOK_S) is not None
+        return False
+
+    async def _local_note(self) -> str:
+        """Save a screenshot, if one is wanted and this page has none, and return a line that names it."""
+        if not self._visitor.screenshot or self._has_screenshot:
+            return ""
+        self._has_screenshot = True
+        try:
+            image = await self._page.screenshot(mask=self._secret_places(), timeout=LOOK_S * 1000)
+            _write_private(Path(self._visitor.screenshot), image)
+            note = f"a screenshot of the failing page is in {self._visitor.screenshot}"
+        except OSError as error:
+            note = f"cannot write {self._visitor.screenshot}: {error.strerror}"
+        except Error:
+            note = f"the page of {self._visitor.canary} gives no screenshot"
+        script_error = self._traffic.whole_script_error
+        return f"{note}; its last script error was {script_error}" if script_error else note
+
+    def _secret_places(self) -> list[Locator]:
+        if not (secret := self._visitor.values["secret"]):
+            return []
+        frames = self._page.frames
+        return [place for frame in frames for place in (frame.locator("input"), frame.get_by_text(secret))]
+
+    def _on_console(self, message: ConsoleMessage) -> None:
+        if message.type == "debug" and message.text.startswith(PREFIX):
+            with suppress(ValueError):
+                self._on_observation(json.loads(message.text.removeprefix(PREFIX)))
+
+    def _on_observation(self, observation: object) -> None:
+        # Any script of the page can write to its console, so each value is checked.
+        match observation:
+            case {"tags": list(tags), "ms": int(ms)}:
+                tags = [tag for tag in tags if isinstance(tag, str) and TAG.fullmatch(tag)]
+                self._report(Shown(self._number, ms / 1000, tags, self._traffic.has_received))
+            case {"submitted": True, "ms": int(ms)}:
+                self._traffic.has_received = False
+                self._report(Submitted(self._number, ms / 1000))
+            case {"error": [str(name), str(message), str(url), int(line)]}:
+                self._traffic.add_script_error(name, message, url, line)
+            case {"tick": True}:
+                self._report(Ticked(self._number))
+
+    def _on_lost(self, reason: str) -> None:
+        if self._box is not None:
+            self._report(Ended(self._number, Failure(Cause.NETWORK, reason)))
+
+    def _on_crash(self, _: Page) -> None:
+        self._has_crashed = True
+        self._report(Ended(self._number, CRASHED))
+
+    async def _on_dialog(self, dialog: Dialog) -> None:
+        with suppress(Error):  # the page has closed, or a function of the user's has answered
+            if dialog.type == "prompt":  # simple chats ask for a name in this way
+                await dialog.accept(self._visitor.values["guest"])
+            else:
+                await dialog.dismiss()
+
+
+def _write_private(path: Path, data: bytes) -> None:
+    path.parent.mkdir(0o700, parents=True, exist_ok=True)
+    path.touch(0o600)
+    path.write_bytes(data)
