@@ -349,6 +349,12 @@ def test_one_module_uses_private_parts_of_opentelemetry():
     assert users == ["canary/outputs/otlp/sdk.py"]
 
 
+def test_the_minor_version_of_opentelemetrys_sdk_is_capped():
+    lines = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
+    (sdk,) = (one for one in map(Requirement, lines) if one.name == "opentelemetry-sdk")
+    assert "1.999" not in sdk.specifier
+
+
 def test_a_function_fits_on_a_screen():
     for path in CANARY + CLUSTER:
         for first, last in outline(path).functions:

@@ -510,6 +510,21 @@ def test_after_sigterm_the_exporter_sends_the_last_heartbeats_and_ends(journal):
         assert len(collector.named("heartbeat")) == 2
 
 
+@pytest.mark.slow
+def test_after_sigterm_the_exporter_ends_although_the_collector_hangs(journal, capfd):
+    journal.append([failed(heartbeat())])
+    answers = iter([503])
+    with (
+        Collector(lambda spans: next(answers, HANG)) as collector,
+        exporter(journal, collector) as process,
+    ):
+        collector.wait(lambda collector: len(collector.requests) == 2)
+        process.terminate()
+        assert process.wait(HANG_S) == 1
+        assert "time is up" in capfd.readouterr().err
+    assert journal.cursor("traces") == 0
+
+
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT, signal.SIGALRM])
 @pytest.mark.parametrize(
     ("takes_traces", "time_s"), [(True, process_module.DRAIN_S), (False, traces.LAST_ATTEMPT_S)]
