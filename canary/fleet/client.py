@@ -21,6 +21,7 @@ from canary.drivers import (
     DirectSession,
     Driver,
     DriverError,
+    LoginHeld,
     OwnFault,
     Part,
     Receipt,
@@ -361,6 +362,17 @@ class Client:
         else:
             name, at = self.canary.name, trio.current_time()
             await self._tell(Tried(name, Aspect.CONNECT, began_at, at, str(failure), excused=is_own))
+            if isinstance(failure, LoginHeld) and self._sessions is not None:
+                self._sessions.start_soon(self._repeat_renewal, at + max(failure.again_s, BACKOFF_MAX_S))
+
+    async def _repeat_renewal(self, due_at: float) -> None:
+        # Only a second attempt shows whether a limit locks users out, and the regular one is minutes away.
+        if due_at < self._renew_at:
+            session, self._early_until = self._current, max(self._early_until, due_at + EARLY_SERIES_S)
+            await trio.sleep_until(due_at)
+            if self._current is session:
+                with isolated(PART):
+                    self.renew_early()
 
     def _use(self, user: Canary) -> None:
         if user is not self.user and self.canary.sends:

@@ -6,7 +6,7 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from canary.drivers import SessionEnded
+from canary.drivers import LoginHeld, SessionEnded
 from canary.events import (
     Acked,
     Attached,
@@ -70,6 +70,14 @@ def awaiting(deadline_s: float, allowance_s: float) -> InFlight:
 def first_renewal_s(renew_s: float) -> float:
     """Return after how many seconds a client with `Random(1)` replaces its first session."""
     return Random(Random(1).random()).random() * renew_s
+
+
+async def test_a_renewal_that_was_held_back_is_repeated_after_the_wait(nursery, autojump_clock):
+    driver = PlannedDriver(PlannedSession(), LoginHeld("wait", 30), LoginHeld("wait"), PlannedSession())
+    nursery.start_soon(driver.client(180.0).keep_session)
+    await trio.sleep(first_renewal_s(180.0) + 170)
+    assert [at - driver.attempts[1] for at in driver.attempts[2:]] == pytest.approx([30, 32])
+    assert len(driver.open) == 1
 
 
 async def test_a_heartbeat_that_is_delivered_again_after_a_new_connection_is_reported_again(
