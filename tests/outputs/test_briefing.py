@@ -65,6 +65,7 @@ SLOW_THEN_DOWN = (
 )
 
 INCIDENTS = {
+    "locked out": failure(EVERYWHERE, Kind.DETACHED, outages=ALL_DOWN, reason="HTTP 429", deploys=()),
     "past: an outage after a slowdown": failure(EVERYWHERE, Kind.LATE, also=(Kind.DETACHED,), episodes=SLOW_THEN_DOWN, deliveries=Rate(18, 36), resolved_wall=ONSET + 75),
     "past: its end is in doubt": failure(ONE_NODE, has_paused=True, last_failure_wall=ONSET + 20),
     "past: the canary may have moved": failure(scope("receiver=door-2"), Kind.DETACHED, resolved_wall=ONSET + 75),

@@ -101,7 +101,10 @@ def _rollback_step(incident: Incident, builds: list[str]) -> str:
 
 
 def _step_without_deploy(incident: Incident) -> str:
-    if incident.function == TEXT and incident.kind in _BY_FAST_SENDS and names_rate_limit(incident.reason):
+    is_limited = incident.function == TEXT and names_rate_limit(incident.reason)
+    if is_limited and (is_down(incident) or incident.kind is Kind.UNCONNECTABLE):
+        return "check the rate limits of the chat and its proxy; they keep clients from connecting"
+    if is_limited and incident.kind in _BY_FAST_SENDS:
         return "if this rate limit is intended, give canary a longer `period`; else check the chat's rate limiter"
     is_federated = incident.topology.is_federated
     if is_down(incident) and is_federated:
