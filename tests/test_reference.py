@@ -23,6 +23,7 @@ BY_HAND = {
     "journal.md",
     "logins.md",
     "performance.md",
+    "void.md",
     "webhook.md",
 }
 

@@ -12,6 +12,7 @@ from canary.drivers import (
     AttachError,
     DriverError,
     Found,
+    LoginHeld,
     LookFailed,
     SendRefused,
     SendUnanswered,
@@ -23,6 +24,7 @@ from canary.events import Canary, Heartbeat
 from tests.fleet.probes.fake_chat import FakeChat
 from tests.simulation.chat import CALL_S, DEAF_ACCOUNT, Chat, DirectSession, Node
 from tests.simulation.whole.deployment import shard_in_chat
+from tests.simulation.whole.limits import LimitedCalls
 from tests.simulation.whole.machine import PROCESS
 from tests.simulation.whole.record import ANY_FUNCTION, BANNED, NO_SESSION, Party, Record, Use
 from tests.simulation.whole.shapes import ShapedWorld
@@ -136,6 +138,7 @@ class Driver:
         self._service, self._world = service, service.world
         self._record, self._builds = service.record, dict[str, str]()
         self._chat, self._functions = service.world.chats[shard], service.functions[shard]
+        self._limited = LimitedCalls(service.world.limiters[shard])
 
     @asynccontextmanager
     async def _calling(self, name: str, user: Canary, error: type[DriverError]) -> AsyncIterator[None]:
@@ -148,6 +151,7 @@ class Driver:
         if name in node.refused_calls:
             await self._world.clock.sleep(self._world.hop_s(False))
             raise error(f"HTTP 503: `{name}` is unavailable")
+        self._limited.admit(name, user)
         try:
             yield
         finally:
@@ -167,7 +171,8 @@ class Driver:
         try:
             yield party
         except (DriverError, trio.Cancelled) as error:
-            self._record.add_call(use, error)
+            if type(error) is not LoginHeld:  # while canary waits as asked, it does not use the chat
+                self._record.add_call(use, error)
             raise
         self._record.add_call(use, None)
 

@@ -13,7 +13,7 @@ from canary.agent import Agent, wall_offset_s
 from canary.cli.reload import AgentRunner
 from canary.cli.systemd import SystemdNotifier
 from canary.errors import innermost_errors
-from canary.events import Change, EventHandlers, IncidentChanged
+from canary.events import Blind, Change, EventHandlers, FailureHandler, IncidentChanged, Settled, Verdict
 from canary.plan import Plan, make_plan
 from canary.supervision import Supervisor, supervising
 from tests.simulation.chat import Gate
@@ -31,6 +31,12 @@ class Life:
     from_at: float
     until_at: float = inf
     changes: list[tuple[float, IncidentChanged]] = field(default_factory=list)
+    blindness: list[Blind] = field(default_factory=list)
+    voids: list[Settled] = field(default_factory=list)
+
+    def note_verdict(self, settled: Settled) -> None:
+        if settled.verdict is Verdict.VOID:
+            self.voids.append(settled)
 
 
 class Host:
@@ -144,6 +150,7 @@ class Host:
         life, runner = Life(plan, self.machine.clock_error_s, trio.current_time()), self._runner
         self.lives.append(life)
         record = {IncidentChanged: lambda event: life.changes.append((trio.current_time(), event))}
+        record |= {Blind: life.blindness.append, Settled: FailureHandler(life.note_verdict)}
         return Agent(
             runner.scheduled.able_to_resolve(plan) if runner.scheduled else plan,
             Random(self.machine.random.random()),

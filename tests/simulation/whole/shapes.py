@@ -9,6 +9,7 @@ from canary.events import UNKNOWN, Canary
 from tests.simulation.chat import HOP_NEAR_S, Node, World
 from tests.simulation.clock import VirtualClock
 from tests.simulation.whole.deployment import Deployment, whole_chat
+from tests.simulation.whole.limits import Limiter
 
 CAPACITY = 1.75
 """A shard carries this many times the usual heartbeats, and queues the rest. That is less than a suspect shard gets."""
@@ -27,6 +28,7 @@ class ShapedWorld(World):
         super().__init__(whole_chat(period_s), random, clock)
         self.banned: set[str] = set()
         """The accounts whose sessions and calls are refused."""
+        self.limiters = {shard: Limiter() for shard in self.chats}
         self.pods: dict[str, Node] = {}
         """By each address that a node has ever had."""
         self._addresses: dict[str, str] = {}

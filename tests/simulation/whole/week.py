@@ -154,6 +154,7 @@ def _forget_records(run: Run) -> None:
     for host in run.hosts:
         host.said.clear()
         host.lives[-1].changes.clear()
+        host.lives[-1].voids.clear()
 
 
 def _size(run: Run, hour: int) -> Size:
