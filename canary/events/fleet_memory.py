@@ -21,6 +21,8 @@ class Retest(Struct):
     """How old the sessions were when it began. 0 if new sessions fail too, and None if it is not known."""
     clean: int = 0
     """The clean trials since its last failed one, in all runs."""
+    watched_s: float = 0.0
+    """The length of the scheduled runs since the last one in which it failed, with the present one."""
     recovers_wall: float = 0.0
     """When the sessions of the present run will be older than that. Earlier successes show no recovery."""
     ends_wall: float = 0.0

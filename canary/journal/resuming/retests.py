@@ -51,6 +51,7 @@ class RetestPlanner:
             else:
                 wait_s = min(self._left_s - LAST_S, self._all_ages_s)
             is_age_known = self._knows_ages and retest.session_age_s is not None
+            retest.watched_s += self._left_s if self._is_scheduled else 0.0
             retest.ends_wall = self._began_wall + wait_s
             retest.recovers_wall = self._began_wall + min(wait_s, age_s + SHOWN_S if is_age_known else inf)
             self._memory.retests[failure.id] = retest

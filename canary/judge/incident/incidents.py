@@ -255,6 +255,8 @@ class Incidents:
         absent = () if self._deliveries.are_separate else self._nodes.absent(shards, now - self._unjudged_s)
         current.await_sessions(absent)
         is_doubtful = bool(absent) or self._may_still_fail(current.incident, now)
+        if self._misses_earlier_node(current):
+            current.forget_successes()
         self._retests.add_up(current, now)
         is_doubtful = is_doubtful or self._retests.has_young_sessions(current, now)
         of_course = current.follow_course(
@@ -279,6 +281,15 @@ class Incidents:
             not beside and outages == current.incident.outages and not self._deliveries.are_separate
         )
         return reasons + current.escalate(has_own_share, now)
+
+    def _misses_earlier_node(self, current: OpenIncident) -> bool:
+        """Return True if the load balancer has kept this run from a node that failed in an earlier one."""
+        incident = current.incident
+        is_awaited = incident.is_failing and 0 < self._retests.watched_s(current) < UNREACHED_S
+        if not is_awaited or self._nodes.balanced.isdisjoint(incident.shards):
+            return False
+        trials = self._history.of(source_of(ASPECTS[incident.kind]))
+        return bool(unreached_nodes(current.with_all_places, trials))
 
     def _follow_moves(self, current: OpenIncident, now: float) -> bool:
         """Update `unreached_nodes`. Return True while the incident waits for a canary to return to one of them."""

@@ -31,22 +31,22 @@ class Retests:
         retest = self._planned.get(current.incident.id)
         return retest is not None and now + self._wall_offset_s < retest.recovers_wall
 
+    def watched_s(self, current: OpenIncident) -> float:
+        """Return `Retest.watched_s`. It is 0 if the failure has shown in this run."""
+        retest = self._planned.get(current.incident.id)
+        return retest.watched_s if retest else 0.0
+
     def add_up(self, current: OpenIncident, now: float) -> None:
         """Add the clean trials of earlier runs to those of this one. A small loss needs those of several.
 
         They count from this run's first clean trial on, and not at all once the failure has returned.
         """
-        if (failure := current.incident.id) not in self._planned:
+        if (retest := self._planned.get(current.incident.id)) is None:
             return
-        if len(current.symptoms) != 1:  # it is not known yet which of them the next run continues
-            self._planned[failure].clean = 0
-            return
-        (symptom,) = current.symptoms.values()
-        ending = symptom.ending(now)
-        recovery, has_returned = ending.recovery, ending.last_failure_at > -inf
-        if not (recovery.clean or has_returned):
-            return
-        earlier = self._uncounted.pop(failure, 0)
-        for _ in range(0 if has_returned else earlier):
-            recovery.bet(failed=False)
-        self._planned[failure].clean = recovery.clean
+        endings = [symptom.ending(now) for symptom in current.symptoms.values()]
+        if any(ending.last_failure_at > -inf for ending in endings):
+            retest.clean, retest.watched_s = min(ending.recovery.clean for ending in endings), 0.0
+        elif (recovery := endings[0].recovery).clean:  # a run continues only one kind of failure
+            for _ in range(self._uncounted.pop(current.incident.id, 0)):
+                recovery.bet(failed=False)
+            retest.clean = recovery.clean

@@ -19,7 +19,11 @@ from tests.simulation.__main__ import counted
 from tests.simulation.whole.messages import messages_true
 from tests.simulation.whole.play import Run, draw_with_chat, simulated
 from tests.simulation.whole.promises import failures
+from tests.simulation.whole.scheduled import draw_scheduled, played, scheduled_failures
 from tests.simulation.whole.week import play_week
+
+SCHEDULED_FROM = 1_000_001
+"""The seeds from this one on play scheduled runs. `--seeds` adds one of them for every ten others."""
 
 
 @dataclass(frozen=True)
@@ -42,8 +46,12 @@ class Report:
 def play(seed: int, tells_story: bool = False) -> Report:
     gc.set_threshold(100_000, 50, 100)
     began_s = process_time()
-    with simulated(draw_with_chat(seed)) as run:
-        failed = [*failures(run), *messages_true(run)]
+    if seed >= SCHEDULED_FROM:
+        with played(*draw_scheduled(seed)) as run:
+            failed = scheduled_failures(run)
+    else:
+        with simulated(draw_with_chat(seed)) as run:
+            failed = [*failures(run), *messages_true(run)]
     if tells_story:
         print(run.options)
         for at, text in sorted(story(run), key=lambda entry: entry[0]):
@@ -133,7 +141,8 @@ def main() -> int:
     if chosen.seed is not None:
         return print_reports([play(chosen.seed, tells_story=True)])
     if chosen.seeds is not None:
-        return print_reports(play_all(range(1, chosen.seeds + 1)))
+        scheduled = range(SCHEDULED_FROM, SCHEDULED_FROM + chosen.seeds // 10)
+        return print_reports(play_all([*scheduled, *range(1, chosen.seeds + 1)]))
     ends_at = monotonic() + chosen.seconds
     return print_reports(play_all(takewhile(lambda _: monotonic() < ends_at, count(1))))
 

@@ -76,6 +76,25 @@ def is_unwritten(run: Run, machine: str, at: float) -> bool:
     )
 
 
+# --- scheduled runs -----------------------------------------------------------------------------------------
+
+
+def is_forgotten(run: Run, message: Alert, at: float) -> bool:
+    """A run without the journal of a message cannot know of it. Only a pager ignores a needless end."""
+    (host,) = (host for host in run.hosts if host.machine.name == message.machine)
+    return message.destination != "pager" and any(message.at < one <= at for one in host.journal_lost_at)
+
+
+def has_younger_sessions(run: Run, incident: Incident, at: float) -> bool:
+    """A failure that began late in a run may need sessions of that age. The next run must wait for them."""
+
+    def age_s(when: float) -> float:
+        return when - max((life.from_at for life in run.hosts[0].lives if life.from_at <= when), default=when)
+
+    onset_at = incident.onset_wall - run.site.stage.world.wall_at(0.0)
+    return run.options.is_scheduled and age_s(at) < age_s(onset_at + 0.001)
+
+
 # --- the operator has ended the test ------------------------------------------------------------------------
 
 

@@ -75,6 +75,8 @@ class Claims:
             is_silenced = exemptions.cannot_send(self._run, at - 2 * STEP_S, at) or any(
                 exemptions.has_no_sender(self._run, shard, at, at) for shard in self._evidence.shards
             )
+            is_silenced |= exemptions.is_forgotten(self._run, self._message, at)
+            is_silenced |= exemptions.has_younger_sessions(self._run, self._incident, at)
             found = [] if is_silenced else list(self.falsehoods(at))
             false_since = {one.said: false_since.get(one.said, at) for one in found}
             if overdue := [(at, one) for one in found if at >= false_since[one.said] + exemptions.LAST_S]:

@@ -68,6 +68,8 @@ class Options:
     resolve_hold_s: float = 10.0
     turns: tuple[str, ...] = ()
     """Faults that follow each other, beside the disruptions of `kinds`."""
+    is_scheduled: bool = False
+    """True if no agent runs but those that the script starts."""
 
 
 def draw(seed: int) -> Options:
@@ -191,9 +193,10 @@ async def _simulate(
     async with trio.open_nursery() as nursery:
         site = _site(options, clock, folder, nursery)
         runs.append(run := Run(options, site, WholeDisruptions(site)))
-        for host in site.hosts:
-            nursery.start_soon(host.run)
-        await trio.sleep(WARM_UP_S)
+        if not options.is_scheduled:
+            for host in site.hosts:
+                nursery.start_soon(host.run)
+            await trio.sleep(WARM_UP_S)
         await script(run)
         run.healed_at = trio.current_time()
         await _recover(run)

@@ -213,6 +213,8 @@ def incidents_alerted(run: Run) -> Iterator[str]:
 
 def alerts_closed(run: Run) -> Iterator[str]:
     for alert in run.site.internet.open_alerts():
+        if exemptions.is_forgotten(run, alert, run.stopped_at):
+            continue
         summary = alert.body.get("data", alert.body.get("payload"))["summary"]
         yield f"{alert.subject} from {alert.machine} at {alert.at:.0f} s is open {RECOVERY_MAX_S:.0f} s after the end: {summary}"
     for host in run.hosts:
@@ -249,7 +251,8 @@ def sums_true(run: Run) -> Iterator[str]:
             yield f"{host.machine.name}: the sums have {delivered.total()} deliveries, more than the chat made"
         deadline_s = host.lives[0].plan.config.heartbeat.deadline_s
         for minute in _undisturbed_minutes(run):
-            at = minute - run.site.stage.world.wall_at(0.0)
+            if (at := minute - run.site.stage.world.wall_at(0.0)) < max(host.journal_lost_at, default=0.0):
+                continue
             place = f"{host.machine.name}: minute from {at:.0f} s"
             # Between two machines, an arrival just after the deadline may be an error of their clocks.
             in_time = sum(latency_s <= deadline_s for latency_s in of_canaries.get(minute, ()))

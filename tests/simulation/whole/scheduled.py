@@ -1,0 +1,111 @@
+"""Scheduled runs as a form of the simulation: `canary run --for`, with or without a kept journal.
+
+One fault of the chat spans several runs. The checks of permanent agents apply, and it must page once.
+"""
+
+from collections.abc import Iterator
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, replace
+from functools import partial
+from random import Random
+
+import trio
+
+from tests.simulation.disruptions import FAULTS
+from tests.simulation.whole import promises
+from tests.simulation.whole.messages import messages_true
+from tests.simulation.whole.play import Options, Run, Script, draw_with_chat, simulated
+from tests.support.pagerduty import PagerDutyAlerts
+
+FOR_S, EVERY_S = 120.0, 900.0
+"""As in the files of `deploy/`."""
+
+RECOVERY_RUNS_MAX = 12
+"""The runs after a repair within which all must be resolved. They allow for the proof of a small loss."""
+
+LASTING_FAULTS = (*FAULTS, *("all down", "killed", "functions broken", "deaf on old sessions") * 3)
+MISHAPS = ("", "", "kill", "stop", "reload")
+"""The methods of `Host` that may hit a run during the fault."""
+
+
+@dataclass(frozen=True)
+class Story:
+    fault: str
+    keeps_journal: bool
+    begins_s: float = EVERY_S / 2
+    """From the start of the first run to that of the fault."""
+    mishap: str = ""
+    mishap_after_s: float = 0.0
+    """From the start of the third run."""
+
+
+def draw_scheduled(seed: int) -> tuple[Options, Story]:
+    random = Random(f"scheduled {seed}")
+    options = replace(draw_with_chat(seed), agents=1, period_s=2.0, renew_s=180.0, resolve_hold_s=120.0)
+    return options, Story(
+        fault=random.choice(LASTING_FAULTS),
+        keeps_journal=random.random() < 0.6,
+        begins_s=random.choice([EVERY_S / 2, EVERY_S + random.uniform(0, FOR_S)]),
+        mishap=random.choice(MISHAPS),
+        mishap_after_s=random.uniform(1, FOR_S),
+    )
+
+
+def on_schedule(options: Options, script: Script) -> AbstractContextManager[Run]:
+    """Simulate a machine on which only `script` starts agents, with `run_once`."""
+    return simulated(replace(options, is_scheduled=True), script)
+
+
+async def run_once(run: Run, keeps_journal: bool = True, for_s: float = FOR_S) -> None:
+    """Make one run, and wait until the next is due."""
+    (host,) = run.hosts
+    if not keeps_journal:
+        host.lose_journal()
+    run.site.nursery.start_soon(host.run, for_s)
+    await trio.sleep(EVERY_S)
+    assert not host.is_running
+
+
+def played(options: Options, story: Story) -> AbstractContextManager[Run]:
+    return on_schedule(options, partial(_play, story))
+
+
+async def _play(story: Story, run: Run) -> None:
+    (host,) = run.hosts
+    repaired = trio.Event()
+
+    async def break_chat() -> None:
+        await trio.sleep(story.begins_s)
+        await run.source.play_kind(story.fault, 3 * EVERY_S)
+        repaired.set()
+
+    async def disturb_run() -> None:
+        await trio.sleep(2 * EVERY_S + story.mishap_after_s)
+        getattr(host, story.mishap)()
+
+    run.site.nursery.start_soon(break_chat)
+    if story.mishap:
+        run.site.nursery.start_soon(disturb_run)
+    while not repaired.is_set():
+        await run_once(run, story.keeps_journal)
+    for _ in range(RECOVERY_RUNS_MAX):
+        await run_once(run, story.keeps_journal)
+        if not pager_of(run).open_keys:
+            break
+
+
+def pager_of(run: Run) -> PagerDutyAlerts:
+    return PagerDutyAlerts(alert.body for alert in run.site.internet.alerts if alert.destination == "pager")
+
+
+def scheduled_failures(run: Run) -> list[str]:
+    return [*promises.failures(run), *messages_true(run), *paged_once(run)]
+
+
+def paged_once(run: Run) -> Iterator[str]:
+    """Check that only one run has woken a person. Within that run, a growing failure may page again."""
+    pages = [event for event in pager_of(run).opened if event["payload"]["severity"] == "critical"]
+    times = [alert.at for alert in run.site.internet.alerts if any(alert.body is page for page in pages)]
+    for at, page in zip(times, pages, strict=True):
+        if at // EVERY_S > times[0] // EVERY_S:
+            yield f"paged once: at {times[0]:.0f} s, and again at {at:.0f} s: {page['payload']['summary']}"
