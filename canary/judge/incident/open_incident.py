@@ -96,6 +96,7 @@ class OpenIncident:
         """The state in the last event about it."""
         self._worst_outages = self._outages = incident.outages
         self._outages_seen_at = self._outages_changed_at = self._down_since_at = -inf
+        self._starting_until = inf if carried else -inf
         self._period_s = schedule.period_s
         self.symptoms: dict[Kind, DiagnosedSymptom] = {}
         self.doublings = 0
@@ -198,6 +199,10 @@ class OpenIncident:
         In an incident without lost sessions, a node that is down has another cause, such as the rollback.
         """
         if Kind.DETACHED not in self._endings:
+            return
+        # A new run needs some seconds to find that the nodes are still down.
+        self._starting_until = min(self._starting_until, now + 2 * self._detection.session_down_s)
+        if not outages and self._outages_seen_at == -inf and now < self._starting_until:
             return
         has_grown = Outage.extent_of(outages) > Outage.extent_of(self._outages)
         changed_at = down_since_at if has_grown else self._outages_seen_at

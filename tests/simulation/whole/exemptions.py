@@ -124,6 +124,14 @@ def hides_the_node(run: Run, use: Use) -> bool:
     return chat.access == "balancer" and (not chat.names_nodes or use.what in ("session", *CALL_KINDS))
 
 
+def may_page_again(run: Run) -> bool:
+    """A scheduled run may miss a single faulty node. Only its name in a kept journal would show that."""
+    chat, world = run.options.chat, run.site.stage.world
+    is_remembered = chat.names_nodes and not run.hosts[0].journal_lost_at
+    is_of_a_node = all(fault.place in world.nodes for fault in run.disruptions)
+    return chat.access == "balancer" and is_of_a_node and not is_remembered
+
+
 def admitted_nodes(incident: Incident) -> tuple[str, ...]:
     """An incident may end although these nodes still fail. Its message states that they are not tested."""
     return incident.unreached_nodes

@@ -12,7 +12,7 @@ from random import Random
 import trio
 
 from tests.simulation.disruptions import FAULTS
-from tests.simulation.whole import promises
+from tests.simulation.whole import exemptions, promises
 from tests.simulation.whole.messages import messages_true
 from tests.simulation.whole.play import Options, Run, Script, draw_with_chat, simulated
 from tests.support.pagerduty import PagerDutyAlerts
@@ -107,5 +107,5 @@ def paged_once(run: Run) -> Iterator[str]:
     pages = [event for event in pager_of(run).opened if event["payload"]["severity"] == "critical"]
     times = [alert.at for alert in run.site.internet.alerts if any(alert.body is page for page in pages)]
     for at, page in zip(times, pages, strict=True):
-        if at // EVERY_S > times[0] // EVERY_S:
+        if at // EVERY_S > times[0] // EVERY_S and not exemptions.may_page_again(run):
             yield f"paged once: at {times[0]:.0f} s, and again at {at:.0f} s: {page['payload']['summary']}"

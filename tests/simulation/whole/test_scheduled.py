@@ -80,7 +80,19 @@ def test_a_refusal_of_what_has_worked_is_one_incident_with_its_whole_duration(ca
     with on_schedule(one_agent(), script) as run:
         incident = messages(run)[-1].incident
         assert (run.hosts[0].crashes, opened_and_open(run), incident.kind.value) == ([], (1, 0), kind)
-        assert EVERY_S < incident.duration_s < 2 * EVERY_S
+        assert EVERY_S + 60 < incident.duration_s < EVERY_S + 130
+        assert "or longer" in messages(run)[-1].data["summary"]
+
+
+def test_an_outage_is_one_episode_in_all_its_runs():
+    async def script(run: Run) -> None:
+        with refusing(chat_of(run), "admit", Unauthorized("HTTP 401", "")):
+            for _ in range(3):
+                await run_once(run, for_s=25.0)
+        await run_once(run, for_s=60.0)
+
+    with on_schedule(replace(one_agent(), period_s=1.0), script) as run:
+        assert [episode.down_shards for episode in messages(run)[-1].incident.episodes] == [("s0",)]
 
 
 def test_a_function_that_is_switched_off_between_two_runs_fails():
