@@ -21,6 +21,9 @@ OF_MESSAGES = re.compile(r"([\d.]+)% of messages [a-z ]+(?:\(([\d.]+)% on averag
 OF_TESTS = re.compile(r"([\d.]+)% of the tests of [^.]+? failed(?:, ([\d.]+)% on average)?")
 AT_A_PLACE = re.compile(r"([\d.]+)% of messages (?:sent|to|with|on|for) |, in ([\d.]+)% of the tests")
 
+RETRY_S = 15.0
+"""A canary without a session tries again within this time."""
+
 
 class Bounds(NamedTuple):
     """The share that has surely failed, and that with the uses whose result a client may count either way."""
@@ -37,11 +40,11 @@ def false_shares(evidence: Evidence, message: Alert) -> Iterator[Falsehood]:
     if not (said := (OF_MESSAGES if is_text else OF_TESTS).search(message.text)):
         return
     if not incident.has_stopped:
-        yield from _compare("now", said[1], list(_present(evidence, message.at)))
+        yield from _compare("now", said[1], list(_present(evidence, incident, message.at)))
         return
     spans = _spans(evidence, incident)
     if is_text:
-        series = [rounds for span in spans for rounds in _rounds(evidence, *span)]
+        series = [rounds for span in spans for rounds in _rounds(evidence, incident, *span)]
         means = [_mean(part) for rounds in series for part in (rounds, rounds[1:]) if part]
         yield from _compare("at worst", said[1], [*means, *(one for rounds in series for one in rounds)])
     else:
@@ -57,12 +60,12 @@ def _compare(when: str, percent: str, truths: Sequence[Bounds]) -> Iterator[Fals
         yield Falsehood("share", f"{percent}% fail {when}", f"{low:.0%} to {high:.0%} did")
 
 
-def _present(evidence: Evidence, at: float) -> Iterator[Bounds]:
+def _present(evidence: Evidence, incident: Incident, at: float) -> Iterator[Bounds]:
     """Yield the shares that an agent can have measured in the last rounds with failures."""
     period_s = evidence.run.options.period_s
     last_at = max((use.at for use in evidence.between(-inf, at) if use.kinds), default=at)
     from_at = last_at - exemptions.known_s(evidence.run, TEXT) - 5 * period_s
-    for rounds in _rounds(evidence, from_at, at):
+    for rounds in _rounds(evidence, incident, from_at, at):
         if failing := [number for number, one in enumerate(rounds) if one.high]:
             # A fault of some messages, such as the large ones, leaves clean rounds that belong to its share.
             yield _mean(rounds[failing[0] :])
@@ -96,7 +99,9 @@ def _spans(evidence: Evidence, incident: Incident) -> list[tuple[float, float]]:
     return [(at, min(at + incident.duration_s, run.stopped_at)) for at in onsets if 0 < at < run.stopped_at]
 
 
-def _rounds(evidence: Evidence, from_at: float, until_at: float) -> Iterator[list[Bounds]]:
+def _rounds(
+    evidence: Evidence, incident: Incident, from_at: float, until_at: float
+) -> Iterator[list[Bounds]]:
     """Yield the share in each round of this time, for each agent. Its rounds may begin with any sender."""
     period_s = evidence.run.options.period_s
     numbers = range(ceil((until_at - from_at) / period_s) + 1)
@@ -104,10 +109,10 @@ def _rounds(evidence: Evidence, from_at: float, until_at: float) -> Iterator[lis
         begins = [from_at + (number - shift) * period_s for number in numbers]
         for life in (life for host in evidence.run.hosts for life in host.lives):
             lived = [at for at in begins if life.from_at <= at <= min(life.until_at, until_at)]
-            yield [_of_round(evidence, life.plan, at) for at in lived]
+            yield [_of_round(evidence, incident, life.plan, at) for at in lived]
 
 
-def _of_round(evidence: Evidence, plan: Plan, from_at: float) -> Bounds:
+def _of_round(evidence: Evidence, incident: Incident, plan: Plan, from_at: float) -> Bounds:
     uses = evidence.between(from_at, from_at + evidence.run.options.period_s)
     unsent = {use.heartbeat.sender for use in uses if use.what == "send" and use.kinds}
     by_route = defaultdict[Route, list[Use]](list)
@@ -115,6 +120,8 @@ def _of_round(evidence: Evidence, plan: Plan, from_at: float) -> Bounds:
         if use.what == "delivery":
             by_route[Route(use.heartbeat.sender, use.receiver.user.name)].append(use)
     receivers = {one.name for one in plan.canaries if shard_in_chat(one.shard) in evidence.shards}
+    # Lost sessions count once the incident reports them. Until then they may be a restart.
+    offline = _offline(evidence, from_at) if Kind.DETACHED in incident.kinds else set()
     routes = []
     for route in (route for route in plan.routes if route.receiver in receivers):
         if deliveries := by_route[route]:
@@ -122,8 +129,21 @@ def _of_round(evidence: Evidence, plan: Plan, from_at: float) -> Bounds:
             is_missing = any(Kind.UNDELIVERED in use.kinds for use in deliveries)
             routes.append(Bounds(is_sure, is_missing or route.sender in unsent))
         else:
-            routes.append(Bounds(route.sender in unsent, 1.0))
+            routes.append(
+                Bounds(route.sender in unsent or bool({route.sender, route.receiver} & offline), 1.0)
+            )
     return _mean(routes)
+
+
+def _offline(evidence: Evidence, from_at: float) -> set[str]:
+    """Return the users that have no session in the round from this time on, and keep trying."""
+    period_s = evidence.run.options.period_s
+    if exemptions.cannot_send(evidence.run, from_at, from_at + period_s):
+        return set()
+    uses = evidence.between(from_at - RETRY_S, from_at + period_s)
+    sessions = [use for use in uses if use.what == "session" and use.cause not in OF_ACCOUNTS]
+    online = {use.receiver.user.name for use in sessions if not use.kinds and use.at > from_at - period_s}
+    return {use.receiver.user.name for use in sessions if use.kinds} - online
 
 
 def _of_probes(uses: Sequence[Use], function: str) -> Bounds:
