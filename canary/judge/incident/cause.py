@@ -57,6 +57,7 @@ class Place:
     """The builds that these servers got shortly before."""
     accounts: frozenset[str] = frozenset()
     """The accounts that the failure follows, whichever node they use."""
+    accounts_can_send: bool = False
     may_have_accounts: bool = False
     is_restarting: bool = False
     """True for pods that keep crashing. Their ticket must not absorb a page."""
@@ -169,11 +170,14 @@ def have_one_cause(one: Fault, other: Fault) -> bool:
 
 
 def follows_accounts(fault: Fault, of_accounts: Fault) -> bool:
-    """Return True if each failed route of `fault` has one of the failing accounts at an end.
+    """Return True if each failed route of `fault` has one of the accounts at the end at which it fails.
 
     A build that breaks a canary's account first pages for one node, because the account still works on the others.
     """
-    return _is_at(fault, of_accounts.place.accounts) and {fault.kind, *fault.kinds} <= BY_ACCOUNTS
+    place = of_accounts.place
+    if place.accounts_can_send and any(route.receiver not in place.accounts for route in fault.routes):
+        return False
+    return _is_at(fault, place.accounts) and {fault.kind, *fault.kinds} <= BY_ACCOUNTS
 
 
 def may_belong(alarm: Alarm, shards: Collection[str], kinds: Collection[Kind]) -> bool:

@@ -19,6 +19,7 @@ def fault_of(part: Incident, functions: Mapping[str, Function] = FUNCTIONS) -> F
         forms=frozenset(frozenset(name for name, _ in words) for words in places),
         deployed=frozenset(deploy.build for deploy in part.deploys if not nodes or deploy.node in nodes),
         accounts=frozenset(part.users.names if part.users else ()),
+        accounts_can_send=part.users is not None and part.users.can_send,
         is_restarting=bool(part.restarting),
         may_have_accounts=part.users is not None or _may_be_an_account(part),
     )

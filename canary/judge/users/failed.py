@@ -89,8 +89,8 @@ class FailedUsers:
         if last is not None and (last.can_send, last.can_receive) != (visit.can_send, visit.can_receive):
             return user  # a single visit may have met the restart of a node
         user.error = visit.error
-        if visit.can_send is not None:
-            user.can_send = visit.can_send
+        # The first visit may have met a failing node, and the later ones need not send.
+        user.can_send = visit.can_send is not False
         if visit.can_receive is not None:
             user.can_receive = visit.can_receive
         return user

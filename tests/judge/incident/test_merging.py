@@ -349,3 +349,9 @@ def test_an_agent_that_has_not_seen_the_refused_sends_does_not_lower_their_share
     receiving = incident(kind=Kind.UNCONNECTABLE, deliveries=Rate(0, 40), worst=Rate(0, 40))
     both = combined([sending, receiving])
     assert (both.deliveries.share, both.worst.share) == (0.6, 1.0)
+
+
+@pytest.mark.parametrize(("route", "incidents"), [(Route("ben", "ann"), 1), (Route("ann", "ben"), 2)])
+def test_an_account_that_can_send_explains_only_what_it_should_receive(route, incidents):
+    deaf = incident("i2", users=FailingUsers(("ann",), 24, can_send=True))
+    assert len(merged(eu=[incident(routes=(route,))], us=[deaf])) == incidents
