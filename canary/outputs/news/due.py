@@ -133,6 +133,13 @@ RULES = (
     MessageRule(
         Message.NOTHING,
         {Told.FAILURE},
+        {Phase.FAILING},
+        "it was last seen by an earlier scheduled run",
+        lambda now: now.subject.seen_wall < now.subject.run_wall,
+    ),
+    MessageRule(
+        Message.NOTHING,
+        {Told.FAILURE},
         {Phase.RECOVERING},
         f"more than {BURST} messages came in a row, and the pause is not over",
         lambda now: now.last.in_a_row > BURST and not now.is_pause_over,

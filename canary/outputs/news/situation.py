@@ -57,6 +57,8 @@ class Subject(Struct, frozen=True, kw_only=True):
     """When its first message was due."""
     seen_wall: float = -inf
     """The latest time at which it was certainly present. An end that was sent before that was wrong."""
+    run_wall: float = -inf
+    """For an incident in a scheduled run, when that run began."""
     is_open_elsewhere: bool = False
     """True if another incident of its alert is open, here or at a peer, or if a peer may be restarting."""
     is_answering_peer: bool = False

@@ -79,6 +79,7 @@ EXAMPLES = {
         (at(60, Sent(), RESOLVED), "has ended"),
     ],
     Message.NOTHING: [
+        (at(900, PAGED, GROWN, seen_wall=40.0, run_wall=900.0), "earlier scheduled run"),
         (at(1, PAGED, ESCALATED, Silences(has_maintenance=True)), "have maintenance"),
         (at(60, Sent(), RESOLVED, Silences(was_held=True)), "during maintenance"),
         (at(1, Sent(), FAILING, is_answering_peer=True), "answers again"),

@@ -224,3 +224,19 @@ def test_a_run_that_the_balancer_keeps_from_the_failed_node_ends_nothing():
 
     with on_schedule(replace(one_agent(), nodes=3, chat=ChatShape("balancer")), script) as run:
         assert opened_and_open(run) == (1, 0)
+
+
+def test_an_update_that_was_left_waiting_is_not_sent_after_the_repair():
+    async def spread(run: Run) -> None:
+        await trio.sleep(20.0)
+        deploy(run, LOCAL_FANOUT)
+
+    async def script(run: Run) -> None:
+        run.site.stage.world.nodes["s0-1"].build = LOCAL_FANOUT
+        run.site.nursery.start_soon(spread, run)
+        await run_once(run, for_s=40.0)
+        deploy(run, GOOD)
+        await run_once(run, for_s=60.0)
+
+    with on_schedule(one_agent(), script) as run:
+        assert [message.incident.is_failing for message in messages(run)] == [True, False, False]

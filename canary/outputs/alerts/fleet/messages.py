@@ -106,6 +106,7 @@ class SharedMessages:
         self._pause_s = receiver.around.times.worse_s
         self.review_s = min(REVIEW_S, self._repeat_s)
         self._started_at = trio.current_time()
+        self._run_wall = link.answers.wall() if receiver.around.standing else -inf
         self._held: set[str] = set()
         """The subjects whose first message has waited for the maintenance of a peer."""
         self._changed_since: dict[str, float] = {}
@@ -245,6 +246,7 @@ class SharedMessages:
             return Subject(
                 phase=claim.phase,
                 claim=claim,
+                run_wall=self._run_wall,
                 alerted_wall=incident.alerted_wall or 0.0,
                 seen_wall=max(claim.evidence.last_failure_wall, incident.opened_wall),
                 is_open_elsewhere=notice.over and self._is_open_elsewhere(view),
