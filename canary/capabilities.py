@@ -74,6 +74,10 @@ class Support:
     """The name of one of the driver's `options` or `secrets` that the shard must give. Without it the driver raises FunctionOff."""
     caveat: str = ""
     """What a probe that succeeds has not tested on this chat, as a clause for people."""
+    keeps_quiet: bool = False
+    """Whether idle users send only what the chat's own client does: `canary.drivers.probes.IdleSession`."""
+    quiet_advice: str = ""
+    """If that client may send more: what to configure. An idle timeout is then a warning and no failure."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,6 +154,10 @@ class Guide:
     """Tries the chat, and returns the draft with what the operator cannot know. Raises DriverError.
 
     It gets the draft, a function that returns the `Shard` and the canaries of a draft, a `Network`, and a function that prints a finding."""
+    try_further: Callable[[Any, Any, Any, float], Awaitable[Sequence[DraftKey]]] | None = None
+    """Tries the keys with which a healthy description would test more. One that fails is not `is_used`.
+
+    It gets the `Shard`, a canary, a `Network` and the period in seconds. Raises DriverError."""
 
 
 @dataclass(frozen=True, slots=True)

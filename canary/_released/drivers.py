@@ -116,7 +116,7 @@ def single(self: FrameReader, data: bytes) -> bytes | None:
 def _is_between_messages(self: FrameReader) -> bool:
     """Return True if the websocket is open and the next byte begins a message, a ping or another frame."""
     is_open = self._protocol.state is State.OPEN
-    return is_open and not (self._rest or self._is_in_message or self._is_invalid)
+    return is_open and not (self._rest or self._is_in_message or self._is_left_to_library)
 
 
 is_between_messages = property(_is_between_messages)

@@ -320,7 +320,10 @@ def configuration_text(chat: Chat, more: Sequence[str] = (), periods: Periods | 
             f"canaries = {senders}",
         ]
     drafted = _drafted_keys(chat, driver)
-    lines += _setting_lines(chat, driver, drafted.pop("", []))
+    of_shard = drafted.pop("", [])
+    in_tables = [(key.name, key.value) for keys in drafted.values() for key in keys]
+    settings = {name: value for name, value in chat.settings.items() if (name, value) not in in_tables}
+    lines += _setting_lines(replace(chat, settings=settings), driver, of_shard)
     lines += [f"# {driver.secret}"] if chat.secret_env or chat.secret_file else []
     lines += [f"secret_env = {_quoted(chat.secret_env)}"] if chat.secret_env else []
     lines += [f"secret_file = {_quoted(chat.secret_file)}"] if chat.secret_file else []

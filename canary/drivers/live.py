@@ -7,6 +7,7 @@ end of the connection.
 import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable
+from math import inf
 from typing import Any, Protocol, TypeVar
 
 import trio
@@ -108,6 +109,8 @@ class LiveSession(ABC):
     """
 
     _check_every_s = CHECK_EVERY_S
+    _quiet_from = inf
+    """The session sends no pings while its last data arrived after this time. Infinite unless it is quiet."""
 
     def __init__(self, websocket: LiveConnection, recent: RecentHeartbeats | None = None) -> None:
         self._websocket = websocket
@@ -242,6 +245,20 @@ class LiveSession(ABC):
         self._take = None
         self._end.wake()
 
+    @property
+    def _is_quiet(self) -> bool:
+        return self._quiet_from < inf
+
+    def keep_quiet(self) -> None:
+        """Implement `canary.drivers.probes.IdleSession`."""
+        self._quiet_from = -inf
+
+    def ping(self) -> None:
+        """Ask a quiet session for a sign of life. It is then checked like any other until data arrives."""
+        if self._is_quiet:
+            self._quiet_from = trio.current_time()
+            self._websocket.post_ping()
+
     def _check_again(self) -> float | None:
         self._is_checked = self.is_read
         if not self._is_checked:
@@ -253,7 +270,7 @@ class LiveSession(ABC):
         now = trio.current_time()
         self._check_at = now + self._check_every_s
         try:
-            if self.alive_at > now - LIVELY_S:
+            if self.alive_at > now - LIVELY_S or self.alive_at >= self._quiet_from:
                 self._silence.skip()
             else:
                 self._silence.check(self.alive_at)

@@ -336,6 +336,15 @@ class QuietSession(Protocol):
         ...
 
 
+@runtime_checkable
+class IdleSession(QuietSession, Protocol):
+    """Optional interface of a `ProbeSession`, for a driver whose `idle_session` has `Support.keeps_quiet`."""
+
+    def keep_quiet(self) -> None:
+        """From now on, send only what the chat's own client sends while it is idle, except after `ping`."""
+        ...
+
+
 @dataclass(frozen=True, slots=True)
 class HookRequest:
     """An HTTP request that the agent's listener has received."""

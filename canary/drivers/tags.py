@@ -18,7 +18,7 @@ from typing import Any
 
 from canary import wire
 from canary.drivers.lenient_json import read_json
-from canary.events import Heartbeat, HeartbeatId
+from canary.events import CanaryName, Heartbeat, HeartbeatId
 
 WORD = "cnry1"
 """Begins a tag, and names the version of its format."""
@@ -37,6 +37,9 @@ FIELDS = ("period_ms", "due_ns", "report", "early", "failed")
 
 TEXT_CHARS_MIN = 280
 """The lowest limit on text with which a heartbeat of usual names still has its whole text and a short report."""
+
+TEXT_MAX_MIN = 140
+"""The lowest limit that leaves room for its tag."""
 
 CHECKSUM_CHARS = 8
 
@@ -63,6 +66,13 @@ def encode_text(heartbeat: Heartbeat, fleet: str, period_s: float, chars_max: in
         fields = shorter_fields
         text = text.encode()[: max(free_bytes, 0)].decode(errors="ignore").rstrip()
     return (text + _tag(heartbeat.id, fleet, text, fields)).lstrip()
+
+
+def tag_chars(sender: CanaryName, fleet: str, period_s: float) -> int:
+    """Return the length of the shortest text that carries a heartbeat of this sender, late in a long run."""
+    seq, wall = 10**7, 2e9
+    heartbeat = Heartbeat(wire.heartbeat_id("0" * 11, sender, seq), sender, "", seq, 0.0, wall)
+    return len(encode_text(heartbeat, fleet, period_s, chars_max=0))
 
 
 def recognise_text(message: Any, fleet: str, verbatim: bool = True) -> list[wire.Recognised]:

@@ -1,8 +1,8 @@
 """Websockets whose messages have arrival times, and whose silent failure is detected.
 
 What the messages mean, and how a rejected handshake is reported, is left to the driver. A message of more
-than `ANSWER_BYTES_MAX` bytes is skipped. None is ever unpacked: compression is not offered, and a compressed
-frame ends the connection.
+than `ANSWER_BYTES_MAX` bytes is skipped. After the first compressed message, such a message ends the
+connection instead, and the limit applies to its inflated size.
 """
 
 import logging
@@ -21,6 +21,7 @@ from websockets.exceptions import (
     InvalidStatus,
     WebSocketException,
 )
+from websockets.extensions.permessage_deflate import ClientPerMessageDeflateFactory
 from websockets.frames import CloseCode, Frame, Opcode
 from websockets.http11 import Response
 from websockets.protocol import Event, State
@@ -79,6 +80,9 @@ REDIRECTS = (300, 301, 302, 303, 307, 308)
 UNREAD_MAX = 16
 """The number of messages that are kept for `receive`. While they are unread, nothing more is read from the socket."""
 
+DEFLATE = ClientPerMessageDeflateFactory(compress_settings={"memLevel": 1})
+"""Makes the offer of browsers: `permessage-deflate; client_max_window_bits`. `memLevel` saves memory."""
+
 OnMessage = Callable[[bytes, Arrival], None]
 Message = TypeVar("Message", covariant=True)
 Refusal = Callable[[int, bytes], AttachError]
@@ -95,6 +99,7 @@ async def open_websocket(
     subprotocols: Sequence[str] = (),
     headers: Mapping[str, str] | None = None,
     text_only: bool = False,
+    compresses: bool = False,
 ) -> AsyncIterator["DatedConnection"]:
     """Connect a websocket to a chat for the length of an `async with` block, and yield the open connection.
 
@@ -108,6 +113,7 @@ async def open_websocket(
         subprotocols: the subprotocols to offer.
         headers: additional HTTP headers.
         text_only: discard binary messages. Set it if the chat's own clients cannot read them.
+        compresses: offer compression. It costs memory and CPU time if the server accepts it.
 
     Raises AttachError if there is no websocket, and OwnFault if this machine could not connect.
     """
@@ -120,7 +126,9 @@ async def open_websocket(
                 link = reactor.link(stream)
                 del stream  # a connection lasts long, and `link` has the socket
                 with trio.fail_after(HELLO_S):
-                    websocket = await _handshake(network, link, url, path, subprotocols, headers, text_only)
+                    websocket = await _handshake(
+                        network, link, url, path, subprotocols, headers, text_only, compresses
+                    )
             except BaseException as error:
                 if link is not None:
                     link.close()
@@ -147,6 +155,7 @@ async def _handshake(
     subprotocols: Sequence[str],
     headers: Mapping[str, str] | None,
     text_only: bool,
+    compresses: bool,
 ) -> "DatedConnection":
     secure = None
     host, port = address_of(url)
@@ -155,9 +164,10 @@ async def _handshake(
     protocol = ClientProtocol(
         parse_uri(f"{url.replace('http', 'ws', 1)}{path}"),
         subprotocols=[Subprotocol(name) for name in subprotocols] or None,
+        extensions=[DEFLATE] if compresses else None,
         max_size=ANSWER_BYTES_MAX,
         logger=SILENT,
-    )  # without compression, which costs 34 KB per canary and delays the reading of what it packs
+    )
     websocket = DatedConnection(None, link, protocol, text_only=text_only)
     if secure is not None:
         # After the line above, because the server may end the connection as soon as TLS is ready.

@@ -178,7 +178,7 @@ def test_the_answers_become_the_description():
         "json": {"e-mail address": "{user}", "password": "{secret}"},
         "take": {"token": "data.jwt"},
     }
-    assert shard["connect"] == {"path": "/socket.io/", "auth": {"token": "{token}"}}
+    assert shard["connect"] == {"path": "/socket.io/", "auth": {"token": "{token}"}, "quiet": True}
     assert shard["send"] == {"frame": ['say "$${IT}"', {"room": "{room}", "text": "{text}"}]}
 
 
@@ -276,8 +276,15 @@ def test_on_a_terminal_init_asks_for_the_names_and_again_after_a_failed_step(ser
         assert shown.wait_ended() == 0, shown.text
     assert "step `subscribe` was refused" in shown.text
     assert ("The chat confirms a join" in shown.text) == (topic == "room:{room}")
+    assert ("\ncompression = true" in (tmp_path / "c.toml").read_text()) == (topic == "room:{room}")
     assert f'topic = "{topic}"' in (tmp_path / "c.toml").read_text()
     assert [path.name for path in tmp_path.iterdir()] == ["c.toml"]
+
+
+def test_init_takes_the_origin_of_the_page():
+    chat = Chat(("https://chat.test",), "custom", {"preset": "socket.io", "origin": "https://app.test"})
+    connect = shard_of(chat, configuration_text(chat)).driver.description.connect
+    assert (connect.page_origin, connect.quiet) == ("https://app.test", True)
 
 
 def test_frames_shows_the_exchange_without_the_secret(served, tmp_path):

@@ -78,7 +78,9 @@ def check(
     again += "".join(f" --max-p{limit.percentile} {limit.limit_s * 1000:.10g}ms" for limit in limits)
     again += f" --heartbeats {heartbeats}" if heartbeats else ""
     again += f" --only {','.join(only)}" if only else ""
-    command_check = CommandCheck(plan, again, heartbeats or beats_for(plan, limits), limits)
+    command_check = CommandCheck(
+        plan, again, heartbeats or beats_for(plan, limits), limits, tries_further=not (quiet or watch)
+    )
     click.get_current_context().with_resource(detailed_errors())
     if frames:
         click.get_current_context().with_resource(_printing_frames(plan))

@@ -7,9 +7,11 @@ from functools import partial
 from pathlib import Path
 
 import trio
+from msgspec import structs
 
 from canary.agent import View
 from canary.api import spot_check
+from canary.cli.actions.further_keys import further_advice
 from canary.cli.actions.journal_file import CommandJournal
 from canary.cli.console import say
 from canary.cli.signals import run_until_signal
@@ -27,6 +29,8 @@ class CommandCheck(spot_check.SpotCheck):
 
     export_s: float = DRAIN_S
     """How long the export of traces may take after the check."""
+    tries_further: bool = False
+    """Whether a healthy result gets warnings that name the keys which would test more."""
 
     async def run(self, journal: CommandJournal, views: Sequence[View] = ()) -> tuple[Summary, float]:
         """Run the check, and return its summary and its duration in seconds.
@@ -44,6 +48,10 @@ class CommandCheck(spot_check.SpotCheck):
         if summary.examples and await self._has_exported(journal, summary, said):
             kept = journal.path if journal.is_kept else None
             summary = self.summary(events, troubles, kept, self.plan.config.traces.view)
+        if self.tries_further and summary.health is Health.HEALTHY and not summary.interrupted:
+            with suppress(KeyboardInterrupt):  # the result is complete
+                advice = await run_until_signal(partial(further_advice, self.plan))
+                summary = structs.replace(summary, warnings=[*advice, *summary.warnings])
         return summary, round(trio.current_time() - began_at, 3)
 
     async def _has_exported(self, journal: CommandJournal, summary: Summary, said: list[str]) -> bool:

@@ -14,9 +14,10 @@ import click
 import trio
 
 from canary.api.spot_check import SpotCheck
-from canary.capabilities import Draft
+from canary.capabilities import Draft, DraftKey
 from canary.cli.actions.description_trial import detailed_errors
 from canary.cli.actions.function_trial import trial_suffix
+from canary.cli.actions.further_keys import further_keys, untried_text
 from canary.cli.actions.init_budget import fitted_text
 from canary.cli.actions.init_functions import Choice, try_functions, untried
 from canary.cli.actions.init_traces import ask_for_collector, require_collector
@@ -233,7 +234,21 @@ def _completed(chat: Chat, folder: Path) -> Chat:
         draft = trio.run(
             guide.complete, chat.draft, read, Sockets(shard=shard), lambda text: say(f"  {text}")
         )
-    return replace(chat, draft=draft)
+    further = _further_keys(_check_plan(replace(chat, draft=draft), folder))
+    return replace(chat, draft=replace(draft, keys=[*draft.keys, *further]))
+
+
+def _further_keys(plan: Plan) -> Sequence[DraftKey]:
+    """Return the keys that test more, and print what their trial has found."""
+    with exit_on_error():
+        try:
+            keys = trio.run(further_keys, plan, plan.config.shards[0])
+        except DriverError as error:
+            say(f"  {untried_text(error)}")
+            return ()
+    for key in keys:
+        say(f"  {key.means}")
+    return keys
 
 
 def _is_healthy(plan: Plan) -> bool:

@@ -52,7 +52,7 @@ SUPPORT = {
     "member_added": Support(API, needs_key="server_key"),
     "member_removed": Support(API, needs_key="server_key"),
     "catch_up": Support(),
-    "idle_session": Support(),
+    "idle_session": Support(keeps_quiet=True),
     "webhook": Support(PROXIED, needs_key="proxied_channel"),
 }
 GAPS = {

@@ -5,6 +5,7 @@
     accounts.py      the login, and other HTTP steps
     attaching.py     opens a `session.py`, which has one or more `connections.py`
     event_stream.py  a connection with Server-Sent Events
+    web/             what a browser does below the messages: CORS, polling, resumed streams
     clients.py       keeps the sessions
     steps/           sends over them, and reads answers and deliveries
     history.py       lookups

@@ -18,7 +18,6 @@ from canary.drivers.custom.description import DescribedStep, Description
 from canary.drivers.custom.framings.framing import Meaning, from_json_or_text, to_json
 from canary.drivers.custom.messages import http_failure_text, log
 from canary.drivers.custom.steps.answers import NotTaken, is_form_again, is_readable, meaning_of, taken
-from canary.drivers.custom.steps.cookies import NodeCalls
 from canary.drivers.custom.steps.users import Users
 from canary.drivers.custom.templates import (
     Values,
@@ -29,6 +28,8 @@ from canary.drivers.custom.templates import (
     matches,
     placeholders,
 )
+from canary.drivers.custom.web.calls import PageCalls
+from canary.drivers.custom.web.cors import CROSS_ORIGIN
 from canary.drivers.logins import LockedOut, LoginPolicy, Renewal, TooManyLogins, limit_in
 from canary.drivers.net.tracing import stage
 from canary.drivers.network import Network
@@ -93,7 +94,7 @@ class Accounts:
     """
 
     def __init__(self, shard: Shard, description: Description, network: Network) -> None:
-        self.calls = NodeCalls(network, CHAT)
+        self.calls = PageCalls(network, CHAT)
         self._shard = shard
         self._description = description
         self._network = network
@@ -283,7 +284,7 @@ class Accounts:
 
     def request(self, canary: Canary, step: DescribedStep, values: Values) -> tuple[Canary, httpx.Request]:
         """Return the request of an HTTP step, and the client that `calls` must use for it. Raises InvalidRequest."""
-        client = self._client(canary, step)
+        client = self.client(canary, step)
         path = fill_url(step.url, values).removeprefix(client.url)
         body = _body(step, values).encode()
         whole_path = urlsplit(client.url + path).path
@@ -291,7 +292,7 @@ class Accounts:
             step.method, whole_path, body, values, self._network.wall()
         ):
             path += f"{'&' if '?' in path else '?'}{urlencode(signed)}"
-        headers = {"Content-Type": CONTENT_TYPES[step.encoding or "json"]}
+        headers = {"Content-Type": CONTENT_TYPES[step.encoding]} if step.encoding else {}
         headers |= {name: fill_text(value, values) for name, value in step.headers.items()}
         log(
             canary.name,
@@ -300,15 +301,18 @@ class Accounts:
             values,
             self._description.private,
         )
-        return client, self.calls.request(client, step.method, path, headers=headers, body=body)
+        request = self.calls.request(client, step.method, path, headers=headers, body=body)
+        if rules := self._description.cross_origin(step, request, headers):
+            rules.apply_to(request)
+        return client, request
 
     async def connect_ahead(self, canary: Canary, step: DescribedStep, needed_at: float) -> None:
-        await self.calls.connect_ahead(self._client(canary, step), needed_at)
+        await self.calls.connect_ahead(self.client(canary, step), needed_at)
 
     async def close_idle(self, canary: Canary) -> None:
         """Close the idle HTTP connections of a canary's accounts at its address."""
         for account in (canary, self.sender(canary)):
-            await self.calls.close_idle(self._client(account))
+            await self.calls.close_idle(self.client(account))
 
     def read(self, canary: Canary, response: httpx.Response, values: Values) -> Any:
         """Return the body of an answer as a JSON document, or as text."""
@@ -324,14 +328,16 @@ class Accounts:
 
     def handshake(self, canary: Canary, path: str) -> httpx.Request:
         """Return a request to this path of the canary's node, with the cookies that it gets."""
-        return self.calls.request(self._client(canary), "GET", path)
+        return self.calls.request(self.client(canary), "GET", path)
 
     def withheld_cookies(self, canary: Canary, request: httpx.Request) -> str:
         """Return the end of an error message if the login has set cookies and the request has none, and else an empty text."""
-        names = self.calls.cookie_names(self._client(canary))
+        names = self.calls.cookie_names(self.client(canary))
         if not names or "cookie" in request.headers:
             return ""
         listed = ", ".join(sorted(names)[:3])
+        if (rules := request.extensions.get(CROSS_ORIGIN)) and not rules.has_credentials:
+            return f"; the cookie {listed} was not sent to another origin; write `connect.credentials = true`"
         return f"; the cookie {listed} was not sent, because its `Secure`, `Domain` or `Path` excludes this address"
 
     async def _log_in(self, canary: Canary, values: Values) -> dict[str, Any]:
@@ -364,7 +370,7 @@ class Accounts:
 
     def _login_url(self, canary: Canary) -> str:
         """Return the address that logs a canary in. It is the same for all nodes if the description names a whole URL."""
-        return self._client(canary, self._description.login[-1]).url
+        return self.client(canary, self._description.login[-1]).url
 
     def _login(self, canary: Canary) -> _Login:
         key = self._key(canary)
@@ -385,7 +391,8 @@ class Accounts:
     def _key(self, canary: Canary) -> tuple[str, str]:
         return self.user(canary), canary.url
 
-    def _client(self, canary: Canary, step: DescribedStep | None = None) -> Canary:
+    def client(self, canary: Canary, step: DescribedStep | None = None) -> Canary:
+        """Return the canary under which `calls` makes the requests of this one."""
         # `Calls` keeps cookies by name, and canaries that share a login must share its cookies.
         url = canary.url
         if step is not None and not step.url.startswith("/"):

@@ -4,7 +4,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any
-from urllib.parse import quote, urlencode, urlsplit
 from uuid import uuid4
 
 import httpx
@@ -13,24 +12,25 @@ from msgspec import structs
 from websockets.exceptions import ConnectionClosed
 
 from canary.backoff import names_rate_limit
-from canary.drivers import AttachError, DriverError, SessionEnded, Unauthorized, Unreachable, WrongProtocol
-from canary.drivers.custom.accounts import CHAT, OUTSIDE, Accounts, refusal_of, with_uuid
+from canary.drivers import AttachError, DriverError, SessionEnded, Unauthorized, WrongProtocol
+from canary.drivers.custom.accounts import OUTSIDE, Accounts, refusal_of, with_uuid
 from canary.drivers.custom.connections import Connection, Room
 from canary.drivers.custom.description import DescribedStep, Description
-from canary.drivers.custom.event_stream import EventStream, open_event_stream
 from canary.drivers.custom.framings.framing import IncomingPart, Meaning, OutgoingFrame, to_json
-from canary.drivers.custom.messages import failure_text, http_failure_text, log
+from canary.drivers.custom.messages import failure_text
 from canary.drivers.custom.session import MARK, Awaited, CustomSession
 from canary.drivers.custom.steps.answers import FROM_HEADERS, NotTaken, taken
 from canary.drivers.custom.steps.complaints import is_refusal
 from canary.drivers.custom.steps.deliveries import Deliveries
 from canary.drivers.custom.steps.rooms import CreatedRooms
-from canary.drivers.custom.steps.transports import EVENT_STREAM, is_event_stream, unsupported_transport
-from canary.drivers.custom.templates import Values, fill, fill_text, fill_texts, fill_url
+from canary.drivers.custom.templates import Values, fill, fill_texts
+from canary.drivers.custom.web.connecting import Connector
+from canary.drivers.custom.web.polling import Polling
+from canary.drivers.custom.web.stream_session import StreamSession
 from canary.drivers.live import RecentHeartbeats
 from canary.drivers.net.tracing import stage
 from canary.drivers.network import Network
-from canary.drivers.websocket import HELLO_S, DatedConnection, Refusal, open_websocket
+from canary.drivers.websocket import HELLO_S
 from canary.events import Canary
 
 FIRST_MARK_S = 0.1
@@ -88,11 +88,14 @@ class Attacher:
                 for account, login, receives in roles
                 for rooms in self._rooms_by_connection(canary)
             ]
-            session = CustomSession(
-                connections, canary, self.description, self.fleet, self.recent, self.deliveries
-            )
+            kind = StreamSession if self.description.framing.is_event_stream else CustomSession
+            session = kind(connections, canary, self.description, self.fleet, self.recent, self.deliveries)
             with stage("greeting"):
                 await self._greet(session)
+            for connection in connections:
+                if isinstance(connection.transport, Polling):
+                    with stage("upgrade"):
+                        connection.transport = await connection.transport.upgrade(stack)
             with stage("subscribe"):
                 await self._join(session)
             session.finish_opening()
@@ -145,74 +148,16 @@ class Attacher:
             room_values[rooms[0]] if rooms else dict.fromkeys(connect.room_names, OUTSIDE)
         )
         values |= fill_texts(connect.options, values)
-        query = urlencode(fill_texts(connect.query, values), quote_via=quote)
-        path = fill_url(connect.path, values)
-        if query:
-            path += ("&" if "?" in path else "?") + query
-        request = self.accounts.handshake(canary, path)
-        headers = {"Cookie": request.headers["cookie"]} if "cookie" in request.headers else {}
-        withheld = self.accounts.withheld_cookies(canary, request)
-        headers |= {name: fill_text(template, values) for name, template in connect.headers.items()}
-        if "origin" not in map(str.lower, headers):
-            address = urlsplit(canary.url)
-            headers["Origin"] = fill_text(connect.origin, values) or f"{address.scheme}://{address.netloc}"
-        step = DescribedStep("connect", method="GET", url=connect.path)
-
-        def refusal(status: int, body: bytes) -> AttachError:
-            text = http_failure_text(step, "was refused", status, body, values, private)
-            if cause := unsupported_transport(body):
-                return WrongProtocol(f"{cause}: {text}")
-            return _handshake_error(status, text + withheld)
-
-        log(canary.name, ">", f"GET {canary.url}{path}", values, private)
-        transport: DatedConnection | EventStream
-        if self.description.framing.is_event_stream:
-            request.headers.update(headers)
-            transport = await stack.enter_async_context(
-                open_event_stream(self.network, canary.url, request, refusal)
-            )
-            answered = transport.headers
-        else:
-            subprotocols = fill_text(connect.subprotocol, values)
-            transport = await self._open_websocket(stack, canary, path, refusal, subprotocols, headers)
-            answered = httpx.Headers(
-                list(transport.response.headers.raw_items()) if transport.response else [], "utf-8"
-            )
+        connector = Connector(self.description, self.network, self.accounts, canary, values, self.tried_urls)
+        transport, answered = await connector.open(stack)
         from_headers = {name: source for name, source in connect.take.items() if _is_header(source)}
         try:
             values |= taken(from_headers, None, answered)
         except NotTaken as missing:
-            raise WrongProtocol(failure_text(step, str(missing), "", values, private)) from None
+            raise WrongProtocol(failure_text(connector.step, str(missing), "", values, private)) from None
         return Connection(
             transport, self.description.framing(values), rooms, receives, canary, room_values=room_values
         )
-
-    async def _open_websocket(
-        self,
-        stack: AsyncExitStack,
-        canary: Canary,
-        path: str,
-        refusal: Refusal,
-        subprotocols: str,
-        headers: dict[str, str],
-    ) -> DatedConnection:
-        offered = [name.strip() for name in subprotocols.split(",") if name.strip()]
-        began_at = trio.current_time()
-        try:
-            websocket = await stack.enter_async_context(
-                open_websocket(self.network, canary.url, path, CHAT, refusal, offered, headers)
-            )
-        except Unreachable:
-            if trio.current_time() >= began_at + HELLO_S and canary.url not in self.tried_urls:
-                self.tried_urls.add(canary.url)
-                request = self.accounts.handshake(canary, path)
-                request.headers.update(headers)
-                if await is_event_stream(self.network, request):
-                    self.tried_urls.remove(canary.url)
-                    raise WrongProtocol(f"step `connect`: {EVENT_STREAM}") from None
-            raise
-        self.tried_urls.add(canary.url)
-        return websocket
 
     async def _greet(self, session: CustomSession) -> None:
         connect = self.description.connect
@@ -413,14 +358,3 @@ def _take(session: CustomSession, awaited: Awaited, step: DescribedStep) -> dict
         raise WrongProtocol(session.failure_text(awaited, str(missing))) from None
     awaited.connection.framing.values |= results
     return results
-
-
-def _handshake_error(status: int, text: str) -> AttachError:
-    if status in (401, 403):
-        return Unauthorized(text, "check the secret, the user, `connect.origin` and the table `login`")
-    if status >= 500 or status in (408, 429):
-        return Unreachable(text)
-    # Action Cable answers 404 to an origin that it does not allow.
-    return WrongProtocol(
-        f"{text}; if this has never worked, check `preset`, `connect.path` and `connect.origin`"
-    )

@@ -13,16 +13,18 @@ from websockets.exceptions import ConnectionClosed
 from canary.drivers.custom.event_stream import EventStream
 from canary.drivers.custom.framings.framing import Framing
 from canary.drivers.custom.quoting import Heard
+from canary.drivers.custom.web.polling import Polling
 from canary.drivers.net.arrival import Arrival
 from canary.drivers.websocket import DatedConnection
 from canary.events import Canary
 
 Room = str | int
+Transport = DatedConnection | EventStream | Polling
 
 
 @dataclass(eq=False, slots=True)
 class Connection:
-    transport: DatedConnection | EventStream
+    transport: Transport
     framing: Framing
     rooms: Sequence[Room]
     """The rooms to which it subscribes."""

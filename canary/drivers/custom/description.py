@@ -3,15 +3,23 @@
 `reading.py` makes it from the tables of a shard. `docs/reference/custom.md` explains each key.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
+
+import httpx
 
 from canary.config import Secret
 from canary.drivers.custom.framings.framing import Framing
 from canary.drivers.custom.templates import pick, placeholders
+from canary.drivers.custom.web.cors import CrossOrigin, origin_of, unsafe_names
 from canary.drivers.net.tracing import server_span_id
 from canary.events import HeartbeatId
+
+POLLING, WEBSOCKET = "polling", "websocket"
+
+PUBLIC = frozenset({"node", "build"})
+"""The taken values that are no secret. An answer may lack them, so they are no placeholders."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +77,15 @@ class Connect:
     """The placeholders that identify a room: `room`, and what the step `create` takes."""
     overlap: bool | None = None
     """Whether a user may have a second session beside the first. None: the driver tries it at its start."""
+    transports: Sequence[str] = ()
+    """Those of Socket.IO. Empty: a websocket, or polling if the server has never allowed one."""
+    compression: bool | None = None
+    """This and the next three keys are None if the description does not give them."""
+    cors: bool | None = None
+    credentials: bool | None = None
+    quiet: bool | None = None
+    page_origin: str = ""
+    """The origin of the chat's web page. Empty unless the description gives a fixed one."""
 
     @property
     def placeholders(self) -> set[str]:
@@ -222,6 +239,44 @@ class Description:
             return False
         room_names = self.connect.room_names.union(*(step.take for step in self.subscribe))
         return not any(step.placeholders & room_names for step in self.send_steps)
+
+    @property
+    def can_resume_stream(self) -> bool:
+        """Whether a new event stream continues an old one, because no other step refers to the stream."""
+        names = {*self.connect.take} - PUBLIC
+        return not (self.subscribe or names or any(step.take for step in self.connect.hello))
+
+    @property
+    def has_credentials(self) -> bool:
+        """Whether the page sends cookies to another origin. By default, if its login gives no token."""
+        if self.connect.credentials is not None:
+            return self.connect.credentials
+        sources = [step.take[name] for step in self.login for name in step.take.keys() - PUBLIC]
+        return bool(self.login) and all(source.startswith(("cookie:", "html:")) for source in sources)
+
+    @property
+    def page_requests(self) -> list[DescribedStep]:
+        """The HTTP steps that a web page makes to exchange messages."""
+        history = [self.history.step] if self.history else []
+        steps = [*self.login, *self.subscribe, *self.send_steps, *history]
+        return [step for step in steps if step.method and self._is_from_page(step)]
+
+    def _is_from_page(self, step: DescribedStep) -> bool:
+        # Canary's users and rooms may be set up through an API for servers. No page signs with the secret.
+        return step.name not in ("register", "create") and not self.framing.uses_secret
+
+    def cross_origin(
+        self, step: DescribedStep, request: httpx.Request, headers: Mapping[str, str]
+    ) -> CrossOrigin | None:
+        """Return the rules of CORS for a request in which the page sets `headers`, if they apply to it."""
+        origin = self.connect.page_origin
+        if not self.connect.cors or not self._is_from_page(step) or origin == origin_of(request.url):
+            return None
+        sources = (source.lower() for name, source in step.take.items() if name not in PUBLIC)
+        read = tuple(source.removeprefix("header:") for source in sources if source.startswith("header:"))
+        return CrossOrigin(
+            step.name, origin, self.has_credentials, request.method, unsafe_names(headers), read
+        )
 
     def room_of(self, channel: str, number: int = 0) -> str | int:
         """Return the room for a channel. `number` is its position among the shard's channels, which take the existing rooms in turn."""

@@ -31,9 +31,12 @@ from canary.drivers.custom.probes import CustomProbes
 from canary.drivers.custom.session import CustomSession
 from canary.drivers.exchanges import looking
 from canary.drivers.network import Network, through_first
-from canary.drivers.tags import encode_text
+from canary.drivers.tags import encode_text, tag_chars
 from canary.drivers.text import clean_name
-from canary.events import UNKNOWN, Canary, Heartbeat
+from canary.events import UNKNOWN, Canary, Heartbeat, ReportingHeartbeat
+
+REPORTING_BYTES_MAX = wire.LARGE_CHARS + 100
+"""The report for other agents must not make a heartbeat longer than any that a check or a trial sends."""
 
 
 class CustomDriver(CustomProbes):
@@ -70,7 +73,16 @@ class CustomDriver(CustomProbes):
             await self._try_session(structs.replace(canaries[0], url=door.url, sends=False))
             await self._clients.register(canaries, door.url)  # the trial may have called for second accounts
 
+        self._require_room_for_tags(canaries)
         await through_first(canaries, prepare_through)
+
+    def _require_room_for_tags(self, canaries: Sequence[Canary]) -> None:
+        name, limit = max((canary.name for canary in canaries), key=len), self._description.text_max
+        if limit is not None and limit < (needed := tag_chars(name, self._fleet, self._period_s)):
+            raise WrongProtocol(
+                f"`text_max` is {limit}, and a heartbeat of {name} needs {needed} characters; "
+                "shorten the name of the fleet, the region or the node"
+            )
 
     async def add_users(self, users: Sequence[Canary], creator: Canary) -> None:
         """Implement `canary.drivers.FurtherUsers`. Each user logs in, so that a missing account is not taken for a failing one."""
@@ -107,7 +119,9 @@ class CustomDriver(CustomProbes):
                 return
 
     async def send(self, canary: Canary, heartbeat: Heartbeat) -> Accepted:
-        return await self.send_within(canary, heartbeat, self._description.text_max)
+        is_longest = isinstance(heartbeat, ReportingHeartbeat) and heartbeat.shape.size == "large"
+        text_max = self._description.text_max or (REPORTING_BYTES_MAX if is_longest else None)
+        return await self.send_within(canary, heartbeat, text_max)
 
     async def send_within(self, canary: Canary, heartbeat: Heartbeat, text_max: int | None) -> Accepted:
         """Send a heartbeat as `send` does, with another limit than the description's `text_max`."""
@@ -119,6 +133,7 @@ class CustomDriver(CustomProbes):
         accepted, values = await self._clients.send_text(canary, room, text, heartbeat.id)
         known.passed_at = max(known.passed_at, sent_at)
         self._clients.deliveries.accepted_at[room] = sent_at
+        self._clients.deliveries.accepted.append((heartbeat.id, room, sent_at))
         remark, message_id = changes.take_remark(), ""
         if any("target" in step.take for step in self._description.send_steps):
             message_id = clean_name(str(values.get("target", "")))

@@ -73,6 +73,11 @@ NOTICES = frozenset({Notice.MESSAGE, *(notice for _, notice in CAUSES.values())}
 DESCRIBABLE = ("login", "connect", "history", "idle_session", *EVENTS)
 """The functions that the driver can probe, if the description has their steps."""
 
+QUIET_ADVICE = (
+    "Canary now keeps them open with pings, which a browser cannot send. To be alerted, write "
+    "`connect.quiet = true`. If your clients send pings of their own, write `connect.quiet = false`."
+)
+
 MARKED = re.compile(rf"{MARK}[0-9a-f]{{16}}\b")
 
 POSTS_MAX = 2000
@@ -85,9 +90,12 @@ EXPECTED_S = 180.0
 def functions_of(description: Description) -> dict[str, Support]:
     """Return the functions that can be probed with a description."""
     gaps = gaps_of(description)
-    return {
-        name: Support(is_described=name in description.events) for name in DESCRIBABLE if name not in gaps
-    }
+    supports = {name: Support(is_described=name in description.events) for name in DESCRIBABLE}
+    quiet = description.connect.quiet
+    supports["idle_session"] = Support(
+        keeps_quiet=quiet is not False, quiet_advice="" if quiet else QUIET_ADVICE
+    )
+    return {name: support for name, support in supports.items() if name not in gaps}
 
 
 def gaps_of(description: Description | None) -> dict[str, str]:
@@ -260,7 +268,7 @@ class CustomProbes:
 
 
 class CustomProbeSession:
-    """Implements `canary.drivers.probes.ProbeSession`. `find` returns the signals in an event that arrived at a time."""
+    """Implements `ProbeSession` and `IdleSession`. `find` returns the signals in an event, given its time."""
 
     position = None
 
@@ -277,6 +285,12 @@ class CustomProbeSession:
     @property
     def alive_at(self) -> float:
         return self._session.alive_at
+
+    def keep_quiet(self) -> None:
+        self._session.keep_quiet()
+
+    def ping(self) -> None:
+        self._session.ping()
 
     async def pass_signals(self, take: Callable[[Signal], None]) -> None:
         with self._signals.passed_to(take):

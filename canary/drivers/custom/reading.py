@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from canary.config import Secret
 from canary.config.table import Table, is_url, suggestion
 from canary.drivers.custom.description import (
+    PUBLIC,
     Connect,
     DescribedEvent,
     DescribedHistory,
@@ -23,12 +24,12 @@ from canary.drivers.custom.framings.names import usual_toml
 from canary.drivers.custom.messages import FIELD_PREFIX
 from canary.drivers.custom.steps.answers import BETWEEN, FROM_HEADERS
 from canary.drivers.custom.templates import BASE64, PLACEHOLDER, placeholders, strings
+from canary.drivers.custom.web.keys import optional_flag, with_browser_keys
+from canary.drivers.tags import TEXT_MAX_MIN
 
 ALWAYS = frozenset({"user", "secret", "uuid"})
 """The placeholders of every step."""
 BUILT_IN = ALWAYS | {"room", "text", "ref", "limit"}
-PUBLIC = frozenset({"node", "build"})
-"""The taken values that are no secret. An answer may lack them, so they are no placeholders."""
 
 METHODS, ENCODINGS = ("get", "post", "put", "patch", "delete"), ("json", "form", "body")
 USUAL_WAYS = ("frame", "get", "post")
@@ -60,9 +61,6 @@ EVENTS = {
     "presence": EventRules(("text",), has_stop=True, may_be_connecting=True),
 }
 """The functions that `events` can describe."""
-
-TEXT_MAX_MIN = 200
-"""The lowest `text_max`: the tag of a heartbeat with usual names, and a few words before it."""
 
 LIMIT = 50
 """The default number of messages that a lookup asks for."""
@@ -260,7 +258,6 @@ class _DescriptionReader:
             table.problem(
                 "subprotocol", "MQTT is binary, and a description can send only text; it needs a driver"
             )
-        overlap = table.flag("overlap", True)
         values |= {f"query.{name}": query[name] for name in framing.query}
         table.known |= {*framing.options}
         take = self._take(table)
@@ -287,8 +284,9 @@ class _DescriptionReader:
             take=take,
             options=options,
             room_names=room_names,
-            overlap=overlap if table.has("overlap") else None,
+            overlap=optional_flag(table, "overlap"),
         )
+        connect = with_browser_keys(connect, table, framing, values)
         table.close()
         return connect
 

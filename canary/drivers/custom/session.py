@@ -5,7 +5,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
-from math import inf
 from typing import Any
 from uuid import uuid4
 
@@ -20,7 +19,7 @@ from canary.drivers.calls import JUNK
 from canary.drivers.custom.accounts import with_uuid
 from canary.drivers.custom.connections import Connection, Connections, Room
 from canary.drivers.custom.description import DescribedHistory, DescribedStep, Description
-from canary.drivers.custom.event_stream import BUFFERED, EventStream, StreamClosed
+from canary.drivers.custom.event_stream import StreamClosed
 from canary.drivers.custom.framings.framing import OLDEST, IncomingPart, Meaning, OutgoingFrame
 from canary.drivers.custom.messages import failure_text, log, masked
 from canary.drivers.custom.quoting import HEARD_CHARS_MAX, Heard, as_text, heard_of, quotable, text_of
@@ -47,9 +46,6 @@ MARK = "cnry0 "
 
 HEARD_MAX = 100
 """How many messages are kept, of which the error of a step names one."""
-
-DEAD_CHECKS = 10
-"""An event stream is dead if it has brought no data at so many checks in a row, although a heartbeat was due."""
 
 EARLY_MAX = 200
 """How many events are kept while a session opens, for the steps that only wait for one."""
@@ -148,7 +144,8 @@ class CustomSession(LiveSession):
 
     def _ended(self, error: ConnectionClosed) -> SessionEnded:
         if isinstance(error, StreamClosed):
-            return SessionEnded(error.text, violation=error.violation)
+            text = masked(error.text, self.connections[0].framing.values, self._description.private)
+            return SessionEnded(text, violation=error.violation)
         ending = super()._ended(error)
         if error.rcvd is not None and names_rate_limit(str(ending)):
             return _RateLimited(f"{ending}{remedy_for(str(ending), 'send')}")
@@ -410,39 +407,30 @@ class CustomSession(LiveSession):
     def _check(self) -> None:
         self._checks += 1
         ping, now = self._description.ping, trio.current_time()
-        is_own_due = ping.frame is not None and now + CHECK_EVERY_S > self._pinged_at + ping.every_s
-        if is_own_due:
+        every_s = self.connections[0].framing.client_ping_s if ping.frame is None else ping.every_s
+        is_client_due = now + CHECK_EVERY_S > self._pinged_at + every_s
+        if is_client_due:
             self._pinged_at = now
         for connection in self.connections:
-            # Checks are counted and not seconds, so that a stall of this program is not taken for silence of the chat.
-            connection.silent_checks += 1
-            if isinstance(connection.transport, EventStream):
-                connection.transport.check_buffering()
-                self._check_stream(connection, connection.transport)
-            if (connection.silent_checks - 1) * CHECK_EVERY_S >= connection.framing.silence_max_s:
-                silence = f"the chat sent no message for {connection.framing.silence_max_s:g} s"
-                raise SessionEnded(silence, violation=True)
-            if is_own_due:
+            if not self._is_quiet:  # a chat may be silent towards a client that is silent too
+                _count_silent_check(connection)
+            if is_client_due and ping.frame is not None:
                 self._post_own(connection, ping.frame)
-            elif self._checks % ASK_CHECKS == 0:
+            elif is_client_due if self._is_quiet else self._checks % ASK_CHECKS == 0:
                 self.post(connection, OutgoingFrame(connection.framing.ping()))
-
-    def _check_stream(self, connection: Connection, stream: EventStream) -> None:
-        """Raise SessionEnded if a stream is dead. Heartbeats take the place of pings, so a stream that is due none may be silent."""
-        passed_at = self._deliveries.known.passed_at
-        if len(self.connections) > 1:  # each room has a stream, and is due only its own heartbeats
-            passed_at = max(self._deliveries.accepted_at.get(room, -inf) for room in connection.rooms)
-        gets_heartbeats = self.canary.member and self.keeps_receipts and connection.receives
-        if not gets_heartbeats or passed_at <= stream.received_at:
-            connection.silent_checks = 0
-        elif connection.silent_checks > DEAD_CHECKS:
-            silence = f"the event stream brought no data for {DEAD_CHECKS * CHECK_EVERY_S:g} s although messages were sent"
-            raise SessionEnded(f"{silence}; delivery may have stopped, or {BUFFERED}")
 
     def _post_own(self, connection: Connection, template: Any) -> None:
         self.post(
             connection, connection.framing.send(fill(template, with_uuid({})), "", 0, wants_answer=False)
         )
+
+
+def _count_silent_check(connection: Connection) -> None:
+    # Checks are counted and not seconds, so that a stall of this program is not taken for the chat's silence.
+    limit_s = connection.framing.silence_max_s
+    if connection.silent_checks * CHECK_EVERY_S >= limit_s:
+        raise SessionEnded(f"the chat sent no message for {limit_s:g} s", violation=True)
+    connection.silent_checks += 1
 
 
 def _is_page(history: DescribedHistory, event: Any) -> bool:

@@ -43,7 +43,7 @@ class FrameReader:
     __slots__ = (
         "_bytes_max",
         "_is_in_message",
-        "_is_invalid",
+        "_is_left_to_library",
         "_message_bytes",
         "_missing",
         "_more",
@@ -67,8 +67,8 @@ class FrameReader:
         """The size of its frames so far."""
         self._to_drop = 0
         """The number of bytes that are still to come of a skipped frame."""
-        self._is_invalid = False
-        """True after the beginning of an invalid frame. The library gets everything that follows."""
+        self._is_left_to_library = False
+        """True after an invalid or compressed frame has begun. The library gets everything that follows."""
 
     def feed(self, data: bytes) -> list[bytes | Event]:
         """Parse received bytes, and return a list of the messages and other frames that are complete now, in order.
@@ -103,7 +103,7 @@ class FrameReader:
         found: list[bytes | Event] = []
         place, length = self._to_drop, len(data)
         while place < length:
-            if self._is_invalid or self._protocol.state is not State.OPEN:
+            if self._is_left_to_library or self._protocol.state is not State.OPEN:
                 found += self._feed_library(data[place:])
                 break
             start = place + 2
@@ -121,7 +121,7 @@ class FrameReader:
                 size = SKIPPED_BYTES_MAX + 1
             total = size if first & CONTROL else size + self._message_bytes
             if first not in VALID or total > (self._bytes_max if first & CONTROL else SKIPPED_BYTES_MAX):
-                self._is_invalid = True
+                self._is_left_to_library = True
                 continue
             end = start + size
             if total > self._bytes_max:

@@ -49,7 +49,7 @@ SUPPORT = {
     "attachment": _needs("uploads"),
     "search": _needs("search"),
     "catch_up": Support(),
-    "idle_session": Support(),
+    "idle_session": Support(keeps_quiet=True),
     "webhook": Support(
         "the shard has the secret, and a webhook of the application for `message.new` leads to the agent, directly or forwarded "
         "unchanged",

@@ -157,7 +157,7 @@ class ForeignMessages:
 
 
 class SignalSession(CheckedSession):
-    """The open websocket of a user of the probes. Implements `ProbeSession` and `QuietSession`.
+    """The open websocket of a user of the probes. Implements `ProbeSession` and `IdleSession`.
 
     `wall` is the position if the chat names no time.
     """

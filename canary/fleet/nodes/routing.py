@@ -33,7 +33,7 @@ from canary.drivers import (
 )
 from canary.drivers.driver import as_direct
 from canary.drivers.net.pinning import PIN, Pin
-from canary.drivers.probes import Performed, ProbeDriver, ProbeSession, QuietSession, Signal
+from canary.drivers.probes import IdleSession, Performed, ProbeDriver, ProbeSession, QuietSession, Signal
 from canary.errors import innermost_errors
 from canary.events import UNKNOWN, Canary, CanaryName
 from canary.fleet.client import Client
@@ -99,7 +99,7 @@ class RoutedHeartbeats(RoutedSession):
 
 
 class RoutedSignals(RoutedSession):
-    """Implements `ProbeSession` and `QuietSession`."""
+    """Implements `ProbeSession` and `IdleSession`."""
 
     _session: ProbeSession
 
@@ -113,6 +113,10 @@ class RoutedSignals(RoutedSession):
     def ping(self) -> None:
         if isinstance(self._session, QuietSession):
             self._session.ping()
+
+    def keep_quiet(self) -> None:
+        if isinstance(self._session, IdleSession):
+            self._session.keep_quiet()
 
 
 @dataclass(eq=False, slots=True)

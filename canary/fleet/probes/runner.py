@@ -23,6 +23,7 @@ from canary.events import AGENT_LATE, CanaryName, Excuse, ProbesDue
 from canary.fleet.probes.accounts import AccountTests
 from canary.fleet.probes.batch import ProbeBatch, TeamEntry, action_fields
 from canary.fleet.probes.chat import NotJudged
+from canary.fleet.probes.idle_timeout import IdleTimeout
 from canary.fleet.probes.inbox import Inbox
 from canary.fleet.probes.listener import Listener
 from canary.fleet.probes.probe import Probe, Reporter
@@ -129,6 +130,7 @@ class ShardProbes:
         self._is_up = partial(run.is_up, shard.name)
         self._listener = listener
         self._hooks = Inbox()
+        self._has_warned_of_timeout = False
         self._team_entries = [
             [self._entry(team, place) for place in range(team.size)] for team in self._teams
         ]
@@ -156,10 +158,25 @@ class ShardProbes:
         for role in roles_of(self._functions):
             canary = team.users[role][place]
             users[role] = ProbeUser(canary, team.channels_of(canary), self._chat, self._hooks)
+        self._quieten(users)
         is_brief = self._run.rounds is not None
         driver = self._shard.driver
         calls_per_min = driver.limits.calls_per_user_per_min
         return TeamEntry(team, users, self._chat, self._part, driver.deletes_probes, is_brief, calls_per_min)
+
+    def _quieten(self, users: Mapping[Role, ProbeUser]) -> None:
+        """Let the receivers of idle sessions keep quiet. The session of the actor is the busy one."""
+        for function in self._functions:
+            support, roles = self._shard.driver.functions[function.name], function.users
+            if support.keeps_quiet:
+                warn = partial(self._warn_of_timeout, support.quiet_advice) if support.quiet_advice else None
+                for role in roles.receivers:
+                    users[role].idle_timeout = IdleTimeout(users[roles.actor].connected_since, warn)
+
+    def _warn_of_timeout(self, advice: str, finding: str) -> None:
+        if not self._has_warned_of_timeout:
+            self._has_warned_of_timeout = True
+            self._run.say(f"canary: on shard {self._shard.name}, {finding}. {advice}")
 
     # --- users and leftovers ---------------------------------------------------------------------------------------
 

@@ -554,28 +554,33 @@ async def idle_session(probe: Probe, batch: ProbeBatch) -> None:
 
     async def see(user: ProbeUser) -> Seen:
         try:
+            _report_idle_timeout(probe, user)
             message = await probe.expect(user, Notice.MESSAGE, keys[user], since)
-            return _seen_with_text(message, posts[user].text)
         except Missed:
-            if user.idle_turn == 0:
-                user.idle_repeats = IDLE_REPEATS
+            _repeat_shorter_idle_time(user)
+            _end_idle_turn(user)
             raise
         finally:
             user.idle_since = trio.current_time()
-            if user.idle_repeats:
-                user.idle_repeats -= 1
-            else:
-                user.idle_turn = (user.idle_turn + 1) % len(LONG_IDLE_S)
+        _end_idle_turn(user)
+        if user.idle_timeout is not None:
+            user.idle_timeout.note_delivery()
+        return _seen_with_text(message, posts[user].text)
+
+    def require_session() -> None:
+        if not idle.has_timed_out:
+            idle.sign_of_life(batch.began_at)
 
     idle, long_idle = probe.receivers
     probe.receivers = [idle]
-    idle.sign_of_life(batch.began_at)
+    require_session()
     await trio.sleep_until(idle.idle_since + (BRIEF_S if batch.entry.is_brief else IDLE_S))
-    idle.sign_of_life(batch.began_at)
+    require_session()
     since = trio.current_time()
     posts = {user: _post_to(batch, user) for user in (idle, long_idle)}
     keys: dict[ProbeUser, str] = {}
-    if not long_idle.trouble and since >= long_idle.idle_since + LONG_IDLE_S[long_idle.idle_turn]:
+    is_due = not long_idle.trouble and since >= long_idle.idle_since + LONG_IDLE_S[long_idle.idle_turn]
+    if is_due or long_idle.has_timed_out:
         probe.receivers = [idle, long_idle]
         posted = await probe.call(probe.actor, posts[long_idle])
         batch.delete_later(probe.actor, posts[long_idle], posted)
@@ -583,6 +588,27 @@ async def idle_session(probe: Probe, batch: ProbeBatch) -> None:
     posted = await _send_message(probe, batch, posts[idle])
     keys[idle] = posted.key
     await probe.observe(see)
+
+
+def _report_idle_timeout(probe: Probe, user: ProbeUser) -> None:
+    """Raise DriverError if a timeout has ended the session for which the message was meant."""
+    if (timeout := user.idle_timeout) is not None and timeout.finding:
+        finding, timeout.finding = timeout.finding, ""
+        _repeat_shorter_idle_time(user)
+        with step("stay connected", user, [probe]):
+            raise DriverError(finding)
+
+
+def _repeat_shorter_idle_time(user: ProbeUser) -> None:
+    if user.idle_turn == 0:
+        user.idle_repeats = IDLE_REPEATS
+
+
+def _end_idle_turn(user: ProbeUser) -> None:
+    if user.idle_repeats:
+        user.idle_repeats -= 1
+    else:
+        user.idle_turn = (user.idle_turn + 1) % len(LONG_IDLE_S)
 
 
 # --- leaving the chat ----------------------------------------------------------------------------------------------

@@ -11,10 +11,11 @@ import trio
 from msgspec import structs
 
 from canary.backoff import backoff_s
-from canary.drivers import DriverError, SessionEnded
-from canary.drivers.probes import Notice, ProbeSession, QuietSession, Signal
+from canary.drivers import DriverError, LoginExpired, NodeLeft, SessionEnded
+from canary.drivers.probes import IdleSession, Notice, ProbeSession, QuietSession, Signal
 from canary.events import UNKNOWN, Attached, Canary, Excuse
 from canary.fleet.probes.chat import NotJudged, ProbedChat
+from canary.fleet.probes.idle_timeout import IdleTimeout
 from canary.fleet.probes.inbox import Inbox
 from canary.fleet.probes.listener import Listener
 
@@ -81,6 +82,8 @@ class ProbeUser:
         """Which of the long idle times it tests next."""
         self.idle_repeats = 0
         """How many more times it tests the same one afterwards."""
+        self.idle_timeout: IdleTimeout | None = None
+        """None unless its sessions are quiet."""
         self._channels = channels
         self._chat = chat
         self._session: ProbeSession | None = None
@@ -131,6 +134,8 @@ class ProbeUser:
             self.trouble = ""
             self.idle_since = now
             self._is_silent = False
+            if self.idle_timeout and self.idle_timeout.keeps_quiet and isinstance(session, IdleSession):
+                session.keep_quiet()
             reading.start_soon(self._read, session)
             try:
                 yield session
@@ -155,6 +160,8 @@ class ProbeUser:
             await session.pass_signals(self._take)
         except SessionEnded as error:
             self._lose(str(error))
+            if self.idle_timeout and not isinstance(error, LoginExpired | NodeLeft):
+                self.idle_timeout.note_end(self.idle_since, self.lost_at, str(error))
             raise NotJudged(f"the session of {self.name} ended: {error}", Excuse.RESTART) from None
 
     def _take(self, signal: Signal) -> None:
@@ -173,6 +180,14 @@ class ProbeUser:
         """RESTART if the user has lost its session a short time ago, and has no new one."""
         is_recent = trio.current_time() < self.lost_at + RESTART_MAX_S
         return Excuse.RESTART if self.trouble and self._has_connected and is_recent else None
+
+    @property
+    def has_timed_out(self) -> bool:
+        """Whether an idle timeout has ended its sessions, and no probe has reported that yet."""
+        return self.idle_timeout is not None and bool(self.idle_timeout.finding)
+
+    def connected_since(self) -> float:
+        return inf if self.trouble else self.attached.at
 
     def sign_of_life(self, since: float) -> float:
         if self._session is None:

@@ -4,6 +4,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from msgspec import structs
 from websockets.frames import CloseCode
 
 from canary.capabilities import Draft, DraftKey
@@ -16,7 +17,7 @@ from canary.drivers.custom.guide.trial import complete
 from canary.drivers.plugins import Drivers
 from canary.plan import make_plan, spot_check
 from tests.drivers.conftest import OddNetwork
-from tests.drivers.custom.chats import HEAD, PHOENIX, ChatServer, PhoenixServer
+from tests.drivers.custom.chats import HEAD, ONE, PHOENIX, ChatServer, PhoenixServer, driver_for
 
 URL = "http://127.0.0.1:1"
 JOIN, SEND, PATH = "to join a room;", "to post a message;", "Path of the websocket"
@@ -109,6 +110,7 @@ class App(PhoenixServer):
 
     token = None
     acknowledges, text_max, shouts, closes_older = True, 10_000, False, False
+    cuts_at = None
 
     def __init__(self, **traits):
         super().__init__()
@@ -134,7 +136,7 @@ class App(PhoenixServer):
             return False
         if self.shouts:
             text = text.replace("heartbeat", "HEARTBEAT")
-        super().publish(sender, topic, event, {"html": f"<p>somebody: {text}</p>"})
+        super().publish(sender, topic, event, {"html": f"<p>somebody: {text[: self.cuts_at]}</p>"})
         return self.acknowledges
 
 
@@ -159,6 +161,9 @@ async def found_out(nursery, app, answers=()):
         ({"acknowledges": False}, {"send.ack": "echo"}),
         ({"shouts": True}, {"verbatim": False}),
         ({"text_max": 512}, {"text_max": 500}),
+        ({"cuts_at": 140}, {"text_max": 140}),
+        ({"cuts_at": 200}, {"text_max": 200}),
+        ({"cuts_at": 490}, {"text_max": 255}),  # 500 bytes of other alphabets have fewer characters
         ({"closes_older": True}, {"connect.overlap": False}),
         (
             {"answers_joins": False, "acknowledges": False, "echoes": False, "text_max": 255},
@@ -170,8 +175,20 @@ async def test_the_trial_finds_the_traits_of_a_chat_with_few_messages(nursery, a
     app = App(**traits)
     assert await found_out(nursery, app) == keys
     heartbeats = [text for text in app.texts if "cnry1" in text]
-    assert len(heartbeats) <= 7
+    assert len(heartbeats) <= 10
     assert sum(len(text.encode()) > app.text_max for text in heartbeats) <= 1
+
+
+@pytest.mark.parametrize("limit", [20, 120])
+async def test_a_limit_below_any_heartbeat_is_named(nursery, autojump_clock, limit):
+    with pytest.raises(DriverError, match="needs 140 characters"):
+        await found_out(nursery, App(cuts_at=limit))
+
+
+async def test_a_limit_without_room_for_long_names_is_refused_at_the_start(odd):
+    async with driver_for(App(), PHOENIX + "text_max = 140", odd) as driver:
+        with pytest.raises(DriverError, match="`text_max` is 140"):
+            await driver.prepare([structs.replace(ONE, name="n" * 50)])
 
 
 async def test_the_trial_finds_the_plain_websocket_of_sockjs(nursery, autojump_clock):

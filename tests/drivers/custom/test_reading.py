@@ -23,7 +23,7 @@ MISTAKES = [
     (JSON, 'values.Big = "r"', "values.Big", "a-z, 0-9"),
     (JSON, "values.day = 2020-12-09", "values.day", "in quotes"),
     (JSON, 'user = "{room}"', "user", "here there are {canary}"),
-    (JSON, "text_max = 100", "text_max", "needs 200 characters"),
+    (JSON, "text_max = 100", "text_max", "needs 140 characters"),
     (IO, 'events.edits.frame = ["e"]', "events.edits", "edit"),
     (IO, 'events.typing.frame = ["t"]', "events.typing.arrives", "the other clients get"),
     (IO, 'events.typing = { frame = ["t"], arrives = ["t", "{room}"] }', "events.typing.arrives", "`{user}`"),

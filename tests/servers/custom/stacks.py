@@ -87,6 +87,17 @@ class SimpleChats(Stack):
         return self._node_command(name, APPS / "simple_chats.js", "socketio")
 
 
+class WebFaults(Stack):
+    """A web page, and chats on other ports that it uses."""
+
+    network = "127.0.76"
+    names = ("n1",)
+    uses_redis = False
+
+    def command(self, name: str) -> list[str]:
+        return self._node_command(name, APPS / "web_faults.js", "socketio")
+
+
 class Channels(Stack):
     network = "127.0.63"
     description = """

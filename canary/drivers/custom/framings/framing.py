@@ -77,6 +77,8 @@ class Framing:
     """Further keys of `connect`. Their values are in `values`, as are those of `query` under `query.NAME`."""
     is_event_stream: ClassVar[bool] = False
     """Whether messages arrive as Server-Sent Events. A client then sends no frames."""
+    can_poll: ClassVar[bool] = False
+    """Whether the library's own client begins with the long polling of Engine.IO."""
     uses_secret: ClassVar[bool] = False
     has_auth: ClassVar[bool] = False
     """Whether the greeting carries `connect.auth`."""
@@ -103,6 +105,8 @@ class Framing:
     """The connection is dead if no message arrives for this long. Websocket pongs do not count, because a proxy may send them.
 
     `read` may change it to what the server announces."""
+    client_ping_s: float = inf
+    """How often the library's own client sends `ping`. `read` may change it to what the server asks for."""
     skips_invalid: ClassVar[bool] = True
     """Whether the library's own client stays connected after a message that it cannot read."""
     spans_messages: bool = False

@@ -47,6 +47,7 @@ class Pusher(Framing):
     uses_secret = needs_subscription = confirms = True
     echoes = False
     silence_max_s = 12.0
+    client_ping_s = 120.0
     usual_frames: ClassVar[Mapping[str, Any]] = {
         "subscribe": {"channel": Name("private-{room}", "Channel of a room, with {room} for its name")},
         "send": {"event": Name("client-message", ASK_SEND), "data": {TEXT: "{text}"}},
@@ -96,6 +97,8 @@ class Pusher(Framing):
                 if not isinstance(data, dict) or not isinstance(data.get("socket_id"), str):
                     raise ValueError("the greeting has no socket_id")
                 self.values["socket_id"], self._awaited = data["socket_id"], ""
+                if isinstance(asked_s := data.get("activity_timeout"), int | float):
+                    self.client_ping_s = min(self.client_ping_s, max(asked_s, 0))
                 yield IncomingPart(Meaning.ANSWER, data, HELLO)
             case "pusher_internal:subscription_succeeded":
                 self._awaited = ""

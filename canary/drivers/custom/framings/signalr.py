@@ -41,6 +41,7 @@ class SignalR(Framing):
     confirms = acknowledges = True
     skips_invalid = False
     silence_max_s = SILENCE_MAX_S
+    client_ping_s = 15.0
     usual_frames: ClassVar[Mapping[str, Any]] = {
         "subscribe": [Name("Join", ASK_JOIN), "{room}"],
         "send": [Name("Send", ASK_SEND), "{room}", "{text}"],

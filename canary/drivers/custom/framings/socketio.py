@@ -1,4 +1,4 @@
-"""Socket.IO over a websocket: protocol 5 inside Engine.IO 4, and for Socket.IO 2 protocol 4 inside Engine.IO 3.
+"""Socket.IO: protocol 5 inside Engine.IO 4, and for Socket.IO 2 protocol 4 inside Engine.IO 3.
 
 A server of version 2 also serves a client that asks for Engine.IO 4. It admits the client at once, without an id, and expects its pings.
 
@@ -43,7 +43,7 @@ class SocketIo(Framing):
     path = "/socket.io/"
     query: ClassVar[Mapping[str, str]] = {"EIO": "4", "transport": "websocket"}
     options = ("namespace",)
-    has_auth = confirms = acknowledges = True
+    can_poll = has_auth = confirms = acknowledges = True
     skips_invalid = False
     protocol_refusals: ClassVar[Mapping[int, str]] = {
         1005: "the server could not read the greeting; it may use MessagePack or another parser, which this preset does not",
@@ -91,6 +91,7 @@ class SocketIo(Framing):
         elif message.startswith(ENGINE_OPEN):
             opened = read_json(message[1:], _Opened)
             self.silence_max_s = (opened.ping_interval + opened.ping_timeout) / 1000
+            self.client_ping_s = opened.ping_interval / 1000
             yield IncomingPart(Meaning.ANSWER, None, HELLO)
         elif message.startswith(ENGINE_PING):
             yield IncomingPart(Meaning.PING, "3")

@@ -1,7 +1,6 @@
 """Server-Sent Events, by "Interpreting an event stream" in section 9.2 of the WHATWG's HTML standard.
 
-An event is the list `[NAME, DATA]` in patterns and paths. The fields `id` and `retry` are ignored: canary opens each stream anew and
-at its own pace, because a replayed event is no live delivery.
+An event is the list `[NAME, DATA]` in patterns and paths.
 """
 
 from codecs import BOM_UTF8
@@ -11,11 +10,18 @@ from canary.drivers.calls import ANSWER_BYTES_MAX
 from canary.drivers.custom.framings.framing import Framing, IncomingPart, Meaning, from_json_or_text
 from canary.drivers.lenient_json import read_json
 
+RETRY_S = 3.0
+"""The wait before a stream is resumed, unless it gives another in `retry`. It is that of Chromium."""
+
 
 class EventReader:
     """Divides the body of an event stream into events. Each is its name, a line feed and its data."""
 
-    def __init__(self) -> None:
+    def __init__(self, last_id: bytes = b"", retry_s: float = RETRY_S) -> None:
+        self.last_id = last_id
+        """The id at the end of the last complete event."""
+        self.retry_s = retry_s
+        self._id = last_id
         self._line = bytearray()
         self._name = b""
         self._data = bytearray()
@@ -51,7 +57,12 @@ class EventReader:
             self._name = value.removeprefix(b" ")
         elif field == b"data":
             self._data += value.removeprefix(b" ") + b"\n"
+        elif field == b"id" and b"\0" not in value:
+            self._id = value.removeprefix(b" ")
+        elif field == b"retry" and value.removeprefix(b" ").isdigit():
+            self.retry_s = float(value) / 1000
         elif not line:
+            self.last_id = self._id
             name, data = self._name or b"message", b"" if self._is_too_large else self._data
             self._name, self._data, self._is_too_large = b"", bytearray(), False
             return name + b"\n" + data[:-1] if data else b""

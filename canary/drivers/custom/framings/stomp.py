@@ -94,7 +94,9 @@ class Stomp(Framing):
                 yield IncomingPart(Meaning.ANSWER, headers, headers.get("receipt-id", ""))
             elif command == "CONNECTED":
                 self._is_connected = True
-                promised, _, _wanted = headers.get("heart-beat", "0").partition(",")
+                promised, _, wanted = headers.get("heart-beat", "0").partition(",")
+                if wanted.strip("0 ") or promised.strip("0 "):  # the server has heart-beating switched on
+                    self.client_ping_s = OFFER_MIN_MS / 1000
                 if every_ms := int(promised[:9]):  # more digits might not fit into a float
                     self.silence_max_s = max(SILENCE_MAX_S, 3 * every_ms / 1000)
                 yield IncomingPart(Meaning.ANSWER, headers, LOGIN)

@@ -4,9 +4,11 @@ recognition.py   the preset, from the server's greeting
 questions.py     what the operator sees in a browser: paths, names and frames
 answers.py       reads a frame or a request that the operator has copied
 trial.py         what the operator cannot know, by trying it
+browser_keys.py  what would test more, by trying it
 """
 
 from canary.capabilities import Guide
+from canary.drivers.custom.guide.browser_keys import try_browser_keys
 from canary.drivers.custom.guide.questions import NONE, describe
 from canary.drivers.custom.guide.recognition import GREETING_S, recognise
 from canary.drivers.custom.guide.trial import complete
@@ -22,4 +24,5 @@ GUIDE = Guide(
     ),
     if_not_echoed="Only senders miss their own messages. If the chat is meant to skip them, write `echo = false` in the table `send`.",
     complete=complete,
+    try_further=try_browser_keys,
 )

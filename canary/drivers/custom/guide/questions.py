@@ -3,6 +3,7 @@
 import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
+from math import isfinite
 from typing import Any, TypeVar
 
 from canary.capabilities import Ask, Draft, DraftKey
@@ -34,6 +35,7 @@ def describe(settings: Mapping[str, str], ask: Ask) -> Draft:
     dialogue = _Dialogue(PRESETS[preset], ask)
     dialogue.add(preset_key.name, preset, preset_key.means)
     dialogue.run()
+    dialogue.add_browser_keys(settings.get("origin", ""))
     return Draft(list(dialogue.keys.values()), dialogue.framing.uses_secret or dialogue.uses("secret"))
 
 
@@ -68,6 +70,14 @@ class _Dialogue:
 
     def add(self, name: str, value: Any, means: str, is_used: bool = True) -> None:
         self.keys[name] = DraftKey(name, value, means, is_used)
+
+    def add_browser_keys(self, origin: str) -> None:
+        """Add the keys that no short trial can decide."""
+        means = "The address of the web page, if it differs from that of the chat."
+        self.add("connect.origin", origin or "https://app.example", means, is_used=bool(origin))
+        has_known_pings = self.framing.can_poll or isfinite(self.framing.client_ping_s)
+        means = "The function `idle_session` fails if a timeout ends the connections of quiet users."
+        self.add("connect.quiet", True, means, is_used=has_known_pings)
 
     def uses(self, placeholder: str) -> bool:
         return placeholder in self._placeholders()

@@ -15,6 +15,7 @@ from canary.drivers.calls import JUNK
 from canary.drivers.custom.accounts import CHAT
 from canary.drivers.custom.framings import PRESETS
 from canary.drivers.custom.framings.framing import Framing, Meaning
+from canary.drivers.custom.steps.transports import OTHER_TRANSPORT
 from canary.drivers.network import Network
 from canary.drivers.websocket import DatedConnection, open_websocket
 
@@ -55,6 +56,8 @@ async def _greets(framing: Framing, url: str, path: str, network: Network) -> bo
                 return bool(meanings & {Meaning.ANSWER, Meaning.REFUSAL})
     except Unreachable:
         raise
+    except _OnlyPolling:
+        return framing.can_poll
     except AttachError:
         pass
     return False
@@ -77,6 +80,12 @@ def _open(
 ) -> AbstractAsyncContextManager[DatedConnection]:
     address = urlsplit(url)
     origin = {"Origin": f"{address.scheme}://{address.netloc}"}
-    return open_websocket(
-        network, url, path, CHAT, lambda status, _: AttachError(f"HTTP {status}"), subprotocols, origin
-    )
+    return open_websocket(network, url, path, CHAT, _refusal, subprotocols, origin)
+
+
+class _OnlyPolling(AttachError):
+    """Raised when a server of Socket.IO allows no websockets."""
+
+
+def _refusal(status: int, body: bytes) -> AttachError:
+    return (_OnlyPolling if OTHER_TRANSPORT in body else AttachError)(f"HTTP {status}")

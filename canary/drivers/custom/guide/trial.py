@@ -4,7 +4,7 @@ The trial must not harm a chat that was never tested with other clients than its
 
 * It sends only the operator's frames, in their order, and nothing in a session whose join was refused.
 * It first asks for an answer to each frame, because a handler may call its callback without checking that there is one.
-* It sends at most seven heartbeats, a second apart. Their lengths rise, so the chat gets at most one that is too long.
+* It sends about ten heartbeats, a second apart. Their lengths rise, and stop at the first that is too long.
 
 Both users connect to the first node, so that a fault between the nodes does not become a part of the description.
 """
@@ -37,6 +37,7 @@ from canary.drivers.custom.driver import CustomDriver
 from canary.drivers.custom.guide.recognition import SOCKJS_SUFFIX
 from canary.drivers.custom.session import Awaited, CustomSession
 from canary.drivers.network import Network
+from canary.drivers.tags import TEXT_MAX_MIN
 from canary.events import Canary, CanaryName, Heartbeat, HeartbeatId, Shape
 
 FLEET = "init"
@@ -47,8 +48,10 @@ PAUSE_S = 1.0
 ARRIVAL_S = 3.0
 """How long a heartbeat may take after its send has ended."""
 
-LENGTHS = (255, 500, 1000, 2000, 4000, None)
+LENGTHS = (TEXT_MAX_MIN, 200, 255, 500, 1000, 2000, 4000, None)
 """The lengths of text to try, in bytes. None is the longest heartbeat."""
+
+TOO_SHORT = f"a heartbeat needs {TEXT_MAX_MIN} characters, so the chat must allow the canaries that length"
 
 Read = Callable[[Draft], tuple[Shard, Sequence[Canary]]]
 """Returns the shard that a draft describes, and its canaries."""
@@ -105,10 +108,11 @@ class _Trial:
             await self._try_second_session(pair)
         await trio.sleep(PAUSE_S)
         # Each command registers its users again, so these sessions show that the next one will work.
-        async with self._pair(self.draft) as pair:
+        async with AsyncExitStack() as stack:
+            pair = await stack.enter_async_context(self._pair(self.draft))
             if self._description.register:
                 self.say("The login works after a repeated registration.")
-            await self._try_lengths(pair)
+            await self._try_alphabets(stack, pair, await self._try_lengths(pair))
         await trio.sleep(PAUSE_S)
 
     @property
@@ -223,6 +227,8 @@ class _Trial:
             raise AttachError(
                 _complaint_text(pair.receiver) or _undelivered_text(error, has_echo=echoed is not None)
             )
+        if not received.body:
+            raise AttachError(f"the chat has cut or changed the end of a short message; {TOO_SHORT}")
         self._report_join()
         if description.ack == "reply" and error is not None and _is_assumed(send):
             self._found("send.ack", "echo", "The chat does not acknowledge a message.")
@@ -236,18 +242,39 @@ class _Trial:
             self.say("The sender receives its own message.")
         self._note_changes(received)
 
-    async def _try_lengths(self, pair: _Pair) -> None:
-        longest = self._lengths[0]
+    async def _try_lengths(self, pair: _Pair) -> list[int | None]:
+        """Return the lengths that arrive in ASCII, which has the most characters for its bytes."""
+        arrived = [self._lengths[0]]
         for length in self._lengths[1:]:
-            error, (received,) = await self._send(pair, [pair.receiver], length)
-            if error is not None or received is None or not received.body:  # a cut tag has no fields
-                finding = f"A text of {longest} bytes arrives, and one of {length or 'about 4700'} does not."
-                self._found("text_max", longest, finding)
-                if error is not None:
-                    self.say(f"  {error}")  # the cause may be another, such as a rate limit
+            if not await self._arrives_whole(pair, length, "ascii"):
                 break
-            self._note_changes(received)
-            longest = length
+            arrived.append(length)
+        return arrived
+
+    async def _arrives_whole(self, pair: _Pair, length: int | None, alphabet: str) -> bool:
+        error, (received,) = await self._send(pair, [pair.receiver], length, alphabet)
+        if error is not None:
+            self.say(f"A longer text fails: {error}")  # the cause may be another, such as a rate limit
+        if error is not None or received is None or not received.body:  # a cut tag has no fields
+            return False
+        self._note_changes(received)
+        return True
+
+    async def _try_alphabets(self, stack: AsyncExitStack, pair: _Pair, arrived: list[int | None]) -> None:
+        """Find `text_max` among these lengths, with letters that a chat may escape or change."""
+        while len(arrived) > 1:
+            if not (pair.sender.is_open and pair.receiver.is_open):  # after a text that was too long
+                await stack.aclose()
+                await trio.sleep(PAUSE_S)
+                pair = await stack.enter_async_context(self._pair(self.draft))
+            if await self._arrives_whole(pair, arrived[-1], "unicode"):
+                break
+            arrived.pop()
+        if len(arrived) < len(self._lengths):
+            longest, refused = arrived[-1], self._lengths[len(arrived)] or "about 4700"
+            self._found(
+                "text_max", longest, f"A text of {longest} bytes arrives, and one of {refused} does not."
+            )
         else:
             self.say("The longest heartbeat arrives.")
         if self._description.verbatim:
@@ -259,12 +286,14 @@ class _Trial:
                 "verbatim", False, "The chat changes texts, so only the tag at their end is compared."
             )
 
-    async def _send(self, pair: _Pair, sessions: Sequence[CustomSession], length: int | None) -> _Outcome:
-        """Send one heartbeat of this length, with letters of several alphabets, and wait for it in `sessions`."""
+    async def _send(
+        self, pair: _Pair, sessions: Sequence[CustomSession], length: int | None, alphabet: str = "unicode"
+    ) -> _Outcome:
+        """Send one heartbeat of this length, and wait for it in `sessions`. `alphabet` is `Shape.text`."""
         await trio.sleep(PAUSE_S)
         canary, number = pair.sender.canary, next(self.numbers)
         name = HeartbeatId(f"{self.run_id}.{canary.name}.{number}")
-        shape = Shape(self._shard.channels[0], "large", "unicode")
+        shape = Shape(self._shard.channels[0], "large", alphabet)
         heartbeat = Heartbeat(
             name, canary.name, canary.shard, number, trio.current_time(), self.network.wall(), shape
         )
@@ -308,7 +337,7 @@ def _undelivered_text(error: DriverError | None, has_echo: bool) -> str:
     advice = (
         "no user got the message of the step `send`; compare it and `subscribe` with what a browser sends"
     )
-    return f"{advice}: {error}" if error else advice
+    return f"{advice}: {error}" if error else f"{advice}. Also, {TOO_SHORT}"
 
 
 def _with_key(draft: Draft, key: DraftKey) -> Draft:

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from canary.bounded import put_bounded
 from canary.drivers.custom.steps.backlog import KnownHeartbeats
-from canary.drivers.tags import TAG, tagged_strings
+from canary.drivers.tags import TAG, TEXT_MAX_MIN, tagged_strings
 from canary.drivers.text import clean_text
 from canary.events import HeartbeatId
 
@@ -15,6 +15,7 @@ IDS_MAX = 2000
 """The number of ids that are remembered, of sent and of received messages."""
 TEXTS_MAX = 16
 """The number of sent texts that are remembered."""
+ACCEPTED_MAX = 64
 QUOTED_CHARS = 60
 
 
@@ -79,6 +80,8 @@ class ChangedTexts:
         remedy = "if it does so by design, write `verbatim = false`"
         if is_cut:
             remedy = f"write `text_max = {len(received)}`"
+            if len(received) < TEXT_MAX_MIN:
+                remedy = f"a heartbeat needs {TEXT_MAX_MIN} characters, so allow the canaries longer messages"
         self._remark = f'the chat changed a text: sent "{sent_part}", received "{received_part}"; {remedy}'
         self._is_described = True
 
@@ -93,5 +96,9 @@ class Deliveries:
         self.known = KnownHeartbeats(wall)
         self.accepted_at: dict[str | int, float] = {}
         """By room: when the latest heartbeat that the chat accepted was sent."""
+        self.accepted: deque[tuple[HeartbeatId, str | int, float]] = deque(maxlen=ACCEPTED_MAX)
+        """The latest of these heartbeats, each with its room and the time at which it was sent."""
+        self.unreplayed_at: dict[str, deque[float]] = {}
+        """By canary: when its resumed event streams last lacked a heartbeat."""
         self.ids = MessageIds()
         self.changes = ChangedTexts()

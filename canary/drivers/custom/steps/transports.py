@@ -12,8 +12,11 @@ HEAD_S = 2.0
 
 EVENT_STREAM = 'the server sends Server-Sent Events; write `preset = "sse"`, and a request in `send`'
 
+OTHER_TRANSPORT = b"Transport unknown"
+"""Socket.IO's answer to a transport that is switched off."""
+
 SIGNS = {
-    rb"Transport unknown": "the server accepts only Socket.IO's polling, which canary does not support; allow the transport `websocket`",
+    OTHER_TRANSPORT: "Socket.IO allows only one of polling and websockets here; check `connect.transports`",
     rb"Unsupported protocol version|unsupported version of the Socket\.IO": 'the server has another version of Socket.IO; for version 2, write `connect.query.EIO = "3"`',
     rb"\AWelcome to SockJS": "the server speaks SockJS; add `/websocket` to `connect.path`",
     rb"\A\s*(?:data|event|retry):": EVENT_STREAM,

@@ -1,0 +1,58 @@
+"""Tries the keys with which a described shard would test more, for `canary check` and `canary init`."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+import trio
+
+from canary.capabilities import DraftKey
+from canary.cli.chat import toml_value
+from canary.config import Shard
+from canary.drivers import DriverError
+from canary.drivers.net.pinning import PIN, Pin
+from canary.drivers.network import DIAL_S, Sockets, address_of, addresses_of
+from canary.plan import Plan
+
+
+async def further_keys(plan: Plan, shard: Shard) -> Sequence[DraftKey]:
+    """Run `Guide.try_further` at the first address of a shard. Raises DriverError."""
+    guide = shard.driver.guide
+    if guide is None or guide.try_further is None:
+        return ()
+    canary = next(canary for canary in plan.canaries if canary.shard == shard.name and canary.member)
+    network, pin = Sockets(shard=shard), None
+    if shard.address_per_node:
+        with trio.move_on_after(DIAL_S), suppress(OSError, IndexError):
+            pin = Pin(address_of(canary.url)[0], (await addresses_of(network, shard.nodes_host))[0])
+    token = PIN.set(pin)
+    try:
+        return await guide.try_further(shard, canary, network, plan.config.heartbeat.period_s)
+    finally:
+        PIN.reset(token)
+
+
+async def further_advice(plan: Plan) -> list[str]:
+    """Try all shards of a plan at the same time, and return a line for each key."""
+    lines: dict[str, list[str]] = {load.shard: [] for load in plan.loads}
+
+    async def try_shard(name: str) -> None:
+        try:
+            lines[name] = [_advice(name, key) for key in await further_keys(plan, plan.config.shard(name))]
+        except DriverError as error:
+            lines[name] = [f"{name}: {untried_text(error)}"]
+
+    async with trio.open_nursery() as nursery:
+        for name in lines:
+            nursery.start_soon(try_shard, name)
+    return [line for of_shard in lines.values() for line in of_shard]
+
+
+def untried_text(error: DriverError) -> str:
+    return f"Connecting as a browser does could not be tried: {error}. Run `canary check --trial`."
+
+
+def _advice(shard: str, key: DraftKey) -> str:
+    line = f"`{key.name} = {toml_value(key.value)}`"
+    if key.is_used:
+        return f"{shard}: {key.means} To monitor that, write {line}."
+    return f"WARNING  Browsers may be unable to chat on {shard}. {key.means} To be alerted, write {line}."

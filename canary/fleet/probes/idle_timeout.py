@@ -1,0 +1,48 @@
+"""Tells an idle timeout from the other reasons for which a quiet session ends.
+
+A timeout ends one session after another, each after the same time of silence, and spares a busy session at
+the same address. A restart and a limit on the age of connections end the busy one too.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from math import inf, isclose
+
+QUIET_MIN_S = 2.0
+"""A session that ends sooner was not idle."""
+TOLERANCE = 0.25
+"""The share by which two times of silence may differ."""
+
+
+@dataclass(slots=True)
+class IdleTimeout:
+    """Follows the quiet sessions of one user. All times are monotonic."""
+
+    busy_since: Callable[[], float]
+    """Returns when the busy session was opened. Infinite while there is none."""
+    warn: Callable[[str], None] | None
+    """If given, it gets the finding in place of a probe, and the user's next sessions send pings."""
+    keeps_quiet: bool = True
+    finding: str = ""
+    """The timeout that no probe has reported yet, for people."""
+    _ended_at: float = -inf
+    _quiet_s: float = 0.0
+
+    def note_end(self, quiet_since: float, now: float, reason: str) -> None:
+        quiet_s = now - quiet_since
+        is_alike = quiet_s >= QUIET_MIN_S and isclose(quiet_s, self._quiet_s, rel_tol=TOLERANCE)
+        if self.keeps_quiet and is_alike and self.busy_since() < self._ended_at:
+            finding = (
+                f"idle connections keep ending after {quiet_s:.0f} s without a message ({reason}), while "
+                "a busy one stays open; check the idle timeouts of load balancers and proxies"
+            )
+            if self.warn is None:
+                self.finding = finding
+            else:
+                self.keeps_quiet = False
+                self.warn(finding)
+        self._ended_at, self._quiet_s = now, quiet_s
+
+    def note_delivery(self) -> None:
+        """Record that a session has lasted for its whole idle time."""
+        self._ended_at = -inf
