@@ -27,7 +27,7 @@ LONG_WAIT_S = 45.0
 WINDOW_S = 60.0
 """The time in which a limit is assumed to count requests, unless it names a wait."""
 BURST_S = 5.0
-"""A refusal so soon after one of canary's first requests shows that canary has used up the limit."""
+"""Canary's first requests end with a gap of this length, or after `WINDOW_S`."""
 TURN_S = 3.0
 """The user who was refused last lets others go first for this long. They try at least every 2 s."""
 
@@ -102,7 +102,7 @@ class Limit:
         self._kind = kind
         self._refusals: dict[str, _Refusals] = {}
         """By address."""
-        self._first_accepted_at, self._accepted_at = inf, -inf
+        self._first_accepted_at = self._accepted_at = self._burst_ends_at = -inf
         self._is_too_low = False
         """Whether canary's first requests have used up the limit. It is then a setting, and no change."""
 
@@ -122,8 +122,7 @@ class Limit:
             if (limit := limit_behind(error)) is None:
                 raise
             raise self._error(self._add_refusal(url, user, limit, began_at), user) from None
-        self._accepted_at = trio.current_time()
-        self._first_accepted_at = min(self._first_accepted_at, self._accepted_at)
+        self._note_success()
         if (row := self._refusals.pop(url, None)) and row.wait_until > began_at:
             # A concurrent attempt has met the limit meanwhile. Its wait stays, and begins a new row.
             self._refusals[url] = _Refusals(self._accepted_at, row.error, wait_until=row.wait_until)
@@ -143,9 +142,15 @@ class Limit:
         row.last_user, row.are_others_waiting = user, False
         return row
 
+    def _note_success(self) -> None:
+        now = self._accepted_at = trio.current_time()
+        if self._first_accepted_at == -inf:
+            self._first_accepted_at = self._burst_ends_at = now
+        if now <= self._burst_ends_at:
+            self._burst_ends_at = min(now + BURST_S, self._first_accepted_at + WINDOW_S)
+
     def _note_if_too_low(self, limit: TooManyLogins) -> None:
-        burst_ends_at = min(self._accepted_at + BURST_S, self._first_accepted_at + WINDOW_S)
-        self._is_too_low |= not limit.is_outage and trio.current_time() < burst_ends_at
+        self._is_too_low |= not limit.is_outage and trio.current_time() < self._burst_ends_at
 
     def _is_used_up_by_canary(self, limit: TooManyLogins) -> bool:
         # Several addresses may share one limit, so the request that got through may have gone to another.

@@ -130,7 +130,7 @@ class LoginPolicy:
         TooManyLogins, and a websocket handshake that asks to wait, start the wait. They become LoginHeld, or
         LockedOut if the wait counts against the chat. Pass the `user` if the request names one.
         """
-        return self._memory.limits.setdefault(kind, Limit(kind)).respected(url, user)
+        return self._memory.limits.setdefault(kind, Limit(kind)).respected(_node_at(url), user)
 
     # --- tokens ----------------------------------------------------------------------------------------------------
 

@@ -23,6 +23,7 @@ async def proven_limit():
     limit = Limit("login")
     attempt(limit)
     await trio.sleep(10)
+    attempt(limit)  # a renewal just before a limit begins has not caused it
     return limit
 
 

@@ -12,6 +12,7 @@ import trio
 from canary.config import Secret
 from canary.drivers import AttachError, DriverError, LoginHeld, Unauthorized, Unreachable
 from canary.drivers.logins import LockedOut, LoginPolicy, Renewal, limit_in
+from canary.drivers.net.pinning import PIN, Pin
 from tests.drivers.conftest import SHARD
 
 
@@ -136,6 +137,15 @@ async def test_a_limit_holds_all_accounts_at_its_node_and_only_an_outage_counts(
     await trio.sleep(1)
     assert await log_in(policy, "bob") == (True, None)
     assert await log_in(policy, "ann") == (True, None)
+
+
+async def test_the_limit_of_one_pod_holds_back_no_login_at_another(autojump_clock):
+    policy = LoginPolicy(SHARD)
+    before = PIN.set(Pin("n1", "127.0.0.2"))
+    assert await log_in(policy, "ann", error=limit_in(429, {}, "wait")) == (True, LoginHeld)
+    PIN.set(Pin("n1", "127.0.0.3"))
+    assert await log_in(policy, "bob") == (True, None)
+    PIN.reset(before)
 
 
 async def test_retry_after_may_be_a_date(autojump_clock):

@@ -16,6 +16,7 @@ from time import monotonic, process_time
 
 from canary.events import Change
 from tests.simulation.__main__ import counted
+from tests.simulation.whole.blindness import blindness_true
 from tests.simulation.whole.messages import messages_true
 from tests.simulation.whole.play import Run, draw_with_chat, simulated
 from tests.simulation.whole.promises import failures
@@ -51,7 +52,7 @@ def play(seed: int, tells_story: bool = False) -> Report:
             failed = scheduled_failures(run)
     else:
         with simulated(draw_with_chat(seed)) as run:
-            failed = [*failures(run), *messages_true(run)]
+            failed = [*failures(run), *messages_true(run), *blindness_true(run)]
     if tells_story:
         print(run.options)
         for at, text in sorted(story(run), key=lambda entry: entry[0]):

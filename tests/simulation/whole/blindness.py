@@ -23,8 +23,6 @@ BLIND_S = 25.0
 """The time from the last stall to the end of the alarm."""
 DOUBT_S = 35.0
 """For this long a limit may pass for canary's own matter. A test must not ask for a wait of 35 to 45 s."""
-PAGED_S = 150.0
-"""The time until a limit pages. The slowest one refuses only renewals, which must outlast a drain."""
 
 LIMIT_KINDS = {
     "login": GONE | {Kind.REJECTED, Kind.UNCONNECTABLE},
@@ -46,6 +44,11 @@ async def limit_calls(run: Run, call: str, wait_s: float, lasting_s: float, ends
         close_sessions(run.site, node)
     await trio.sleep(lasting_s)
     del limiter.waits_s[call]
+
+
+def paged_s(run: Run) -> float:
+    """Return the time until a limit pages. The slowest refuses only renewals, which must outlast a drain."""
+    return 2 * run.options.renew_s + 3 * run.site.deployment.config().detection.session_down_s
 
 
 def blind_with_reason(run: Run) -> Iterator[str]:
@@ -83,7 +86,7 @@ def _has_reason(run: Run, from_at: float, until_at: float) -> bool:
 def limits_paged(run: Run) -> Iterator[str]:
     paged_at = [alert.at for alert in run.site.internet.alerts if alert.incident and not alert.closes]
     for limit in run.disruptions:
-        due_at = limit.from_at + PAGED_S
+        due_at = limit.from_at + paged_s(run)
         is_due = limit.kind == LIMITED and limit.until_at >= due_at
         if is_due and not any(limit.from_at <= at <= due_at for at in paged_at):
             yield f"{limit.kind} at {limit.from_at:.0f} s: no alert about the chat by {due_at:.0f} s"

@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from tests.simulation.whole import disruptions, promises
-from tests.simulation.whole.blindness import LIMIT_KINDS, PAGED_S, blindness_true, limit_calls
+from tests.simulation.whole.blindness import LIMIT_KINDS, blindness_true, limit_calls, paged_s
 from tests.simulation.whole.deployment import ChatShape
 from tests.simulation.whole.play import Run, simulated
 from tests.simulation.whole.scripts import options
@@ -25,23 +25,32 @@ def failures(run: Run) -> list[str]:
 
 @pytest.mark.parametrize(("call", "wait_s", "ends_sessions"), LIMITS)
 @pytest.mark.parametrize(
-    ("access", "agents"),
-    [("balancer", 1), *(pytest.param(one, 2, marks=pytest.mark.long) for one in ("nodes", "pods"))],
+    ("access", "agents"), [("balancer", 1), pytest.param("nodes", 2, marks=pytest.mark.long)]
 )
 def test_a_limit_for_all_users_pages_for_the_chat(call, wait_s, ends_sessions, access, agents):
     async def script(run: Run) -> None:
         await trio.sleep(50)
-        await limit_calls(run, call, wait_s, PAGED_S, ends_sessions)
+        await limit_calls(run, call, wait_s, paged_s(run), ends_sessions)
 
     with simulated(options(agents=agents, period_s=2.0, chat=ChatShape(access)), script) as run:
         assert failures(run) == []
         assert len({event.incident.id for _, event in run.hosts[0].lives[0].changes}) == 1
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(("call", "wait_s", "ends_sessions"), LIMITS)
+def test_on_pods_it_pages_within_their_longer_session_down(call, wait_s, ends_sessions):
+    async def script(run: Run) -> None:
+        await limit_calls(run, call, wait_s, paged_s(run), ends_sessions)
+
+    with simulated(options(agents=1, chat=ChatShape("pods")), script) as run:
+        assert [*promises.stayed_up(run), *promises.alerts_closed(run), *blindness_true(run)] == []
+
+
 def test_an_agent_that_restarts_during_a_limit_still_blames_the_chat():
     async def script(run: Run) -> None:
         async with trio.open_nursery() as together:
-            together.start_soon(limit_calls, run, "login", 2, PAGED_S, True)
+            together.start_soon(limit_calls, run, "login", 2, paged_s(run), True)
             await trio.sleep(5)
             await disruptions.kill(run.site, run.hosts[0], 3.0)
 
