@@ -5,10 +5,9 @@ canary's page shows it, or when the sender's page shows it after data from the s
 on the route from the sender to itself.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from math import inf
 
 import trio
 
@@ -24,6 +23,9 @@ from canary.wire import Recognised
 REMEMBERED_MAX = 2000
 """The heartbeats that are remembered for the shard and for each page: those of 200 s at the highest rate."""
 
+SCRIPT_ERROR_S = 0.5
+"""How long after the sender's page the others may take to show a heartbeat, or to fail at it."""
+
 DELAY_S = 0.2
 """A longer wait of the browser for a CPU is subtracted from a latency. A shorter one raises no alarm."""
 
@@ -38,8 +40,23 @@ class Sending:
     typing_s: float = 0.0
     """How long the browser took to type it. That is no latency of the chat."""
     since_submit: Stopwatch | None = None
-    accepted_at: float = inf
-    accepted: trio.Event = field(default_factory=trio.Event)
+    first_receipt: Receipt | None = None
+    shown: trio.Event = field(default_factory=trio.Event)
+    shown_elsewhere: trio.Event = field(default_factory=trio.Event)
+
+    async def wait_accepted(self, others: Sequence[PageSession]) -> Receipt:
+        """Wait until the heartbeat is accepted, and return the receipt for its sender.
+
+        If the pages of the `others` may all be broken, the sender's page is not enough. The send then fails,
+        and so the alert can name the script.
+        """
+        await self.shown.wait()
+        with trio.move_on_after(SCRIPT_ERROR_S):
+            await self.shown_elsewhere.wait()
+        if others and all(session.may_be_broken for session in others):
+            await self.shown_elsewhere.wait()
+        assert self.first_receipt is not None
+        return self.first_receipt
 
     def own_delay_s(self) -> float:
         waited_s = self.since_submit.waited_s() if self.since_submit else 0.0
@@ -101,11 +118,11 @@ class Deliveries:
             return  # it may be from the history, which proves no live delivery
         arrived_at = max(at - sending.own_delay_s(), sending.began_at)
         receipt = Receipt(heartbeat.id, arrived_at, Stamp.USER, heartbeat.intact, body=heartbeat.body)
-        is_own = session.canary.name == sending.sender
-        if not is_own:
+        if session.canary.name != sending.sender:
             session.add_receipt(receipt)
-        if sending.sender and not sending.accepted.is_set() and (is_answered or not is_own):
-            sending.accepted_at = max(at, sending.began_at)
-            sending.accepted.set()
-            for own in self.sessions_of(sending.sender)[-1:]:
-                own.add_receipt(receipt)
+            session.may_be_broken = False
+            sending.shown_elsewhere.set()
+        elif not is_answered:
+            return
+        sending.first_receipt = sending.first_receipt or receipt
+        sending.shown.set()

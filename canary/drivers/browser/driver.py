@@ -183,12 +183,16 @@ class BrowserDriver:
                 raise SendRefused(str(error)) from error
             others = [one for one in self._deliveries.sessions if one.canary.name != canary.name]
             sending = self._deliveries.begin(canary, heartbeat.id)
-            stopwatch, failure = Stopwatch(self._browser.waits), None
+            stopwatch, failure, receipt = Stopwatch(self._browser.waits), None, None
             with trio.move_on_after(self._description.appears_within_s):
                 if (failure := await self._type(session, heartbeat, sending)) is None:
-                    await sending.accepted.wait()
-            if sending.accepted.is_set():
-                return Accepted(sending.accepted_at, session.node, session.build)
+                    receipt = await sending.wait_accepted(others)
+            if sending.shown_elsewhere.is_set():  # also if the browser has not confirmed the typing
+                receipt = sending.first_receipt
+            if receipt is not None:
+                for own in self._deliveries.sessions_of(canary.name)[-1:]:
+                    own.add_receipt(receipt)
+                return Accepted(trio.current_time(), session.node, session.build)
             if stopwatch.is_starved():
                 raise ClientFault(LAGS)
             raise await _why_unseen(session, failure, others)

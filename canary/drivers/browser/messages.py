@@ -187,11 +187,17 @@ class Shown(Message, frozen=True):
     """Whether the page has received data since it last submitted a text."""
 
 
+class ScriptFailed(Message, frozen=True):
+    """A script has raised an error, or could not be loaded."""
+
+    page: int
+
+
 class Ended(Message, frozen=True):
     page: int
     failure: Failure
 
 
-PageEvent = Ticked | Submitted | Shown | Ended
+PageEvent = Ticked | Submitted | Shown | ScriptFailed | Ended
 Report = Reply | Pulse | PageEvent | Failure
 """A line from the worker. A `Failure` by itself means that the browser does not start."""

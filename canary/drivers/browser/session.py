@@ -16,6 +16,7 @@ from canary.drivers.browser.messages import (
     PageEvent,
     Request,
     Result,
+    ScriptFailed,
     Shown,
     Submitted,
 )
@@ -44,6 +45,8 @@ class PageSession:
         self.shown: dict[HeartbeatId, Recognised] = {}
         self.box_chars_max: int | None = None
         self.ending: SessionEnded | None = None
+        self.may_be_broken = False
+        """Whether a script has failed, and no heartbeat of another canary has appeared since."""
         self.stopwatch = Stopwatch(browser.waits)
         self.keyboard = trio.Lock()
         self.page = browser.add_page(self)
@@ -66,6 +69,8 @@ class PageSession:
         if isinstance(event, Ended):
             kind = ClientFault if event.failure.cause is Cause.BROWSER else SessionEnded
             self.end(kind(event.failure.text))
+        elif isinstance(event, ScriptFailed):
+            self.may_be_broken = True
         elif isinstance(event, Submitted | Shown):
             self._observe(self, event)
 

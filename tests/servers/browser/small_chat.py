@@ -46,6 +46,7 @@ class SmallChat:
         self.show = "add(data)"
         """The JavaScript that shows a received message."""
         self.delivers = self.stores = True
+        self.echoes = False
         self.logins = 0
         self.history: list[str] = []
         self.clients = set()
@@ -79,6 +80,8 @@ class SmallChat:
             for text in client:
                 if self.stores:
                     self.history.append(text)
+                if self.echoes:
+                    client.send(text)
                 for other in self.clients - {client} if self.delivers else ():
                     with suppress(ConnectionClosed):
                         other.send(text)

@@ -95,6 +95,19 @@ async def test_a_message_counts_wherever_it_is_visible_and_only_there(chat):
 
 
 @pytest.mark.long
+async def test_an_echo_from_the_server_acknowledges_unless_the_receivers_script_fails(chat):
+    chat.script, chat.echoes = chat.script.replace("add(message.value);", ""), True
+    async with browsing(chat.config()) as (driver, ann, bob), driver.attach(ann) as own:
+        chat.show, chat.delivers = "render(data)", False
+        async with driver.attach(bob):
+            await driver.send(ann, heartbeat := heartbeat_of(ann))
+            assert (await next_receipt(own)).heartbeat == heartbeat.id
+            chat.delivers = True
+            with pytest.raises(SendUnanswered, match="render is not defined"):
+                await driver.send(ann, heartbeat_of(ann))
+
+
+@pytest.mark.long
 async def test_a_broken_release_is_not_hidden_by_the_cache_or_the_old_page(chat):
     async with browsing(chat.config()) as (driver, ann, _), driver.attach(ann) as old:
         chat.script = "start()"

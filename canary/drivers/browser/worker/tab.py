@@ -20,6 +20,7 @@ from canary.drivers.browser.messages import (
     Proposed,
     Result,
     Script,
+    ScriptFailed,
     Shown,
     Submitted,
     Ticked,
@@ -59,7 +60,7 @@ class Tab:
         self, number: int, visitor: Visitor, contexts: Contexts, report: Callable[[PageEvent], None]
     ) -> None:
         self._number, self._visitor, self._contexts, self._report = number, visitor, contexts, report
-        self._traffic = Traffic(visitor.values["secret"], self._on_lost)
+        self._traffic = Traffic(visitor.values["secret"], self._on_lost, lambda: report(ScriptFailed(number)))
         self._script = Script((), "")
         self._context: BrowserContext
         self._page: Page

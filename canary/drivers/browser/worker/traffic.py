@@ -35,16 +35,18 @@ ABOUT_CODE = re.compile(
 
 
 class Traffic:
-    """`on_lost` gets the reason when the page has lost its live connection."""
+    """Calls `on_lost` with the reason when the page has lost its live connection."""
 
-    def __init__(self, secret: str, on_lost: Callable[[str], None]) -> None:
+    def __init__(
+        self, secret: str, on_lost: Callable[[str], None], on_failed_script: Callable[[], None]
+    ) -> None:
         self.has_received = False
         """Set by any data from the network. The owner may clear it."""
         self.has_login_answer = False
         """Whether a working server has answered what may have been a login."""
         self.whole_script_error = ""
         """The last one. It may quote the page, so it must stay on this machine."""
-        self._secret, self._on_lost = secret, on_lost
+        self._secret, self._on_lost, self._on_failed_script = secret, on_lost, on_failed_script
         self._troubles: dict[Cause, str] = {}
         """The last one for each cause."""
         self._hosts: set[str] = set()
@@ -97,6 +99,7 @@ class Traffic:
         words = f": {self._quoted(about_code[0])}" if (about_code := ABOUT_CODE.match(message)) else ""
         place = f" in {self.shown(url)}, line {line}" if url else ""
         self._troubles[Cause.SCRIPT] = f"script error{place}: {kind}{words}"
+        self._on_failed_script()
 
     def _quoted(self, text: str) -> str:
         return clean_text(masked(text, {"secret": self._secret}, ["secret"]), QUOTED_CHARS_MAX)
@@ -144,6 +147,7 @@ class Traffic:
             self._troubles[Cause.LIMIT if is_limit else cause] = text
             if cause is Cause.SCRIPT:  # the errors that follow from a missing script must not replace it
                 self._troubles[Cause.NETWORK] = text
+                self._on_failed_script()
 
     def _on_console(self, message: ConsoleMessage) -> None:
         # The request itself fails only with ERR_FAILED.
