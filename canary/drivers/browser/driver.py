@@ -193,7 +193,8 @@ class BrowserDriver:
                 for own in self._deliveries.sessions_of(canary.name)[-1:]:
                     own.add_receipt(receipt)
                 return Accepted(trio.current_time(), session.node, session.build)
-            if stopwatch.is_starved():
+            # A broken page can keep the browser busy, for example by loading again at each Enter.
+            if stopwatch.is_starved() and not all(one.may_be_broken for one in (session, *others)):
                 raise ClientFault(LAGS)
             raise await _why_unseen(session, failure, others)
 

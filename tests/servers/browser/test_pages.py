@@ -210,6 +210,7 @@ def test_a_wrong_password_is_tried_once_and_leaves_a_screenshot(chat, tmp_path):
     assert screenshot.stat().st_mode & 0o077 == 0
 
 
+@pytest.mark.long
 def test_init_finds_the_steps_and_the_history(chat, tmp_path):
     words = ("init", chat.url, "--driver", "browser", "--secret-env", "CHAT_SECRET")
     done = canary(*words, cwd=tmp_path, secret=PASSWORD, CHAT_SECRET=PASSWORD, XDG_CACHE_HOME=str(tmp_path))
