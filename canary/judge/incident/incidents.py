@@ -324,6 +324,8 @@ class Incidents:
         is_down = any(one.is_failing and set(one.down_shards) >= set(incident.shards) for one in beside)
         if is_down and not incident.outages:
             return True
+        if any(outage.is_total for outage in self._nodes.outages(incident.shards, now)):
+            return False  # the calls have stopped only because no canary has a session
         canaries = {name for name, shard in self._shard_of.items() if shard in incident.shards}
         is_of_calls = all(ASPECTS[kind] in CALL_RULES for kind in (incident.kind, *incident.also))
         return is_of_calls and self._failed_calls.have_stopped(canaries, now - CALLS_S)

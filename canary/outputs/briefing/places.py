@@ -24,17 +24,24 @@ def place_sentences(
     scope: Scope, kind: Kind, is_over: bool, function: str = TEXT, is_federated: bool = False
 ) -> str:
     """Return a sentence for each fault of the scope, such as `Messages sent through us-2 do not arrive`."""
-    sentences = []
+    sentences, earlier = [], list[Rule]()
     for rule in _joined(scope.rules, kind) if function == TEXT and not is_federated else scope.rules:
         if not rule.conjunctions:
             continue
         if function == TEXT and is_federated and is_between_servers(rule, kind):
             sentences.append(_federation_sentence(rule, kind, is_over))
         elif function == TEXT:
-            sentences.append(_message_sentence(rule, kind, is_over))
+            sentences.append(_message_sentence(rule, kind, is_over, _overlaps(rule, earlier)))
+            earlier.append(rule)
         elif kind is not Kind.UNMEASURED:
             sentences.append(_probe_sentence(rule, kind, is_over, function))
     return " ".join(dict.fromkeys(sentences))
+
+
+def _overlaps(rule: Rule, earlier: Sequence[Rule]) -> bool:
+    """Return True if an earlier rule has failures between the same nodes. A rule's share leaves those out."""
+    senders, receivers = set(rule.sender_nodes), set(rule.receiver_nodes)
+    return any(senders & set(one.sender_nodes) and receivers & set(one.receiver_nodes) for one in earlier)
 
 
 def _joined(rules: Sequence[Rule], kind: Kind) -> Iterator[Rule]:
@@ -105,8 +112,8 @@ def _federation_sentence(rule: Rule, kind: Kind, is_over: bool) -> str:
     return _sentence(" ".join(words))
 
 
-def _message_sentence(rule: Rule, kind: Kind, is_over: bool) -> str:
-    clauses = [_clause(rule, conjunction, kind, is_over) for conjunction in explanations(rule)]
+def _message_sentence(rule: Rule, kind: Kind, is_over: bool, is_rest: bool) -> str:
+    clauses = [_clause(rule, conjunction, kind, is_over, is_rest) for conjunction in explanations(rule)]
     clauses = list(dict.fromkeys(clauses))
     if len(clauses) == 1:
         return _sentence(clauses[0])
@@ -115,7 +122,7 @@ def _message_sentence(rule: Rule, kind: Kind, is_over: bool) -> str:
     return _sentence(f"the place is not certain: either {', or '.join(clauses)}")
 
 
-def _clause(rule: Rule, conjunction: Conjunction, kind: Kind, is_over: bool) -> str:
+def _clause(rule: Rule, conjunction: Conjunction, kind: Kind, is_over: bool, is_rest: bool) -> str:
     """Return one explanation, such as `20% of messages to clients of us-2 do not arrive`."""
     if not conjunction:
         return in_tense("all tested nodes [are|were] affected", is_over)
@@ -129,7 +136,7 @@ def _clause(rule: Rule, conjunction: Conjunction, kind: Kind, is_over: bool) -> 
 
     words = ["messages", *property_words(conjunction)]
     if _has_share(rule, kind):
-        words.insert(0, f"{percent(rule.inside.share)} of")
+        words.insert(0, f"{percent(rule.inside.share)} of{' the other' if is_rest else ''}")
     if senders:
         words.append(f"sent through {senders}")
     elif "shard" in values and not receivers:

@@ -4,8 +4,9 @@ An entry must state why no client could do better, and hold only at the time and
 last section has the exceptions: there a client could do better, and canary cannot yet.
 """
 
-from canary.events import Incident, Occasion
+from canary.events import ASPECTS, Incident, Kind, Occasion
 from canary.functions import TEXT
+from canary.judge.ledger.calls import CALL_RULES
 from tests.simulation.disruptions import Disruption
 from tests.simulation.whole.deployment import shard_in_chat
 from tests.simulation.whole.destinations import Alert
@@ -41,6 +42,12 @@ SELDOM_PROBED = {"catch_up", "idle_session"}
 def known_s(run: Run, function: str) -> float:
     """The last uses do not count against a message: their results await a deadline or the audit window."""
     return 15.0 + run.options.period_s if function == TEXT else EVIDENCE_S + run.options.probe_period_s
+
+
+def drain_s(run: Run, kind: Kind) -> float:
+    """A node that drains refuses new sessions and reads for so long, before it ends the open sessions."""
+    rule = CALL_RULES.get(ASPECTS[kind])
+    return rule.outlast * run.site.deployment.config().detection.session_down_s if rule else 0.0
 
 
 def retest_s(run: Run, function: str) -> float:

@@ -7,13 +7,12 @@ from collections.abc import Iterable, Iterator
 from contextlib import closing
 from math import inf
 
-from canary.events import ASPECTS, Availability, Change, Incident, Kind
+from canary.events import Availability, Change, Incident, Kind
 from canary.functions import TEXT
 from canary.journal import follow
 from canary.journal.sums import MINUTE, slot_of
 from canary.journal.sums.reading import sums_between
 from canary.judge.ledger import UNKNOWN_ERROR_S
-from canary.judge.ledger.calls import CALL_RULES
 from tests.simulation.capacity import overloads
 from tests.simulation.disruptions import LIVE, Disruption
 from tests.simulation.whole import exemptions
@@ -82,10 +81,7 @@ def _has_cause(run: Run, incident: Incident, at: float) -> bool:
     if incident.restarting:
         return _most_restarts(run, shards, 0.0, at) > 2
     rounds_s = 2 * run.options.period_s if incident.function == TEXT else 4 * PROBE_PERIOD_S
-    if rule := CALL_RULES.get(
-        ASPECTS[incident.kind]
-    ):  # until then, no client can rule out that the node drains
-        rounds_s += rule.outlast * run.site.deployment.config().detection.session_down_s
+    rounds_s += exemptions.drain_s(run, incident.kind)
     recent = [
         disruption
         for disruption in run.disruptions
@@ -165,14 +161,15 @@ def _met_spans(
 ) -> Iterator[tuple[float, float]]:
     """Yield each time in which the uses of one agent have failed in enough rounds to prove a fault."""
     rounds, period_s = _rounds_of(run, function)
-    by_machine = defaultdict[str, dict[float, float]](dict)
+    series = defaultdict[tuple[str, float], dict[float, float]](dict)
     for use in failed:
         is_there = shard_in_chat(use.sender.user.shard) == fault.shard and fault.touches(use.at, use.at)
         if is_there and use.function == function and (function != TEXT or use.kinds & fault.says):
-            by_machine[use.receiver.machine].setdefault(use.at // period_s, use.at)
-    for first_of_rounds in by_machine.values():
+            drain_s = max(exemptions.drain_s(run, kind) for kind in use.kinds)
+            series[use.receiver.machine, drain_s].setdefault(use.at // period_s, use.at)
+    for (_, drain_s), first_of_rounds in series.items():
         times = list(first_of_rounds.values())
-        yield from zip(times, times[rounds - 1 :], strict=False)
+        yield from zip(times, (at + drain_s for at in times[rounds - 1 :]), strict=False)
 
 
 def _could_report(run: Run, fault: Disruption, from_at: float, until_at: float) -> bool:

@@ -19,7 +19,9 @@ from tests.simulation.whole.record import OF_ACCOUNTS, Use
 
 OF_MESSAGES = re.compile(r"([\d.]+)% of messages [a-z ]+(?:\(([\d.]+)% on average\))?, (?:since|from) ")
 OF_TESTS = re.compile(r"([\d.]+)% of the tests of [^.]+? failed(?:, ([\d.]+)% on average)?")
-AT_A_PLACE = re.compile(r"([\d.]+)% of messages (?:sent|to|with|on|for) |, in ([\d.]+)% of the tests")
+AT_A_PLACE = re.compile(
+    r"([\d.]+)% of (the other )?messages (?:sent|to|with|on|for) |, in ([\d.]+)% of the tests"
+)
 
 RETRY_S = 15.0
 """A canary without a session tries again within this time."""
@@ -35,8 +37,9 @@ class Bounds(NamedTuple):
 def false_shares(evidence: Evidence, message: Alert) -> Iterator[Falsehood]:
     incident = message.incident
     is_text = incident.function == TEXT
-    for of_text, of_function in AT_A_PLACE.findall(message.text):
-        yield from _compare("at a place", of_text or of_function, list(_at_places(evidence, incident)))
+    for of_text, is_rest, of_function in AT_A_PLACE.findall(message.text):
+        truths = list(_at_places(evidence, incident, bool(is_rest)))
+        yield from _compare("at a place", of_text or of_function, truths)
     if not (said := (OF_MESSAGES if is_text else OF_TESTS).search(message.text)):
         return
     if not incident.has_stopped:
@@ -74,21 +77,27 @@ def _present(evidence: Evidence, incident: Incident, at: float) -> Iterator[Boun
             yield from whole or (rounds[number] for number in failing)
 
 
-def _at_places(evidence: Evidence, incident: Incident) -> Iterator[Bounds]:
-    """Yield the share at each place of an incident: in its whole time, and in its last rounds."""
+def _at_places(evidence: Evidence, incident: Incident, is_rest: bool) -> Iterator[Bounds]:
+    """Yield the share at each place of an incident: in its whole time, and in its last rounds.
+
+    With `is_rest`, a place leaves out the uses of the places before it.
+    """
+    places = incident.scope.places
     for from_at, until_at in _spans(evidence, incident):
         last_rounds_at = max(from_at, until_at - exemptions.known_s(evidence.run, incident.function))
         last_round_at = max(from_at, until_at - evidence.run.options.period_s)
-        for begin_at, place in product((from_at, last_rounds_at, last_round_at), incident.scope.places):
+        for begin_at, place in product((from_at, last_rounds_at, last_round_at), places):
             uses = evidence.between(begin_at, until_at + 1.0, incident.function)
             there = [use for use in uses if evidence.fits(use, place)]
+            for earlier in places[: places.index(place)] if is_rest else ():
+                there = [use for use in there if not evidence.fits(use, earlier)]
             if incident.function != TEXT:
                 yield _of_probes(there, incident.function)
                 continue
-            for what in ("send", "delivery"):
-                results = [incident.kind in use.kinds for use in there if use.what == what]
-                if any(results):
-                    yield Bounds(fmean(results), fmean(results))
+            what = "send" if incident.kind in (Kind.REJECTED, Kind.UNACKED) else "delivery"
+            results = [incident.kind in use.kinds for use in there if use.what == what]
+            if any(results) or (results and is_rest):
+                yield Bounds(fmean(results), fmean(results))
 
 
 def _spans(evidence: Evidence, incident: Incident) -> list[tuple[float, float]]:

@@ -11,6 +11,7 @@ from math import inf
 from canary.events import Kind
 from canary.functions import TEXT
 from canary.testing.memory import GOOD
+from tests.simulation.whole import exemptions
 from tests.simulation.whole.destinations import Alert
 from tests.simulation.whole.evidence import Evidence, Falsehood
 from tests.simulation.whole.record import Use
@@ -49,6 +50,7 @@ def false_words(evidence: Evidence, message: Alert) -> Iterator[Falsehood]:
     kinds = {kind for part in message.incident.by_function for kind in part.kinds}
     failed = [use for use in uses if use.kinds & kinds]
     yield from _false_tense(message)
+    yield from _false_end_of_outage(evidence, message)
     yield from _false_places(evidence, text, failed)
     yield from _false_builds(evidence, text, failed)
     yield from _false_storage(text, failed)
@@ -69,6 +71,13 @@ def _false_tense(message: Alert) -> Iterator[Falsehood]:
             yield Falsehood("tense", repr(sentence), "the incident has the other tense")
     if not incident.is_failing and "Next:" in message.text:
         yield Falsehood("tense", "a next step", "the failure has stopped")
+
+
+def _false_end_of_outage(evidence: Evidence, message: Alert) -> Iterator[Falsehood]:
+    uses = evidence.between(message.at - exemptions.SESSION_KNOWN_S, message.at)
+    is_called_over = "was down" in message.data["summary"] and message.incident.has_paused
+    if is_called_over and uses and all(use.kinds for use in uses):
+        yield Falsehood("tense", "'was down'", "every use still fails")
 
 
 def _false_places(evidence: Evidence, text: str, failed: list[Use]) -> Iterator[Falsehood]:
