@@ -257,6 +257,8 @@ class Incidents:
         is_doubtful = bool(absent) or self._may_still_fail(current.incident, now)
         if self._misses_earlier_node(current):
             current.forget_successes()
+            if current.incident.unreached_nodes and not self._retests.has_young_sessions(current, now):
+                is_unseen = True
         self._retests.add_up(current, now)
         is_doubtful = is_doubtful or self._retests.has_young_sessions(current, now)
         of_course = current.follow_course(
