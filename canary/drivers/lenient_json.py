@@ -26,19 +26,20 @@ STRING = rb'"(?:[^"\\]++|\\.)*+"?'
 STRING_OR_NUMBER = re.compile(STRING + rb"|(?P<number>-?\d++(?:\.\d++)?(?:[eE][+-]?\d++)?)")
 STRING_OR_BRACKETS = re.compile(STRING + rb"|(?P<opening>[\[{]+)|(?P<closing>[\]}]+)")
 
+Data = bytes | msgspec.Raw
 T = TypeVar("T")
 
 
 @overload
-def read_json(data: bytes) -> Any: ...
+def read_json(data: Data) -> Any: ...
 @overload
-def read_json(data: bytes, kind: type[T]) -> T: ...
-def read_json(data: bytes, kind: Any = Any) -> Any:
+def read_json(data: Data, kind: type[T]) -> T: ...
+def read_json(data: Data, kind: Any = Any) -> Any:
     """Decode a document. Raises ValueError if it is not JSON, or not of the type `kind`."""
     return read_with(msgspec.json.decode if kind is Any else partial(msgspec.json.decode, type=kind), data)
 
 
-def read_with(decode: Callable[[bytes], T], data: bytes) -> T:
+def read_with(decode: Callable[[Data], T], data: Data) -> T:
     """Do as `read_json`, with a method of a `msgspec.json.Decoder`."""
     try:
         return decode(data)

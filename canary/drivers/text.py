@@ -63,6 +63,16 @@ def kind_and_size(data: bytes | bytearray) -> str:
     return f"{len(data)} bytes of {kinds.get(bytes(data[:100].lstrip()[:1]), 'text')}"
 
 
+def unknown_error_text(body: bytes | bytearray) -> str:
+    """Return a few words of an answer that is no error of the chat's protocol, such as a proxy's page.
+
+    Nested JSON is not quoted, because it may be a page of messages under a wrong status.
+    """
+    text = body_text(body)
+    is_nested = text.startswith(("{", "[")) and ("[" in text or "{" in text[1:])
+    return kind_and_size(body) if is_nested else text[:80] or "no text"
+
+
 def clean_name(text: str) -> str:
     """Return a name from the chat, such as of a node, build or connection, as one clean line of at most 253 characters."""
     return clean_text(text, NAME_CHARS_MAX)

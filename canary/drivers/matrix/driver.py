@@ -123,7 +123,8 @@ class MatrixDriver(MatrixProbes):
         for channel in others:
             if room := await account.find_room(channel, account.server):
                 rooms.add(room)
-        await purge_rooms(account, sorted(rooms), {member.name for member in accounts}, before_wall)
+        own = {member.name for member in accounts}
+        await purge_rooms(account, sorted(rooms), own, before_wall, self._cleanup_pace)
 
     async def close_user(self, user: Canary) -> None:
         await self._calls.close_idle(user)
@@ -166,7 +167,7 @@ class MatrixDriver(MatrixProbes):
         path = f"/rooms/{quote(room)}/send/m.room.message/{quote(heartbeat.id)}"
         request = account.request("PUT", path, body=content)
         token = account.token
-        with default_span(heartbeat.traceparent):
+        with default_span(heartbeat.traceparent), self._cleanup_pace.timing(self._period_s):
             response, at = await self._calls.send(account.canary, request)
         if not response.is_success and (refused := await account.refused_sender(response, token)):
             raise refused

@@ -23,6 +23,7 @@ from canary.drivers import (
     Unauthorized,
     probes,
 )
+from canary.drivers.cleanup_pace import Pace
 from canary.drivers.matrix.actions import (
     REQUESTS,
     ActionContext,
@@ -121,6 +122,7 @@ class MatrixProbes:
         self._invited: dict[str, Sequence[Canary]] = {}
         """Of each channel, the users that probes have invited and not yet removed."""
         self._turns = Turns()
+        self._cleanup_pace = Pace()
 
     # --- users and rooms ---------------------------------------------------------------------------------------------
 
@@ -325,14 +327,17 @@ class MatrixProbes:
         """Implement `ProbeDriver.sweep` for rooms and files. Messages are left to `remove_heartbeats`."""
         for user in users:
             account = await self._account_of(user)
+            await self._cleanup_pace.wait()
             for room in await old_rooms(account, before_wall):
                 for invited in await invited_to(account, room):
                     await self._allowance.take([(EVENTS, user.name)])
                     await send(account, kick(room, invited))
                 await self._allowance.take([(EVENTS, user.name)])
-                await remove_room(account, room)
+                async with self._cleanup_pace.deleting():
+                    await remove_room(account, room)
             for file in await old_files(account, before_wall):
-                await remove_file(account, file)
+                async with self._cleanup_pace.deleting():
+                    await remove_file(account, file)
 
 
 def _others(action: Action) -> Sequence[Canary]:

@@ -23,11 +23,13 @@ from canary.backoff import retry_after_s
 from canary.config import Secret, Shard
 from canary.drivers import AttachError, LookFailed, SenderRefused, SendRefused, Unauthorized, WrongProtocol
 from canary.drivers.calls import JUNK, Calls, refused_lookup
+from canary.drivers.cleanup_pace import Pace
+from canary.drivers.lenient_json import read_json
 from canary.drivers.logins import LoginPolicy, TooManyLogins, limit_in
 from canary.drivers.net.transport import FOREIGN
 from canary.drivers.network import AGENT, Network
 from canary.drivers.stream.pacing import Pacer
-from canary.drivers.text import body_text, clean_name
+from canary.drivers.text import clean_name, unknown_error_text
 from canary.drivers.tokens import IssuedTokens, sign_token
 from canary.events import UNKNOWN, Canary
 from canary.wire import FIELD
@@ -146,6 +148,7 @@ class Api:
         self.tokens = StreamTokenSigner(shard.secret, network)
         self.logins = LoginPolicy(shard)
         self.pacer = Pacer()
+        self.cleanup_pace = Pace()
         self._issued = IssuedTokens(shard, network) if shard.token_command else None
         self._shard = shard
         self._network = network
@@ -361,14 +364,14 @@ class Api:
 
 def _read(response: httpx.Response, call: ApiCall, kind: type[T]) -> T:
     try:
-        return msgspec.json.decode(response.content, type=kind)
+        return read_json(response.content, kind)
     except JUNK as error:
         raise AttachError(f"the answer to {call.path} is not {CHAT}'s: {error}", violation=True) from None
 
 
 def _is_object(content: bytes) -> bool:
     try:
-        return isinstance(msgspec.json.decode(content), dict)
+        return isinstance(read_json(content), dict)
     except JUNK:
         return False
 
@@ -433,7 +436,7 @@ def problem_in(status: int, content: bytes | bytearray) -> StreamErrorResponse:
     try:
         error = _decode_error(content)
     except JUNK:
-        return StreamErrorResponse(status, None, body_text(content)[:80] or "no text")
+        return StreamErrorResponse(status, None, unknown_error_text(content))
     return StreamErrorResponse(status, error.code, error.message[:200])
 
 

@@ -14,7 +14,10 @@ import msgspec
 import trio
 
 from canary.drivers import DriverError
+from canary.drivers.authors import is_by_canary, regions_of
 from canary.drivers.calls import JUNK
+from canary.drivers.cleanup_pace import StepSize
+from canary.drivers.lenient_json import read_json
 from canary.drivers.probes import FIELD
 from canary.drivers.stream.actions import decode
 from canary.drivers.stream.answers import ChannelState, ChannelStates, Message, User, wall_of
@@ -51,8 +54,6 @@ CLOCK_AHEAD_MAX_S = 2.0
 
 REGION_END = "-at-"
 """Separates the region from the node in the name of each canary that sends heartbeats."""
-SPARE_INFIX = "-user-"
-"""Follows the region in the name of each spare user."""
 
 T = TypeVar("T")
 
@@ -113,7 +114,8 @@ class _Sweep:
                 "watch": False,
                 "message_limit": MESSAGES_MAX,
             }
-            response, _ = await self._api.send(self._user, post("/channels", query))
+            async with self._api.cleanup_pace.reading():
+                response, _ = await self._api.send(self._user, post("/channels", query))
             page = decode(response, ChannelStates).channels
             states += page
             if len(page) < CHANNELS_MAX:
@@ -147,7 +149,8 @@ class _Sweep:
         return decode(response, _Replies).messages
 
     async def _delete(self, path: str, query: Mapping[str, str]) -> None:
-        response, _ = await self._api.send(self._user, ApiCall("DELETE", path, query, None))
+        async with self._api.cleanup_pace.deleting():
+            response, _ = await self._api.send(self._user, ApiCall("DELETE", path, query, None))
         is_gone_already = not response.is_success and problem_of(response).code == DOES_NOT_EXIST
         if not is_gone_already:
             decode(response, dict)  # raises if it is an error
@@ -187,50 +190,57 @@ class Truncation:
                 f"the channel {channel} was created by `{creator[:80]}`, who is no canary, so canary deletes nothing in it; "
                 "give the fleet a `channel` that does not exist yet"
             )
-        until_wall, obstacle = await self._own_until(channel)
-        if until_wall is not None:
-            body = {"truncated_at": Version.V1.time(until_wall), "hard_delete": True, "skip_push": True}
-            await self._ask(f"{channel_path(channel)}/truncate", body, dict)
-        if obstacle:
+        if obstacle := await self._truncate_in_steps(channel):
             raise DriverError(
                 f"the message `{obstacle[:80]}` in the channel {channel} is not a heartbeat of this fleet, or has replies, and "
                 "canary deletes nothing after it; delete it for good, or give the fleet a `channel` of its own"
             )
 
-    async def _own_until(self, channel: str) -> tuple[float | None, str]:
-        """Return the time up to which the channel has only old heartbeats, if any, and the id of a message that is in the way."""
-        last_wall: float | None = None  # of the newest message that may be deleted
+    async def _truncate_in_steps(self, channel: str) -> str:
+        """Delete the old heartbeats with which a channel begins. Return the id of a message in the way."""
+        size = StepSize()
+        walls: list[float] = []  # of the messages that the next step deletes
+
+        async def truncate(kept_wall: float | None) -> None:
+            if walls:
+                until = Version.V1.time(_time_between(walls[-1], kept_wall))
+                body = {"truncated_at": until, "hard_delete": True, "skip_push": True}
+                await self._ask(f"{channel_path(channel)}/truncate", body, dict, size)
+                walls.clear()
+
         bound = {"created_at_after": Version.V1.time(1)}
         for _ in range(PAGES_MAX):
             page = await self._page(channel, bound, MESSAGES_MAX)
             if not page:  # all messages are old, and the next one is not sent yet
-                return _time_between(last_wall, inf), ""
+                await truncate(inf)
+                return ""
             for raw in page:
                 message = _decoded(raw)
-                created_wall = wall_of(message.created_at)
-                if created_wall is not None and created_wall >= self._before_wall:
-                    return _time_between(last_wall, created_wall), ""
-                if created_wall is None or message.reply_count or not self._is_own_heartbeat(message, raw):
-                    return _time_between(last_wall, created_wall), message.id
-                if last_wall is None:
+                wall = wall_of(message.created_at)
+                is_new = wall is not None and wall >= self._before_wall
+                if wall is None or is_new or message.reply_count or not self._is_own_heartbeat(message, raw):
+                    await truncate(wall)
+                    return "" if is_new else message.id
+                if "id_gt" not in bound:
                     await self._require_oldest(channel, message)
-                last_wall = created_wall
+                if len(walls) >= size.messages:
+                    await truncate(wall)
+                walls.append(wall)
                 bound = {"id_gt": message.id}
-        return _time_between(last_wall, None), ""
+        await truncate(None)
+        return ""
 
     def _is_own_heartbeat(self, message: Message, raw: msgspec.Raw) -> bool:
-        """Return True if the message is a heartbeat of the fleet, and its author is the canary that its id names, or a visitor."""
+        """Return True if the message is a heartbeat of the fleet, and its author is a canary."""
         heartbeat = heartbeat_in(bytes(raw), self._fleet)
         author = _name_of(message.user)
         if heartbeat is None:
             return False
-        if message.id.split(".")[1:-1] != [author]:
-            region = self._asker.region
-            return heartbeat.intact and author.startswith((region + REGION_END, region + SPARE_INFIX))
-        if author == self._asker.name or author.startswith(self._asker.region + REGION_END):
-            return True
-        # A canary of another region has made a spot check, or the region was renamed. A copy under another id is not intact.
-        return REGION_END in author and heartbeat.intact
+        is_of_region = author == self._asker.name or self._asker.region in regions_of(author)
+        if is_of_region and message.id.split(".")[1:-1] == [author]:
+            return True  # also if the chat has changed it
+        # A copy under another id is not intact.
+        return heartbeat.intact and (is_of_region or is_by_canary(author, message.id))
 
     async def _require_oldest(self, channel: str, message: Message) -> None:
         if await self._page(channel, {"id_lt": message.id}, 1):
@@ -240,10 +250,15 @@ class Truncation:
         query = {"state": True, "watch": False, "messages": {**bound, "limit": limit}}
         return (await self._ask(f"{channel_path(channel)}/query", query, ChannelState)).messages
 
-    async def _ask(self, path: str, body: Mapping[str, Any], kind: type[T]) -> T:
-        is_scarce = path.endswith("/truncate") or not self._api.is_server
+    async def _ask(
+        self, path: str, body: Mapping[str, Any], kind: type[T], size: StepSize | None = None
+    ) -> T:
+        """Make a read or, with `size`, a truncation."""
+        pace = self._api.cleanup_pace
+        is_scarce = size is not None or not self._api.is_server
         await trio.sleep(CALL_EVERY_S if is_scarce else CALL_EVERY_S / SERVER_READS)
-        response, _ = await self._api.send(self._asker, post(path, body))
+        async with pace.reading() if size is None else pace.deleting(size):
+            response, _ = await self._api.send(self._asker, post(path, body))
         if self._before_wall > _date_of(response) + CLOCK_AHEAD_MAX_S:
             raise DriverError(
                 "this machine's clock is far ahead of the chat's, so new heartbeats would count as old; correct the clock"
@@ -251,13 +266,11 @@ class Truncation:
         return decode(response, kind)
 
 
-def _time_between(last_wall: float | None, kept_wall: float | None) -> float | None:
+def _time_between(last_wall: float, kept_wall: float | None) -> float:
     """Return the time of a truncation that deletes the message at `last_wall`, as far as it can keep the next one, at `kept_wall`.
 
-    Without `last_wall` there is nothing to delete, and the result is None. If `kept_wall` is unknown, both may have the same time.
+    If `kept_wall` is unknown, both may have the same time.
     """
-    if last_wall is None:
-        return None
     if kept_wall is None:
         return last_wall - GAP_S
     return min(last_wall + GAP_S, kept_wall - GAP_S)
@@ -273,7 +286,7 @@ def _date_of(response: httpx.Response) -> float:
 def _decoded(raw: msgspec.Raw) -> Message:
     """Decode a message. One of an unknown form has no author and no time, so it is never deleted."""
     try:
-        return msgspec.json.decode(raw, type=Message)
+        return read_json(raw, Message)
     except JUNK:
         return Message(id="(unreadable)")
 

@@ -107,7 +107,7 @@ class StreamDriver(StreamProbes):
             return {"message": version.message(message), "skip_push": True, "skip_enrich_url": True}
 
         path = f"{channel_path(channel_of(heartbeat, self._shard))}/message"
-        with default_span(heartbeat.traceparent):
+        with default_span(heartbeat.traceparent), self._api.cleanup_pace.timing(self._period_s):
             response, at = await self._api.send(canary, ApiCall("POST", path, {}, body, canary.name))
         sent = decode_acknowledgement(response, Sent, CHAT, lambda response: problem_of(response).text)
         sent.message.require_accepted(heartbeat.id, message["text"], response.status_code)

@@ -5,6 +5,7 @@ from email.utils import formatdate
 
 import httpx
 import pytest
+import trio
 from msgspec import structs
 
 from canary import wire
@@ -90,6 +91,24 @@ async def test_a_channel_is_truncated_only_up_to_a_message_of_a_person(driver_of
         with pytest.raises(DriverError, match=f"`{copy['id']}`"):
             await driver.remove_heartbeats(SENDER, BEFORE_WALL)
     assert [until[:23] for until in channel.deletions] == ["1970-01-01T00:00:12.001"]
+
+
+async def test_the_backlog_of_a_renamed_region_goes_in_steps_after_the_chat_was_slow(driver_of, beat):
+    class SlowSends(Channel):
+        async def answer(self, request):
+            await trio.sleep(9 if request.url.path.endswith("/message") else 0)
+            return super().answer(request)
+
+    authors = ["old-at-n1", "old-user-chat-3"] * 150
+    backlog = [heartbeat("old-at-n1", seq, user={"id": author}) for seq, author in enumerate(authors)]
+    async with driver_of(channel := SlowSends("old-at-n1", *backlog)) as driver:
+        with pytest.raises(DriverError, match="no answer"):
+            await driver.send(SENDER, beat(SENDER))
+        with trio.move_on_after(10):
+            await driver.remove_heartbeats(SENDER, BEFORE_WALL)
+        assert channel.deletions == []
+        await driver.remove_heartbeats(SENDER, BEFORE_WALL)
+    assert [until[14:23] for until in channel.deletions] == ["01:49.001", "04:19.001", "05:09.001"]
 
 
 @pytest.mark.parametrize(
