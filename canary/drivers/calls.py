@@ -30,6 +30,7 @@ from canary.drivers import (
     Unreachable,
     WrongProtocol,
 )
+from canary.drivers.lenient_json import read_json
 from canary.drivers.net.tracing import is_recording, stage, trace_headers
 from canary.drivers.net.transport import FOREIGN, PORTS, REPEATABLE, DialledTransport
 from canary.drivers.network import AGENT, Network, no_answer, redirect_text
@@ -329,7 +330,7 @@ def decode_acknowledgement(
     if not response.is_success:
         raise SendRefused(problem(response))
     try:
-        return msgspec.json.decode(response.content, type=kind)
+        return read_json(response.content, kind)
     except JUNK:
         raise SendUnanswered(f"HTTP {status}, but not a {chat} answer") from None
 
@@ -346,7 +347,7 @@ def refused_lookup(status: int, reason: str, remedy: str) -> LookFailed:
 def decode_found(response: httpx.Response, kind: type[T], chat: str) -> T:
     """Return the JSON body of the answer to a lookup, decoded as `kind`. Raises LookFailed, which names `chat`, otherwise."""
     try:
-        return msgspec.json.decode(response.content, type=kind)
+        return read_json(response.content, kind)
     except JUNK as error:
         unexpected = f"HTTP {response.status_code}, but not a {chat} answer: {error}"
         raise LookFailed(unexpected, violation=True) from error

@@ -28,8 +28,8 @@ def read_frames(preset, *messages):
 
 def read_xml(*parts):
     document = _Document()
-    for part in (b"<stream>", *parts):
-        document.feed(part)
+    document.feed(b"<?xml version='1.0'?><stream xmlns:s='s'>")
+    return [stanza.tag for part in parts for stanza in document.feed(part)]
 
 
 def read_chunks(count):
@@ -48,6 +48,7 @@ READERS = {
     "XML, nested": lambda n: read_xml(b"<a>" * n, b"</a>" * n),
     "XML, a text in parts": lambda n: read_xml(b"<a>", *[b"x" * 100] * n),
     "JSON to repair": lambda n: read_json(rb'{"\ud83d":[1e999,' * n + b"%d" % time.time_ns() + b"]}" * n),
+    "XML, a tag in parts": lambda n: read_xml(b"<a b='", *[b">" * 100] * n),
     "HTTP chunks": read_chunks,
     "tags": lambda n: recognise_text({"a": ["cnry1 e.a.1 fleet aaaa0 " * n]}, "fleet"),
 }
@@ -91,14 +92,26 @@ def test_a_stomp_body_that_is_too_large_is_dropped(length):
     "parts",
     [
         [b"<a xmlns:p='" + b"u" * 1000, b"u" * 1000, b"' p:a='1'/>"],
-        [b"<a b='", *[b">" * 100] * 2000],
-        [b"<a%d%b/>" % (number, b"a" * 100_000) for number in range(11)],
+        [b"<a b='", *[b">" * 1000] * 2000, b"'/>"],
+        [b"<a xmlns='%b'>" % (b"u" * 1000), *(b"<a%d/>" % number for number in range(3000)), b"</a>"],
     ],
-    ids=["long namespace", "huge tag in tiny parts", "long names"],
+    ids=["long namespace", "huge tag", "long names"],
 )
-def test_costly_xml_ends_a_stream(parts):
-    with pytest.raises(ValueError, match=r"namespace|too"):
-        read_xml(*parts)
+def test_a_costly_stanza_is_skipped_and_counted(parts):
+    assert read_xml(*parts, b"<s:next/>") == ["{jabber:client}message", "{s}next"]
+
+
+def test_the_end_of_a_skipped_stanza_is_found_wherever_the_data_is_divided():
+    long = b"x" * 40
+    rest = b"""<b c="%b'/>" d='"'/><%b e='/'><![CDATA[%b</a>']]]]></%b></a> <s:next/>""" % ((long,) * 4)
+    first = b"<a xmlns='%b'>" % (b"u" * 2000)
+    for parts in [*((rest[:at], rest[at:]) for at in range(len(rest))), [bytes([byte]) for byte in rest]]:
+        assert read_xml(first, *parts) == ["{jabber:client}message", "{s}next"]
+
+
+def test_ever_new_names_fill_no_parser():
+    names = [f"a{number}{'a' * 100_000}" for number in range(30)]
+    assert read_xml(*(f"<{name}/>".encode() for name in names), b"<s:next/>") == [*names, "{s}next"]
 
 
 def test_the_largest_tag_that_a_server_passes_on_may_arrive_in_packets():

@@ -92,6 +92,8 @@ class CentrifugoConnection(LiveSession):
         self.node = canary.node or UNKNOWN
         self.build = self.connection = ""
         self._fleet = fleet
+        self._channels: tuple[str, ...] = ()
+        """Those that it has asked for. The server may subscribe it to others, and end that."""
         self._ids = count(1)
         self._replies: dict[int, tuple[Reply, float] | None] = {}
         """Command id -> its reply and when it arrived. None while there is no reply."""
@@ -110,11 +112,13 @@ class CentrifugoConnection(LiveSession):
         self._ping_s = hello.ping
 
     async def subscribe(self, channel: str, **position: Any) -> Subscribed:
+        self._channels = (*{*self._channels, channel},)
         reply, _ = await self.ask("subscribe", channel=channel, recoverable=True, **position)
         return self._subscribed(channel, reply)
 
     async def subscribe_all(self, channels: Sequence[str]) -> None:
         """Call `subscribe` for each channel, without waiting for a reply in between."""
+        self._channels += tuple(channels)
         commands = [{"subscribe": {"channel": channel, "recoverable": True}} for channel in channels]
         for channel, (reply, _) in zip(channels, await self._ask_together(*commands), strict=True):
             self._subscribed(channel, reply)
@@ -172,13 +176,14 @@ class CentrifugoConnection(LiveSession):
         if (seen := self._recent.find(message)) is not None:
             self._add(Receipt(seen.id, arrival.at, arrival.stamp, seen.intact, "", seen.body))
             return
-        lines = message.splitlines()  # a frame may contain several replies, one a line
+        # A frame may contain several replies, one a line. The JSON of a user may have a carriage return.
+        lines = [line for part in message.split(b"\n") if (line := part.strip())]
         if PING in lines:
             self._checks = 0
             self._websocket.post(PING)
         for line in lines:
             if line != PING:
-                seen = self._handle_reply(decoded(line), arrival)
+                seen = self._handle_reply(decoded(line, bool(self.connection)), arrival)
                 if seen is not None and len(line) == len(message):
                     self._recent.remember(message, seen)
 
@@ -194,7 +199,7 @@ class CentrifugoConnection(LiveSession):
         return None if reply.push is None else self._handle_push(reply.push, arrival)
 
     def _handle_push(self, push: Push, arrival: Arrival) -> wire.Recognised | None:
-        if push.unsubscribe is not None:
+        if push.unsubscribe is not None and push.channel in self._channels:
             raise SessionEnded(f"the chat cancelled the subscription: {push.unsubscribe.reason}")
         if push.pub is None:
             return None

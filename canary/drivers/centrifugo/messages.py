@@ -12,6 +12,7 @@ from canary.drivers import (
     SessionEnded,
 )
 from canary.drivers.calls import JUNK
+from canary.drivers.lenient_json import read_with
 
 CHAT = "Centrifugo"
 PAGE, PAGE_MAX = 20, 160
@@ -98,10 +99,13 @@ class Reply(msgspec.Struct, gc=False):
 _decode = msgspec.json.Decoder(Reply).decode
 
 
-def decoded(line: bytes) -> Reply:
+def decoded(line: bytes, is_connected: bool) -> Reply:
+    """Decode a line. After the login, an unreadable one is ignored, as by the client in a browser."""
     try:
-        return _decode(line)
+        return read_with(_decode, line)
     except JUNK:
+        if is_connected:
+            return Reply()
         raise SessionEnded(f"the chat sent data that is not {CHAT}'s protocol", violation=True) from None
 
 

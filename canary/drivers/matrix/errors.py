@@ -9,8 +9,9 @@ from canary.backoff import retry_after_s
 from canary.config import Shard
 from canary.drivers import AttachError, LookFailed, Unauthorized, WrongProtocol
 from canary.drivers.calls import JUNK, T
+from canary.drivers.lenient_json import read_json
 from canary.drivers.logins import TooManyLogins, limit_in
-from canary.drivers.text import body_text
+from canary.drivers.text import unknown_error_text
 
 CHAT = "Matrix"
 
@@ -81,9 +82,9 @@ class MatrixErrorResponse(msgspec.Struct):
 def problem_of(response: httpx.Response) -> MatrixErrorResponse:
     """Return the status, error code and text of an error answer, also of one that does not come from a homeserver."""
     try:
-        problem = msgspec.json.decode(response.content, type=MatrixErrorResponse)
+        problem = read_json(response.content, MatrixErrorResponse)
     except JUNK:
-        problem = MatrixErrorResponse(error=body_text(response.content)[:80] or "no text")
+        problem = MatrixErrorResponse(error=unknown_error_text(response.content))
     problem.status, problem.limit = response.status_code, ""
     if problem.is_rate_limit:
         if problem.retry_after_ms is None:  # deprecated since version 1.10 of the specification
@@ -113,7 +114,7 @@ def decode_success(
     where = str(response.request.url.copy_with(query=None))
     if response.is_success:
         try:
-            return msgspec.json.decode(response.content, type=kind)
+            return read_json(response.content, kind)
         except JUNK:
             raise WrongProtocol(f"{where} answers, but does not speak Matrix's protocol") from None
     problem, remedies = problem_of(response), remedies or {}

@@ -6,6 +6,7 @@ from typing import Any
 import msgspec
 
 from canary.drivers.calls import JUNK
+from canary.drivers.lenient_json import read_json
 from canary.drivers.matrix.signals import Events, at_path, probe_id
 from canary.drivers.probes import FIELD, HookAnswer, HookRequest, Notice, Signal
 from canary.http.body import text_fields
@@ -54,7 +55,7 @@ def _notification_in(body: bytes) -> _Notification:
     if len(body) > PUSH_BYTES_MAX or not text_fields(body, FIELD, 1):
         return _Notification()
     try:
-        return msgspec.json.decode(body, type=_Push).notification
+        return read_json(body, _Push).notification
     except JUNK:
         return _Notification()
 
@@ -68,7 +69,7 @@ def read_transaction(request: HookRequest, hs_token: str) -> HookAnswer:
 
 def _posts_in(transaction: bytes) -> list[str]:
     try:
-        events = msgspec.json.decode(transaction, type=Events).events
+        events = read_json(transaction, Events).events
     except JUNK:
         return []
     ids = [probe_id(event.content) for event in events]

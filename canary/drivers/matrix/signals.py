@@ -9,6 +9,7 @@ import trio
 
 from canary.drivers import LookFailed, SessionEnded
 from canary.drivers.calls import JUNK, decode_found
+from canary.drivers.lenient_json import read_json
 from canary.drivers.matrix.errors import CHAT
 from canary.drivers.matrix.homeserver import NEWS_MAX, POLL_S, Account, MatrixEvent, NewEvents
 from canary.drivers.probes import FIELD, Notice, Signal
@@ -207,7 +208,7 @@ class MatrixProbeSession:
     def _read(self, news: NewEvents) -> None:
         self.position, self.alive_at = news.position, news.at
         try:
-            synced = msgspec.json.decode(news.answer or b"{}", type=_Synced)
+            synced = read_json(news.answer or b"{}", _Synced)
         except JUNK as error:
             raise SessionEnded(f"not a Matrix answer to /sync: {error}", violation=True) from error
         for signal in self._signals_in(news, synced):

@@ -9,6 +9,7 @@ import msgspec
 
 from canary.drivers import SendRefused, SendUnanswered
 from canary.drivers.calls import JUNK
+from canary.drivers.lenient_json import read_json
 
 
 class Customised(msgspec.Struct):
@@ -125,7 +126,7 @@ def messages_in(raw: Iterable[msgspec.Raw]) -> list[Message]:
     messages = []
     for encoded in raw:
         with suppress(*JUNK):
-            messages.append(msgspec.json.decode(encoded, type=Message))
+            messages.append(read_json(encoded, Message))
     return messages
 
 

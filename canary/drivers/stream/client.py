@@ -14,6 +14,7 @@ from websockets.exceptions import ConnectionClosed
 from canary.config import Shard
 from canary.drivers import AttachError, DriverError, WrongProtocol
 from canary.drivers.calls import JUNK
+from canary.drivers.lenient_json import read_json
 from canary.drivers.net.tracing import stage
 from canary.drivers.network import AGENT, Network, through_first
 from canary.drivers.stream.answers import ChannelState, ChannelStates
@@ -303,7 +304,7 @@ async def _receive_hello(websocket: DatedConnection, url: str, shard: Shard) -> 
     try:
         with logging_in(url, "sent no hello"):
             data, _ = await websocket.receive()
-        hello = msgspec.json.decode(data, type=Hello)
+        hello = read_json(data, Hello)
     except ConnectionClosed as error:
         raise ended_at_login(error, url) from error
     except JUNK:

@@ -8,6 +8,7 @@ import msgspec
 from canary import wire
 from canary.drivers import LoginExpired, Receipt, SessionEnded
 from canary.drivers.calls import JUNK
+from canary.drivers.lenient_json import read_with
 from canary.drivers.live import LiveSession, RecentHeartbeats
 from canary.drivers.net.arrival import Arrival
 from canary.drivers.net.tracing import server_span_id
@@ -43,7 +44,7 @@ class CheckedSession(LiveSession):
         """Count a frame with this `type` and `error`. Raises SessionEnded if the chat ends the session with it."""
         if kind == "health.check":
             self._asks = 0
-        elif error is not None:
+        elif error is not None and kind in (None, "", "connection.error"):  # a user's event has any fields
             # A token that the chat has just accepted has not expired.
             has_expired = error.code == TOKEN_EXPIRED and self._checks >= ASK_CHECKS
             ending = LoginExpired if has_expired else SessionEnded
@@ -118,7 +119,7 @@ _decode_message = msgspec.json.Decoder(_Message | None).decode
 
 def _event(data: bytes) -> _Event:
     try:
-        return _decode_event(data)
+        return read_with(_decode_event, data)
     except JUNK:
         return _Event()  # other traffic, of an unknown form
 
@@ -145,7 +146,7 @@ def recogniser(fleet: str) -> Recognise:
 def heartbeat_in(data: bytes, fleet: str) -> wire.Recognised | None:
     """Return the heartbeat of `fleet` in a chat message, given as JSON, or None."""
     try:
-        message = _decode_message(data)
+        message = read_with(_decode_message, data)
     except JUNK:
         return None
     if message is None:

@@ -520,10 +520,11 @@ class XmppSession:
     def _handle_stanza(self, stanza: Element, arrival: Arrival) -> Receipt | None:
         place, _, nick = stanza.get("from", "").partition("/")
         if stanza.tag == f"{{{CLIENT}}}presence":
-            if nick == self._nick and stanza.get("type") == "unavailable":
+            if place in self._rooms and nick == self._nick and stanza.get("type") == "unavailable":
                 raise SessionEnded(f"{place} removed this canary")
         elif stanza.get("type") == "error":
-            self._handle_refusal(stanza, place)
+            if place not in self._rooms or nick in ("", self._nick):  # else another occupant wrote it
+                self._handle_refusal(stanza, place)
         elif (result := stanza.find(f"{{{ARCHIVE}}}result")) is not None:
             message = result.find(f"{{{FORWARD}}}forwarded/{{{CLIENT}}}message")
             found = self._found.get(result.get("queryid", ""))

@@ -144,6 +144,8 @@ class XmppProbeSession:
     def _handle_stanza(self, stanza: Element, arrival: Arrival) -> None:
         place, _, nick = stanza.get("from", "").partition("/")
         if stanza.get("type") == "error":
+            if place in self.rooms and nick not in ("", self._nick):
+                return  # another occupant wrote it
             problem = StanzaError(problem_in(stanza))
             if (refusals := self._refusals.get(stanza.get("id", ""))) is not None:
                 refusals.append(problem)

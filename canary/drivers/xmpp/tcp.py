@@ -19,11 +19,13 @@ from websockets.exceptions import ConnectionClosedError
 
 from canary.drivers import AttachError, Unreachable, WrongProtocol
 from canary.drivers.net.arrival import Arrival, ArrivalStream
+from canary.drivers.net.frames import SKIPPED_BYTES_MAX
 from canary.drivers.net.reactor import StreamLink, reactor_running
 from canary.drivers.net.tracing import stage
 from canary.drivers.network import Network, dial, no_answer
 from canary.drivers.own_fault import own_fault
 from canary.drivers.websocket import CLOSE_WITHIN_S, HELLO_S, raise_if_bug
+from canary.drivers.xmpp.splitter import Splitter
 from canary.drivers.xmpp.xmlstream import (
     ASK,
     CLIENT,
@@ -31,8 +33,10 @@ from canary.drivers.xmpp.xmlstream import (
     JUNK,
     STANZA_BYTES_MAX,
     STREAMS,
+    XmlTooLarge,
     element,
     require_short_namespaces,
+    skipped_stanza,
 )
 
 TLS = "urn:ietf:params:xml:ns:xmpp-tls"
@@ -41,13 +45,10 @@ PORTS = {"xmpp": 5222, "xmpps": 5223}
 SCHEMES = tuple(PORTS)
 
 NAMES_MAX = 5000
-"""The maximum number of different element, attribute and namespace names in one stream. The XML parser keeps each of them until the
-stream ends. A session with prosody or ejabberd has fewer than 200."""
+"""The XML parser keeps each name of an element, attribute or namespace, so it is replaced after this many. A
+session with prosody or ejabberd has fewer than 200, but users can send any."""
 NAME_CHARS_MAX = 2**20
-"""The maximum length of all these names together."""
-REPARSED_BYTES_MAX = 64 * STANZA_BYTES_MAX
-"""The most bytes of one stanza that are parsed again. The parser reads an unfinished tag from its start whenever a part of it arrives,
-so a huge tag in tiny parts would cost quadratic time."""
+"""The same for the length of all these names together."""
 WRITE_S = 1.0
 """A stanza is written when the socket has room, so writing it takes no time. Longer than this means that the connection is
 broken."""
@@ -215,7 +216,7 @@ class TcpConnection:
         Raises ConnectionClosedError if the connection has ended.
 
         The start and the end of the stream are returned as the elements `open` and `close` of RFC 7395. If the data is not
-        valid XML, or exceeds a limit, the result is empty bytes instead of an element.
+        valid XML, the result is empty bytes instead of an element.
         """
         while not self._arrived:
             if self._is_over:
@@ -342,8 +343,58 @@ def _dated(elements: list[Element], arrival: Arrival) -> Iterator[tuple[Element,
 
 
 class _Document:
-    # Parses the XML document that one direction of an XMPP stream is, while it arrives. It is the target of its own parser,
-    # which calls `start`, `data`, `end` and `start_ns`.
+    """Reads the XML document that one direction of an XMPP stream is, and skips stanzas beyond a limit."""
+
+    def __init__(self) -> None:
+        self._splitter = Splitter()
+        self._parser = _Parser()
+        self._header = b""
+        """The stream's start tag, with which a new parser begins."""
+        self._held = bytearray()
+        """An unfinished tag. The parser would read it from its start again whenever a part of it arrives."""
+        self._size = 0
+        """Bytes received of the present stanza."""
+        self._is_skipping = False
+
+    def feed(self, data: bytes) -> list[Element]:
+        """Return the elements that this data completes. Raises one of `JUNK` if the XML is invalid."""
+        complete: list[Element] = []
+        for piece, is_unfinished in self._splitter.feed(data):
+            self._size += len(piece)
+            if self._size > SKIPPED_BYTES_MAX:
+                raise ValueError("a stanza has no end")
+            try:
+                complete += [] if self._is_skipping else self._parse(piece, is_unfinished)
+            except XmlTooLarge:
+                if not self._header:
+                    raise
+                self._is_skipping, self._held = True, bytearray()
+            if self._splitter.depth == 1 and not is_unfinished:
+                complete += [skipped_stanza()] if self._is_skipping else []
+                self._end_stanza()
+        return complete
+
+    def _parse(self, piece: bytes, is_unfinished: bool) -> list[Element]:
+        if self._size > STANZA_BYTES_MAX:
+            raise XmlTooLarge("a large stanza")
+        self._held += piece
+        if is_unfinished:
+            return []
+        data, self._held = bytes(self._held), bytearray()
+        require_short_namespaces(data)
+        if not self._header and self._splitter.depth == 1:
+            self._header = data
+        return self._parser.feed(data)
+
+    def _end_stanza(self) -> None:
+        if self._is_skipping or self._parser.is_full:
+            self._parser = _Parser()
+            self._parser.feed(self._header)
+        self._size, self._is_skipping = 0, False
+
+
+class _Parser:
+    """Builds the elements of a stream. Its XML parser calls `start`, `data`, `end` and `start_ns`."""
 
     def __init__(self) -> None:
         self._parser = XMLParser(target=self, forbid_dtd=True, encoding="utf-8")
@@ -353,47 +404,25 @@ class _Document:
         self._builder = TreeBuilder()
         self._depth = 0
         self._complete: list[Element] = []
-        self._size = 0
-        """Bytes received since the last complete element."""
         self._names: set[str] = set()
         self._name_chars = 0
-        self._fed_bytes = 0
-        self._unfinished = b""
-        """The last bytes that were fed and not consumed, such as the beginning of a tag."""
-        self._reparsed_bytes = 0
-        """The sum of the lengths of `_unfinished` since the last complete element."""
+
+    @property
+    def is_full(self) -> bool:
+        return len(self._names) > NAMES_MAX or self._name_chars > NAME_CHARS_MAX
 
     def feed(self, data: bytes) -> list[Element]:
-        """Parse the next part of the received XML, and return the elements that are complete now.
-
-        Raises SyntaxError, LookupError or ValueError if the XML is invalid or too large.
-        """
         self._complete = []
-        self._size += len(data)
-        self._reparsed_bytes += len(self._unfinished)
-        self._parse(data)
-        if self._complete:
-            self._size = self._reparsed_bytes = 0
-        if self._size > STANZA_BYTES_MAX or self._reparsed_bytes > REPARSED_BYTES_MAX:
-            raise ValueError("too large")
-        return self._complete
-
-    def _parse(self, data: bytes) -> None:
-        unparsed = self._unfinished + data
-        require_short_namespaces(unparsed)
         self._parser.feed(data)
-        self._fed_bytes += len(data)
-        # Outside its callbacks, expat's position is the end of what it has consumed.
-        unfinished_bytes = self._fed_bytes - max(self._parser.parser.CurrentByteIndex, 0)
-        self._unfinished = unparsed[len(unparsed) - unfinished_bytes :]
+        return self._complete
 
     def _count_names(self, *names: str) -> None:
         for name in names:
             if name not in self._names:
                 self._names.add(name)
                 self._name_chars += len(name)
-        if len(self._names) > NAMES_MAX or self._name_chars > NAME_CHARS_MAX:
-            raise ValueError("too many names")
+        if self._name_chars > 2 * NAME_CHARS_MAX:  # each name repeats its namespace
+            raise XmlTooLarge("a stanza with many long names")
 
     def start(self, tag: str, attributes: Mapping[str, str]) -> None:
         if tag not in self._names or not self._names.issuperset(attributes):

@@ -53,8 +53,8 @@ The canary is back within 2 s or not at all. Messages to a session that is not r
 """
 
 STANZA_BYTES_MAX = 2**20
-"""The maximum size of a received stanza. Prosody and ejabberd accept at most 256 KiB from a client, and an archive wraps such
-a message in another one."""
+"""A larger stanza is skipped. Prosody and ejabberd accept at most 256 KiB from a client, but they may escape
+more of its characters, and an archive wraps such a message in another one."""
 NAMESPACE_BYTES_MAX = 1500
 """The maximum length of a namespace. The XML parser copies it for each element and attribute, so a long one costs quadratic time.
 A usual stanza is shorter than this, and need not be searched."""
@@ -456,8 +456,8 @@ class XmlStream(LiveSession):
     def _handle(self, message: bytes | Element, arrival: Arrival) -> None:
         try:
             frame = _parsed(message)
-        except XmlTooLarge as excess:
-            raise SessionEnded(f"the chat sent {excess}", violation=True) from None
+        except XmlTooLarge:
+            frame = skipped_stanza()
         except JUNK:
             raise SessionEnded("the chat sent data that is not XML", violation=True) from None
         self._taken += frame.tag in STANZAS
@@ -507,6 +507,11 @@ class XmlStream(LiveSession):
             raise SessionEnded(f"the chat acknowledged nothing after {ASKS_MAX} requests", violation=True)
         self._asks += 1
         self._websocket.post(ASK)
+
+
+def skipped_stanza() -> Element:
+    """Return what stands for a stanza beyond a limit. Any user can send one, and the server counts it."""
+    return Element(f"{{{CLIENT}}}message")
 
 
 def _parsed(data: bytes | Element) -> Element:

@@ -174,12 +174,10 @@ async def test_publications_of_other_clients_are_skipped(driver, server, canary,
 @pytest.mark.parametrize(
     "frame", ["hello", "null", "[]", '{"push": 7}', '{"id": "1"}', "[" * 100_000, '{"id": 1']
 )
-async def test_invalid_data_ends_the_session_as_a_violation(driver, server, canary, frame):
+async def test_invalid_data_is_skipped_after_the_login(driver, server, canary, frame):
     async with driver.attach(canary) as session:
-        await server.say(frame)
-        with pytest.raises(SessionEnded, match="not Centrifugo's protocol") as caught:
-            await anext(session.receipts())
-    assert caught.value.violation
+        await server.say(frame, {})
+        assert (session.is_open, server.pongs) == (True, 1)
 
 
 @pytest.mark.parametrize(
@@ -295,7 +293,12 @@ async def test_every_waiting_task_gets_the_end_of_the_session(driver, server, ca
             nursery.start_soon(send)
             await trio.testing.wait_all_tasks_blocked()
             await server.say(
-                {"push": {"channel": "x", "unsubscribe": {"code": 2500, "reason": "insufficient state"}}}
+                {
+                    "push": {
+                        "channel": server.asked("subscribe")[0]["channel"],
+                        "unsubscribe": {"code": 2500, "reason": "insufficient state"},
+                    }
+                }
             )
         with pytest.raises(SessionEnded, match="insufficient state"):
             await anext(session.receipts())

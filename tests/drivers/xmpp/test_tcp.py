@@ -20,7 +20,7 @@ from tests.drivers.xmpp.accounts import CANARY, PASSWORD, SHARD, prepare, stanza
 from tests.drivers.xmppserver import TcpXmppServer
 from tests.support.proving import HANG_S
 
-NAMES_MAX, STANZA_BYTES_MAX = 5000, 2**20
+STANZA_BYTES_MAX = 2**20
 """The limits are written as numbers here, so that a changed one fails a test."""
 
 STARTTLS, DIRECT = "xmpp://192.0.2.1", "xmpps://192.0.2.1"
@@ -278,14 +278,11 @@ async def test_the_end_of_the_stream_is_an_element_too(connection, server):
         "</message>",
         "<!DOCTYPE m [<!ENTITY a 'aaaa'>]>",
         "&undefined;",
-        "<message><body>" + "a" * STANZA_BYTES_MAX,
-        "<message>" + "".join(f"<n{number}/>" for number in range(NAMES_MAX)) + "</message>",
-        "<message>" + "".join(f"<x n{number}='a'/>" for number in range(NAMES_MAX)) + "</message>",
-        "<message>" + "".join(f"<x xmlns:n{number}='a'/>" for number in range(NAMES_MAX)) + "</message>",
+        "<message a='<message/>",
     ],
-    ids=["text", "end", "entity", "reference", "size", "names", "attributes", "prefixes"],
+    ids=["text", "end", "entity", "reference", "tag"],
 )
-async def test_invalid_and_unlimited_xml_ends_a_session(server, data, autojump_clock):
+async def test_invalid_xml_ends_a_session(server, data, autojump_clock):
     server.has_tls = False
     here = structs.replace(CANARY, url="xmpp://127.0.0.1")
     server.passwords[here.name] = PASSWORD
