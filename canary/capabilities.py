@@ -5,13 +5,13 @@ cannot prove. So a chat without a replay gets verdicts that leave the replay ope
 that the chat promises to serve.
 """
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from math import inf
 from typing import Any
 
-from canary.events import Oracle, Topology
+from canary.events import Canary, Oracle, Topology
 
 DEFAULT_DRIVER = "stream"
 """The driver of a shard that names none."""
@@ -269,6 +269,10 @@ class Capabilities:
     def logs_frames(self) -> bool:
         """Whether the configuration describes the chat's frames, which `canary check --frames` prints."""
         return self.guide is not None and not self.opens_pages
+
+    account_names: Callable[[Any, Sequence[Canary]], Iterable[str]] | None = None
+    """Gets the `Shard` and one agent's canaries, and returns the accounts to which they log in, without
+    connecting. None: each account has the name of its canary."""
 
     def gap(self, function: str) -> str:
         """Return why the driver cannot probe a function that is not in `functions`, as a clause for people."""

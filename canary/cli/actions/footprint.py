@@ -1,10 +1,12 @@
 """Lists the users and channels that each command creates in the chat."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from random import Random
+
+from msgspec import structs
 
 from canary.cli.actions.function_trial import obstacle, trial_plan, trial_suffix
 from canary.config import Config, ConfigError, Shard
@@ -20,6 +22,7 @@ class Footprint:
     shard: str
     command: str
     users: list[str]
+    """The accounts that log in, by their names in the chat. Some may exist without canary."""
     channels: list[str]
     direct_chats: int
     """The pairs of users that exchange direct messages. Some chats have a channel for each."""
@@ -53,13 +56,21 @@ def _init_plans(config: Config, shard: Shard, path: Path) -> list[Plan]:
     return plans
 
 
+def _accounts(plan: Plan, shard: Shard) -> Iterable[str]:
+    users = [user for user in (*plan.canaries, *probe_users(plan.probes)) if user.shard == shard.name]
+    for name in plan.spare_users.get(shard.name, ()):
+        users.append(structs.replace(users[0], name=name, member=True, sends=True))
+    if shard.driver.account_names is None:
+        return [user.name for user in users]
+    return shard.driver.account_names(shard, users)
+
+
 def _footprint(name: str, command: str, plans: Sequence[Plan], shards: Sequence[str]) -> Footprint:
     users, channels, direct_chats = set[str](), set[str](), 0
     for plan in plans:
         groups = [group for group in plan.probes if group.shard in shards]
-        users.update(user.name for user in (*plan.canaries, *probe_users(groups)) if user.shard in shards)
         for shard in (load.shard for load in plan.loads if load.shard in shards):
-            users.update(plan.spare_users.get(shard, ()))
+            users.update(_accounts(plan, plan.config.shard(shard)))
             channels.update(plan.config.shard(shard).channels)
         channels.update(channel for group in groups for team in group.teams for channel in team.channels)
         direct_chats += sum(len(group.routes) for group in groups if Trait.DIRECT in group.function.traits)

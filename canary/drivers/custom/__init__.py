@@ -26,6 +26,7 @@ import trio
 from canary.capabilities import Acceptance, Capabilities, Limits, Repeat
 from canary.config import Shard
 from canary.config.table import Table
+from canary.drivers.custom.account_names import account_names
 from canary.drivers.custom.description import Description
 from canary.drivers.custom.driver import CustomDriver, SearchingDriver
 from canary.drivers.custom.guide import GUIDE
@@ -110,6 +111,7 @@ CAPABILITIES = Capabilities(
     secret="the value of `{secret}` in the description, such as the password of the canaries' accounts",
     opaque_tokens=True,
     of_shard=_of_shard,
+    account_names=account_names,
     guide=GUIDE,
     topology=Topology(is_described=True),
     users_gap="",

@@ -13,6 +13,7 @@ from canary.capabilities import Acceptance, Capabilities, Limits, Option, Repeat
 from canary.config import Shard
 from canary.config.table import Table
 from canary.drivers.calls import Calls
+from canary.drivers.matrix.account_names import account_names
 from canary.drivers.matrix.driver import MatrixDriver
 from canary.drivers.matrix.errors import CHAT
 from canary.drivers.matrix.federation.keys import PAIRS, SHARED, with_federation
@@ -84,6 +85,7 @@ CAPABILITIES: Capabilities = Capabilities(
     initial_period_s=5,  # Synapse's `rc_message`: docs/howto/matrix.md
     initial_channels=8,  # a user may join ten rooms at once, and each join counts as a message
     of_shard=_of_shard,
+    account_names=account_names,
     users_gap="",
     functions=SUPPORT,
     actions=ACTIONS,

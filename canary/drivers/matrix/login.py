@@ -32,7 +32,7 @@ from canary.drivers.matrix.errors import REMEDIES, decode_success, problem_of
 from canary.drivers.matrix.limits import LOGINS, Allowance, Use, write_private
 from canary.drivers.network import AGENT
 from canary.drivers.tokens import IssuedTokens
-from canary.events import Canary, CanaryName
+from canary.events import Canary
 
 CLIENT = "/_matrix/client/v3"
 REGISTER = "/_synapse/admin/v1/register"
@@ -228,22 +228,18 @@ class MatrixLogin:
         return await self._identified(token)
 
     async def _listed_token(self, refused: str) -> MatrixTokens:
-        lines = (line.split() for line in self.shard.secret.reveal().splitlines())
-        tokens = {words[0]: words[1] for words in lines if len(words) == 2}
-        name, shard = self.canary.name, self.shard.name
-        if name not in tokens and name.removesuffix(CHECK_SUFFIX) in tokens:
-            name = CanaryName(name.removesuffix(CHECK_SUFFIX))
-        if name not in tokens:
+        (name, token), shard = listed_token(self.shard, self.canary.name), self.shard.name
+        if not token:
             raise Unauthorized(
                 f"there is no access token for the canary {name}",
                 f"add a line `{name} TOKEN` to the secret of shard `{shard}`",
             )
-        if tokens[name] == refused:
+        if token == refused:
             raise Unauthorized(
                 f"{self.canary.url} rejects the access token of {self.name or name}",
                 f"write a new one into the secret of shard `{shard}`",
             )
-        return await self._identified(tokens[name])
+        return await self._identified(token)
 
     async def _identified(self, token: str) -> MatrixTokens:
         headers = {"Authorization": f"Bearer {token}"}
@@ -454,3 +450,12 @@ def has_password(shard: Shard) -> bool:
 def login_at(shard: Shard) -> Use:
     """Return what a login counts against. All addresses of a shard may lead to one process."""
     return LOGINS, min(shard.urls)
+
+
+def listed_token(shard: Shard, canary: str) -> tuple[str, str]:
+    """Return the name and the token in a canary's line of the secret. The token is empty without a line."""
+    lines = (line.split() for line in shard.secret.reveal().splitlines())
+    tokens = {words[0]: words[1] for words in lines if len(words) == 2}
+    if canary not in tokens and canary.removesuffix(CHECK_SUFFIX) in tokens:
+        canary = canary.removesuffix(CHECK_SUFFIX)
+    return canary, tokens.get(canary, "")

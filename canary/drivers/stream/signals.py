@@ -10,6 +10,7 @@ import msgspec
 
 from canary.config import Shard
 from canary.drivers.calls import JUNK
+from canary.drivers.lenient_json import read_json
 from canary.drivers.net.arrival import Arrival
 from canary.drivers.probes import FIELD, HookAnswer, HookRequest, Notice, Signal, StaleSetting
 from canary.drivers.signals import Signals
@@ -114,7 +115,7 @@ NOTICES = frozenset({*MATCHERS, Notice.WEBHOOK})
 def event_in(data: bytes | msgspec.Raw) -> StreamEvent:
     """Decode an event. One of an unknown form has no type."""
     try:
-        return msgspec.json.decode(data, type=StreamEvent)
+        return read_json(data, StreamEvent)
     except JUNK:
         return StreamEvent()
 

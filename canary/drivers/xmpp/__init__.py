@@ -22,7 +22,7 @@ from canary.capabilities import Acceptance, Capabilities, Limits, Option, Repeat
 from canary.config import Shard
 from canary.config.table import Table
 from canary.drivers.network import Network, Sockets
-from canary.drivers.xmpp.driver import XmppDriver
+from canary.drivers.xmpp.driver import XmppDriver, account_names
 from canary.drivers.xmpp.extensions import is_on_other_server
 from canary.drivers.xmpp.probe_session import MATCHERS
 from canary.drivers.xmpp.probes import GAPS, HANDLERS, SUPPORT
@@ -62,6 +62,7 @@ CAPABILITIES: Capabilities = Capabilities(
     ),
     initial_period_s=5,  # ejabberd and prosody limit the bytes of a client: docs/howto/xmpp.md
     of_shard=_of_shard,
+    account_names=account_names,
     users_gap="",
     functions=SUPPORT,
     actions=frozenset(HANDLERS),

@@ -123,7 +123,7 @@ class XmppDriver(XmppProbes):
 
     async def prepare(self, canaries: Sequence[Canary]) -> None:
         self._members = tuple(canary.name for canary in canaries if canary.member)
-        self._is_guest = not self._rooms and not any(canary.sends for canary in canaries)
+        self._is_guest = _are_guests(self._shard, canaries)
         await through_first(canaries, partial(self._prepare, canaries))
 
     async def _prepare(self, canaries: Sequence[Canary], door: Canary) -> None:
@@ -298,9 +298,7 @@ class XmppDriver(XmppProbes):
 
     def _user(self, canary: Canary) -> CanaryName:
         """Return the name of the account to which a canary logs in."""
-        if self._is_guest:  # names of canaries begin with their region
-            return CanaryName(canary.name.replace(canary.region, self._shard.region, 1))
-        return canary.name
+        return _host_of(canary, self._shard) if self._is_guest else canary.name
 
     async def stored(self, asker: Canary, heartbeats: Sequence[Heartbeat]) -> Found:
         own = self._account(self._user(asker))
@@ -352,6 +350,20 @@ class XmppDriver(XmppProbes):
     async def replayed(self, asker: Canary, heartbeats: Sequence[Heartbeat], since_wall: float) -> Found:
         """Raise LookFailed. XMPP has no separate replay: a client that reconnects reads the archive that `stored` searches."""
         raise LookFailed("XMPP has no replay besides its archive")
+
+
+def account_names(shard: Shard, canaries: Sequence[Canary]) -> list[str]:
+    """Implement `Capabilities.account_names`."""
+    are_guests = _are_guests(shard, canaries)
+    return [_host_of(canary, shard) if are_guests else canary.name for canary in canaries]
+
+
+def _are_guests(shard: Shard, canaries: Sequence[Canary]) -> bool:
+    return not shard.options["rooms"] and not any(canary.sends for canary in canaries)
+
+
+def _host_of(guest: Canary, shard: Shard) -> CanaryName:
+    return CanaryName(guest.name.replace(guest.region, shard.region, 1))  # names begin with the region
 
 
 class _ArchiveTurns:
