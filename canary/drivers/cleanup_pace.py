@@ -20,9 +20,9 @@ ANSWER_S = 60.0
 REST = 2
 """After a deletion the chat is left alone for this many times as long as the deletion took."""
 
-STEP_MIN, STEP_MAX = 100, 1000
+STEP_MIN, STEP_MAX = 250, 1000
 """The number of messages in one deletion."""
-STEP_S = 0.25
+STEP_S = 0.5
 """How much longer than the fastest deletion another one should take. The fastest shows the cost that smaller
 steps would only repeat: Synapse on SQLite, for example, reads its whole search index each time."""
 

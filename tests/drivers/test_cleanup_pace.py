@@ -8,7 +8,7 @@ from canary.drivers.cleanup_pace import Pace, StepSize
 
 @pytest.mark.parametrize(
     ("fixed_s", "each_s", "longest_s", "steps_max"),
-    [(0.01, 0.00001, 0.03, 60), (0.1, 0.002, 0.6, 300), (3.0, 0.0006, 3.7, 60)],
+    [(0.01, 0.00001, 0.03, 60), (0.1, 0.002, 1.1, 200), (3.0, 0.0006, 3.7, 60)],
     ids=["fast", "costly messages", "costly steps"],
 )
 async def test_steps_are_short_and_take_a_third_of_the_time(

@@ -83,6 +83,7 @@ async def test_a_sweep_deletes_a_left_file_but_not_a_persons_of_the_same_name(sh
     assert [alice.request("GET", path).status_code for path in paths] == [404, 200]
 
 
+@pytest.mark.long
 async def test_no_step_of_a_purge_passes_the_message_of_a_person(shard, user, alice):
     async with open_driver(shard, FLEET, 1.0) as driver:
         await driver.prepare_probes([user], {"canary:long": [user]})
@@ -90,12 +91,12 @@ async def test_no_step_of_a_purge_passes_the_message_of_a_person(shard, user, al
         alice.call("POST", f"{path}/override_ratelimit")
         as_canary = Person(alice.url, alice.call("POST", f"{path}/login")["access_token"])
         room = alice.call("POST", "join/%23canary-long:acme.example")["room_id"]
-        for writer in [as_canary, alice, *[as_canary] * 100]:
+        for writer in [as_canary, alice, *[as_canary] * 250]:
             writer.write(room, "hers" if writer is alice else "ours")
         await trio.sleep(2)  # the server's `Date` has whole seconds
         with pytest.raises(SendRefused, match="@alice"):
             await driver.remove_heartbeats(user, time.time())
-    assert alice.stored(room) == ["hers", *["ours"] * 100]
+    assert alice.stored(room) == ["hers", *["ours"] * 250]
 
 
 async def test_old_messages_are_purged_up_to_the_first_one_of_a_person(shard, user, alice):

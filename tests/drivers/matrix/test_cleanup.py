@@ -103,7 +103,7 @@ async def test_a_purge_deletes_the_heartbeats_that_are_old_by_both_clocks(
     server_wall, up_to_ms, autojump_clock
 ):
     events = [(PROBER, 1, {}), (GONE, 2, HEARTBEAT), (PERSON, 3, {"state_key": ""})]
-    events += [(PROBER, 1001, {})] * 200 + [(PERSON, 1001, {})]
+    events += [(PROBER, 1001, {})] * 300 + [(PERSON, 1001, {})]
     await purge(requests := [], events, server_wall=server_wall)
     assert requests == [{"delete_local_events": True, "purge_up_to_ts": up_to_ms}]
 
@@ -116,8 +116,8 @@ async def test_the_backlog_of_a_renamed_region_is_purged_in_growing_steps(autoju
         ("@old-probe-n1:canary.test", 1, {"unsigned": {"redacted_because": {}}}),
     ]
     with pytest.raises(SendRefused, match=PERSON):
-        await purge(requests := [], [*events * 75, (PERSON, 1, {}), *events * 75])
-    assert [request["purge_up_to_event_id"] for request in requests] == ["$100", "$250", "$300"]
+        await purge(requests := [], [*events * 175, (PERSON, 1, {}), *events * 175])
+    assert [request["purge_up_to_event_id"] for request in requests] == ["$250", "$625", "$700"]
 
 
 @pytest.mark.parametrize(

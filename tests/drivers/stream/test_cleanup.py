@@ -99,7 +99,7 @@ async def test_the_backlog_of_a_renamed_region_goes_in_steps_after_the_chat_was_
             await trio.sleep(9 if request.url.path.endswith("/message") else 0)
             return super().answer(request)
 
-    authors = ["old-at-n1", "old-user-chat-3"] * 150
+    authors = ["old-at-n1", "old-user-chat-3"] * 350
     backlog = [heartbeat("old-at-n1", seq, user={"id": author}) for seq, author in enumerate(authors)]
     async with driver_of(channel := SlowSends("old-at-n1", *backlog)) as driver:
         with pytest.raises(DriverError, match="no answer"):
@@ -108,7 +108,7 @@ async def test_the_backlog_of_a_renamed_region_goes_in_steps_after_the_chat_was_
             await driver.remove_heartbeats(SENDER, BEFORE_WALL)
         assert channel.deletions == []
         await driver.remove_heartbeats(SENDER, BEFORE_WALL)
-    assert [until[14:23] for until in channel.deletions] == ["01:49.001", "04:19.001", "05:09.001"]
+    assert [until[14:23] for until in channel.deletions] == ["04:19.001", "10:34.001", "11:49.001"]
 
 
 @pytest.mark.parametrize(
