@@ -56,6 +56,14 @@ def test_on_matrix_the_listed_tokens_decide():
     assert users["run"] == users["check"] == ["eu-outside-n1", "monitor"]
 
 
+@pytest.mark.parametrize(("typed", "count"), [("{user}", 2), ("{guest}", 0)])
+def test_a_browser_has_the_users_that_it_types(typed, count):
+    keys = f'user = "web-{{canary}}"\nbox = "#box"\nlogin = [{{ fill = "#name", text = "{typed}" }}]'
+    text = f'[shards.chat]\ndriver = "browser"\nurl = "https://chat.test"\ncanaries = 2\n{keys}'
+    users = named(parse(f'heartbeat.period = "10s"\n{text}', {}, str, Drivers()))["run"]
+    assert [user[:4] for user in users] == ["web-"] * count
+
+
 def test_on_xmpp_another_region_uses_the_accounts_of_the_senders():
     regions = 'regions = { eu.watches = ["chat"], us.watches = ["chat"] }'
     config = parse(f'{regions}\n{SHARD}driver = "xmpp"\ndomain = "chat.test"', {"S": "s"}, str, Drivers())

@@ -20,7 +20,7 @@ from dataclasses import replace
 from canary.capabilities import Acceptance, Capabilities, Limits, Repeat
 from canary.config.table import Table
 from canary.drivers.browser.description import CANARIES_MIN, read_description
-from canary.drivers.browser.driver import open_driver
+from canary.drivers.browser.driver import account_names, open_driver
 from canary.drivers.browser.guide import GUIDE
 from canary.events import Oracle
 
@@ -59,6 +59,7 @@ CAPABILITIES = Capabilities(
     has_acknowledgement=False,
     compares_text=False,
     of_shard=_of_shard,
+    account_names=account_names,
     guide=GUIDE,
     users_gap="each would need a page of its own",
 )

@@ -162,7 +162,7 @@ class BrowserDriver:
                 yield
 
     def _visitor(self, canary: Canary) -> Visitor:
-        user = filled(self._description.user, {"canary": canary.name, "short": _short(canary.name)})
+        user = _user(self._description, canary)
         values = {"user": user, "guest": _short(uuid4().hex), "secret": self._shard.secret.reveal()}
         screenshot = _screenshot_file(canary) if self._takes_screenshots else ""
         return Visitor(canary.name, canary.url, values, self._proxy_to(canary.url), screenshot)
@@ -245,6 +245,17 @@ async def _why_unseen(
         return SenderRefused(f"{problem}; {failure.text}", LIMIT_PAUSE_S)
     troubles = [*failure.text.split("; "), *(await witnesses[-1].examine()).text.split("; ")]
     return SendUnanswered("; ".join([problem, *dict.fromkeys(filter(None, troubles))]))
+
+
+def account_names(shard: Shard, canaries: Sequence[Canary]) -> list[str]:
+    """Implement `Capabilities.account_names`. A guest and the user of a stored state have no known name."""
+    description: Description = shard.driver.description
+    is_named = any("{user}" in step.text or step.action == "call" for step in description.script.login)
+    return [_user(description, canary) for canary in canaries] if is_named else []
+
+
+def _user(description: Description, canary: Canary) -> str:
+    return filled(description.user, {"canary": canary.name, "short": _short(canary.name)})
 
 
 def _short(name: str) -> str:
