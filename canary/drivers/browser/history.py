@@ -13,7 +13,7 @@ import trio
 from canary.drivers import AttachError, ClientFault, Found, LookFailed, LookForbidden
 from canary.drivers.browser.session import PageSession
 from canary.drivers.browser.starvation import LAGS
-from canary.events import Canary, CanaryName, Heartbeat, HeartbeatId
+from canary.events import Canary, CanaryName, Heartbeat, HeartbeatId, sender_of
 from canary.wire import Recognised, read_origin
 
 PAUSE_S = 10.0
@@ -30,9 +30,18 @@ class _Reading:
     has_gap: bool = False
 
     @property
-    def oldest_wall(self) -> float:
-        origins = map(read_origin, self.heartbeats.values())
-        return min((origin.due_wall for origin in origins if origin), default=inf)
+    def complete_from_wall(self) -> float:
+        """The due time from which the page must show every heartbeat.
+
+        A page shows only the last messages, and one sender may have typed later than the others. So this is
+        the time from which it shows all of its senders.
+        """
+        oldest: dict[CanaryName, float] = {}
+        for heartbeat in self.heartbeats.values():
+            if origin := read_origin(heartbeat):
+                sender = sender_of(heartbeat.id)
+                oldest[sender] = min(origin.due_wall, oldest.get(sender, inf))
+        return max(oldest.values(), default=inf)
 
 
 class History:
@@ -56,8 +65,8 @@ class History:
                 found = asked.intersection(earlier.heartbeats)
                 return Found(found, earlier.node, asked - found)
             reading = await self._read(asker)
-        found, oldest_wall = asked.intersection(reading.heartbeats), reading.oldest_wall
-        too_old = frozenset(one.id for one in heartbeats if one.due_wall < oldest_wall) - found
+        found, from_wall = asked.intersection(reading.heartbeats), reading.complete_from_wall
+        too_old = frozenset(one.id for one in heartbeats if one.due_wall < from_wall) - found
         reading.has_gap = bool(asked - found - too_old)
         return Found(found, reading.node, too_old)
 

@@ -121,10 +121,13 @@ async def test_a_broken_release_is_not_hidden_by_the_cache_or_the_old_page(chat)
 @pytest.mark.long
 async def test_a_fresh_page_tells_stored_from_lost_and_too_old(chat):
     async with browsing(chat.config()) as (driver, ann, bob), driver.attach(ann), driver.attach(bob):
+        typed_late = heartbeat_of(bob)
         old, stored, lost = heartbeats = [heartbeat_of(ann) for _ in range(3)]
         for heartbeat in heartbeats:
             chat.stores = heartbeat is stored
             await driver.send(ann, heartbeat)
+        chat.stores = True
+        await driver.send(bob, typed_late)
         found = await driver.stored(bob, [old, stored, lost])
         assert (found.ids, found.unknown) == ({stored.id}, {old.id})
 
