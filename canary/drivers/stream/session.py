@@ -10,11 +10,12 @@ from canary.drivers import LoginExpired, Receipt, SessionEnded
 from canary.drivers.calls import JUNK
 from canary.drivers.lenient_json import read_with
 from canary.drivers.live import LiveSession, RecentHeartbeats
+from canary.drivers.logins.renewal import FRESH_S
 from canary.drivers.net.arrival import Arrival
 from canary.drivers.net.tracing import server_span_id
 from canary.drivers.stream.api import TOKEN_EXPIRED, Error, build_of, node_of
 from canary.drivers.text import clean_name
-from canary.drivers.websocket import ASK_CHECKS, ASKS_MAX, DatedConnection
+from canary.drivers.websocket import ASK_CHECKS, ASKS_MAX, CHECK_EVERY_S, DatedConnection
 from canary.events import Canary, HeartbeatId
 
 
@@ -46,7 +47,7 @@ class CheckedSession(LiveSession):
             self._asks = 0
         elif error is not None and kind in (None, "", "connection.error"):  # a user's event has any fields
             # A token that the chat has just accepted has not expired.
-            has_expired = error.code == TOKEN_EXPIRED and self._checks >= ASK_CHECKS
+            has_expired = error.code == TOKEN_EXPIRED and self._checks * CHECK_EVERY_S >= FRESH_S
             ending = LoginExpired if has_expired else SessionEnded
             raise ending(f"the chat ended the session: {error.message[:200]}")
         else:

@@ -7,10 +7,18 @@ import httpx
 import jwt
 import pytest
 import trio
+from websockets.frames import Frame, Opcode
 
 from canary import wire
 from canary.config import Secret
-from canary.drivers import SenderRefused, SendRefused, SendUnanswered, SessionEnded, Unauthorized
+from canary.drivers import (
+    LoginExpired,
+    SenderRefused,
+    SendRefused,
+    SendUnanswered,
+    SessionEnded,
+    Unauthorized,
+)
 from canary.drivers.stream import open_driver
 from canary.drivers.stream.api import StreamTokenSigner
 from canary.outputs.text import quoted
@@ -142,6 +150,26 @@ async def test_a_session_that_the_chat_ends_with_an_error_is_no_violation(
         with pytest.raises(SessionEnded, match="token was revoked") as caught:
             await anext(session.receipts())
     assert not caught.value.violation
+
+
+@pytest.mark.parametrize(("age_s", "ending"), [(7, SessionEnded), (11, LoginExpired)])
+async def test_a_token_that_expires_within_seconds_counts_against_the_chat(
+    odd, odd_driver, says, canary, autojump_clock, nursery, age_s, ending
+):
+    async def expire(stream):
+        await trio.sleep(age_s)
+        event = json.dumps({"type": "connection.error", "error": {"code": 40, "message": "expired"}})
+        await stream.send_all(Frame(Opcode.TEXT, event.encode()).serialize(mask=False))
+
+    async def serve(stream):
+        nursery.start_soon(expire, stream)
+        await says()(stream)
+
+    odd.websocket = serve
+    async with odd_driver.attach(canary) as session:
+        with pytest.raises(SessionEnded, match="expired") as caught:
+            await anext(session.receipts())
+    assert type(caught.value) is ending
 
 
 # --- versions ------------------------------------------------------------------------------------------------------
