@@ -14,8 +14,8 @@ from canary.supervision import isolated, keep_running
 
 RUNS_PER_KEEP = 4
 """A heartbeat stays at most a quarter longer than configured. More runs would cost more calls for the same heartbeats."""
-FIRST_RUN_S = 600.0
-"""The latest time of the first run after the start, so that an agent that is often restarted also removes heartbeats."""
+FIRST_RUN_S = 60.0
+"""The latest time of the first removal after the start, so that a scheduled run of two minutes has one."""
 
 
 async def keep_removing(

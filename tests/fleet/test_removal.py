@@ -55,3 +55,12 @@ async def test_a_bug_is_counted_and_the_next_run_comes_at_its_usual_time(autojum
     with supervising(lambda _: None, Random(1)) as supervisor, trio.move_on_after(DAY_S):
         await keep_removing(store, east, asker, store.wall, print)
     assert supervisor.bugs == {"removal of old heartbeats in shard east": 4}
+
+
+async def test_a_scheduled_run_of_two_minutes_removes_heartbeats(autojump_clock):
+    east, store = replace(shard("east"), keep_heartbeats_s=DAY_S), Store()
+    asker = plan(config(east, east=("east",))).canaries[0]
+    await trio.sleep(2 * DAY_S)
+    with trio.move_on_after(120):
+        await keep_removing(store, east, asker, store.wall, print)
+    assert store.removed_until > DAY_S
