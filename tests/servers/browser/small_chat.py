@@ -59,6 +59,8 @@ class SmallChat:
         path = request.path.partition("?")[0]
         if path == "/live":
             return None
+        if path.startswith("/preview/"):
+            return connection.respond(404, "")
         if path == "/login":
             self.logins += 1
             if request.headers["password"] != PASSWORD:

@@ -22,6 +22,7 @@ from canary.plan import make_plan
 from tests.servers.browser.small_chat import LOGIN, PASSWORD, small_chat
 from tests.support.process_tree import command_of, is_running, tree
 from tests.support.proving import HANG_S, canary, canary_running, wait_until
+from tests.support.stranger import MARK, WORDS
 
 pytestmark = pytest.mark.servers
 
@@ -92,6 +93,26 @@ async def test_a_message_counts_wherever_it_is_visible_and_only_there(chat):
             assert (await next_receipt(page)).heartbeat == heartbeat.id
         with pytest.raises(SendUnanswered, match=r"script error in \S+/app.js, line \d+: Error$"):
             await driver.send(ann, heartbeat_of(ann))
+
+
+@pytest.mark.parametrize(
+    ("show", "named"),
+    [
+        ("JSON.parse(data)", "SyntaxError"),
+        ("fetch('/preview/' + data)", r"GET \S+/preview/\.\.\. got HTTP 404"),
+        ("fetch('http://127.0.0.2:1/' + data)", "GET to another host failed"),
+    ],
+    ids=["script", "preview", "link"],
+)
+async def test_a_strangers_message_that_breaks_a_page_is_not_quoted(chat, show, named):
+    """The counterpart of `tests/drivers/test_strangers.py`, which needs no browser."""
+    chat.show, chat.delivers = f"add(data); {show}", False
+    async with browsing(chat.config()) as (driver, ann, bob), driver.attach(ann), driver.attach(bob):
+        for client in list(chat.clients):
+            client.send(WORDS)
+        with pytest.raises(SendUnanswered, match=named) as failure:
+            await driver.send(ann, heartbeat_of(ann))
+        assert MARK not in str(failure.value)
 
 
 @pytest.mark.long

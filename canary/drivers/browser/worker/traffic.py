@@ -50,6 +50,7 @@ class Traffic:
         self._troubles: dict[Cause, str] = {}
         """The last one for each cause."""
         self._hosts: set[str] = set()
+        self._page_url = ""
         self._websockets: set[WebSocket] = set()
         self._unanswered: set[Request | str] = set()
         """Requests, and the ids of websocket handshakes."""
@@ -115,6 +116,7 @@ class Traffic:
         if request.is_navigation_request():
             self._hosts.add(urlsplit(request.url).netloc)
             if request.frame.parent_frame is None:  # the old document's connections end without a fault
+                self._page_url = request.url
                 self._websockets.clear()
                 self._unanswered.clear()
         if request.resource_type in NEEDED_REQUESTS:
@@ -143,11 +145,21 @@ class Traffic:
     def _add_request(self, request: Request, result: str, is_limit: bool = False) -> None:
         if request.resource_type in NEEDED_REQUESTS:
             cause = Cause.SCRIPT if request.resource_type == "script" else Cause.NETWORK
-            text = f"{request.method} {self.shown(request.url)} {result}"
+            text = f"{request.method} {self._target(request)} {result}"
             self._troubles[Cause.LIMIT if is_limit else cause] = text
             if cause is Cause.SCRIPT:  # the errors that follow from a missing script must not replace it
                 self._troubles[Cause.NETWORK] = text
                 self._on_failed_script()
+
+    def _target(self, request: Request) -> str:
+        """Return as much of the URL as cannot be a link or a word from a message, as in a preview."""
+        if request.method != "GET" or request.resource_type == "script" or request.url == self._page_url:
+            return self.shown(request.url)
+        parts = urlsplit(request.url)
+        if parts.hostname != urlsplit(self._page_url).hostname:
+            return "to another host"
+        first, _, rest = parts.path.lstrip("/").partition("/")
+        return self.shown(f"{parts.scheme}://{parts.netloc}/{first}{'/...' if rest else ''}")
 
     def _on_console(self, message: ConsoleMessage) -> None:
         # The request itself fails only with ERR_FAILED.
