@@ -32,7 +32,7 @@ def test_every_github_action_is_pinned_to_a_commit():
 
 def commands(text: str) -> list[list[str]]:
     """Return every `canary COMMAND ...` in the text, without the redirections and comments after it."""
-    found = re.findall(r"(?:^|[\s/])canary ((?:check|run|gate|trace) [^#&|;`\n]*)", text)
+    found = re.findall(r"(?:^|[\s/])canary ((?:check|run|gate|trace) [^#&|;`\n]*)", text.replace("2>&1", ";"))
     return [shlex.split(words) for words in found]
 
 
