@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from threading import Lock
 from typing import TypeVar
 
 import trio
@@ -24,6 +25,8 @@ class JournalPoller:
         self._file = ExitStack()
         """Closes the database."""
         self._journal: Follower | None = None
+        self._reading = Lock()
+        self._is_closed = False
 
     async def read(self, query: Callable[[Follower], T], otherwise: T) -> T:
         """Return `query(journal)`, which is computed in a thread. Return `otherwise` if the journal cannot be read.
@@ -36,6 +39,14 @@ class JournalPoller:
 
     def _read(self, query: Callable[[Follower], T], otherwise: T) -> T:
         try:
+            with self._reading:
+                return self._query(query, otherwise)
+        finally:
+            if self._is_closed:
+                self.close()
+
+    def _query(self, query: Callable[[Follower], T], otherwise: T) -> T:
+        try:
             if self._journal is None:
                 # The caller decides how often the file is read, so each read is from the file that is at the path now.
                 self._journal = self._file.enter_context(follow(self._path, check_every_s=0.0))
@@ -46,8 +57,14 @@ class JournalPoller:
             return otherwise
 
     def close(self) -> None:
-        if not self._thread.borrowed_tokens:  # otherwise a thread still uses the file
-            self._file.close()
+        """Close the file without waiting. If a thread still reads it, that thread closes it afterwards."""
+        self._is_closed = True
+        if self._reading.acquire(blocking=False):
+            try:
+                self._journal = None
+                self._file.close()
+            finally:
+                self._reading.release()
 
 
 @contextmanager

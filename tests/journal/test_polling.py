@@ -8,7 +8,7 @@ import trio
 from canary.journal.database import JournalMissing
 from canary.journal.polling import polling
 from tests.journal.journals import AT_EACH_CALL, opened, written
-from tests.support.proving import HANG_S
+from tests.support.proving import HANG_S, wait_until
 
 
 def notes(journal) -> dict[str, str]:
@@ -62,3 +62,21 @@ async def test_a_disk_that_hangs_delays_neither_the_caller_nor_the_end(path, is_
             assert waiting.cancelled_caught == is_cancelled
     finally:
         answers.set()
+
+
+async def test_a_read_that_outlasts_the_poller_closes_the_file(path):
+    written(path)
+    log, is_reading, answers = path.with_name(f"{path.name}-wal"), threading.Event(), threading.Event()
+
+    def hang(_):
+        is_reading.set()
+        answers.wait(HANG_S)
+
+    with polling(path) as poller:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(poller.read, hang, None)
+            await trio.to_thread.run_sync(is_reading.wait, HANG_S)
+            nursery.cancel_scope.cancel()
+    assert log.exists()
+    answers.set()
+    wait_until(lambda: not log.exists())  # SQLite deletes it with the last connection
