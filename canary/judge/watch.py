@@ -232,6 +232,7 @@ class Watch:
         elif isinstance(fact, NodesListed):
             self._listed.observe(fact)
         elif isinstance(fact, PathMeasured):
+            self._detector.observe_path(fact)
             self._owner.observe_path(fact)
         elif isinstance(fact, MaintenanceChanged):
             self._owner.observe(fact)

@@ -14,6 +14,7 @@ from canary.events import (
     IncidentChanged,
     Kind,
     Outcome,
+    PathMeasured,
     Route,
     Tier,
     Tolerated,
@@ -149,6 +150,11 @@ class Detector:
         This time is subtracted from all latencies, so that no shard is blamed for it.
         """
         self._delays.add(at, lasted_s)
+
+    def observe_path(self, measured: PathMeasured) -> None:
+        """Tolerate the latency that lost packets explain."""
+        for shard in self._configured([measured.shard]):
+            shard.resend_allowance.observe(measured)
 
     def divide_sends(self, slot_s: float) -> None:
         """Count the failed sends of each `slot_s` seconds as one round, and not those of each period. Call this before any event."""

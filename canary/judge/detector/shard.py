@@ -10,6 +10,7 @@ from canary.judge.detector.baseline import ShardBaseline
 from canary.judge.detector.budget import Budget
 from canary.judge.detector.evidence import CEILING
 from canary.judge.detector.learned import Latencies, Losses, Silences
+from canary.judge.detector.resends import ResendAllowance
 from canary.judge.detector.rounds import ARRIVED, EXCUSED, SETTLED, LearnedRoute, Round, SilenceCutoff
 from canary.judge.detector.streams import LiveGroup, LiveStreams, failing_routes
 from canary.judge.detector.trials import ShardTrials
@@ -57,6 +58,7 @@ class ShardState:
         self.tier = Tier.OK
         self.paging: set[Kind] = set()
         self.losses = Losses(detection.tolerated_loss)
+        self.resend_allowance = ResendAllowance()
         self.unmeasured_rounds = 0
         """Rounds in a row without a heartbeat that counts, for or against the shard."""
         self.suspect_rounds = detection.suspect_budget_s / heartbeats.period_s
@@ -170,7 +172,9 @@ class ShardState:
         beyond_q95, beyond_q99 = learned.latencies.exceeded(latency_s)
         if self.tier is OK:
             learned.latencies.learn(latency_s)
-        if not beyond_q95 or learned.is_behind_a_late_one(event.due_at, event.at):
+        if not beyond_q95 or latency_s <= self._fast_s + self.resend_allowance.seconds_at(event.at):
+            return None
+        if learned.is_behind_a_late_one(event.due_at, event.at):
             return None
         learned.late_at = event.at
         return slot, beyond_q99

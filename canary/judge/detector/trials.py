@@ -68,7 +68,10 @@ class ShardTrials:
         groups, probability = self._groups_of(event.aspect, event.route), streams.probability(event)
         # A rolling deploy ends every session of the shard, one after the other. So an ordinary end counts for its canary only.
         if event.aspect is Aspect.SESSION and not event.violation:
-            groups = groups[:1]
+            # The smallest group of an outsider is the shard, so each has its own score there.
+            is_outsider = ("receiver", event.route.receiver) not in dict(groups)
+            part = event.route.receiver if is_outsider else ""
+            return sum([streams.fail(*group, slot, event.due_at, probability, part) for group in groups[:1]])
         return sum(
             [streams.fail(names, counter, slot, event.due_at, probability) for names, counter in groups]
         )

@@ -13,10 +13,14 @@ from hypothesis import strategies as st
 from canary.config import Detection, Heartbeats
 from canary.events import (
     ASPECTS,
+    AddressPath,
     Alarm,
     Aspect,
+    CanaryName,
     Kind,
     Live,
+    PathMeasured,
+    PathState,
     Route,
     Tier,
     Tolerated,
@@ -576,6 +580,16 @@ def test_a_rolling_deploy_and_its_rollback_raise_no_alarm() -> None:
         assert rig.play_round(set()) == []
 
 
+@pytest.mark.parametrize(("outsiders", "pages"), [("abcabc", False), ("aaaaaa", True)])
+def test_the_session_ends_of_different_outsiders_do_not_add_up(outsiders: str, pages: bool) -> None:
+    rig = Rig(grid(1, 3, 3))
+    for number, outsider in enumerate(outsiders):
+        name = CanaryName(f"s0-outside-{outsider}")
+        rig.try_(Aspect.SESSION, Kind.DETACHED, Route(name, name), float(number))
+        rig.play_round(set())
+    assert any(alarm.tier is Tier.PAGE for alarm in rig.alarms) is pages
+
+
 def test_a_page_for_one_kind_does_not_hide_another() -> None:
     rig = Rig(grid(1, 3, 3))
     route = end_of(Kind.DUPLICATED, rig)
@@ -633,6 +647,26 @@ def test_latency_above_the_learned_and_the_configured_bound_is_late() -> None:
     failed = [trial for trial in rig.findings if isinstance(trial, Trial)]
     assert {trial.failed for trial in failed} == {Kind.LATE}
     assert {trial.route for trial in failed if trial.due_at >= 900} == {slow}
+
+
+@pytest.mark.parametrize(
+    ("resent_at", "round_trip_s", "latency_s", "pages"),
+    [
+        pytest.param(400, 0.22, 0.6, False, id="TCP sends slowly after a loss"),
+        pytest.param(400, 0.22, 0.98, True, id="slower than the loss explains"),
+        pytest.param(400, 0.98, 0.98, True, id="the path itself has become slow"),
+        pytest.param(400, 0.001, 0.6, True, id="a short path"),
+        pytest.param(10, 0.22, 0.6, True, id="the loss was long ago"),
+    ],
+)
+def test_a_resent_packet_explains_two_usual_round_trips(resent_at, round_trip_s, latency_s, pages) -> None:
+    rig = Rig(grid(1, 2, 2))
+    assert play_latencies(rig, 400, lambda _: 0.22) == []
+    for at, measured_s, resent in (0, 0.22, 0), (resent_at, round_trip_s, 1):
+        address = AddressPath("n1", PathState.WORKING, measured_s, packets=50, resent=resent)
+        rig.detector.observe_path(PathMeasured("shard-0", at, (address,)))
+    alarms = play_latencies(rig, 60, lambda _: latency_s, 400)
+    assert [alarm.tier for alarm in alarms] == ([Tier.SUSPECT, Tier.PAGE] if pages else [])
 
 
 def test_a_shard_without_a_heartbeat_that_counts_pages_as_unmeasured() -> None:
