@@ -5,7 +5,7 @@ each of its methods answers one question about the finished history.
 """
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import pairwise, repeat
 from operator import add
 
@@ -308,8 +308,19 @@ class TrialJudge(Judge):
                     return []
                 case Unanswered(_, _, said):
                     reason = said
-        labels = self.plain(self.sender_end(moment), moment)
+        end = self.sender_end(moment)
+        if any(replace(self, heartbeat=one).has_left_session(moment) for one in heartbeats_of(self.history)):
+            end = End("us-east", "unknown", "unknown", self.heartbeat.sender)
+        labels = Labels("s", end, end, self.heartbeat.shape)
         return [self.trial(Aspect.SEND, failed, self.heartbeat.sender, moment.at, labels, reason)]
+
+    def has_left_session(self, moment: Moment) -> bool:
+        """Return True if a node has accepted the heartbeat by then on which its sender had no session."""
+        acked, answer, sender = self.acked_by(moment), self.answered(), self.heartbeat.sender
+        if acked is None or answer is None:
+            return False
+        sessions = self.world.end(sender, self.opening), self.world.last_end(sender, answer.told)
+        return all(acked.node != end.node for end in sessions)
 
     def arrivals(self, route: Route) -> list[Trial]:
         receipts = self.received(route.receiver)

@@ -51,6 +51,7 @@ from canary.judge.ledger.calls import CallJudge
 from canary.judge.ledger.entry import WAITING, LedgerEntry, RouteState
 from canary.judge.ledger.lookups import AUDIT_AFTER_S, Lookups, choose_asker, is_sampled
 from canary.judge.ledger.round_trips import RoundTrips
+from canary.judge.ledger.send_places import SendPlaces
 from canary.judge.ledger.senders import LabelledRoutes, SenderRoutes, senders_of
 from canary.judge.ledger.sessions import AFTERMATH_S, Presence, Sessions
 from canary.judge.ledger.verdicts import judge
@@ -111,6 +112,7 @@ class Ledger:
         self._presences = self._sessions.presences
         self._calls = CallJudge(self._presences, session_down_s)
         self._senders = senders_of(routes, self._presences, remote_senders)
+        self._send_places = SendPlaces()
         self._timing = heartbeats
         self._open: dict[HeartbeatId, LedgerEntry] = {}
         self._finished: OrderedDict[HeartbeatId, LedgerEntry | Completed] = OrderedDict()
@@ -181,6 +183,10 @@ class Ledger:
         entry = self._open.get(heartbeat) or self._finished.get(heartbeat)
         if isinstance(entry, LedgerEntry):  # the others have arrived everywhere
             entry.accepted_at = min(entry.accepted_at, at)
+
+    def place_of_send(self, sender: End) -> End:
+        """Return where a failed call of this sender counts."""
+        return self._send_places.place(self._presences[CanaryName(sender.canary)], sender)
 
     def advance(self, now: float) -> list[Finding]:
         return flat(self.advance_all(now))
@@ -444,8 +450,10 @@ class Ledger:
                     self._report_lookup(entry, answer, failed, fact.at)
 
     def _accept(self, entry: LedgerEntry, acked: Acked) -> None:
-        entry.accept(acked)
         sender, each = entry.sender, self._timing.audit_each
+        if sender and not sender.is_remote:
+            self._send_places.note_accepted(sender.presence, entry.sender_end.node, acked.node)
+        entry.accept(acked)
         if not entry.lookups.expired and sender and is_sampled(entry.heartbeat.seq, sender.index, each):
             entry.lookups.due_at = acked.at + AUDIT_AFTER_S
             self._wake(entry, entry.lookups.due_at)
@@ -463,12 +471,15 @@ class Ledger:
         if entry.is_send_tried or entry.sender is None:
             return
         entry.is_send_tried = True
-        of, sender, end = entry.heartbeat, entry.sender, entry.sender_end
+        of, sender = entry.heartbeat, entry.sender
+        end = self._send_places.place(sender.presence, entry.sender_end)
         if failed is not None:
+            self._send_places.note_failed(sender.presence)
             labels = Labels(of.shard, end, end, of.shape)
             self._report_trial(entry, Aspect.SEND, failed, sender.presence.route, labels, at, reason)
         elif not entry.resumed:
-            own_labels = self._labelled(entry, sender).own
+            has_place = end is entry.sender_end
+            own_labels = self._labelled(entry, sender).own if has_place else (Labels(of.shard, end, end),)
             self._out.append(Successes(Aspect.SEND, of.due_at, at, of.id, sender.own, own_labels, of.shape))
 
     def _report_arrival_faults(

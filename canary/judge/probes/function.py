@@ -278,7 +278,7 @@ class FunctionWatch:
             return  # a `Refused` follows
         # The chat has accepted the message, and refuses a later call, such as the search for it. No `Refused` follows.
         if self._results.has_worked:
-            sender = probe.sender
+            sender = self._ledger.place_of_send(probe.sender)
             route = Route(CanaryName(sender.canary), CanaryName(sender.canary))
             labels = Labels(self._group.shard, sender, sender)
             refusal = Trial(

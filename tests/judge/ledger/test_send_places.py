@@ -1,0 +1,46 @@
+"""Behind a load balancer, a failed send counts at its session's node only while sends follow sessions."""
+
+import pytest
+
+from canary.events import UNKNOWN, Aspect, Refused, Unanswered
+from canary.judge.ledger.send_places import FOLLOWING_MIN
+from tests.judge.ledger_rig import SENDER, Rig
+
+
+def accept(rig: Rig, node: str, times: int = 1) -> None:
+    for _ in range(times):
+        rig.ack(rig.send(answered=False), node)
+
+
+def blamed_node(rig: Rig, answer: type[Refused | Unanswered] = Unanswered) -> str:
+    rig.observe(answer(rig.send(answered=False).id, rig.now, "an error"))
+    return rig.trials(Aspect.SEND)[-1].labels.sender.node
+
+
+@pytest.mark.parametrize("answer", [Refused, Unanswered])
+@pytest.mark.parametrize(("accepting", "blamed"), [("node-1", "node-1"), ("node-2", UNKNOWN)])
+def test_a_failed_send_has_no_node_if_sends_leave_their_session(answer, accepting, blamed):
+    rig = Rig()
+    accept(rig, accepting)
+    assert blamed_node(rig, answer) == blamed
+    accepted, failed = rig.trials(Aspect.SEND)
+    assert accepted.labels == failed.labels
+
+
+def test_a_send_may_use_either_session_of_a_renewal():
+    rig = Rig()
+    first, second = rig.send(answered=False), rig.send(answered=False)
+    rig.attach(SENDER, "node-2")
+    rig.ack(first, "node-1")
+    rig.ack(second, "node-2")
+    assert blamed_node(rig) == "node-2"
+
+
+def test_only_a_row_without_failures_shows_that_sends_follow_their_sessions_again():
+    rig = Rig()
+    accept(rig, "node-2")
+    for _ in range(2):
+        accept(rig, "node-1", FOLLOWING_MIN - 1)
+        assert blamed_node(rig) == UNKNOWN
+    accept(rig, "node-1", FOLLOWING_MIN)
+    assert blamed_node(rig) == "node-1"
