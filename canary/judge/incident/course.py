@@ -115,10 +115,7 @@ class Course:
         no trials have shown its end. `not_before_at` is the earliest time of its resolution.
         """
         last_at = max(ending.last_failure_at for ending in endings)
-        last_wall = max(last_at + self._wall_offset_s, self._earlier_wall, incident.onset_wall)
-        has_failed = last_at > -inf and last_wall > (incident.last_failure_wall or -inf)
-        if incident.recovering and last_at < self.recovered_at:
-            has_failed = False  # a late verdict about the time before the recovery
+        last_wall, has_failed = self._last_wall(incident, last_at), self.is_new_failure(incident, last_at)
         if has_failed and incident.recovering:
             self._pauses_s = sorted([*self._pauses_s, last_wall - incident.recovering.since_wall])[-2:]
         if has_failed or self._seen_at is None:
@@ -148,6 +145,15 @@ class Course:
         over_at = max(not_before_at, *(self._over_at(one.recovery, now, hold_s) for one in endings))
         recovering = Recovering(last_wall, self._announced_wall(incident.recovering, over_at, now), gone)
         return after_finding(incident, Stopped(recovering))
+
+    def is_new_failure(self, incident: Incident, due_at: float) -> bool:
+        """Return True if a failure that was due at this time continues the incident, or ends its recovery."""
+        if incident.recovering and due_at < self.recovered_at:
+            return False  # a late verdict about the time before the recovery
+        return due_at > -inf and self._last_wall(incident, due_at) > (incident.last_failure_wall or -inf)
+
+    def _last_wall(self, incident: Incident, last_at: float) -> float:
+        return max(last_at + self._wall_offset_s, self._earlier_wall, incident.onset_wall)
 
     def _over_at(self, recovery: Recovery, now: float, hold_s: float) -> float:
         if self.schedule.period_s <= SPARSE_WAIT_S:

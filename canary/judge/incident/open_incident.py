@@ -201,7 +201,14 @@ class OpenIncident:
     def last_failure_at(self, now: float) -> float:
         """Return when the last failure was due, also if that was in an earlier run, or came after `follow_course`."""
         known_at = (self.incident.last_failure_wall or -inf) - self._wall_offset_s
-        return max(known_at, *(one.ending(now).last_failure_at for one in self.symptoms.values()))
+        return max(known_at, self._last_seen_at(now))
+
+    def is_failing(self, now: float) -> bool:
+        """Return True unless it is recovering. A relapse counts before `follow_course` has recorded it."""
+        return self.incident.is_failing or self._course.is_new_failure(self.incident, self._last_seen_at(now))
+
+    def _last_seen_at(self, now: float) -> float:
+        return max(one.ending(now).last_failure_at for one in self.symptoms.values())
 
     def note_outages(self, outages: tuple[Outage, ...], down_since_at: float, now: float) -> None:
         """Record which nodes of its shards are down now, and when the last session there was lost.
