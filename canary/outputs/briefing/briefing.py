@@ -33,6 +33,7 @@ from canary.outputs.briefing.suspects import (
     explanations,
     is_down,
     is_on_a_link,
+    may_have_other_nodes,
     names_a_canary,
     node_count,
     scope_nodes,
@@ -191,22 +192,18 @@ def _where(incident: Incident) -> str:
         return users_sentence(incident.users, is_over)
     if len(incident.by_function) > 1:
         return parts_place_sentences(described_parts(incident), is_over)
-    nodes_down = incident.down_nodes
-    if is_down(incident) and all(outage.is_silent for outage in incident.outages):
-        return in_tense("No connected client [gets|got] an answer.", is_over)
-    if is_down(incident) and nodes_down:
-        clause = in_tense("No client [can|could] connect", is_over)
-        return f"{clause} to {names_text(nodes_down, 'or')}."
-    if is_down(incident):  # a load balancer may send other clients to nodes that work
-        return in_tense("No test user [can|could] connect.", is_over)
+    if is_down(incident):
+        return _outage_sentences(incident)
 
     if is_over and incident.kind is Kind.DETACHED and incident.down_shards and names_a_canary(incident.scope):
-        return "For a part of that time, no client could connect."  # the scope only names those that returned last
+        # The scope only names those that returned last.
+        return "For a part of that time, test users had no connection."
 
     if pattern := incident.pattern:
         further = place_sentences(beyond(pattern, incident.scope), incident.kind, is_over)
         return _sentences(pattern_sentences(pattern, is_over), further)
 
+    nodes_down = incident.down_nodes
     places = _places(incident.scope, incident.kind, incident.topology, is_over, incident.function)
     if not nodes_down or is_on_a_link(incident.scope):
         return places or in_tense("The place [is not known yet|was not found].", is_over)
@@ -217,6 +214,18 @@ def _where(incident: Incident) -> str:
     if incident.kind is Kind.DETACHED and not names_other_nodes:
         return outage  # a sentence about the lost sessions on these nodes would only repeat it
     return _sentences(outage, places)
+
+
+def _outage_sentences(incident: Incident) -> str:
+    is_over, is_silent = incident.has_stopped, all(outage.is_silent for outage in incident.outages)
+    if may_have_other_nodes(incident):
+        suffer = "[get|got] no answer" if is_silent else "[have|had] no connection"
+        caveat = "If the chat has several nodes, some may [still work|have worked]."
+        return in_tense(f"Test users {suffer}. {caveat}", is_over)
+    if is_silent:
+        return in_tense("No connected client [gets|got] an answer.", is_over)
+    clause = in_tense("No client [can|could] connect", is_over)
+    return f"{clause} to {names_text(incident.down_nodes, 'or')}."
 
 
 def _places(scope: Scope, kind: Kind, topology: Topology, is_over: bool, function: str = TEXT) -> str:
@@ -290,7 +299,7 @@ def _effect(incident: Incident) -> str:
 def _episode_clause(incident: Incident, episode: Episode) -> str:
     symptom = symptom_text(episode.kind, is_over=True, function=incident.function)
     if episode.down_shards:
-        symptom = f"no client could connect to {names_text(episode.down_shards)}"
+        symptom = f"test users had no connection to {names_text(episode.down_shards)}"
     begin = clock_text(episode.begin_wall, incident.duration_s)
     return f"{symptom} from {begin} for {duration_text(episode.last_wall - episode.begin_wall)}"
 

@@ -5,7 +5,14 @@ from canary.functions import DO_NOT_ARRIVE, TEXT
 from canary.outputs.briefing.coverage import coverage_symptom
 from canary.outputs.briefing.functions import function_symptom, functions_symptom, nouns_text
 from canary.outputs.briefing.past import clock_text, since_wall
-from canary.outputs.briefing.suspects import is_down, is_link, is_unreachable, node_count, scope_nodes
+from canary.outputs.briefing.suspects import (
+    is_down,
+    is_link,
+    is_unreachable,
+    may_have_other_nodes,
+    node_count,
+    scope_nodes,
+)
 from canary.outputs.briefing.unobserved import unobserved_clause
 from canary.outputs.briefing.users import users_symptom
 from canary.outputs.briefing.wordings import WORDINGS, agreeing, in_tense, names_text
@@ -35,6 +42,8 @@ def failure_clause(incident: Incident, shown_s: float) -> str:
         return f"{_regions_clause(incident.scope)}{_symptom_and_share(incident)}, {when}"
     shards = names_text(incident.shards)
     verb = in_tense(agreeing("[is|was]", "[are|were]", incident.shards), incident.has_stopped)
+    if may_have_other_nodes(incident):
+        return f"{shards} {verb} down for test users, {when}"
     nodes = node_count(incident)
     extent = f": {nodes} of {nodes} nodes" if nodes > 1 else ""
     return f"{shards} {verb} down{extent}, {when}"

@@ -32,6 +32,11 @@ def is_down(incident: Incident) -> bool:
     return set(incident.down_shards) >= set(incident.shards) and not incident.network_cause
 
 
+def may_have_other_nodes(incident: Incident) -> bool:
+    """Return True if an outage names no nodes. A load balancer may keep all canaries on one dead node."""
+    return any(not outage.down for outage in incident.outages)
+
+
 def is_unreachable(incident: Incident) -> bool:
     """Return True if nothing works from some regions, and the network may be the reason."""
     if (path := incident.network_cause) is None:

@@ -95,11 +95,6 @@ def has_no_sender(run: Run, shard: str, from_at: float, until_at: float) -> bool
     )
 
 
-def is_kept_on_one_node(run: Run) -> bool:
-    """An agent cannot tell the outage of its node from that of all, if the balancer gives it no other."""
-    return run.options.chat.access == "balancer" and run.options.chat.policy == "by source"
-
-
 def is_unwritten(run: Run, machine: str, at: float) -> bool:
     """An incident is lost if its agent ends before it could send it, and the disk had no room for it."""
     return any(

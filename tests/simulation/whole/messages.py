@@ -4,13 +4,14 @@ This module judges the kind, place and phase of the incident from which a messag
 judges its sentences, and `shares.py` its percentages. `exemptions.py` lists what they let pass.
 """
 
+import re
 from collections import defaultdict
 from collections.abc import Iterator
 from functools import cache
 from itertools import pairwise, takewhile
 from math import inf
 
-from canary.events import UNKNOWN, FailingUsers, Incident, Kind, Rule
+from canary.events import UNKNOWN, FailingUsers, Incident, Kind, Outage, Rule
 from canary.functions import TEXT
 from tests.simulation.whole import exemptions
 from tests.simulation.whole.deployment import shard_in_chat
@@ -26,6 +27,9 @@ from tests.simulation.whole.words import false_words
 STEP_S = 15.0
 """The last message about an incident is read again at this interval."""
 NEARLY_ALL = 0.9
+
+OF_ALL_CLIENTS = re.compile(r"\b(?:is|are) down[,:]|No (?:client|connected client|test user) ")
+"""Words for an outage that spares no client, at any agent."""
 
 
 def messages_true(run: Run) -> Iterator[str]:
@@ -185,17 +189,27 @@ class Claims:
             for node in outage.down:
                 if self._has_served(at, self._evidence.node(node)):
                     yield Falsehood("place", f"{node} is down", "it has kept all its sessions")
-            if exemptions.is_kept_on_one_node(self._run):
-                continue
-            nodes = self._run.site.stage.world.nodes_of(shard_in_chat(outage.shard))
-            if outage.is_total and (up := [node.name for node in nodes if self._has_served(at, node.name)]):
-                yield Falsehood("place", f"{outage.shard} is down", f"{up[0]} has kept all its sessions")
+            if outage.is_total:
+                yield from self._false_total_outage(outage, at)
 
-    def _has_served(self, at: float, node: str) -> bool:
-        """Return True if a node has sessions, and each agent that has tried it lately has got one."""
+    def _false_total_outage(self, outage: Outage, at: float) -> Iterator[Falsehood]:
+        nodes = [node.name for node in self._run.site.stage.world.nodes_of(shard_in_chat(outage.shard))]
+        machines = [host.machine.name for host in self._run.hosts]
+        if outage.down or OF_ALL_CLIENTS.search(self._message.text):
+            if up := [node for node in nodes if self._has_served(at, node)]:
+                yield Falsehood("place", f"{outage.shard} is down", f"{up[0]} has kept all its sessions")
+        elif all(any(self._has_served(at, node, machine) for node in nodes) for machine in machines):
+            yield Falsehood("place", f"{outage.shard} is down for test users", "each agent has kept sessions")
+
+    def _has_served(self, at: float, node: str, machine: str = "") -> bool:
+        """Return True if a node has sessions, and each agent that has tried it lately has got one.
+
+        With `machine`, only the agent there counts.
+        """
         from_at = at - exemptions.SESSION_KNOWN_S
         uses = self._evidence.between(from_at - STEP_S, at)
         there = [use for use in uses if use.what == "session" and use.receiver.node == node]
+        there = [use for use in there if machine in ("", use.receiver.machine)]
         before = {use.receiver.machine: use for use in there if use.at < from_at}
         since = [use for use in there if use.at >= from_at]
         return bool(before and since) and not any(use.kinds for use in (*before.values(), *since))

@@ -12,7 +12,7 @@ from canary.testing.memory import Build
 from tests.simulation.disruptions import LIVE, Disruption
 from tests.simulation.whole.deployment import ChatShape
 from tests.simulation.whole.destinations import Alert
-from tests.simulation.whole.disruptions import break_functions
+from tests.simulation.whole.disruptions import break_functions, close_sessions
 from tests.simulation.whole.messages import messages_true
 from tests.simulation.whole.play import Run, simulated
 from tests.simulation.whole.promises import faults_reported
@@ -33,6 +33,7 @@ FALSIFIED = [
     ("place", FAILING_AT, {"scope": scope("sender.node", "s0-2")}),
     ("place", FAILING_AT, {"scope": scope("session", "old")}),
     ("place", FAILING_AT, {"outages": (Outage("s0", ("s0-2",), 2, False),)}),
+    ("place", FAILING_AT, {"outages": (Outage("s0", (), 0, True),)}),
     ("place", FAILING_AT, {"users": FailingUsers(("r0-at-s0-1",), 4)}),
     ("share", FAILING_AT, {"current": Rate(1, 200)}),
     ("share", FAILING_AT, {"current": Rate(2, 3)}),
@@ -90,3 +91,20 @@ def test_an_alert_is_due_for_a_partial_loss_behind_a_load_balancer():
         assert list(faults_reported(run)) == []
         run.site.internet.alerts.clear()
         assert list(faults_reported(run))
+
+
+def test_an_agent_that_the_balancer_keeps_on_a_frozen_node_claims_no_outage_for_all_clients():
+    async def script(run: Run) -> None:
+        world = run.site.stage.world
+        frozen, healthy = nodes = world.in_service("s0")
+        world.node_of = lambda canary: frozen if canary.region == "r0" else healthy
+        for node in nodes:
+            close_sessions(run.site, node)
+        await trio.sleep(30.0)
+        await world.hold([frozen.mouth, frozen.hands], 60.0)
+
+    with simulated(options(chat=ChatShape("balancer", policy="by source")), script) as run:
+        assert list(messages_true(run)) == []
+        assert any(
+            "s0 is down for test users" in one.text for one in run.site.internet.alerts if one.incident
+        )
