@@ -65,7 +65,7 @@ def report(**options: Any) -> None:
     --month and --since report service levels: availability, error budgets, incidents and latency of each shard.
 
     Exit codes: 0 written, and all objectives kept; 1 an objective was missed; 2 no such incident, no heartbeat yet, or no
-    journal; 3 too little was watched to judge the objectives, or written without a journal that cannot be read.
+    journal; 3 too little was watched to judge the objectives, or one of several journals cannot be read.
 
     \b
     canary report                                 the last incident

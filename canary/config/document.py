@@ -314,7 +314,8 @@ def _agent(table: "Table") -> OwnHealth:
         if "@" in target:
             table.problem("control", "a URL must not contain credentials")
         elif not is_target(target):
-            problem = f'"{target}" is not a control target; write it like "https://example.com" or "tcp://10.0.0.1:53"'
+            examples = '"https://example.com" or "tcp://10.0.0.1:53"'
+            problem = f'"{target}" is not a valid address; write it like {examples}'
             table.problem("control", problem)
     peers = tuple(url.reveal().rstrip("/") for url in table.url_list("peers")) if table.has("peers") else ()
     agent = OwnHealth(targets, table.duration("void_alarm", default.void_alarm_s), peers)
@@ -526,7 +527,7 @@ def _check_keeping(top: "Table", config: Config) -> None:
         timing = config.heartbeat.of(shard.name)
         least_s = KEEP_LOOKUPS_MIN * (timing.period_s + timing.deadline_s + timing.audit_window_s)
         if shard.keep_heartbeats_s and 0 < shard.keep_heartbeats_s < least_s:
-            problem = f"must be at least {least_s:g}s: a heartbeat that is deleted before its lookup would count as lost"
+            problem = f"must be at least {least_s:g}s: a heartbeat deleted sooner could be reported as lost"
             top.problem(f"shards.{shard.name}.keep_heartbeats", problem)
 
 

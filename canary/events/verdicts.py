@@ -83,8 +83,8 @@ class Kind(Word):
 KIND_TEXTS = {
     Kind.UNDELIVERED: "messages do not arrive live",
     Kind.LATE: "messages arrive late",
-    Kind.LOST: "accepted, then gone from the store",
-    Kind.UNREPLAYED: "stored, and missing from the replay",
+    Kind.LOST: "accepted, then gone from the history",
+    Kind.UNREPLAYED: "stored, but not sent to clients that reconnect",
     Kind.STALE: "stored, and readable only later than it should be",
     Kind.MISDELIVERED: "messages reach clients outside the channel",
     Kind.CORRUPTED: "messages arrive altered",
@@ -95,7 +95,7 @@ KIND_TEXTS = {
     Kind.DETACHED: "clients cannot keep a session",
     Kind.UNCONNECTABLE: "clients cannot connect, open sessions work",
     Kind.UNREADABLE: "stored messages cannot be read",
-    Kind.UNMEASURED: "nothing is left to judge by",
+    Kind.UNMEASURED: "canary gets no test results",
 }
 """A short description of each kind, for people."""
 

@@ -33,7 +33,7 @@ def test_twenty_shards_with_the_usual_warnings_fit_a_terminal_of_80_by_24(tmp_pa
     assert "no message arrives 6 s" in words
     assert "a typical function stops" in words
     assert "Warning: No alert destination is set" in words
-    assert "Warning: No control target is set" in words
+    assert "Warning: If this machine's own network fails" in words
 
 
 @pytest.mark.usefixtures("rough_promises")

@@ -200,11 +200,11 @@ def test_the_agent_section_has_control_targets_and_the_delay_of_the_alarm():
     [
         ('"https://example.com"', "must be a list of texts"),
         ("[1]", "must be a list of texts"),
-        ('["example.com"]', '"example.com" is not a control target; write it like "https://example.com" or'),
-        ('["tcp://10.0.0.1"]', '"tcp://10.0.0.1" is not a control target'),
-        ('["tcp://10.0.0.1:99999"]', "is not a control target"),
-        ('["https://example.com", "tcp://10.0.0.1:0"]', "is not a control target"),
-        ('["tcp://10.0.0.1:53/path"]', "is not a control target"),
+        ('["example.com"]', '"example.com" is not a valid address; write it like "https://example.com" or'),
+        ('["tcp://10.0.0.1"]', '"tcp://10.0.0.1" is not a valid address'),
+        ('["tcp://10.0.0.1:99999"]', "is not a valid address"),
+        ('["https://example.com", "tcp://10.0.0.1:0"]', "is not a valid address"),
+        ('["tcp://10.0.0.1:53/path"]', "is not a valid address"),
         ('["https://user:secret@example.com"]', "a URL must not contain credentials"),
     ],
 )
@@ -774,7 +774,7 @@ def test_a_host_that_no_system_can_look_up_is_rejected(host: str):
     ]
     control = f'[agent]\ncontrol = ["https://{host}"]\n{SMALL}'
     assert [problem.partition(" is not")[2] for problem in problems(control)] == [
-        ' a control target; write it like "https://example.com" or "tcp://10.0.0.1:53"'
+        ' a valid address; write it like "https://example.com" or "tcp://10.0.0.1:53"'
     ]
 
 

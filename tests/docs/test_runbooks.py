@@ -10,7 +10,7 @@ from markdown_it import MarkdownIt
 
 import canary.cli
 import cluster.__main__
-from canary.events import Kind
+from canary.events import KIND_TEXTS, Kind
 from canary.outputs.metrics.definitions import INSTRUMENTS
 from canary.outputs.metrics.exposition import prometheus_name
 from canary.rehearsal.catalogue import parse_catalogue
@@ -63,6 +63,11 @@ def test_every_runbook_has_the_same_sections_and_starts_with_its_name(page):
     assert re.findall(r"^## (.*)$", text, re.MULTILINE) == list(PARTS)
     assert text.startswith(f"# {page.stem}: ")
     assert f"[{page.stem}]({page.name})" in (RUNBOOKS / "index.md").read_text()
+
+
+@pytest.mark.parametrize("kind", Kind, ids=lambda kind: kind.value)
+def test_a_runbook_has_the_title_that_the_commands_print(kind):
+    assert (RUNBOOKS / f"{kind.value}.md").read_text().startswith(f"# {kind.value}: {KIND_TEXTS[kind]}\n")
 
 
 @pytest.mark.parametrize("page", [*PAGES, RUNBOOKS / "index.md"], ids=lambda page: page.stem)

@@ -30,8 +30,8 @@ from canary.usage import usage_of
 
 NO_DESTINATION = "No alert destination is set, so an incident is only logged. Add a table [alerts.NAME]."
 NO_CONTROL = (
-    "No control target is set, so a failure of this machine's network is reported as one of the chat. "
-    'Name a server that always answers: [agent] control = ["https://..."].'
+    "If this machine's own network fails, canary reports that as a failure of the chat. "
+    'To prevent that, name a server that always answers: [agent] control = ["https://..."].'
 )
 
 

@@ -58,7 +58,7 @@ def _of_shard(table: Table) -> Capabilities:
             description.ack == "echo",
             "it does not acknowledge messages, so one that reaches no client may be refused or lost",
         ),
-        (not has_outsiders, "it has no outsiders, so messages that reach other users are not noticed"),
+        (not has_outsiders, "no test user stays outside the rooms, so leaked messages are not noticed"),
         (not description.verbatim, "only the end of each text is compared"),
         (bool(description.receive_id), "its deliveries have only an id, so no text is compared"),
         (

@@ -204,7 +204,8 @@ class LogBuilder:
             case Trial(aspect=Aspect.LOOK, failed=Kind() as kind):
                 self._add_to_group("odd", "look-up", f"{kind.value} on {event.labels.shard}")
             case Trial(aspect=Aspect.LEAK, failed=Kind() as kind):
-                self._add_to_group("odd", "heartbeat", f"{kind.value} to {event.route.receiver}, an outsider")
+                text = f"{kind.value} to {event.route.receiver}, a non-member"
+                self._add_to_group("odd", "heartbeat", text)
             case Tried(remedy=remedy) if remedy:
                 if self._is_new_trouble(remedy, event.at, SAME_REMEDY_S):
                     entries.append(self._entry(event.at, "agent", texts.forbidden_read_text(event)))

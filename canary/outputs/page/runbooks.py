@@ -64,8 +64,11 @@ def _links(tokens: Sequence[Token]) -> Iterator[Token]:
         if not file:
             yield token
         elif token.type == "link_close":
+            yield Token("text", "", 0, content=": ")
             yield Token("code_inline", "code", 0, content=file)
             file = ""
+        elif token.type != "link_open":
+            yield token
 
 
 @cache

@@ -22,8 +22,8 @@ def test_a_runbook_links_to_other_runbooks():
     assert any('href="runbook?kind=' in runbook(name) for name in NAMES)
 
 
-def test_a_file_that_the_page_does_not_have_is_named():
-    assert "(<code>docs/howto/gate.md</code>)" in first_steps("undelivered")
+def test_a_file_that_the_page_does_not_have_is_named_after_the_text_of_its_link():
+    assert "(how: <code>docs/howto/gate.md</code>)" in first_steps("undelivered")
 
 
 @pytest.mark.parametrize("name", ["", "index", "../howto/gate", "/etc/passwd"])
