@@ -61,8 +61,13 @@ class Evidence:
         first, end = (bisect_left(uses, at, key=lambda use: use.at) for at in (from_at, until_at))
         return uses[first:end]
 
-    def refutation(self, at: float, shows: Callable[[Use], object], function: str = TEXT) -> str:
-        """Return why the failure that some uses show is not present at this time. Empty if it may be."""
+    def refutation(
+        self, at: float, shows: Callable[[Use], object], function: str = TEXT, needs_retest: bool = True
+    ) -> str:
+        """Return why the failure that some uses show is not present at this time. Empty if it may be.
+
+        With `needs_retest`, a failure also counts as over if its place has not been tested for long.
+        """
         failed = (use for use in reversed(self.between(-inf, at, function)) if use.kinds and shows(use))
         if (last := next(failed, None)) is None:
             return "that has never happened"
@@ -71,7 +76,7 @@ class Evidence:
         places = {use.place for use in recent}
         there = [use for use in self.between(recent[-1].at, known_at, function) if use.place in places]
         after = [use for use in there if use.at > last_at]
-        tested_from = at - exemptions.retest_s(self.run, function)
+        tested_from = at - exemptions.retest_s(self.run, function) if needs_retest else -inf
         if {use.place for use in after} != places and last_at > tested_from:
             return ""
         needed = exemptions.REFUTING * max(len(there) - len(after), len(recent)) / len(recent)

@@ -5,7 +5,7 @@ An entry must state why no client could do better, and hold only at the time and
 
 from math import inf
 
-from canary.events import ASPECTS, Incident, Kind, Occasion
+from canary.events import ASPECTS, Conjunction, Incident, Kind, Occasion, Rule
 from canary.functions import TEXT
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.turns import search_s
@@ -60,6 +60,16 @@ def stale_dns_s(run: Run, kind: Kind) -> float:
 def retest_s(run: Run, function: str) -> float:
     """A place may count as failing until its next test. The rarest tests are renewals and long waits."""
     return (600.0 if function in SELDOM_PROBED else run.options.renew_s) + known_s(run, function)
+
+
+def is_other_end(run: Run, rule: Rule, place: Conjunction) -> bool:
+    """A rule that blames one node lists the nodes at the other end of its failed messages, and blames none.
+
+    Behind a load balancer, no client can return to those at will. So only a success there refutes them.
+    """
+    blamed = {key for conjunction in rule.conjunctions for key, _ in conjunction if key.endswith(".node")}
+    is_listed = place != rule.conjunctions[0] and blamed.isdisjoint(key for key, _ in place)
+    return run.options.chat.access == "balancer" and bool(blamed) and is_listed
 
 
 def reach_s(run: Run, fault: Disruption) -> float:

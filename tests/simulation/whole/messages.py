@@ -224,7 +224,9 @@ class Claims:
         places += [(("receiver.node", node),) for node in rule.receiver_nodes]
         for place in places:
             if truth := self._evidence.refutation(
-                at, lambda use, place=place: use.kinds & kinds and self._evidence.fits(use, place)
+                at,
+                lambda use, place=place: use.kinds & kinds and self._evidence.fits(use, place),
+                needs_retest=not exemptions.is_other_end(self._run, rule, place),
             ):
                 yield Falsehood("place", f"{self._incident.kind.value} at {dict(place)}", truth)
                 return
