@@ -74,6 +74,9 @@ It is read longer while a heartbeat that was sent before is still missing: the s
 RELEASE_CHECK_S = 0.1
 """Pause between two checks of whether a replaced session can be closed."""
 
+ROOM_WAITS = 5
+"""A regular renewal waits at most so many times `OVERLAP_S` while other canaries have a second session."""
+
 EARLY_SERIES_S = 60.0
 """After the request for an early renewal, a canary stays prepared for the next one for this long."""
 
@@ -89,6 +92,10 @@ class Placer(Protocol):
 
     def keeps(self, client: "Client") -> bool:
         """Return True if the present session must not be replaced."""
+        ...
+
+    def has_room(self) -> bool:
+        """Return whether a further canary may open a second session now."""
         ...
 
     def accepts(self, client: "Client", node: str, is_forced: bool) -> bool:
@@ -179,6 +186,7 @@ class Client:
         """Whether a task opens a session, or waits before it does."""
         self._sessions: trio.Nursery | None = None
         self._renew_at = inf
+        self._room_waits = 0
         self._early_from = -inf
         self._early_until = inf if canary.entry else -inf
         """The time in which arrivals have been remembered for long enough to permit an early renewal. A canary that follows its
@@ -270,8 +278,13 @@ class Client:
 
     def renew_if_due(self, sessions: trio.Nursery) -> float:
         """Begin to replace the session if its renewal is due. Return when to call this method again."""
-        if trio.current_time() >= self._renew_at:
-            self._renew_at = trio.current_time() + self._renew_s
+        now = trio.current_time()
+        if now < self._renew_at:
+            return self._renew_at
+        if self.placer is not None and self._room_waits < ROOM_WAITS and not self.placer.has_room():
+            self._renew_at, self._room_waits = now + OVERLAP_S, self._room_waits + 1
+        else:
+            self._renew_at, self._room_waits = now + self._renew_s, 0
             if self._may_renew():
                 self._connect(sessions)
         return self._renew_at

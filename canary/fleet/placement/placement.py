@@ -31,6 +31,9 @@ with a faulty build at any moment."""
 UNNOTICED_S = 10.0
 """A balancer may need this long to notice that a node has stopped. Until then, it refuses some sessions."""
 
+SECOND_SESSIONS_MAX = 2
+"""While an agent spreads its canaries over `min_nodes`, so many may have two sessions at the same time."""
+
 
 class Goal(Enum):
     """Why a candidate is opened, the most urgent first."""
@@ -129,6 +132,11 @@ class Placement:
 
     # --- when a candidate is opened -------------------------------------------------------------------------
 
+    def has_room(self) -> bool:
+        if self.shard.min_nodes < 2 or not self.members or self._turns.is_one_lap:
+            return True
+        return sum(client.has_two_sessions for client in self._clients) < SECOND_SESSIONS_MAX
+
     def advance(self, now: float, pay: Callable[[float], bool]) -> None:
         """Open a candidate if one is due, and `pay` permits it. A `Goal` has one candidate at a time."""
         for client in filter(self._is_tested, self._clients):
@@ -138,7 +146,8 @@ class Placement:
                 client.prepare_renewal()
             if 1 < self.shard.min_nodes <= len(self._occupied()):
                 self._covered_at = now
-            if not any(client.has_two_sessions for client in self.members) and self._is_ready(now):
+            is_replacing = any(client.has_two_sessions for client in self.members)
+            if not is_replacing and self.has_room() and self._is_ready(now):
                 due = (one for one in self._searches(now) if self._is_due(one.goal, now))
                 any(self._begin(search, now, pay) for search in due)
 

@@ -87,6 +87,14 @@ async def test_canaries_spread_before_the_first_heartbeat_and_renewals_uncover_n
     assert not stage.of(Detached)
 
 
+async def test_renewals_that_are_due_together_follow_each_other(autojump_clock, nursery):
+    stage = Stage(lambda: UNKNOWN, "min_nodes = 3")
+    stage.clients = [Client(one, stage, stage.tell, None, Random(1), 180.0) for one in stage.plan.canaries]
+    await stage.start(nursery)
+    await trio.sleep(400)
+    assert stage.most_open == 3 + 2
+
+
 async def test_without_the_key_canaries_spread_once_a_second_node_has_shown(autojump_clock, nursery):
     stage = await Stage(at_random("abc", first="aab")).start(nursery)
     await trio.sleep(30)
