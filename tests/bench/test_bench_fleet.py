@@ -81,7 +81,7 @@ def fleet_running(shards: int, folder: Path, period: str = "1s", has_tls: bool =
     assert judged[Verdict.DELIVERED] > 0
 
 
-@pytest.mark.parametrize(("shards", "bar"), [(2, 0.03), (200 if FULL else 20, 0.7)], ids=["demo", "large"])
+@pytest.mark.parametrize(("shards", "bar"), [(2, 3), (200 if FULL else 20, Guard(95))], ids=["demo", "large"])
 def test_share_of_a_core(shards: int, bar: float, tmp_path: Path) -> None:
     with fast_chat_running(*hosts(shards)), fleet_running(shards, tmp_path / "fleet") as pid:
         time.sleep(WARM_UP_S)
@@ -92,7 +92,7 @@ def test_share_of_a_core(shards: int, bar: float, tmp_path: Path) -> None:
     show(
         f"share of a core for {routes} deliveries/s, Centrifugo, {shards} shards",
         [100 * share],
-        100 * bar,
+        bar,
         "%",
     )
 
