@@ -21,7 +21,7 @@ import pytest
 
 from canary.journal import follow
 from tests.bench.capture import Times, busy_core, capturing, errors_s
-from tests.bench.figures import show
+from tests.bench.figures import Guard, show
 from tests.bench.measured_agent import CHANNELS, NODES, RECEIVERS, WARM_UP_S, config, cost_us
 from tests.bench.peer import FULL
 from tests.support.fast_chat import PORT, fast_chat_running
@@ -105,7 +105,7 @@ def test_deliveries_per_core_and_accuracy(tmp_path: Path) -> None:
         show(f"a delivery to {name}", [cost[name] for cost in costs], unit="us")
         show(f"error of a latency of {name} on a busy core, median", [errors[49] * 1e6], unit="us")
         show(f"error of a latency of {name} on a busy core, 99th percentile", [errors_us[name]], unit="us")
-    show("a delivery, against Locust", [cost["canary"] / cost["Locust"] for cost in costs], 1)
+    show("a delivery, against Locust", [cost["canary"] / cost["Locust"] for cost in costs], Guard(1.3))
     show(
         "error of a latency, 99th percentile, against Locust", [errors_us["canary"] / errors_us["Locust"]], 1
     )
