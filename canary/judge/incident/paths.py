@@ -103,15 +103,15 @@ class _Window:
 
     def is_partly_unreachable(self) -> bool:
         """Return True if an address has acknowledged nothing for most of the time, unlike the others."""
-        times = Counter(
-            one.name
-            for event in self._measured
-            for one in event.addresses
-            if one.state is PathState.UNANSWERED
-        )
-        has_lasted = any(times[name] >= len(self._measured) / 2 for name in self.unanswered)
-        others = [one for one in self._latest if one.name not in self.unanswered]
-        return has_lasted and bool(others) and self.resent_share < HEAVY_LOSS
+        has_lasted = any(self._is_mostly(name, PathState.UNANSWERED) for name in self.unanswered)
+        # After a NAT has forgotten all connections, the addresses answer again one by one.
+        others = [one.name for one in self._latest if one.name not in self.unanswered]
+        another_works = any(not self._is_mostly(name, *HELD) for name in others)
+        return has_lasted and another_works and self.resent_share < HEAVY_LOSS
+
+    def _is_mostly(self, name: str, *states: PathState) -> bool:
+        addresses = (one for event in self._measured for one in event.addresses)
+        return sum(one.name == name and one.state in states for one in addresses) >= len(self._measured) / 2
 
     def _points_to_chat(self) -> bool:
         is_between_nodes = any(("same_node", "no") in place for place in self._incident.scope.places)

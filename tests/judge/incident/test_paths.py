@@ -92,6 +92,13 @@ def test_stuck_connections_to_one_node_behind_a_load_balancer_may_be_a_dead_node
     assert paths.evidence(failure(place=(("sender.node", "n1"),)), None) is None
 
 
+@pytest.mark.parametrize("latest", [STUCK, CLEAN])
+def test_an_address_that_answers_first_after_a_nat_has_forgotten_does_not_make_the_others_dead(latest):
+    paths = paths_with(DEAD, DEAD, STUCK)
+    paths.observe(measured(108, DEAD, DEAD, latest))
+    assert paths.evidence(failure(), None).finding is PathFinding.STUCK
+
+
 def test_a_chat_that_cannot_be_reached_is_not_called_down_also_after_the_repair():
     paths = paths_with(DEAD, DEAD)
     down = replace(failure(Kind.DETACHED), outages=(Outage("us-east", ("n1", "n2"), 2, True),))
