@@ -166,6 +166,7 @@ class Incidents:
         elif isinstance(event, Tried):
             self._failed_calls.observe(event)
             self._patterns.observe(event)
+            self._witnesses.note_call(event)
         elif event.tier is Tier.PAGE:
             return [self._page(event)]
         return []

@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from itertools import cycle
 
 import pytest
 import trio
@@ -206,3 +207,19 @@ def test_attempts_that_hang_on_another_node_do_not_end_with_successes_on_the_las
 
     with simulated(behind_one_address(True, nodes=2), script) as run:
         assert_one_page_and_a_true_end(run, within_s=600.0)
+
+
+def test_new_sessions_are_no_recovery_while_other_attempts_hang_on_the_faulty_node():
+    async def script(run: Run) -> None:
+        world, faulty = run.site.stage.world, node_of_a_sender(run)
+        faulty.build = CUT_OFF
+        await trio.sleep(30.0)
+        healthy = [node for node in world.in_service("s0") if node is not faulty]
+        turns = cycle([*healthy * 7, faulty])
+        world.balancers["s0"].choose = lambda *_: next(turns)
+        close_sessions(run.site, faulty)
+        await world.hold([faulty.mouth], 200.0)
+        faulty.build = GOOD
+
+    with simulated(behind_one_address(True, nodes=3), script) as run:
+        assert_one_page_and_a_true_end(run)

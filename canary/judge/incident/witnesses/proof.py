@@ -61,6 +61,10 @@ class Proof:
             if UNKNOWN not in nodes and age_s >= max(SETTLE_S, self._age_s):
                 self._clean.update(self._lost_like(nodes))
 
+    def note_failed_attempt(self, canary: CanaryName) -> None:
+        if any(one.name == canary for one in self._canaries):
+            self._search.note_failed_attempt()
+
     def _lost_like(self, nodes: NodePair) -> list[NodePair]:
         """Return the lost pairs that a trial repeats. If one node is in all, any other can be its partner."""
         if len(common := self._common_nodes()) != 1:

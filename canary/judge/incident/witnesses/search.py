@@ -52,6 +52,13 @@ class Search:
         self._trail.sessions.clear()
         self._new.clear()
 
+    def note_failed_attempt(self) -> None:
+        """Count from zero: the attempt to connect may have met the faulty node.
+
+        A frozen node accepts no session, so all sessions that do open are on other nodes.
+        """
+        self._trail.sessions.clear()
+
     def note_success(self, trial: TrialRecord, needed: int, age_s: float) -> None:
         """Count a success for its sessions. Each needs `needed` of them, from the age `age_s` on."""
         for role, canary in (("sender", trial.route.sender), ("receiver", trial.route.receiver)):

@@ -6,7 +6,7 @@ from math import inf
 from msgspec.structs import replace
 
 from canary.config import Heartbeats
-from canary.events import Canary, Incident, IncidentId, Kind
+from canary.events import Aspect, Canary, Incident, IncidentId, Kind, Tried
 from canary.events.fleet_memory import Trail
 from canary.judge.incident.history import TrialChange, TrialHistory
 from canary.judge.incident.open_incident import OpenIncident
@@ -40,6 +40,13 @@ class Witnesses:
         for proofs in self._proofs.values():
             for proof in proofs:
                 _pass_on(step, proof)
+
+    def note_call(self, call: Tried) -> None:
+        if call.aspect is not Aspect.CONNECT or not call.error or call.excused:
+            return
+        for proofs in self._proofs.values():
+            for proof in proofs:
+                proof.note_failed_attempt(call.canary)
 
     def follow(self, current: OpenIncident, now: float, may_move: bool, is_rolled_back: bool) -> bool:
         """Update `unobserved` of an incident, and return True if successes do not show its recovery.
