@@ -51,7 +51,7 @@ ci:              ## run .ci/run, the gate for every change: also the suites with
 	@.ci/run
 
 long: tools .venv/ready ## run what .ci/run leaves out, before a release
-	@$(MAKE) -s lowest endurance catalogue sim sim-cut-off sim-week
+	@$(MAKE) -s lowest newest endurance catalogue sim sim-cut-off sim-week
 	@$(MAKE) -s slow-and-sdk e2e-shared servers e2e-quiet bench-short nights MARKS=long
 
 COUNTS ?= 100,50,20
