@@ -105,8 +105,11 @@ class Tab:
         """Create the empty page, and return whether its context has logged in before."""
         async with self._creating:
             self._context, was_logged_in = await self._contexts.acquire(self._visitor, self._script)
+            # A page that hangs closes slowly. If its context were still offered meanwhile, the next page
+            # would share its process and hang too.
+            after_release = await self._cleanup.enter_async_context(AsyncExitStack())
             self._cleanup.push_async_callback(self._contexts.release, self._context)
-            page = self._page = await self._cleanup.enter_async_context(await self._context.new_page())
+            page = self._page = await after_release.enter_async_context(await self._context.new_page())
             page.on("crash", self._on_crash)
             page.on("dialog", self._on_dialog)
             page.on("console", self._on_console)
