@@ -365,8 +365,10 @@ def test_heartbeats_accepted_before_a_partition_is_noticed_are_lost(
         assert rules(incident) == [[["same_node", "no"]]]
         time.sleep(max(0.0, PARTITION_S - fleet.passed_s()))
         cluster.restore()
-        fleet.wait("incident", lambda event: event["incident"]["kind"] == "lost", 15)
+        # The nodes stay apart and store all later heartbeats, so the lost ones do not name the incident.
+        incident = fleet.wait("incident", has_counted_all_lost)["incident"]
         fleet.running.end(signal.SIGTERM)
+        assert incident["stored"]["missed"] == verdicts_across(fleet, began_wall, -1, PARTITION_S)["lost"]
         before = verdicts_across(fleet, began_wall, 0, 0.75 * TICK_S - 1)
         after = verdicts_across(fleet, began_wall, 1.25 * TICK_S + 1, PARTITION_S)
     print(f"accepted before the nodes noticed: {dict(before)}, after: {dict(after)}")
@@ -374,6 +376,10 @@ def test_heartbeats_accepted_before_a_partition_is_noticed_are_lost(
     assert set(before) <= {"lost", "undelivered"}
     assert before["lost"] > 3 * before["undelivered"]
     assert set(after) == {"undelivered"}
+
+
+def has_counted_all_lost(event: Json) -> bool:
+    return event["incident"]["stored"]["missed"] > 0 and event["incident"]["unfound"] == 0
 
 
 def verdicts_across(fleet: Fleet, began_wall: float, since_s: float, until_s: float) -> Counter[str]:
