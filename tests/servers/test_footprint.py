@@ -57,6 +57,9 @@ def test_on_synapse_the_agent_deletes_its_old_messages_and_files_and_none_of_a_p
             )
             before = rows(old)
             wait_until(lambda: time.sleep(5) or set(rows(old)) <= {"1"}, within_s=600)
+            # The first probe of a pair creates its room. There are four pairs, and one more of `init`.
+            direct = "SELECT 1 FROM room_aliases WHERE room_alias LIKE '#direct-%'"
+            wait_until(lambda: time.sleep(5) or len(rows(direct)) >= 5, within_s=600)
             agent.end(signal.SIGTERM)
 
         print("old messages:", sum(map(int, before)), "then", len(rows(old)))
