@@ -163,7 +163,7 @@ def nodes_of(shard: str, number: int = NODES) -> dict[str, str]:
 def whole_chat(period_s: float, nodes: int) -> Config:
     """Return a configuration with all that exists in the chat."""
     shards = {shard: ShardEntry(shard, 0, nodes_of(shard, max(NODES, nodes)), set()) for shard in SHARDS}
-    return Deployment(period_s, 180.0, [["r0"]], shards).config()
+    return Deployment(period_s, max(180.0, 10 * period_s), [["r0"]], shards).config()
 
 
 def some_functions(random: Random) -> set[str]:
