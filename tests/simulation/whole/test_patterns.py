@@ -67,10 +67,10 @@ async def deafen(run: Run, are_old_deaf: bool) -> None:
     world.is_deaf_by_opening = None
 
 
-async def crash(run: Run) -> None:
+async def crash(run: Run, times: int) -> None:
     world = run.site.stage.world
     node = world.nodes["s0-2"]
-    for _ in range(14):
+    for _ in range(times):
         await world.restart(node, 3.0, node.build, BROKEN)
         await trio.sleep(35.0)
 
@@ -113,12 +113,22 @@ def test_failing_reads_are_blamed_on_the_store_only_if_clients_can_connect(is_fu
 
 @WITH_AND_WITHOUT_NAMES
 def test_a_node_that_keeps_crashing_is_one_ticket(has_names):
-    opened, resolved = told(behind_one_address(has_names, renew_s=60.0), crash)
+    # With names, a canary returns to the node at once, and so sees each crash.
+    crashes = partial(crash, times=6 if has_names else 14)
+    opened, resolved = told(behind_one_address(has_names, renew_s=60.0), crashes)
     assert opened.incident.is_ticket
     assert (
         "s0-2 keeps dropping out" if has_names else "typical of a node that keeps crashing"
     ) in opened.text
     assert resolved.closes
+
+
+@pytest.mark.long
+def test_a_named_node_that_crashes_for_a_quarter_of_an_hour_pages_once_after_its_ticket():
+    ticket, page, *_ = messages = told(behind_one_address(True, renew_s=60.0), partial(crash, times=24))
+    assert ticket.incident.is_ticket
+    assert "Clients of s0-2 cannot stay connected" in page.text
+    assert pages(messages) == 1
 
 
 @pytest.mark.long
