@@ -78,7 +78,7 @@ class Recovery:
     `bet` and the time of each failure to `fail`, and ask `quiet_s`.
     """
 
-    def __init__(self, tolerated: float, loss: float, strict: bool) -> None:
+    def __init__(self, tolerated: float, loss: float, strict: bool, trials_per_message: int = 1) -> None:
         # `tolerated` is the failure rate of a healthy shard, `loss` the rate during the failure. With `strict`, every
         # failed check restarts the time without a failure. Without it, as for kinds that also occur on a healthy shard,
         # a failed check does so only if it takes away all evidence of the recovery.
@@ -87,6 +87,7 @@ class Recovery:
         self._tolerated = tolerated
         self._loss = loss
         self._strict = strict
+        self._trials_per_message = trials_per_message
         self._odds = 1.0
         self.failed_at = inf
         """When the time without a failure began. Infinite until that is known."""
@@ -112,7 +113,8 @@ class Recovery:
     @property
     def has_stopped(self) -> bool:
         """True if the failure probably does not go on as it did. It may still return, or have become smaller."""
-        return self.clean >= self.clean_needed(STOPPED_CHANCE)
+        # The trials of one message succeed together, and one message may be luck.
+        return self.clean > self._trials_per_message and self.clean >= self.clean_needed(STOPPED_CHANCE)
 
     def clean_needed(self, chance: float) -> int:
         """Return the number of clean trials in a row that the failure leaves with at most this chance."""

@@ -24,6 +24,7 @@ from canary.events import (
     IncidentId,
     Kind,
     Labels,
+    Oracle,
     Rate,
     Route,
     Scope,
@@ -162,7 +163,12 @@ class Symptom:
         self._kind_found: Kind | None = None
         self._messages: dict[HeartbeatId, _AffectedMessage] = {}
         loss = carried_loss(said.scope) if since == -inf else loss_of(said.scope)
-        self._recovery = Recovery(self.tolerated, loss, strict=alarm is not Kind.LATE)
+        self._recovery = Recovery(
+            self.tolerated,
+            loss,
+            strict=alarm is not Kind.LATE,
+            trials_per_message=len(Oracle) if self.source is Aspect.LOOK else 1,
+        )
         self._measured_s = detection.resolve_hold_s
         self._measured_at = -inf
         self._unmeasured_at = -inf

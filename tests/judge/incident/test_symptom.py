@@ -228,3 +228,12 @@ def test_first_lookups_are_stale_if_most_of_their_heartbeats_appear_later(missin
         failed = {Kind.STALE: ""} if has_appeared else {Kind.STALE: "", Kind.UNREPLAYED: ""}
         trials.append(TrialRecord(name, route, 1.0, Labels("s", end, end), None, failed))
     assert lookups.name_stale(trials) is kind
+
+
+def test_the_lookups_of_one_message_do_not_show_that_a_failure_has_stopped():
+    lookups = Recovery(0.001, 1.0, strict=True, trials_per_message=2)
+    for _ in range(2):
+        lookups.bet(failed=False)
+    assert not lookups.has_stopped
+    lookups.bet(failed=False)
+    assert lookups.has_stopped
