@@ -220,12 +220,17 @@ class IncidentDeliveries:
         return incident.onset_wall - self._wall_offset_s - ROUNDING_S
 
 
-def measured_probes(results: Iterable[Probed], now: float) -> Measured:
-    """Return the results of probes as counts of deliveries: one for each user that had to see a result."""
+def measured_probes(results: Iterable[Probed], now: float, looks_for_leak: bool) -> Measured:
+    """Return the results of probes as counts of deliveries: one for each user that had to see a result.
+
+    A probe that looks for a leak counts once, because its members only prove that the message was sent.
+    """
     counts = []
     for result in results:
         failed = sum(one.failed is not None for one in result.observations)
         worked = sum(one.failed is None and one.is_judged for one in result.observations)
+        if looks_for_leak:
+            failed, worked = (1, 0) if failed else (0, min(worked, 1))
         group = DeliveryGroup(result.shard, result.sender.region, result.sender.region, result.sender.build)
         counts.append(Counted(result.due_at, group, Availability(arrived=worked, failed=failed)))
     return Measured(now, SEPARATE, tuple(counts), ())

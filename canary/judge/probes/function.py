@@ -35,6 +35,7 @@ from canary.events import (
     Trial,
     Unanswered,
 )
+from canary.functions import Trait
 from canary.judge.batches import Batch, flat
 from canary.judge.incident.deliveries import measured_probes
 from canary.judge.incident.owner import Owner
@@ -167,7 +168,8 @@ class FunctionWatch:
         results = self._report_results(now)
         counted = [result for result in results if result.id not in uncounted]
         if counted or self._pager.paging:
-            self._pager.count(measured_probes(counted, now))
+            looks_for_leak = Trait.EXPECTS_NO_DELIVERY in self._group.function.traits
+            self._pager.count(measured_probes(counted, now, looks_for_leak))
         self._pager.advance(now)
         return [*results, *self._pace.advance(now, bool(self._pager.paging), self._health.new_build_at)]
 
