@@ -206,8 +206,19 @@ def judged(run: Run) -> Iterator[str]:
                     history, opening.heartbeat, route, times=run.config.heartbeat, names=names
                 )
                 said = verdicts.get((name, route)), lives.get((name, route))
-                if said != (should := (judge.verdict(), judge.live())):
+                should = judge.verdict(), judge.live()
+                if said != should and not _is_missed_before_excused(said, judge):
                     yield f"{name} to {route.receiver}: said {_words(said)}, the judge {_words(should)}"
+
+
+def _is_missed_before_excused(said: tuple[Any, Any], judge: properties.Judge) -> bool:
+    """Return True if a silent session got a heartbeat after its deadline, and before the agent's judge woke.
+
+    That judge takes waiting receipts before it passes deadlines, so it finds the session alive.
+    """
+    if said != (Verdict.LATE, Live.MISSED) or judge.verdict() is not Verdict.LATE or judge.lived():
+        return False
+    return judge.receipts((judge.route.receiver,))[0].at <= judge.deadline_at + TOLD_S
 
 
 def _words(pair: tuple[Any, Any]) -> str:
