@@ -62,6 +62,11 @@ class Place:
     node_ticket: str = ""
     """As in `Incident`. Such a ticket must not absorb a page."""
 
+    @property
+    def is_named_by_node(self) -> bool:
+        """True if the node alone describes it, whichever canaries use that node."""
+        return any(form - {"same_node"} in ({"sender.node"}, {"receiver.node"}) for form in self.forms)
+
     def contains(self, other: "Place") -> bool:
         is_regional = any(name.endswith("region") for form in self.forms for name in form)
         if not self.shards <= other.shards:
@@ -142,7 +147,9 @@ def share_a_place(one: Fault, other: Fault) -> bool:
     if here.nodes == here.canaries and there.nodes == there.canaries and here.shards == there.shards:
         return True  # canaries on nodes without names may be on the same one
     if here.nodes in there.ends:
-        return not here.canaries.isdisjoint(there.canaries)
+        # The sender on a node may belong to another agent than its receiver.
+        is_same_node = here.is_named_by_node and there.is_named_by_node and here.shards == there.shards
+        return is_same_node or not here.canaries.isdisjoint(there.canaries)
     return _is_outage_around(one, other) or _is_outage_around(other, one)
 
 
