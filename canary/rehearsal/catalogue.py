@@ -60,6 +60,7 @@ class _FaultText(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     counts_from: Literal["start", "withheld"] = "start"
     until: Literal["said", "over"] = "over"
     causes: FailureKind | None = None
+    shows_after: str | None = None
     well_for: str = "4s"
     regions: list[str] = []
     beside: list[ExpectedIncident] = []
@@ -141,6 +142,8 @@ class Fault:
     """The key `users` of each shard. 0: none."""
     causes: FailureKind | None = None
     """The failures in the cluster's log from the first to the last of which it lasts. None: every message meets it."""
+    shows_after_s: float = 0.0
+    """No client can notice the fault for so long, so the reported duration may leave this time out."""
 
     @property
     def made_by(self) -> str:
@@ -246,4 +249,5 @@ def _fault(name: str, fault: _FaultText, cluster: ClusterShape) -> Fault:
         causes=fault.causes,
         beside=tuple(fault.beside),
         users=fault.users,
+        shows_after_s=seconds(fault.shows_after) if fault.shows_after else 0.0,
     )

@@ -54,7 +54,7 @@ def true_duration_s(
         walls = truth.withheld_walls(fault.shards)
     else:
         walls = [one.accepted_wall for one in accepted if one.build in builds]
-    met = [wall for wall in walls if begin <= wall <= end] or [begin, end]
+    met = [wall for wall in walls if begin + fault.shows_after_s <= wall <= end] or [begin, end]
     return round(max(met) - min(met), 2), longest_s
 
 
