@@ -24,6 +24,7 @@ from canary.events import (
     EVENT_NAMES,
     Attached,
     Closed,
+    Detached,
     Event,
     IncidentChanged,
     Kind,
@@ -178,6 +179,7 @@ class Play:
             for one in self.events
             if isinstance(one, Skipped)
             and one.reason != AGENT_LATE
+            and not self._is_held_back(one)
             and not any(stall.at - stall.lasted_s <= one.due_at <= stall.at + RECONNECT_S for stall in stalls)
         ]
         verdicts = {
@@ -191,11 +193,17 @@ class Play:
             has_arrived = (
                 log.handed.get((name, receiver.name), inf) < wall + config.heartbeat.deadline_s
                 and name not in unanswered
-                and not log.is_cut(f"{receiver.region}->{receiver.shard}", wall)
+                and not log.is_cut(f"{receiver.region}->{receiver.shard}", wall, config.heartbeat.deadline_s)
             )
             if has_arrived or not log.is_replaced(receiver.name if name else sender, wall, config, run_wall):
                 results.append(has_arrived)
         return sum(results) / len(results)
+
+    def _is_held_back(self, skipped: Skipped) -> bool:
+        """Return True if the agent itself kept the sender from connecting, as it does after a 429."""
+        sessions = [one for one in self.events if isinstance(one, Attached | Detached)]
+        before = [one for one in sessions if one.canary == skipped.sender and one.at <= skipped.due_at]
+        return bool(before) and isinstance(before[-1], Detached) and before[-1].bug
 
 
 class ClusterLog:
@@ -237,10 +245,14 @@ class ClusterLog:
                 if user in drained:
                     self._restarts[user].append((drained.pop(user), line["t"]))
 
-    def is_cut(self, link: str, wall: float) -> bool:
-        """Return True if the relay held back what the nodes wrote to this link."""
-        before = [line["what"] for line in self._faults if line["target"] == link and line["t"] < wall]
-        return before[-1:] == ["fault"]
+    def is_cut(self, link: str, wall: float, deadline_s: float) -> bool:
+        """Return True if the relay dropped what a node wrote to this link, or held it until its deadline."""
+        changes = [line for line in self._faults if line["target"] == link]
+        before = [line for line in changes if line["t"] < wall]
+        if not before or before[-1]["what"] != "fault":
+            return False
+        is_healed_in_time = any(wall <= line["t"] < wall + deadline_s for line in changes)
+        return not (before[-1]["fault"] == "stall" and is_healed_in_time)
 
     def is_replaced(self, user: str, wall: float, config: Config, run_wall: float) -> bool:
         """Return True during a short restart, unless the user has often lost its session since the run began at `run_wall`."""
