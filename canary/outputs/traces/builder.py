@@ -122,7 +122,7 @@ class _TraceBuilder:
         closed, heartbeat = self.closed, self.closed.heartbeat
         worst = min(closed.settled, key=lambda settled: WORST_FIRST.index(settled.verdict), default=None)
         failed = next(iter(failures(closed)), None)
-        attributes = self._common() | {
+        attributes: Attributes = self._common() | {
             spans.SEND_LAG: closed.sent_at - heartbeat.due_at,
             spans.ANSWER: closed.answer,
         }
