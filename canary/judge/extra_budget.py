@@ -12,7 +12,7 @@ REFILL_S = 300.0
 """The time in which an empty budget becomes full."""
 
 PAUSE_S = 5.0
-"""For how long nothing is spent after a sign of strain."""
+"""For how long extra traffic pauses after a sign of strain."""
 
 RESERVE = 0.25
 """The share that only probes and renewals may spend. Their regular ones are minutes apart, so their alerts depend on it."""
@@ -56,7 +56,18 @@ class Budget:
 
     def spend(self, extra: Extra, now: float, number: int = 1) -> bool:
         """Return whether `number` of this kind may be sent now, and if so, count them."""
-        if not self.sizes[extra] or now < self._paused_until:
+        return now >= self._paused_until and self._take(extra, now, number)
+
+    def spend_on_stopped_node(self, now: float) -> bool:
+        """Like `spend`, for a session that searches for a stopped node. Only a rate limit pauses these.
+
+        The stop itself fails or delays the sends in flight, which looks like strain.
+        """
+        is_paused = now < self._paused_until and not self.may_bypass_pause(now)
+        return not is_paused and self._take(Extra.RENEWAL, now, 1)
+
+    def _take(self, extra: Extra, now: float, number: int) -> bool:
+        if not self.sizes[extra]:
             return False
         self._refill(now)
         left = self._level - number / self.sizes[extra]
@@ -69,7 +80,7 @@ class Budget:
         self._refill(now)
         return self._level >= 0.5
 
-    def permits_cross_check(self, now: float) -> bool:
+    def may_bypass_pause(self, now: float) -> bool:
         """Return whether a renewal may bypass the pause that failing calls cause. A rate limit forbids it."""
         return bool(self.sizes[Extra.RENEWAL]) and now >= self._emptied_at + REFILL_S
 

@@ -42,9 +42,9 @@ def test_all_kinds_spend_one_budget_and_heartbeats_leave_a_reserve():
 def test_a_cross_check_passes_the_pause_after_a_timeout_but_not_a_rate_limit():
     budget = Budget(plan_of(), SHARD)
     budget.back_off(0)
-    assert budget.permits_cross_check(1)
+    assert budget.may_bypass_pause(1)
     budget.empty(1)
-    assert [budget.permits_cross_check(at) for at in (60, 301)] == [False, True]
+    assert [budget.may_bypass_pause(at) for at in (60, 301)] == [False, True]
 
 
 @pytest.mark.parametrize(

@@ -109,7 +109,7 @@ class ExtraTraffic:
         client = self._clients[due.canary]
         budget = self.budgets[client.canary.shard]
         if due.is_cross_check:
-            client.renew_early(budget.permits_cross_check)
+            client.renew_early(budget.may_bypass_pause)
         else:
             client.renew_early(partial(budget.spend, Extra.RENEWAL))
 

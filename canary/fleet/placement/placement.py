@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
+from functools import partial
 from math import inf
 
 import trio
@@ -19,6 +20,7 @@ from canary.events import UNKNOWN
 from canary.fleet.client import Client
 from canary.fleet.placement.census import Census
 from canary.fleet.placement.needs import Needs
+from canary.judge.extra_budget import Budget, Extra
 from canary.judge.turns import STEP_S, TURN_S, TURN_TRIES, Turns
 
 QUICK_TRIES = 4
@@ -137,8 +139,9 @@ class Placement:
             return True
         return sum(client.has_two_sessions for client in self._clients) < SECOND_SESSIONS_MAX
 
-    def advance(self, now: float, pay: Callable[[float], bool]) -> None:
-        """Open a candidate if one is due, and `pay` permits it. A `Goal` has one candidate at a time."""
+    def advance(self, now: float, budget: Budget) -> None:
+        """Open a candidate if one is due, and `budget` permits it. A `Goal` has one candidate at a time."""
+        pay = partial(budget.spend, Extra.RENEWAL)
         for client in filter(self._is_tested, self._clients):
             client.renew_early(pay)
         if self._takes_turns() or self.shard.min_nodes > 1 or self._has_several_nodes():
@@ -148,8 +151,10 @@ class Placement:
                 self._covered_at = now
             is_replacing = any(client.has_two_sessions for client in self.members)
             if not is_replacing and self.has_room() and self._is_ready(now):
-                due = (one for one in self._searches(now) if self._is_due(one.goal, now))
-                any(self._begin(search, now, pay) for search in due)
+                for search in self._searches(now):
+                    permits = budget.spend_on_stopped_node if self._seeks_stopped(search.goal, now) else pay
+                    if self._is_due(search.goal, now) and self._begin(search, now, permits):
+                        break
 
     def hurry(self, now: float, goals: Collection[Goal]) -> bool:
         """Open a candidate for one of `goals` without pause or budget. Return False if none is left to do."""
@@ -165,6 +170,9 @@ class Placement:
         """Return True for `RESTART_S` after one of `min_nodes` has lost its canary, until it has one."""
         return now < self._covered_at + RESTART_S and len(self._occupied()) < self.shard.min_nodes
 
+    def _seeks_stopped(self, goal: Goal, now: float) -> bool:
+        return goal is Goal.SPREAD and self.awaits_node(now)
+
     def _is_ready(self, now: float) -> bool:
         """Return False while a candidate opens, and for a while after one has failed."""
         if self._search is not None and not self._search.client.is_connecting:
@@ -176,11 +184,10 @@ class Placement:
 
     def _is_due(self, goal: Goal, now: float) -> bool:
         is_quick = goal is Goal.RENEW or self._tries[goal] < self._quick_tries
-        is_awaited = goal is Goal.SPREAD and self.awaits_node(now)
-        return is_quick or is_awaited or now >= self._tried_at[goal] + TURN_S
+        return is_quick or self._seeks_stopped(goal, now) or now >= self._tried_at[goal] + TURN_S
 
     def _begin(self, search: _Search, now: float, pay: Callable[[float], bool]) -> bool:
-        if search.goal is Goal.SPREAD and self.awaits_node(now):
+        if self._seeks_stopped(search.goal, now):
             search.client.postpone_renewal()
         if not search.client.renew_early(pay):
             return False

@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from functools import partial
 from math import inf
 from random import Random
 from typing import NoReturn
@@ -16,7 +15,7 @@ from canary.fleet.placement.needs import Needs
 from canary.fleet.placement.placement import Goal, Placement
 from canary.fleet.placement.sends import SendPlacement
 from canary.fleet.sender import ReportFact
-from canary.judge.extra_budget import Budget, Extra
+from canary.judge.extra_budget import Budget
 from canary.judge.turns import STEP_S, turns_of, turns_of_check
 from canary.plan import Plan
 from canary.supervision import isolated, keep_running
@@ -117,8 +116,7 @@ class Placements:
                 # At even intervals, round robin could give each candidate the same node.
                 await trio.sleep(STEP_S / len(rounds) * random.uniform(0.5, 1.5))
                 for placement in placements:
-                    pay = partial(budgets[placement.shard.name].spend, Extra.RENEWAL)
-                    placement.advance(trio.current_time(), pay)
+                    placement.advance(trio.current_time(), budgets[placement.shard.name])
             for sends in self._sends:
                 sends.advance(trio.current_time(), nursery)
 

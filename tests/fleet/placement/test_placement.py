@@ -26,6 +26,7 @@ class Stage:
         self.choose = choose
         self.config = one_address(lines)
         self.plan = make_plan(self.config, Random(1), outsiders=False)
+        self.budget = Budget(self.plan, "chat")
         self.clients = [
             Client(canary, self, self.tell, None, Random(canary.name), 180.0) for canary in self.plan.canaries
         ]
@@ -36,7 +37,7 @@ class Stage:
         placements = Placements(self.plan, self.clients, self, is_check=False, keeps_sessions=False)
         nursery.start_soon(keep_sessions, self.clients, nursery)
         await trio.sleep(0.1)
-        await placements.start(nursery, {"chat": Budget(self.plan, "chat")}, self.tell, Random(1))
+        await placements.start(nursery, {"chat": self.budget}, self.tell, Random(1))
         return self
 
     @asynccontextmanager
@@ -169,6 +170,28 @@ async def test_a_refusal_during_a_restart_hardly_delays_the_search(autojump_cloc
     stage.choose = lambda: "c"
     await trio.sleep(2)
     assert stage.nodes == "abc"
+
+
+@pytest.mark.parametrize(("shrink", "is_found"), [(Budget.back_off, True), (Budget.empty, False)])
+async def test_only_a_rate_limit_pauses_the_search_for_a_restarted_node(
+    autojump_clock, nursery, shrink, is_found
+):
+    stage = await without_node_c(nursery)
+    await trio.sleep(5)
+    shrink(stage.budget, trio.current_time())
+    await trio.sleep(0.1)
+    stage.choose = lambda: "c"
+    await trio.sleep(4)
+    assert ("c" in stage.nodes) is is_found
+
+
+async def test_lasting_strain_slows_the_search_for_a_restarted_node(autojump_clock, nursery):
+    stage = await without_node_c(nursery)
+    stage.attempts = 0
+    for _ in range(60):
+        stage.budget.back_off(trio.current_time())
+        await trio.sleep(1)
+    assert 0 < stage.attempts <= 45
 
 
 @pytest.mark.parametrize(("choose", "most"), [(refuse, 15), (lambda: "a", 130)], ids=["refused", "in vain"])
