@@ -189,6 +189,13 @@ class Detached(Struct, frozen=True, gc=False):
     """True if the chat has closed a session in order. That fails only if the canary misses a heartbeat."""
     is_silent: bool = False
     """True if the session gets no answers, and is still open. `Attached` follows if it answers again."""
+    covered: tuple[float, float] | None = None
+    """If a replaced session has ended: from when until when its successor is known to have worked. The
+    heartbeats that were sent in that time must still arrive."""
+
+    def excuses(self, sent_at: float) -> bool:
+        """Return whether this event can explain why a heartbeat that was under way does not arrive."""
+        return self.covered is None or not self.covered[0] <= sent_at < self.covered[1]
 
 
 class Alive(Struct, frozen=True, gc=False):

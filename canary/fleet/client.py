@@ -630,10 +630,12 @@ class Client:
     async def _report_broken_replaced_session(self, opened: _OpenSession, ending: DriverError) -> None:
         # The heartbeats that could still arrive over the replaced session are excused as they would be without a renewal: the
         # canary is reported as detached, and at once as attached through the new session.
-        if not self.attached:
+        if self._current is None or not self.attached:
             return  # the canary is already reported as detached
         self._trace_end(opened, ending)
-        await self._tell(self._detached(ending))
+        ready_at, alive_at = self.opened_at + OVERLAP_S, self._current.session.alive_at
+        covered = (ready_at, alive_at) if ready_at < alive_at else None
+        await self._tell(structs.replace(self._detached(ending), covered=covered))
         if self._current is not None:
             await self._tell(self._attached_fact(self._current.session, trio.current_time()))
 

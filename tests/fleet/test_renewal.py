@@ -266,6 +266,10 @@ def renewals(simulation: Simulation) -> dict[str, float]:
     return {name: times[1] for name, times in attached.items() if len(times) > 1}
 
 
+async def write_nothing() -> None:
+    pass
+
+
 def oldest_socket(network: MemoryNetwork, user: str):
     sockets = [socket for node in network.nodes.values() for socket in node.sockets if socket.user == user]
     return min(sockets, key=lambda socket: socket.since)
@@ -316,13 +320,44 @@ def test_heartbeats_lost_with_a_replaced_session_that_breaks_count_as_detached(f
     assert back[0].at - ended.at < 0.01
 
 
+@pytest.mark.parametrize(
+    ("is_new_alive", "verdict"), [(True, Verdict.UNDELIVERED), (False, Verdict.DETACHED)]
+)
+def test_a_replaced_session_that_breaks_excuses_no_loss_on_a_working_new_one(
+    first_renewals, is_new_alive, verdict
+):
+    renewed_at, name = first_renewals[0]
+
+    async def timeline(simulation: Simulation) -> None:
+        await trio.sleep_until(renewed_at - 0.9)
+        for node in simulation.network.nodes.values():
+            node.build = Build("local", local_fanout=True)
+        await trio.sleep_until(renewed_at + 0.05)
+        old = oldest_socket(simulation.network, name)
+        for node in simulation.network.nodes.values():
+            for socket in node.sockets:
+                if socket.user == name and socket is not old and not is_new_alive:
+                    socket._write = write_nothing
+        await trio.sleep(3.5)
+        await old.end(None, "")
+        await trio.sleep(6)
+
+    simulation = simulate(timeline, config=two_nodes(RENEW_S))
+    sent_after_s = {one.heartbeat.id: one.at - renewed_at for one in simulation.of(Sent)}
+    lost = [one for one in simulation.settled() if one.route.sender != one.route.receiver == name]
+
+    def verdicts(from_s: float, until_s: float) -> set[Verdict]:
+        return {one.verdict for one in lost if from_s < sent_after_s[one.heartbeat] < until_s}
+
+    assert verdicts(-0.9, OVERLAP_S) == {Verdict.DETACHED}
+    assert verdicts(OVERLAP_S, 2.5) == {verdict}
+    assert bool(simulation.of(Detached)[0].covered) is is_new_alive
+
+
 def test_heartbeats_lost_with_a_session_that_was_dead_before_its_renewal_count_as_detached(first_renewals):
     renewed_at, name = first_renewals[-1]
 
     async def timeline(simulation: Simulation) -> None:
-        async def write_nothing() -> None:
-            pass
-
         await trio.sleep_until(renewed_at - 0.9)
         oldest_socket(simulation.network, name)._write = write_nothing
         await trio.sleep(6)

@@ -155,6 +155,8 @@ class Judge:
             match seen.fact:
                 case Received(name, receiver) if (name, receiver) == (self.heartbeat.id, self.route.receiver):
                     return first
+                case Detached(covered=(begin, end)) if begin <= self.history[self.opening].at < end:
+                    pass
                 case Detached(canary, bug=True) if canary == self.route.receiver:
                     if first is not Verdict.DETACHED:
                         return Verdict.VOID

@@ -242,10 +242,10 @@ class Ledger:
                 self._out += self._calls.observe(fact)
             case Attached():
                 self._sessions.observe(fact)
-            case Detached(canary, at, reason, bug=bug):
+            case Detached():
                 self._sessions.observe(fact)
                 self._calls.excuse(fact)
-                self._excuse_receiver(canary, at, Verdict.VOID if bug else Verdict.DETACHED, reason)
+                self._excuse_receiver(fact)
             case Stalled(at, _, reason, cause):
                 self._sessions.observe(fact)
                 self._calls.excuse(fact)
@@ -553,11 +553,14 @@ class Ledger:
             elif receiver.session is None or receiver.attached_since > attached_by:
                 self._excuse(entry, entry.routes[name], at, Verdict.DETACHED, "the receiver had no session")
 
-    def _excuse_receiver(self, canary: CanaryName, at: float, verdict: Verdict, reason: str) -> None:
+    def _excuse_receiver(self, fact: Detached) -> None:
+        verdict = Verdict.VOID if fact.bug else Verdict.DETACHED
         for entry in self._open.values():
-            if entry.sender is not None and canary in entry.sender.receivers.places:
+            is_receiver = entry.sender is not None and fact.canary in entry.sender.receivers.places
+            if is_receiver and fact.excuses(entry.sent_at):
+                state = entry.routes[fact.canary]
                 # If the heartbeat turns out to be accepted, the missing session is why it did not arrive here.
-                self._excuse(entry, entry.routes[canary], at, verdict, reason, replaces=(Verdict.UNACKED,))
+                self._excuse(entry, state, fact.at, verdict, fact.reason, replaces=(Verdict.UNACKED,))
 
     def _excuse_all(self, at: float, reason: str) -> None:
         self._stall_reason = reason
