@@ -229,15 +229,17 @@ class ClusterLog:
         """By user: when its newest connection was closed, or a replaced one that had never got a message."""
         nodes, drained, newest = {}, {}, {}
         served = {line["connection"] for line in lines if line["what"] == "hand"}
+        # A connection that was refused its channels is a failed attempt, and not a session that was lost.
+        sessions = {line["connection"] for line in lines if line["what"] == "watch"}
         for line in lines:
             # The connections of that build are dead long before the restart, so their gap is not short.
             if line["what"] == "drain" and line["build"] != "half-open":
                 drained |= {
                     user: drained.get(user, line["t"]) for user, node in nodes.items() if node == line["node"]
                 }
-            elif line["what"] == "connect":
+            elif line["what"] == "connect" and line["connection"] in sessions:
                 newest[line["user"]] = line["connection"]
-            elif line["what"] == "close":
+            elif line["what"] == "close" and line["connection"] in sessions:
                 if newest.get(line["user"]) == line["connection"] or line["connection"] not in served:
                     self._losses[line["user"]].append(line["t"])
             elif line["what"] == "watch":
