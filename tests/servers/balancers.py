@@ -139,6 +139,16 @@ class Nginx(Balancer):
         return ["/usr/sbin/nginx", "-p", str(self._place), "-c", "config", "-e", "stderr"]
 
 
+class RetryingNginx(Nginx):
+    """Keeps giving a failed node its share of the requests.
+
+    By default, that node gets one request in 10 s until one has ended, and a websocket ends only when it
+    closes (`ngx_http_upstream_free_round_robin_peer` in nginx's source).
+    """
+
+    _server = "server {url.netloc} max_fails=0;"
+
+
 class HaProxy(Balancer):
     title = "HAProxy"
     methods: ClassVar = {

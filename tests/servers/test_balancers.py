@@ -11,7 +11,7 @@ from canary.drivers.network import Sockets
 from canary.drivers.plugins import Drivers
 from canary.plan import make_plan
 from tests.servers import centrifugo
-from tests.servers.balancers import NODE_FROM, HaProxy, Nginx
+from tests.servers.balancers import NODE_FROM, HaProxy, Nginx, RetryingNginx
 from tests.servers.custom.stacks import SocketIo
 from tests.support.proving import HANG_S
 
@@ -75,11 +75,8 @@ async def test_new_sessions_reach_every_node_if_they_differ(chat, tmp_path, kind
 
 @pytest.mark.parametrize("key", [NODE_FROM, 'connect.take.node = "header:X-Node"'])
 async def test_a_node_that_nginx_has_tried_in_vain_is_no_part_of_a_name(chat, tmp_path, key):
-    class Retrying(Nginx):
-        _server = "server {url.netloc} max_fails=0;"
-
     nodes = {"down": f"http://{NETWORK}.8:8000", "n1": chat.urls["n1"]}
-    with Retrying(tmp_path / "balancer", DOOR, nodes) as balancer:
+    with RetryingNginx(tmp_path / "balancer", DOOR, nodes) as balancer:
         assert await nodes_reached(balancer.url, chat.secret, DESCRIBED, key) == {balancer.name_of("n1")}
 
 

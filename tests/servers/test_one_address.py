@@ -16,7 +16,7 @@ import pytest
 from websockets.exceptions import WebSocketException
 from websockets.sync.client import connect
 
-from tests.servers.balancers import THREE_NAMED, Balancer, HaProxy, Nginx
+from tests.servers.balancers import THREE_NAMED, Balancer, HaProxy, Nginx, RetryingNginx
 from tests.servers.nights import Night
 from tests.servers.on_call import OnCall, watched
 from tests.servers.sites import behind
@@ -30,6 +30,7 @@ DIFFERING = {
     "cookie": 'sticky_cookies = ["SERVERID"]',
 }
 WAYS = [(kind, method) for kind in (Nginx, HaProxy) for method in kind.methods]
+RESTART_WAYS = WAYS + [(RetryingNginx, method) for method in RetryingNginx.methods]
 CALM_S, STEP_S, REPORTED_WITHIN_S = 20.0, 15.0, 600.0
 USERS, STAY_MAX_S = 12, 10.0
 
@@ -90,7 +91,7 @@ def test_a_running_node_that_stops_sharing_events_is_named(kind, method, tmp_pat
         require_page(on_call, chat.balancer.name_of("n2"), on_call.note("n2 shares no events"))
 
 
-@pytest.mark.parametrize(("kind", "method"), WAYS)
+@pytest.mark.parametrize(("kind", "method"), RESTART_WAYS)
 def test_a_deployed_node_that_shares_no_events_is_named(kind, method, tmp_path):
     """The restart drives the canaries to the other nodes, so one must return."""
     with watched_behind(kind, method, tmp_path) as (on_call, first_wall):
@@ -111,7 +112,7 @@ def test_canaries_that_cannot_differ_make_a_ticket_before_any_fault(kind, tmp_pa
     assert "source_addresses" in ticket["description"]
 
 
-@pytest.mark.parametrize(("kind", "method"), WAYS)
+@pytest.mark.parametrize(("kind", "method"), RESTART_WAYS)
 def test_restarts_reloads_and_scaling_send_no_message(kind, method, tmp_path):
     with watched_behind(kind, method, tmp_path) as (on_call, _):
         chat = on_call.site.servers
