@@ -130,6 +130,7 @@ from canary.events.verdicts import (
     SearchDue,
     SentElsewhere,
     Settled,
+    SlowArrival,
     Trial,
     Verdict,
 )
@@ -256,6 +257,7 @@ __all__ = [
     "ShardResults",
     "Shortage",
     "Skipped",
+    "SlowArrival",
     "Stage",
     "StallCause",
     "Stalled",

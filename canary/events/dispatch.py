@@ -45,12 +45,14 @@ from canary.events.verdicts import (
     SearchDue,
     SentElsewhere,
     Settled,
+    SlowArrival,
     Trial,
 )
 from canary.events.visits import SentAs, UserChosen, VisitDue, Visited
 
 Finding = (
     Outcome
+    | SlowArrival
     | Trial
     | AuditDue
     | SentElsewhere
@@ -109,6 +111,7 @@ EVENT_NAMES: dict[type[Event], str] = {
     UserChosen: "user_chosen",
     Settled: "settled",
     Closed: "closed",
+    SlowArrival: "slow_arrival",
     FailedElsewhere: "failed_elsewhere",
     Alarm: "alarm",
     IncidentChanged: "incident",

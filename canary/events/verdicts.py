@@ -191,6 +191,19 @@ class Outcome(Struct, frozen=True, gc=False):
     labels: Labels
 
 
+class SlowArrival(Struct, frozen=True, gc=False):
+    """The event that a heartbeat has arrived within the deadline, and far later than usual on its route.
+
+    It follows the `Outcome` of each such arrival. Those that are evidence for an alarm also fail a `Trial`.
+    """
+
+    heartbeat: HeartbeatId
+    route: Route
+    at: float
+    latency_s: float
+    labels: Labels
+
+
 class AuditDue(Struct, frozen=True, gc=False):
     """The event that canary must now look up a heartbeat on the chat service, to find out if it was lost."""
 

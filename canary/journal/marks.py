@@ -5,7 +5,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from canary.events import Closed, Event, FailedElsewhere, HeartbeatId, IncidentChanged, Kind, Trial
+from canary.events import Closed, Event, FailedElsewhere, HeartbeatId, IncidentChanged, SlowArrival
 from canary.judge.batches import Completed
 
 MARKS_MAX = 1_000
@@ -22,7 +22,7 @@ class Marks(dict[HeartbeatId, dict[str, Any]]):
             if type(event) is FailedElsewhere:
                 self.setdefault(event.heartbeat, {})["failed_elsewhere"] = True
                 marked.append(event.heartbeat)
-            elif type(event) is Trial and event.failed is Kind.LATE and event.heartbeat:
+            elif type(event) is SlowArrival:
                 fields = self.setdefault(event.heartbeat, {})
                 fields["slower_at"] = tuple(sorted({*fields.get("slower_at", ()), event.route.receiver}))
                 marked.append(event.heartbeat)

@@ -19,13 +19,11 @@ from canary.events import (
     Event,
     EventHandlers,
     FailedElsewhere,
-    FailureHandler,
-    Kind,
     Measured,
     Probed,
     Sent,
     SentElsewhere,
-    Trial,
+    SlowArrival,
     Verdict,
 )
 from canary.journal.database import JournalUnwritable
@@ -166,12 +164,8 @@ class _WriterThread:
         handlers: dict[type[Any], Callable[[Any], None]] = dict.fromkeys(KEPT, self._put_urgent)
         handlers |= dict.fromkeys((Sent, SentElsewhere), self._put_sent)
         handlers |= dict.fromkeys((Completed, FailedElsewhere, Probed, Attempted), self._queue.append)
-        handlers[Trial] = FailureHandler(self._put_if_slow)
+        handlers[SlowArrival] = self._queue.append  # it has no row, and marks that of its heartbeat
         return EventHandlers(handlers | {Closed: self._put_result, Measured: self._note_alive})
-
-    def _put_if_slow(self, trial: Trial) -> None:
-        if trial.failed is Kind.LATE:  # it has no row, and marks that of its heartbeat
-            self._queue.append(trial)
 
     def _note_alive(self, event: Measured) -> None:
         self._alive_at = event.at

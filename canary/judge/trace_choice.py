@@ -19,6 +19,7 @@ from canary.events import (
     IncidentChanged,
     IncidentId,
     Kind,
+    SlowArrival,
     Trial,
     is_sampled,
     sender_of,
@@ -59,6 +60,7 @@ class TraceChoice:
                 Completed: self._remember,
                 Closed: self._observe_result,
                 Trial: FailureHandler(self._observe_trial),
+                SlowArrival: lambda event: self._forget(event.heartbeat),
                 FailedElsewhere: lambda event: self._forget(event.heartbeat),
             }
         )

@@ -45,6 +45,7 @@ from canary.events import (
     Sent,
     SentElsewhere,
     Settled,
+    SlowArrival,
     Tier,
     Tolerated,
     Trial,
@@ -59,7 +60,7 @@ from canary.judge.spotcheck import MatrixPlace, place_of
 from canary.outputs.availability import RunningAvailability
 from canary.outputs.cell_reading import CellReading
 from canary.outputs.functions import FunctionStatus, LatestProbes
-from canary.outputs.route_latencies import RouteLatencies, alerted_latencies
+from canary.outputs.route_latencies import RouteLatencies
 from canary.outputs.sender_clocks import SenderClocks
 from canary.outputs.trend import RatioWindow
 
@@ -165,7 +166,7 @@ def _reading(tracks: list[_RouteHistory], has_alarm: bool) -> CellReading:
         return CellReading()
     reach = (rate.total - rate.missed) / rate.total
     arrivals = [(track.own_latencies, sum(track.latest())) for track in tracks]
-    slow = [one for route, count in arrivals for one in route.slow(count, has_alarm)]
+    slow = [one for route, count in arrivals for one in route.slow(count)]
     # A single slow heartbeat is no slowdown: one in a hundred is slow on a healthy route.
     if len(slow) > (0 if has_alarm else len(tracks)):
         usual = [route.usual_s for route, _ in arrivals if route.usual_s]
@@ -264,13 +265,13 @@ class LiveState:
         if isinstance(event, Trial):
             if event.aspect is Aspect.LEAK:
                 self._observe_outsider(event)
-            elif event.failed is Kind.LATE and (track := self._track_at(event.route, event.labels)):
-                track.own_latencies.report_slow(event.at - event.due_at)
             return
         self._starting_until = min(self._starting_until, event.at + STARTING_S)
         match event:
             case Sent():
                 self.sent += 1
+            case SlowArrival():
+                self._observe_slow(event)
             case Measured():
                 self._observe_counts(event)
             case Attached():
@@ -472,6 +473,10 @@ class LiveState:
             track.add_latencies(due_at, [latency_s])
             track.own_latencies.add(latency_s)
 
+    def _observe_slow(self, slow: SlowArrival) -> None:
+        if track := self._track_at(slow.route, slow.labels):
+            track.own_latencies.mark_slow(slow.latency_s + self._clock_doubts.get(slow.route.sender, 0.0))
+
     def _track_at(self, route: Route, labels: Labels) -> _RouteHistory | None:
         track = self._latest.get(route)
         return track if track is not None and track.is_at(labels) else None
@@ -539,10 +544,6 @@ class LiveState:
     def _observe_incident(self, incident: Incident) -> None:
         if incident.resolved_wall is None:
             self.incidents[incident.id] = incident
-            alerted = alerted_latencies(incident)
-            for (cell, _), track in self._tracks.items() if alerted else ():
-                if cell.shard in alerted:
-                    track.own_latencies.compare(alerted[cell.shard])
         else:
             self.incidents.pop(incident.id, None)
             if incident.unobserved:

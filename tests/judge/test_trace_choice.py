@@ -14,6 +14,7 @@ from tests.outputs.records import (
     failed,
     heartbeat,
     incident,
+    slow_arrival,
     trial,
 )
 
@@ -52,7 +53,13 @@ def test_without_a_sampled_one_only_a_heartbeat_of_this_agent_has_a_whole_trace(
 
 
 @pytest.mark.parametrize(
-    "event", [failed(heartbeat(1)), trial(Kind.LATE), FailedElsewhere(heartbeat(1).id, 101.0)]
+    "event",
+    [
+        failed(heartbeat(1)),
+        trial(Kind.LATE),
+        slow_arrival(heartbeat(1)),
+        FailedElsewhere(heartbeat(1).id, 101.0),
+    ],
 )
 def test_a_heartbeat_that_turns_out_failed_or_slow_is_not_healthy(event):
     choice = having_seen(2)

@@ -80,6 +80,7 @@ from tests.outputs.records import (
     maintenance,
     sent,
     settled,
+    slow_arrival,
     trial,
 )
 
@@ -186,6 +187,7 @@ def one_of_each() -> list[Event]:
         settled(heartbeat(3), FAR, Verdict.UNDELIVERED, None),
         complete_record(),
         failed(heartbeat(3, 102.0)),
+        slow_arrival(heartbeat(4)),
         FailedElsewhere(heartbeat(4).id, 110.0),
         ProbeFact("edit", Alive(FAR, 100.1), 100.1),
         probes.refused(probes.probed(due_at=105.0)),

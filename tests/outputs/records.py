@@ -41,6 +41,7 @@ from canary.events import (
     Sent,
     Settled,
     Shape,
+    SlowArrival,
     Stamp,
     Tier,
     Trial,
@@ -187,6 +188,11 @@ def with_counts(*events: Event) -> list[Event]:
         if one.live in ways and (of := one.labels)
     )
     return [*events, Measured(max(one.due_at for one in counts), 5.0, counts, ())] if counts else [*events]
+
+
+def slow_arrival(of: Heartbeat) -> SlowArrival:
+    arrival = settled(of, FAR)
+    return SlowArrival(of.id, arrival.route, arrival.at, 3.0, arrival.labels)
 
 
 def trial(failed: Kind | None, receiver: CanaryName = FAR, aspect: Aspect | None = None) -> Trial:

@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from canary.events import Aspect, Kind, Live, RowState, Trial
+from canary.events import Kind, Live, RowState, SlowArrival
 from canary.outputs.cell_reading import CellReading
 from canary.outputs.live import LiveState
-from canary.outputs.route_latencies import KEPT
+from canary.outputs.route_latencies import KEPT, RouteLatencies
 from tests.outputs.console.live_events import outcome
 from tests.outputs.records import WALL_OFFSET_S, incident
 
@@ -25,7 +25,7 @@ def reading_after(*results: float | Live, has_alarm: bool = False) -> CellReadin
         one = outcome(seq, result) if isinstance(result, Live) else replace(outcome(seq), latency_s=result)
         state.observe(one)
         if isinstance(result, Reported):
-            state.observe(Trial(Aspect.ARRIVAL, Kind.LATE, one.route, one.at - result, one.at, one.labels))
+            state.observe(SlowArrival(one.heartbeat, one.route, one.at, result, one.labels))
     (reading,) = state.readings().values()
     return reading
 
@@ -50,8 +50,13 @@ def test_a_slow_cell_keeps_the_latency_from_before_the_slowdown(count):
     assert reading_after(*USUAL, *[Reported(3.0)] * count) == CellReading(1.0, 3.0, 0.02, is_slow=True)
 
 
-def test_an_arrival_nearly_as_slow_as_a_reported_one_is_slow():
-    assert reading_after(*USUAL, Reported(3.0), 2.9).is_slow
+def test_of_heartbeats_that_arrive_together_only_the_slow_ones_are_marked():
+    route = RouteLatencies()
+    for latency_s in (0.25, 2.0, 1.0, 0.125):
+        route.add(latency_s)
+    route.mark_slow(2.0)
+    route.mark_slow(1.0)
+    assert (route.slow(3), route.slow(1), route.usual_s) == ([2.0, 1.0], [], 0.25)
 
 
 def test_one_slow_heartbeat_marks_a_cell_only_during_a_slowdown():
@@ -61,12 +66,6 @@ def test_one_slow_heartbeat_marks_a_cell_only_during_a_slowdown():
 
 def test_a_latency_that_the_detector_accepts_is_not_slow():
     assert reading_after(*USUAL, Reported(3.0), *[3.0] * KEPT) == CellReading(1.0, 3.0)
-
-
-@pytest.mark.parametrize("then", [[], [Reported(3.0)]])
-def test_a_cell_stays_slow_while_a_delayed_agent_judges_no_latency(then):
-    reading = reading_after(*USUAL, Reported(3.0), *[3.0] * 3 * KEPT, *then, has_alarm=True)
-    assert reading == CellReading(1.0, 3.0, 0.02, is_slow=True)
 
 
 def test_a_cell_recovers_with_its_last_five_heartbeats():

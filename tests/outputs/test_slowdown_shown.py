@@ -15,7 +15,6 @@ from canary.events import (
     ShardResults,
 )
 from canary.outputs.cell_reading import CellReading
-from canary.outputs.live import LiveState
 from canary.outputs.page.grid import hour_bars
 from canary.outputs.page.history import History
 from canary.outputs.page.views import Views
@@ -23,7 +22,6 @@ from canary.outputs.region_matrix import slow_reading
 from canary.outputs.report.page import render_page
 from canary.outputs.report.postmortem import render_postmortem
 from canary.outputs.report.reading import incident_report
-from tests.outputs.console.live_events import outcome
 from tests.outputs.page.states import attached, heard, status_of
 from tests.outputs.page.views_rig import page
 from tests.outputs.records import FAR, closed, heartbeat, incident, incident_changed, settled
@@ -50,7 +48,7 @@ SLOW_CELL = CellReading(1.0, 3.0, 0.004, is_slow=True)
 def slow_heartbeat(seq):
     beat = heartbeat(seq, float(seq))
     result = closed(beat, settled(beat), settled(beat, FAR, latency_s=3.0))
-    return replace(result, slower_at=(FAR,)) if seq % 2 == 0 else result
+    return replace(result, slower_at=(FAR,))
 
 
 @pytest.fixture(scope="module")
@@ -108,15 +106,6 @@ def test_the_live_page_shows_a_slowdown_in_its_row_its_matrix_and_its_grid(tmp_p
     assert (status.state, status.shards[0].state) == (state, state)
     for words in ("receive 10 of 20 slow", "100% slow 3.0 s usually 4 ms", f"text {tile}", "All slow traces"):
         assert words in said
-
-
-@pytest.mark.parametrize(("usual_s", "reading"), [(0.004, SLOW_CELL), (2.5, CellReading(1.0, 3.0))])
-def test_an_alert_marks_a_route_that_became_as_slow_without_a_report(usual_s, reading):
-    state = LiveState("demo", 0.0)
-    for seq, latency_s in enumerate([usual_s] * 10 + [3.0] * 5):
-        state.observe(replace(outcome(seq), latency_s=latency_s))
-    state.observe(replace(incident_changed(at=state.now), incident=SLOWDOWN))
-    assert [*state.readings().values()] == [reading]
 
 
 def test_the_last_hour_is_not_green_during_a_slowdown():

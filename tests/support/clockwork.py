@@ -29,6 +29,7 @@ from canary.events import (
     Rate,
     Route,
     Scope,
+    SlowArrival,
     Tier,
     Tolerated,
     Trial,
@@ -114,7 +115,7 @@ class Rig:
     paging: tuple[str, ...] = ()
     rounds: Iterator[int] = field(default_factory=count)
     alarms: list[Alarm] = field(default_factory=list)
-    findings: list[Alarm | Trial | Tolerated] = field(default_factory=list)
+    findings: list[Alarm | SlowArrival | Trial | Tolerated] = field(default_factory=list)
     """What `observe` returned."""
     idle: tuple[str, ...] = ()
     """Shards that get no heartbeats, and only take their share of the budget."""

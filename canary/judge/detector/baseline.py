@@ -23,6 +23,8 @@ class RouteBaseline(Struct, frozen=True, array_like=True):
     """The number of arrivals within the tolerated latency."""
     slow: dict[Bucket, Count]
     """The number of slower arrivals in each bucket."""
+    fast_mean_s: Annotated[float, Meta(ge=0, le=86_400)] = 0.0
+    """The mean latency of the fast ones."""
 
 
 class ShardBaseline(Struct, frozen=True):

@@ -16,6 +16,7 @@ from canary.events import (
     Outcome,
     PathMeasured,
     Route,
+    SlowArrival,
     Tier,
     Tolerated,
     Trial,
@@ -25,6 +26,8 @@ from canary.judge.detector.baseline import ShardBaseline
 from canary.judge.detector.budget import WEIGHTS
 from canary.judge.detector.rounds import ARRIVED, EXPECTED, MISSED, OVERDUE, SETTLED, SilenceCutoff
 from canary.judge.detector.shard import SESSION, ShardState, shard_states
+
+_Finding = SlowArrival | Trial | Tolerated
 
 SUSPECT_ENDS = 0.1
 """SUSPECT ends when the evidence falls below this share of its bound.
@@ -100,7 +103,7 @@ class Detector:
         """No evaluation is due before this time. Heartbeats that settled since it was computed may postpone it."""
         self._has_settled = False
 
-    def observe(self, event: Outcome | Trial | IncidentChanged) -> Sequence[Alarm | Trial | Tolerated]:
+    def observe(self, event: Outcome | Trial | IncidentChanged) -> Sequence[Alarm | _Finding]:
         """Process one event, and return the findings that follow from it, such as a late arrival or a new tolerated loss.
 
         Most calls return none. Alarms are raised by `advance`: after an event that leads to one, `next_deadline` is due
@@ -129,7 +132,7 @@ class Detector:
         shard = self._shards[heartbeat.shard]
         self._expect(shard, heartbeat.id, heartbeat.due_at, shard.places_of(event.routes))
 
-    def deliver(self, event: Deliveries) -> Sequence[Trial | Tolerated]:
+    def deliver(self, event: Deliveries) -> Sequence[_Finding]:
         """Process a heartbeat's arrival at several receivers, as `observe` does for each `Outcome`."""
         shard = self._shards[event.arrivals.heartbeat.shard]
         if not shard.arrive_fast(event):
@@ -253,8 +256,8 @@ class Detector:
         return self._shards[shard].losses.tolerated
 
     def slow_from_s(self, shard: str, route: Route) -> float:
-        """Return the latency above which a delivery on this route is slow."""
-        return self._shards[shard].slow_from_s(route)
+        """Return the latency above which a delivery on this route is slow, in alerts, cells and traces."""
+        return self._shards[shard].slow_from_s(route, self._now)
 
     def baselines(self) -> dict[str, ShardBaseline]:
         return {name: shard.baseline() for name, shard in self._shards.items()}
@@ -294,15 +297,16 @@ class Detector:
             evaluate_at = self._plan(shard)
             self._due_at = min(self._due_at, max(evaluate_at, self._evaluated_at + POLL_S))
 
-    def _settle(self, shard: ShardState, event: Outcome) -> Sequence[Trial | Tolerated]:
+    def _settle(self, shard: ShardState, event: Outcome) -> Sequence[_Finding]:
         self._has_settled = True
-        findings: Sequence[Trial] = ()
+        findings: list[_Finding] = []
         if event.live is ARRIVED:
-            latency_s = event.latency_s
-            if latency_s is not None:
-                latency_s -= self._delays.delayed_s(event.due_at, event.at)
-            if late := shard.arrive(event, latency_s):
-                added, findings = shard.count_late(event, late)
+            delayed_s = self._delays.delayed_s(event.due_at, event.at)
+            if slow := shard.slow_arrival(event, delayed_s):
+                findings.append(slow)
+            if late := shard.arrive(event, None if event.latency_s is None else event.latency_s - delayed_s):
+                added, trials = shard.count_late(event, late)
+                findings += trials
                 if added >= URGENT_ROUNDS:
                     self._evaluate_soon(shard, event.at)
         else:

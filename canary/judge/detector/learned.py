@@ -5,7 +5,7 @@ What is learned only makes the detector more patient than the configuration, nev
 
 from array import array
 from bisect import bisect_right
-from math import exp, log, sqrt
+from math import exp, inf, log, sqrt
 
 from canary.events import Route
 from canary.judge.detector.baseline import RouteBaseline
@@ -116,12 +116,13 @@ class Latencies:
     follows. Otherwise a slowdown would raise the quantiles before it has paged.
     """
 
-    __slots__ = ("_bounds_s", "_counts", "_fast", "_relearn_at", "_run", "_total", "floor_s")
+    __slots__ = ("_bounds_s", "_counts", "_fast", "_fast_mean_s", "_relearn_at", "_run", "_total", "floor_s")
 
     def __init__(self, floor_s: float) -> None:
         self.floor_s = floor_s
         self._fast = 0
         """Number of samples up to the floor. If a quantile lies among them, the floor is the bound."""
+        self._fast_mean_s = 0.0
         self._counts: dict[int, int] = {}
         """Number of slower samples by bucket."""
         self._total = 0
@@ -133,6 +134,7 @@ class Latencies:
     def learn(self, latency_s: float) -> None:
         if latency_s <= self.floor_s:
             self._fast += 1
+            self._fast_mean_s += (latency_s - self._fast_mean_s) / self._fast
             self._total += 1
         elif self.exceeded(latency_s)[0] and len(self._run) < RUN_MAX:
             self._run += (latency_s,)
@@ -151,14 +153,14 @@ class Latencies:
         self._run = ()
 
     def baseline(self, route: Route) -> RouteBaseline:
-        return RouteBaseline(route, self._fast, dict(self._counts))
+        return RouteBaseline(route, self._fast, dict(self._counts), max(round(self._fast_mean_s, 4), 0.0))
 
     def resume(self, baseline: RouteBaseline, floor_s: float) -> None:
         """Continue with what an earlier run has learned, whose floor was `floor_s`."""
         self._counts = dict(baseline.slow)
         self._total = sum(self._counts.values())
         if floor_s <= self.floor_s:
-            self._fast = baseline.fast
+            self._fast, self._fast_mean_s = baseline.fast, baseline.fast_mean_s
             self._total += baseline.fast
         else:
             # It is not known how far below the old floor these arrivals were. A few at that floor are soon outweighed by new ones.
@@ -177,10 +179,19 @@ class Latencies:
         self._counts[bucket] = self._counts.get(bucket, 0) + 1
         self._total += 1
 
-    @property
-    def slow_from_s(self) -> float:
-        """The latency above which an arrival is slow: the 95 % quantile, or the floor if that is higher."""
-        return max(self._bounds_s[0], self.floor_s) if self._bounds_s else self.floor_s
+    def usual_up_to_s(self, is_failing: bool) -> float:
+        """Return the highest latency that is usual. It can be below the floor.
+
+        That is the 99 % quantile. On a failing shard it is the 95 % one, which can raise an alarm too.
+        """
+        if self._bounds_s is None:
+            return 0.0 if is_failing else inf
+        if self._total < LEARN_FROM:
+            # The rough bound is made to prevent false alarms, and rises with the first slow arrivals.
+            median_s = self._slowest_s(ignored=self._total / 2) or self._fast_mean_s
+            return min(ROUGH_MARGIN * median_s, self._bounds_s[0])
+        q95, q99 = self._bounds_s
+        return q95 if is_failing else q99
 
     def exceeded(self, latency_s: float) -> tuple[bool, bool]:
         """Return whether a latency is above the 95 % quantile of the earlier ones, and whether it is above the 99 % quantile.

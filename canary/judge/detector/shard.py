@@ -4,7 +4,19 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from math import floor, inf
 
 from canary.config import Detection, Heartbeats
-from canary.events import Alarm, Aspect, HeartbeatId, Kind, Live, Outcome, Route, Tier, Tolerated, Trial
+from canary.events import (
+    Alarm,
+    Aspect,
+    HeartbeatId,
+    Kind,
+    Live,
+    Outcome,
+    Route,
+    SlowArrival,
+    Tier,
+    Tolerated,
+    Trial,
+)
 from canary.judge.batches import Deliveries
 from canary.judge.detector.baseline import ShardBaseline
 from canary.judge.detector.budget import Budget, Group
@@ -229,13 +241,30 @@ class ShardState:
             for place in deliveries.places:
                 learned = self._by_place[places[place]]
                 learned.silences.learn(table.settled_at[place] - due_at)
-                learned.latencies.learn(0.0)  # all latencies up to the floor count alike
+                learned.latencies.learn(table.received_at[place] - table.began_at)
             for place in deliveries.places if self._trials.is_counted(ARRIVAL) else ():
                 self._trials.count(ARRIVAL, slot, (table.routes[place],))
 
-    def slow_from_s(self, route: Route) -> float:
+    def slow_from_s(self, route: Route, at: float) -> float:
+        """See `Detector.slow_from_s`."""
+        if self._fast:
+            self.catch_up()
         learned = self._learned.get(route)
-        return learned.latencies.slow_from_s if learned else self._fast_s
+        usual_s = learned.latencies.usual_up_to_s(self.tier is Tier.PAGE) if learned else 0.0
+        return max(usual_s, self._fast_s + self.resend_allowance.seconds_at(at))
+
+    def slow_arrival(self, event: Outcome, delayed_s: float) -> SlowArrival | None:
+        """Return the event for an arrival that is slow. Call this before `arrive` learns from it.
+
+        `delayed_s` is the longest time that it can have waited for the agent. That excuses it only until the
+        shard pages. From then on, a busy agent would hide a part of the failure.
+        """
+        if event.latency_s is None or event.latency_s <= self._fast_s:
+            return None
+        excused_s = 0.0 if self.tier is Tier.PAGE else delayed_s
+        if event.latency_s - excused_s <= self.slow_from_s(event.route, event.at):
+            return None
+        return SlowArrival(event.heartbeat, event.route, event.at, event.latency_s, event.labels)
 
     def count_late(self, event: Outcome, late: LateArrival) -> tuple[float, list[Trial]]:
         """Return the evidence that this arrival adds against the shard, and the failed checks to report."""

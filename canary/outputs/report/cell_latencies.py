@@ -8,7 +8,6 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
-from math import inf
 from statistics import median
 
 from msgspec.structs import replace
@@ -21,7 +20,6 @@ from canary.judge.results.rows import NOTABLE_SHARE
 from canary.judge.spotcheck import MatrixPlace, place_of
 from canary.outputs.report.report import Report, ReportCell
 from canary.outputs.report.timeline import TimeSpan
-from canary.outputs.route_latencies import alerted_latencies, resembles
 
 SLICES, HEARTBEATS_OF_SLICE = 10, 200
 """The sample of a journal: the first heartbeats of each of several equal parts of the time."""
@@ -30,26 +28,23 @@ SLICES, HEARTBEATS_OF_SLICE = 10, 200
 @dataclass(slots=True)
 class _Arrivals:
     latencies_s: "array[float]" = field(default_factory=lambda: array("d"))
-    reported_s: float = inf
-    """The shortest that the detector has reported as slow. It reports only some of the slow ones."""
+    slow_s: list[float] = field(default_factory=list)
 
 
 def cells_with_latencies(journal: JournalRecords, report: Report) -> tuple[ReportCell, ...]:
     """Return the cells with the latencies of the counted time. The shown time before it is the usual."""
     during = _arrivals(journal, report.counted)
     before = _arrivals(journal, TimeSpan(report.shown.begin_wall, report.counted.begin_wall))
-    alerted = alerted_latencies(report.incident) if report.incident else {}
     cells = []
     for cell in report.cells:
         place = MatrixPlace(cell.shard, cell.sender_node, cell.receiver_region, cell.receiver_node)
         usual_s = _median_s([one for arrivals in before[place].values() for one in arrivals.latencies_s])
-        cells.append(_timed(cell, during[place][cell.sender_build], usual_s, alerted.get(cell.shard, inf)))
+        cells.append(_timed(cell, during[place][cell.sender_build], usual_s))
     return tuple(cells)
 
 
-def _timed(cell: ReportCell, during: _Arrivals, usual_s: float | None, alerted_s: float) -> ReportCell:
-    every = during.latencies_s
-    slow = [one for one in every if one >= during.reported_s or resembles(one, alerted_s, usual_s or inf)]
+def _timed(cell: ReportCell, during: _Arrivals, usual_s: float | None) -> ReportCell:
+    every, slow = during.latencies_s, during.slow_s
     if slow and len(slow) >= NOTABLE_SHARE * len(every):
         return replace(cell, latency_s=_median_s(slow), usual_s=usual_s, is_slow=True)
     return replace(cell, latency_s=_median_s(every))
@@ -68,7 +63,7 @@ def _arrivals(journal: JournalRecords, span: TimeSpan) -> dict[MatrixPlace, dict
                 arrivals = by_place[place_of(one)][one.labels.sender.build]
                 arrivals.latencies_s.append(one.latency_s)
                 if one.route.receiver in (closed.slower_at or ()):
-                    arrivals.reported_s = min(arrivals.reported_s, one.latency_s)
+                    arrivals.slow_s.append(one.latency_s)
     return by_place
 
 

@@ -72,7 +72,7 @@ def test_a_slowdown_is_not_learned_while_it_lasts_or_after_it_has_paged(before: 
     assert latencies.exceeded(2.0) == (True, True)
     latencies.discard_run()
     latencies.learn(0.01)
-    assert latencies.baseline(ROUTE) == RouteBaseline(ROUTE, before + 1, {})
+    assert latencies.baseline(ROUTE) == RouteBaseline(ROUTE, before + 1, {}, fast_mean_s=0.01)
 
 
 def test_slow_arrivals_between_normal_ones_are_learned() -> None:

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from canary.events import Change, IncidentChanged, Kind, trace_id
+from canary.events import Change, IncidentChanged, trace_id
 from canary.journal import JournalUnwritable, open_journal
 from canary.journal.group import JournalGroup
 from canary.outputs.traces.collected import (
@@ -30,7 +30,7 @@ from tests.outputs.records import (
     failed,
     heartbeat,
     incident,
-    trial,
+    slow_arrival,
 )
 from tests.outputs.traces.all_spans import refused_attempt
 from tests.support.proving import HANG_S, wait_until
@@ -145,7 +145,7 @@ def exported(journal, successes: float) -> list:
 
 @pytest.mark.parametrize("successes", [0.0, 1.0])
 def test_a_slow_heartbeat_is_exported_with_an_error_although_it_was_in_time(journal, successes):
-    journal.append([completed(heartbeat()), trial(Kind.LATE, FAR)])
+    journal.append([completed(heartbeat()), slow_arrival(heartbeat())])
     found = [
         (span.name, span.attributes.get("canary.route.receiver"), span.failed)
         for span in exported(journal, successes)
