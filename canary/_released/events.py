@@ -1,4 +1,4 @@
-"""Retired members of `canary.events.Incident`."""
+"""Retired members of `canary.events.Incident` and of the changes that `Incidents` returns."""
 
 from msgspec.structs import replace
 
@@ -14,6 +14,7 @@ def _phase(self: Incident) -> Phase:
 
 
 phase = property(_phase)
+incident = property(lambda changed: Incident.of(changed.failure))
 
 
 def is_worse_than(self: Incident, earlier: Incident) -> bool:

@@ -415,6 +415,9 @@ NAMES: dict[str, str] = {
     "canary.evidence.Rounds": "canary.judge.detector.evidence.RoundCounter",
     "canary.events.alarms.GROWN_FACTOR": "canary.outputs.news.differences.GROWN_FACTOR",
     "canary.events.alarms.GROWN_SHARE": "canary.outputs.news.differences.GROWN_SHARE",
+    "canary.events.alarms.Incident": "canary.events.incidents.Incident",
+    "canary.events.alarms.IncidentChanged": "canary.events.incidents.IncidentChanged",
+    "canary.events.alarms.Occasion": "canary.events.incidents.Occasion",
     "canary.failure.Audit": "canary.judge.incident.lookups.LookupResults",
     "canary.failure.Failure": "canary.judge.incident.symptom.Symptom",
     "canary.failure.Reasons": "canary._released.judge.ErrorTexts",
@@ -690,11 +693,12 @@ MEMBERS: dict[str, dict[str, str]] = {
         "FrameReader.is_between_messages": "canary._released.drivers.is_between_messages",
         "FrameReader.single": "canary._released.drivers.single",
     },
-    "canary.events.alarms": {
+    "canary.events.incidents": {
         "Incident.is_worse_than": "canary._released.events.is_worse_than",
         "Incident.pages_again_after": "canary._released.events.pages_again_after",
         "Incident.phase": "canary._released.events.phase",
     },
+    "canary.judge.incident.incidents": {"FailureChanged.incident": "canary._released.events.incident"},
     "canary.fleet.client": {"Client.keep_beating": "canary._released.fleet.keep_beating"},
     "canary.fleet.judging": {"FactQueue.put_answer": "canary._released.fleet.put_answer"},
     "canary.fleet.schedule": {"Timetable.probes": "canary._released.fleet.timetable_probes"},

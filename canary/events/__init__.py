@@ -17,10 +17,7 @@ from canary.events.alarms import (
     Conjunction,
     Deploy,
     Episode,
-    Incident,
-    IncidentChanged,
     Literal,
-    Occasion,
     Outage,
     Phase,
     Rate,
@@ -99,6 +96,14 @@ from canary.events.heartbeats import (
     trace_id,
     trace_url,
 )
+from canary.events.incidents import (
+    AnyRecord,
+    FailureRecord,
+    FunctionPart,
+    Incident,
+    IncidentChanged,
+    Occasion,
+)
 from canary.events.paths import AddressPath, PathEvidence, PathFinding, PathMeasured, PathState
 from canary.events.patterns import Form, Pattern
 from canary.events.places import FailingUsers, NodeCoverage, NodesListed, NodesReached, UsersRefused
@@ -158,6 +163,7 @@ __all__ = [
     "AddressPath",
     "Alarm",
     "Alive",
+    "AnyRecord",
     "Aspect",
     "Attached",
     "Attempted",
@@ -194,10 +200,12 @@ __all__ = [
     "FailingSeat",
     "FailingUsers",
     "FailureHandler",
+    "FailureRecord",
     "Finding",
     "Flag",
     "FleetMemory",
     "Form",
+    "FunctionPart",
     "Heartbeat",
     "HeartbeatId",
     "Incident",

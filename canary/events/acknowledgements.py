@@ -2,7 +2,7 @@
 
 from msgspec import Struct
 
-from canary.events.alarms import Incident
+from canary.events.incidents import Incident
 
 
 class Acknowledgement(Struct, frozen=True, gc=False):

@@ -7,7 +7,6 @@ from canary.events.alarms import (
     Alarm,
     Blind,
     ClockWrong,
-    IncidentChanged,
     Tolerated,
 )
 from canary.events.attempts import Attempted
@@ -33,6 +32,7 @@ from canary.events.facts import (
     Unanswered,
     Withdrawn,
 )
+from canary.events.incidents import IncidentChanged
 from canary.events.paths import PathMeasured
 from canary.events.places import NodesListed, NodesReached, UsersRefused
 from canary.events.probes import Probed, ProbesDue

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from math import inf
 
-from canary.events import Incident, IncidentId
+from canary.events import FailureRecord, IncidentId
 
 NewId = Callable[[float], IncidentId]
 """Returns the id of an incident, given the Unix time at which it opens. Times that are a second apart must give different ids."""
@@ -15,10 +15,9 @@ class DistinctIds:
     It calls `new_id` with times that are at least a second apart. `carried` are the open incidents of an earlier run.
     """
 
-    def __init__(self, new_id: NewId, carried: Sequence[Incident]) -> None:
+    def __init__(self, new_id: NewId, carried: Sequence[FailureRecord]) -> None:
         self._new_id = new_id
-        carried = [one for incident in carried for one in (incident, *incident.parts)]
-        last_opened_wall = max((incident.opened_wall for incident in carried), default=-inf)
+        last_opened_wall = max((failure.opened_wall for failure in carried), default=-inf)
         # If the carried incidents opened together, their ids are up to a second each ahead of that time.
         self._used_wall = last_opened_wall + len(carried)
 

@@ -6,14 +6,14 @@ So a node that returns again and again is a ticket. It is no failure of deliveri
 
 from msgspec.structs import replace
 
-from canary.events import Incident, Kind, NodesListed
+from canary.events import FailureRecord, Kind, NodesListed
 from canary.judge.crashes import QUIET_S, RETURNS, CrashLoop
 from canary.judge.incident.owner import Owner
 from canary.judge.incident.phases import (
     Ended,
     after_finding,
 )
-from canary.judge.incident.plain import blank_incident
+from canary.judge.incident.plain import blank_failure
 
 
 class ListedNodes:
@@ -44,16 +44,16 @@ class ListedNodes:
             ended = self.with_left_nodes(after_finding(self._tickets.pop(shard), Ended(wall)))
             self._owner.report(ended, f"no node has dropped out and returned for {QUIET_S:.0f} s")
 
-    def with_left_nodes(self, incident: Incident) -> Incident:
+    def with_left_nodes(self, failure: FailureRecord) -> FailureRecord:
         """Add to a failure that has stopped which of its nodes have left the name."""
-        left = {node for shard in incident.shards for node in self._left.get(shard, ())}
-        if incident.is_failing or not left:
-            return incident
-        labels = (label for rule in incident.scope.rules for words in rule.conjunctions for label in words)
+        left = {node for shard in failure.shards for node in self._left.get(shard, ())}
+        if failure.is_failing or not left:
+            return failure
+        labels = (label for rule in failure.scope.rules for words in rule.conjunctions for label in words)
         nodes = {value for key, value in labels if key.endswith(".node")}
-        nodes.update(incident.restarting, incident.down_nodes)
-        unreached = tuple(node for node in incident.unreached_nodes if node not in nodes & left)
-        return replace(incident, left_nodes=tuple(sorted(nodes & left)), unreached_nodes=unreached)
+        nodes.update(failure.restarting, failure.down_nodes)
+        unreached = tuple(node for node in failure.unreached_nodes if node not in nodes & left)
+        return replace(failure, left_nodes=tuple(sorted(nodes & left)), unreached_nodes=unreached)
 
     def _note_return(self, shard: str, node: str, wall: float) -> None:
         before = self._tickets.get(shard)
@@ -66,7 +66,7 @@ class ListedNodes:
         before = self._tickets.get(shard)
         is_known = before is not None and node in before.restarting
         ticket = before or replace(
-            blank_incident(self._owner.new_id(wall), Kind.DETACHED, wall),
+            blank_failure(self._owner.new_id(wall), Kind.DETACHED, wall),
             shards=(shard,),
             onset_wall=onset_wall,
             is_ticket=True,

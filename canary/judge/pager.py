@@ -18,9 +18,8 @@ from canary.events import (
     Delayed,
     Detached,
     Fact,
+    FailureRecord,
     Finding,
-    Incident,
-    IncidentChanged,
     Kind,
     Looked,
     Measured,
@@ -39,7 +38,7 @@ from canary.judge.bugs import Guard
 from canary.judge.detector import Detector
 from canary.judge.detector.budget import WEIGHTS
 from canary.judge.incident.by_shard import ShardDiagnoses
-from canary.judge.incident.incidents import EVALUATE_S, Incidents
+from canary.judge.incident.incidents import EVALUATE_S, FailureChanged, Incidents
 from canary.judge.incident.open_incident import alarm_kind_of
 from canary.judge.incident.owner import Owner
 from canary.judge.incident.plain import PlainFailures
@@ -80,8 +79,8 @@ class Pager:
         routes: Mapping[str, Sequence[Route]],
         *,
         owner: Owner,
-        report: Callable[[Incident, str], None],
-        carried: Sequence[Incident],
+        report: Callable[[FailureRecord, str], None],
+        carried: Sequence[FailureRecord],
         region_of: Mapping[str, str] | None = None,
         weights: Mapping[Kind, float] = WEIGHTS,
         kept: int | None = None,
@@ -90,7 +89,9 @@ class Pager:
         min_nodes: Mapping[str, int] = {},
         separates_shards: bool = False,
     ) -> None:
-        def diagnosis(tested: Sequence[Canary], new_id: NewId, continued: Sequence[Incident]) -> Incidents:
+        def diagnosis(
+            tested: Sequence[Canary], new_id: NewId, continued: Sequence[FailureRecord]
+        ) -> Incidents:
             return Incidents(
                 heartbeats,
                 detection,
@@ -214,7 +215,7 @@ class Pager:
         diagnosis_at = self._diagnosis.call(Incidents.next_deadline)
         return earliest(self.detector.next_deadline(), diagnosis_at, plain_at)
 
-    def drop(self, failure: Incident, now: float) -> Sequence[Alarm]:
+    def drop(self, failure: FailureRecord, now: float) -> Sequence[Alarm]:
         """Stop following an open failure, and return the ends of its alarms."""
         self._diagnosed.pop(failure.id, None)
         self._diagnosis.call(Incidents.drop, failure.id, now)
@@ -224,12 +225,12 @@ class Pager:
         self._update_paging()
         return self.detector.end_alarms(failure.shards, self.paging, now)
 
-    def _keep(self, changes: Sequence[IncidentChanged] | None) -> list[tuple[Incident, str]]:
+    def _keep(self, changes: Sequence[FailureChanged] | None) -> list[tuple[FailureRecord, str]]:
         for change in changes or ():
-            self._diagnosed[change.incident.id] = change.incident
-        return [(change.incident, change.reason) for change in changes or ()]
+            self._diagnosed[change.failure.id] = change.failure
+        return [(change.failure, change.reason) for change in changes or ()]
 
-    def _pass_on(self, reports: Sequence[tuple[Incident, str]], now: float) -> list[Alarm]:
+    def _pass_on(self, reports: Sequence[tuple[FailureRecord, str]], now: float) -> list[Alarm]:
         """Report failures with their news, and return the ends of the alarms of those that are over."""
         ends = list[Alarm]()
         for failure, news in self._by_shard.added_to(reports, now):
@@ -242,7 +243,7 @@ class Pager:
                 ends += self.detector.end_alarms(sorted(healed), self.paging, now)
         return ends
 
-    def _completed(self, failure: Incident) -> Incident:
+    def _completed(self, failure: FailureRecord) -> FailureRecord:
         topologies = {self._topologies.get(shard, Topology()) for shard in failure.shards}
         return replace(
             failure,
@@ -256,7 +257,7 @@ class Pager:
         is_slowdown = alarm.tier is Tier.PAGE and alarm.kind is Kind.LATE
         return replace(alarm, is_ticket=is_slowdown and not self._slow_pages)
 
-    def _has_only_been_slow(self, failure: Incident) -> bool:
+    def _has_only_been_slow(self, failure: FailureRecord) -> bool:
         # Arrivals after the deadline have the kind `late` too, but their alarm is that of missing heartbeats.
         alarms = self._diagnosis.call(Incidents.alarms_of, failure.id) or {alarm_kind_of(failure)}
         reported = (one for whole in self._owner.failures for one in (whole, *whole.by_shard))
@@ -270,7 +271,7 @@ class Pager:
         for shard in self._by_shard.healed():
             self.paging.pop(shard, None)
 
-    def _read_s(self, failure: Incident) -> float | None:
+    def _read_s(self, failure: FailureRecord) -> float | None:
         """Return how long reads take, if they are the failure and do succeed."""
         if failure.kind is not Kind.UNREADABLE:
             return None

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from math import inf
 
-from canary.events import Aspect, Canary, CanaryName, Incident, Kind, RenewalDue, Tried
+from canary.events import Aspect, Canary, CanaryName, FailureRecord, Kind, RenewalDue, Tried
 from canary.functions import TEXT
 
 EVERY_S = 5.0
@@ -121,7 +121,7 @@ class CrossChecks:
                 self._begin(shard, call.at)
             self._failed_reads.add(shard)
 
-    def advance(self, failures: Iterable[Incident], now: float) -> list[RenewalDue]:
+    def advance(self, failures: Iterable[FailureRecord], now: float) -> list[RenewalDue]:
         """Return the renewals that are due. `failures` are the open ones."""
         for failure in failures:
             is_of_text = failure.function == TEXT and not failure.users

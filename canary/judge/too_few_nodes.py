@@ -6,7 +6,7 @@ from canary.events import Kind, NodeCoverage, NodesReached
 from canary.events.fleet_memory import Shortage
 from canary.judge.incident.owner import Owner
 from canary.judge.incident.phases import Ended, after_finding
-from canary.judge.incident.plain import blank_incident
+from canary.judge.incident.plain import blank_failure
 
 WAIT_S = 120.0
 """A shortage must last this long. Each node that appears begins the wait again, as in a rolling restart."""
@@ -50,7 +50,7 @@ class TooFewNodes:
     def _report(self, coverage: NodeCoverage, wall: float) -> None:
         # Peers of earlier versions must be able to read the kind, so the ticket has none of its own.
         before = self._tickets.get(coverage.shard) or replace(
-            blank_incident(self._owner.new_id(wall), Kind.UNCONNECTABLE, wall),
+            blank_failure(self._owner.new_id(wall), Kind.UNCONNECTABLE, wall),
             shards=(coverage.shard,),
             onset_wall=self._shortages[coverage.shard].since_wall,
             is_ticket=True,

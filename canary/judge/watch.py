@@ -21,6 +21,7 @@ from canary.events import (
     CanaryName,
     Detached,
     Fact,
+    FailureRecord,
     Finding,
     HeartbeatId,
     Incident,
@@ -303,7 +304,7 @@ class Watch:
             self._probes.next_deadline(),
         )
 
-    def _report(self, failure: Incident, news: str) -> None:
+    def _report(self, failure: FailureRecord, news: str) -> None:
         by_shard = tuple(map(self._listed.with_left_nodes, failure.by_shard))
         self._owner.report(replace(self._listed.with_left_nodes(failure), by_shard=by_shard), news)
 
@@ -386,7 +387,7 @@ def _has_reader_of_some(config: Config, shards: Sequence[str]) -> bool:
     return any(len(set(map(one.gets_shard, shards))) > 1 for one in config.alerts.destinations)
 
 
-def _is_of_heartbeats(failure: Incident) -> bool:
+def _is_of_heartbeats(failure: FailureRecord) -> bool:
     return failure.function == TEXT and not (failure.users or failure.node_ticket)
 
 

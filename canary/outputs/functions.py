@@ -12,7 +12,7 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from canary.events import Incident, Kind, Probed, Tier
+from canary.events import FailureRecord, Incident, Kind, Probed, Tier
 from canary.functions import FUNCTIONS, TEXT
 from canary.judge.probe_results import FunctionState, failed_step_text
 from canary.judge.spotcheck.functions import CheckedFunction, check_functions
@@ -122,7 +122,7 @@ def rank_of(function: str) -> tuple[int, str]:
     return _RANKS.get(function, len(_RANKS)), function
 
 
-def incident_state(incidents: Iterable[Incident]) -> str:
+def incident_state(incidents: Iterable[FailureRecord]) -> str:
     """Return the state that these open incidents cause."""
     return TICKET if all(incident.is_ticket for incident in incidents) else PAGE
 
@@ -135,8 +135,8 @@ def shown_state(incidents: Iterable[Incident]) -> str:
 
 def parts_about(incidents: Iterable[Incident], shard: str, function: str) -> list[Incident]:
     """Return the open records of one function of a shard, also from incidents that list several functions."""
-    parts = (part for incident in incidents for part in incident.open_parts)
-    return [part for part in parts if part.function == function and shard in part.shards]
+    parts = ((incident, part) for incident in incidents for part in incident.open_parts)
+    return [whole.only(part) for whole, part in parts if part.function == function and shard in part.shards]
 
 
 def are_late(parts: Collection[Incident]) -> bool:

@@ -334,7 +334,8 @@ def flapping(random: Random) -> Figures:
         changes += incidents.advance(second + 0.3)
         opened += sum(change.change is Change.OPENED for change in changes)
         for change in changes:
-            rig.detector.observe(change)
+            if change.change is Change.RESOLVED:
+                rig.detector.end_alarms(change.failure.shards, {}, change.at)
     return (opened,)
 
 

@@ -10,6 +10,7 @@ from canary.events import (
     Episode,
     FailingUsers,
     Form,
+    FunctionPart,
     Incident,
     Kind,
     NodeCoverage,
@@ -265,7 +266,7 @@ def of_function(
 
 
 def joined(*parts: Incident) -> Incident:
-    return replace(parts[0], parts=parts)
+    return replace(parts[0], parts=tuple(map(FunctionPart.of, parts)))
 
 
 def test_the_words_of_slow_partial_and_joined_failures():

@@ -10,7 +10,7 @@ from rich.console import Console
 
 from canary.cli import cli
 from canary.cli.actions.status import health_of
-from canary.events import Availability, Change, Kind, Rate
+from canary.events import Availability, Change, FunctionPart, Kind, Rate
 from canary.events.alarms import Recovering
 from canary.journal import follow
 from canary.judge.spotcheck import Health
@@ -118,7 +118,7 @@ def test_the_table_marks_the_node_that_explains_the_failures():
 def test_each_function_of_a_joined_incident_has_its_own_words(change, words):
     typing = function_incident("typing", 100.0)
     parts = typing.incident, replace(function_incident().incident, **change)
-    joined = replace(typing, incident=replace(typing.incident, parts=parts))
+    joined = replace(typing, incident=replace(typing.incident, parts=tuple(map(FunctionPart.of, parts))))
     status = status_of(*TEXT_WORKS, *all_nodes("edit", 80.0, BROKEN), joined, functions=FUNCTIONS)
     assert [one.state for one in status.functions] == ["page", "ticket"]
     _, edit, typing = (line.plain.split() for line in function_lines(status.functions, 100))

@@ -50,6 +50,7 @@ EVENT_MODULES = (
     "verdicts",
     "errors",
     "alarms",
+    "incidents",
     "results",
     "patterns",
     "paths",

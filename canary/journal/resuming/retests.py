@@ -7,7 +7,7 @@ after 70 s of one run, the first 70 s of the next one say nothing about it.
 from collections.abc import Callable, Sequence
 from math import inf
 
-from canary.events import EventHandlers, Incident, IncidentChanged, Kind
+from canary.events import EventHandlers, FailureRecord, Incident, IncidentChanged, Kind
 from canary.events.fleet_memory import FleetMemory, Retest
 from canary.judge.ledger.sessions import OLD_S
 from canary.plan import Plan
@@ -70,10 +70,10 @@ class RetestPlanner:
                 )
 
 
-def _open_records(incident: Incident) -> list[Incident]:
+def _open_records(incident: Incident) -> list[FailureRecord]:
     """Return the failures that a judge tests for their end: that of each function, and of each shard."""
     return [*incident.open_parts, *(one for one in incident.by_shard if one.resolved_wall is None)]
 
 
-def _spares_new_sessions(failure: Incident) -> bool:
+def _spares_new_sessions(failure: FailureRecord) -> bool:
     return any(("session", "old") in place for place in failure.scope.places)

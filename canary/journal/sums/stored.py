@@ -13,7 +13,7 @@ from math import inf, isinf
 import msgspec
 from msgspec import Struct
 
-from canary.events import Incident, Skipped
+from canary.events import FailureRecord, Incident, Skipped
 from canary.functions import TEXT
 from canary.journal.clock.history import ClockHistory, times_outside
 from canary.journal.reader import Follower, store_note
@@ -126,7 +126,7 @@ def exact_times(incidents: Iterable[Incident], last_wall: float | None) -> list[
     return joined([whole_slots(begin, end, MINUTE) for begin, end in times], gap_max_s=0.0)
 
 
-def is_of_probes(incident: Incident) -> bool:
+def is_of_probes(incident: FailureRecord) -> bool:
     """Return True if the figures of an incident come from the sums of probes, and False if from those of heartbeats."""
     return incident.function != TEXT
 

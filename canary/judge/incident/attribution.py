@@ -10,7 +10,7 @@ from dataclasses import replace
 from math import inf
 from typing import NamedTuple
 
-from canary.events import Conjunction, Incident, Kind, Rate, Rule
+from canary.events import Conjunction, FailureRecord, Kind, Rate, Rule
 from canary.judge.incident.cause import (
     Fault,
     find_faults,
@@ -54,15 +54,15 @@ class _Sightings(NamedTuple):
 
 
 class Attribution:
-    """The cause of one incident. `incident` is always its latest record."""
+    """The cause of one incident. `failure` is always its latest record."""
 
-    def __init__(self, symptoms: SymptomSet, outages: Outages, incident: Incident) -> None:
+    def __init__(self, symptoms: SymptomSet, outages: Outages, failure: FailureRecord) -> None:
         self._symptoms, self._outages = symptoms, outages
         self.cause: Fault | None = None
         """None until a symptom of this run has a place."""
         self._own_rules = {kind: list(one.scope.rules) for kind, one in symptoms.by_alarm.items()}
         """For each kind of alarm, the parts of its scope that belong to the cause."""
-        self._carried_places = {words for rule in incident.scope.rules for words in rule.conjunctions}
+        self._carried_places = {words for rule in failure.scope.rules for words in rule.conjunctions}
         self._with_same_cause: dict[frozenset[str], Fault] = {}
         """The faults to which the cause has spread, by their nodes."""
         self._taken_over: dict[Kind, deque[Conjunction]] = {}
@@ -89,15 +89,15 @@ class Attribution:
         if fault.rule.conjunctions[0] not in places:
             places.append(fault.rule.conjunctions[0])
 
-    def has_cause_of(self, fault: Fault, incident: Incident) -> bool:
+    def has_cause_of(self, fault: Fault, failure: FailureRecord) -> bool:
         """Return True if `fault` probably has the cause of this incident, such as the same broken node."""
         if self.cause is None:
             return False
         known = self.cause, *self._with_same_cause.values()
-        has_replaced = self._has_replaced(self.cause, fault, incident)
+        has_replaced = self._has_replaced(self.cause, fault, failure)
         return has_replaced or any(have_one_cause(own, fault) for own in known)
 
-    def find_cause(self, incident: Incident) -> None:
+    def find_cause(self, failure: FailureRecord) -> None:
         """Find the cause among the present scopes again, and the rules that belong to it."""
         faults = [
             Fault(kind, rule, place_of(rule, labels), symptom.onset_at, symptom.reason())
@@ -115,7 +115,7 @@ class Attribution:
         for fault in faults:
             if (
                 fault is self.cause
-                or self._has_replaced(self.cause, fault, incident)
+                or self._has_replaced(self.cause, fault, failure)
                 or any(share_a_place(one, fault) for one in (self.cause, *self._with_same_cause.values()))
                 or not self._carried_places.isdisjoint(fault.rule.conjunctions)
             ):
@@ -123,7 +123,7 @@ class Attribution:
         self._own_rules = own_rules
 
     def other_faults(
-        self, incident: Incident, history: TrialHistory, now: float, proof: float, recovered_at: float
+        self, failure: FailureRecord, history: TrialHistory, now: float, proof: float, recovered_at: float
     ) -> Iterator[Fault]:
         """Yield the faults in `history` that were counted in this incident, but certainly have another cause.
 
@@ -140,7 +140,7 @@ class Attribution:
             for fault in self._faults_elsewhere(symptom, history, now):
                 is_strong = fault.evidence >= proof and fault.distinctness >= DISTINCT
                 is_current = fault.last_at >= recovered_at
-                if self.has_cause_of(fault, incident):
+                if self.has_cause_of(fault, failure):
                     self._note_spread(self.cause, fault)
                 elif is_strong and is_current and not symptom.shards.isdisjoint(fault.shards):
                     times, last_at = before.get(fault.place.nodes, _Sightings())
@@ -161,7 +161,7 @@ class Attribution:
         if fault.kind is cause.kind and is_known and len(self._with_same_cause) < PLACES_MAX:
             self._with_same_cause[fault.place.nodes] = fault
 
-    def _has_replaced(self, cause: Fault, fault: Fault, incident: Incident) -> bool:
+    def _has_replaced(self, cause: Fault, fault: Fault, failure: FailureRecord) -> bool:
         """Return True if `fault` has taken the place of the cause, so that it continues the incident.
 
         That is a fix that fails in another way on the same nodes, or a node that returns and does not
@@ -170,7 +170,7 @@ class Attribution:
         is_elsewhere = cause.place.nodes.isdisjoint(fault.place.nodes)
         if is_elsewhere and not self._outages.has_returned(fault.place.shards):
             return False
-        gone = {*incident.withdrawn_builds, *incident.cleared_builds}
+        gone = {*failure.withdrawn_builds, *failure.cleared_builds}
         if fault.rule.builds and not gone.isdisjoint(cause.rule.builds):
             return True
         ending = self._symptoms.endings.get(cause.kind)

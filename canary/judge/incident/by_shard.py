@@ -21,8 +21,7 @@ from canary.events import (
     Counted,
     Detached,
     Fact,
-    Incident,
-    IncidentChanged,
+    FailureRecord,
     IncidentId,
     Looked,
     Measured,
@@ -35,12 +34,13 @@ from canary.events import (
 )
 from canary.judge.batches import Deliveries, Expected, Successes
 from canary.judge.bugs import Guard
+from canary.judge.incident.cause import have_one_cause
 from canary.judge.incident.course import RECOUNTED
-from canary.judge.incident.incidents import Incidents
+from canary.judge.incident.incidents import FailureChanged, Incidents
 from canary.judge.incident.limited import without_other_shards
-from canary.judge.incident.merging import are_one_incident
 from canary.judge.incident.owner import Owner
 from canary.judge.incident.phases import Ended, after_finding
+from canary.judge.incident.recorded import fault_of
 from canary.judge.incident_ids import NewId
 
 PART = "incidents of single shards"
@@ -48,10 +48,10 @@ PART = "incidents of single shards"
 ENDED_MAX = 5
 """How many ended records of each shard a failure keeps."""
 
-MakeDiagnosis = Callable[[Sequence[Canary], NewId, Sequence[Incident]], Incidents]
+MakeDiagnosis = Callable[[Sequence[Canary], NewId, Sequence[FailureRecord]], Incidents]
 """Returns the diagnosis of some canaries, which continues the given failures."""
 
-Report = tuple[Incident, str]
+Report = tuple[FailureRecord, str]
 """A failure and its news."""
 
 
@@ -59,14 +59,14 @@ class ShardDiagnoses:
     """A diagnosis for each shard of `canaries`, which may be none. `carried` are the open failures."""
 
     def __init__(
-        self, canaries: Sequence[Canary], make: MakeDiagnosis, carried: Sequence[Incident], owner: Owner
+        self, canaries: Sequence[Canary], make: MakeDiagnosis, carried: Sequence[FailureRecord], owner: Owner
     ) -> None:
         self._make, self._owner = make, owner
-        self._failures: dict[IncidentId, Incident] = {}
+        self._failures: dict[IncidentId, FailureRecord] = {}
         """The open failures of all shards together, as they were reported last."""
-        self._records: dict[IncidentId, dict[IncidentId, Incident]] = {}
+        self._records: dict[IncidentId, dict[IncidentId, FailureRecord]] = {}
         """By the id of their home, and by their own."""
-        self._changed: list[IncidentChanged] = []
+        self._changed: list[FailureChanged] = []
         self._canaries = canaries
         self._shard_of = {canary.name: canary.shard for canary in canaries}
         shards = dict.fromkeys(self._shard_of.values())
@@ -86,13 +86,13 @@ class ShardDiagnoses:
     def _on_bug(self, shard: str, part: str, error: Exception) -> None:
         # Without records, the readers of this shard get the state of the whole failure.
         self._owner.on_bug(part, error)
-        self._changed[:] = [one for one in self._changed if shard not in one.incident.shards]
+        self._changed[:] = [one for one in self._changed if shard not in one.failure.shards]
         for records in self._records.values():
             for name in [name for name, record in records.items() if shard in record.shards]:
                 del records[name]
                 self._owner.memory.trails.pop(name, None)
 
-    def _open(self) -> list[tuple[IncidentId, Incident]]:
+    def _open(self) -> list[tuple[IncidentId, FailureRecord]]:
         """Return each open record, with the id of its home."""
         return [
             (home, record)
@@ -168,7 +168,7 @@ class ShardDiagnoses:
         latest = {record.id: record for _, record in self._open()}
         reasons: dict[IncidentId, str] = {}
         for change in changed:
-            record, before = change.incident, latest.get(change.incident.id)
+            record, before = change.failure, latest.get(change.failure.id)
             path = self._owner.paths.evidence(record, before.path if before else None)
             latest[record.id] = replace(record, path=path)
             if change.reason != RECOUNTED or record.id not in reasons:
@@ -187,21 +187,22 @@ class ShardDiagnoses:
                 news_of.setdefault(home, RECOUNTED)
         return news_of
 
-    def _home_of(self, record: Incident, present: IncidentId | None) -> IncidentId | None:
+    def _home_of(self, record: FailureRecord, present: IncidentId | None) -> IncidentId | None:
         (shard,) = record.shards
         homes = [one for one in self._failures.values() if shard in one.shards and one.resolved_wall is None]
         if len(homes) > 1:
-            homes = [max(homes, key=lambda one: (are_one_incident(record, one), one.id == present))]
+            fault = fault_of(record)
+            homes = [max(homes, key=lambda one: (have_one_cause(fault, fault_of(one)), one.id == present))]
         return homes[0].id if homes else None
 
-    def _store(self, home: IncidentId, record: Incident) -> None:
+    def _store(self, home: IncidentId, record: FailureRecord) -> None:
         records = self._records.setdefault(home, {})
         records[record.id] = record
         ended = [one.id for one in records.values() if one.shards == record.shards and one.resolved_wall]
         for name in ended[:-ENDED_MAX]:
             del records[name]
 
-    def _drop(self, record: Incident, now: float) -> None:
+    def _drop(self, record: FailureRecord, now: float) -> None:
         self.guards[record.shards[0]].call(Incidents.drop, record.id, now)
         self._owner.memory.trails.pop(record.id, None)
 
@@ -228,7 +229,7 @@ def _by_shard(counts: Sequence[Counted]) -> defaultdict[str, list[Counted]]:
     return by_shard
 
 
-def _carried_records(failure: Incident, shards: Collection[str]) -> list[Incident]:
+def _carried_records(failure: FailureRecord, shards: Collection[str]) -> list[FailureRecord]:
     # No test can end the record of a shard that is no longer watched.
     records = [one if one.shards[0] in shards else _ended(one, one.counted_wall) for one in failure.by_shard]
     for shard in failure.shards:  # the earlier run may have made no records
@@ -238,5 +239,5 @@ def _carried_records(failure: Incident, shards: Collection[str]) -> list[Inciden
     return [replace(one, spans_runs=one.spans_runs or failure.spans_runs) for one in records]
 
 
-def _ended(record: Incident, wall: float) -> Incident:
+def _ended(record: FailureRecord, wall: float) -> FailureRecord:
     return record if record.resolved_wall is not None else after_finding(record, Ended(wall))

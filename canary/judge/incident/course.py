@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from canary.events import Incident, Recovering
+from canary.events import AnyRecord, FailureRecord, Recovering
 from canary.judge.incident.phases import (
     Failed,
     Stopped,
@@ -66,7 +66,7 @@ class Schedule(NamedTuple):
 class Course:
     """Decides whether one open incident is failing or recovering. Call `follow` at each evaluation."""
 
-    def __init__(self, wall_offset_s: float, carried: Incident | None, schedule: Schedule) -> None:
+    def __init__(self, wall_offset_s: float, carried: FailureRecord | None, schedule: Schedule) -> None:
         self.schedule = schedule
         self._wall_offset_s = wall_offset_s
         self._earlier_wall = (carried.last_failure_wall or carried.counted_wall) if carried else -inf
@@ -101,29 +101,29 @@ class Course:
 
     def follow(
         self,
-        incident: Incident,
+        failure: FailureRecord,
         endings: Sequence[Ending],
         now: float,
         hold_s: float,
         gone: tuple[str, ...],
         is_unseen: bool,
         not_before_at: float = -inf,
-    ) -> Incident:
-        """Return `incident` with its present phase, `last_failure_wall` and builds.
+    ) -> FailureRecord:
+        """Return `failure` with its present phase, `last_failure_wall` and builds.
 
         `gone` are the suspected builds that no node runs. `is_unseen` is True if the canaries no longer meet the failure, although
         no trials have shown its end. `not_before_at` is the earliest time of its resolution.
         """
         last_at = max(ending.last_failure_at for ending in endings)
-        last_wall, has_failed = self._last_wall(incident, last_at), self.is_new_failure(incident, last_at)
-        if has_failed and incident.recovering:
-            self._pauses_s = sorted([*self._pauses_s, last_wall - incident.recovering.since_wall])[-2:]
+        last_wall, has_failed = self._last_wall(failure, last_at), self.is_new_failure(failure, last_at)
+        if has_failed and failure.recovering:
+            self._pauses_s = sorted([*self._pauses_s, last_wall - failure.recovering.since_wall])[-2:]
         if has_failed or self._seen_at is None:
             self._seen_at = now
         self._gone_since = {build: self._gone_since.get(build, now) for build in gone}
         cleared = tuple(build for build in gone if last_at > self._gone_since[build] + ROLLBACK_S)
         withdrawn = tuple(build for build in gone if build not in cleared)
-        incident = replace(incident, cleared_builds=cleared, withdrawn_builds=withdrawn)
+        failure = replace(failure, cleared_builds=cleared, withdrawn_builds=withdrawn)
         is_rolled_back = self.schedule.period_s > RARE_S and bool(withdrawn)
         for ending in endings:
             ending.recovery.note_time(now)
@@ -134,27 +134,27 @@ class Course:
         has_waited = quiet_s >= self._wait_s()
         has_stopped = has_waited and any(one.clean if is_rolled_back else one.has_stopped for one in latest)
         is_certain = has_stopped and not any(one.is_awaited for one in endings)
-        incident = replace(incident, last_failure_wall=last_wall)
+        failure = replace(failure, last_failure_wall=last_wall)
         if has_failed:
-            incident = after_finding(incident, Failed())
-        if has_failed or not (is_certain or incident.recovering):
+            failure = after_finding(failure, Failed())
+        if has_failed or not (is_certain or failure.recovering):
             is_quiet = quiet_s >= STOPPED_S and any(one.has_paused for one in latest)
-            return after_finding(incident, Unseen()) if is_unseen or is_quiet else incident
-        if not incident.recovering:
+            return after_finding(failure, Unseen()) if is_unseen or is_quiet else failure
+        if not failure.recovering:
             self.recovered_at = now - STOPPED_S
         over_at = max(not_before_at, *(self._over_at(one.recovery, now, hold_s) for one in endings))
-        recovering = Recovering(last_wall, self._announced_wall(incident.recovering, over_at, now), gone)
-        return after_finding(incident, Stopped(recovering))
+        recovering = Recovering(last_wall, self._announced_wall(failure.recovering, over_at, now), gone)
+        return after_finding(failure, Stopped(recovering))
 
-    def is_new_failure(self, incident: Incident, due_at: float) -> bool:
+    def is_new_failure(self, failure: FailureRecord, due_at: float) -> bool:
         """Return True if a failure that was due at this time continues the incident, or ends its recovery."""
         # Canaries return one by one after an outage, and the check of an account can hold back their trials.
-        if incident.recovering and due_at < self.recovered_at + (STOPPED_S if incident.outages else 0.0):
+        if failure.recovering and due_at < self.recovered_at + (STOPPED_S if failure.outages else 0.0):
             return False  # a late verdict about the time before the recovery
-        return due_at > -inf and self._last_wall(incident, due_at) > (incident.last_failure_wall or -inf)
+        return due_at > -inf and self._last_wall(failure, due_at) > (failure.last_failure_wall or -inf)
 
-    def _last_wall(self, incident: Incident, last_at: float) -> float:
-        return max(last_at + self._wall_offset_s, self._earlier_wall, incident.onset_wall)
+    def _last_wall(self, failure: FailureRecord, last_at: float) -> float:
+        return max(last_at + self._wall_offset_s, self._earlier_wall, failure.onset_wall)
 
     def _over_at(self, recovery: Recovery, now: float, hold_s: float) -> float:
         if self.schedule.period_s <= SPARSE_WAIT_S:
@@ -176,16 +176,16 @@ class Course:
         return before.resolves_wall if is_near else over_wall
 
 
-def recount_s(incident: Incident, wall: float, is_retested: bool = False) -> float:
+def recount_s(failure: FailureRecord, wall: float, is_retested: bool = False) -> float:
     shortest_s, longest_s = RECOUNT_S
     if is_retested:  # a scheduled run ends soon, and the next one knows only what was reported
         return shortest_s
-    return min(max((wall - incident.opened_wall) / 10, shortest_s), longest_s)
+    return min(max((wall - failure.opened_wall) / 10, shortest_s), longest_s)
 
 
-def with_course(incident: Incident, records: Sequence[Incident]) -> Incident:
-    """Return `incident` with the joint phase of `records`, and their times from first to last."""
-    joint = in_joint_phase(incident, records)
+def with_course(failure: AnyRecord, records: Sequence[FailureRecord]) -> AnyRecord:
+    """Return `failure` with the joint phase of `records`, and their times from first to last."""
+    joint = in_joint_phase(failure, records)
     doubts = (record.unobserved for record in records if record.unobserved and joint.has_stopped)
     return replace(
         joint,

@@ -16,7 +16,7 @@ from canary.events import (
     Availability,
     Counted,
     DeliveryGroup,
-    Incident,
+    FailureRecord,
     IncidentId,
     Kind,
     Live,
@@ -67,7 +67,7 @@ class IncidentDeliveries:
         self,
         heartbeats: Heartbeats,
         wall_offset_s: float,
-        carried: Iterable[Incident],
+        carried: Iterable[FailureRecord],
         history: TrialHistory,
         stretch: Callable[[Collection[str]], float] = lambda _: 1.0,
     ) -> None:
@@ -84,11 +84,11 @@ class IncidentDeliveries:
         self._measured_at, self._first_due_at = 0.0, inf
         self._older: dict[IncidentId, Availability] = {}
         """For each open incident, the sum of its counts that are no longer kept."""
-        for incident in carried:
-            rate = incident.deliveries
-            self._older[incident.id] = Availability(arrived=rate.total - rate.missed, failed=rate.missed)
+        for failure in carried:
+            rate = failure.deliveries
+            self._older[failure.id] = Availability(arrived=rate.total - rate.missed, failed=rate.missed)
 
-    def observe(self, event: Measured, incidents: Iterable[Incident]) -> None:
+    def observe(self, event: Measured, failures: Iterable[FailureRecord]) -> None:
         """Store the counts of `event`. `incidents` are the open ones."""
         self._final += event.final
         self._provisional, self._measured_at = event.provisional, event.at
@@ -99,8 +99,8 @@ class IncidentDeliveries:
         while self._final and self._final[0].due_at < event.at - KEPT_S:
             dropped.append(self._final.popleft())
         self._older = {
-            incident.id: self._older.get(incident.id, Availability()) + total(self._own(incident, dropped))
-            for incident in incidents
+            failure.id: self._older.get(failure.id, Availability()) + total(self._own(failure, dropped))
+            for failure in failures
         }
 
     def observe_stall(self, stall: Stalled) -> None:
@@ -108,17 +108,17 @@ class IncidentDeliveries:
         while self._stalls[0].at < stall.at - KEPT_S:
             self._stalls.popleft()
 
-    def began_after_stall(self, incident: Incident) -> bool:
-        onset_at = self._onset_at(incident)
+    def began_after_stall(self, failure: FailureRecord) -> bool:
+        onset_at = self._onset_at(failure)
         before = (one for one in self._stalls if onset_at - BEFORE_ONSET_S < one.at <= onset_at + 1.0)
         return sum(one.lasted_s for one in before) >= STALLED_S
 
-    def with_shares(self, incident: Incident, now: float, changed_at: float = -inf) -> Incident:
-        """Return `incident` with its present `deliveries`, `current` and `worst`, by its onset and its last failure.
+    def with_shares(self, failure: FailureRecord, now: float, changed_at: float = -inf) -> FailureRecord:
+        """Return `failure` with `deliveries`, `current` and `worst`, from its onset to its last failed test.
 
         `current` counts only deliveries from `changed_at` on, when the failure last changed or returned.
         """
-        begin_at, period_s = self._begin_at(incident), self._period_s(incident)
+        begin_at, period_s = self._begin_at(failure), self._period_s(failure)
 
         def period_of(at: float) -> int:
             return int((at - begin_at) // period_s)
@@ -127,45 +127,45 @@ class IncidentDeliveries:
         # overdue, because a success is known earlier.
         whole_periods = period_of(self._measured_at - self._allowance_s)
         periods = defaultdict[int, Availability](Availability)
-        for count in self._own(incident, (*self._final, *self._provisional)):
+        for count in self._own(failure, (*self._final, *self._provisional)):
             if (number := period_of(count.due_at)) < whole_periods:
                 periods[number] += count.deliveries
         last_due, *earlier_due = (periods[whole_periods - back].due for back in (1, 2, 3))
         if last_due < min(earlier_due):
             whole_periods -= 1  # some senders of the last period are not counted yet
             del periods[whole_periods]
-        for number in self._biased_periods(incident, periods):
+        for number in self._biased_periods(failure, periods):
             del periods[number]
 
-        last_at = (incident.last_failure_wall or inf) - self._wall_offset_s
+        last_at = (failure.last_failure_wall or inf) - self._wall_offset_s
         last_period = period_of(min(last_at, self._measured_at))
         within = (counts for number, counts in periods.items() if number <= last_period)
-        mean = _rate(sum(within, self._older.get(incident.id, Availability())))
+        mean = _rate(sum(within, self._older.get(failure.id, Availability())))
         first_period = ceil(max(changed_at - 2 * ROUNDING_S - begin_at, 0) / period_s)
         unchanged = {number: counts for number, counts in periods.items() if number >= first_period}
         if not self.are_separate and self._first_due_at < inf:
             # Only some senders were due in the first period of this run.
             unchanged.pop(period_of(self._first_due_at), None)
-        before = Rate(0, 0) if first_period else incident.current
+        before = Rate(0, 0) if first_period else failure.current
         current = self._latest(unchanged, whole_periods, period_s, before)
         if last_at < self._measured_at - KEPT_S:  # the older counts include the time after it
-            mean = incident.deliveries
+            mean = failure.deliveries
         elif not mean.missed and min(whole_periods, last_period) < 1 and not self.are_separate:
-            mean = current = self._first_share(incident, last_at, now)
-        if not incident.is_failing or incident.has_paused:
+            mean = current = self._first_share(failure, last_at, now)
+        if not failure.is_failing or failure.has_paused:
             current = Rate(0, 0)
         is_own = self.are_separate or last_at >= self._measured_at - OWN_S - 2 * period_s
         telling = [rate for rate in ((current, mean) if is_own else (mean,)) if rate.total >= WORST_MIN]
-        worst = max([incident.worst, *telling], key=lambda rate: (rate.share, rate.total))
-        return replace(incident, deliveries=mean, current=current, worst=worst)
+        worst = max([failure.worst, *telling], key=lambda rate: (rate.share, rate.total))
+        return replace(failure, deliveries=mean, current=current, worst=worst)
 
-    def _biased_periods(self, incident: Incident, periods: Mapping[int, Availability]) -> set[int]:
+    def _biased_periods(self, failure: FailureRecord, periods: Mapping[int, Availability]) -> set[int]:
         """Return the periods in which a stall of the agent has excused the losses, but left the arrivals.
 
         The result is empty if no other period has a failure, because no share would remain.
         """
-        begin_at, period_s = self._begin_at(incident), self._period_s(incident)
-        deadline_s = self._heartbeats.slowest(incident.shards).deadline_s
+        begin_at, period_s = self._begin_at(failure), self._period_s(failure)
+        deadline_s = self._heartbeats.slowest(failure.shards).deadline_s
         stalled = set[int]()
         for stall in self._stalls:
             from_at = stall.at - min(stall.lasted_s, KEPT_S) - deadline_s
@@ -188,52 +188,52 @@ class IncidentDeliveries:
                 break
         return _rate(counts) if counts.failed else before
 
-    def _first_share(self, incident: Incident, last_at: float, now: float) -> Rate:
+    def _first_share(self, failure: FailureRecord, last_at: float, now: float) -> Rate:
         """Return the share of the heartbeats that are missing from the onset to `last_at`. Each route counts once."""
-        period_s = self._period_s(incident)
-        is_young = now < self._begin_at(incident) + period_s + self._allowance_s + COUNTED_AFTER_S
-        if not is_young or not incident.is_failing:
-            return incident.deliveries
+        period_s = self._period_s(failure)
+        is_young = now < self._begin_at(failure) + period_s + self._allowance_s + COUNTED_AFTER_S
+        if not is_young or not failure.is_failing:
+            return failure.deliveries
         results = defaultdict[Route, list[bool]](list)
-        for trial in self._decided_trials(incident, now):
+        for trial in self._decided_trials(failure, now):
             if trial.due_at <= last_at or trial.route not in results:
                 results[trial.route].append(trial.live is not Live.ARRIVED)
         missed = round(sum(sum(of_route) / len(of_route) for of_route in results.values()))
         # Each sender of the period before must have a result, or the others would count for too much.
-        before = self._history.since(Aspect.LIVE, self._onset_at(incident) - period_s)
-        senders = {trial.route.sender for trial in before if trial.labels.shard in incident.shards}
+        before = self._history.since(Aspect.LIVE, self._onset_at(failure) - period_s)
+        senders = {trial.route.sender for trial in before if trial.labels.shard in failure.shards}
         is_known = missed and senders <= {route.sender for route in results}
         return Rate(missed, len(results)) if is_known else Rate(0, 0)
 
-    def _decided_trials(self, incident: Incident, now: float) -> list[TrialRecord]:
+    def _decided_trials(self, failure: FailureRecord, now: float) -> list[TrialRecord]:
         # A heartbeat counts when it has a result at all receivers or is overdue, because its arrivals are known before its losses.
         trials = [
             trial
-            for trial in self._history.since(Aspect.LIVE, self._onset_at(incident))
-            if trial.labels.shard in incident.shards and trial.shows(Kind.UNDELIVERED) is not None
+            for trial in self._history.since(Aspect.LIVE, self._onset_at(failure))
+            if trial.labels.shard in failure.shards and trial.shows(Kind.UNDELIVERED) is not None
         ]
         results = Counter(trial.heartbeat for trial in trials)
         receivers = Counter(shard for shard, _ in {(one.labels.shard, one.route.receiver) for one in trials})
         complete = {one.heartbeat for one in trials if results[one.heartbeat] == receivers[one.labels.shard]}
         return [one for one in trials if one.due_at <= now - self._allowance_s or one.heartbeat in complete]
 
-    def _own(self, incident: Incident, counts: Iterable[Counted]) -> list[Counted]:
-        begin_at = self._begin_at(incident)
-        return [one for one in counts if one.due_at >= begin_at and one.group.shard in incident.shards]
+    def _own(self, failure: FailureRecord, counts: Iterable[Counted]) -> list[Counted]:
+        begin_at = self._begin_at(failure)
+        return [one for one in counts if one.due_at >= begin_at and one.group.shard in failure.shards]
 
-    def _begin_at(self, incident: Incident) -> float:
-        onset_at, period_s = self._onset_at(incident), self._period_s(incident)
+    def _begin_at(self, failure: FailureRecord) -> float:
+        onset_at, period_s = self._onset_at(failure), self._period_s(failure)
         if self.are_separate:
             return onset_at
         # If each node sends only every few periods, the next ones would lack the node that has failed.
-        skipped = self._stretch(incident.shards) < 2
+        skipped = self._stretch(failure.shards) < 2
         return period_begin_at(period_at(onset_at, period_s) + skipped, period_s) - ROUNDING_S
 
-    def _period_s(self, incident: Incident) -> float:
-        return PROBE_STEP_S if self.are_separate else self._heartbeats.slowest(incident.shards).period_s
+    def _period_s(self, failure: FailureRecord) -> float:
+        return PROBE_STEP_S if self.are_separate else self._heartbeats.slowest(failure.shards).period_s
 
-    def _onset_at(self, incident: Incident) -> float:
-        return incident.onset_wall - self._wall_offset_s - ROUNDING_S
+    def _onset_at(self, failure: FailureRecord) -> float:
+        return failure.onset_wall - self._wall_offset_s - ROUNDING_S
 
 
 def measured_probes(results: Iterable[Probed], now: float, looks_for_leak: bool) -> Measured:

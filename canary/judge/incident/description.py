@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from canary.events import ASPECTS, GRAVITY, Aspect, Incident, Kind, Outage, severity_of
+from canary.events import ASPECTS, GRAVITY, Aspect, FailureRecord, Kind, Outage, severity_of
 from canary.judge.incident.attribution import Attribution
 from canary.judge.incident.cause import read_alike
 from canary.judge.incident.diagnosis import DiagnosedSymptom
@@ -26,14 +26,16 @@ class Description:
     """Describes one incident. `first` is its record at the opening, or that of an earlier run."""
 
     def __init__(
-        self, timeline: Timeline, attribution: Attribution, first: Incident, region_of: Mapping[str, str]
+        self, timeline: Timeline, attribution: Attribution, first: FailureRecord, region_of: Mapping[str, str]
     ) -> None:
         self._timeline, self._attribution, self._region_of = timeline, attribution, region_of
         self._carried_kinds = first.kinds - {first.kind}
         self.overall_leader: DiagnosedSymptom | None = None
         """The symptom that leads the whole time of the incident. Another one may lead the present."""
 
-    def update(self, before: Incident, symptoms: SymptomSet, outages: Outages) -> tuple[Incident, list[str]]:
+    def update(
+        self, before: FailureRecord, symptoms: SymptomSet, outages: Outages
+    ) -> tuple[FailureRecord, list[str]]:
         """Return `before` with the latest findings about its symptoms, and a sentence for each change."""
         every = symptoms.describable(list(symptoms.by_alarm.values()))
         self.overall_leader = leader = self._overall_leader(self._own(every), before)
@@ -77,17 +79,19 @@ class Description:
         return [one for one in symptoms if self._attribution.owns(one) or not one.scope.rules] or symptoms
 
     def _present_leader(
-        self, present: list[DiagnosedSymptom], outages: Sequence[Outage], incident: Incident
+        self, present: list[DiagnosedSymptom], outages: Sequence[Outage], failure: FailureRecord
     ) -> DiagnosedSymptom:
         if any(outage.is_total for outage in outages):
             return next(one for one in present if one.alarm is Kind.DETACHED)
         own = [one for one in present if _stops_all_sends(one.present)] or self._own(present)
-        steady = [one for one in own if self._timeline.lasted_s(one, incident) >= STEADY_S]
+        steady = [one for one in own if self._timeline.lasted_s(one, failure) >= STEADY_S]
         return min(steady or own, key=_rank)
 
-    def _overall_leader(self, symptoms: Sequence[DiagnosedSymptom], incident: Incident) -> DiagnosedSymptom:
+    def _overall_leader(
+        self, symptoms: Sequence[DiagnosedSymptom], failure: FailureRecord
+    ) -> DiagnosedSymptom:
         # A brief symptom does not take the lead from another one, and does not lose it either.
-        episodes = incident.episodes
+        episodes = failure.episodes
         lasting = [one for one in symptoms if one is self.overall_leader or not is_brief(one.kind, episodes)]
         return min(lasting or symptoms, key=lambda one: (GRAVITY.index(one.kind), not one.past.scope.rules))
 
@@ -104,7 +108,9 @@ def _stops_all_sends(failure: Summary) -> bool:
     return ASPECTS[failure.kind] is Aspect.SEND and any(dict(one).keys() <= {"shard"} for one in total.places)
 
 
-def _changes(before: Incident, after: Incident, leader: Symptom, missing: Symptom | None) -> Iterator[str]:
+def _changes(
+    before: FailureRecord, after: FailureRecord, leader: Symptom, missing: Symptom | None
+) -> Iterator[str]:
     """Yield a sentence for each change. `missing` is the symptom of missing heartbeats, if it is shown."""
     has_moved = _places(before) != _places(after) or before.earlier != after.earlier
     if has_moved and after.scope.rules:
@@ -126,20 +132,20 @@ def _changes(before: Incident, after: Incident, leader: Symptom, missing: Sympto
         yield f"no session on {down}" if down else "all nodes have sessions"
 
 
-def _places(incident: Incident) -> tuple[RuleSet, set[tuple[str, ...]]]:
+def _places(failure: FailureRecord) -> tuple[RuleSet, set[tuple[str, ...]]]:
     # A rule about a build stays the same while the build moves to other nodes.
     nodes = {
         rule.sender_nodes if name == "sender.build" else rule.receiver_nodes
-        for rule in incident.scope.rules
+        for rule in failure.scope.rules
         for name, _ in rule.conjunctions[0]
         if name.endswith(".build")
     }
-    return rule_set(incident.scope), nodes
+    return rule_set(failure.scope), nodes
 
 
-def _kinds(incident: Incident) -> set[Kind]:
-    return {incident.kind, *incident.also}
+def _kinds(failure: FailureRecord) -> set[Kind]:
+    return {failure.kind, *failure.also}
 
 
-def has_lookups(incident: Incident) -> bool:
-    return incident.stored.total + incident.replayed.total > 0
+def has_lookups(failure: FailureRecord) -> bool:
+    return failure.stored.total + failure.replayed.total > 0

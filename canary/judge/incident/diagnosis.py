@@ -13,7 +13,7 @@ from operator import attrgetter
 from msgspec.structs import replace
 
 from canary.config import Detection
-from canary.events import ASPECTS, Incident, Kind, Rate, Route, Rule, Scope
+from canary.events import ASPECTS, FailureRecord, Kind, Rate, Route, Rule, Scope
 from canary.judge.incident.cause import read_alike, usual_reason
 from canary.judge.incident.history import TrialHistory, TrialRecord, cells_of
 from canary.judge.incident.lookups import LookupResults
@@ -46,7 +46,9 @@ ERROR_S = 5.0
 class DiagnosedSymptom(Symptom):
     """A symptom with a summary of its `present` and one of its `past`. Call `diagnose` after `evaluate`."""
 
-    def __init__(self, alarm: Kind, detection: Detection, since: float, carried: Incident | None) -> None:
+    def __init__(
+        self, alarm: Kind, detection: Detection, since: float, carried: FailureRecord | None
+    ) -> None:
         super().__init__(alarm, detection, since, carried)
         self.present = self.past = self._whole(self.scope)
         self.located = self.scope

@@ -12,7 +12,7 @@ from math import inf
 from msgspec import Struct
 from msgspec.structs import replace
 
-from canary.events import Incident, Kind, severity_of
+from canary.events import FailureRecord, Kind, severity_of
 from canary.judge.incident.deliveries import WORST_MIN
 
 FIRST_PAGE_S = 30.0
@@ -76,23 +76,23 @@ class HarmMeter:
         delivered_at: when each shard last delivered a message. The caller keeps it up to date.
     """
 
-    def __init__(self, incident: Incident, paged_at: float, delivered_at: Mapping[str, float]) -> None:
+    def __init__(self, failure: FailureRecord, paged_at: float, delivered_at: Mapping[str, float]) -> None:
         self._paged_at, self._delivered_at = paged_at, delivered_at
-        down = frozenset(incident.down_shards).union(*(one.down_shards for one in incident.episodes))
-        self._paged = self._present = Harm(incident.severity, down)
+        down = frozenset(failure.down_shards).union(*(one.down_shards for one in failure.episodes))
+        self._paged = self._present = Harm(failure.severity, down)
         self._has_paged_share = False
         """A page can come before its share is known."""
-        if incident.worst.total:
-            self._cover_share(incident.worst.share)
+        if failure.worst.total:
+            self._cover_share(failure.worst.share)
         self._share: float | None = None
         """That of this evaluation."""
         self._shares: deque[tuple[float, float]] = deque()
         """The times and shares since the last page, as far back as FAR_MORE_S needs."""
 
-    def is_total(self, incident: Incident) -> bool:
+    def is_total(self, failure: FailureRecord) -> bool:
         """Return True if nothing works, and a page has stated that."""
-        is_down = set(incident.shards) <= self._paged.down_shards & set(incident.down_shards)
-        return is_down or (self._paged.is_total and incident.current.share >= NEARLY_ALL)
+        is_down = set(failure.shards) <= self._paged.down_shards & set(failure.down_shards)
+        return is_down or (self._paged.is_total and failure.current.share >= NEARLY_ALL)
 
     def note_down(self, shards: Sequence[str], now: float) -> None:
         further = set(shards) - self._present.down_shards
@@ -109,19 +109,19 @@ class HarmMeter:
         if after_onset_s < FIRST_PAGE_S:
             self._paged = replace(self._paged, severity=max(self._paged.severity, severity_of(kind)))
 
-    def note_share(self, incident: Incident, now: float) -> None:
-        if incident.down_shards:
+    def note_share(self, failure: FailureRecord, now: float) -> None:
+        if failure.down_shards:
             self._share = 1.0
             self._cover_share(1.0)
-        if incident.down_shards or not incident.current.total:
+        if failure.down_shards or not failure.current.total:
             return
-        share = self._share = incident.current.share
+        share = self._share = failure.current.share
         if not self._has_paged_share:  # if none has followed the page soon, no delivery was failing then
             self._cover_share(share if now <= self._paged_at + FIRST_PAGE_S else 0.0)
         lasting = self._lasting_share(share, now)
         if self._has_delivered(self._delivered_at):
             # A few messages may all be of the kind that fails.
-            is_total = (share if incident.current.total >= WORST_MIN else lasting) >= NEARLY_ALL
+            is_total = (share if failure.current.total >= WORST_MIN else lasting) >= NEARLY_ALL
             self._present = replace(self._present, share=lasting, is_total=is_total)
 
     def take_escalation(self, now: float) -> Escalation | None:

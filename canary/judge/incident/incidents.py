@@ -3,6 +3,7 @@
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from itertools import combinations, filterfalse, product
 from math import exp, inf, log
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -15,8 +16,7 @@ from canary.events import (
     Canary,
     Change,
     Detached,
-    Incident,
-    IncidentChanged,
+    FailureRecord,
     IncidentId,
     Kind,
     Live,
@@ -43,7 +43,7 @@ from canary.judge.incident.nodes import Nodes
 from canary.judge.incident.open_incident import OpenIncident
 from canary.judge.incident.paths import Paths
 from canary.judge.incident.patterns import Patterns
-from canary.judge.incident.plain import alarm_text, blank_incident
+from canary.judge.incident.plain import alarm_text, blank_failure
 from canary.judge.incident.recovery import tolerated_share
 from canary.judge.incident.retests import Retests
 from canary.judge.incident.scope import spell
@@ -80,11 +80,20 @@ KEPT_S, KEPT_PERIODS = 6 * 3600.0, 500
 FORGET_EVERY_S = 1800.0
 
 
+class FailureChanged(NamedTuple):
+    """A failure was found, has changed or has ended. `reason` is its news."""
+
+    failure: FailureRecord
+    change: Change
+    reason: str
+    at: float
+
+
 class Incidents:
     """Locates the failures of text or of one function, and tests whether they are over. An agent passes them to its `Owner`.
 
     Pass every alarm, outcome and trial to `observe`, and call `advance` at the time that `next_deadline` returns. Both return
-    the changes of incidents.
+    the changes of failures.
     """
 
     def __init__(
@@ -93,7 +102,7 @@ class Incidents:
         detection: Detection,
         wall_offset_s: float,
         new_id: NewId,
-        carried: Sequence[Incident] = (),
+        carried: Sequence[FailureRecord] = (),
         region_of: Mapping[str, str] | None = None,
         canaries: Collection[Canary] = (),
         kept: int | None = None,
@@ -141,19 +150,19 @@ class Incidents:
         self._region_of = region_of or {}
         self._open = [
             OpenIncident(
-                incident,
+                failure,
                 detection,
                 self._region_of,
                 wall_offset_s,
-                self._schedule(incident.shards),
+                self._schedule(failure.shards),
                 carried=True,
             )
-            for incident in carried
+            for failure in carried
         ]
         """The open incidents, oldest first."""
         self._share_out()
 
-    def observe(self, event: Outcome | Trial | Looked | Settled | Tried | Alarm) -> list[IncidentChanged]:
+    def observe(self, event: Outcome | Trial | Looked | Settled | Tried | Alarm) -> list[FailureChanged]:
         """Process one event, and return the changes of incidents. Only an alarm in the state PAGE opens or extends one."""
         if isinstance(event, (Outcome, Trial)):
             if isinstance(event, Trial) and self._proves_nothing(event):
@@ -197,7 +206,7 @@ class Incidents:
         self._nodes.observe(fact)
 
     def observe_availability(self, event: Measured) -> None:
-        self._deliveries.observe(event, [current.incident for current in self._open])
+        self._deliveries.observe(event, [current.failure for current in self._open])
 
     def observe_stall(self, fact: Stalled) -> None:
         self._deliveries.observe_stall(fact)
@@ -210,7 +219,7 @@ class Incidents:
             for one in event.events() if isinstance(event, Successes) else event.outcomes():
                 self._note(one)
 
-    def advance(self, now: float) -> list[IncidentChanged]:
+    def advance(self, now: float) -> list[FailureChanged]:
         """Return an event for each incident that opens, changes or ends. Before `next_deadline` there is none."""
         if now >= self._forget_at:
             self._forget(now)
@@ -221,7 +230,7 @@ class Incidents:
         self._share_out()
         return changes
 
-    def recount(self, now: float, is_ending: bool = False) -> list[IncidentChanged]:
+    def recount(self, now: float, is_ending: bool = False) -> list[FailureChanged]:
         """After `advance`, return an update with the reason `RECOUNTED` for each outdated incident.
 
         While the run `is_ending`, each further failure outdates it. The next run has only the reports.
@@ -230,7 +239,7 @@ class Incidents:
             self._report(current, Change.UPDATED, RECOUNTED, now)
             for current in self._open
             if current.is_outdated(now + self._wall_offset_s, self._retests.is_under_way(current, now))
-            or (is_ending and current.incident.last_failure_wall != current.reported.last_failure_wall)
+            or (is_ending and current.failure.last_failure_wall != current.reported.last_failure_wall)
         ]
 
     def next_deadline(self) -> float | None:
@@ -249,11 +258,11 @@ class Incidents:
 
     def alarms_of(self, name: IncidentId) -> set[Kind]:
         """Return the kinds of the alarms that an open incident has had in this run."""
-        return {kind for current in self._open if current.incident.id == name for kind in current.symptoms}
+        return {kind for current in self._open if current.failure.id == name for kind in current.symptoms}
 
     def drop(self, name: IncidentId, now: float) -> None:
         """Stop following an open incident, without an event."""
-        self._open = [current for current in self._open if current.incident.id != name]
+        self._open = [current for current in self._open if current.failure.id != name]
         self._witnesses.drop(name)
         for other in self._open:
             other.stop_excluding(name, now)
@@ -292,31 +301,31 @@ class Incidents:
             current.note(step)
         self._witnesses.note(step)
 
-    def _report(self, current: OpenIncident, change: Change, reason: str, now: float) -> IncidentChanged:
-        current.reported = current.incident
-        return IncidentChanged(current.incident, change, reason, now)
+    def _report(self, current: OpenIncident, change: Change, reason: str, now: float) -> FailureChanged:
+        current.reported = current.failure
+        return FailureChanged(current.failure, change, reason, now)
 
     def _update(self, current: OpenIncident, now: float) -> list[str]:
-        current.set_schedule(self._schedule(current.incident.shards))
+        current.set_schedule(self._schedule(current.failure.shards))
         current.evaluate(self._history, self._lookups, now + self._wall_offset_s)
         current.follow_patterns(self._patterns, self._lookups)
         return self._follow(current, now)
 
     def _follow(self, current: OpenIncident, now: float) -> list[str]:
-        shards = current.incident.shards
+        shards = current.failure.shards
         current.add_failed_calls(self._failed_calls)
         gone_builds = self._nodes.gone_builds(current.with_all_places)
         outages = self._nodes.outages(shards, now)
-        others = [one.incident for one in self._open if one is not current]
+        others = [one.failure for one in self._open if one is not current]
         beside = [one for one in others if set(shards) & set(one.shards)]
         is_too_early = self._retests.has_young_sessions(current, now)
         lacks_witness = self._witnesses.follow(current, now, not is_too_early, bool(gone_builds))
-        is_unseen = bool(current.incident.unobserved) or self._is_unseen(current.incident, beside, now)
+        is_unseen = bool(current.failure.unobserved) or self._is_unseen(current.failure, beside, now)
         unjudged_at = now - self._unjudged_s(shards)
         absent = () if self._deliveries.are_separate else self._nodes.absent(shards, unjudged_at)
         current.await_sessions(absent)
         is_doubtful = (
-            is_too_early or lacks_witness or bool(absent) or self._may_still_fail(current.incident, now)
+            is_too_early or lacks_witness or bool(absent) or self._may_still_fail(current.failure, now)
         )
         self._retests.add_up(current, now)
         of_course = current.follow_course(
@@ -324,61 +333,61 @@ class Incidents:
         )
         current.note_outages(outages, self._nodes.last_detached_at(shards), now)
         reasons = current.describe() + of_course
-        if current.incident.unobserved and not current.reported.unobserved:
+        if current.failure.unobserved and not current.reported.unobserved:
             reasons.append("it is no longer observed")
 
         deploys = self._nodes.deploys(current.with_all_places)
-        if builds := {one.build for one in deploys} - {one.build for one in current.incident.deploys}:
+        if builds := {one.build for one in deploys} - {one.build for one in current.failure.deploys}:
             reasons.append(f"{', '.join(sorted(builds))} was deployed")
-        current.incident = replace(current.incident, deploys=deploys)
-        was_unwatched = self._deliveries.began_after_stall(current.incident)
-        if was_unwatched or self._nodes.were_just_reached(current.incident, self._period_s(shards)):
-            current.incident = replace(current.incident, may_be_older=True)
+        current.failure = replace(current.failure, deploys=deploys)
+        was_unwatched = self._deliveries.began_after_stall(current.failure)
+        if was_unwatched or self._nodes.were_just_reached(current.failure, self._period_s(shards)):
+            current.failure = replace(current.failure, may_be_older=True)
 
         # The deliveries to an absent canary fail, but belong to the share only once the incident reports lost sessions.
-        if not absent or Kind.DETACHED in current.symptoms or not current.incident.deliveries.missed:
-            current.incident = self._deliveries.with_shares(current.incident, now, current.changed_at)
-        share, reported = current.incident.current, current.reported.current
+        if not absent or Kind.DETACHED in current.symptoms or not current.failure.deliveries.missed:
+            current.failure = self._deliveries.with_shares(current.failure, now, current.changed_at)
+        share, reported = current.failure.current, current.reported.current
         is_reported = current.reported.counted_wall > 0
         if share.total and is_reported and abs(share.share - reported.share) >= SHARE_STEP:
             reasons.append(f"{share.share:.0%} fail now")
         has_own_share = (
-            not beside and outages == current.incident.outages and not self._deliveries.are_separate
+            not beside and outages == current.failure.outages and not self._deliveries.are_separate
         )
         return reasons + current.escalate(has_own_share, now)
 
-    def _is_unseen(self, incident: Incident, beside: Sequence[Incident], now: float) -> bool:
+    def _is_unseen(self, failure: FailureRecord, beside: Sequence[FailureRecord], now: float) -> bool:
         """Return True if the outage of another incident hides the failure, or if its calls work while their verdicts are held."""
-        is_down = any(one.is_failing and set(one.down_shards) >= set(incident.shards) for one in beside)
-        if is_down and not incident.outages:
+        is_down = any(one.is_failing and set(one.down_shards) >= set(failure.shards) for one in beside)
+        if is_down and not failure.outages:
             return True
-        if any(outage.is_total for outage in self._nodes.outages(incident.shards, now)):
+        if any(outage.is_total for outage in self._nodes.outages(failure.shards, now)):
             return False  # the calls have stopped only because no canary has a session
-        canaries = {name for name, shard in self._shard_of.items() if shard in incident.shards}
-        is_of_calls = all(ASPECTS[kind] in CALL_RULES for kind in (incident.kind, *incident.also))
+        canaries = {name for name, shard in self._shard_of.items() if shard in failure.shards}
+        is_of_calls = all(ASPECTS[kind] in CALL_RULES for kind in (failure.kind, *failure.also))
         return is_of_calls and self._failed_calls.have_stopped(canaries, now - CALLS_S)
 
-    def _may_still_fail(self, incident: Incident, now: float) -> bool:
+    def _may_still_fail(self, failure: FailureRecord, now: float) -> bool:
         """Return True if something has failed since the incident's last failure, in a way that has not paged yet.
 
         A node that returns from a freeze may have sessions again, and deliver nothing. That is no recovery.
         """
-        if not incident.is_failing or incident.last_failure_wall is None or self._deliveries.are_separate:
+        if not failure.is_failing or failure.last_failure_wall is None or self._deliveries.are_separate:
             return False
-        last_at, paging = incident.last_failure_wall - self._wall_offset_s, self.paging
-        named = {name for place in incident.scope.places for name, _ in place}
-        has_calls = any(ASPECTS[kind] in CALL_RULES for kind in incident.kinds)
-        is_balanced = not self._nodes.balanced.isdisjoint(incident.shards)
+        last_at, paging = failure.last_failure_wall - self._wall_offset_s, self.paging
+        named = {name for place in failure.scope.places for name, _ in place}
+        has_calls = any(ASPECTS[kind] in CALL_RULES for kind in failure.kinds)
+        is_balanced = not self._nodes.balanced.isdisjoint(failure.shards)
         may_miss_node = bool(named & {"sender", "receiver"}) or (has_calls and is_balanced)
         # A session returns within a period after its last failure, and gets its first heartbeat within another.
-        tested_s = inf if may_miss_node else 2 * self._period_s(incident.shards) + OVERTAKEN_S
+        tested_s = inf if may_miss_node else 2 * self._period_s(failure.shards) + OVERTAKEN_S
         if now < last_at + min(tested_s, MOVED_S):
             return True
-        if is_balanced and self._has_unjudged_calls(incident.shards, now):
+        if is_balanced and self._has_unjudged_calls(failure.shards, now):
             return True
         return any(
-            shard in incident.shards and kind not in paging.get(shard, ())
-            for shard, kind in self._failures_after(incident.shards, last_at, now)
+            shard in failure.shards and kind not in paging.get(shard, ())
+            for shard, kind in self._failures_after(failure.shards, last_at, now)
         )
 
     def _has_unjudged_calls(self, shards: Collection[str], now: float) -> bool:
@@ -405,11 +414,11 @@ class Incidents:
         for canary, aspect in self._failed_calls.since(at + self._period_s(shards), now - CALLS_S):
             yield self._shard_of.get(canary, ""), CALL_RULES[aspect].kind
 
-    def _evaluate(self, current: OpenIncident, now: float) -> Iterator[IncidentChanged]:
+    def _evaluate(self, current: OpenIncident, now: float) -> Iterator[FailureChanged]:
         if current.needs_evaluation(now + self._wall_offset_s):
             reasons = self._update(current, now)
             # A further fault needs the evidence of a page.
-            proof = log(self._detection.page_budget_s / self._period_s(current.incident.shards))
+            proof = log(self._detection.page_budget_s / self._period_s(current.failure.shards))
             faults = current.other_faults(self._history, now, proof)
         else:
             reasons, faults = self._follow(current, now), []
@@ -420,21 +429,21 @@ class Incidents:
             separated = self._separate(current, fault, now)
             yield separated
             where = spell(fault.rule.conjunctions[0])
-            reasons.append(f"{fault.kind.value} at {where} has another cause: {separated.incident.id}")
+            reasons.append(f"{fault.kind.value} at {where} has another cause: {separated.failure.id}")
         is_tested = self._retests.is_under_way(current, now) or self._witnesses.is_searching(
-            current.incident.id
+            current.failure.id
         )
         if (recovered := current.recovery(now)) and not is_tested:
-            current.incident = self._witnesses.with_doubt(current.incident)
-            self.drop(current.incident.id, now)
-            for shard, kind in product(current.incident.shards, current.symptoms):
+            current.failure = self._witnesses.with_doubt(current.failure)
+            self.drop(current.failure.id, now)
+            for shard, kind in product(current.failure.shards, current.symptoms):
                 self._resolved[shard, kind] = now, current.doublings
             current.resolve(now + self._wall_offset_s)
             yield self._report(current, Change.RESOLVED, recovered, now)
         elif reasons:
             yield self._report(current, Change.UPDATED, "; ".join(reasons), now)
 
-    def _page(self, alarm: Alarm) -> IncidentChanged:
+    def _page(self, alarm: Alarm) -> FailureChanged:
         self._evaluated_at = alarm.at
         current = self._incident_for(alarm)
         change = Change.UPDATED if current else Change.OPENED
@@ -455,15 +464,15 @@ class Incidents:
             for current in self._open:
                 if alarm.shard in fault.shards and current.has_cause_of(fault):
                     return current
-        return next((one for one in self._open if may_belong(alarm, one.incident.shards, one.symptoms)), None)
+        return next((one for one in self._open if may_belong(alarm, one.failure.shards, one.symptoms)), None)
 
     def _join(self, current: OpenIncident, alarm: Alarm) -> None:
         past = self._history.of(source_of(ASPECTS[alarm.kind]))
         current.join(alarm, self._before_onset(alarm), list(past), self._open)
         if alarm.kind is Kind.DETACHED:
             silent_wall = self._silent_since(alarm) + self._wall_offset_s
-            current.incident = replace(
-                current.incident, onset_wall=min(current.incident.onset_wall, silent_wall)
+            current.failure = replace(
+                current.failure, onset_wall=min(current.failure.onset_wall, silent_wall)
             )
 
     def _silent_since(self, alarm: Alarm) -> float:
@@ -480,7 +489,7 @@ class Incidents:
             silent.append(lost_at)
         return min(silent, default=alarm.onset_at)
 
-    def _separate(self, current: OpenIncident, fault: Fault, now: float) -> IncidentChanged:
+    def _separate(self, current: OpenIncident, fault: Fault, now: float) -> FailureChanged:
         # Moves a fault to the open incident with its cause, or to a new one.
         alarms = [_alarm_of(fault, shard, now) for shard in current.paging_shards_of(fault)]
         others = [other for other in self._open if other is not current and other.has_cause_of(fault)]
@@ -492,9 +501,9 @@ class Incidents:
         self._update(owner, now)
         past = list(self._history.of(source_of(ASPECTS[fault.kind])))
         current.give_up(fault, owner, past)
-        current.incident = replace(current.incident, worst=Rate(0, 0))  # it may be that of the other fault
+        current.failure = replace(current.failure, worst=Rate(0, 0))  # it may be that of the other fault
         self._update(current, now)
-        reason = f"another cause than that of {current.incident.id}: {spell(fault.rule.conjunctions[0])}"
+        reason = f"another cause than that of {current.failure.id}: {spell(fault.rule.conjunctions[0])}"
         return self._report(owner, Change.UPDATED if others else Change.OPENED, reason, now)
 
     def _share_out(self) -> None:
@@ -507,9 +516,9 @@ class Incidents:
         wall = alarm.at + self._wall_offset_s
         resolved_at, doublings = self._resolved.get((alarm.shard, alarm.kind), (-inf, 0))
         refired = alarm.at <= resolved_at + REFIRE_S
-        incident = blank_incident(self._new_id(wall), alarm.kind, wall)
+        failure = blank_failure(self._new_id(wall), alarm.kind, wall)
         schedule = self._schedule([alarm.shard])
-        opened = OpenIncident(incident, self._detection, self._region_of, self._wall_offset_s, schedule)
+        opened = OpenIncident(failure, self._detection, self._region_of, self._wall_offset_s, schedule)
         opened.doublings = min(doublings + 1, HOLD_DOUBLINGS_MAX) if refired else 0
         self._open.append(opened)
         return opened

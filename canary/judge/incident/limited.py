@@ -5,7 +5,7 @@ from math import inf
 
 from msgspec.structs import replace
 
-from canary.events import Incident, Rate, Rule
+from canary.events import AnyRecord, Incident, Rate, Rule
 from canary.judge.incident.merged_fields import combined
 from canary.judge.incident.phases import Ended, after_finding
 
@@ -20,7 +20,8 @@ def limited_to(incident: Incident, shards: Collection[str]) -> Incident | None:
     if all(shard in shards for shard in (*incident.shards, *recorded)):
         return incident
     if not recorded.issuperset(own):
-        return without_other_shards(incident, shards)
+        measured = tuple(one for one in incident.measured if one.shard in shards)
+        return replace(without_other_shards(incident, shards), measured=measured)
     records = _latest_overlapping([one for one in incident.by_shard if one.shards[0] in shards])
     if not records:
         return None
@@ -43,8 +44,8 @@ def all_limited_to(incidents: Iterable[Incident], shards: Collection[str]) -> li
     return list(filter(None, (limited_to(one, shards) for one in incidents)) if shards else incidents)
 
 
-def without_other_shards(incident: Incident, shards: Collection[str]) -> Incident:
-    """Return an incident that names no other shards. Its times and rates remain those of all.
+def without_other_shards(failure: AnyRecord, shards: Collection[str]) -> AnyRecord:
+    """Return a record that names no other shards. Its times and rates remain those of all.
 
     That is all that is possible without records, as in an incident of an earlier version.
     """
@@ -53,18 +54,17 @@ def without_other_shards(incident: Incident, shards: Collection[str]) -> Inciden
         return all(value in shards for words in rule.conjunctions for key, value in words if key == "shard")
 
     return replace(
-        incident,
-        shards=tuple(shard for shard in incident.shards if shard in shards),
-        scope=incident.scope.only(is_own),
-        earlier=tuple(scope.only(is_own) for scope in incident.earlier),
-        outages=tuple(one for one in incident.outages if one.shard in shards),
-        deploys=tuple(one for one in incident.deploys if one.shard in shards),
+        failure,
+        shards=tuple(shard for shard in failure.shards if shard in shards),
+        scope=failure.scope.only(is_own),
+        earlier=tuple(scope.only(is_own) for scope in failure.earlier),
+        outages=tuple(one for one in failure.outages if one.shard in shards),
+        deploys=tuple(one for one in failure.deploys if one.shard in shards),
         episodes=tuple(
             replace(one, down_shards=tuple(shard for shard in one.down_shards if shard in shards))
-            for one in incident.episodes
+            for one in failure.episodes
         ),
         by_shard=(),
-        measured=tuple(one for one in incident.measured if one.shard in shards),
     )
 
 

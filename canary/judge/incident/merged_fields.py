@@ -11,9 +11,12 @@ from msgspec.structs import replace
 
 from canary.events import (
     GRAVITY,
+    AnyRecord,
     Conjunction,
     Deploy,
     FailingUsers,
+    FailureRecord,
+    FunctionPart,
     Incident,
     Kind,
     Outage,
@@ -37,11 +40,9 @@ SAME_PAGE_S = 60.0
 class _Records:
     """The records of one function, in the order in which they opened."""
 
-    def __init__(self, records: Sequence[Incident]) -> None:
+    def __init__(self, records: Sequence[FailureRecord]) -> None:
         self.all = records
-        failing = [one for one in records if one.is_failing]
-        self.present = [one for one in failing if not one.has_paused] or failing or records
-        """While it fails for one agent, the past of the others is left out."""
+        self.present = _present(records)
         self.gravest = min(self.present, key=lambda one: (not one.down_shards, GRAVITY.index(one.kind)))
         self.alike = [one for one in self.present if one.kind is self.gravest.kind]
         """Those of the gravest kind. Rates of other kinds count other things, such as sessions."""
@@ -75,7 +76,6 @@ FIELDS: dict[str, Callable[[_Records], object]] = {
     "deploys": lambda records: _first_deploys(records.all),
     "cleared_builds": lambda records: _union(one.cleared_builds for one in records.all),
     "withdrawn_builds": lambda records: _union(one.withdrawn_builds for one in records.all),
-    "by_shard": lambda records: tuple(record for one in records.all for record in one.by_shard),
     # How much
     "current": lambda records: _current(records.all),
     "deliveries": lambda records: _mean(records.counting),
@@ -107,16 +107,16 @@ def combined(records: Sequence[Incident]) -> Incident:
     if len(records) == 1:
         return records[0]
     incidents = sorted(records, key=lambda incident: (incident.opened_wall, incident.id))
-    by_function: dict[str, list[Incident]] = {}
+    by_function: dict[str, list[FailureRecord]] = {}
     for part in (part for incident in incidents for part in incident.by_function):
         by_function.setdefault(part.function, []).append(part)
     parts = [_of_one_function(same) for same in by_function.values()]
     parts.sort(key=lambda part: (part.is_ticket, part.resolved_wall is not None))
     alerted = [wall for incident in incidents if (wall := incident.alerted_wall) is not None]
     return replace(
-        with_course(parts[0], incidents),
+        with_course(Incident.of(parts[0]), incidents),
         id=incidents[0].id,
-        parts=tuple(parts) if len(parts) > 1 else (),
+        parts=tuple(map(FunctionPart.of, parts)) if len(parts) > 1 else (),
         shards=_union(one.shards for one in incidents),
         maintenance="" if alerted else incidents[0].maintenance,
         paged_wall=min(alerted, default=None),
@@ -124,17 +124,24 @@ def combined(records: Sequence[Incident]) -> Incident:
         escalations=_escalations(incidents),
         trace_region=next((one.trace_region for one in incidents if one.trace_region), ""),
         compared=next((one.compared for one in incidents if one.compared), ()),
-        measured=combined_results(one.measured for one in _Records(incidents).present),
+        by_shard=tuple(record for one in incidents for record in one.by_shard),
+        measured=combined_results(one.measured for one in _present(incidents)),
     )
 
 
-def _of_one_function(incidents: Sequence[Incident]) -> Incident:
+def _present(records: Sequence[AnyRecord]) -> Sequence[AnyRecord]:
+    """While it fails for one agent, leave out the past of the others."""
+    failing = [one for one in records if one.is_failing]
+    return [one for one in failing if not one.has_paused] or failing or records
+
+
+def _of_one_function(incidents: Sequence[FailureRecord]) -> FailureRecord:
     records = _Records(incidents)
     fields = {name: rule(records) for name, rule in FIELDS.items()}
     return replace(with_course(records.gravest, incidents), **fields)
 
 
-def _escalations(records: Sequence[Incident]) -> int:
+def _escalations(records: Sequence[FailureRecord]) -> int:
     # An agent that sees only the graver of two failures has no escalation in its own record.
     first = min(records, key=lambda record: record.onset_wall)
     later = [one for one in records if one.onset_wall > first.onset_wall + SAME_PAGE_S and not one.is_ticket]
@@ -143,14 +150,14 @@ def _escalations(records: Sequence[Incident]) -> int:
     return max(first.escalations + has_escalated, *(record.escalations for record in records))
 
 
-def _current(records: Sequence[Incident]) -> Rate:
+def _current(records: Sequence[FailureRecord]) -> Rate:
     # An agent leaves lost sessions out of its share until it reports them, which another may do first.
     with_sessions = [one for one in records if Kind.DETACHED in one.kinds and one.outages]
     shares = (_mean_share([one.current for one in some]) for some in (records, with_sessions))
     return max(shares, key=lambda rate: rate.share)
 
 
-def _mean(records: Sequence[Incident]) -> Rate:
+def _mean(records: Sequence[FailureRecord]) -> Rate:
     # The share of a record that has only the end of the time is no mean of the whole time.
     longest = max(records, key=lambda record: record.duration_s)
     latest_wall = longest.onset_wall + max(SAME_PAGE_S, longest.duration_s) / 2
@@ -158,25 +165,25 @@ def _mean(records: Sequence[Incident]) -> Rate:
     return Rate.sum_of(one.deliveries for one in early)
 
 
-def _worst(records: Sequence[Incident]) -> Rate:
+def _worst(records: Sequence[FailureRecord]) -> Rate:
     if not any(record.worst.total for record in records):
         return Rate(0, 0)
     worst = _mean_share([record.worst if record.worst.total else record.deliveries for record in records])
     return max(worst, _mean(records), key=lambda rate: rate.share)
 
 
-def _other_kinds(incidents: Sequence[Incident], leading: Kind) -> tuple[Kind, ...]:
+def _other_kinds(incidents: Sequence[FailureRecord], leading: Kind) -> tuple[Kind, ...]:
     kinds = {kind for incident in incidents for kind in (incident.kind, *incident.also)}
     return tuple(sorted(kinds - {leading}, key=GRAVITY.index))
 
 
-def _most_users(incidents: Sequence[Incident]) -> FailingUsers | None:
+def _most_users(incidents: Sequence[FailureRecord]) -> FailingUsers | None:
     return max(
         (one.users for one in incidents if one.users), key=lambda users: len(users.names), default=None
     )
 
 
-def _first_error(incidents: Sequence[Incident]) -> str:
+def _first_error(incidents: Sequence[FailureRecord]) -> str:
     return next((incident.reason for incident in incidents if incident.reason), "")
 
 
@@ -184,7 +191,7 @@ def _largest_sample(rates: Iterable[Rate]) -> Rate:
     return max(rates, key=lambda rate: rate.total)
 
 
-def _first_deploys(incidents: Sequence[Incident]) -> tuple[Deploy, ...]:
+def _first_deploys(incidents: Sequence[FailureRecord]) -> tuple[Deploy, ...]:
     # Each agent sees a deploy at a time of its own.
     first: dict[tuple[str, str, str], Deploy] = {}
     for deploy in sorted(_union(one.deploys for one in incidents), key=lambda one: one.wall):
@@ -192,7 +199,7 @@ def _first_deploys(incidents: Sequence[Incident]) -> tuple[Deploy, ...]:
     return tuple(first.values())
 
 
-def _common_outages(incidents: Sequence[Incident]) -> tuple[Outage, ...]:
+def _common_outages(incidents: Sequence[FailureRecord]) -> tuple[Outage, ...]:
     # A node that one agent reaches is not down, so the smallest outage of each shard counts.
     smallest: dict[str, Outage] = {}
     outages = _union(one.outages for one in incidents)

@@ -11,7 +11,7 @@ from itertools import product, starmap
 from msgspec import Struct
 from msgspec.structs import replace
 
-from canary.events import Incident, IncidentId
+from canary.events import FailureRecord, Incident, IncidentId
 from canary.judge.incident.cause import have_one_cause
 from canary.judge.incident.merged_fields import combined
 from canary.judge.incident.recorded import fault_of, places_of
@@ -110,6 +110,6 @@ def _opened(record: AgentIncident) -> tuple[float, IncidentId, str]:
     return record.incident.opened_wall, record.incident.id, record.agent
 
 
-def all_recover(incidents: Sequence[Incident]) -> bool:
+def all_recover(incidents: Sequence[FailureRecord]) -> bool:
     """Return True if there are incidents, and each is recovering."""
     return bool(incidents) and all(incident.recovering for incident in incidents)

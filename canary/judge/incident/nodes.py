@@ -7,7 +7,16 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from canary.bounded import put_bounded
-from canary.events import UNKNOWN, Attached, Canary, CanaryName, Deploy, Detached, Incident, Outage
+from canary.events import (
+    UNKNOWN,
+    Attached,
+    Canary,
+    CanaryName,
+    Deploy,
+    Detached,
+    FailureRecord,
+    Outage,
+)
 from canary.judge.roster import stretch_of
 from canary.judge.turns import SPREAD_S
 
@@ -103,13 +112,13 @@ class Nodes:
         grown = {one.shard for one in canaries if one.is_reserve and one.shard in shards}
         return max((stretch_of(one for one in canaries if one.shard == at) for at in grown), default=1.0)
 
-    def were_just_reached(self, incident: Incident, period_s: float) -> bool:
+    def were_just_reached(self, failure: FailureRecord, period_s: float) -> bool:
         """Return True if the nodes of an incident got their canaries too late for a test before its onset."""
-        named = {value for place in incident.scope.places for key, value in place if key.endswith(".node")}
-        members = [one for one in self._arrived_at if self._canaries[one].shard in incident.shards]
+        named = {value for place in failure.scope.places for key, value in place if key.endswith(".node")}
+        members = [one for one in self._arrived_at if self._canaries[one].shard in failure.shards]
         there = [self._arrived_at[one] for one in members if not named or self._node_of[one] in named]
-        first_test_s = period_s + (0.0 if self.balanced.isdisjoint(incident.shards) else SPREAD_S)
-        watched_s = incident.onset_wall - self._wall_offset_s - min(there, default=inf)
+        first_test_s = period_s + (0.0 if self.balanced.isdisjoint(failure.shards) else SPREAD_S)
+        watched_s = failure.onset_wall - self._wall_offset_s - min(there, default=inf)
         return -AFTER_S <= watched_s <= first_test_s
 
     def forget(self, before_at: float) -> None:
@@ -122,33 +131,33 @@ class Nodes:
             place: seen for place, seen in self._builds.items() if seen.at >= before_at or place in in_use
         }
 
-    def deploys(self, incident: Incident) -> tuple[Deploy, ...]:
+    def deploys(self, failure: FailureRecord) -> tuple[Deploy, ...]:
         """Return the deploys on the incident's shards that may have caused it, oldest first, at most two for each node.
 
         These are the last deploy of each node shortly before the onset, and later deploys of the same builds or of a build that
         the scope names. So a rollback is not among them. A node's second one is a further new build that fails too. Deploys that
         the incident has from an earlier run are kept.
         """
-        known = [deploy for deploy in (*incident.deploys, *self._deploys) if deploy.shard in incident.shards]
+        known = [deploy for deploy in (*failure.deploys, *self._deploys) if deploy.shard in failure.shards]
         known.sort(key=attrgetter("wall"))
         by_node: dict[tuple[str, str], Deploy] = {}
         for deploy in known:
-            if -BEFORE_S <= deploy.wall - incident.onset_wall <= AFTER_S:
+            if -BEFORE_S <= deploy.wall - failure.onset_wall <= AFTER_S:
                 by_node[deploy.shard, deploy.node] = deploy
 
-        suspects = _suspect_builds(incident, by_node.values())
+        suspects = _suspect_builds(failure, by_node.values())
         for deploy in known:
-            if deploy.wall <= incident.onset_wall or deploy.build not in suspects:
+            if deploy.wall <= failure.onset_wall or deploy.build not in suspects:
                 continue
             chosen = by_node.get((deploy.shard, deploy.node))
             if chosen is None or chosen.build not in suspects:
                 by_node[deploy.shard, deploy.node] = deploy
-        further = _further_deploys(incident, by_node, known)
+        further = _further_deploys(failure, by_node, known)
         return tuple(sorted([*by_node.values(), *further], key=attrgetter("wall")))
 
-    def gone_builds(self, incident: Incident) -> tuple[str, ...]:
+    def gone_builds(self, failure: FailureRecord) -> tuple[str, ...]:
         """Return the builds that may have caused the incident, and that no canary on its shards has met in its latest session."""
-        canaries = [name for name, canary in self._canaries.items() if canary.shard in incident.shards]
+        canaries = [name for name, canary in self._canaries.items() if canary.shard in failure.shards]
         running = {self._build_of.get(name, UNKNOWN) for name in canaries}
         if not running or running & {"", UNKNOWN}:
             return ()
@@ -156,12 +165,12 @@ class Nodes:
         running |= {
             seen.build
             for (shard, node), seen in self._builds.items()
-            if shard in self.balanced.intersection(incident.shards)
+            if shard in self.balanced.intersection(failure.shards)
             and seen.at > self.closed_at.get(node, -inf)
         }
         # Sessions cannot show the end of a build that has only answered calls, as after an upgrade without a restart.
-        met = {*self._left_builds, *incident.withdrawn_builds, *incident.cleared_builds}
-        suspects = {deploy.build for deploy in incident.deploys} or _suspect_builds(incident, ()) & met
+        met = {*self._left_builds, *failure.withdrawn_builds, *failure.cleared_builds}
+        suspects = {deploy.build for deploy in failure.deploys} or _suspect_builds(failure, ()) & met
         return tuple(sorted(suspects - running - {UNKNOWN}))
 
     def outages(self, shards: Collection[str], now: float) -> tuple[Outage, ...]:
@@ -209,25 +218,25 @@ class Nodes:
 
 
 def _further_deploys(
-    incident: Incident, first: Mapping[tuple[str, str], Deploy], known: Iterable[Deploy]
+    failure: FailureRecord, first: Mapping[tuple[str, str], Deploy], known: Iterable[Deploy]
 ) -> Iterable[Deploy]:
     # The last deploy of each node that has replaced a suspected build by a new one, and has not ended the failure. Such a build may
     # have the same fault or a worse one. Only the return to an earlier build shows that the deploys were not the cause.
     earlier = {deploy.was for deploy in first.values()}
-    proven = incident.scope.only(lambda rule: rule.inside.missed >= PROVEN_FAILURES).builds
+    proven = failure.scope.only(lambda rule: rule.inside.missed >= PROVEN_FAILURES).builds
     further = {}
     for deploy in known:
         before = first.get((deploy.shard, deploy.node))
         if before is None or deploy.wall <= before.wall or deploy.build in (before.build, *earlier):
             continue
-        if deploy in incident.deploys or deploy.build in proven or deploy.was in incident.cleared_builds:
+        if deploy in failure.deploys or deploy.build in proven or deploy.was in failure.cleared_builds:
             further[deploy.shard, deploy.node] = deploy
     return further.values()
 
 
-def _suspect_builds(incident: Incident, before_onset: Collection[Deploy]) -> set[str]:
+def _suspect_builds(failure: FailureRecord, before_onset: Collection[Deploy]) -> set[str]:
     # The builds that the scope names, unless they were replaced before the onset, and the build that was deployed last before it.
-    builds = set(incident.scope.builds) - {deploy.was for deploy in before_onset}
+    builds = set(failure.scope.builds) - {deploy.was for deploy in before_onset}
     if before_onset:
         builds.add(max(before_onset, key=attrgetter("wall")).build)
     return builds

@@ -1,7 +1,7 @@
 """One incident while it is open. This is the theory of operation of the diagnosis.
 
 `Incidents` opens an `OpenIncident` at an alarm, and calls it about once a second until it is resolved. Its
-result is `incident`, an immutable record that each stage replaces. Each part has one question:
+result is `failure`, a `FailureRecord` that each stage replaces. Each part has one question:
 
     SymptomSet   Which kinds of failure have paged? Each `Symptom` counts its own trials, and has a scope.
     Attribution  Which of these scopes belong to the cause, and which to another incident?
@@ -46,7 +46,16 @@ from math import inf
 from msgspec.structs import replace
 
 from canary.config import Detection
-from canary.events import Alarm, CanaryName, Incident, IncidentId, Kind, Outage, Rate, severity_of
+from canary.events import (
+    Alarm,
+    CanaryName,
+    FailureRecord,
+    IncidentId,
+    Kind,
+    Outage,
+    Rate,
+    severity_of,
+)
 from canary.judge.failed_calls import FailedCalls
 from canary.judge.incident.attribution import Attribution
 from canary.judge.incident.cause import BY_ORACLES, Fault, onset_of
@@ -74,39 +83,39 @@ the pause between two evaluations is a second for every `CELLS_PER_S` cells, up 
 
 
 class OpenIncident:
-    """An incident that is open now. With `carried`, `incident` is one that an earlier run has left open."""
+    """An incident that is open now. With `carried`, `failure` is one that an earlier run has left open."""
 
     def __init__(
         self,
-        incident: Incident,
+        failure: FailureRecord,
         detection: Detection,
         region_of: Mapping[str, str],
         wall_offset_s: float,
         schedule: Schedule,
         carried: bool = False,
     ) -> None:
-        self.incident = incident
-        self.reported = incident
+        self.failure = failure
+        self.reported = failure
         """The state in the last event about it."""
         self.doublings = 0
         """How often the hold time is doubled, because the failure has returned."""
         self._hold_s = detection.resolve_hold_s
         """The shortest time without a failure before it is resolved."""
         self._detection, self._wall_offset_s = detection, wall_offset_s
-        self._symptoms = SymptomSet(schedule.period_s, incident.pattern)
+        self._symptoms = SymptomSet(schedule.period_s, failure.pattern)
         if carried:
             # Only the leading symptom continues, because the scopes of the others were not stored. Their
             # kinds stay listed in the incident, and they are followed again if they page again.
-            alarm, record = alarm_kind_of(incident), _without_regions(incident, region_of)
+            alarm, record = alarm_kind_of(failure), _without_regions(failure, region_of)
             self.symptoms[alarm] = DiagnosedSymptom(alarm, detection, -inf, record)
-        self._outages = Outages(incident.outages, carried, detection.session_down_s)
-        self._attribution = Attribution(self._symptoms, self._outages, incident)
+        self._outages = Outages(failure.outages, carried, detection.session_down_s)
+        self._attribution = Attribution(self._symptoms, self._outages, failure)
         self._silence = Silence()
-        self._course = Course(wall_offset_s, incident if carried else None, schedule)
-        episodes = Episodes(incident.episodes, {incident.kind: alarm_kind_of(incident)})
+        self._course = Course(wall_offset_s, failure if carried else None, schedule)
+        episodes = Episodes(failure.episodes, {failure.kind: alarm_kind_of(failure)})
         self._timeline = Timeline(self._symptoms, self._course, episodes, wall_offset_s)
-        self._description = Description(self._timeline, self._attribution, incident, region_of)
-        self._harm = HarmMeter(incident, incident.opened_wall - wall_offset_s, self._silence.delivered_at)
+        self._description = Description(self._timeline, self._attribution, failure, region_of)
+        self._harm = HarmMeter(failure, failure.opened_wall - wall_offset_s, self._silence.delivered_at)
 
     @property
     def symptoms(self) -> dict[Kind, DiagnosedSymptom]:
@@ -114,11 +123,11 @@ class OpenIncident:
         return self._symptoms.by_alarm
 
     @property
-    def with_all_places(self) -> Incident:
+    def with_all_places(self) -> FailureRecord:
         """The incident with the rules of its whole time beside the present ones. Both point to builds."""
-        leader, scope = self._description.overall_leader, self.incident.scope
+        leader, scope = self._description.overall_leader, self.failure.scope
         whole = leader.scope.rules if leader else ()
-        return replace(self.incident, scope=replace(scope, rules=(*whole, *scope.rules)))
+        return replace(self.failure, scope=replace(scope, rules=(*whole, *scope.rules)))
 
     @property
     def changed_at(self) -> float:
@@ -134,19 +143,19 @@ class OpenIncident:
 
     def last_failure_at(self, now: float) -> float:
         """Return when the last failure was due, also if that was in an earlier run, or came after `follow_course`."""
-        known_at = (self.incident.last_failure_wall or -inf) - self._wall_offset_s
+        known_at = (self.failure.last_failure_wall or -inf) - self._wall_offset_s
         return max(known_at, self._last_seen_at(now))
 
     def is_failing(self, now: float) -> bool:
         """Return True unless it is recovering. A relapse counts before `follow_course` has recorded it."""
-        return self.incident.is_failing or self._course.is_new_failure(self.incident, self._last_seen_at(now))
+        return self.failure.is_failing or self._course.is_new_failure(self.failure, self._last_seen_at(now))
 
     def _last_seen_at(self, now: float) -> float:
         return max(one.ending(now).last_failure_at for one in self.symptoms.values())
 
     def is_outdated(self, wall: float, is_retested: bool = False) -> bool:
         """Return True if the evidence has changed since the last event, and this event is old enough for another one."""
-        now, last = self.incident, self.reported
+        now, last = self.failure, self.reported
         if wall - last.counted_wall < recount_s(now, wall, is_retested):
             return False
         return replace(now, counted_wall=last.counted_wall) != last
@@ -154,18 +163,18 @@ class OpenIncident:
     # --- alarms and trials
 
     def join(
-        self, alarm: Alarm, since: float, past: Sequence[TrialRecord], incidents: Sequence["OpenIncident"]
+        self, alarm: Alarm, since: float, past: Sequence[TrialRecord], failures: Sequence["OpenIncident"]
     ) -> None:
         """Add an alarm. The recent trials in `past` count from `since` on, unless another of the open `incidents` has them."""
         symptom = self.symptoms.get(alarm.kind)
         if symptom is None:
             symptom = self.symptoms[alarm.kind] = DiagnosedSymptom(alarm.kind, self._detection, since, None)
-            for other in incidents:
+            for other in failures:
                 if other is not self and (places := other._attribution.places(alarm.kind)):
-                    symptom.exclude(other.incident.id, Exclusion(places), ())
+                    symptom.exclude(other.failure.id, Exclusion(places), ())
             symptom.recall(past)
         symptom.join(alarm, since, past)
-        self.incident = with_alarm(self.incident, alarm, self._wall_offset_s)
+        self.failure = with_alarm(self.failure, alarm, self._wall_offset_s)
 
     def set_schedule(self, schedule: Schedule) -> None:
         """Replace the schedule, because a shard with another period may have joined or left."""
@@ -173,7 +182,7 @@ class OpenIncident:
 
     def note(self, step: TrialChange) -> None:
         aspect, before, after = step
-        if after.live is ARRIVED and after.labels.shard in self.incident.shards:
+        if after.live is ARRIVED and after.labels.shard in self.failure.shards:
             self._silence.note_arrival(after)
         for symptom in self.symptoms.values():
             if symptom.source is aspect:
@@ -185,10 +194,10 @@ class OpenIncident:
         """Return True if `evaluate` and `other_faults` are due at the Unix time `wall`."""
         symptoms = self.symptoms.values()
         is_settled = all(one.is_settled for one in symptoms)
-        if self.incident.recovering or self._attribution.has_unconfirmed_faults or not is_settled:
+        if self.failure.recovering or self._attribution.has_unconfirmed_faults or not is_settled:
             return True
         pause_s = min(sum(one.cells for one in symptoms) // CELLS_PER_S, PAUSE_MAX_S)
-        return pause_s <= 1 or wall - self.incident.counted_wall >= pause_s
+        return pause_s <= 1 or wall - self.failure.counted_wall >= pause_s
 
     def evaluate(self, history: TrialHistory, lookups: LookupResults, wall: float) -> None:
         """Locate and name each symptom from the trials so far. `wall` is the present Unix time."""
@@ -196,16 +205,16 @@ class OpenIncident:
         for symptom in self.symptoms.values():
             symptom.evaluate(lookups)
             symptom.diagnose(history, lookups, max(self._course.recovered_at, self._silence.began_at))
-        self._attribution.find_cause(self.incident)
-        self.incident = replace(self.incident, counted_wall=wall)
+        self._attribution.find_cause(self.failure)
+        self.failure = replace(self.failure, counted_wall=wall)
 
     def follow_patterns(self, patterns: Patterns, lookups: LookupResults) -> None:
         self._symptoms.follow_patterns(patterns, lookups)
 
     def add_failed_calls(self, calls: FailedCalls) -> None:
         """Extend the incident to the first and the last of the failed calls that belong to it."""
-        if (first_wall := self._timeline.add_failed_calls(calls)) < self.incident.onset_wall:
-            self.incident = replace(self.incident, onset_wall=first_wall)
+        if (first_wall := self._timeline.add_failed_calls(calls)) < self.failure.onset_wall:
+            self.failure = replace(self.failure, onset_wall=first_wall)
 
     def forget_successes(self) -> None:
         """Let the recovery begin again, because the trials so far were not made where it has failed."""
@@ -233,24 +242,24 @@ class OpenIncident:
         """
         # A rollback explains the end of a failure, so it need not stay away for longer than usual.
         self._hold_s = self._detection.resolve_hold_s * 2.0 ** (0 if gone_builds else self.doublings)
-        before, cleared = self.incident.recovering, self.incident.cleared_builds
-        withdrawn, had_paused = self.incident.withdrawn_builds, self.incident.has_paused
+        before, cleared = self.failure.recovering, self.failure.cleared_builds
+        withdrawn, had_paused = self.failure.withdrawn_builds, self.failure.has_paused
         self._symptoms.update_endings(now)
         is_unseen = is_unseen or self._outages.have_ended(now, self._tested_at)
         endings = [
             one._replace(is_awaited=one.is_awaited or is_doubtful) for one in self._symptoms.endings.values()
         ]
-        self.incident = self._course.follow(
-            self.incident, endings, now, self._hold_s, gone_builds, is_unseen, not_before_at
+        self.failure = self._course.follow(
+            self.failure, endings, now, self._hold_s, gone_builds, is_unseen, not_before_at
         )
-        after = self.incident.recovering
+        after = self.failure.recovering
         reasons = [
-            f"it fails without {build}" for build in self.incident.cleared_builds if build not in cleared
+            f"it fails without {build}" for build in self.failure.cleared_builds if build not in cleared
         ]
-        reasons += [f"{build} is gone" for build in self.incident.withdrawn_builds if build not in withdrawn]
+        reasons += [f"{build} is gone" for build in self.failure.withdrawn_builds if build not in withdrawn]
         if after != before:
             reasons.append(RELAPSE if after is None else RECOVERING)
-        elif self.incident.has_paused != had_paused:
+        elif self.failure.has_paused != had_paused:
             reasons.append("it fails again" if had_paused else "it may have stopped")
         return reasons
 
@@ -270,31 +279,31 @@ class OpenIncident:
         return self._symptoms.newest_at - self._symptoms.period_s
 
     def describe(self) -> list[str]:
-        """Let `incident` describe the present failures, or all once they have stopped. Return the changes."""
-        self.incident, changes = self._description.update(self.incident, self._symptoms, self._outages)
+        """Let `failure` describe the present failures, or all once they have stopped. Return the changes."""
+        self.failure, changes = self._description.update(self.failure, self._symptoms, self._outages)
         # The change from the present to the past is no news beside the recovery.
-        return changes if self.incident.is_failing or not self.reported.is_failing else []
+        return changes if self.failure.is_failing or not self.reported.is_failing else []
 
     def escalate(self, has_own_share: bool, now: float) -> list[str]:
         """Count an escalation if there is one, and return a sentence about it.
 
         `has_own_share` is False if `current` may count other failures too.
         """
-        incident, kinds = self.incident, list[Kind]()
-        if not incident.is_failing:
+        failure, kinds = self.failure, list[Kind]()
+        if not failure.is_failing:
             return []
         if now >= self._outages.down_since_at + STEADY_S:
-            self._harm.note_down(incident.down_shards, now)
-        for symptom in self._timeline.present(incident):
+            self._harm.note_down(failure.down_shards, now)
+        for symptom in self._timeline.present(failure):
             origin = self.symptoms[Kind.UNDELIVERED] if self._symptoms.is_by_split_store(symptom) else symptom
-            after_onset_s = self._timeline.begin_wall(origin, incident) - incident.onset_wall
+            after_onset_s = self._timeline.begin_wall(origin, failure) - failure.onset_wall
             # A failure that seems to have another cause gets the time to become an incident, with a page of its own.
             wait_s = STEADY_S if self._attribution.owns(symptom) else LASTING_S
-            if after_onset_s < FIRST_PAGE_S or self._timeline.lasted_s(symptom, incident) >= wait_s:
+            if after_onset_s < FIRST_PAGE_S or self._timeline.lasted_s(symptom, failure) >= wait_s:
                 self._harm.note_kind(symptom.present.kind, after_onset_s)
                 kinds.append(symptom.present.kind)
         if has_own_share:
-            self._harm.note_share(incident, now)
+            self._harm.note_share(failure, now)
         match self._harm.take_escalation(now):
             case None:
                 return []
@@ -303,8 +312,8 @@ class OpenIncident:
             case Escalation.GRAVER:
                 reason = max(kinds, key=severity_of).value
             case Escalation.TOTAL | Escalation.FAR_MORE:
-                reason = f"{incident.current.share:.0%} fail"
-        self.incident = replace(incident, escalations=incident.escalations + 1)
+                reason = f"{failure.current.share:.0%} fail"
+        self.failure = replace(failure, escalations=failure.escalations + 1)
         return [f"much graver than before: {reason}"]
 
     def other_faults(self, history: TrialHistory, now: float, proof: float) -> list[Fault]:
@@ -312,17 +321,17 @@ class OpenIncident:
 
         `proof` is the `Fault.evidence` that each needs.
         """
-        if self.incident.escalations and self._harm.is_total(self.incident):
+        if self.failure.escalations and self._harm.is_total(self.failure):
             return []  # it has paged for this already
         recovered_at = self._course.recovered_at
-        return list(self._attribution.other_faults(self.incident, history, now, proof, recovered_at))
+        return list(self._attribution.other_faults(self.failure, history, now, proof, recovered_at))
 
     def give_up(self, fault: Fault, owner: "OpenIncident", past: Sequence[TrialRecord]) -> None:
         """Move one fault from this incident to `owner`, and compute the failure rates again from `past`, oldest trial first."""
         symptom = self.symptoms[fault.kind]
         owner._attribution.take_over(fault)
         own_places = self._attribution.places(fault.kind)
-        symptom.exclude(owner.incident.id, Exclusion(owner._attribution.places(fault.kind), own_places), past)
+        symptom.exclude(owner.failure.id, Exclusion(owner._attribution.places(fault.kind), own_places), past)
         # What is left of a kind without a place here, such as a session that a restart ended, is followed by the other incident.
         given_up = {shard for shard in fault.shards if not own_places or not symptom.fails_in(shard)}
         # If nothing would be left, the symptom stays as it is: an incident needs one, whose recovery resolves it.
@@ -334,18 +343,18 @@ class OpenIncident:
             if fault.kind is Kind.DETACHED:
                 self._outages.clear()
         shards = {shard for symptom in self.symptoms.values() for shard in symptom.shards}
-        self.incident = replace(
-            self.incident, shards=tuple(shard for shard in self.incident.shards if shard in shards)
+        self.failure = replace(
+            self.failure, shards=tuple(shard for shard in self.failure.shards if shard in shards)
         )
         symptom.located = symptom.scope
-        self._attribution.find_cause(self.incident)
+        self._attribution.find_cause(self.failure)
         cause = self._attribution.cause
         if cause and cause.kind is fault.kind and past and past[0].due_at < fault.onset_at <= cause.onset_at:
             # So far the onset was that of the fault that began first.
             own = [trial for trial in past if covers(cause.rule, trial.labels)]
             onset_at = onset_of(cause.kind, own, cause.rule.inside.share, symptom.tolerated)
             if onset_at < inf:
-                self.incident = replace(self.incident, onset_wall=onset_at + self._wall_offset_s)
+                self.failure = replace(self.failure, onset_wall=onset_at + self._wall_offset_s)
 
     def recovery(self, now: float) -> str | None:
         """Return the reason to close this incident, or None if it must stay open. Call `follow_course` first."""
@@ -353,14 +362,14 @@ class OpenIncident:
         return None if None in reasons else "; ".join(reason for reason in reasons if reason)
 
     def resolve(self, wall: float) -> None:
-        self.incident = replace(after_finding(self.incident, Ended(wall)), current=Rate(0, 0))
+        self.failure = replace(after_finding(self.failure, Ended(wall)), current=Rate(0, 0))
         self.describe()
 
     # --- other incidents
 
     def has_cause_of(self, fault: Fault) -> bool:
         """Return True if `fault` probably has the cause of this incident, such as the same broken node."""
-        return self._attribution.has_cause_of(fault, self.incident)
+        return self._attribution.has_cause_of(fault, self.failure)
 
     def paging_shards_of(self, fault: Fault) -> list[str]:
         """Return the shards of `fault` on which its kind of failure pages in this incident."""
@@ -376,7 +385,7 @@ class OpenIncident:
         for kind, symptom in self.symptoms.items():
             if kind in other.symptoms and (places := other._attribution.places(kind)):
                 exclusion = Exclusion(places, self._attribution.places(kind) if keeps else ())
-                symptom.exclude(other.incident.id, exclusion, history.of(symptom.source))
+                symptom.exclude(other.failure.id, exclusion, history.of(symptom.source))
 
     def stop_excluding(self, other: IncidentId, at: float) -> None:
         """Count the trials of the ended incident `other` here too, if they were due at `at` or later."""
@@ -384,16 +393,14 @@ class OpenIncident:
             symptom.stop_excluding(other, at)
 
 
-def _without_regions(incident: Incident, region_of: Mapping[str, str]) -> Incident:
-    earlier = tuple(remove_region(scope, region_of) for scope in incident.earlier)
-    return replace(incident, scope=remove_region(incident.scope, region_of), earlier=earlier)
+def _without_regions(failure: FailureRecord, region_of: Mapping[str, str]) -> FailureRecord:
+    earlier = tuple(remove_region(scope, region_of) for scope in failure.earlier)
+    return replace(failure, scope=remove_region(failure.scope, region_of), earlier=earlier)
 
 
-def alarm_kind_of(incident: Incident) -> Kind:
+def alarm_kind_of(failure: FailureRecord) -> Kind:
     """Return the kind of the alarm after which an incident is named."""
     # An alarm about missing heartbeats is always `undelivered`. Their lookups may have renamed the incident since, such as to
     # `lost`. Only such an incident has rates of lookups.
-    is_renamed = (
-        has_lookups(incident) and incident.kind in BY_ORACLES and Kind.UNDELIVERED not in incident.also
-    )
-    return Kind.UNDELIVERED if is_renamed else incident.kind
+    is_renamed = has_lookups(failure) and failure.kind in BY_ORACLES and Kind.UNDELIVERED not in failure.also
+    return Kind.UNDELIVERED if is_renamed else failure.kind

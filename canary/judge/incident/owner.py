@@ -1,7 +1,7 @@
 """The one owner of an agent's incidents: it groups failures by their causes, and emits every event about them.
 
-The judges of text, functions, accounts and pods report *failures*. A failure has the type `Incident`, with its own kind, place, error,
-begin and end. It stays in the incident that it has joined first.
+The judges of text, functions, accounts and pods report *failures*, each as a `FailureRecord` with its own
+kind, place, error, begin and end. A failure stays in the incident that it has joined first.
 """
 
 from collections.abc import Iterator, Sequence
@@ -11,6 +11,8 @@ from msgspec.structs import replace
 
 from canary.events import (
     Change,
+    FailureRecord,
+    FunctionPart,
     Incident,
     IncidentChanged,
     IncidentId,
@@ -41,7 +43,7 @@ class _Group:
     """The failures of one open incident, and what is still to be reported."""
 
     def __init__(
-        self, name: IncidentId, failures: Sequence[Incident], reported: Incident | None = None
+        self, name: IncidentId, failures: Sequence[FailureRecord], reported: Incident | None = None
     ) -> None:
         self.id = name
         self.failures = {failure.id: failure for failure in failures}
@@ -49,7 +51,7 @@ class _Group:
         """The incident in the last event; None before the first."""
         self.escalations = reported.escalations if reported else 0
         self.paged_share = reported.worst.share if reported else 0.0
-        self.replaced: Incident | None = None
+        self.replaced: FailureRecord | None = None
         """The failure of text that turned out to be one of accounts."""
         self.news: list[str] = []
         self.due_at = inf
@@ -69,7 +71,7 @@ class _Group:
         last_wall = max(one.last_failure_wall or 0.0 for one in self.failures.values())
         return self.reported is not None and last_wall > (self.reported.last_failure_wall or 0.0)
 
-    def take_outlasting(self) -> list[Incident]:
+    def take_outlasting(self) -> list[FailureRecord]:
         """Remove and return the open failures, if all that paged are resolved and one that only makes a ticket goes on."""
         has_paged = any(not one.is_ticket for one in self.failures.values())
         left = [one for one in self.failures.values() if one.resolved_wall is None]
@@ -79,13 +81,14 @@ class _Group:
 
     def incident(self, wall: float) -> Incident:
         """Return its state at the present Unix time `wall`."""
-        incident = leader = self._leader()
+        leader = self._leader()
+        incident = Incident.of(leader)
         if len(self.failures) > 1:
             parts = (leader, *(one for one in self.failures.values() if one is not leader))
             deploys = {(one.node, one.build): one for part in reversed(parts) for one in part.deploys}
             incident = replace(
-                with_course(leader, parts),
-                parts=parts,
+                with_course(incident, parts),
+                parts=tuple(map(FunctionPart.of, parts)),
                 deploys=tuple(sorted(deploys.values(), key=lambda deploy: deploy.wall)),
             )
         if self.replaced:
@@ -100,12 +103,12 @@ class _Group:
             escalations=self.escalations,
         )
 
-    def _leader(self) -> Incident:
+    def _leader(self) -> FailureRecord:
         # The leader gives an alert its labels, so it changes only for a good reason. Functions that recover one by one are none.
         has_failing = any(one.is_failing for one in self.failures.values())
         led_by = self.reported.function if self.reported else None
 
-        def rank(failure: Incident) -> tuple[bool, bool, bool, int]:
+        def rank(failure: FailureRecord) -> tuple[bool, bool, bool, int]:
             is_left_behind = has_failing and failure.resolved_wall is not None
             return failure.is_ticket, is_left_behind, failure.function != led_by, -failure.severity
 
@@ -131,12 +134,12 @@ class Owner:
         self.paths = paths or Paths()
         self.memory = memory or FleetMemory()
         """What earlier runs have stored."""
-        self.new_id = DistinctIds(new_id, carried)
+        self.new_id = DistinctIds(new_id, [one for whole in carried for one in (whole, *whole.parts)])
         """Gives the id of a new failure. An incident has the id of its first one."""
         self.wall_offset_s, self.on_bug = wall_offset_s, on_bug
         self.is_ending = False
         """The caller sets it when the run sends no more. From then on, each further failure has an event."""
-        self.replaced: list[Incident] = []
+        self.replaced: list[FailureRecord] = []
         """The failures of text that failing accounts explain. The caller removes them here, and stops reporting them."""
         self._functions: dict[str, dict[str, Function]] = {}
         for probed in probes:
@@ -147,7 +150,7 @@ class Owner:
         self._hold = AlertHold([group.reported for group in self._open if group.reported], wall_offset_s)
 
     @property
-    def failures(self) -> list[Incident]:
+    def failures(self) -> list[FailureRecord]:
         """The open failures as they were reported last. A judge continues its own after a restart or a bug."""
         return [one for group in self._open for one in group.failures.values() if one.resolved_wall is None]
 
@@ -178,7 +181,7 @@ class Owner:
             self.on_bug(PART, error)
             return None
 
-    def report(self, failure: Incident, news: str, opens_at: float = -inf) -> None:
+    def report(self, failure: FailureRecord, news: str, opens_at: float = -inf) -> None:
         """Record the present state of a failure.
 
         `news` states what has changed, and is empty if only counts have. A new incident waits until the earliest `opens_at` of its
@@ -212,14 +215,15 @@ class Owner:
         return min((at for at in due if at is not None and at < inf), default=None)
 
     def _continue(self, incident: Incident, probes: Sequence[ProbeGroup]) -> None:
+        failures: list[FailureRecord]
         if failures := [incident] if incident.function == TEXT else continued_parts(incident, probes):
             ended = [part for part in incident.parts if part.resolved_wall is not None]
-            group = _Group(incident.id, [*failures, *ended], incident)
+            group = _Group(incident.id, [FailureRecord.of(one) for one in (*failures, *ended)], incident)
             if len(failures) < len(incident.open_parts):
                 group.news, group.due_at = ["a function is no longer probed"], -inf
             self._open.append(group)
 
-    def _group_of(self, failure: Incident) -> _Group:
+    def _group_of(self, failure: FailureRecord) -> _Group:
         own = next((group for group in self._open if failure.id in group.failures), None)
         if own and (own.reported or len(own.failures) > 1):
             return own
@@ -237,7 +241,7 @@ class Owner:
             group.news += own.news
         return group
 
-    def _belongs(self, failure: Incident, group: _Group) -> bool:
+    def _belongs(self, failure: FailureRecord, group: _Group) -> bool:
         functions, others = self._functions.get(failure.shards[0], {}), group.failures.values()
         fault = fault_of(failure, functions)
         for other in others:
@@ -251,12 +255,12 @@ class Owner:
         known = [fault_of(other, functions) for other in others if other.function != TEXT]
         return any(have_one_cause(fault, one) for one in known if overlaps or begin_together(fault, one))
 
-    def _has_escalated(self, failure: Incident, group: _Group) -> bool:
+    def _has_escalated(self, failure: FailureRecord, group: _Group) -> bool:
         if group.failures.keys() == {failure.id} and not failure.users:  # its judge has measured all the harm
             return failure.escalations > group.failures[failure.id].escalations
         return escalation_between(group.paged, self._added_harm(failure, group)) is not None
 
-    def _added_harm(self, failure: Incident, group: _Group) -> Harm:
+    def _added_harm(self, failure: FailureRecord, group: _Group) -> Harm:
         """Return the harm of `failure`, as far as it has come after the page of its incident."""
         if failure.users:
             return Harm(share=failure.current.share)
@@ -266,7 +270,7 @@ class Owner:
         is_added = failure.escalations > before.escalations if before else self._is_further(failure, group)
         return Harm(failure.severity) if is_added else Harm()
 
-    def _is_further(self, failure: Incident, group: _Group) -> bool:
+    def _is_further(self, failure: FailureRecord, group: _Group) -> bool:
         """Return True if a function that joins an incident has certainly begun to fail after the others."""
         functions, others = self._functions.get(failure.shards[0], {}), group.failures.values()
         function = functions.get(failure.function)

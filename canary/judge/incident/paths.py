@@ -9,7 +9,16 @@ from statistics import median
 
 from msgspec.structs import replace
 
-from canary.events import Canary, Incident, Kind, PathEvidence, PathFinding, PathMeasured, PathState, Rate
+from canary.events import (
+    Canary,
+    FailureRecord,
+    Kind,
+    PathEvidence,
+    PathFinding,
+    PathMeasured,
+    PathState,
+    Rate,
+)
 from canary.judge.incident.cause import Fault
 
 BY_A_NETWORK = frozenset(
@@ -59,9 +68,9 @@ class _Window:
     """A failure, and the measurements of one of its shards at that time. There is at least one."""
 
     def __init__(
-        self, incident: Incident, measured: Sequence[PathMeasured], usual_s: float, is_balanced: bool
+        self, failure: FailureRecord, measured: Sequence[PathMeasured], usual_s: float, is_balanced: bool
     ) -> None:
-        self._incident, self._measured, self._is_balanced = incident, measured, is_balanced
+        self._incident, self._measured, self._is_balanced = failure, measured, is_balanced
         self.usual_s = usual_s
         self.round_trip_s = _median_round_trip_s(measured[-LATEST:])
         self._latest = measured[-1].addresses
@@ -124,10 +133,10 @@ class _Window:
         return any(key.endswith((".node", ".build")) for key in keys)
 
     def _failed_share(self) -> float:
-        incident = self._incident
-        if incident.current.total and incident.kind is not Kind.LATE:
-            return incident.current.share
-        return Rate.sum_of([*(rule.inside for rule in incident.scope.rules), incident.scope.outside]).share
+        failure = self._incident
+        if failure.current.total and failure.kind is not Kind.LATE:
+            return failure.current.share
+        return Rate.sum_of([*(rule.inside for rule in failure.scope.rules), failure.scope.outside]).share
 
 
 def _median_round_trip_s(measured: Iterable[PathMeasured]) -> float:
@@ -178,25 +187,27 @@ class Paths:
         ]
         return Rate.sum_of(resent).share >= HEAVY_LOSS
 
-    def evidence(self, incident: Incident, earlier: PathEvidence | None) -> PathEvidence | None:
+    def evidence(self, failure: FailureRecord, earlier: PathEvidence | None) -> PathEvidence | None:
         """Return what the paths show about an incident. `earlier` is what was reported last."""
-        if not {incident.kind, *incident.also} <= BY_A_NETWORK or incident.node_ticket:
+        if not {failure.kind, *failure.also} <= BY_A_NETWORK or failure.node_ticket:
             return None
-        if incident.has_stopped:
+        if failure.has_stopped:
             return earlier
-        first, *others = (self._of_shard(shard, incident, earlier) for shard in incident.shards)
+        first, *others = (self._of_shard(shard, failure, earlier) for shard in failure.shards)
         agree = all(first and one and one.points_to_network == first.points_to_network for one in others)
         return first if agree else None
 
-    def _of_shard(self, shard: str, incident: Incident, earlier: PathEvidence | None) -> PathEvidence | None:
-        onset_at = incident.onset_wall - self._wall_offset_s
-        last_at = (incident.last_failure_wall or incident.opened_wall) - self._wall_offset_s
+    def _of_shard(
+        self, shard: str, failure: FailureRecord, earlier: PathEvidence | None
+    ) -> PathEvidence | None:
+        onset_at = failure.onset_wall - self._wall_offset_s
+        last_at = (failure.last_failure_wall or failure.opened_wall) - self._wall_offset_s
         from_at, kept = max(onset_at, last_at - BEFORE_S), self._measured[shard]
         if not (measured := [one for one in kept if from_at < one.at <= last_at + AFTER_S]):
             return earlier
         before = [one for one in kept if one.at < onset_at]
         usual_s = (earlier and earlier.usual_round_trip_s) or _median_round_trip_s(before)
-        window = _Window(incident, measured, usual_s, shard in self._balanced)
+        window = _Window(failure, measured, usual_s, shard in self._balanced)
         if (finding := next((one for one, fits in FINDINGS.items() if fits(window)), None)) is None:
             return None
         regions = tuple(sorted(self._regions[shard]))
@@ -205,7 +216,7 @@ class Paths:
         )
 
 
-def is_same_network_fault(before: Incident, now: Incident) -> bool:
+def is_same_network_fault(before: FailureRecord, now: FailureRecord) -> bool:
     """Return True if a bad network explains both states, and has not failed completely in between."""
     if not (before.network_cause and now.network_cause):
         return False
@@ -215,7 +226,7 @@ def is_same_network_fault(before: Incident, now: Incident) -> bool:
     )
 
 
-def common_evidence(records: Sequence[Incident]) -> PathEvidence | None:
+def common_evidence(records: Sequence[FailureRecord]) -> PathEvidence | None:
     """Return the evidence of several agents as one, or None if they disagree.
 
     A record without evidence agrees if only messages between regions fail there.
@@ -228,6 +239,6 @@ def common_evidence(records: Sequence[Incident]) -> PathEvidence | None:
     return replace(found[0], regions=tuple(sorted({region for one in found for region in one.regions})))
 
 
-def _is_between_regions(incident: Incident) -> bool:
-    places = [dict(place) for place in incident.scope.places]
+def _is_between_regions(failure: FailureRecord) -> bool:
+    places = [dict(place) for place in failure.scope.places]
     return bool(places) and all("sender.region" in one or one.get("same_region") == "no" for one in places)

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from canary.events import Incident, Phase, Recovering
+from canary.events import AnyRecord, FailureRecord, Phase, Recovering
 
 
 class Failed(Struct, frozen=True):
@@ -55,32 +55,32 @@ TRANSITIONS: dict[tuple[Phase, type[Finding]], Phase] = {
 """An incident begins as failing. Nothing follows its resolution: a further failure is a new incident."""
 
 
-def phase_of(incident: Incident) -> Phase:
-    if incident.resolved_wall is not None:
+def phase_of(failure: FailureRecord) -> Phase:
+    if failure.resolved_wall is not None:
         return Phase.RESOLVED
-    if incident.recovering is not None:
+    if failure.recovering is not None:
         return Phase.RECOVERING
-    return Phase.PAUSED if incident.has_paused else Phase.FAILING
+    return Phase.PAUSED if failure.has_paused else Phase.FAILING
 
 
-def after_finding(incident: Incident, finding: Finding) -> Incident:
-    """Return `incident` in the phase that follows. Raises KeyError if `TRANSITIONS` has no such row."""
-    phase = TRANSITIONS[phase_of(incident), type(finding)]
-    recovering = finding.recovering if isinstance(finding, Stopped) else incident.recovering
-    return _in_phase(incident, phase, recovering, finding.wall if isinstance(finding, Ended) else None)
+def after_finding(failure: AnyRecord, finding: Finding) -> AnyRecord:
+    """Return `failure` in the phase that follows. Raises KeyError if `TRANSITIONS` has no such row."""
+    phase = TRANSITIONS[phase_of(failure), type(finding)]
+    recovering = finding.recovering if isinstance(finding, Stopped) else failure.recovering
+    return _in_phase(failure, phase, recovering, finding.wall if isinstance(finding, Ended) else None)
 
 
-def in_joint_phase(incident: Incident, records: Sequence[Incident]) -> Incident:
-    """Return `incident` in the earliest phase among the `records` of its functions or agents.
+def in_joint_phase(failure: AnyRecord, records: Sequence[FailureRecord]) -> AnyRecord:
+    """Return `failure` in the earliest phase among the `records` of its functions or agents.
 
     So it is failing while any of them is, and resolved when all are.
     """
     phase = min(map(phase_of, records), key=list(Phase).index)
     resolved_wall = max(record.resolved_wall or 0.0 for record in records)
-    return _in_phase(incident, phase, _joint_recovery(records), resolved_wall)
+    return _in_phase(failure, phase, _joint_recovery(records), resolved_wall)
 
 
-def _joint_recovery(records: Sequence[Incident]) -> Recovering | None:
+def _joint_recovery(records: Sequence[FailureRecord]) -> Recovering | None:
     states = [record.recovering for record in records if record.recovering]
     if not states:
         return None
@@ -93,10 +93,10 @@ def _joint_recovery(records: Sequence[Incident]) -> Recovering | None:
 
 
 def _in_phase(
-    incident: Incident, phase: Phase, recovering: Recovering | None, resolved_wall: float | None
-) -> Incident:
+    failure: AnyRecord, phase: Phase, recovering: Recovering | None, resolved_wall: float | None
+) -> AnyRecord:
     return replace(
-        incident,
+        failure,
         has_paused=phase is Phase.PAUSED,
         recovering=recovering if phase is Phase.RECOVERING else None,
         resolved_wall=resolved_wall if phase is Phase.RESOLVED else None,

@@ -14,7 +14,7 @@ from canary.events import (
     GRAVITY,
     Alarm,
     Aspect,
-    Incident,
+    FailureRecord,
     IncidentId,
     Kind,
     Live,
@@ -36,10 +36,10 @@ from canary.judge.incident.scope import carried_loss
 from canary.judge.incident_ids import NewId
 
 
-def blank_incident(name: IncidentId, kind: Kind, opened_wall: float) -> Incident:
-    """Return a new incident that no alarm has joined yet."""
+def blank_failure(name: IncidentId, kind: Kind, opened_wall: float) -> FailureRecord:
+    """Return a new failure that no alarm has joined yet."""
     nothing = Rate(0, 0)
-    return Incident(
+    return FailureRecord(
         id=name,
         kind=kind,
         shards=(),
@@ -55,12 +55,12 @@ def blank_incident(name: IncidentId, kind: Kind, opened_wall: float) -> Incident
     )
 
 
-def with_alarm(incident: Incident, alarm: Alarm, wall_offset_s: float) -> Incident:
-    """Return a copy of `incident` whose shards and onset include those of `alarm`."""
+def with_alarm(failure: FailureRecord, alarm: Alarm, wall_offset_s: float) -> FailureRecord:
+    """Return a copy of `failure` whose shards and onset include those of `alarm`."""
     return replace(
-        incident,
-        shards=tuple(dict.fromkeys([*incident.shards, alarm.shard])),
-        onset_wall=min(incident.onset_wall, alarm.onset_at + wall_offset_s),
+        failure,
+        shards=tuple(dict.fromkeys([*failure.shards, alarm.shard])),
+        onset_wall=min(failure.onset_wall, alarm.onset_at + wall_offset_s),
     )
 
 
@@ -117,7 +117,7 @@ def _shows(event: Outcome | Trial, kind: Kind) -> bool | None:
     return None
 
 
-def _failing_again(failure: Incident) -> Incident:
+def _failing_again(failure: FailureRecord) -> FailureRecord:
     # These nodes explained why no test was failing. Without a diagnosis, nothing else would remove them.
     return replace(after_finding(failure, Failed()), unobserved=None, unreached_nodes=(), left_nodes=())
 
@@ -127,11 +127,11 @@ class PlainFailures:
 
     def __init__(self, detection: Detection, wall_offset_s: float, new_id: NewId) -> None:
         self._detection, self._wall_offset_s, self._new_id = detection, wall_offset_s, new_id
-        self._open: dict[IncidentId, Incident] = {}
+        self._open: dict[IncidentId, FailureRecord] = {}
         self.symptoms: dict[tuple[str, Kind], _PlainSymptom] = {}
         """By the shard and the kind of each alarm that is not over."""
 
-    def adopt(self, failure: Incident, paging: Mapping[str, Collection[Kind]]) -> None:
+    def adopt(self, failure: FailureRecord, paging: Mapping[str, Collection[Kind]]) -> None:
         """Continue a failure that is reported already, until the alarms of its shards are over."""
         self._open[failure.id] = failure
         for shard in failure.shards:
@@ -140,16 +140,16 @@ class PlainFailures:
                     kind, (), carried_loss(failure.scope), self._detection
                 )
 
-    def failure_for(self, alarm: Alarm) -> Incident | None:
+    def failure_for(self, alarm: Alarm) -> FailureRecord | None:
         return next((one for one in self._open.values() if may_belong(alarm, one.shards, one.kinds)), None)
 
-    def page(self, alarm: Alarm) -> tuple[Incident, str]:
+    def page(self, alarm: Alarm) -> tuple[FailureRecord, str]:
         """Add an alarm to an open failure or a new one. Return that, and its news."""
         wall = alarm.at + self._wall_offset_s
         self.symptoms[alarm.shard, alarm.kind] = _PlainSymptom(
             alarm.kind, alarm.routes, alarm.loss, self._detection
         )
-        before = self.failure_for(alarm) or blank_incident(self._new_id(wall), alarm.kind, wall)
+        before = self.failure_for(alarm) or blank_failure(self._new_id(wall), alarm.kind, wall)
         failure = self._open[before.id] = replace(
             with_alarm(_failing_again(before), alarm, self._wall_offset_s),
             # It keeps its kind, because an adopted scope describes that kind.
@@ -164,7 +164,7 @@ class PlainFailures:
             if shard == event.labels.shard:
                 symptom.observe(event)
 
-    def advance(self, now: float) -> Iterator[tuple[Incident, str]]:
+    def advance(self, now: float) -> Iterator[tuple[FailureRecord, str]]:
         """Yield each failure that has ended or returned, with its news. The caller drops those that have ended."""
         hold_s = self._detection.resolve_hold_s
         for failure in list(self._open.values()):

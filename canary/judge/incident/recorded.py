@@ -2,12 +2,12 @@
 
 from collections.abc import Mapping
 
-from canary.events import UNKNOWN, Conjunction, Incident, Kind, Rate, Rule
+from canary.events import UNKNOWN, Conjunction, FailureRecord, Kind, Rate, Rule
 from canary.functions import FUNCTIONS, Function
 from canary.judge.incident.cause import BY_ORACLES, Fault, Place
 
 
-def fault_of(part: Incident, functions: Mapping[str, Function] = FUNCTIONS) -> Fault:
+def fault_of(part: FailureRecord, functions: Mapping[str, Function] = FUNCTIONS) -> Fault:
     """Return all failures of one function's record as one fault. Its onset is a Unix time."""
     places, nodes = places_of(part), _nodes(part)
     builds = {value for words in places for name, value in words if name.endswith(".build")}
@@ -37,13 +37,13 @@ def fault_of(part: Incident, functions: Mapping[str, Function] = FUNCTIONS) -> F
     )
 
 
-def places_of(part: Incident) -> set[Conjunction]:
+def places_of(part: FailureRecord) -> set[Conjunction]:
     """Return each explanation that a record has or has had, except `everywhere`."""
     earlier = {words for episode in part.episodes for words in episode.places}
     return ({words for rule in part.scope.rules for words in rule.conjunctions} | earlier) - {()}
 
 
-def _nodes(part: Incident) -> frozenset[str]:
+def _nodes(part: FailureRecord) -> frozenset[str]:
     """Return the nodes to which any explanation limits the failure; none if it is not limited to nodes."""
     nodes = {value for words in places_of(part) for name, value in words if name.endswith(".node")}
     for rule in part.scope.rules:
@@ -54,9 +54,9 @@ def _nodes(part: Incident) -> frozenset[str]:
     return frozenset(nodes - {UNKNOWN})
 
 
-def _may_be_an_account(incident: Incident) -> bool:
+def _may_be_an_account(failure: FailureRecord) -> bool:
     # A build that breaks a canary's account fails only at that canary, also after it has reached further nodes. The agent may need
     # a minute to try the account there again.
-    senders, receivers = {one.sender for one in incident.routes}, {one.receiver for one in incident.routes}
-    has_spread = any(deploy.wall > incident.onset_wall for deploy in incident.deploys[1:])
+    senders, receivers = {one.sender for one in failure.routes}, {one.receiver for one in failure.routes}
+    has_spread = any(deploy.wall > failure.onset_wall for deploy in failure.deploys[1:])
     return has_spread and 1 in (len(senders), len(receivers))

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 
-from canary.events import Canary, Incident, Route
+from canary.events import Canary, FailureRecord, Incident, Route
 from canary.functions import TEXT
 from canary.plan import Plan, routes_between
 from canary.probe_plan import ProbeGroup, probe_users
@@ -36,24 +36,24 @@ def can_continue(incident: Incident, plan: Plan) -> bool:
     return bool(continued_parts(incident, plan.probes))
 
 
-def continued_parts(incident: Incident, probes: Sequence[ProbeGroup]) -> list[Incident]:
+def continued_parts(incident: Incident, probes: Sequence[ProbeGroup]) -> list[FailureRecord]:
     """Return the open parts of an incident of functions whose end these probes can observe."""
     return [part for part in incident.open_parts if any(_tests(group, part) for group in probes)]
 
 
-def _tests(group: ProbeGroup, part: Incident) -> bool:
+def _tests(group: ProbeGroup, part: FailureRecord) -> bool:
     is_own = group.function.name == part.function and group.shard in part.shards
     return is_own and _is_measured(part, group.canaries, group.routes)
 
 
 def _is_measured(
-    incident: Incident,
+    failure: FailureRecord,
     canaries: Sequence[Canary],
     routes: Iterable[Route],
     remote_senders: Sequence[Canary] = (),
 ) -> bool:
-    if not incident.routes:
-        return not {canary.shard for canary in canaries}.isdisjoint(incident.shards)
+    if not failure.routes:
+        return not {canary.shard for canary in canaries}.isdisjoint(failure.shards)
     # Sends and sessions are measured on the route from a canary to itself.
     own = {Route(canary.name, canary.name) for canary in canaries}
     leaks = {
@@ -62,4 +62,4 @@ def _is_measured(
         for outsider in canaries
         if sender.sends and not outsider.member and sender.shard == outsider.shard
     }
-    return not {*routes, *own, *leaks}.isdisjoint(incident.routes)
+    return not {*routes, *own, *leaks}.isdisjoint(failure.routes)

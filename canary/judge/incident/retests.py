@@ -20,7 +20,7 @@ class Retests:
 
     def ends_at(self, current: OpenIncident) -> float:
         """Return when this run will have repeated the test that has failed, or -inf if it need not."""
-        retest = self._planned.get(current.incident.id)
+        retest = self._planned.get(current.failure.id)
         return retest.ends_wall - self._wall_offset_s if retest else -inf
 
     def is_under_way(self, current: OpenIncident, now: float) -> bool:
@@ -28,7 +28,7 @@ class Retests:
 
     def has_young_sessions(self, current: OpenIncident, now: float) -> bool:
         """Return True if the sessions of this run may still be too young to show the failure."""
-        retest = self._planned.get(current.incident.id)
+        retest = self._planned.get(current.failure.id)
         return retest is not None and now + self._wall_offset_s < retest.recovers_wall
 
     def add_up(self, current: OpenIncident, now: float) -> None:
@@ -36,12 +36,12 @@ class Retests:
 
         They count from this run's first clean trial on, and not at all once the failure has returned.
         """
-        if (retest := self._planned.get(current.incident.id)) is None:
+        if (retest := self._planned.get(current.failure.id)) is None:
             return
         endings = [symptom.ending(now) for symptom in current.symptoms.values()]
         if any(ending.last_failure_at > -inf for ending in endings):
             retest.clean = min(ending.recovery.clean for ending in endings)
         elif (recovery := endings[0].recovery).clean:  # a run continues only one kind of failure
-            for _ in range(self._uncounted.pop(current.incident.id, 0)):
+            for _ in range(self._uncounted.pop(current.failure.id, 0)):
                 recovery.bet(failed=False)
             retest.clean = recovery.clean

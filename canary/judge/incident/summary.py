@@ -2,13 +2,13 @@
 
 from msgspec import Struct
 
-from canary.events import HeartbeatId, Incident, Kind, Rate, Route, Scope
+from canary.events import FailureRecord, HeartbeatId, Kind, Rate, Route, Scope
 
 NOTHING = Rate(0, 0)
 
 
 class Summary(Struct, frozen=True, gc=False):
-    """The name, place and evidence of one symptom over some time. The fields are as in `Incident`."""
+    """The name, place and evidence of one symptom over some time. The fields are as in `FailureRecord`."""
 
     kind: Kind
     scope: Scope = Scope((), NOTHING)
@@ -22,16 +22,16 @@ class Summary(Struct, frozen=True, gc=False):
     """Only those that an earlier run has recorded. `Symptom.affected` has all."""
 
     @staticmethod
-    def carried_in(incident: Incident) -> "Summary":
+    def carried_in(failure: FailureRecord) -> "Summary":
         """Return the leading symptom of an incident that an earlier run has left open."""
         return Summary(
-            kind=incident.kind,
-            scope=incident.scope,
-            reason=incident.reason,
-            examples=incident.examples,
-            stored=incident.stored,
-            replayed=incident.replayed,
+            kind=failure.kind,
+            scope=failure.scope,
+            reason=failure.reason,
+            examples=failure.examples,
+            stored=failure.stored,
+            replayed=failure.replayed,
             unfound=0,  # their lookups have ended with that run
-            stranded=incident.stranded,
-            routes=incident.routes,
+            stranded=failure.stranded,
+            routes=failure.routes,
         )

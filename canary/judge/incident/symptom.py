@@ -19,8 +19,8 @@ from canary.events import (
     Aspect,
     CanaryName,
     Conjunction,
+    FailureRecord,
     HeartbeatId,
-    Incident,
     IncidentId,
     Kind,
     Labels,
@@ -118,7 +118,9 @@ class Exclusion:
 class Symptom:
     """One kind of failure, such as late messages, within an incident: where it occurs, and whether it is over."""
 
-    def __init__(self, alarm: Kind, detection: Detection, since: float, carried: Incident | None) -> None:
+    def __init__(
+        self, alarm: Kind, detection: Detection, since: float, carried: FailureRecord | None
+    ) -> None:
         """Begin to count the trials that were due at `since` or later.
 
         `alarm` is the kind of failure that has paged. `carried` is the incident of an earlier run that this

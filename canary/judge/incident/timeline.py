@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from math import inf
 
-from canary.events import Aspect, Episode, Incident, Kind, Outage
+from canary.events import Aspect, Episode, FailureRecord, Kind, Outage
 from canary.judge.failed_calls import FailedCalls
 from canary.judge.incident.course import Course
 from canary.judge.incident.diagnosis import DiagnosedSymptom
@@ -13,7 +13,7 @@ from canary.judge.incident.symptom_set import SymptomSet
 
 
 class Timeline:
-    """The times of the symptoms, as of their last `update_endings`. `incident` is the latest record."""
+    """The times of the symptoms, as of their last `update_endings`. `failure` is the latest record."""
 
     def __init__(
         self, symptoms: SymptomSet, course: Course, episodes: Episodes, wall_offset_s: float
@@ -29,14 +29,14 @@ class Timeline:
         self._first_call_at = {kind: one.add_failed_calls(calls) for kind, one in symptoms.items()}
         return min(self._first_call_at.values()) + self._wall_offset_s
 
-    def present(self, incident: Incident) -> list[DiagnosedSymptom]:
+    def present(self, failure: FailureRecord) -> list[DiagnosedSymptom]:
         """Return the symptoms that go on. A recovering incident has none."""
         symptoms = self._symptoms
-        endings = symptoms.endings.items() if incident.is_failing else ()
+        endings = symptoms.endings.items() if failure.is_failing else ()
         kinds = [kind for kind, one in endings if self._course.is_present(one, symptoms.newest_at)]
         return symptoms.describable([symptoms.by_alarm[kind] for kind in kinds])
 
-    def begin_wall(self, symptom: Symptom, incident: Incident) -> float:
+    def begin_wall(self, symptom: Symptom, failure: FailureRecord) -> float:
         """Return when a present symptom began, or when it returned."""
         first_call_at = self._first_call_at.get(symptom.alarm, inf)
         if symptom.source is Aspect.CONNECT and first_call_at < inf:  # a pause between renewals is no end
@@ -47,28 +47,28 @@ class Timeline:
         walls = (
             at + self._wall_offset_s for at in symptom.failure_times() if at >= self._course.recovered_at
         )
-        return next((wall for wall in walls if wall > ended_wall), self._last_wall(symptom, incident))
+        return next((wall for wall in walls if wall > ended_wall), self._last_wall(symptom, failure))
 
-    def lasted_s(self, symptom: Symptom, incident: Incident) -> float:
+    def lasted_s(self, symptom: Symptom, failure: FailureRecord) -> float:
         """Return the time from the first failure of a symptom to its last one."""
-        onset_wall = max(symptom.onset_at + self._wall_offset_s, incident.onset_wall)
-        return self._last_wall(symptom, incident) - onset_wall
+        onset_wall = max(symptom.onset_at + self._wall_offset_s, failure.onset_wall)
+        return self._last_wall(symptom, failure) - onset_wall
 
     def follow_episodes(
-        self, incident: Incident, outages: Sequence[Outage], down_since_at: float
+        self, failure: FailureRecord, outages: Sequence[Outage], down_since_at: float
     ) -> tuple[Episode, ...]:
         """Continue the episodes of the present symptoms, end the others, and return all."""
         episodes = {}
-        for symptom in self.present(incident):
+        for symptom in self.present(failure):
             down = tuple(one.shard for one in outages if one.is_total and symptom.alarm is Kind.DETACHED)
-            begin_wall = down_since_at + self._wall_offset_s if down else self.begin_wall(symptom, incident)
-            begin_wall = max(begin_wall, incident.onset_wall)
-            last_wall, now = max(self._last_wall(symptom, incident), begin_wall), symptom.present
+            begin_wall = down_since_at + self._wall_offset_s if down else self.begin_wall(symptom, failure)
+            begin_wall = max(begin_wall, failure.onset_wall)
+            last_wall, now = max(self._last_wall(symptom, failure), begin_wall), symptom.present
             episodes[symptom.alarm] = Episode(
                 now.kind, begin_wall, last_wall, True, now.scope.places, now.reason, down
             )
         return self.episodes.follow(episodes)
 
-    def _last_wall(self, symptom: Symptom, incident: Incident) -> float:
+    def _last_wall(self, symptom: Symptom, failure: FailureRecord) -> float:
         last_at = self._symptoms.endings[symptom.alarm].last_failure_at
-        return last_at + self._wall_offset_s if last_at > -inf else incident.last_failure_wall or 0.0
+        return last_at + self._wall_offset_s if last_at > -inf else failure.last_failure_wall or 0.0

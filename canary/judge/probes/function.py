@@ -17,9 +17,9 @@ from canary.events import (
     Excuse,
     Excused,
     Fact,
+    FailureRecord,
     Finding,
     HeartbeatId,
-    Incident,
     Kind,
     Labels,
     Probed,
@@ -113,11 +113,11 @@ class FunctionWatch:
         self._interrupted: set[HeartbeatId] = set()
         """The open probes whose receiver has lost its session while their result was overdue."""
         self._lateness = Lateness()
-        self._late_s = {incident.id: incident.late_s for incident in carried}
+        self._late_s = {failure.id: failure.late_s for failure in carried}
         """The lateness with which each open incident was last reported."""
-        self._is_rate_limited = any(incident.is_rate_limited for incident in carried)
+        self._is_rate_limited = any(failure.is_rate_limited for failure in carried)
         """Whether the last call that failed was refused by a rate limit."""
-        self._error = next((incident.reason for incident in carried), "")
+        self._error = next((failure.reason for failure in carried), "")
         """That of a call in the last probe that failed. A result is missing also if the call that reads it fails."""
         self._gather_s = GATHER_S if sum(other.shard == group.shard for other in groups) > 1 else 0.0
         self._pager = Pager(
@@ -309,32 +309,32 @@ class FunctionWatch:
             self._lateness.observe(finding)
         self._pager.follow([*counted])
 
-    def _report(self, failure: Incident, news: str) -> None:
+    def _report(self, failure: FailureRecord, news: str) -> None:
         function = self._group.function
-        incident = replace(
+        failure = replace(
             failure,
             function=function.name,
             is_ticket=not function.pages,
             is_rate_limited=self._is_rate_limited and failure.kind is Kind.REJECTED,
             reason=self._error if failure.kind is Kind.UNDELIVERED else failure.reason,
         )
-        self._owner.report(self._with_lateness(incident), news, self._advanced_at + self._gather_s)
+        self._owner.report(self._with_lateness(failure), news, self._advanced_at + self._gather_s)
 
-    def _with_lateness(self, incident: Incident) -> Incident:
-        known_s = self._late_s.pop(incident.id, None)
-        if incident.kind not in MISSED:
-            return incident
-        onset_at = incident.onset_wall - self._owner.wall_offset_s
+    def _with_lateness(self, failure: FailureRecord) -> FailureRecord:
+        known_s = self._late_s.pop(failure.id, None)
+        if failure.kind not in MISSED:
+            return failure
+        onset_at = failure.onset_wall - self._owner.wall_offset_s
         late_s = self._lateness.late_s(onset_at - PAUSE_S, self._advanced_at, known_s)
-        if incident.resolved_wall is None:
-            self._late_s[incident.id] = late_s
+        if failure.resolved_wall is None:
+            self._late_s[failure.id] = late_s
         kind = Kind.UNDELIVERED if late_s is None else Kind.LATE
-        return replace(_missed_as(kind, incident), late_s=late_s)
+        return replace(_missed_as(kind, failure), late_s=late_s)
 
 
-def _missed_as(kind: Kind, incident: Incident) -> Incident:
-    episodes = tuple(replace(one, kind=kind) if one.kind in MISSED else one for one in incident.episodes)
-    return replace(incident, kind=kind, episodes=episodes)
+def _missed_as(kind: Kind, failure: FailureRecord) -> FailureRecord:
+    episodes = tuple(replace(one, kind=kind) if one.kind in MISSED else one for one in failure.episodes)
+    return replace(failure, kind=kind, episodes=episodes)
 
 
 def _is_failed_call(step: ProbeStep) -> bool:

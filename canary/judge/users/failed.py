@@ -6,7 +6,17 @@ from math import inf
 
 from msgspec.structs import replace
 
-from canary.events import CanaryName, FailingUsers, Incident, Kind, Rate, Recovering, Rule, Scope, Visited
+from canary.events import (
+    CanaryName,
+    FailingUsers,
+    FailureRecord,
+    Kind,
+    Rate,
+    Recovering,
+    Rule,
+    Scope,
+    Visited,
+)
 from canary.judge.incident.owner import Owner
 from canary.judge.incident.phases import (
     Ended,
@@ -15,7 +25,7 @@ from canary.judge.incident.phases import (
     after_finding,
     phase_of,
 )
-from canary.judge.incident.plain import blank_incident
+from canary.judge.incident.plain import blank_failure
 
 TOGETHER_S = 15.0
 """An account that works again is named for so long beside those that fail. After a repair they are tried one by one."""
@@ -108,7 +118,7 @@ class FailedUsers:
             self.users = {
                 name: one for name, one in self.users.items() if now < one.works_since + self._hold_s
             }
-        before = self._failure or blank_incident(self._owner.new_id(wall), Kind.UNDELIVERED, wall)
+        before = self._failure or blank_failure(self._owner.new_id(wall), Kind.UNDELIVERED, wall)
         self._failure = after = self._described(before, wall)
         news = ""
         if (after.users, phase_of(after)) != (before.users, phase_of(before)):
@@ -121,7 +131,7 @@ class FailedUsers:
     def _resolves_at(self) -> float:
         return max(self._resumed_at, *(user.failed_at for user in self.users.values())) + self._hold_s
 
-    def _described(self, incident: Incident, wall: float) -> Incident:
+    def _described(self, failure: FailureRecord, wall: float) -> FailureRecord:
         users = self.users.values()
         still_failing = sum(not user.works for user in users)
         named_from = wall - self._wall_offset_s - TOGETHER_S if still_failing else -inf
@@ -138,16 +148,16 @@ class FailedUsers:
             and self._hosts <= {host for user in users for host in user.hosts},
         )
         rule = Rule(((("user", ",".join(names)),),), Rate(len(names), len(names)))
-        worst = max(incident.worst, Rate(len(names), total), key=lambda rate: rate.share)
+        worst = max(failure.worst, Rate(len(names), total), key=lambda rate: rate.share)
         last_wall = max(user.failed_at for user in users) + self._wall_offset_s
         recovering = Recovering(last_wall, self._resolves_at() + self._wall_offset_s)
         return replace(
-            after_finding(incident, Failed() if still_failing else Stopped(recovering)),
+            after_finding(failure, Failed() if still_failing else Stopped(recovering)),
             shards=(self._shard,),
             kind=Kind.REJECTED if failing.can_receive else Kind.UNDELIVERED,
             scope=Scope((rule,), Rate(0, total - len(names))),
             users=failing,
-            onset_wall=min(incident.onset_wall, *(user.since_at + self._wall_offset_s for user in users)),
+            onset_wall=min(failure.onset_wall, *(user.since_at + self._wall_offset_s for user in users)),
             reason=next((user.error for user in users if user.error), ""),
             counted_wall=wall,
             deliveries=worst,

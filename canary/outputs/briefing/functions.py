@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from canary.events import Incident, Kind
+from canary.events import FailureRecord, Incident, Kind
 from canary.functions import ARRIVE_ALTERED, DO_NOT_ARRIVE, FUNCTIONS, FunctionWording, Trait
 from canary.lists import list_text, number_text
 from canary.outputs.briefing.wordings import in_tense
@@ -72,7 +72,7 @@ def _late_text(late_s: float) -> str:
     return f"{late_s:.0f} s" if late_s < 120 else duration_text(late_s)
 
 
-def described_parts(incident: Incident) -> list[Incident]:
+def described_parts(incident: Incident) -> list[FailureRecord]:
     """Return the records of the functions that a briefing describes: those that fail now, or all if none does."""
     return [part for part in incident.by_function if part.is_failing or not incident.is_failing] or [incident]
 
@@ -86,7 +86,7 @@ def functions_symptom(incident: Incident) -> str:
     return symptom
 
 
-def _symptoms(parts: Sequence[Incident], is_over: bool) -> str:
+def _symptoms(parts: Sequence[FailureRecord], is_over: bool) -> str:
     # Functions that are late from one cause differ by some seconds, so the longest time stands for all.
     late_s = max((part.late_s for part in parts if part.late_s is not None), default=None)
     nouns: dict[str, list[str]] = {}
@@ -99,7 +99,7 @@ def _symptoms(parts: Sequence[Incident], is_over: bool) -> str:
     return "; ".join(f"{list_text(names)} {in_tense(suffers, is_over)}" for suffers, names in nouns.items())
 
 
-def nouns_text(parts: Sequence[Incident]) -> str:
+def nouns_text(parts: Sequence[FailureRecord]) -> str:
     """Return the functions of these records as a list, such as `edits and deletions`."""
     nouns = [function_wording(part.function).noun for part in parts[:HEADLINE_FUNCTIONS_MAX]]
     if further := len(parts[HEADLINE_FUNCTIONS_MAX:]):

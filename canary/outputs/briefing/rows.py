@@ -15,6 +15,7 @@ from canary.events import (
     FailingDelivery,
     FailingFunction,
     FailingUsers,
+    FailureRecord,
     Incident,
     Kind,
     NodeCoverage,
@@ -125,7 +126,7 @@ def _delivery_rate(incident: Incident) -> Rate:
     return incident.current if incident.current.total or incident.episodes else incident.deliveries
 
 
-def probe_rate(part: Incident) -> Rate:
+def probe_rate(part: FailureRecord) -> Rate:
     """Return how many tests of a function fail now, or have failed in all if that has stopped."""
     return part.current if part.current.missed and not part.has_stopped else part.deliveries
 
@@ -260,7 +261,7 @@ def function_row_name(function: str) -> str:
     return f"{function} probe" if is_taken else one_line(function)
 
 
-def _function_row(part: Incident, incident: Incident) -> BriefingRow:
+def _function_row(part: FailureRecord, incident: Incident) -> BriefingRow:
     name, rate = function_row_name(part.function), probe_rate(part)
     if incident.is_failing and not part.is_failing:
         return BriefingRow(name, RowState.OK, "ok again")

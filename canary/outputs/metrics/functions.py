@@ -7,6 +7,7 @@ from canary.events import (
     UNKNOWN,
     Change,
     EventHandlers,
+    FailureRecord,
     Incident,
     IncidentChanged,
     IncidentId,
@@ -91,8 +92,8 @@ class FunctionMetrics:
             Family(FUNCTION_RECOVERING, self._recovering()),
         ]
 
-    def _open_parts(self) -> defaultdict[LabelValues, list[Incident]]:
-        parts = defaultdict[LabelValues, list[Incident]](list)
+    def _open_parts(self) -> defaultdict[LabelValues, list[FailureRecord]]:
+        parts = defaultdict[LabelValues, list[FailureRecord]](list)
         for part in (part for incident in self._open.values() for part in incident.open_parts):
             for shard in part.shards:
                 parts[shard, part.function].append(part)

@@ -132,7 +132,7 @@ def claim_of(incident: Incident) -> Claim:
             is_unobserved=bool(incident.unobserved or incident.unreached_nodes),
         ),
         incident_advice(incident),
-        tuple(map(claim_of, incident.parts)),
+        tuple(claim_of(incident.only(part)) for part in incident.parts),
     )
 
 

@@ -136,7 +136,7 @@ def cell_looks(fleet: FleetStatus) -> dict[tuple[str, str], Look]:
     for reported in fleet.incidents:
         for part in reported.incident.open_parts:
             for shard in part.shards:
-                parts[shard, part.function].append(part)
+                parts[shard, part.function].append(reported.incident.only(part))
     return {(row.shard, row.function): _look(row, parts[row.shard, row.function]) for row in fleet.rows}
 
 

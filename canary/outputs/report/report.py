@@ -13,6 +13,7 @@ from canary.events import (
     Activity,
     Availability,
     Closed,
+    FailureRecord,
     Incident,
     Literal,
     Rate,
@@ -311,7 +312,7 @@ class Report(Struct, frozen=True):
         return time_text(wall, self.counted.lasted_s)
 
 
-def course_text(part: Incident) -> str:
+def course_text(part: FailureRecord) -> str:
     """Describe one function of an incident, such as `undelivered for 2 min; 67% at its worst, 50% on average; resolved`."""
     texts = [f"{part.kind_name} for {duration_text(part.duration_s)}"]
     if part.worst.total:

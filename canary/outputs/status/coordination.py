@@ -119,7 +119,8 @@ def ids_in_alerts(
 
 def abridged(incident: Incident) -> Incident:
     """Return an incident without the long lists that neither a message nor a comparison needs."""
-    parts, by_shard = tuple(map(abridged, incident.parts)), tuple(map(abridged, incident.by_shard))
+    parts = tuple(replace(part, earlier=(), routes=()) for part in incident.parts)
+    by_shard = tuple(map(abridged, incident.by_shard))
     return replace(incident, earlier=(), routes=(), parts=parts, by_shard=by_shard)
 
 

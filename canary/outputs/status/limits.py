@@ -5,7 +5,7 @@ A limit of the bytes is not enough: a short status can name many shards and many
 
 from collections.abc import Sequence
 
-from canary.events import Incident
+from canary.events import FailureRecord, Incident
 from canary.outputs.status.agent_status import AgentStatus
 
 NAME_MAX = 200
@@ -83,7 +83,7 @@ def exceeded_limit(status: AgentStatus) -> str:
     return ""
 
 
-def _conditions_of(incident: Incident) -> int:
+def _conditions_of(incident: FailureRecord) -> int:
     """Return the number of conditions in an incident's scope. An empty rule or conjunction counts as one."""
     conditions = 0
     for rule in incident.scope.rules:
@@ -99,7 +99,7 @@ def details_of(incident: Incident) -> int:
     details += sum(1 + len(episode.places) for episode in incident.episodes)
     if path := incident.path:
         details += len(path.regions) + len(path.addresses) + len(path.works_from)
-    details += sum(map(details_of, (*incident.parts, *incident.by_shard)))
+    details += sum(map(details_of, (*map(incident.only, incident.parts), *incident.by_shard)))
     return details
 
 

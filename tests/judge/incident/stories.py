@@ -29,6 +29,7 @@ from canary.events import (
     Verdict,
 )
 from canary.judge.incident import Incidents
+from canary.judge.incident.incidents import FailureChanged
 from canary.judge.incident.paths import Paths
 from canary.judge.incident.symptom import Symptom
 from canary.outputs.news.claim import claim_of
@@ -94,7 +95,7 @@ class Story:
             self.now += 1
             self._ripen()
             if second % evaluate_every == 0:
-                self.changes += self.incidents.advance(self.now)
+                self.changes += as_events(self.incidents.advance(self.now))
         return self.changes[before:]
 
     def _beat(self) -> None:
@@ -182,7 +183,7 @@ class Story:
         self, shard: str, onset_at: float, loss: float = 1.0, kind: Kind = Kind.UNDELIVERED
     ) -> IncidentChanged:
         alarm = Alarm(shard, Tier.PAGE, Tier.SUSPECT, self.now, 3e6, loss, onset_at, (), kind)
-        self.changes += self.incidents.observe(alarm)
+        self.changes += as_events(self.incidents.observe(alarm))
         return self.changes[-1]
 
     def symptoms(self) -> dict[Kind, Symptom]:
@@ -197,3 +198,8 @@ class Story:
 def news(told: Incident, present: Incident) -> dict[News, str]:
     """Return how the present state matters to the reader of a message about `told`."""
     return news_between(*(claim_of(one) for one in (told, present)))
+
+
+def as_events(changes: list[FailureChanged]) -> list[IncidentChanged]:
+    """Return the events of an owner that groups no failures."""
+    return [IncidentChanged(Incident.of(one.failure), one.change, one.reason, one.at) for one in changes]

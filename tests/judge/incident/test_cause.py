@@ -238,7 +238,7 @@ def test_incidents_that_open_in_the_same_second_have_different_ids() -> None:
             if labels.shard == shard:
                 incidents.observe(Trial(Aspect.SEND, kind, route, 0.0, 0.0, labels))
         changes += incidents.observe(Alarm(shard, Tier.PAGE, Tier.OK, 5.5, 1e7, 1.0, 0.0, (), kind))
-    assert [(one.change, one.incident.id) for one in changes] == [(Change.OPENED, "5"), (Change.OPENED, "6")]
+    assert [(one.change, one.failure.id) for one in changes] == [(Change.OPENED, "5"), (Change.OPENED, "6")]
 
 
 # --- one cause -------------------------------------------------------------------------------------------------------

@@ -4,7 +4,7 @@ import pytest
 
 from canary.events import Aspect, Attached, Detached, Kind, Tried
 from canary.judge.failed_calls import FailedCalls
-from tests.judge.incident.stories import OFFSET_S, Story, alone, passages
+from tests.judge.incident.stories import OFFSET_S, Story, alone, as_events, passages
 from tests.support.places import own_region_per_node
 
 NODE = "us-2"
@@ -73,7 +73,7 @@ def test_lost_sessions_last_until_the_last_attempt_to_connect_that_has_failed(la
         detached = Detached(route.receiver, at, what, bug=what == "bug")
         story.incidents.observe_session(attached if what == "attached" else detached)
     story.incidents.advance(51)
-    story.changes += story.incidents.recount(120)
+    story.changes += as_events(story.incidents.recount(120))
     assert span_of(story) == (20, last_at)
 
 
@@ -87,7 +87,7 @@ def test_a_stale_lookup_is_the_last_failure_unless_a_lookup_has_worked_before_it
     for due_at, failed in ((17, Kind.STALE), (18, None), (19, Kind.STALE)):
         story.tell(Aspect.LOOK, failed, route, labels, due_at)
     story.play(2)
-    (paged,) = story.incidents.recount(story.now + 60)
+    (paged,) = as_events(story.incidents.recount(story.now + 60))
     assert paged.incident.last_failure_wall - OFFSET_S == 17
 
 

@@ -24,7 +24,7 @@ from canary.functions import FUNCTIONS, TEXT
 from canary.judge.bugs import raise_bug
 from canary.judge.incident import owner
 from canary.judge.incident.course import RELAPSE
-from canary.judge.incident.plain import blank_incident
+from canary.judge.incident.plain import blank_failure
 from canary.judge.incident.restart import can_continue
 from canary.outputs.briefing import briefing
 from canary.outputs.news.differences import News
@@ -39,7 +39,7 @@ OPENED, UPDATED, RESOLVED = Change.OPENED, Change.UPDATED, Change.RESOLVED
 def part(function: str, onset: float = 10.0, node: str = "", build: str = "", **fields: object) -> Incident:
     rule = Rule(((("sender.node", node),),), Rate(3, 3), (node,)) if node else Rule(((),), Rate(9, 9))
     return replace(
-        blank_incident(IncidentId(function), Kind.UNDELIVERED, onset + 20),
+        blank_failure(IncidentId(function), Kind.UNDELIVERED, onset + 20),
         function=function,
         is_ticket=not FUNCTIONS[function].pages,
         onset_wall=onset,

@@ -21,13 +21,13 @@ from canary.judge.incident.phases import (
     in_joint_phase,
     phase_of,
 )
-from canary.judge.incident.plain import PlainFailures, blank_incident
+from canary.judge.incident.plain import PlainFailures, blank_failure
 from canary.outputs.briefing import briefing
 from tests.outputs.records import trial
 
 RECOVERY = Recovering(110.0, 170.0)
 FAILING = replace(
-    blank_incident(IncidentId("i1"), Kind.UNDELIVERED, 104.0),
+    Incident.of(blank_failure(IncidentId("i1"), Kind.UNDELIVERED, 104.0)),
     shards=("us-east",),
     onset_wall=100.0,
     last_failure_wall=110.0,
@@ -70,14 +70,14 @@ def writers_in(path: Path) -> Iterator[str]:
     for function in ast.walk(ast.parse(text)):
         if isinstance(function, ast.FunctionDef | ast.AsyncFunctionDef):
             for call in (node for node in ast.walk(function) if isinstance(node, ast.Call)):
-                makes_record = ast.unparse(call.func).endswith(("replace", "Incident"))
+                makes_record = ast.unparse(call.func).endswith(("replace", "Incident", "FailureRecord"))
                 if makes_record and fields & {keyword.arg for keyword in call.keywords}:
                     yield f"{path.stem}.{function.name}"
 
 
 def test_one_function_writes_the_phase():
     writers = {name for path in Path(canary.__file__).parent.rglob("*.py") for name in writers_in(path)}
-    without_transition = {"plain.blank_incident", "alarms.shifted"}
+    without_transition = {"plain.blank_failure", "incidents.shifted"}
     of_other_records = {"notifications.as_replaced", "notifications.notification_of", "absence.changes"}
     assert writers - without_transition - of_other_records == {"phases._in_phase"}
 

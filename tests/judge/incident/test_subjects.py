@@ -8,12 +8,13 @@ from canary.events import (
     FailingDelivery,
     FailingFunction,
     FailingUsers,
+    Incident,
     IncidentId,
     Kind,
     NodeCoverage,
     RestartingNodes,
 )
-from canary.judge.incident.plain import blank_incident
+from canary.judge.incident.plain import blank_failure
 
 USERS = FailingUsers(("ann",), 4)
 COVERAGE = NodeCoverage("chat", ("a",), 3)
@@ -30,6 +31,6 @@ COVERAGE = NodeCoverage("chat", ("a",), 3)
     ],
 )
 def test_the_subject_follows_from_the_stored_fields_and_is_not_stored_itself(fields, subject):
-    incident = replace(blank_incident(IncidentId("i1"), Kind.DETACHED, 0.0), **fields)
+    incident = replace(Incident.of(blank_failure(IncidentId("i1"), Kind.DETACHED, 0.0)), **fields)
     assert incident.subject == subject
     assert "subject" not in msgspec.to_builtins(incident)

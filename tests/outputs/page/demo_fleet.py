@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from canary.events import Deploy, Incident, Rate
+from canary.events import Deploy, FunctionPart, Incident, Rate
 from canary.events.alarms import Recovering
 from canary.functions import FUNCTIONS, TEXT
 from canary.outputs.functions import FunctionStatus
@@ -101,7 +101,7 @@ RECOVERING_INCIDENT = replace(
     recovering=Recovering(_ONSET_WALL + 120, _ONSET_WALL + 240, ("local-fanout",)),
 )
 _PARTS = tuple(function_incident(name).incident for name in BROKEN_FUNCTIONS)
-FUNCTION_INCIDENT = replace(_PARTS[0], parts=_PARTS)
+FUNCTION_INCIDENT = replace(_PARTS[0], parts=tuple(map(FunctionPart.of, _PARTS)))
 
 SCENES = {
     "healthy": scene(),

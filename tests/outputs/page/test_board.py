@@ -6,9 +6,8 @@ from html import unescape
 import pytest
 from msgspec.structs import replace
 
-from canary.events import Availability, Detached, Kind
+from canary.events import Availability, Detached, FailingUsers, Kind
 from canary.events.acknowledgements import Acknowledgement
-from canary.events.alarms import FailingUsers
 from canary.outputs.briefing import briefing
 from canary.outputs.page.grid import CELLS_SHOWN, LOOKS, fleet_grid, hour_bars
 from canary.outputs.page.history import History

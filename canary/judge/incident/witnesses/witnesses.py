@@ -6,7 +6,7 @@ from math import inf
 from msgspec.structs import replace
 
 from canary.config import Heartbeats
-from canary.events import UNKNOWN, Aspect, Canary, Incident, IncidentId, Kind, Tried
+from canary.events import UNKNOWN, Aspect, Canary, FailureRecord, IncidentId, Kind, Tried
 from canary.events.fleet_memory import Trail
 from canary.judge.incident.history import TrialChange, TrialHistory
 from canary.judge.incident.open_incident import OpenIncident
@@ -53,7 +53,7 @@ class Witnesses:
 
         `may_move` is as for `Proof.advance`.
         """
-        name = current.incident.id
+        name = current.failure.id
         proofs = self._proofs[name] = [
             self._proof_of(name, symptom, shard)
             for kind, symptom in current.symptoms.items()
@@ -70,19 +70,19 @@ class Witnesses:
         doubted = [proof for proof in proofs if proof.doubt]
         is_quiet = all(may_move and one.is_quiet_since(current.last_failure_at(now)) for one in doubted)
         if is_quiet:
-            current.incident = self.with_doubt(current.incident)
+            current.failure = self.with_doubt(current.failure)
         elif any(one.failure_times() for one in current.symptoms.values()):  # else that of the last run stays
-            current.incident = replace(current.incident, unobserved=None, unreached_nodes=())
+            current.failure = replace(current.failure, unobserved=None, unreached_nodes=())
         return bool(doubted) or any(proof.awaits_witness for proof in proofs)
 
-    def with_doubt(self, incident: Incident) -> Incident:
+    def with_doubt(self, failure: FailureRecord) -> FailureRecord:
         """Return the incident with `unobserved` and `unreached_nodes`. The nodes alone delay no end."""
-        proofs = self._proofs.get(incident.id, [])
+        proofs = self._proofs.get(failure.id, [])
         if doubted := [proof for proof in proofs if proof.doubt]:
             doubt, nodes = doubted[0].doubt, {node for proof in doubted for node in proof.unreached_nodes}
         else:
-            doubt, nodes = None, _nodes_without_success(proofs, bool(incident.recovering))
-        return replace(incident, unobserved=doubt, unreached_nodes=tuple(sorted(nodes)))
+            doubt, nodes = None, _nodes_without_success(proofs, bool(failure.recovering))
+        return replace(failure, unobserved=doubt, unreached_nodes=tuple(sorted(nodes)))
 
     def is_searching(self, name: IncidentId) -> bool:
         return any(proof.is_searching for proof in self._proofs.get(name, ()))

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from canary.events import Incident, Kind
+from canary.events import FailureRecord, Kind
 from canary.functions import TEXT
 from canary.outputs.availability import FAILED_MAX
 from canary.outputs.functions import OK, PAGE, SUSPECT
@@ -14,7 +14,7 @@ OF_SENDERS = frozenset({Kind.REJECTED, Kind.UNACKED, Kind.LOST, Kind.UNREPLAYED,
 """A region that only receives may notice nothing of these."""
 
 
-def regions_of(part: Incident, shard: str, plan: Plan, peers: Sequence[AgentStatus]) -> Regions:
+def regions_of(part: FailureRecord, shard: str, plan: Plan, peers: Sequence[AgentStatus]) -> Regions:
     """Return what the regions find on one shard.
 
     `part` is this agent's record of one function, and `peers` are the statuses of the peers that answer.
@@ -31,7 +31,7 @@ def regions_of(part: Incident, shard: str, plan: Plan, peers: Sequence[AgentStat
     return Regions(failing=len(failing), working=len(others & judging), unknown=len(others - judging))
 
 
-def _testing(part: Incident, shard: str, plan: Plan) -> set[str]:
+def _testing(part: FailureRecord, shard: str, plan: Plan) -> set[str]:
     """Return the regions that make the test which has failed."""
     if part.function != TEXT or part.kind is Kind.MISDELIVERED:
         return {one.region for one in plan.config.shards if one.name == shard}

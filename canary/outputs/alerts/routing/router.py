@@ -6,7 +6,7 @@ from math import inf
 import trio
 
 from canary.config import Heartbeats
-from canary.events import Change, Incident, IncidentChanged
+from canary.events import Change, FailureRecord, Incident, IncidentChanged
 from canary.judge.incident.limited import limited_to
 from canary.outputs.alerts.fleet.answers import PeerAnswers
 from canary.outputs.alerts.notifications import Notification, minimal_notification_of, notification_of
@@ -124,7 +124,7 @@ class Router:
         peers = self._answers.current()
         return tuple(regions_of(part, shard, self._plan, peers) for part, shard in self._parts(incident))
 
-    def _parts(self, incident: Incident) -> list[tuple[Incident, str]]:
+    def _parts(self, incident: Incident) -> list[tuple[FailureRecord, str]]:
         """Return the record of each failed function, with each of its shards that the address gets."""
         parts, gets_shard = incident.open_parts or incident.by_function, self._destination.gets_shard
         return [(part, shard) for part in parts for shard in part.shards if gets_shard(shard)]

@@ -1,0 +1,344 @@
+"""The records of what fails in a chat. All times in them are Unix times.
+
+A judge reports a `FailureRecord`. The owner groups those with one cause into an `Incident`, which is stored
+and sent to people. If it has grouped several, the incident lists each as a `FunctionPart`.
+"""
+
+from typing import Any, Self, TypeVar
+
+from msgspec import Struct
+from msgspec.structs import force_setattr, replace
+
+from canary.events.alarms import (
+    APART_S,
+    Change,
+    Deploy,
+    Episode,
+    Outage,
+    Rate,
+    Recovering,
+    Scope,
+    Topology,
+    Unobserved,
+    severity_of,
+)
+from canary.events.heartbeats import HeartbeatId, IncidentId, Route, Word
+from canary.events.paths import PathEvidence
+from canary.events.patterns import Pattern
+from canary.events.places import FailingUsers, NodeCoverage
+from canary.events.results import ShardResults
+from canary.events.subjects import FailingDelivery, FailingFunction, RestartingNodes, Subject
+from canary.events.verdicts import Kind
+
+
+class FailureRecord(Struct, frozen=True, gc=False):
+    """The failure of one function from one cause: what fails, where, and when it began and ended.
+
+    It can affect several shards, and can outlast the agent that found it. All times are Unix times.
+
+    While it lasts, the fields for its kinds, scope, error and outages describe what fails now. Afterwards
+    they describe its whole time.
+    """
+
+    id: IncidentId
+    kind: Kind
+    """The most severe kind that paged. A kind that was brief compared with another one is only listed in `also`."""
+    shards: tuple[str, ...]
+    scope: Scope
+    earlier: tuple[Scope, ...]
+    """The scopes reported before this one, oldest first. During a rollout there is one for each stage."""
+    onset_wall: float
+    opened_wall: float
+    resolved_wall: float | None
+    stored: Rate
+    """Of the missing heartbeats that were looked up, how many were *not* in the store."""
+    replayed: Rate
+    """Of the missing heartbeats that were looked up, how many were *not* in the replay."""
+    routes: tuple[Route, ...]
+    """The routes inside the scope on which a heartbeat has failed since the onset."""
+    examples: tuple[HeartbeatId, ...]
+    also: tuple[Kind, ...] = ()
+    """The other kinds that paged."""
+    reason: str = ""
+    """The most frequent error text of the shard or of the connection to it. Empty if there was none."""
+    counted_wall: float = 0.0
+    """The time up to which the rates of scope and lookups are counted. 0 in records of versions that did not store it."""
+    deliveries: Rate = Rate(0, 0)
+    """Of the deliveries that were due on its shards from the onset to the last failure, how many failed: the mean share.
+
+    They are counted as for the availability. For a function that is probed, these are the results of its probes."""
+    unfound: int = 0
+    """Missing heartbeats that the store has not returned so far, and that are still looked up. They are not counted in `stored`."""
+    deploys: tuple[Deploy, ...] = ()
+    """The deploys on its shards that may have caused it, oldest first."""
+    outages: tuple[Outage, ...] = ()
+    """The nodes that are down. Once the failure has stopped, the most that were down together."""
+    function: str = "text"
+    """The function of the chat that fails: `text`, or the name of one that is probed."""
+    is_ticket: bool = False
+    """True if all its functions only make a ticket, and wake no one."""
+    topology: Topology = Topology()
+    """That of its shards, if they all have the same."""
+    stranded: int = 0
+    """Missing heartbeats that were stored on their sender's server, and not on their receiver's. `stored` counts them as found."""
+    current: Rate = Rate(0, 0)
+    """As `deliveries`, for the last rounds: the share that fails now. Its total is 0 unless the state is failing and it is known."""
+    worst: Rate = Rate(0, 0)
+    """The highest value that `current` or `deliveries` has had. Its total is 0 while few were counted, and in records of earlier versions."""
+    last_failure_wall: float | None = None
+    """When the last failure so far was due. None in records of earlier versions."""
+    recovering: Recovering | None = None
+    """Set while it is open and the failure has stopped. A relapse and the resolution set it to None."""
+    escalations: int = 0
+    """How often it has paged again, because users suffered far more."""
+    late_s: float | None = None
+    """For the kind `late` of a function: the usual time from the call to its result. For `unreadable` text: the time that reads take,
+    if they do succeed. None if it is not known."""
+    is_rate_limited: bool = False
+    """For the kind `rejected` of a function: the chat answers with its rate limit, although canary keeps to the documented one."""
+    cleared_builds: tuple[str, ...] = ()
+    """The suspected builds that no node of its shards runs any more, although it has gone on failing."""
+    withdrawn_builds: tuple[str, ...] = ()
+    """The other suspected builds that no node of its shards runs any more. No test has yet shown that it fails without them."""
+    users: FailingUsers | None = None
+    """Set if the failure follows some test clients, and no node."""
+    episodes: tuple[Episode, ...] = ()
+    """What has failed, in the order of time: the first episode and the latest ones. Empty in records of earlier versions."""
+    restarting: tuple[str, ...] = ()
+    """The nodes that keep dropping out and returning; `unknown` for one without a name. Such an incident is a
+    ticket, and has no scope."""
+    left_nodes: tuple[str, ...] = ()
+    """Once the failure has stopped: those of its nodes that have left the shard's name, and are no longer tested."""
+    has_paused: bool = False
+    """True if no test fails any more, but it is not recovering yet: too few were made where it has failed, or others may be failing."""
+    unreached_nodes: tuple[str, ...] = ()
+    """Its nodes that are no longer tested, because a load balancer has moved the test clients."""
+    spans_runs: bool = False
+    """True if a scheduled run has continued it. Nothing was tested between the runs."""
+    pattern: Pattern | None = None
+    """Behind a load balancer: which connections have its leading kind of failure, if a pattern fits."""
+    coverage: NodeCoverage | None = None
+    """Set in the ticket for too few nodes behind a load balancer. No test has failed, whatever `kind` is."""
+    unobserved: Unobserved | None = None
+    """Set if it is paused or resolved although the failure may go on for users."""
+    path: PathEvidence | None = None
+    """What is known about the network between the agent and the chat. None if that shows nothing."""
+    trace_region: str = ""
+    """The region in whose service a search finds its failed traces. Empty if none are exported."""
+    compared: tuple[HeartbeatId, ...] = ()
+    """A failed heartbeat and a healthy one of the same sender, whose traces are both exported. Or empty."""
+    by_shard: tuple["FailureRecord", ...] = ()
+    """The failures of each shard, judged as if it were alone. Empty unless a destination has `shards`."""
+    may_be_older: bool = False
+    """True if it may have begun before its onset: its nodes were not tested then, or the agent stalled."""
+
+    @classmethod
+    def of(cls, failure: "FailureRecord") -> Self:
+        """Return `failure` as this type. The fields that a subclass adds have their defaults."""
+        fields: dict[str, Any] = {name: getattr(failure, name) for name in FailureRecord.__struct_fields__}
+        fields["by_shard"] = tuple(map(cls.of, failure.by_shard))
+        return cls(**fields)
+
+    @property
+    def subject(self) -> Subject:
+        """What it is about. Match on this before you read `kind`, `scope` or a rate."""
+        if self.coverage:
+            return self.coverage
+        if self.restarting:
+            return RestartingNodes(self.restarting)
+        if self.users:
+            return self.users
+        return FailingDelivery() if self.function == "text" else FailingFunction(self.function)
+
+    @property
+    def node_ticket(self) -> str:
+        """`restarting` or `coverage` for these tickets about nodes, which no heartbeat ends. Else empty."""
+        return "restarting" if self.restarting else "coverage" if self.coverage else ""
+
+    @property
+    def kind_name(self) -> str:
+        """The word for its kind in lists, and the name of its runbook."""
+        return "coverage-lost" if self.coverage else self.kind.value
+
+    @property
+    def network_cause(self) -> PathEvidence | None:
+        """`path`, if it points to the network."""
+        return self.path if self.path and self.path.points_to_network else None
+
+    @property
+    def kinds(self) -> set[Kind]:
+        """The kinds of failure that it has, or has had."""
+        return {self.kind, *self.also, *(episode.kind for episode in self.episodes)}
+
+    @property
+    def down_shards(self) -> tuple[str, ...]:
+        return tuple(outage.shard for outage in self.outages if outage.is_total)
+
+    @property
+    def down_nodes(self) -> list[str]:
+        return [node for outage in self.outages for node in outage.down]
+
+    @property
+    def is_failing(self) -> bool:
+        """True if it is neither recovering nor resolved. It may be paused."""
+        return self.recovering is None and self.resolved_wall is None
+
+    @property
+    def has_stopped(self) -> bool:
+        """True if the failures that it describes are not seen any more."""
+        return self.has_paused or not self.is_failing
+
+    @property
+    def ended_wall(self) -> float | None:
+        """When the failure ended, or None while it `is_failing`. Records of earlier versions have only their resolution."""
+        if self.is_failing:
+            return None
+        return self.last_failure_wall or self.resolved_wall
+
+    @property
+    def since_wall(self) -> float:
+        """When its present failure began. After a relapse or a change, that is later than the onset."""
+        begins = [one.begin_wall for one in self.episodes if one.is_present and one.kind is self.kind]
+        begin_wall = min(begins, default=self.onset_wall)
+        is_later = len(self.episodes) > 1 and begin_wall > self.onset_wall + APART_S
+        return begin_wall if is_later else self.onset_wall
+
+    @property
+    def duration_s(self) -> float:
+        """The time from its first failure to its last one so far."""
+        end_wall = self.last_failure_wall or self.resolved_wall or self.counted_wall
+        return max(end_wall - self.onset_wall, 0.0)
+
+    @property
+    def severity(self) -> int:
+        """The highest `severity_of` its kinds of failure."""
+        return max(map(severity_of, self.kinds))
+
+    def shifted(self, step_s: float) -> Self:
+        """Return a copy in which all times are `step_s` later, for a corrected clock."""
+        names = "onset_wall", "opened_wall", "counted_wall", "last_failure_wall", "resolved_wall"
+        times = {name: wall + step_s for name in names if (wall := getattr(self, name))}
+        if recovering := self.recovering:
+            since_wall, resolves_wall = recovering.since_wall + step_s, recovering.resolves_wall + step_s
+            recovering = replace(recovering, since_wall=since_wall, resolves_wall=resolves_wall)
+        deploys = tuple(replace(deploy, wall=deploy.wall + step_s) for deploy in self.deploys)
+        episodes = tuple(
+            replace(one, begin_wall=one.begin_wall + step_s, last_wall=one.last_wall + step_s)
+            for one in self.episodes
+        )
+        moved = replace(self, **times, recovering=recovering, deploys=deploys, episodes=episodes)
+        return replace(moved, by_shard=tuple(record.shifted(step_s) for record in self.by_shard))
+
+
+AnyRecord = TypeVar("AnyRecord", bound=FailureRecord)
+
+
+class FunctionPart(FailureRecord, frozen=True, gc=False):
+    """The failure of one function in an incident of several. It has all fields of `FailureRecord`.
+
+    The further fields are there only because earlier versions wrote them. Read those of the incident.
+    """
+
+    maintenance: str = ""
+    paged_wall: float | None = None
+    parts: tuple["FunctionPart", ...] = ()
+
+
+class Incident(FailureRecord, frozen=True, gc=False):
+    """The failures with one cause, about which people get one alert. It has all fields of `FailureRecord`.
+
+    If several functions, such as edits and reactions, fail from one cause, `parts` has a record for each.
+    Phase and times are then those of all, while `function`, `kind`, `scope` and the rates describe only the
+    leading one.
+    """
+
+    maintenance: str = ""
+    """The reason of the maintenance that has held back the alert about its last change. Else empty."""
+    paged_wall: float | None = None
+    """When its first alert was due. None if maintenance held it back, and in records of earlier versions."""
+    parts: tuple[FunctionPart, ...] = ()
+    """The record of each function, the leading one first, also of those that have ended. Empty if it has only
+    one, so read `by_function` instead."""
+    by_shard: tuple["Incident", ...] = ()
+    """The incidents that each shard would have if it were alone. Empty unless a destination has `shards`."""
+    measured: tuple[ShardResults, ...] = ()
+    """The test results that alerts show. Empty in records of earlier versions."""
+
+    @property
+    def by_function(self) -> tuple[FailureRecord, ...]:
+        """One record for each function that it lists, with its own kind, scope, `is_ticket` and phase."""
+        return self.parts or (self,)
+
+    @property
+    def open_parts(self) -> tuple[FailureRecord, ...]:
+        """Those of `by_function` that are not resolved. They give each function its state and metrics."""
+        if self.resolved_wall is not None:
+            return ()
+        return tuple(part for part in self.by_function if part.resolved_wall is None)
+
+    @property
+    def functions(self) -> tuple[str, ...]:
+        """The names of all functions that it lists. `function` is the first."""
+        return tuple(dict.fromkeys(part.function for part in self.by_function))
+
+    @property
+    def since_wall(self) -> float:
+        return self.onset_wall if len(self.parts) > 1 else super().since_wall
+
+    @property
+    def severity(self) -> int:
+        return max(severity_of(kind) for part in self.by_function for kind in part.kinds)
+
+    @property
+    def alerted_wall(self) -> float | None:
+        """The Unix time at which the operators were alerted about this incident.
+
+        None if no alert was sent because of maintenance.
+        """
+        return self.paged_wall or (None if self.maintenance else self.opened_wall)
+
+    def only(self, part: FailureRecord) -> "Incident":
+        """Return an incident of just one record of `by_function`, to describe that function alone."""
+        return Incident.of(part) if self.parts else self
+
+    def shifted(self, step_s: float) -> Self:
+        return replace(
+            super().shifted(step_s),
+            paged_wall=self.paged_wall and self.paged_wall + step_s,
+            parts=tuple(part.shifted(step_s) for part in self.parts),
+            measured=tuple(results.shifted(step_s) for results in self.measured),
+        )
+
+
+class Occasion(Word):
+    """Why an event repeats an incident although no new test result has changed that incident."""
+
+    CARRIED = "carried"
+    """The agent has started, and continues an incident of its earlier run."""
+    UNPLANNED = "unplanned"
+    """The incident is resolved because the agent's new plan cannot observe its end."""
+
+
+_OCCASIONS_IN_OLD_RECORDS = {
+    "still open when the agent was started again": Occasion.CARRIED,
+    "none of its routes is in the plan any more": Occasion.UNPLANNED,
+}
+"""The records of earlier versions have a `reason` and no `occasion`. These texts stay, also if the reasons are reworded."""
+
+
+class IncidentChanged(Struct, frozen=True, gc=False):
+    """The event that an incident was opened, updated or resolved.
+
+    `incident` is its state after the change.
+    """
+
+    incident: Incident
+    change: Change
+    reason: str
+    at: float
+    occasion: Occasion | None = None
+    """None if the change follows from observations, or from the end of a maintenance."""
+
+    def __post_init__(self) -> None:
+        if self.occasion is None:
+            force_setattr(self, "occasion", _OCCASIONS_IN_OLD_RECORDS.get(self.reason))
