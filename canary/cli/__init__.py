@@ -57,7 +57,7 @@ TASKS = {
 def cli() -> None:
     """Monitor a chat with test clients.
 
-    They detect within seconds that messages are missing or slow, and report what fails and where.
+    The test clients detect within seconds that messages are missing or slow, and report what fails and where.
     """
 
 

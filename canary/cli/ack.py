@@ -24,15 +24,15 @@ from canary.cli.options import journal_option, parse_duration
 def ack(**options: Any) -> None:
     """Stop the updates and reminders of an incident.
 
-    After `canary ack`, you get no further alerts about the incident until it ends or gets worse. A failure in
-    another place pages again. The incident still lowers the reported availability. You can also acknowledge
-    an alert about an agent that does not answer or cannot test the chat.
+    After `canary ack`, you get no further alerts about the incident until it ends or gets worse. If another
+    node or function begins to fail, you get a new page. The incident still lowers the reported availability.
+    You can also acknowledge an alert about an agent that does not answer or cannot test the chat.
 
     ID is the id of the incident, from the last line of its alert or from `canary status`. You can leave it
     out if only one incident is open.
 
-    Type the command on the machine of any running agent, because it writes to that agent's journal. The other
-    agents in `[agent] peers` copy the acknowledgement within seconds.
+    Type `canary ack` on the machine of any running agent, because it writes to that agent's journal. The
+    other agents in `[agent] peers` copy the acknowledgement within seconds.
 
     Exit codes: 0 acknowledged; 2 usage error, no such open incident, or no journal.
 

@@ -14,7 +14,8 @@ from canary.cli.options import config_option, json_option
 def alerts(**options: Any) -> None:
     """List the alert destinations, or send each a test alert (with --test).
 
-    A destination is a table [alerts.NAME] of the configuration. URLs are not shown, because they may contain secrets.
+    A destination is a service that gets alerts, such as Slack, and has a table [alerts.NAME] in the
+    configuration. The list does not show their URLs, because they may contain secrets.
 
     The test alert really pages, so warn the person on call first.
 

@@ -81,11 +81,13 @@ def check(**options: Any) -> None:
     If a shard lists `functions`, such as edits or search, the check also tests each of them once through each
     node.
 
-    The traces of failed heartbeats go to the configured collector. If it does not accept them, the journal is kept in the
-    temporary directory, and the output names the command that shows them.
+    The check sends the traces of failed heartbeats to the configured collector, such as Jaeger. If that
+    fails, it saves its results in the temporary directory, and prints a command that shows the traces from
+    there.
 
-    With the URL of a chat, no configuration file is read: the other options describe the chat, and on a terminal the command
-    asks for what is missing. NAME=URL names a node.
+    If you give `canary check` the URL of a chat, it reads no configuration file. Options such as --driver
+    then describe the chat, and on a terminal the command asks for what is missing. To check several nodes,
+    give each as NAME=URL.
 
     Ctrl-C ends the check and prints what is known by then.
 

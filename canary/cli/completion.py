@@ -21,15 +21,16 @@ if TYPE_CHECKING:
 def completion(shell: str) -> None:
     """Print the completion script for a shell.
 
-    With the script installed, the TAB key completes commands, options, regions, shards, scenarios,
-    incidents and heartbeats.
+    With the completion script installed, the TAB key completes canary's commands, options, regions, shards,
+    scenarios, incidents and heartbeats.
 
     \b
     mkdir -p ~/.local/share/bash-completion/completions && canary completion bash > ~/.local/share/bash-completion/completions/canary
     mkdir -p ~/.zfunc && canary completion zsh > ~/.zfunc/_canary   # with fpath+=~/.zfunc before compinit in ~/.zshrc
     mkdir -p ~/.config/fish/completions && canary completion fish > ~/.config/fish/completions/canary.fish
 
-    In bash this needs the package bash-completion. Without it, add this line to ~/.bashrc: eval "$(canary completion bash)"
+    Bash finds the installed completion script only with the package bash-completion. Without that package,
+    add this line to ~/.bashrc: eval "$(canary completion bash)"
 
     Exit codes: 0 printed, 2 unknown shell.
     """

@@ -41,10 +41,11 @@ from canary.recipes import RECIPES
 def config(**options: Any) -> None:
     """Check the configuration and show what canary would do.
 
-    One screen shows what is watched, the load on the chat, how soon a failure is reported, and warnings.
+    `canary config` shows what is watched, the load on the chat, how soon a failure is reported, and warnings.
     Nothing is sent, so only `canary check` finds out whether the chat accepts the credentials.
 
-    Exit codes: 0 valid, 2 invalid, or the load exceeds a limit of a shard. Every problem is printed with its line.
+    Exit codes: 0 the configuration is valid; 2 it is invalid, or its load would exceed a rate limit of the
+    chat. Every problem is printed with its line in the file.
 
     \b
     canary config                             check regions.toml in this directory

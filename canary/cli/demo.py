@@ -16,9 +16,10 @@ import click
 def demo(**options: Any) -> None:
     """Watch a simulated chat fail and recover.
 
-    The chat has three nodes, and runs inside this process. One node gets a build that keeps messages from the
-    other nodes, and is then rolled back. The test clients, the detection and the screens are those of
-    `canary run`. The demo takes about a minute, needs no configuration, and leaves no file.
+    The simulated chat of `canary demo` has three nodes, and runs inside canary's own process. One node gets a
+    faulty build that passes no messages to the other nodes, and is then rolled back. The test clients, the
+    detection and the screens are those of `canary run`. The demo takes about a minute, needs no
+    configuration, and leaves no file.
 
     Exit codes: 0 canary reported the simulated failure and its end, 2 usage error, 3 canary missed one of
     the two, 130 interrupted.

@@ -65,11 +65,13 @@ def _check_choice() -> "click.Choice[str]":
 def driver_check(**options: Any) -> None:
     """Test a chat driver against a real server.
 
-    A driver connects canary to one kind of chat service. Each check tests one duty of the driver; all of them take one
-    to three minutes. Give the URL of every server node. If the server reports node names, write NAME=URL.
+    A driver connects canary to one kind of chat service. `canary driver-check` runs one check for each thing
+    that a driver must do, which takes one to three minutes in all. Give the URL of every server node. If the
+    nodes report their names, write NAME=URL, so that the command can verify them.
 
-    The checks create their own users and channels and keep the limits that the driver states. The server must be healthy,
-    because a check cannot distinguish a fault of the server from one of the driver.
+    `canary driver-check` creates its own users and channels, and stays within the rate limits that the driver
+    declares. The server must be healthy, because a check cannot distinguish a fault of the server from one of
+    the driver.
 
     Exit codes: 0 no check failed, 1 at least one failed, 2 usage or configuration error or wrong secret, 3 the server did not
     answer.

@@ -61,9 +61,9 @@ from canary.cli.writing import WritingCommand
 def gate(**options: Any) -> None:
     """Decide whether a new build delivers as well as the old one.
 
-    Run it after each step of a rolling deploy, while old and new nodes are in service. It sends heartbeats between
-    all pairs of nodes, with its own users and channels, and exits as soon as the result is certain. It does not change
-    the deployment: the exit code says what to do next.
+    Run `canary gate` after each step of a rolling deploy, while old and new nodes are in service. It sends
+    heartbeats between all pairs of nodes, with its own users and channels, and exits as soon as the result is
+    certain. It does not change the deployment: the exit code says what to do next.
 
     The gate approves a build once it is sure that the build loses less than 5% of the messages, on every path
     between nodes. --exclude-loss sets another share. The new build must also be as fast as the old one, and
@@ -72,8 +72,8 @@ def gate(**options: Any) -> None:
     With --journal, the gate keeps its results in a file. If the new build loses messages, the gate then
     prints a command that shows the trace of one of them.
 
-    Exit codes: 0 promote the build, 1 roll it back, 2 configuration error, 3 inconclusive: hold the rollout. Hold on
-    any other code too.
+    Exit codes: 0 continue the rollout of the new build, 1 roll it back, 2 configuration error, 3
+    inconclusive. Pause the rollout after any code other than 0 and 1.
 
     \b
     canary gate --candidate 7.3.1

@@ -27,13 +27,15 @@ from canary.cli.options import journals_option, json_option, parse_duration
 def incidents(**options: Any) -> None:
     """List the incidents in the journal, or show one.
 
-    Each incident states what users suffer, where, since when, what changed and the next step, with an example
-    trace. ID selects one incident; without it, all are listed.
+    For each incident, the output says what fails for users, where and since when, which deploy came before,
+    and what to do next. It also names the trace of a failed message. ID selects one incident; without it, all
+    are listed.
 
-    With the journals of several agents, the incidents that have one cause are shown as one, with the agents that saw it.
+    If you give the journals of several agents, incidents with the same cause are shown as one incident, with
+    a list of the agents that saw it.
 
-    Exit codes: 0 printed, even if an incident is open; 2 no such incident, or no journal; 3 printed, but
-    incomplete, because one of several journals cannot be read.
+    Exit codes: 0 the incidents were printed, even if one is open; 2 no such incident, or no journal; 3
+    printed, but incomplete, because one of several journals cannot be read.
 
     \b
     canary incidents                                 list all incidents

@@ -35,22 +35,25 @@ from canary.cli.options import chat_options, config_option, function_names, pars
 def init(**options: Any) -> None:
     """Write a configuration for your own chat service.
 
-    Give the address of the chat that clients use, or NAME=URL for each of its nodes. On a terminal, the
-    command asks for everything that is missing, and where alerts go; otherwise it asks nothing. It connects
-    to the chat as `canary check` does, which creates the test clients and channels of that command, and tries
-    each function of the chat, such as edits and attachments. It writes the configuration with an explanation
-    of each key, and says why it left a function out. The live page is switched on, for this machine only.
+    Give `canary init` the address at which clients reach your chat, or NAME=URL for each of its nodes. On a
+    terminal, it asks for any missing settings, and where to send alerts. In a script it asks nothing.
 
-    With `--driver custom`, the command recognises your chat's realtime library, such as Socket.IO, and asks
+    `canary init` creates accounts and channels for test clients in your chat, and tries each function, such
+    as edits and attachments. It writes the functions that work into the configuration, and says why it left
+    the others out. The file explains each key, and switches on the live page, a dashboard that only this
+    machine can open.
+
+    With `--driver custom`, `canary init` recognises your chat's realtime library, such as Socket.IO, and asks
     for the names of your events. It then sends a few messages to learn whether the chat acknowledges them,
-    and how long they may be. If a step fails, it offers to write the file anyway; correct the file, and test
-    it with `canary check --trial`. Without a terminal it writes a template for the library in `--set
+    and how long they may be. If a step fails, it offers to write the configuration anyway; correct the file,
+    and test it with `canary check --trial`. Without a terminal it writes a template for the library in `--set
     preset=NAME`.
 
-    An existing file is never changed. A secret that was typed, or read from a pipe with `--secret-file -`, is stored beside the
-    configuration, in a file that only you can read.
+    `canary init` never changes an existing file. A secret that was typed, or read from a pipe with
+    `--secret-file -`, is stored beside the configuration, in a file that only you can read.
 
-    Exit codes: 0 written, 2 usage or configuration error, 3 the chat did not answer. With 2 and 3 nothing is written.
+    Exit codes: 0 the configuration was written, 2 usage or configuration error, 3 the chat did not answer.
+    After an error, the output says if a draft was written for you to complete.
 
     \b
     canary init                                                        ask for everything

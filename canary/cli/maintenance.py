@@ -12,12 +12,13 @@ from canary.cli.options import journal_option, json_option, parse_duration, pars
 def maintenance() -> None:
     """Hold alerts back during planned work.
 
-    The agent continues to monitor and to record incidents. Only the alerts about the chosen shards wait. If the chat
-    still fails after the maintenance, the alert is sent then. If it has recovered before, no alert is sent.
+    During maintenance, the agent continues to monitor and to record incidents. Only the alerts about the
+    chosen shards wait. If the chat still fails after the maintenance, the alert is sent then. If it has
+    recovered before, no alert is sent.
 
-    A maintenance window is stored in an agent's journal, so type these commands on that agent's machine.
-    The other agents in `[agent] peers` copy the window within seconds. Write maintenance that recurs into
-    the configuration, in a table [maintenance.NAME].
+    A maintenance window is stored in an agent's journal, so type `canary maintenance` on that agent's
+    machine. The other agents in `[agent] peers` copy the window within seconds. Write maintenance that recurs
+    into the configuration, in a table [maintenance.NAME].
 
     \b
     canary maintenance start 30m --shard eu --why "move of the database"
@@ -53,9 +54,11 @@ def maintenance() -> None:
 def start(**options: Any) -> None:
     """Start maintenance now, or plan it with --at.
 
-    DURATION is at most 7 days, such as "30m" or "2h". The maintenance ends by itself after this time.
+    DURATION is the length of the maintenance, such as "30m" or "2h", and at most 7 days. The maintenance ends
+    by itself after this time.
 
-    Exit codes: 0 started or planned; 2 usage error, no such shard, or no journal of a running agent.
+    Exit codes: 0 the maintenance was started or planned; 2 usage error, no such shard, or no journal of a
+    running agent.
 
     \b
     canary maintenance start 30m --why "move of the database"
@@ -76,7 +79,7 @@ def end(**options: Any) -> None:
     current windows end, also those started on other agents. If the chat is still failing, you then get the
     alert.
 
-    Exit codes: 0 ended, or none was in effect; 2 no such maintenance, or no journal.
+    Exit codes: 0 the maintenance has ended, or none was in effect; 2 no such maintenance, or no journal.
     """
     from canary.cli.actions.maintenance import end  # here because it loads most of canary
 
@@ -89,9 +92,9 @@ def end(**options: Any) -> None:
 def list_(**options: Any) -> None:
     """List the maintenance that is in effect or planned.
 
-    For maintenance that recurs, the list shows the next time.
+    For maintenance that recurs, the list shows when it begins next.
 
-    Exit codes: 0 listed, 2 the journal file of the agent does not exist.
+    Exit codes: 0 the maintenance was listed, 2 the journal file of the agent does not exist.
     """
     from canary.cli.actions.maintenance import list_  # here because it loads most of canary
 

@@ -107,14 +107,15 @@ def _fault_names(_: click.Context, __: click.Parameter, incomplete: str) -> list
 def rehearse_command(**options: Any) -> None:
     """Replay an incident on a local cluster and score the monitor.
 
-    The cluster is a small chat service on this machine, into which faults can be injected. The score compares what canary
-    reported with the cluster's own log of deliveries.
+    `canary rehearse` starts a small chat service on this machine, the test cluster, and injects faults into
+    it. It then compares what canary reported with the cluster's own log of deliveries.
 
-    SCENARIO is the name of a shipped scenario or the path of a file. --all plays every fault of the catalogue instead, on
-    several clusters at once, and prints a confusion matrix: the injected faults against the reported ones.
+    SCENARIO is the incident to play: the name of one that comes with canary, or the path of a file. --all
+    instead plays each fault in canary's built-in catalogue, on several test clusters at once. It prints a
+    confusion matrix, which compares the injected faults with the reported ones.
 
-    Exit codes: 0 everything was reported as expected, 1 something was not, 2 usage or configuration error, 3 inconclusive:
-    this machine was too busy, or the cluster did not start or failed.
+    Exit codes: 0 canary reported the injected faults as expected, 1 it did not, 2 usage or configuration
+    error, 3 inconclusive: this machine was too busy, or the cluster did not start or failed.
 
     \b
     canary rehearse 2020-12-09                               a real incident; takes about a minute

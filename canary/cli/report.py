@@ -57,15 +57,17 @@ from canary.cli.writing import OutputOption, WritingCommand
 def report(**options: Any) -> None:
     """Write an incident or a month as one HTML page.
 
-    The page shows what failed, where, when, and on what evidence. It covers the last incident, or the one with
-    this ID, with a minute before and after it. If there was no incident, it covers the last hour of the
-    journal, the file in which `canary run` stores its results. The page loads nothing from the network, so it can be
-    printed or attached. --json prints the same data and writes no page.
+    `canary report` writes an HTML page that shows what failed, where, when, and on what evidence. It covers
+    the last incident, or the one whose ID you give, with a minute before and after it. If there was no
+    incident, it covers the last hour of the journal, the file in which `canary run` stores its results. The
+    page loads nothing from the network, so it can be printed or attached. --json prints the same data and
+    writes no page.
 
     --month and --since report service levels: availability, error budgets, incidents and latency of each shard.
 
-    Exit codes: 0 written, and all objectives kept; 1 an objective was missed; 2 no such incident, no heartbeat yet, or no
-    journal; 3 too little was watched to judge the objectives, or one of several journals cannot be read.
+    Exit codes: 0 the report was written, and all service level objectives were met; 1 an objective was
+    missed; 2 no such incident, no heartbeat yet, or no journal; 3 canary watched too little of the period to
+    judge the objectives, or one of several journals cannot be read.
 
     \b
     canary report                                 the last incident

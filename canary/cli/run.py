@@ -68,16 +68,19 @@ from canary.cli.unattended import load_env_file, output_only_on_failure
 def run(quiet: bool, env_file: Path | None, **options: Any) -> None:
     """Monitor continuously, or for a limited time.
 
-    On a terminal, the command shows a live screen. Otherwise it prints a log, in which a repeated line is
+    On a terminal, `canary run` shows a live screen. Otherwise it prints a log, in which a repeated line is
     counted instead of printed again.
 
-    Ctrl-C or SIGTERM stops sending, waits for the last heartbeats, then exits. A second signal exits at once.
-    SIGHUP reads the configuration again; if it has errors, they are printed and the old one stays in effect.
+    After Ctrl-C or SIGTERM, the agent stops sending, waits for the last heartbeats, and exits. A second
+    signal ends it at once. After SIGHUP, it reads the configuration again. If that has errors, it prints them
+    and keeps the old configuration.
 
-    Exit codes: 0 stopped, 2 configuration error. With --for: 0 no incident, 1 an incident, 3 inconclusive. A
-    run is inconclusive if a shard was not watched or had an availability below 95 %, or if the test of a
-    function failed or had no result. A function needs no result if the run is shorter than twice the time
-    between its tests.
+    Exit codes: 0 stopped, 2 configuration error. With --for: 0 no incident, 1 an incident, 3 inconclusive.
+
+    A run with --for that finds no incident is still inconclusive if it could not test a shard, or if a
+    shard's availability was below 95 %. It is also inconclusive if the test of a chat function, such as
+    search, failed or had no result. A missing result is accepted if the run was too short to test that
+    function twice.
 
     \b
     canary run                              all regions, until stopped

@@ -14,11 +14,12 @@ from canary.cli.options import config_option, json_option
 def status(**options: Any) -> None:
     """Show the state of running agents.
 
-    Each URL is the address at which an agent serves its metrics and its live page, such as http://127.0.0.1:9464. Without
-    one, the agents in `[agent] peers` of the configuration are asked, or the one at `[metrics] listen`.
+    Each URL is the address at which an agent serves its metrics and its live page, such as
+    http://127.0.0.1:9464. Without a URL, `canary status` asks the agents that the configuration lists in
+    `[agent] peers`, or else the local agent at `[metrics] listen`.
 
-    Exit codes: 0 no agent reports a failure; 1 at least one does; 2 usage or configuration error; 3 inconclusive, because
-    an agent does not answer or cannot judge everything.
+    Exit codes: 0 no agent reports a failure; 1 at least one does; 2 usage or configuration error; 3
+    inconclusive, because an agent does not answer or cannot run all its tests.
 
     \b
     canary status

@@ -25,19 +25,22 @@ from canary.cli.options import journals_option, json_option
 def trace(send: str | None = None, **options: Any) -> None:
     """Show the path of one heartbeat, probe or attempt to connect.
 
-    The output shows which test clients received a heartbeat, when, and what went wrong. It has the same
+    `canary trace` shows which test clients received a heartbeat, when, and what went wrong. It has the same
     spans as Jaeger, but reads them from the journal.
 
-    ID selects what to show. Copy the id of a heartbeat, a probe, an attempt to connect or a trace from an
-    alert, from `canary incidents` or from Jaeger. The id of an incident shows one example of its failures.
-    Without an ID, the last heartbeat is shown. A probe is shown together with the other tests of functions
-    that ran in the same round.
+    Give `canary trace` an ID from an alert, from `canary incidents` or from Jaeger. It can be the id of a
+    trace, a heartbeat, a probe or an attempt to connect. With the id of an incident, the command shows one of
+    that incident's failures. Without an ID, it shows the last heartbeat.
 
-    --send sends traces to a collector such as Jaeger, instead of printing one. Without an ID it sends all
-    traces in the journal. With an ID it sends only those of that incident, or that one trace.
+    A probe is one test of a chat function, such as editing. Canary runs several probes together, and `canary
+    trace` shows them all in one trace.
 
-    Exit codes: 0 printed or sent; 2 no such heartbeat or incident, or no journal; 3 incomplete, because one
-    of several journals cannot be read, or the collector did not accept everything.
+    With --send, `canary trace` sends traces to a collector such as Jaeger, instead of printing one. Without
+    an ID it sends all traces in the journal. With the ID of an incident it sends that incident's traces, and
+    with any other ID one trace.
+
+    Exit codes: 0 the traces were printed or sent; 2 no such heartbeat or incident, or no journal; 3
+    incomplete, because one of several journals cannot be read, or the collector did not accept everything.
 
     \b
     canary trace --last-failed

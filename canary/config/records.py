@@ -494,7 +494,10 @@ class RecurringMaintenance:
 
 @dataclass(frozen=True, slots=True)
 class Objective:
-    """Objectives for some shards or functions. A key that is missing keeps its value from `[objectives]` or from an earlier table."""
+    """Service level objectives that override the general ones, for some shards or chat functions.
+
+    A key that you leave out keeps its value from `[objectives]`, or from an earlier override in the file.
+    """
 
     name: str
     shards: tuple[str, ...] = ()
@@ -513,7 +516,10 @@ class Objective:
 
 @dataclass(frozen=True, slots=True)
 class Objectives:
-    """The service level objectives of each shard and function, by which `canary report` and the live page judge a period."""
+    """Your service level objectives, such as an availability of 99.9 %.
+
+    `canary report` and the live page show whether each shard and each chat function has met them.
+    """
 
     availability: float | None = None
     """The least share of the due deliveries that must arrive by the deadline. Planned work is left out."""
@@ -535,7 +541,10 @@ class Objectives:
 
 @dataclass(frozen=True, slots=True)
 class ProbeSettings:
-    """Settings for the probes of one function, on all shards that list it. The reference of functions has the defaults."""
+    """Settings for the tests of one chat function, such as `[probes.edit]` for editing.
+
+    They apply on every shard that tests this function. The manual's page "Functions" has the defaults.
+    """
 
     name: str
     period_s: float | None = None
@@ -548,7 +557,7 @@ class ProbeSettings:
 
 @dataclass(frozen=True, slots=True)
 class Probes:
-    """Settings for the probes of the `functions` that the shards list."""
+    """Settings that apply to the tests of all chat functions, such as edits and search."""
 
     listen: str = ""
     """The address `host:port` on which the agent receives push notifications and webhooks. Empty: it receives none."""

@@ -49,7 +49,7 @@ class Alarm(Struct, frozen=True, gc=False):
 
 
 class Tolerated(Struct, frozen=True, gc=False):
-    """The event that canary changes its alarm limit for lost messages in one shard.
+    """The event that canary has adapted its limit for lost messages to the loss that a shard normally has.
 
     The limit is the share of messages, 0 to 1, that the shard may lose without an alarm.
     """
@@ -197,7 +197,10 @@ class Phase(Word):
 
 
 class Unobserved(Word):
-    """Why a failure may go on although the tests pass again: they may no longer reach what failed."""
+    """The reason why canary cannot confirm a repair, although its tests pass again.
+
+    For example, the test clients may have moved from the faulty node to a healthy one.
+    """
 
     MOVED = "moved"
     """The failing sessions have ended, and the load balancer may have sent all new ones to other nodes."""
@@ -210,7 +213,7 @@ APART_S = 12.0
 
 
 class Episode(Struct, frozen=True, gc=False):
-    """A time in which one kind of failure was present in an incident."""
+    """A period within an incident during which one kind of failure occurred, such as late messages."""
 
     kind: Kind
     begin_wall: float
@@ -251,10 +254,10 @@ def severity_of(kind: Kind) -> int:
 
 
 class Blind(Struct, frozen=True, gc=False):
-    """The event that the agent cannot judge the chat service because of faults of its own, or that it can again.
+    """The event that a fault of the agent itself, such as too little CPU, keeps it from testing the chat.
 
-    `over` is True if it can judge again. The faults may concern only a part of the chat service. An operator must look at the
-    agent.
+    The fault may prevent only some of the tests. An operator must look at the agent. When the agent can test
+    again, the event is repeated with `over` set to True.
     """
 
     at: float
@@ -269,7 +272,8 @@ class Blind(Struct, frozen=True, gc=False):
 class ClockWrong(Struct, frozen=True, gc=False):
     """The event that the wall clock of this machine is wrong by seconds, or that it is right again.
 
-    The field `over` is True in the second case. The agent still judges its own heartbeats, because they need no wall clock.
+    The field `over` is True in the second case. A wrong clock does not affect the results of the agent's own
+    heartbeats, which it times with a monotonic clock.
     """
 
     at: float

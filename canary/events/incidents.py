@@ -311,7 +311,7 @@ class Incident(FailureRecord, frozen=True, gc=False):
 
 
 class Occasion(Word):
-    """Why an event repeats an incident although no new test result has changed that incident."""
+    """The reason why an incident is logged without a new test result, such as a restart of the agent."""
 
     CARRIED = "carried"
     """The agent has started, and continues an incident of its earlier run."""

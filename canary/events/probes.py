@@ -9,7 +9,10 @@ from canary.events.verdicts import Kind
 
 
 class Observation(Struct, frozen=True, gc=False):
-    """Whether one test client saw the effect of a probe, such as an edit, or rightly did not see it."""
+    """What one test client saw in the test of a chat function, such as whether an edit reached it.
+
+    In some tests the client must see nothing, for example after it was removed from the channel.
+    """
 
     receiver: End
     failed: Kind | None = None

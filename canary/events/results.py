@@ -21,7 +21,7 @@ class Activity(Word):
 
 
 class RowState(Word):
-    """The summary of a row of results."""
+    """Whether one basic action, such as connecting or sending, works, is slow, fails or is untested."""
 
     UNTESTED = "untested"
     OK = "ok"
@@ -32,7 +32,11 @@ class RowState(Word):
 
 
 class RowAlarm(Word):
-    """Whether the failure in a row of an alert belongs to this incident, to another, or to none yet."""
+    """Which incident reports the failure of a basic action, such as connecting or sending.
+
+    An alert shows the results of all these actions. A failure among them can belong to the alert's own
+    incident, to another incident, or to none yet.
+    """
 
     NONE = "none"
     OWN = "own"
@@ -120,7 +124,7 @@ class ConnectedNode(Struct, frozen=True, gc=False):
 
 
 class ShardResults(Struct, frozen=True, gc=False):
-    """What was measured on one shard while an incident was failing."""
+    """The results of connecting, sending, receiving and reading on one shard during an incident."""
 
     shard: str
     recent: tuple[ResultRow, ...]

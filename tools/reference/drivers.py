@@ -24,10 +24,10 @@ DRIVER_PAGE = """\
 
 <!-- {made} from the capabilities that each driver declares -->
 
-A driver speaks the protocol of one kind of chat. Choose it in
-[`[shards.NAME]`](configuration.md#shardsname), as in `driver = "xmpp"`. The protocol limits what canary can
-test. For example, if a client cannot ask for the messages that it missed while offline, canary reports that
-it could not check those.
+A driver speaks the protocol of one kind of chat. Choose it in [`[shards.NAME]`](configuration.md#shardsname),
+as in `driver = "xmpp"`. Canary can test only what the protocol offers. For example, some protocols give a
+client no way to fetch the messages that it missed while offline. Canary then reports that step as not
+checked.
 
 Drivers such as `mattermost` are [ready-made settings](../howto/recipes.md) for the driver `custom`.
 So the section on `custom` applies to them too.
@@ -36,7 +36,8 @@ So the section on `custom` applies to them too.
 
 ## What a driver must do
 
-`canary driver-check` tests each of these duties on a real server: see [check a driver](../howto/write-a-driver.md#check-a-driver).
+`canary driver-check` tests on a real server whether a driver meets each of the following requirements: see
+[check a driver](../howto/write-a-driver.md#check-a-driver).
 
 {duties}
 """

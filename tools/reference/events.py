@@ -16,8 +16,8 @@ EVENTS = """\
 <!-- {made} from canary/events/ -->
 
 `canary run --json-changes` writes its log as JSON, with one event on each line. This page lists those events.
-The record [`Incident`](#incident-1) also describes the incidents in `canary incidents --json`.
-`canary run --json` adds [an event for each step of each heartbeat](../contributing/events.md).
+`canary incidents --json` prints incidents in the same format, [`Incident`](#incident-1). `canary run --json`
+logs the same events, and also [an event for each step of each heartbeat](../contributing/events.md).
 
 In each line of the JSON log, the field `event` is the name of the event, and `wall` is its Unix time.
 The field `at`, and those that end in `_at`, are seconds on the agent's monotonic clock.

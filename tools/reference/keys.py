@@ -25,7 +25,8 @@ Canary reads one file in [TOML](https://toml.io), which is `regions.toml` unless
 
 ## The twenty keys that most people need
 
-In the names of tables, `NAME` stands for a name that you choose, made of a-z, 0-9 and `-`.
+In the name of a TOML table such as `[shards.NAME]`, `NAME` stands for a name that you choose, made of a-z,
+0-9 and `-`.
 
 {common}
 
@@ -36,8 +37,8 @@ A key without a default is required, and an unknown key is an error.
 
 If your file has no table `[regions.NAME]`, canary uses one region called `here`, which watches all shards.
 
-A value in quotes can contain environment variables. Do not use them for secrets. Give a secret with a key
-that ends in `_env` or `_file`, so that canary keeps it out of its output.
+A string in `regions.toml` can refer to environment variables. Do not insert secrets in that way. Give a
+secret with a key that ends in `_env` or `_file`, so that canary keeps it out of its output.
 
 | write | to get |
 | --- | --- |

@@ -16,9 +16,9 @@ If `[metrics] endpoint` is set, it pushes them to that OTLP collector.
 [Use Prometheus and Grafana](../howto/metrics.md) has alerting rules and a dashboard, and explains
 [histograms and exemplars](../howto/metrics.md#histograms-and-exemplars).
 
-Every metric also has the label `fleet`. Pushed metrics repeat it as the resource attribute
-`service.namespace`. Labels never contain ids or error texts, so the number of time series depends only on
-your configuration.
+Every metric also has the label `fleet`, with the name of your canary installation. Metrics that the agent
+pushes by OTLP repeat that name as the resource attribute `service.namespace`. Labels never contain ids or
+error texts, so the number of time series depends only on your configuration.
 
 {instruments}
 """

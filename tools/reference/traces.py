@@ -51,21 +51,26 @@ Besides the table [`[traces]`](configuration.md#traces), canary reads OpenTeleme
 
 ## Spans
 
-Canary's own spans belong to the service `canary-REGION`. The agent measures all their times.
+Canary's own spans belong to a service that is named after the agent's region, such as `canary-eu`. Their
+times are measured by the agent, and not by the chat's servers.
 
 {spans}
 
 A span has the status `error` if the chat failed at that step, and the status text gives the reason.
 If canary searched the history several times for a missing message, only the last search has the error.
 
-Two errors may not be the chat's fault: a `send` that was refused, and a `receive` whose test client was not
-connected. These spans have `error.type=_OTHER` and `canary.failed=false`.
+Two kinds of span are marked as errors although the chat may not be at fault: a `send` that was refused, and a
+`receive` whose test client was not connected. You can recognise them by the attributes `error.type=_OTHER`
+and `canary.failed=false`.
 
 ## Spans of the servers
 
-So that your servers can add their spans to a trace, canary sends the headers `traceparent` and
-`tracestate: canary=true` with its traced HTTP calls and websocket handshakes. It does not send them to other
-hosts, such as a CDN. If one history read looks for several heartbeats, it joins the trace of the first.
+So that your servers can add their spans to a trace, canary sends the headers `traceparent` and `tracestate:
+canary=true` with its traced HTTP calls and websocket handshakes. It sends them only to the chat's host, and
+not to others such as a CDN.
+
+Canary may look for several heartbeats with one request for the chat's history. Your server's spans for that
+request then appear only in the trace of the first of these heartbeats.
 
 | chat | what joins the trace | source |
 | --- | --- | --- |
@@ -76,17 +81,18 @@ hosts, such as a CDN. If one history read looks for several heartbeats, it joins
 | ejabberd, Prosody | nothing. `messaging.message.id` is the id of the stanza | Debian's packages of both contain neither `traceparent` nor `opentelemetry` |
 | hosted Stream | nothing that reaches your collector | |
 
-A proxy that supports OpenTelemetry adds its spans to canary's traces, whichever chat is behind it.
-If your server records one span for a whole websocket connection, everything on that connection appears in the
-trace of `connect`, and not in the traces of the heartbeats.
+A proxy that supports OpenTelemetry adds its spans to canary's traces, whichever chat is behind it. If your
+server records one span for a whole websocket connection, everything on that connection appears in canary's
+trace of opening the connection (`connect`), and not in the traces of the heartbeats.
 
-Your server can put the `traceparent` of its delivering span into each message that it sends to a client.
-Canary's span `receive` then links to that span. With the driver `custom`, name that field of the message in
-the key `receive.traceparent`, as `examples/socketio/` does.
+If your server records a span when it delivers a message to a client, it can put that span's `traceparent`
+into the message. Canary's span `receive` then links to that span. With the driver `custom`, name that field
+of the message in the key `receive.traceparent`, as `examples/socketio/` does.
 
-With the driver `stream`, canary looks in each event for the fields `traceparent` and `span_start_ns`.
-They identify the server's span that delivered the event, and its start in nanoseconds since 1970.
-Canary's span `receive` then gets a link to that span, and the attribute `canary.fan_out_s`.
+With the driver `stream`, canary looks in each event for the fields `traceparent` and `span_start_ns`. They
+identify the server's span that delivered the event, and its start in nanoseconds since 1970. Canary's span
+`receive` then gets a link to that span, and the attribute `canary.fan_out_s`: the seconds from sending the
+message until the server began to deliver it.
 
 For example, each node of canary's test cluster adds these spans:
 
@@ -94,9 +100,10 @@ For example, each node of canary's test cluster adds these spans:
 
 ## Traces without a root
 
-Canary cannot know in advance which heartbeat will fail, so it asks your servers to trace every heartbeat.
-But it exports its own spans for only a sample of the successful ones. The others appear in Jaeger as traces
-without a root span. This processor of OpenTelemetry's collector, or of Jaeger 2, drops those traces:
+Canary cannot know in advance which heartbeat will fail, so it asks your servers to trace every heartbeat. But
+it exports its own spans for only a sample of the successful ones. For the other successful heartbeats, Jaeger
+gets only your servers' spans, and shows a trace without a root span. The following processor of
+OpenTelemetry's collector, or of Jaeger 2, drops those traces:
 
 ```yaml
 tail_sampling:
@@ -108,16 +115,19 @@ tail_sampling:
         span: ['trace_state["canary"] != "true"']
 ```
 
-The processor `tail_sampling` drops a trace only if all its spans have the trace state `canary=true`.
-Your servers' spans inherit that state from canary's requests, but canary's own spans do not have it.
-So the traces that canary has exported are kept, and so are those of your real users.
+Canary marks its requests with the trace state `canary=true`, and your servers' spans inherit that mark.
+Canary's own spans do not have it. The collector's processor `tail_sampling`, configured as above, drops a
+trace only if every span has the mark. So it drops the test traces that lack canary's own spans, and keeps
+both the complete test traces and those of your real users.
 
-If you pass `{{traceparent}}` to your server inside a websocket frame, also pass `tracestate = "canary=true"`.
-Otherwise the collector cannot recognise the server's spans as caused by canary.
+With the driver `custom`, you can pass the trace context to your server inside a websocket frame, with the
+placeholder `{{traceparent}}`. Add the field `tracestate = "canary=true"` to that frame too. Your trace
+collector needs that mark to tell the server's spans for test messages from those for real users.
 
-With tail sampling, all spans of a trace must reach the same collector, and the trace appears only after
-`decision_wait`. If canary exports a failed heartbeat later than that, the servers' spans are already dropped.
-The collector drops canary's spans too, for as long as it remembers its decision about that trace.
+Dropping incomplete traces by tail sampling has three drawbacks. All spans of a trace must reach the same
+collector. Each trace appears only after the collector's waiting time, `decision_wait`. And if canary's spans
+arrive later than that, the collector has already dropped the trace as incomplete, even that of a failed
+heartbeat. It then drops the late spans too, unless it has forgotten that trace by then.
 
 ## Resource
 

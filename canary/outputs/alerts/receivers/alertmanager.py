@@ -45,7 +45,7 @@ OWN_LABELS = ("alertname", "agent", "fleet", "kind", "severity", "shard")
 
 
 class Alertmanager(Receiver):
-    about = "Prometheus Alertmanager, by its API v2."
+    about = "Canary sends alerts to Prometheus Alertmanager, through its API v2."
     keys: ClassVar = {
         **url_keys("The address of the server, without `/api/v2/alerts`."),
         "urls": "In place of `url`: the addresses of all members of a cluster. Each member receives every alert.",

@@ -76,7 +76,7 @@ class _Delivery:
 
 
 class Apprise(Receiver):
-    about = "Services that Apprise supports. It needs the extra `apprise`."
+    about = "Canary sends alerts through the library Apprise. Install canary with the Python extra `apprise`."
     keys: ClassVar = {
         **secret_keys("url", "one or more URLs of Apprise, such as `ntfys://HOST/TOPIC`"),
         **REPEAT_KEY,

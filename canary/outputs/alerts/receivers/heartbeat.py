@@ -38,7 +38,7 @@ ACTIVITY = (Outcome, Trial, Stalled, Blind)
 
 
 class HeartbeatUrl(Receiver):
-    about = "A URL that is requested while the agent works, so that another service notices a dead agent."
+    about = "The agent requests a URL regularly, so that another service can alert you when the agent dies."
     keys: ClassVar = {
         **url_keys("The URL to request."),
         "interval": 'The interval between two requests. Default: `"1m"`.',

@@ -72,7 +72,7 @@ class _LoginRefusal:
 
 
 class Mail(Receiver):
-    about = "Email, by SMTP."
+    about = "Canary sends alerts by email, through an SMTP server."
     keys: ClassVar = {
         "server": "The mail server, as `host:port`.",
         "tls": "How the connection is encrypted: after STARTTLS (`starttls`, the default), from the beginning (`tls`, the "

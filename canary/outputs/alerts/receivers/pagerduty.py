@@ -41,7 +41,7 @@ PAGERDUTY_SEVERITIES = ("critical", "error", "warning", "info")
 
 
 class PagerDuty(Receiver):
-    about = "PagerDuty, by its Events API v2."
+    about = "Canary sends alerts to PagerDuty, through its Events API v2."
     keys: ClassVar = {
         **secret_keys("routing_key", "the integration key"),
         "url": f"The URL that gets the events. Default: `{PAGERDUTY_URL}`.",

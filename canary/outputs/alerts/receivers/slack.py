@@ -44,7 +44,7 @@ MARKS = {RowState.OK: "✓", RowState.SLOW: "⏱", RowState.FAILING: "✗", RowS
 
 
 class Slack(Receiver):
-    about = "An incoming webhook of Slack, or of a chat that accepts its format."
+    about = "Canary posts alerts to an incoming webhook of Slack, or of a chat that accepts its format."
     keys: ClassVar = {**secret_keys("url", "the URL of the webhook"), **REPEAT_KEY}
 
     @staticmethod

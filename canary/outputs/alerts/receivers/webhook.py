@@ -38,7 +38,7 @@ SIGNING_KEYS_MAX = 2
 
 
 class Webhook(Receiver):
-    about = "A program of yours, which gets signed JSON as Standard Webhooks describes."
+    about = "Canary posts each alert as JSON to a server of yours, signed as Standard Webhooks specifies."
     keys: ClassVar = {
         **url_keys("The URL that gets the messages."),
         **secret_keys(
