@@ -5,6 +5,7 @@ pass. `make properties` tries ten times as many. To draw others: `pytest --hypot
 """
 
 import os
+from collections.abc import Generator
 from typing import Any
 
 import pytest
@@ -48,6 +49,16 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if not hasattr(config, "workerinput"):  # a single process keeps the order of the command line
         return
     items.sort(key=lambda item: rank_of(item.nodeid))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """With CANARY_FORBID_SKIPS, which the gate sets, fail a test that this machine cannot run."""
+    report = yield
+    if isinstance(report.longrepr, tuple) and os.environ.get("CANARY_FORBID_SKIPS"):
+        _, _, reason = report.longrepr
+        report.outcome, report.longrepr = "failed", f"{reason}\nCANARY_FORBID_SKIPS makes this a failure."
+    return report
 
 
 @pytest.fixture

@@ -137,8 +137,9 @@ def test_locust_is_not_installed_again_while_its_lock_file_is_the_same(clone):
     assert list(installed.parent.iterdir()) == [installed]
 
 
-@pytest.mark.skipif(Path("/usr/sbin/nats-server").exists(), reason="Debian's nats-server is installed here")
 def test_without_debians_packages_the_other_ways_to_get_nats_server_are_named(clone):
+    script = clone.place / "tools/nats_server.py"
+    script.write_text(script.read_text().replace("usr/sbin", "empty"))  # this machine may have the package
     done = clone.run("tools/nats_server.py", PATH=str(clone.place / "path"))
     assert done.returncode == 1
     assert "`apt-get` is not on PATH: this system is not based on Debian" in done.stderr
