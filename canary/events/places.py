@@ -27,7 +27,7 @@ class NodeCoverage(Struct, frozen=True, gc=False):
 
 
 class NodesReached(Struct, frozen=True, gc=False):
-    """The event that the test clients reach or test other nodes than before, on a shard with one `url`."""
+    """The event that the test clients reach or test other nodes of a shard than before."""
 
     shard: str
     at: float
@@ -40,6 +40,8 @@ class NodesReached(Struct, frozen=True, gc=False):
     """True if each session reports another name, so that the names are not those of nodes."""
     stretch: float = 1.0
     """The periods between two heartbeats through one node. Above 1 while the reserve shares the sends."""
+    is_searching: bool = False
+    """True at the start, while heartbeats of other agents may arrive and the nodes are not known yet."""
 
     @property
     def shortage(self) -> NodeCoverage | None:

@@ -212,6 +212,7 @@ async def _run(fleet: Fleet, following: Following, nursery: trio.Nursery) -> dic
     rest = tolerated_s, fleet.essential_outputs, _trace_choice(fleet.plan)
     judging = JudgeTask(fleet.watch, outputs, facts, auditors, clients, clocks, clock, *rest)
     await _start_judging(fleet, judging, control, put, nursery)
+    await coverage.announce()
     await _wait_for_sessions(fleet, planned, following)
     await placements.start(nursery, extra.budgets, Random(fleet.epoch))
     coverage.start(nursery)

@@ -155,6 +155,19 @@ class GuestSend:
     answered: trio.Event = field(default_factory=trio.Event)
 
 
+@dataclass(slots=True)
+class _Send:
+    """One heartbeat, from its sending to the chat's answer."""
+
+    heartbeat: Heartbeat
+    message: Heartbeat
+    """The heartbeat with its report for other agents."""
+    sent_at: float
+    guest: GuestSend | None
+    history: SendHistory | None
+    """That of the planned sender, which may be another canary."""
+
+
 class _Connector:
     """Opens the connection for the next heartbeat of one canary ahead of time. Implements `Scheduled`."""
 
@@ -417,25 +430,18 @@ class Sender:
             nursery.start_soon(self._void, heartbeat)
             return
         # In a task of its own, so that a slow answer does not delay the next heartbeat.
-        nursery.start_soon(self._send_and_wait, heartbeat, message, sent_at, guest, history)
+        nursery.start_soon(self._send_and_wait, _Send(heartbeat, message, sent_at, guest, history))
         if guest is not None:
             guest.heartbeat, guest.sent_at = heartbeat.id, sent_at
             guest.begun.set()
 
-    async def _send_and_wait(
-        self,
-        heartbeat: Heartbeat,
-        message: Heartbeat,
-        sent_at: float,
-        guest: GuestSend | None,
-        history: SendHistory | None,
-    ) -> None:
-        with isolated(PART) as send:
-            await self._send_and_report(heartbeat, message, sent_at, guest, history)
-        if guest is not None:
-            guest.answered.set()
-        if send.failed:
-            await self._void(heartbeat)
+    async def _send_and_wait(self, send: _Send) -> None:
+        with isolated(PART) as attempt:
+            await self._send_and_report(send)
+        if send.guest is not None:
+            send.guest.answered.set()
+        if attempt.failed:
+            await self._void(send.heartbeat)
 
     async def _void(self, heartbeat: Heartbeat) -> None:
         """Report that a bug has interrupted a send, so that the missing answer does not count against the chat."""
@@ -451,26 +457,20 @@ class Sender:
         if self._all_answered is not None and not self._unanswered:
             self._all_answered.set()
 
-    async def _send_and_report(
-        self,
-        heartbeat: Heartbeat,
-        message: Heartbeat,
-        sent_at: float,
-        guest: GuestSend | None,
-        history: SendHistory | None,
-    ) -> None:
+    async def _send_and_report(self, send: _Send) -> None:
+        heartbeat, guest = send.heartbeat, send.guest
         result: Accepted | DriverError
         try:
             with Tracing(heartbeat.traceparent):
-                result = await self._driver.send(guest.user if guest else self.user, message)
+                result = await self._driver.send(guest.user if guest else self.user, send.message)
         except* Exception as errors:  # noqa: BLE001 - a bug in one send must not end the agent
             result = self._bugs.driver_error(errors, f"sending as canary {self._canary.name}")
         if guest is None:
-            answer = self._own_answer(heartbeat, result, sent_at)
+            answer = self._own_answer(heartbeat, result, send.sent_at)
         else:
             guest.result = result
             answer = _answer(heartbeat, result, is_excused=isinstance(result, SenderRefused))
-        self._record(heartbeat, answer, history)
+        self._record(heartbeat, answer, send.history)
         if isinstance(result, OwnFault):
             # After a fault of this machine nothing was sent. The fault excuses the heartbeat, so it needs no answer of the shard.
             if await self._admit(result):

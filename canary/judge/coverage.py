@@ -64,6 +64,14 @@ def forbids_green(gap: NodeCoverage) -> bool:
     return bool(gap.untested or (gap.nodes and gap.min_nodes))
 
 
+def why_not_green(reached: NodesReached) -> str:
+    """Return as a clause what keeps a shard from being green although nothing fails, or an empty text."""
+    if reached.is_searching:
+        return "the nodes are not tested yet"
+    gap = reported_gap(reached)
+    return gaps_clause([gap]) if gap and forbids_green(gap) else ""
+
+
 def gaps_of_canaries(
     canaries: Iterable[Canary], last_nodes: Mapping[CanaryName, str], reached: Mapping[str, NodesReached]
 ) -> list[NodeCoverage]:
@@ -103,7 +111,7 @@ def gap_text(gap: NodeCoverage) -> str:
 
 def remedy_text(gap: NodeCoverage) -> str:
     if gap.untested:
-        return "If that lasts without an alert, remove or raise `canaries`, and check the load balancer."
+        return "If that lasts without an alert, check that they get new connections. Raise `canaries` if set."
     if not gap.min_nodes:
         listing = "If it has several, list the address of each under `nodes`, or as NAME=URL in the command."
         balanced = f"set `min_nodes`. {DIFFER}" if gap.nodes else f"{NAME_THEM}."

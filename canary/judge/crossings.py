@@ -1,41 +1,61 @@
-"""Decides which nodes are tested: those to which and from which a heartbeat has recently crossed."""
+"""Decides which nodes are tested: those to which and from which a heartbeat has crossed.
+
+States and exit codes ask about the recent past. An incident's end asks about the time since its last failure.
+"""
 
 from collections.abc import Collection
+from enum import Enum
 from math import inf
 
 from canary.bounded import put_bounded
-from canary.events import UNKNOWN, Labels
+from canary.events import UNKNOWN
 
 RECENT_MIN_S, RECENT_PERIODS = 600.0, 30
-"""A crossing counts for the longer of these times, in which canaries that take turns usually return."""
+"""A crossing is recent for the longer of these times, in which canaries that take turns usually return."""
 
 NAMES_MAX = 500
 
 
-class Crossings:
-    """The deliveries between the nodes of one shard. Pass each that has arrived to `note`."""
+class Way(Enum):
+    """The direction of a delivery, seen from a node. The value is the label of that node in a scope."""
 
-    def __init__(self, period_s: float) -> None:
-        self._recent_s = max(RECENT_MIN_S, RECENT_PERIODS * period_s)
+    FROM = "sender.node"
+    TO = "receiver.node"
+
+
+BOTH_WAYS = Way.FROM, Way.TO
+
+
+def recent_s(period_s: float) -> float:
+    return max(RECENT_MIN_S, RECENT_PERIODS * period_s)
+
+
+class Crossings:
+    """The deliveries between the nodes of one shard. Pass the nodes of each that has arrived to `note`."""
+
+    def __init__(self) -> None:
         self._from_at: dict[str, float] = {}
         self._to_at: dict[str, float] = {}
         self._names_senders = False
 
-    def note(self, delivery: Labels, at: float) -> None:
-        sender, receiver = delivery.sender.node, delivery.receiver.node
+    def note(self, sender: str, receiver: str, at: float, must_cross: bool = True) -> None:
+        """Without `must_cross`, a success within one node counts too."""
         self._names_senders |= sender != UNKNOWN
         # An unknown node may be the receiver's own. It counts only on a chat whose sends never name one.
-        if sender != receiver and (sender != UNKNOWN or not self._names_senders):
+        if (sender != receiver and (sender != UNKNOWN or not self._names_senders)) or not must_cross:
             put_bounded(self._from_at, sender, at, NAMES_MAX)
             put_bounded(self._to_at, receiver, at, NAMES_MAX)
 
-    def untested(self, nodes: Collection[str], now: float, sends_through_them: bool) -> tuple[str, ...]:
+    def is_tested(self, node: str, after_at: float, ways: Collection[Way]) -> bool:
+        times = (self._from_at if way is Way.FROM else self._to_at for way in ways)
+        return all(crossed_at.get(node, -inf) > after_at for crossed_at in times)
+
+    def untested(self, nodes: Collection[str], after_at: float, sends_through_them: bool) -> tuple[str, ...]:
         """Return those of `nodes` that are not tested, sorted. A single node needs no crossing.
 
         Without `sends_through_them`, the way to a node is enough: another agent sends, or other servers
         accept the messages.
         """
-        ways = (self._to_at, self._from_at) if sends_through_them else (self._to_at,)
-        since_at = now - self._recent_s
-        lacking = (node for node in nodes if any(way.get(node, -inf) < since_at for way in ways))
+        ways = BOTH_WAYS if sends_through_them else (Way.TO,)
+        lacking = (node for node in nodes if not self.is_tested(node, after_at, ways))
         return tuple(sorted(lacking)) if len(nodes) > 1 else ()

@@ -1,15 +1,15 @@
 """A node is tested only after a heartbeat has crossed to it and from it."""
 
-from canary.events import End, Labels, NodesReached
+from canary.events import NodesReached
 from canary.judge.coverage import forbids_green, gap_text, present_gaps
-from canary.judge.crossings import RECENT_MIN_S, Crossings
+from canary.judge.crossings import Crossings
 from canary.judge.gate.crossing import untested_nodes
 
 
 def crossed(*pairs: str) -> Crossings:
-    crossings = Crossings(1.0)
+    crossings = Crossings()
     for sender, receiver in pairs:
-        crossings.note(Labels("chat", End("eu", sender, "1"), End("eu", receiver, "1")), 0.0)
+        crossings.note(sender, receiver, 2.0)
     return crossings
 
 
@@ -17,7 +17,7 @@ def test_both_directions_must_be_recent_and_a_delivery_within_a_node_is_none():
     crossings = crossed("ab", "ba", "ac", "cc", "da")
     assert crossings.untested("abcd", 1.0, sends_through_them=True) == ("c", "d")
     assert crossings.untested("abcd", 1.0, sends_through_them=False) == ("d",)
-    assert crossings.untested("ab", RECENT_MIN_S + 1, sends_through_them=True) == ("a", "b")
+    assert crossings.untested("ab", 3.0, sends_through_them=True) == ("a", "b")
     assert crossed().untested("a", 1.0, sends_through_them=True) == ()
 
 

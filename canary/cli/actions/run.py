@@ -39,7 +39,14 @@ from canary.events import (
     Probed,
 )
 from canary.journal import JournalError, follow
-from canary.judge.coverage import ONE_ACCOUNT, forbids_green, gaps_clause, gaps_of_canaries, warning_text
+from canary.judge.coverage import (
+    ONE_ACCOUNT,
+    forbids_green,
+    gaps_clause,
+    gaps_of_canaries,
+    warning_text,
+    why_not_green,
+)
 from canary.judge.spotcheck import Health
 from canary.loading.config_file import load_config
 from canary.outputs.availability import FAILED_MAX, RunningAvailability, availability_text, share_text
@@ -177,7 +184,8 @@ class _RunResult:
     def health(self) -> Health:
         if self.incident or any(not one.coverage for one in self.open):
             return Health.FAILING
-        if self.open or any(map(forbids_green, self._gaps(self.plan.config.shards))):
+        has_gap = any(map(forbids_green, self._gaps(self.plan.config.shards)))
+        if self.open or has_gap or any(map(why_not_green, self.reached.values())):
             return Health.INCONCLUSIVE
         is_doubtful = self.blind or self._doubtful_shards() or self._doubtful_functions(only_due=True)
         return Health.INCONCLUSIVE if is_doubtful or self._lacks_a_round() else Health.HEALTHY
@@ -270,8 +278,11 @@ class _RunResult:
 
     def _observe_nodes(self, event: NodesReached) -> None:
         before, self.reached[event.shard] = self.reached.get(event.shard), event
-        is_new = before is None or before.nodes != event.nodes
-        if is_new and ((before is None and event.min_nodes) or event.shortage or event.has_false_names):
+        if event.is_searching:
+            return
+        is_first = before is None or before.is_searching
+        is_new = is_first or (before is not None and before.nodes != event.nodes)
+        if is_new and ((is_first and event.min_nodes) or event.shortage or event.has_false_names):
             self._warn_of([self.plan.config.shard(event.shard)])
 
     def _gaps(self, shards: Sequence[Shard]) -> list[NodeCoverage]:

@@ -159,6 +159,7 @@ class Following:
     async def spread(self) -> None:
         """Give the vacant addresses a canary of the reserve, and wait for their sessions."""
         with trio.move_on_after(DIAL_S):
+            # It polls, because each step also enlists the next canary.
             while sum([await self._fill(shard.name, name) for shard, name in self._shards]):  # noqa: ASYNC110
                 await trio.sleep(0.05)
 

@@ -22,7 +22,14 @@ from canary.events import (
 )
 from canary.events.acknowledgements import Acknowledgement
 from canary.judge.availability import by_shard, total
-from canary.judge.coverage import ONE_ACCOUNT, forbids_green, gaps_clause, gaps_of_canaries, warning_text
+from canary.judge.coverage import (
+    ONE_ACCOUNT,
+    forbids_green,
+    gaps_clause,
+    gaps_of_canaries,
+    warning_text,
+    why_not_green,
+)
 from canary.judge.incident.merging import all_recover
 from canary.judge.spotcheck import MatrixPlace
 from canary.outputs.availability import FAILED_MAX, RECENT_S, UNWATCHED_MAX, share_text
@@ -335,6 +342,7 @@ def agent_status(about: AgentFacts, state: LiveState, wall: float, problem: str)
         agent_state = UNKNOWN_STATE if any(map(forbids_green, gaps)) else OK
         clause = one_line(gaps_clause(gaps))
         text = f"{clause[0].upper()}{clause[1:]}. Otherwise {text[0].lower()}{text[1:]}"
+    lasting_gaps = [gap for gap in gaps if not (gap.untested and agent_state == STARTING)]
     return AgentStatus(
         reload_problem=about.reload_problem,
         is_recovering=agent_state in (PAGE, TICKET) and all_recover(incidents),
@@ -378,7 +386,7 @@ def agent_status(about: AgentFacts, state: LiveState, wall: float, problem: str)
         clock_since_wall=None if state.clock is None else state.clock.since_at + state.wall_offset_s,
         deliveries=total(recent),
         window_s=state.availability.window_s,
-        untested=tuple(one_line(warning_text(gap)) for gap in gaps),
+        untested=tuple(one_line(warning_text(gap)) for gap in lasting_gaps),
         **vars(about.coordination),
     )
 
@@ -508,9 +516,15 @@ def shard_state(
         doubts.append(f"{percent(recent.unwatched_share)} of the last messages were not watched")
     if doubts or reach is None:
         return UNKNOWN_STATE, "; ".join(doubts) or "nothing can be judged now"
+    if untested := _untested_clause(name, state):
+        return UNKNOWN_STATE, untested
     if share != 1:
         return OK, f"{share_text(share)} of the last messages arrived in time, and no failure is suspected"
     return OK, "all messages arrive in time"
+
+
+def _untested_clause(shard: str, state: LiveState) -> str:
+    return one_line(why_not_green(state.reached[shard])) if shard in state.reached else ""
 
 
 def latency_quantiles(latencies: Iterable[float], *shares: float) -> list[float]:
@@ -573,14 +587,17 @@ def _measured_state(
         return SUSPECT, f"The last probes of {functions_text(failed)} failed. No incident is open yet."
     unmeasured = [one for one in functions if one.state != OK]
     unjudged = {shard for shard, word in shards.items() if word == UNKNOWN_STATE}
-    is_starting = state.is_starting and unjudged.isdisjoint(state.delivered_at)
+    in_first_round = {shard for shard, one in state.reached.items() if one.untested or one.is_searching}
+    is_starting = state.is_starting and (unjudged - in_first_round).isdisjoint(state.delivered_at)
     if is_starting and (unjudged or not shards):
         return STARTING, "The test clients are connecting and sending their first messages."
     if is_starting and unmeasured:
         tested = f"{len(functions) - len(unmeasured)} of {len(functions)}"
         return STARTING, f"Text messages arrive. Other functions tested so far: {tested}."
     if unknown := shards_in(UNKNOWN_STATE):
-        return UNKNOWN_STATE, f"Not everything can be judged now on {unknown}."
+        clause = next(filter(None, (_untested_clause(shard, state) for shard in sorted(unjudged))), "")
+        untested = f"{clause[0].upper()}{clause[1:]}. " if clause else ""
+        return UNKNOWN_STATE, f"{untested}Not everything can be judged now on {unknown}."
     if unmeasured:
         return UNKNOWN_STATE, f"Text messages arrive. Not measured now: {functions_text(unmeasured)}."
     if refused := next((one for one in state.refused_users.values() if one.names), None):

@@ -324,6 +324,16 @@ def test_the_headline_has_the_gap_and_too_few_nodes_are_not_ok():
     assert (few.state, few.text.partition(".")[0]) == ("unknown", "Too few nodes are tested")
 
 
+@pytest.mark.parametrize("lack", [{"untested": ("us-east-3",)}, {"is_searching": True}])
+def test_neither_the_agent_nor_the_shard_is_ok_until_all_nodes_are_tested(lack):
+    working = (*attached(), *heard(1), Measured(105.0, 1.0, (counted(101.0, Availability(97)),), ()))
+    tested = NodesReached("us-east", 105.0, (), 0)
+    early = status_of(*working, structs.replace(tested, **lack))
+    assert (early.state, early.shards[0].state) == ("unknown", "unknown")
+    assert "not tested" in early.shards[0].text
+    assert status_of(*working, tested).state == "ok"
+
+
 def test_maintenance_changes_no_state_and_is_listed_while_it_is_in_effect():
     window = maintenance().window
     found = status_of(*attached(), *heard(1), maintenance(), incident_changed())

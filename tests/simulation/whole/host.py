@@ -65,13 +65,11 @@ class Life:
 
     def green_outputs(self) -> list[EventHandlers]:
         result = _RunResult(replace(self.plan, probes=()))
-        with_url = {one.shard for one in self.plan.canaries if not one.node}
 
         def sample(event: Measured) -> None:
             result.incident = False
             is_due = event.at >= max(self.green_at[-1:], default=-inf) + GREEN_EVERY_S
-            # No run ends without a report about the nodes of these shards.
-            if is_due and with_url <= result.reached.keys() and result.health is Health.HEALTHY:
+            if is_due and result.health is Health.HEALTHY:
                 self.green_at.append(event.at)
 
         return [result.handlers, EventHandlers({Measured: sample})]
