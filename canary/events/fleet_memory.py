@@ -67,7 +67,11 @@ class Trail(Struct):
     missed_nodes: set[str] = set()
     """The suspected nodes of the lost sessions, after enough new sessions have worked."""
     working_nodes: set[str] = set()
-    """The nodes on which a test has succeeded since the last failure."""
+    """The nodes that were tested since the last failure."""
+    failing_within: set[str] = set()
+    """The nodes on which a test has failed that involved no other node."""
+    searching: set[CanaryName] = set()
+    """Those of `kept` that are no witnesses. They may move to a node that has no canary."""
 
 
 class FleetMemory(Struct):

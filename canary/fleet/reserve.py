@@ -24,8 +24,11 @@ from canary.fleet.sender import Sender
 from canary.judge.roster import stretch_of
 from canary.plan import Plan
 
-FAILED_PAUSE_S, REFUSED_PAUSE_S = 10.0, 900.0
-"""No further canary is enlisted for this long after a failed attempt, and after the refusal of an account."""
+FIRST_PAUSE_S, PAUSE_MAX_S = 1.0, 10.0
+"""The pause after a failed attempt to enlist a canary. It begins short, because a node may be restarting."""
+
+REFUSED_PAUSE_S = 900.0
+"""The pause after the refusal of an account."""
 
 SWAP_CHANCE = 0.1
 """So often two senders swap their turns. In a fixed order, a node could always get the same shape."""
@@ -118,7 +121,7 @@ class Reserve:
         """The members in service. The first has waited longest for its turn."""
         self._planned = len(self._queue)
         self._random = Random(plan.phase_s.get(members[0].canary.name, 0.0))
-        self._paused_until = -inf
+        self._paused_until, self._pause_s = -inf, FIRST_PAUSE_S
         self._has_warned = False
         for client in self.clients:
             client.reserve = self
@@ -163,6 +166,7 @@ class Reserve:
         self._in_service.add(client.canary.name)
         if client not in self._queue:
             self._queue.insert(0, client)
+            self._pause_s = FIRST_PAUSE_S
 
     def note_withdrawn(self, client: Client) -> None:
         self._in_service.discard(client.canary.name)
@@ -170,7 +174,8 @@ class Reserve:
 
     def note_failure(self, failure: DriverError) -> None:
         is_refused = isinstance(failure, Unauthorized)
-        self._paused_until = trio.current_time() + (REFUSED_PAUSE_S if is_refused else FAILED_PAUSE_S)
+        self._paused_until = trio.current_time() + (REFUSED_PAUSE_S if is_refused else self._pause_s)
+        self._pause_s = min(2 * self._pause_s, PAUSE_MAX_S)
         if is_refused and not self._has_warned:
             self._has_warned = True
             self._say(

@@ -54,6 +54,12 @@ class Needs:
             return False
         return self._is_witness(canary) or self._has_just_failed(canary) or self._is_long_lived(canary)
 
+    def only_searches(self, canary: CanaryName) -> bool:
+        """Return True if its session is kept only as one of the many that search for a failure."""
+        trails = [trail for trail in self._all_trails() if canary in trail.kept]
+        is_searching = bool(trails) and all(canary in trail.searching for trail in trails)
+        return is_searching and not self._has_just_failed(canary)
+
     def is_due(self, user: CanaryName, opened_at: float) -> bool:
         """Return True if a search has tested the session that this user has had since `opened_at`."""
         is_tested = any(opened_at <= trail.due[user] for trail in self._all_trails() if user in trail.due)

@@ -120,6 +120,9 @@ class Placement:
         stays = self._turns.is_one_lap and client in self.members[:1]
         return stays or self._needs.keeps(client.canary.name)
 
+    def _may_leave(self, client: Client, for_free_node: bool) -> bool:
+        return not self.keeps(client) or (for_free_node and self._needs.only_searches(client.canary.name))
+
     def accepts(self, client: Client, node: str, is_forced: bool) -> bool:
         if client.canary.is_balanced:
             self._meet(client, node)
@@ -135,7 +138,10 @@ class Placement:
             is_wanted = is_forced or self._is_tested(client) or self._accepts_renewal(client, node)
         if _is_named(node):
             self._census.count(node, self._occupied())
-        if is_accepted := is_forced or (is_wanted and not (client.is_serving and self.keeps(client))):
+        occupied = self._occupied()
+        covers_more = occupied[client.node] > 1 and node not in occupied
+        may_leave = not client.is_serving or self._may_leave(client, covers_more)
+        if is_accepted := is_forced or (is_wanted and may_leave):
             self._note_session(client, node)
         return is_accepted
 
@@ -269,9 +275,11 @@ class Placement:
     def _searches(self, now: float) -> Iterator[_Search]:
         """Yield a search for each goal that is not met, the most urgent first."""
         occupied = self._occupied()
-        free = [one for one in self.members if one.attached and not self.keeps(one)]
-        free.sort(key=self._opened_at.__getitem__)
-        sharing = [one for one in free if occupied[one.node] > 1]
+        attached = sorted((one for one in self.members if one.attached), key=self._opened_at.__getitem__)
+        free = [one for one in attached if not self.keeps(one)]
+        sharing = [
+            one for one in attached if occupied[one.node] > 1 and self._may_leave(one, for_free_node=True)
+        ]
         yield from self._spreading(sharing, now)
         if unrenewed := next((one for one in free if one in self._unrenewed), None):
             yield _Search(Goal.RENEW, unrenewed, lambda node: self._loses_nothing(unrenewed, node))

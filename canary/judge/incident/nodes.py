@@ -31,6 +31,9 @@ BEFORE_S = 600.0
 AFTER_S = 5.0
 """A deploy may be seen this much later than its first effect, because a canary must reconnect to see it."""
 
+UNWATCHED_S = 10.0
+"""If a node has had no canary for longer, its failure may be much older than the first test that shows it."""
+
 PROVEN_FAILURES = 10
 """A further build is suspected at once if the scope names it with so many failures. A few may be under way while it is deployed."""
 
@@ -49,6 +52,9 @@ class Nodes:
         self._known = {canary.name: canary for canary in canaries}
         self._canaries = {name: canary for name, canary in self._known.items() if not canary.is_reserve}
         """Those in service."""
+        self._members: dict[str, list[CanaryName]] = {}
+        for canary in (one for one in self._known.values() if one.member):
+            self._members.setdefault(canary.shard, []).append(canary.name)
         self.balanced = {one.shard for one in self._canaries.values() if one.is_balanced}
         """The shards in which a load balancer chooses the node of each session."""
         self._down_s = down_s
@@ -58,7 +64,9 @@ class Nodes:
         self._silent = set[CanaryName]()
         """The canaries whose last `Detached` has left the session open."""
         self._arrived_at: dict[CanaryName, float] = {}
-        """When each member came to its present node."""
+        """For each member, since when its present node has had a canary."""
+        self._last_stays: dict[tuple[str, str], tuple[float, float]] = {}
+        """By shard and node, that time for the last member that has left it, and when it left."""
         self._started_at = inf
         self.closed_at: dict[str, float] = {}
         """When each node last ended a session, as it does when it stops."""
@@ -87,9 +95,9 @@ class Nodes:
                 self.closed_at[self._node_of[canary.name]] = fact.at
             return
         node = "" if fact.node == UNKNOWN else fact.node
-        self._detached_at.pop(canary.name, None)
         if canary.member and (node != self._node_of[canary.name] or canary.name not in self._arrived_at):
-            self._arrived_at[canary.name] = fact.at
+            self._note_move(canary, node, fact.at)
+        self._detached_at.pop(canary.name, None)
         self._node_of[canary.name] = node
         if (seen := self._builds.get((canary.shard, node))) and seen.at > fact.at:
             self._build_of[canary.name] = seen.build  # a user of the probes may report an old session
@@ -101,6 +109,19 @@ class Nodes:
         # Without a node's name, two builds may be two nodes behind one address.
         if node and fact.build not in ("", UNKNOWN):
             self._note_build(canary.shard, node, fact.build, fact.at, fact.earlier_build)
+
+    def _note_move(self, canary: Canary, node: str, at: float) -> None:
+        if canary.name in self._arrived_at:
+            stay = self._arrived_at[canary.name], self._detached_at.get(canary.name, at)
+            put_bounded(self._last_stays, (canary.shard, self._node_of[canary.name]), stay, DEPLOYS_MAX)
+        stays = [self._last_stays.get((canary.shard, node), (at, at))]
+        stays += (
+            (self._arrived_at[name], self._detached_at.get(name, at))
+            for name in self._members[canary.shard]
+            if name in self._arrived_at and self._node_of[name] == node
+        )
+        unbroken_from = (from_at for from_at, until_at in stays if at <= until_at + UNWATCHED_S)
+        self._arrived_at[canary.name] = min(unbroken_from, default=at)
 
     def withdraw(self, canary: CanaryName) -> None:
         self._canaries.pop(canary, None)

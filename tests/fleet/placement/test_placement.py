@@ -61,6 +61,9 @@ class Stage:
     def keeps(self, canary: str) -> bool:
         return canary in self.kept
 
+    def only_searches(self, canary: str) -> bool:
+        return False
+
     def is_due(self, canary: str, opened_at: float) -> bool:
         return opened_at <= self.tested_at
 

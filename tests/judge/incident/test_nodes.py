@@ -71,3 +71,14 @@ def test_a_node_that_cannot_reach_the_server_of_a_room_is_not_down():
     nodes.observe(Detached("a", 10.0, "closed"))
     nodes.observe(Detached("a", 11.0, "the server of the rooms fails", is_remote=True))
     assert nodes.outages(["us-east"], 60.0) == ()
+
+
+@pytest.mark.parametrize(("left_at", "may_be_older"), [(96.0, False), (60.0, True)])
+def test_an_onset_is_uncertain_only_if_the_nodes_have_lacked_their_canaries(left_at, may_be_older):
+    nodes = attached(is_balanced=True)
+    for name in NAMES:
+        nodes.observe(Detached(name, left_at, "closed"))
+    for name, node in zip(NAMES, "bca", strict=True):
+        nodes.observe(Attached(name, 99.0, node, "b1", "c"))
+    everywhere = replace(INCIDENT, scope=replace(INCIDENT.scope, rules=()))
+    assert nodes.were_just_reached(everywhere, 1.0) is may_be_older

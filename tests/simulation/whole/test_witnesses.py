@@ -9,6 +9,7 @@ import trio
 
 from canary.testing.memory import GOOD, Build
 from tests.simulation.chat import Node
+from tests.simulation.disruptions import GOING_AWAY
 from tests.simulation.whole.deployment import ChatShape
 from tests.simulation.whole.destinations import Alert
 from tests.simulation.whole.disruptions import close_sessions
@@ -134,6 +135,40 @@ def test_a_scheduled_run_that_no_longer_reaches_the_faulty_node_says_so(is_repai
     with on_schedule(options(agents=1, nodes=3, period_s=2.0, renew_s=180.0, chat=chat), script) as run:
         end = messages(run)[-1]
         assert (end.closes, end.incident.unreached_nodes) == (True, () if is_repaired else ("s0-2",))
+
+
+@pytest.mark.parametrize("nodes", [3, long(10)])
+def test_a_named_node_that_drops_its_sessions_at_the_onset_and_the_repair_leaves_no_doubt(nodes):
+    async def script(run: Run) -> None:
+        node = node_of_a_sender(run)
+        await trio.sleep(15.0)
+        close_sessions(run.site, node)
+        await cut_off(run, node.name, 40.0)
+        close_sessions(run.site, node)
+
+    chat = ChatShape("balancer", policy="round robin", others=20, keys=("min_nodes = 3",))
+    with simulated(options(agents=1, nodes=nodes, period_s=1.0, chat=chat), script) as run:
+        assert_one_page_and_a_true_end(run, within_s=60.0)
+        for one in messages(run):
+            assert (one.incident.unobserved, one.incident.unreached_nodes) == (None, ()), one.text
+            assert not one.incident.may_be_older, one.text
+
+
+def test_an_outsider_that_is_left_on_a_drained_node_is_no_test_of_it():
+    async def script(run: Run) -> None:
+        world = run.site.stage.world
+        node = next(one for one in world.in_service("s0") if not all(s.canary.member for s in one.sessions))
+        node.build = CUT_OFF
+        await trio.sleep(20.0)
+        del run.site.deployment.shards["s0"].nodes[node.name]
+        for session in [one for one in node.sessions if one.canary.member]:
+            session.end(GOING_AWAY)
+        drained.append(node.name)
+
+    drained = []
+    chat = ChatShape("balancer", policy="round robin", has_history=False, keys=("min_nodes = 2",))
+    with simulated(options(agents=1, nodes=3, period_s=2.0, renew_s=3600.0, chat=chat), script) as run:
+        assert list(messages(run)[-1].incident.unreached_nodes) == drained
 
 
 def test_new_sessions_prove_nothing_if_the_balancer_gives_all_the_same_node():

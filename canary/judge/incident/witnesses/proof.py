@@ -4,8 +4,9 @@ from collections import Counter
 from math import inf
 
 from canary.config import Heartbeats
-from canary.events import UNKNOWN, CanaryName, Kind, Route, Unobserved
+from canary.events import UNKNOWN, Aspect, CanaryName, Kind, Route, Unobserved
 from canary.events.fleet_memory import NodePair, Trail
+from canary.judge.crossings import Crossings, Way
 from canary.judge.incident.history import TrialRecord
 from canary.judge.incident.symptom import Symptom
 from canary.judge.incident.witnesses.search import NODES_MAX, Search
@@ -35,7 +36,8 @@ class Proof:
         self._limit_s = min(max(SEARCH_PERIODS * timing.period_s, SEARCH_MIN_S), SEARCH_MAX_S)
         self._clean = Counter[NodePair]()
         """The successes between each lost pair of named nodes since its last failure."""
-        self._lost_at = self._clean_at = -inf
+        self._crossings = Crossings()
+        self._lost_at = self._clean_at = self._failed_at = -inf
         self._first_at = self._advanced_at = inf
         self._measure()
         # The sessions of an earlier run have ended with it.
@@ -51,13 +53,14 @@ class Proof:
         self._first_at, nodes = min(self._first_at, trial.due_at), nodes_of(trial.labels)
         self._sightings.note(trial, has_failed, self._pair_needs)
         if has_failed:
-            self.trail.working_nodes.clear()
+            if nodes[0] in (nodes[1], UNKNOWN) and len(self.trail.failing_within) < NODES_MAX:
+                self.trail.failing_within.add(nodes[1])
             for lost in self._lost_like(nodes):
                 del self._clean[lost]
             return
         self._clean_at = max(self._clean_at, trial.due_at)
-        if trial.due_at > self._sightings.last_at and len(self.trail.working_nodes) < NODES_MAX:
-            self.trail.working_nodes.update(nodes)
+        must_cross = self.symptom.source is Aspect.LIVE and nodes[1] not in self.trail.failing_within
+        self._crossings.note(*nodes, trial.due_at, must_cross)
         if self.trail.lost and trial.due_at > self._lost_at:
             self._search.note_success(trial, self._session_needs, self._age_s)
             age_s = trial.due_at - self._sessions.both_opened_at(trial.route)
@@ -91,15 +94,41 @@ class Proof:
             trail.missed_nodes, trail.lost = self._suspected_nodes() or trail.missed_nodes, set()
         if not is_failing:
             trail.spares_new_sessions = trail.is_abandoned = False
+        self._note_tested_nodes(now)
 
-        kept, due = sightings.witnesses(now), set[CanaryName]()
+        witnesses = sightings.witnesses(now)
+        kept, due = witnesses, set[CanaryName]()
         if self.is_searching and not sightings.confirmed() and self._clean_at > self._lost_at:
             trail.searched_s += max(now - self._advanced_at, 0.0)
             kept, due = kept.union(*sightings.senders_and_receivers()), tested - self._staying()
         elif is_everywhere and self._is_balanced and trail.kind is Kind.UNDELIVERED and sightings.confirmed():
             due = self._control()
         trail.kept, trail.due = kept - due, {canary: self._sessions.opened_at(canary) for canary in due}
-        self._advanced_at = now
+        trail.searching, self._advanced_at = trail.kept - witnesses, now
+
+    def _note_tested_nodes(self, now: float) -> None:
+        trail, failed_at = self.trail, self.symptom.ending(now).last_failure_at
+        if failed_at > self._failed_at:
+            trail.working_nodes.clear()
+        self._failed_at, failed_ways = failed_at, self.failed_ways
+
+        def is_tested(node: str) -> bool:
+            if node in failed_ways:
+                return self._crossings.is_tested(node, failed_at, failed_ways[node])
+            # Outside the scope, it is not known in which direction the node has failed.
+            return any(self._crossings.is_tested(node, failed_at, [way]) for way in Way)
+
+        trail.working_nodes.update(filter(is_tested, {*failed_ways, *trail.missed_nodes}))
+        trail.missed_nodes -= trail.working_nodes
+
+    @property
+    def failed_ways(self) -> dict[str, list[Way]]:
+        """The nodes that the scope names, each with the directions in which it has failed."""
+        ways: dict[str, list[Way]] = {}
+        for key, node in (label for place in self.symptom.scope.places for label in place):
+            if key.endswith(".node"):
+                ways.setdefault(node, []).append(Way(key))
+        return ways
 
     def _note_losses(self) -> None:
         for sighting in self._sightings.take_lost(self._clean_at - self._limit_s):
@@ -116,7 +145,6 @@ class Proof:
     def _note_sightings(self) -> None:
         trail, sightings = self.trail, self._sightings
         trail.failing = {one.nodes for one in sightings.open.values()}
-        trail.missed_nodes -= trail.working_nodes
         confirmed = sightings.confirmed().items()
         later = [
             self._held_nodes(route, one.nodes) for route, one in confirmed if one.last_at > self._lost_at
@@ -159,11 +187,14 @@ class Proof:
 
     @property
     def unreached_nodes(self) -> set[str]:
-        return self._suspected_nodes() - self.occupied_nodes - {UNKNOWN}
+        testing = set[CanaryName]().union(*self._sightings.senders_and_receivers())
+        return self._suspected_nodes() - set(map(self._sessions.node_of, testing)) - {UNKNOWN}
 
     @property
-    def occupied_nodes(self) -> set[str]:
-        return {self._sessions.node_of(one.name) for one in self._canaries}
+    def is_back(self) -> bool:
+        """True if tests succeed between the nodes of all lost witnesses, and only their number is too low."""
+        has_successes = all(self._clean[nodes] for nodes in self.trail.lost)
+        return self.is_searching and has_successes and not self.unreached_nodes
 
     @property
     def is_searching(self) -> bool:

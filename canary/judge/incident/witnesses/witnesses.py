@@ -69,7 +69,8 @@ class Witnesses:
             current.forget_successes()
         doubted = [proof for proof in proofs if proof.doubt]
         is_quiet = all(may_move and one.is_quiet_since(current.last_failure_at(now)) for one in doubted)
-        if is_quiet:
+        are_back = bool(doubted) and all(one.is_back for one in doubted)
+        if is_quiet and not are_back:
             current.failure = self.with_doubt(current.failure)
         elif any(one.failure_times() for one in current.symptoms.values()):  # else that of the last run stays
             current.failure = replace(current.failure, unobserved=None, unreached_nodes=())
@@ -111,13 +112,11 @@ def _nodes_without_success(proofs: Sequence[Proof], is_recovering: bool) -> set[
 
     Before the recovery, the next test may still reach a node of the scope.
     """
-    failed, tested = set[str](), {UNKNOWN}
-    for proof in proofs:
-        places = proof.symptom.scope.places if is_recovering else ()
-        failed.update(value for place in places for key, value in place if key.endswith(".node"))
-        failed |= proof.trail.missed_nodes
-        tested |= proof.trail.working_nodes | proof.occupied_nodes
-    return failed - tested
+    untested = {node for proof in proofs for node in proof.trail.missed_nodes}
+    for proof in proofs if is_recovering else ():
+        on_all_shards = (one.trail.working_nodes for one in proofs if one.symptom is proof.symptom)
+        untested |= set(proof.failed_ways).difference(*on_all_shards)
+    return untested - {UNKNOWN}
 
 
 def _pass_on(step: TrialChange, proof: Proof) -> None:
