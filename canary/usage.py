@@ -2,6 +2,7 @@
 
 Providers bill for users, calls and stored messages. The estimate leaves out what depends on events: extra heartbeats and lookups during a
 failure, spot checks and gates. It also leaves out the deletion of old heartbeats and of leftovers, which is about one call in a hundred.
+Behind a load balancer it assumes `min_nodes` nodes, except for the most connections.
 """
 
 from collections.abc import Sequence
@@ -12,6 +13,7 @@ from typing import NamedTuple
 
 from canary.config import Config, Shard
 from canary.config.records import ShardTiming
+from canary.judge.turns import TURN_S, turns_of
 from canary.plan import MONTH_S, VISIT_ROUND_S, Load, Plan, make_plan
 from canary.probe_plan import probe_users
 
@@ -82,17 +84,27 @@ def _usage(plan: Plan, load: Load) -> Usage:
     # The agents of all regions share the spare users, so only the one at home counts them.
     is_home = any(canary.shard == shard.name and plan.is_at_home(canary) for canary in plan.canaries)
     spare_users = load.spare_users if is_home else 0
+    reserve = sum(canary.shard == shard.name for canary in plan.reserve) if shard.expects_several_nodes else 0
+    further_users = min(max(shard.min_nodes - len(shard.entries), 0), reserve)
     kept_share = min(1.0, (shard.keep_heartbeats_s or inf) / MONTH_S)
     kept_probe_messages = 0 if shard.driver.deletes_probes else probe_messages
     return Usage(
         shard.name,
-        users=load.users + spare_users + probers,
-        connections_max=load.connections_max + probers,
+        users=load.users + further_users + spare_users + probers,
+        connections_max=load.connections_max + 2 * reserve + probers,
         messages=round(heartbeats + probe_messages),
         stored_messages=round(heartbeats * kept_share + kept_probe_messages),
-        calls=round(heartbeats + lookups + renewals + visits + probe_calls),
+        calls=round(heartbeats + lookups + renewals + _search_calls(plan, shard) + visits + probe_calls),
         probe_calls=round(probe_calls),
     )
+
+
+def _search_calls(plan: Plan, shard: Shard) -> float:
+    """Return the calls of the sessions that look for nodes. They include the renewals of the reserve."""
+    if not shard.expects_several_nodes or turns_of(plan.config, shard).every_s == inf:
+        return 0.0
+    regions = {one.region for one in plan.canaries if one.shard == shard.name and one.is_balanced}
+    return len(regions) * (1 + _subscriptions(shard)) * MONTH_S / TURN_S
 
 
 def _subscriptions(shard: Shard) -> int:

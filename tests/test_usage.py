@@ -14,6 +14,7 @@ from canary.events import Attached
 from canary.plan import MONTH_S, make_plan
 from canary.testing import chat
 from canary.usage import usage_of
+from tests.support.one_address import one_address
 from tests.support.proving import invoke
 from tests.support.simulated import one_shard, simulate
 
@@ -45,6 +46,17 @@ def test_the_estimate_is_within_a_twentieth_of_the_calls_that_a_fleet_makes(monk
     monkeypatch.setattr(chat.MemoryTransport, "handle_async_request", count)
     (usage,) = usage_of([simulate(timeline, config=config).plan])
     assert calls["made"] == pytest.approx(usage.calls * lasted_s / MONTH_S, rel=0.05)
+
+
+def test_the_estimate_has_the_users_of_further_nodes_and_the_search_for_nodes():
+    one, ten, limited = (
+        usage_of([make_plan(one_address(lines), Random(0))])[0]
+        for lines in ("min_nodes = 1", "min_nodes = 10", "min_nodes = 10\ncanaries = 3")
+    )
+    assert (ten.users, limited.users) == (one.users + 7, one.users)
+    assert ten.connections_max == one.connections_max + 2 * 17
+    assert ten.messages == one.messages
+    assert ten.calls == one.calls + 3 * MONTH_S / 10  # a session with two channels in every 10 s
 
 
 def written(place, *options, init=INIT):

@@ -282,6 +282,11 @@ class Shard:
         return bool(self.balancer_cookies) or len(self.sources) > 1
 
     @property
+    def expects_several_nodes(self) -> bool:
+        """Whether a key suggests that its `url` leads to several nodes."""
+        return self.min_nodes > 1 or self.node_from is not None or self.address_per_node
+
+    @property
     def sending_regions(self) -> tuple[str, ...]:
         """The regions whose test clients send heartbeats. The first is the shard's own."""
         return tuple(dict.fromkeys((self.region, *self.send_from)))

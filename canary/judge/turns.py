@@ -63,7 +63,7 @@ def search_s(config: Config, shard: Shard, nodes: int, missed: float = MISSED) -
     It needs no names of nodes. It assumes that the balancer gives each node an equal share of new sessions.
     """
     every_s = turns_of(config, shard).every_s + STEP_S
-    if (shard.min_nodes < 2 and shard.node_from is None) or every_s == inf:
+    if not shard.expects_several_nodes or every_s == inf:
         every_s = (shard.driver.renew_s or config.heartbeat.of(shard.name).renew_s) / _moving_canaries(shard)
     return every_s * ceil(log(missed) / log(1 - 1 / nodes))
 

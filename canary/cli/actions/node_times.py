@@ -105,7 +105,7 @@ def cut_off_lines(plan: Plan, promised: Sequence[Promise]) -> Iterator[str]:
 def session_lines(plan: Plan) -> Iterator[str]:
     """Yield the most sessions of the heartbeats, if their number follows that of the nodes."""
     shards = (plan.config.shard(one.shard) for one in plan.reserve)
-    if further := sum(bool(one.node_from or one.min_nodes or one.address_per_node) for one in shards):
+    if further := sum(one.expects_several_nodes for one in shards):
         least = len(plan.canaries)
         yield f"Sessions for heartbeats: {least}, and one for each further node: at most {least + further}."
 

@@ -111,7 +111,7 @@ class Placement:
     @property
     def is_spreading(self) -> bool:
         """Whether the configuration or the sessions suggest several nodes."""
-        return self.shard.min_nodes > 1 or self.shard.node_from is not None or self._has_several_nodes()
+        return self.shard.expects_several_nodes or self._has_several_nodes()
 
     # --- which new session is accepted ----------------------------------------------------------------------
 
