@@ -4,6 +4,7 @@ The machine must be idle. `-s` prints the messages.
 Times are printed and not asserted, because they depend on the machine.
 """
 
+import os
 import threading
 import time
 from collections.abc import Iterator
@@ -20,7 +21,7 @@ from tests.servers.balancers import THREE_NAMED, Balancer, HaProxy, Nginx, Retry
 from tests.servers.nights import Night
 from tests.servers.on_call import OnCall, watched
 from tests.servers.sites import behind
-from tests.support.proving import invoke, wait_until
+from tests.support.proving import HANG_S, canary, invoke, wait_until
 
 pytestmark = [pytest.mark.servers, pytest.mark.long]
 
@@ -137,6 +138,52 @@ def test_restarts_reloads_and_scaling_send_no_message(kind, method, tmp_path):
     assert on_call.messages() == []
 
 
+def members_nodes(on_call: OnCall) -> list[str]:
+    """Return the node of each member's session, sorted."""
+    events = (one for one in on_call.agent.events() if one["event"] in ("attached", "detached", "withdrawn"))
+    last = {one["canary"]: one for one in events if "-outside-" not in one["canary"]}
+    return sorted(one["node"] for one in last.values() if one["event"] == "attached")
+
+
+def descriptors_and_memory_mb(on_call: OnCall) -> tuple[int, float]:
+    """Return the fewest descriptors of some seconds, because calls and renewals open further ones."""
+    process, counts = Path(f"/proc/{on_call.agent.process.pid}"), []
+    for _ in range(20):
+        counts.append(len(list((process / "fd").iterdir())))
+        time.sleep(0.5)
+    return min(counts), int((process / "statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") / 1e6
+
+
+@pytest.mark.parametrize("kind", [Nginx, HaProxy])
+def test_the_sessions_follow_a_chat_from_three_nodes_to_ten_and_to_three_others(kind, tmp_path):
+    with watched_behind(kind, "round-robin", tmp_path) as (on_call, _):
+        chat, sizes = on_call.site.servers, [descriptors_and_memory_mb(on_call)]
+
+        def scale_to(numbers: range) -> None:
+            before, names = list(chat.balancer.nodes), [f"n{number}" for number in numbers]
+            for name in (one for one in names if one not in before):
+                chat.add(name)
+            chat.balancer.nodes = {name: chat.urls[name] for name in names}
+            chat.balancer.reload()
+            scaled_wall = on_call.note(f"scaled to {len(names)} nodes")
+            for name in (one for one in before if one not in names):
+                chat.kill(name)
+            while members_nodes(on_call) != sorted(map(chat.balancer.name_of, names)):
+                assert time.time() < scaled_wall + REPORTED_WITHIN_S
+                time.sleep(5)
+            on_call.note("each node has one member")
+            time.sleep(2 * STEP_S)
+            sizes.append(descriptors_and_memory_mb(on_call))
+
+        scale_to(range(1, 11))
+        scale_to(range(8, 11))
+        on_call.note(f"descriptors and MB: {sizes}")
+    (descriptors, memory_mb), _, (last_descriptors, last_memory_mb) = sizes
+    assert on_call.messages() == []
+    assert last_descriptors <= descriptors + 2  # a candidate and its call
+    assert last_memory_mb < 1.1 * memory_mb  # the judge's records fill up for ten minutes
+
+
 FAULTS = {"cut off": "resetchannels", "local fan-out": "-publish"}
 """What a node loses of its rights in Redis."""
 
@@ -152,6 +199,27 @@ def test_a_node_beyond_min_nodes_is_named_by_the_agent_and_by_a_check(kind, node
         checked = invoke("check", cwd=tmp_path, **on_call.site.environ)
         assert checked.code == 1, checked.stdout
         assert node in checked.stdout
+
+
+@pytest.mark.parametrize(
+    ("kind", "nodes", "fault"),
+    [
+        (Nginx, 4, "local fan-out"),
+        (Nginx, 10, "cut off"),
+        (HaProxy, 4, "cut off"),
+        (HaProxy, 10, "local fan-out"),
+    ],
+)
+def test_a_scheduled_run_names_a_node_that_had_failed_before(kind, nodes, fault, tmp_path):
+    with (
+        behind(kind, tmp_path, keys=THREE_NAMED, network=NETWORK, nodes=nodes) as site,
+        other_clients(site.servers.balancer.url),
+    ):
+        site.servers.set_rights("n4", FAULTS[fault])
+        done = canary("run", "--for", "2m", cwd=tmp_path, within_s=120 + HANG_S, **site.environ)
+    print(done.stdout, done.stderr)
+    assert done.code == 1
+    assert f"take {site.servers.balancer.name_of('n4')} out" in " ".join(done.stdout.split())
 
 
 @pytest.mark.parametrize("kind", [Nginx, HaProxy])
