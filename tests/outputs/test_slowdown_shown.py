@@ -76,6 +76,12 @@ def test_the_report_of_a_slowdown_leads_with_its_latency(report):
     assert 'class="waterfall failed">\n<p class="fate">SLOW' in html
 
 
+def test_a_report_has_one_count_for_the_worst_time(report):
+    rows = (ResultRow(Activity.RECEIVE, RowState.FAILING, 60, 40, kinds=((Kind.UNDELIVERED, 40),)),)
+    loss = replace(incident(), worst=Rate(42, 63), measured=(ShardResults("us-east", rows, rows),))
+    assert ("failed at its worst", "67%", "40 of 60 deliveries") in replace(report, incident=loss).impact()
+
+
 def test_the_post_mortem_of_a_slowdown_has_its_row_and_its_links(report):
     text = render_postmortem(report)
     assert text.startswith("# Slow on us-east")

@@ -40,7 +40,6 @@ class Card:
     links: Sequence[Link]
     id: str = ""
     """That of the incident, as in its alert."""
-    lines: Sequence[str] = ()
     acknowledged: str = ""
     lasted: str = ""
     seen_by: Sequence[Link] = ()
@@ -159,9 +158,10 @@ def _silent_card(silent: Sequence[FleetAgent], agents: int, wall: float) -> Card
     brief = Briefing(
         headline=f"{len(silent)} of {agents} agents {verb} not answer: {names}",
         where=f"Failures of {shards or 'the chat'} may go unnoticed: the results from there are missing.",
+        before=" ".join(lines),
         next_step="Next: check that the agent runs, and that its address can be reached from here.",
     )
-    return Card(SILENT, brief.headline, brief, [Link("runbook?kind=canary-silent", "Runbook")], lines=lines)
+    return Card(SILENT, brief.headline, brief, [Link("runbook?kind=canary-silent", "Runbook")])
 
 
 def _shards_of(agent: FleetAgent) -> Sequence[str]:

@@ -13,6 +13,7 @@ from canary.events import (
     Activity,
     Availability,
     Closed,
+    FailingDelivery,
     FailureRecord,
     Incident,
     Literal,
@@ -22,6 +23,8 @@ from canary.events import (
     RowState,
 )
 from canary.functions import TEXT
+from canary.judge.results.leading import leading_row
+from canary.judge.results.rows import summed
 from canary.outputs.availability import (
     UNWATCHED_MAX,
     share_text,
@@ -316,7 +319,9 @@ def course_text(part: FailureRecord) -> str:
     """Describe one function of an incident, such as `undelivered for 2 min; 67% at its worst, 50% on average; resolved`."""
     texts = [f"{part.kind_name} for {duration_text(part.duration_s)}"]
     if part.worst.total:
-        texts.append(f"{percent(part.worst.share)} at its worst, {percent(part.deliveries.share)} on average")
+        texts.append(
+            f"{percent(part.worst.share)} at its worst, {percent(part.deliveries.share)} on average"
+        )
     if part.is_failing:
         texts.append("still failing")
     else:
@@ -338,12 +343,21 @@ def _share_figures(incident: Incident) -> list[ImpactFigure]:
     what = "deliveries" if incident.function == TEXT else f"results of {incident.function}"
     if incident.users:
         what = "test clients"
-    rates = {"failed at its worst": incident.worst, "failed on average": incident.deliveries}
+    rates = {"failed at its worst": _worst_rate(incident), "failed on average": incident.deliveries}
     return [
         ImpactFigure(name, percent(rate.share), f"{rate.missed} of {rate.total} {what}")
         for name, rate in rates.items()
         if rate.total
     ]
+
+
+def _worst_rate(incident: Incident) -> Rate:
+    """Return the failed deliveries of the worst time, as in the alerts if their headline counts these."""
+    row = leading_row(summed(one.worst for one in incident.measured))
+    is_of_deliveries = isinstance(incident.subject, FailingDelivery)
+    if is_of_deliveries and row and row.activity is Activity.RECEIVE and row.state is RowState.FAILING:
+        return Rate(row.failed, row.tests)
+    return incident.worst
 
 
 def _lookup_figures(incident: Incident) -> list[ImpactFigure]:
