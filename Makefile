@@ -144,6 +144,7 @@ tools-long: .venv/ready
 	@$(PYTHON) tools/prometheus.py install
 	@$(PYTHON) tools/linters.py path actionlint
 	@$(PYTHON) tools/linters.py path kustomize
+	@$(PYTHON) tools/jaeger_pages.py
 	@$(PYTHON) tools/locust.py
 	@$(BIN)/python tools/podman.py
 

@@ -9,6 +9,7 @@ import pytest
 
 from tests.support.browser import Browser, browser
 from tests.support.jaeger import Jaeger, new_jaeger
+from tests.support.jaeger_pages import running_with_pages
 from tests.support.proving import ROOT
 
 
@@ -16,6 +17,12 @@ from tests.support.proving import ROOT
 def jaeger(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Jaeger]:
     """Yield a Jaeger that runs for the whole test session."""
     with new_jaeger(tmp_path_factory.mktemp("jaeger")).running() as jaeger:
+        yield jaeger
+
+
+@pytest.fixture(scope="module")
+def jaeger_with_pages(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Jaeger]:
+    with running_with_pages(tmp_path_factory.mktemp("jaeger")) as jaeger:
         yield jaeger
 
 

@@ -1,7 +1,7 @@
 """Traces of every kind of failure, in the rows in which Jaeger's pages show them. They are read over the query API of a real Jaeger."""
 
 import json
-import os
+import re
 import subprocess
 import sys
 import time
@@ -20,6 +20,7 @@ from tests.judge.ledger_rig import FAR, OUTSIDER, PATIENCE, SENDER, Rig, sample,
 from tests.outputs.records import FAR as FAR_AWAY
 from tests.outputs.records import closed, complete_record, heartbeat, labels, settled
 from tests.support.jaeger import Jaeger
+from tests.support.jaeger_pages import open_page
 from tests.support.proving import HANG_S, ROOT, wait_until
 
 pytestmark = pytest.mark.e2e
@@ -102,8 +103,11 @@ def export(journal: Path, jaeger: Jaeger) -> None:
 
 @pytest.fixture(scope="module")
 def failures(jaeger, tmp_path_factory: pytest.TempPathFactory) -> dict[Kind, list[Closed]]:
+    return exported_failures(jaeger, tmp_path_factory.mktemp("rows") / "journal.sqlite")
+
+
+def exported_failures(jaeger: Jaeger, path: Path) -> dict[Kind, list[Closed]]:
     """Export a heartbeat of each kind of failure, and return their results."""
-    path = tmp_path_factory.mktemp("rows") / "journal.sqlite"
     found = {kind: judged(kind, number) for number, kind in enumerate(KINDS)}
     with open_journal(path, FLEET, time.time() - 60) as journal:
         for results in found.values():
@@ -182,20 +186,33 @@ def test_the_first_row_of_a_failed_heartbeat_is_red_and_a_further_one_shows_the_
 
 SHOWN = """[...document.querySelectorAll(".span-row")].map(row => [
     row.querySelector(".endpoint-name").innerText,
-    (row.querySelector(".SpanBarRow--arrowForwardIcon")?.parentElement.innerText ?? "").trim(),
+    (row.querySelector(".SpanBarRow--rpcColorMarker")?.parentElement.innerText ?? "").trim(),
     row.querySelector(".SpanBarRow--errorIcon") !== null,
 ])"""
 """JavaScript that returns the rows of Jaeger's page for a trace, each as a list of the fields of `Row`."""
 
 
-@pytest.mark.skipif(
-    not os.environ.get("JAEGER_UI"), reason="JAEGER_UI names no folder with Jaeger's web pages"
-)
+@pytest.mark.long
+def test_the_web_page_of_a_trace_has_the_rows_that_the_other_tests_expect(
+    jaeger_with_pages, chromium, tmp_path
+):
+    jaeger = jaeger_with_pages
+    for kind, results in exported_failures(jaeger, tmp_path / "journal.sqlite").items():
+        trace = whole_trace(jaeger, results)
+        open_page(chromium, f"{jaeger.query_url}/trace/{trace['traceID']}", ".span-row", height=2000)
+        assert chromium.evaluate(SHOWN) == [list(row) for row in rows(trace)], kind
+
+
 @pytest.mark.parametrize("kind", KINDS)
-def test_the_web_page_of_a_trace_has_the_rows_that_the_other_tests_expect(kind, jaeger, failures, chromium):
+def test_the_search_of_a_runbook_finds_its_kind_of_failure(kind, jaeger, failures):
+    [(key, value)] = re.findall(
+        r"the tag `(\S+)=(\S+)`", (ROOT / f"docs/runbooks/{kind.value}.md").read_text()
+    )
     trace = whole_trace(jaeger, failures[kind])
-    chromium.open(f"{jaeger.query_url}/trace/{trace['traceID']}", 1400, 2000)
-    wait_until(lambda: chromium.evaluate(SHOWN) == [list(row) for row in rows(trace)])
+    service = trace["processes"]["p1"]["serviceName"]
+    found = jaeger.wait_traces(service, tags=json.dumps({key: value, "canary.fleet": FLEET}), limit="1000")
+    assert trace["traceID"] in {one["traceID"] for one in found}
+    assert all(any(row.is_red for row in rows(one)) for one in found)
 
 
 @pytest.mark.parametrize("verdict", [Verdict.DELIVERED, Verdict.UNDELIVERED])

@@ -2,7 +2,7 @@
 
 Two agents watch a real cluster of two regions, and the pages are shown by the real Chromium. Three pictures have the incident of
 9 December: the live page, the live screen of the terminal, and the report. In the fourth, a build has broken several functions,
-and one agent is dead.
+and one agent is dead. The fifth is a failed trace in Jaeger.
 """
 
 import base64
@@ -22,6 +22,7 @@ from canary.events import EVENT_NAMES, ProbeFact
 from canary.functions import FUNCTIONS
 from canary.outputs.console.screen import ScreenState, render
 from tests.support.browser import Browser, browser
+from tests.support.jaeger_pages import open_page, running_with_pages, traced_incident
 from tests.support.ports import free_port
 from tests.support.proving import ROOT, Cluster, Running, canary, canary_running, cluster_running, wait_until
 
@@ -39,6 +40,7 @@ COLUMNS, LINES = 107, 32
 REPORT = ROOT / "docs" / "howto" / "report.png"
 REPORT_SIZE = 1280, 1340
 FLEET_PAGE = ROOT / "docs" / "howto" / "fleet-page.png"
+JAEGER = ROOT / "docs" / "howto" / "jaeger.png"
 TERMINAL = """\
 <body style="margin: 14px; overflow: hidden; background: #0d1117; color: #e6edf3">
 <pre style="margin: 0; font: 14px/19px 'DejaVu Sans Mono', monospace">{code}</pre>
@@ -48,6 +50,13 @@ SHOWN_WITHIN_S = 180.0
 
 
 def main() -> None:
+    _pictures_of_the_fleet()
+    _picture_of_jaeger()
+    for picture in (LIVE_PAGE, LIVE_SCREEN, REPORT, FLEET_PAGE, JAEGER):
+        print(f"written: {picture.relative_to(ROOT)}, {picture.stat().st_size / 1000:.0f} kB")
+
+
+def _pictures_of_the_fleet() -> None:
     with tempfile.TemporaryDirectory() as folder, ExitStack() as stack:
         place = Path(folder)
         addresses = {region: f"127.0.0.1:{free_port()}" for region in REGIONS}
@@ -68,8 +77,18 @@ def main() -> None:
         url = f"http://{addresses['us-east']}/"
         _pictures_of_9_december(cluster, agents["us-east"], chromium, url, place)
         _picture_of_broken_functions(cluster, agents["singapore"], chromium, url)
-    for picture in (LIVE_PAGE, LIVE_SCREEN, REPORT, FLEET_PAGE):
-        print(f"written: {picture.relative_to(ROOT)}, {picture.stat().st_size / 1000:.0f} kB")
+
+
+def _picture_of_jaeger() -> None:
+    with tempfile.TemporaryDirectory() as folder, running_with_pages(Path(folder)) as jaeger:
+        url = traced_incident(jaeger, Path(folder, "canary.sqlite"), NET)["examples"][0]["url"]
+        with browser(Path(folder, "profile")) as chromium:
+            wide_names = "localStorage.setItem('spanNameColumnWidth', '0.34')"
+            chromium.ask("Page.addScriptToEvaluateOnNewDocument", source=wide_names)
+            open_page(chromium, url, ".span-row", height=600)
+            # The font of these icons is not loaded.
+            chromium.evaluate("document.querySelectorAll('i.anticon').forEach(one => one.style.opacity = 0)")
+            chromium.picture(JAEGER, whole=False)
 
 
 def _configuration(cluster: Cluster, addresses: Iterable[str]) -> Path:
@@ -130,7 +149,11 @@ def _picture_of_the_board(chromium: Browser, path: Path) -> None:
     """Save the live page down to the end of its grid."""
     height = chromium.evaluate("document.querySelector('#shards').getBoundingClientRect().bottom") + 12
     clip = {"x": 0, "y": 0, "width": WIDTH, "height": round(height), "scale": 1}
-    path.write_bytes(base64.b64decode(chromium.ask("Page.captureScreenshot", clip=clip)["data"]))
+    path.write_bytes(
+        base64.b64decode(
+            chromium.ask("Page.captureScreenshot", clip=clip, captureBeyondViewport=True)["data"]
+        )
+    )
 
 
 def _picture_of_the_screen(log: Path, chromium: Browser, page: Path) -> None:
