@@ -28,13 +28,13 @@ jobs:
           python-version: "3.11"
       - name: Build the wheel and the image
         run: make release
-      - name: Check that the tag is the version, and that the changelog has it
+      - name: Check that the tag is the version
         run: |
           version=${GITHUB_REF_NAME#v}
           ls "dist/canary_fleet-$version-py3-none-any.whl"
-          awk -v version="$version" '/^## / { within = $2 == version; next } within' CHANGELOG.md >notes.md
-          grep -q . notes.md || { echo "CHANGELOG.md has no section for $version"; exit 1; }
           echo "VERSION=$version" >>"$GITHUB_ENV"
+      - name: Take the changes and the upgrade steps from the changelog
+        run: python tools/release_notes.py "$VERSION" "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME" >notes.md
       - name: Play the demo in the image
         run: docker run --rm --read-only --tmpfs /tmp --cap-drop ALL --network none "canary:$VERSION" demo
       - name: Publish both
