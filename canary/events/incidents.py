@@ -32,12 +32,13 @@ from canary.events.verdicts import Kind
 
 
 class FailureRecord(Struct, frozen=True, gc=False):
-    """The failure of one function from one cause: what fails, where, and when it began and ended.
+    """The record of one failure of text messages or of another chat function: what fails, where and when.
 
-    It can affect several shards, and can outlast the agent that found it. All times are Unix times.
+    A failure can affect several shards, and its record survives a restart of the agent. All times are Unix
+    times.
 
-    While it lasts, the fields for its kinds, scope, error and outages describe what fails now. Afterwards
-    they describe its whole time.
+    While the failure lasts, the fields for its kinds, place, error and outages describe what fails at
+    present. After its end, they sum up everything that failed.
     """
 
     id: IncidentId
@@ -234,9 +235,10 @@ AnyRecord = TypeVar("AnyRecord", bound=FailureRecord)
 
 
 class FunctionPart(FailureRecord, frozen=True, gc=False):
-    """The failure of one function in an incident of several. It has all fields of `FailureRecord`.
+    """The failure of one chat function, such as editing, within an incident that affects several functions.
 
-    The further fields are there only because earlier versions wrote them. Read those of the incident.
+    This record has all fields of `FailureRecord`. Its other fields exist only for compatibility with earlier
+    versions. In their place, read the fields with the same names in the enclosing `Incident`.
     """
 
     maintenance: str = ""
@@ -245,11 +247,11 @@ class FunctionPart(FailureRecord, frozen=True, gc=False):
 
 
 class Incident(FailureRecord, frozen=True, gc=False):
-    """The failures with one cause, about which people get one alert. It has all fields of `FailureRecord`.
+    """All failures that have one cause, and so share one alert. It has all fields of `FailureRecord`.
 
-    If several functions, such as edits and reactions, fail from one cause, `parts` has a record for each.
-    Phase and times are then those of all, while `function`, `kind`, `scope` and the rates describe only the
-    leading one.
+    If several functions, such as edits and reactions, fail from one cause, the field `parts` has a record for
+    each function. The incident's state and times then cover all of these functions, while `function`, `kind`,
+    `scope` and the failure rates describe only the main one.
     """
 
     maintenance: str = ""

@@ -17,7 +17,10 @@ class NodesListed(Struct, frozen=True, gc=False):
 
 
 class NodeCoverage(Struct, frozen=True, gc=False):
-    """The nodes of a shard that canary tests. `min_nodes` is how many it should reach, or 0 if not set."""
+    """The nodes of a shard that canary's test clients have reached.
+
+    `min_nodes` is the number of nodes that the configuration expects, or 0 if it sets none.
+    """
 
     shard: str
     nodes: tuple[str, ...]

@@ -171,7 +171,7 @@ def _driver_text(driver: Capabilities) -> str:
         ),
     ]
     place = f"configuration.md#keys-of-{driver.name}"
-    keys = f" The driver has [keys of its own]({place})." if driver.options else ""
+    keys = f" It adds [further settings]({place}) to a shard." if driver.options else ""
     keys += f" What canary can test depends on [your settings]({driver.name}.md)." if driver.guide else ""
     about = f"The driver `{driver.name}` is for {driver.title}.{keys}"
     return "\n\n".join([f"## {driver.name}", about, table(("", ""), [(a, prose(b)) for a, b in rows])])
