@@ -51,12 +51,10 @@ class Goal(Enum):
     """A node may have no canary, while two share one or the reserve has one."""
     RENEW = auto()
     """A regular renewal has landed on the node of another canary."""
-    COUNT = auto()
-    """It is not known yet whether `min_nodes` are within reach."""
     TURN = auto()
     """There are more nodes than canaries, or the nodes have no names."""
     EXPLORE = auto()
-    """A node may have joined."""
+    """A node may have joined, or it is not known yet whether `min_nodes` are within reach."""
 
 
 @dataclass(slots=True)
@@ -213,10 +211,11 @@ class Placement:
     def _is_promising(self, goal: Goal) -> bool:
         if not self._occupied():
             return False
+        if self._census.has_enough is None:
+            return True
         if goal is Goal.EXPLORE:
             return self._met.may_be_more
-        has_tries = self._tries[goal] < HURRIED_TRIES * self.node_count
-        return self._census.has_enough is None or (has_tries and bool(self._vacant()))
+        return self._tries[goal] < HURRIED_TRIES * self.node_count and bool(self._vacant())
 
     def surplus(self, now: float) -> ReserveClient | None:
         """Return a reserve canary that has shared its node for long enough to be withdrawn."""
@@ -252,7 +251,8 @@ class Placement:
         return self._search is None and now >= self._paused_until
 
     def _is_due(self, goal: Goal, now: float) -> bool:
-        if goal is Goal.EXPLORE:  # any new session could have met a new node
+        if goal is Goal.EXPLORE and self._census.has_enough is not None:
+            # Any new session could have met a new node.
             return now >= max(self._met.sampled_at, self._tried_at[goal]) + TURN_S
         is_quick = goal is Goal.RENEW or self._tries[goal] < self._quick_tries
         return is_quick or self._seeks_stopped(goal, now) or now >= self._tried_at[goal] + TURN_S
@@ -284,12 +284,11 @@ class Placement:
         if unrenewed := next((one for one in free if one in self._unrenewed), None):
             yield _Search(Goal.RENEW, unrenewed, lambda node: self._loses_nothing(unrenewed, node))
         if free and not sharing:
-            if occupied and self._census.has_enough is None:
-                yield _Search(Goal.COUNT, free[0], lambda _: False)
             is_time = now >= max(self._opened_at.values()) + self._turns.every_s
             if is_time and self._takes_turns() and self._has_stayed(free[0], now):
                 yield _Search(Goal.TURN, free[0], lambda node: self._is_next(free[0], node))
-        if occupied and self._turns.every_s < inf and not self.shard.driver.opens_pages:
+        keeps_exploring = self._turns.every_s < inf and not self.shard.driver.opens_pages
+        if occupied and (keeps_exploring or self._census.has_enough is None):
             yield from self._exploring(now)
 
     def _spreading(self, sharing: Sequence[Client], now: float) -> Iterator[_Search]:
@@ -301,7 +300,7 @@ class Placement:
         crowded = [one for one in sharing if not one.canary.is_reserve and planned[one.node] > 1]
         if crowded and planned.total() < len(self.members):  # so that the reserve can be withdrawn
             yield _Search(Goal.SPREAD, crowded[0], lambda node: node not in planned)
-        elif sharing and (is_awaited or self._may_have_free_node()):
+        elif sharing and (is_awaited or len(self._occupied()) < self.node_count):
             # Each tries in turn, because a balancer may choose by the user.
             yield _Search(Goal.SPREAD, sharing[self._tries[Goal.SPREAD] % len(sharing)], is_free)
         if self._reserve is None or (idle := self._reserve.next_idle()) is None:
@@ -327,10 +326,6 @@ class Placement:
 
     def _vacant(self) -> set[str]:
         return self._met.nodes(trio.current_time()) - self._occupied().keys()
-
-    def _may_have_free_node(self) -> bool:
-        is_exploring = self._has_several_nodes() and self._tries[Goal.SPREAD] < self._quick_tries
-        return is_exploring or len(self._occupied()) < self.node_count
 
     def _takes_turns(self) -> bool:
         if self._turns.every_s == inf:

@@ -24,7 +24,7 @@ PART = "placement"
 """The name under which the supervisor counts the bugs in this package."""
 
 HURRIED_STEP_S = 0.05
-"""The pause between two candidates meanwhile, and in a spot check."""
+"""The pause between two candidates at the start, and in a spot check."""
 
 RESTART_TRIES = 4
 """The candidates in each `STEP_S` while a node restarts, and half of the budget is left. With one, chance
@@ -91,7 +91,7 @@ class Placements:
         return any(are_busy)
 
     async def _spread(self) -> None:
-        goals = Goal.SPREAD, Goal.COUNT, Goal.EXPLORE
+        goals = Goal.SPREAD, Goal.EXPLORE
         with trio.move_on_after(SPREAD_S):
             # A replaced session would receive the first heartbeats in place of the new one.
             # It polls, because each step also opens the next candidate.
@@ -103,7 +103,7 @@ class Placements:
             await trio.sleep(HURRIED_STEP_S)
             for client in self._members():
                 client.prepare_renewal()
-            self._hurry(Goal.SPREAD, Goal.COUNT, Goal.TURN, Goal.EXPLORE)
+            self._hurry(Goal.SPREAD, Goal.TURN, Goal.EXPLORE)
             for placement, sends in self._balanced.items():
                 sends.advance(trio.current_time(), nursery, placement.node_count)
 
