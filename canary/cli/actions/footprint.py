@@ -57,7 +57,10 @@ def _init_plans(config: Config, shard: Shard, path: Path) -> list[Plan]:
 
 
 def _accounts(plan: Plan, shard: Shard) -> Iterable[str]:
-    users = [user for user in (*plan.canaries, *probe_users(plan.probes)) if user.shard == shard.name]
+    reserve = plan.reserve if shard.expects_several_nodes else ()
+    users = [
+        user for user in (*plan.canaries, *reserve, *probe_users(plan.probes)) if user.shard == shard.name
+    ]
     for name in plan.spare_users.get(shard.name, ()):
         users.append(structs.replace(users[0], name=name, member=True, sends=True))
     if shard.driver.account_names is None:
