@@ -27,6 +27,7 @@ from canary.events import (
     Verdict,
 )
 from canary.judge.batches import Deliveries, Successes
+from canary.judge.crossings import Crossings
 from canary.judge.results.calls import SilentSession
 from canary.judge.results.rows import Result
 
@@ -130,9 +131,15 @@ class HeartbeatResults:
         return sorted(results.values(), key=lambda result: result.due_at)
 
     def delivering_nodes(self, shard: str, after_at: float) -> tuple[str, ...]:
-        """Return the nodes of the receivers that have got a heartbeat which was due after this time."""
+        """Return the nodes of receivers that are tested by the heartbeats which were due after this time."""
         batches = (one for one in self._batches(shard, after_at) if one.arrivals.heartbeat.due_at > after_at)
-        return tuple(sorted({one.arrivals.labels[at].receiver.node for one in batches for at in one.places}))
+        labels = (one.arrivals.labels[at] for one in batches for at in one.places)
+        paths, crossings = sorted({(one.sender.node, one.receiver.node) for one in labels}), Crossings()
+        for sender, receiver in paths:
+            crossings.note(sender, receiver, inf)
+        nodes = {receiver for _, receiver in paths}
+        accept_sends = any(sender in nodes for sender, _ in paths)
+        return tuple(sorted(nodes.difference(crossings.untested(nodes, after_at, accept_sends))))
 
     def _after_event(self, before: Result | None, event: _Single, is_overdue_slow: bool) -> Result | None:
         """Return the result of a delivery after a further event. None if the event gives it no result."""

@@ -78,8 +78,27 @@ class Proof:
         ends = [node in common for node in nodes]
         return [lost for lost in self.trail.lost if [node in common for node in lost] == ends]
 
-    def advance(self, now: float, is_failing: bool, may_move: bool) -> None:
-        """`is_failing` is that of the incident. Without `may_move`, the sessions must first grow older."""
+    def explains(self, other: "Proof") -> bool:
+        """Return True if this failure has hit all routes, and the other has shown only during it.
+
+        Rare tests, such as reads, are too few to show by themselves that they fail everywhere.
+        """
+        margin_s = self._timing.period_s + self._timing.deadline_s
+        is_during = (
+            other.symptom.onset_at >= self.symptom.onset_at - margin_s
+            and other._sightings.last_at <= self._sightings.last_at + margin_s
+        )
+        is_alike = other.trail.shard == self.trail.shard and not other.failed_ways
+        return other is not self and is_during and is_alike and self._sightings.check_everywhere()
+
+    def advance(self, now: float, may_hide: bool, is_failing: bool, may_move: bool) -> None:
+        """Update the trail.
+
+        Args:
+            may_hide: False if another proof `explains` this one, so that no choice of nodes avoids it.
+            is_failing: that of the incident.
+            may_move: False if the sessions must first grow older.
+        """
         trail, sightings = self.trail, self._sightings
         self._measure()
         self._note_losses()
@@ -88,7 +107,7 @@ class Proof:
         trail.lost -= {nodes for nodes, clean in self._clean.items() if clean >= self._pair_needs}
         tested = self._search.count_tested(now, sightings.failing()) if may_move else set()
         is_everywhere = sightings.check_everywhere()
-        if is_everywhere or not (is_failing and self._is_balanced):
+        if is_everywhere or not (may_hide and is_failing and self._is_balanced):
             trail.failing, trail.lost = set(), set()
         elif self._search.is_complete and not self._search.is_stuck:
             trail.missed_nodes, trail.lost = self._suspected_nodes() or trail.missed_nodes, set()

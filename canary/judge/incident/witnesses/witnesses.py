@@ -64,7 +64,8 @@ class Witnesses:
         for proof in proofs:
             if is_rolled_back:  # the deploy has ended the sessions of all users
                 proof.trail.is_abandoned = False
-            proof.advance(now, current.is_failing(now), may_move)
+            may_hide = not any(other.explains(proof) for other in proofs)
+            proof.advance(now, may_hide, current.is_failing(now), may_move)
         if self.is_searching(name):
             current.forget_successes()
         doubted = [proof for proof in proofs if proof.doubt]
