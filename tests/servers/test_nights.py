@@ -19,7 +19,8 @@ pytestmark = pytest.mark.servers
 CALM_S = 30.0
 LAG_S = 20.0
 """For so long after a change, a message may still describe the time before it."""
-NEVER_TRUE = ("quorum", "leader", "a ban", "older than", "younger than", "<html", "{text}")
+BY_AGE = ("older than", "younger than", "on older connections", "on new connections")
+NEVER_TRUE = ("quorum", "leader", "a ban", *BY_AGE, "<html", "{text}")
 """No night has such a cause, and no message is to quote markup or a template."""
 SHORT = '[detection]\nresolve_hold = "5s"\ntolerated_latency = "4s"\n'
 """Ends an incident sooner, and lets a busy machine cause none."""
@@ -31,7 +32,8 @@ def false_claims(message: Json, act: Act) -> Iterator[str]:
         yield f"the kinds {sorted(kinds)}"
     if "users" in message:
         yield f"the users {message['users']}"
-    yield from (repr(words) for words in (*NEVER_TRUE, *act.wrong_advice) if words in message["description"])
+    text = f"{message['summary']} {message['description']}"
+    yield from (repr(words) for words in (*NEVER_TRUE, *act.wrong_advice) if words in text)
 
 
 def play(act: Act, on_call: OnCall, lag_s: float) -> Iterator[str]:
