@@ -91,8 +91,8 @@ class Recovery:
         self._odds = 1.0
         self.failed_at = inf
         """When the time without a failure began. Infinite until that is known."""
-        self._clean_at: float | None = None
-        """When the present row of clean trials began."""
+        self._first_clean = _Count(0, -inf)
+        """The length of the present row of clean trials when it was first noted, and that time."""
         self._last_clean = _Count(0, -inf)
         """The length of that row, and when it last grew."""
         self._assumed_loss = loss
@@ -182,8 +182,8 @@ class Recovery:
 
     def note_time(self, now: float) -> None:
         """Call this about once a second, so that `over_at` knows the pace of the clean trials."""
-        if not self.clean or self._clean_at is None:
-            self._clean_at = now
+        if not self._first_clean.trials or self.clean < self._last_clean.trials:
+            self._first_clean = _Count(self.clean, now)
         if self.clean != self._last_clean.trials:
             self._last_clean = _Count(self.clean, now)
         # A failure is known only at its deadline, which must not shift its round.
@@ -191,13 +191,14 @@ class Recovery:
 
     def over_at(self, now: float, hold_s: float) -> float:
         """Estimate when the failure will be over, if clean trials keep coming at their pace so far."""
-        if not self.clean or self._clean_at is None:
+        first = self._first_clean
+        if not self.clean or not first.trials:
             return now + hold_s
         # The estimate stays the same between two trials, unless the next one is overdue.
-        gaps, counted_at = max(self.clean - 1, 1), self._last_clean.at
-        if now - counted_at > (counted_at - self._clean_at) / gaps:
+        gaps, counted_at = max(self.clean - first.trials, 1), self._last_clean.at
+        if now - counted_at > (counted_at - first.at) / gaps:
             counted_at = now
-        trial_s = (counted_at - self._clean_at) / gaps
+        trial_s = (counted_at - first.at) / gaps
         quiet_at = min(self.failed_at, now)
         proofs = self._proofs(hold_s)
         return min(max(now, quiet_at + wait_s, counted_at + lacking * trial_s) for wait_s, lacking in proofs)

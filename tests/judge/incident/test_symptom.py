@@ -238,3 +238,17 @@ def test_the_lookups_of_one_message_do_not_show_that_a_failure_has_stopped():
     assert not lookups.has_stopped
     lookups.bet(failed=False)
     assert lookups.has_stopped
+
+
+@pytest.mark.parametrize("trials_per_s", [1, 2])
+def test_the_first_clean_trials_already_predict_the_end(trials_per_s):
+    one, estimates = Recovery(0.001, 1.0, strict=True), []
+    one.bet(failed=True)
+    one.fail(0)
+    one.note_time(now := 5)
+    while one.quiet_s(now, hold_s=10) is None:
+        for _ in range(trials_per_s):
+            one.bet(failed=False)
+        one.note_time(now := now + 1)
+        estimates.append(one.over_at(now, hold_s=10))
+    assert estimates[1] == pytest.approx(now, abs=1)
