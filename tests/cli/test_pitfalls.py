@@ -91,6 +91,14 @@ TWO_REGIONS = """regions = { eu.watches = ["eu"], us.watches = ["eu"] }
 agent.peers = ["http://eu:9464", "http://us:9464"]
 alerts.pager = { kind = "alertmanager", url = "http://pager", min_regions = 2 }
 """
+PAGE = """
+regions.eu.watches = ["eu"]
+[shards.eu]
+driver = "browser"
+region = "eu"
+url = "https://chat.example.com"
+box = "#message"
+"""
 
 
 def plan_of(text: str, *regions: str):
@@ -104,6 +112,7 @@ def plan_of(text: str, *regions: str):
         (STREAM + KEEP, ""),
         (DESCRIBED + 'history.get = "/messages"', "describe `events.delete`"),
         (DESCRIBED, ""),
+        (PAGE, "give the room a retention policy"),
     ],
 )
 def test_a_file_that_fills_the_chat_causes_a_warning(text, words):

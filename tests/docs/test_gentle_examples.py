@@ -14,7 +14,9 @@ NOT_LASTING = {"gate.md", "test-with-canary.md", "write-a-driver.md"}
 
 
 def texts() -> Iterator[tuple[str, str]]:
-    for path in sorted([*ROOT.glob("deploy/**/*.toml"), *ROOT.glob("examples/**/*.toml")]):
+    for path in sorted(
+        [ROOT / "regions.toml", *ROOT.glob("deploy/**/*.toml"), *ROOT.glob("examples/**/*.toml")]
+    ):
         yield str(path.relative_to(ROOT)), path.read_text()
     for path in sorted([ROOT / "README.md", *ROOT.glob("docs/*/*.md")]):
         if path.name not in NOT_LASTING and "[shards." in (page := path.read_text()):

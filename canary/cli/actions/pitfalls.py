@@ -28,7 +28,9 @@ def storage_warnings(config: Config, usage: Iterable[Usage]) -> Iterator[str]:
     by_remedy: dict[str, list[Usage]] = {}
     for used in usage:
         shard = config.shard(used.shard)
-        remedy = shard.driver.clean_up if Oracle.STORED in shard.driver.oracles else ""
+        # A chat with a page keeps its messages, whether or not canary reads them again.
+        stores = Oracle.STORED in shard.driver.oracles or shard.driver.opens_pages
+        remedy = shard.driver.clean_up if stores else ""
         if shard.driver.removes_heartbeats:
             remedy = 'set keep_heartbeats = "1d" in the shard'
         if remedy and used.stored_messages and not shard.keep_heartbeats_s:

@@ -62,5 +62,6 @@ CAPABILITIES = Capabilities(
     of_shard=_of_shard,
     account_names=account_names,
     guide=GUIDE,
+    clean_up="give the room a retention policy, because canary cannot delete through a page",
     users_gap="each would need a page of its own",
 )
