@@ -164,6 +164,8 @@ class LogBuilder:
     _folding: Folding = field(default_factory=Folding)
     _briefed: dict[IncidentId, Incident] = field(default_factory=dict)
     """Each open incident as it was last logged."""
+    _logged_ids: dict[IncidentId, IncidentId] = field(default_factory=dict, init=False)
+    """The id under which each open incident was last logged, by its own id."""
     _troubles: dict[str, float] = field(default_factory=dict)
     """Recent reasons why this agent could not observe, each with the time until which it is not reported again."""
     _unjudged_since: dict[tuple[str, str], float] = field(default_factory=dict)
@@ -240,7 +242,7 @@ class LogBuilder:
             case Tolerated():
                 entries.append(self._entry(event.at, "learned", texts.tolerated_text(event)))
             case IncidentChanged():
-                entries += self._incident_entries(event)
+                entries += self._id_entries(event) + self._incident_entries(event)
         return entries
 
     def needs(self, event: Event) -> bool:
@@ -371,6 +373,16 @@ class LogBuilder:
             return ""
         url = trace_url(self.trace_view, incident.examples[0]) if self.has_collector() else ""
         return f"trace {url}" if url else f"its trace: {self.trace_command} {incident.examples[0]}"
+
+    def _id_entries(self, event: IncidentChanged) -> list[LogEntry]:
+        """Return an entry if the id has changed. An incident is logged before any agent sends its alert."""
+        own, shown = event.incident.id, self.alert_id(event.incident)
+        logged = self._logged_ids.pop(own, shown)
+        if event.change is not Change.RESOLVED:
+            self._logged_ids[own] = shown
+        if logged == shown:
+            return []
+        return [self._entry(event.at, "agent", f"the alert about incident {logged} has the id {shown}")]
 
     def _incident_entries(self, event: IncidentChanged) -> list[LogEntry]:
         incident = event.incident

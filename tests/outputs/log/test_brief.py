@@ -88,3 +88,15 @@ def test_an_update_begins_with_what_has_changed():
         incident=replace(incident(), current=Rate(36, 54), worst=Rate(36, 54)),
     )
     assert logged(opened, worse)[1].text == "us-east: receive: 36 of 54 missing. [i1]"
+
+
+def test_the_id_of_a_peers_alert_is_logged_once_although_the_incident_has_no_news():
+    log = BriefLog(0.0)
+    (page,) = log.observe(incident_changed())
+    assert page.text.endswith("[i1]")
+    log.alert_id = lambda _: "of-peer"
+    (entry,) = log.observe(incident_changed(Change.UPDATED))
+    assert entry.text == "the alert about incident i1 has the id of-peer"
+    assert log.observe(incident_changed(Change.UPDATED)) == []
+    (end,) = log.observe(incident_changed(Change.RESOLVED))
+    assert end.text.endswith("[of-peer]")
