@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from canary.events import (
+    Activity,
     Deploy,
     Episode,
     FailingUsers,
@@ -17,9 +18,12 @@ from canary.events import (
     Outage,
     Pattern,
     Rate,
+    ResultRow,
+    RowAlarm,
     RowState,
     Rule,
     Scope,
+    ShardResults,
     Topology,
     Unobserved,
 )
@@ -288,3 +292,19 @@ def test_failing_users_blame_no_node_and_no_build():
     users = FailingUsers(("ann",), 24)
     text = briefing(failure(scope("user=ann"), users=users, deploys=ROLLOUT)).text
     assert not re.search(r"us-\d|b2|roll back", text)
+
+
+def test_resolved_names_each_failure_of_the_incident():
+    rows = (
+        ResultRow(Activity.SEND, RowState.FAILING, 10, 2, kinds=((Kind.REJECTED, 2),), alarm=RowAlarm.OWN),
+        ResultRow(
+            Activity.RECEIVE, RowState.FAILING, 10, 8, kinds=((Kind.UNDELIVERED, 8),), alarm=RowAlarm.OWN
+        ),
+    )
+    failing = failure(
+        ONE_NODE, also=(Kind.REJECTED, Kind.DUPLICATED), measured=(ShardResults("us", rows, rows),)
+    )
+    end = briefing(replace(failing, resolved_wall=ONSET + 60)).shortened()
+    assert "80% of messages did not arrive" in end.headline
+    assert end.ending == f"Also: up to 20% of sends failed; {symptom_text(Kind.DUPLICATED, is_over=True)}."
+    assert briefing(failing).ending == ""

@@ -22,7 +22,7 @@ from canary.judge.incident.phases import phase_of
 from canary.judge.results.leading import leading_row
 from canary.outputs.briefing.changes import changed_text, ending_text, suspects_of
 from canary.outputs.briefing.functions import described_parts
-from canary.outputs.briefing.headline import failure_clause, headline, rows_symptom
+from canary.outputs.briefing.headline import failure_clause, further_failures_text, headline, rows_symptom
 from canary.outputs.briefing.next_step import Advice, Findings, advice_for, advice_text
 from canary.outputs.briefing.place_words import place_text
 from canary.outputs.briefing.places import Place, incident_place, scope_place
@@ -66,7 +66,7 @@ class Briefing(Struct, frozen=True, kw_only=True):
     """Begins with `Next:`."""
     advice: Advice | None = None
     ending: str = ""
-    """Once the failure has stopped: the builds that are gone, and which nodes were tested again."""
+    """Once the failure has stopped: what else failed, the builds that are gone, and the retested nodes."""
     maintenance: str = ""
     """Why no alert was sent."""
 
@@ -140,7 +140,7 @@ def briefing(incident: Incident, shown_s: float = 0.0) -> Briefing:
         changed=changed,
         next_step=advice_text(advice, findings),
         advice=advice,
-        ending=ending_text(incident, place),
+        ending=sentences(further_failures_text(incident), ending_text(incident, place)),
         maintenance=held if incident.alerted_wall is None else "",
     )
 

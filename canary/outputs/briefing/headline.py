@@ -122,6 +122,28 @@ def rows_symptom(rows: Sequence[ResultRow], kind: Kind, is_over: bool = False) -
     return _with_code(_with_share(in_tense(f"{wording.noun} {suffers}", is_over), share, is_over), code)
 
 
+def further_failures_text(incident: Incident) -> str:
+    """Return a sentence about the failures of a resolved incident that its headline lacks, or no text.
+
+    RESOLVED has no rows, and its reader may have been paged for any of these failures.
+    """
+    if incident.resolved_wall is None or not isinstance(incident.subject, FailingDelivery):
+        return ""
+    rows = result_rows(incident)
+    leading = leading_row(rows)
+    named = _kind_in_words(leading) if leading else incident.kind
+    by_kind = {_kind_in_words(row): [row] for row in rows if row.hurts}
+    kinds = (kind for kind in (incident.kind, *incident.also) if kind not in (named, Kind.UNMEASURED))
+    clauses = [rows_symptom(by_kind.get(kind, []), kind, is_over=True) for kind in kinds]
+    return f"Also: {'; '.join(clauses)}." if clauses else ""
+
+
+def _kind_in_words(row: ResultRow) -> Kind | None:
+    if row.state is not RowState.SLOW:
+        return row.kind
+    return Kind.UNREADABLE if row.activity is Activity.HISTORY else Kind.LATE
+
+
 def _failed_share(row: ResultRow, rows: Sequence[ResultRow]) -> float:
     """Return the share for the words of the row's kind, or 0 if there is none."""
     if not row.tests or row.kind is Kind.MISDELIVERED:  # a leak is no share of the deliveries
