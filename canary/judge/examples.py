@@ -39,27 +39,30 @@ class AttemptExamples:
 
     def complete(self, change: IncidentChanged) -> IncidentChanged:
         """Return the change with examples, if its incident has none and one of its attempts has a trace."""
-        incident = change.incident
+        return replace(change, incident=self._completed(change.incident, change.at))
+
+    def _completed(self, incident: Incident, now: float) -> Incident:
+        incident = replace(incident, by_shard=tuple(self._completed(one, now) for one in incident.by_shard))
         earlier = self._chosen.pop(incident.id, ())
         if incident.examples:
-            return _with_slow_examples_first(change) if incident.kind is Kind.LATE else change
-        failed = [one for shard in incident.shards for one in self._recent(shard, change.at)]
+            return _with_slow_examples_first(incident) if incident.kind is Kind.LATE else incident
+        failed = [one for shard in incident.shards for one in self._recent(shard, now)]
         own = [one for one in failed if _belongs_to(one, incident)]
         own.sort(key=lambda one: (one.error != incident.reason, not one.stages))
         examples = tuple(one.id for one in own[:EXAMPLES_MAX]) or earlier
         if incident.resolved_wall is None:
             self._chosen[incident.id] = examples
-        return replace(change, incident=replace(incident, examples=examples))
+        return replace(incident, examples=examples)
 
     def _recent(self, shard: str, now: float) -> list[Attempted]:
         return [one for one in self._failed.get(shard, ()) if one.at > now - KEPT_S]
 
 
-def _with_slow_examples_first(change: IncidentChanged) -> IncidentChanged:
+def _with_slow_examples_first(incident: Incident) -> Incident:
     # One in a hundred heartbeats of a healthy route is unusually slow too.
-    senders = {route.sender for route in change.incident.routes}
-    examples = sorted(change.incident.examples, key=lambda example: sender_of(example) not in senders)
-    return replace(change, incident=replace(change.incident, examples=tuple(examples)))
+    senders = {route.sender for route in incident.routes}
+    examples = sorted(incident.examples, key=lambda example: sender_of(example) not in senders)
+    return replace(incident, examples=tuple(examples))
 
 
 def _belongs_to(attempt: Attempted, incident: Incident) -> bool:

@@ -5,12 +5,14 @@ cannot be separated afterwards. So each shard has a second `Incidents`, which ge
 alarms. Its failures are the *records* in `Incident.by_shard`, which `limited.py` reads.
 
 Each open record is in exactly one open failure, its *home*, and ends with that at the latest. So every alert
-that is made from a record gets an end.
+that is made from a record gets an end. Another failure of the same shard has an ended copy of the record, if
+it has none of its own. So the readers of that shard get each record from one incident only.
 """
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
+from itertools import product
 
 from msgspec.structs import replace
 
@@ -39,6 +41,7 @@ from canary.judge.incident.course import RECOUNTED
 from canary.judge.incident.incidents import FailureChanged, Incidents
 from canary.judge.incident.limited import without_other_shards
 from canary.judge.incident.owner import Owner
+from canary.judge.incident.paths import is_same_network_fault
 from canary.judge.incident.phases import Ended, after_finding
 from canary.judge.incident.recorded import fault_of
 from canary.judge.incident_ids import NewId
@@ -67,6 +70,7 @@ class ShardDiagnoses:
         self._records: dict[IncidentId, dict[IncidentId, FailureRecord]] = {}
         """By the id of their home, and by their own."""
         self._changed: list[FailureChanged] = []
+        self._ignored_escalations = Counter[IncidentId]()
         self._canaries = canaries
         self._shard_of = {canary.name: canary.shard for canary in canaries}
         shards = dict.fromkeys(self._shard_of.values())
@@ -149,15 +153,14 @@ class ShardDiagnoses:
             return []
         self._failures |= {failure.id: failure for failure, _ in reports}
         news_of = self._take_changes(now + self._owner.wall_offset_s)
+        self._update_copies(now + self._owner.wall_offset_s)
         reported = {failure.id for failure, _ in reports}
         further = [(self._failures[name], "") for name in news_of if name not in reported]
         completed = []
         for failure, news in (*reports, *further):
             records = tuple(self._records.get(failure.id, {}).values())
             # A reader of a young record must not wait for the rare counts of an old failure.
-            is_shared = any(record.shards != failure.shards for record in records)
-            own_news = news_of.get(failure.id, "") if is_shared else ""
-            completed.append((replace(failure, by_shard=records), news or own_news))
+            completed.append((replace(failure, by_shard=records), news or news_of.get(failure.id, "")))
         return completed
 
     def _take_changes(self, wall: float) -> dict[IncidentId, str]:
@@ -169,8 +172,7 @@ class ShardDiagnoses:
         reasons: dict[IncidentId, str] = {}
         for change in changed:
             record, before = change.failure, latest.get(change.failure.id)
-            path = self._owner.paths.evidence(record, before.path if before else None)
-            latest[record.id] = replace(record, path=path)
+            latest[record.id] = self._with_path(record, before)
             if change.reason != RECOUNTED or record.id not in reasons:
                 reasons[record.id] = change.reason
         for name, record in latest.items():
@@ -187,13 +189,43 @@ class ShardDiagnoses:
                 news_of.setdefault(home, RECOUNTED)
         return news_of
 
+    def _with_path(self, record: FailureRecord, before: FailureRecord | None) -> FailureRecord:
+        """Apply the evidence about the network, as the owner does for an incident."""
+        record = replace(record, path=self._owner.paths.evidence(record, before.path if before else None))
+        if before and is_same_network_fault(before, record):
+            self._ignored_escalations[record.id] = record.escalations - before.escalations
+        return replace(record, escalations=record.escalations - self._ignored_escalations[record.id])
+
     def _home_of(self, record: FailureRecord, present: IncidentId | None) -> IncidentId | None:
         (shard,) = record.shards
+        if present and record.has_stopped:
+            home = self._failures[present]
+            if shard in home.shards:  # so the end of that failure is also the end on this shard
+                return present if home.resolved_wall is None else None
         homes = [one for one in self._failures.values() if shard in one.shards and one.resolved_wall is None]
         if len(homes) > 1:
             fault = fault_of(record)
-            homes = [max(homes, key=lambda one: (have_one_cause(fault, fault_of(one)), one.id == present))]
+            taken = {
+                name
+                for name, one in self._open()
+                if shard in one.shards and one.opened_wall < record.opened_wall
+            }
+
+            def rank(home: FailureRecord) -> tuple[bool, bool, bool]:
+                return have_one_cause(fault, fault_of(home)), home.id not in taken, home.id == present
+
+            return max(homes, key=rank).id
         return homes[0].id if homes else None
+
+    def _update_copies(self, wall: float) -> None:
+        """Keep an ended copy of an open record only in the failures that have nothing else for its shard."""
+        for (home, record), failure in product(self._open(), self._failures.values()):
+            records = self._records.setdefault(failure.id, {})
+            same = [one for one in records.values() if one.shards == record.shards]
+            if failure.id != home and any(one.resolved_wall is None for one in same):
+                records.pop(record.id, None)
+            elif not same and record.shards[0] in failure.shards:
+                records[record.id] = _ended(record, wall)
 
     def _store(self, home: IncidentId, record: FailureRecord) -> None:
         records = self._records.setdefault(home, {})
@@ -205,6 +237,7 @@ class ShardDiagnoses:
     def _drop(self, record: FailureRecord, now: float) -> None:
         self.guards[record.shards[0]].call(Incidents.drop, record.id, now)
         self._owner.memory.trails.pop(record.id, None)
+        del self._ignored_escalations[record.id]
 
     def drop(self, failure: IncidentId, now: float) -> None:
         """Stop following a failure and its records."""

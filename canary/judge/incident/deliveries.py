@@ -89,7 +89,7 @@ class IncidentDeliveries:
             self._older[failure.id] = Availability(arrived=rate.total - rate.missed, failed=rate.missed)
 
     def observe(self, event: Measured, failures: Iterable[FailureRecord]) -> None:
-        """Store the counts of `event`. `incidents` are the open ones."""
+        """Store the counts of `event`. `failures` are the open ones."""
         self._final += event.final
         self._provisional, self._measured_at = event.provisional, event.at
         if self._first_due_at == inf:

@@ -4,18 +4,18 @@ A record has one kind and one scope, so one symptom *leads*, and the kinds of th
 While the incident fails, the record has the present symptoms. Afterwards it has those of the whole time.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from canary.events import ASPECTS, GRAVITY, Aspect, FailureRecord, Kind, Outage, severity_of
+from canary.events import ASPECTS, GRAVITY, Aspect, FailureRecord, Kind, Labels, Outage, Scope, severity_of
 from canary.judge.incident.attribution import Attribution
 from canary.judge.incident.cause import read_alike
 from canary.judge.incident.diagnosis import DiagnosedSymptom
 from canary.judge.incident.episodes import is_brief
 from canary.judge.incident.escalation import NEARLY_ALL
 from canary.judge.incident.outages import STEADY_S, Outages
-from canary.judge.incident.scope import RuleSet, add_region, rule_set, spell
+from canary.judge.incident.scope import RuleSet, add_region, covers, rule_set, spell
 from canary.judge.incident.summary import Summary
 from canary.judge.incident.symptom import Symptom
 from canary.judge.incident.symptom_set import SymptomSet
@@ -58,7 +58,7 @@ class Description:
             before,
             kind=leading.kind,
             also=tuple(sorted(kinds - {leading.kind}, key=GRAVITY.index)),
-            scope=add_region(leading.scope, region_of),
+            scope=add_region(_on_shards(leading.scope, before.shards, leader.labels()), region_of),
             earlier=tuple(add_region(scope, region_of) for scope in leader.earlier),
             stored=looked_up.stored,
             replayed=looked_up.replayed,
@@ -94,6 +94,33 @@ class Description:
         episodes = failure.episodes
         lasting = [one for one in symptoms if one is self.overall_leader or not is_brief(one.kind, episodes)]
         return min(lasting or symptoms, key=lambda one: (GRAVITY.index(one.kind), not one.past.scope.rules))
+
+
+def _on_shards(scope: Scope, shards: Collection[str], tested: Collection[Labels]) -> Scope:
+    """Return a scope without the rules and nodes of other shards.
+
+    A symptom counts the trials of all shards, because the healthy ones narrow its scope. So it also finds the
+    failures of a shard that has raised no alarm, and which the incident does not list.
+    """
+    if not (others := [one for one in tested if one.shard not in shards]):
+        return scope
+    own = [one for one in tested if one.shard in shards]
+    foreign = _nodes_in(others) - _nodes_in(own)
+    rules = (
+        replace(
+            rule,
+            sender_nodes=tuple(node for node in rule.sender_nodes if node not in foreign),
+            receiver_nodes=tuple(node for node in rule.receiver_nodes if node not in foreign),
+        )
+        for rule in scope.rules
+        # The rule of an earlier run may have no trial yet.
+        if any(covers(rule, one) for one in own) or not any(covers(rule, one) for one in others)
+    )
+    return replace(scope, rules=tuple(rules))
+
+
+def _nodes_in(tested: Collection[Labels]) -> set[str]:
+    return {end.node for one in tested for end in (one.sender, one.receiver)}
 
 
 def _rank(symptom: DiagnosedSymptom) -> tuple[int, int, bool, bool]:

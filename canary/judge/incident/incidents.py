@@ -503,6 +503,7 @@ class Incidents:
         current.give_up(fault, owner, past)
         current.failure = replace(current.failure, worst=Rate(0, 0))  # it may be that of the other fault
         self._update(current, now)
+        current.take_back_relapse(fault)
         reason = f"another cause than that of {current.failure.id}: {spell(fault.rule.conjunctions[0])}"
         return self._report(owner, Change.UPDATED if others else Change.OPENED, reason, now)
 

@@ -14,20 +14,23 @@ def limited_to(incident: Incident, shards: Collection[str]) -> Incident | None:
     """Return the incident with only the failures of `shards`, or None if they have none in it.
 
     The result has the same id. It can be resolved while the whole incident is open, and open again later.
+    Even an incident that lists no other shard has counted their trials, so the records are always preferred.
     """
-    recorded = {record.shards[0] for record in incident.by_shard}
     own = [shard for shard in incident.shards if shard in shards]
-    if all(shard in shards for shard in (*incident.shards, *recorded)):
-        return incident
-    if not recorded.issuperset(own):
+    lists_no_other = len(own) == len(incident.shards)
+    if not {record.shards[0] for record in incident.by_shard}.issuperset(own):
         measured = tuple(one for one in incident.measured if one.shard in shards)
-        return replace(without_other_shards(incident, shards), measured=measured)
+        return (
+            incident if lists_no_other else replace(without_other_shards(incident, shards), measured=measured)
+        )
     records = _latest_overlapping([one for one in incident.by_shard if one.shards[0] in shards])
     if not records:
         return None
-    limited = combined(list(map(_with_shard_in_scope, records))) if len(records) > 1 else records[0]
+    limited = _as_one(records) if len(records) > 1 else records[0]
     if incident.resolved_wall is not None and limited.resolved_wall is None:
         limited = replace(after_finding(limited, Ended(incident.resolved_wall)), current=Rate(0, 0))
+    if incident.resolved_wall is not None and incident.unobserved and lists_no_other:
+        limited = replace(limited, unobserved=incident.unobserved, unreached_nodes=incident.unreached_nodes)
     alerted_wall = incident.alerted_wall
     return replace(
         limited,
@@ -83,6 +86,15 @@ def _latest_overlapping(records: Sequence[Incident]) -> list[Incident]:
             latest = []
         latest.append(record)
     return latest
+
+
+def _as_one(records: Sequence[Incident]) -> Incident:
+    # Two records of one shard have counted the same tests, so only one gives the rows.
+    shown = {
+        one.shards: one for one in sorted(records, key=lambda one: (not one.has_stopped, one.is_failing))
+    }
+    once = (one if shown[one.shards] is one else replace(one, measured=()) for one in records)
+    return combined(list(map(_with_shard_in_scope, once)))
 
 
 def _with_shard_in_scope(record: Incident) -> Incident:

@@ -68,7 +68,7 @@ from canary.judge.incident.history import ARRIVED, TrialChange, TrialHistory, Tr
 from canary.judge.incident.lookups import LASTING_S, LookupResults
 from canary.judge.incident.outages import STEADY_S, Outages, down_nodes
 from canary.judge.incident.patterns import Patterns
-from canary.judge.incident.phases import Ended, after_finding
+from canary.judge.incident.phases import Ended, Unseen, after_finding
 from canary.judge.incident.plain import with_alarm
 from canary.judge.incident.scope import covers, remove_region
 from canary.judge.incident.silence import Silence
@@ -370,6 +370,14 @@ class OpenIncident:
     def has_cause_of(self, fault: Fault) -> bool:
         """Return True if `fault` probably has the cause of this incident, such as the same broken node."""
         return self._attribution.has_cause_of(fault, self.failure)
+
+    def take_back_relapse(self, fault: Fault) -> None:
+        """Pause if `fault`, which it has given up, is all that has failed since its last recovery."""
+        last_at = (self.failure.last_failure_wall or inf) - self._wall_offset_s
+        # The first failed trials of the fault may lack its labels, such as a new build, and so stay here.
+        was_all = -inf < self._course.recovered_at <= fault.onset_at and last_at <= fault.onset_at
+        if was_all and self.failure.is_failing:
+            self.failure = after_finding(self.failure, Unseen())
 
     def paging_shards_of(self, fault: Fault) -> list[str]:
         """Return the shards of `fault` on which its kind of failure pages in this incident."""

@@ -1,7 +1,7 @@
 """Adds the recent test results of its shards to each change of an incident."""
 
 from collections import defaultdict, deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import partial
 from statistics import median
 from typing import NamedTuple
@@ -97,12 +97,9 @@ class ResultMeter:
         self._with_history = {shard.name for shard in config.shards if shard.driver.oracles}
         self._open: dict[IncidentId, Incident] = {incident.id: incident for incident in carried}
         self._latest = {
-            incident.id: {
-                one.shard: one for record in (*incident.by_shard, incident) for one in record.measured
-            }
-            for incident in carried
+            record.id: {one.shard: one for one in record.measured} for record in _with_records(carried)
         }
-        """The latest results of each open incident, by shard."""
+        """The latest results of each open incident and of each record in its `by_shard`, by shard."""
         self._stalls = deque[Stalled](maxlen=STALLS_KEPT)
         self._faulty_builds = defaultdict[str, deque[str]](lambda: deque(maxlen=FAULTY_BUILDS_KEPT))
 
@@ -126,35 +123,33 @@ class ResultMeter:
                 measured.append(change)
             if change.incident.resolved_wall is not None:
                 self._open.pop(change.incident.id, None)
-                self._latest.pop(change.incident.id, None)
+        if changes:
+            kept = {record.id for record in _with_records(self._open.values())}
+            self._latest = {name: results for name, results in self._latest.items() if name in kept}
         return measured
 
     def _measured(self, incident: Incident, now: float) -> Incident:
         gone = incident.recovering.gone_builds if incident.recovering else ()
         for shard in incident.shards:
             self._faulty_builds[shard] += [one for one in gone if one not in self._faulty_builds[shard]]
-        # The record of a single shard can stop before the incident.
-        failures = dict.fromkeys(incident.shards, incident)
-        failures |= {one.shards[0]: replace(one, id=incident.id) for one in incident.by_shard}
-        failing = [shard for shard, one in failures.items() if not (one.has_stopped or incident.has_stopped)]
+        all_records = [one for whole in self._open.values() for one in whole.by_shard]
+        records = tuple(self._with_rows(one, all_records, now) for one in incident.by_shard)
+        return replace(self._with_rows(incident, self._open.values(), now), by_shard=records)
+
+    def _with_rows(self, incident: Incident, known: Collection[Incident], now: float) -> Incident:
+        """`known` are the open incidents that the reader of this one gets."""
         results = self._latest.setdefault(incident.id, {})
-        for shard in failing:
-            results[shard] = self._of_shard(self._request(failures[shard], shard, now), results.get(shard))
+        for shard in () if incident.has_stopped else incident.shards:
+            results[shard] = self._of_shard(self._request(incident, known, shard, now), results.get(shard))
+        measured = [results[shard] for shard in incident.shards if shard in results]
         if incident.resolved_wall is not None and isinstance(incident.subject, FailingDelivery):
             ended_at = (incident.ended_wall or 0.0) - self._wall_offset_s
-            for shard, last in results.items():
-                nodes = self.heartbeats.delivering_nodes(shard, ended_at)
-                results[shard] = replace(last, retested_nodes=nodes)
+            nodes_of = self.heartbeats.delivering_nodes
+            measured = [replace(one, retested_nodes=nodes_of(one.shard, ended_at)) for one in measured]
+        return replace(incident, measured=tuple(measured))
 
-        def of(shards: Iterable[str]) -> tuple[ShardResults, ...]:
-            return tuple(results[shard] for shard in shards if shard in results)
-
-        records = tuple(replace(one, measured=of(one.shards)) for one in incident.by_shard)
-        shown = [shard for shard in incident.shards if shard in failing] or incident.shards
-        return replace(incident, measured=of(shown), by_shard=records)
-
-    def _request(self, incident: Incident, shard: str, now: float) -> _Request:
-        beside = [one for one in self._open.values() if one.id != incident.id and shard in one.shards]
+    def _request(self, incident: Incident, known: Iterable[Incident], shard: str, now: float) -> _Request:
+        beside = [one for one in known if one.id != incident.id and shard in one.shards]
         alarms = Alarms(_alarms_of(incident), {kind for one in beside for kind in _alarms_of(one)})
         onset_at, since_at = (one - self._wall_offset_s for one in (incident.onset_wall, incident.since_wall))
         return _Request(shard, alarms, onset_at, since_at, now)
@@ -269,6 +264,10 @@ class ResultMeter:
         return replace(
             row, from_wall=from_at + self._wall_offset_s, until_wall=until_at + self._wall_offset_s
         )
+
+
+def _with_records(incidents: Iterable[Incident]) -> list[Incident]:
+    return [record for incident in incidents for record in (incident, *incident.by_shard)]
 
 
 def _alarms_of(incident: Incident) -> set[Kind]:

@@ -101,7 +101,8 @@ class Recipient:
         """Give a new incident the alert of an earlier one, if it has taken over all that this was about."""
         if not (self.messages and self.receiver.destination.shards and notice.incident):
             return
-        if notice.over or self.queue.latest(notice.subject):
+        before = self.queue.latest(notice.subject)
+        if notice.over or (before and not before.over):
             return
         for earlier in filter(None, map(self.queue.latest, self.queue.subjects)):
             if earlier.incident and continues(notice.incident, earlier.incident):

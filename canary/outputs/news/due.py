@@ -121,6 +121,14 @@ RULES = (
         lambda now: now.subject.is_open_elsewhere,
     ),
     MessageRule(Message.RESOLVED, ANYTHING - {Topic.END}, {Phase.RESOLVED}, "it has ended"),
+    # One alert for two incidents, after a shard has moved from one to the other
+    MessageRule(
+        Message.NOTHING,
+        ALERTED,
+        OPEN,
+        "its alert now reports another incident of this agent",
+        lambda now: now.subject.is_secondary,
+    ),
     # Further pages
     MessageRule(
         Message.PAGE,
@@ -206,6 +214,14 @@ RULES = (
         f"that has lasted for {STEADY_S:.0f} s, and the pause is over",
         lambda now: now.is_pause_over and now.wall - now.last.changed_wall >= STEADY_S,
         News.CHANGED,
+    ),
+    # The journal may be a restored one, which lacks that a run in between has closed the alert.
+    MessageRule(
+        Message.UPDATE,
+        {Topic.FAILURE},
+        {Phase.FAILING},
+        "a further scheduled run sees it, and an update opens a closed alert at this service",
+        lambda now: now.address.reopens and now.last.wall < now.subject.run_wall,
     ),
     MessageRule(
         Message.REMINDER,

@@ -64,6 +64,8 @@ class Subject(Struct, frozen=True, kw_only=True):
     """For an incident in a scheduled run, when that run began."""
     is_open_elsewhere: bool = False
     """True if another incident of its alert is open, here or at a peer, or if a peer may be restarting."""
+    is_secondary: bool = False
+    """True if this agent has another incident under the same alert, which fails longer or is newer."""
     is_answering_peer: bool = False
     """True if it is the silence of a peer, which is over. This agent's own network may have been down."""
 
@@ -87,6 +89,8 @@ class Address(Struct, frozen=True, kw_only=True):
     pause_s: float = WORSE_S
     repeat_s: float = inf
     takes_acknowledgements: bool = False
+    reopens: bool = False
+    """True if an update pages where its alert is closed, and wakes no person where it is open."""
 
 
 class Regions(Struct, frozen=True, kw_only=True):

@@ -261,6 +261,16 @@ def test_a_rollout_that_breaks_two_shards_one_node_after_the_other_is_one_incide
     assert story.incident.shards == ("us", "sg")
 
 
+def test_a_shard_without_an_alarm_is_no_place_of_the_incident() -> None:
+    story = Story(own_region_per_node())
+    story.loss = any_of(to_node("us-0"), to_node("sg-1"))
+    story.play(6)
+    story.page("us", onset_at=0)
+    story.play(20)
+    rules = [rule for change in story.changes for rule in change.incident.scope.rules]
+    assert {node for rule in rules for node in rule.receiver_nodes} == {"us-0"}
+
+
 def test_a_rollout_in_a_shard_that_names_no_build_is_one_incident() -> None:
     story = Story(only_shard_us())
     story.builds = lambda place: "unknown"

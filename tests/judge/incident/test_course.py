@@ -327,7 +327,7 @@ def test_a_settled_incident_with_many_cells_is_evaluated_less_often_and_still_re
         story.page("us", onset_at=0)
         for _ in range(54):
             story.play(1)
-            counted |= {one.incident.counted_wall for one in story.incidents._open}
+            counted |= {one.failure.counted_wall for one in story.incidents._open}
         return len(counted), next(change.at for change in story.play(20) if change.incident.recovering)
 
     evaluations, recovering_at = play()

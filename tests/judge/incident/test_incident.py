@@ -278,7 +278,7 @@ def test_an_altered_arrival_is_counted_once(after: bool) -> None:
     story.now = 6
     story.incidents.advance(6.0)
     (case,) = story.incidents._open
-    assert case.incident.scope.rules == (Rule(((),), Rate(4, 4)),)
+    assert case.failure.scope.rules == (Rule(((),), Rate(4, 4)),)
 
 
 def test_a_heartbeat_that_arrives_on_a_new_session_is_counted_at_the_node_of_that_session() -> None:

@@ -2,7 +2,18 @@
 
 from msgspec.structs import replace
 
-from canary.events import Incident, IncidentId, Outage, Rate, Rule, Scope
+from canary.events import (
+    Activity,
+    Incident,
+    IncidentId,
+    Outage,
+    Rate,
+    ResultRow,
+    RowState,
+    Rule,
+    Scope,
+    ShardResults,
+)
 from canary.events.acknowledgements import Acknowledgement
 from canary.judge.incident.limited import continues, limited_to
 from canary.outputs.alerts.fleet.acknowledgements import Acknowledgements
@@ -28,9 +39,11 @@ def whole(*records: Incident) -> Incident:
     return replace(records[0], id=IncidentId("whole"), shards=shards, resolved_wall=None, by_shard=records)
 
 
-def test_a_reader_of_all_its_shards_gets_it_unchanged_and_one_of_none_nothing():
+def test_a_reader_of_all_its_shards_gets_the_records_too_and_one_of_none_nothing():
     both = whole(record("a", 100.0), record("b", 200.0))
-    assert limited_to(both, ["a", "b", "c"]) is both
+    assert limited_to(both, ["a", "b", "c"]).shards == ("a", "b")
+    held_open_by_another_shard = whole(record("a", 100.0, 300.0))
+    assert limited_to(held_open_by_another_shard, ["a"]).resolved_wall == 300.0
     assert limited_to(both, ["c"]) is None
 
 
@@ -45,6 +58,14 @@ def test_times_and_escalations_are_those_of_the_listed_shards():
 def test_a_failure_after_the_end_of_all_listed_ones_begins_anew():
     limited = limited_to(whole(record("a", 100.0), record("b", 200.0, 300.0), record("b", 900.0)), ["b"])
     assert (limited.opened_wall, limited.resolved_wall) == (900.0, None)
+
+
+def test_two_failures_of_one_shard_count_its_tests_once():
+    rows = (ResultRow(Activity.RECEIVE, RowState.FAILING, 10, 5),)
+    records = (
+        replace(record("a", wall), measured=(ShardResults("a", rows, rows),)) for wall in (100.0, 200.0)
+    )
+    assert limited_to(whole(*records), ["a"]).measured[0].recent == rows
 
 
 def test_each_part_ends_with_the_whole():

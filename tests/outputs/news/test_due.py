@@ -67,6 +67,10 @@ EXAMPLES = {
         (at(1, PAGED, replace(FAILING, outages=(Outage("us-east", (), 0, True),))), "now down"),
         (at(1, PAGED, replace(FAILING, pattern=Pattern(Form.NEW_REFUSED))), "new connections"),
         (at(45, PAGED, GROWN), "has grown"),
+        (
+            changed(at(909, PAGED, FAILING, seen_wall=905.0, run_wall=900.0), address=Address(reopens=True)),
+            "further scheduled run",
+        ),
         (at(45, PAGED, replace(FAILING, shards=("us-east", "eu"))), "further shard"),
         (at(45, PAGED, replace(FAILING, function="edit")), "further function"),
         (at(45, PAGED, replace(FAILING, outages=(Outage("us-east", ("n1",), 3, False),))), "more nodes"),
@@ -92,6 +96,7 @@ EXAMPLES = {
         (routed(FAILING, after_s=30, lasted_s=29), "less than `after`"),
         (routed(FAILING, min_regions=2, regions=(Regions(failing=1, working=1),)), "fewer regions"),
         (routed(RESOLVED), "it has stopped"),
+        (at(1, PAGED, RECOVERING, is_secondary=True), "now reports another incident"),
         (at(900, PAGED, GROWN, seen_wall=40.0, run_wall=900.0), "earlier scheduled run"),
         (at(1, PAGED, ESCALATED, Silences(has_maintenance=True)), "have maintenance"),
         (at(60, Sent(), RESOLVED, Silences(was_held=True)), "during maintenance"),

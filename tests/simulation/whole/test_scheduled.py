@@ -226,6 +226,27 @@ def test_a_healthy_run_ends_also_a_further_page_that_its_journal_lacks(journal):
         assert opened_and_open(run) == (2, 0)
 
 
+def test_a_new_failure_pages_although_a_restored_journal_has_it_as_open():
+    async def script(run: Run) -> None:
+        (host,) = run.hosts
+        deploy(run, LOCAL_FANOUT)
+        await run_once(run, for_s=20.0)
+        old = host.copy_journal()
+        deploy(run, GOOD)
+        await run_once(run, for_s=40.0)
+        assert opened_and_open(run) == (1, 0)
+        deploy(run, LOCAL_FANOUT)
+        host.restore_journal(old)
+        for _ in range(2):
+            await run_once(run, for_s=20.0)
+            assert opened_and_open(run) == (2, 1)
+        deploy(run, GOOD)
+        await run_once(run, for_s=40.0)
+
+    with on_schedule(one_agent(), script) as run:
+        assert opened_and_open(run) == (2, 0)
+
+
 @with_and_without_journal
 def test_a_wrong_clock_alerts_once(keeps_journal):
     async def script(run: Run) -> None:

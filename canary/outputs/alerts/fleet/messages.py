@@ -114,6 +114,8 @@ class SharedMessages:
         self._run_wall = link.answers.wall() if receiver.around.standing else -inf
         self._held: set[str] = set()
         """The subjects whose first message has waited for the maintenance of a peer."""
+        self._ranks: dict[str, tuple[bool, bool, float]] = {}
+        """Of the open incidents that share an alert, that with the highest rank sends its messages."""
         self._changed_since: dict[str, float] = {}
         """Subject -> since when the last message is no longer true."""
 
@@ -191,7 +193,14 @@ class SharedMessages:
             self._last[notice.subject] = last.shifted(-ahead_s)  # the clock was set back
         if not notice.over:
             self.log.open.add(notice.subject)
+            if incident := notice.incident:
+                self._ranks[notice.subject] = (
+                    incident.is_failing,
+                    not incident.has_paused,
+                    incident.opened_wall,
+                )
             return
+        self._ranks.pop(notice.subject, None)
         self.log.open.discard(notice.subject)
         self._changed_since.pop(notice.subject, None)
         if notice.incident and not self._shards:  # the whole incident may still be open
@@ -244,6 +253,7 @@ class SharedMessages:
             pause_s=self._pause_s,
             repeat_s=self._repeat_s if may_renew or not self._renews else inf,
             takes_acknowledgements=self._needs().acknowledgements,
+            reopens=self._needs().updates_trigger,
         )
         wall, routing = self._answers.wall(), self._router.routing(view.notice)
         return Situation(sent, self._subject(view), self._silences(view), address, wall, routing)
@@ -259,6 +269,7 @@ class SharedMessages:
                 alerted_wall=incident.alerted_wall or 0.0,
                 seen_wall=max(claim.evidence.last_failure_wall, incident.opened_wall),
                 is_open_elsewhere=notice.over and self._is_open_elsewhere(view),
+                is_secondary=not notice.over and self._is_secondary(view),
             )
         phase = Phase.RESOLVED if notice.over else Phase.FAILING
         if (absent := notice.peer) is None:
@@ -277,6 +288,11 @@ class SharedMessages:
             or self.log.is_key_in_use(last.key)
             or self._answers.may_be_restarting()
         )
+
+    def _is_secondary(self, view: _FleetView) -> bool:
+        own = self._ranks[view.notice.subject]
+        higher = (self._last.get(name) for name, rank in self._ranks.items() if rank > own)
+        return any(last and view.last and last.thread == view.last.thread for last in higher)
 
     def _silences(self, view: _FleetView) -> Silences:
         notice, given = view.notice, view.acknowledgement
