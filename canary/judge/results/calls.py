@@ -4,6 +4,7 @@ from collections import defaultdict, deque
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from math import inf
+from statistics import median
 
 from canary.events import (
     UNKNOWN,
@@ -146,6 +147,12 @@ class CallResults:
         # A replay that works says nothing about a store that fails.
         failing = {one.oracle for one in calls if one.error}
         return [_of_call(one) for one in calls if not failing or one.oracle in failing]
+
+    def usual_s(self, shard: str, aspect: Aspect, before_at: float) -> float | None:
+        """Return the median duration of the calls that had succeeded by this time, if any is still kept."""
+        earlier = (one for one in self._calls[shard, aspect] if one.at < before_at and not one.error)
+        durations_s = [one.at - one.began_at for one in earlier if one.at > one.began_at]
+        return median(durations_s) if durations_s else None
 
     def sessions(self, shard: str, from_at: float, counts_restarts: bool, now: float) -> list[Result]:
         """Return a result for each member: failed if it has no session, or if the chat has dropped one.

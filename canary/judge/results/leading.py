@@ -24,9 +24,10 @@ def leading_row(rows: Iterable[ResultRow]) -> ResultRow | None:
 def harm_of(row: ResultRow) -> tuple[bool, bool, bool, bool, float]:
     """Return a key that is higher for a row that hurts more."""
     is_failing = row.state is RowState.FAILING
+    is_slow_connect = row.activity is Activity.CONNECT and row.state is RowState.SLOW
     return (
         is_failing and row.kind in IRREVERSIBLE,
-        row.activity is not Activity.HISTORY,
+        row.activity is not Activity.HISTORY and not is_slow_connect,
         row.tests >= TESTS_MIN or row.alarm is RowAlarm.OWN,
         is_failing,
         row.share + ALARM_LEAD * (row.alarm is RowAlarm.OWN),

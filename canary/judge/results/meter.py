@@ -54,6 +54,9 @@ CALLS_S = (30.0, 60.0)
 USUAL_S = 60.0
 """The usual latency is the median of this time before the onset, or of three periods if that is longer."""
 
+FAR_ABOVE = 2.0
+"""A send or another call is slow only if it takes more than this multiple of its usual time."""
+
 LOST_S = (60.0, 10.0)
 """A node is lost with an incident if it has dropped its sessions at most so long before and after the onset.
 Calls are seconds apart, so the first that fails may come long after the drop."""
@@ -70,6 +73,10 @@ class _Request(NamedTuple):
     since_at: float
     """When the present failure began. After a relapse, that is later than the onset."""
     now: float
+
+    @property
+    def is_slowdown(self) -> bool:
+        return self.alarms.own == {Kind.LATE}
 
     def has_alarm(self, activity: Activity) -> bool:
         return any(ACTIVITIES[kind] is activity for kind in self.alarms.own | self.alarms.other)
@@ -94,6 +101,7 @@ class ResultMeter:
         self.heartbeats = HeartbeatResults(slow_bound_s)
         self._calls = CallResults(canaries, config.detection.session_down_s)
         self._timing, self._wall_offset_s, self._on_bug = config.heartbeat, wall_offset_s, on_bug
+        self._tolerated_s = config.detection.tolerated_latency_s
         self._with_history = {shard.name for shard in config.shards if shard.driver.oracles}
         self._open: dict[IncidentId, Incident] = {incident.id: incident for incident in carried}
         self._latest = {
@@ -156,12 +164,12 @@ class ResultMeter:
 
     def _of_shard(self, request: _Request, before: ShardResults | None) -> ShardResults:
         shard, earlier = request.shard, {row.activity: row for row in before.recent} if before else {}
-        rows = [self._connect_row(request)]
+        rows = [self._connect_row(request, earlier.get(Activity.CONNECT))]
         rows += (
             self._heartbeat_row(request, one, earlier.get(one)) for one in (Activity.SEND, Activity.RECEIVE)
         )
         if shard in self._with_history:
-            rows.append(self._call_row(request, Activity.HISTORY, Aspect.READ))
+            rows.append(self._call_row(request, Activity.HISTORY, earlier.get(Activity.HISTORY)))
         if not self._calls.has_session(shard):  # any success is from before the outage
             rows = [row if row.hurts else _untested(row) for row in rows]
         recent = tuple(_kept(row, earlier.get(row.activity), request.alarms) for row in rows)
@@ -178,25 +186,32 @@ class ResultMeter:
 
     # --- connect and history ---
 
-    def _connect_row(self, request: _Request) -> ResultRow:
+    def _connect_row(self, request: _Request, before: ResultRow | None) -> ResultRow:
         """Return the row of the canaries' sessions, or else that of their attempts to open one."""
         has_alarm = Kind.DETACHED in request.alarms.own | request.alarms.other
         from_at = max(request.since_at - self._timing.of(request.shard).period_s, request.now - CALLS_S[1])
         results = self._calls.sessions(request.shard, from_at, has_alarm, request.now)
         sessions = self._row(request, Activity.CONNECT, results, from_at, request.now)
-        attempts = self._call_row(request, Activity.CONNECT, Aspect.CONNECT)
+        attempts = self._call_row(request, Activity.CONNECT, before)
         if not sessions.failed:
             return attempts
         # Most attempts are made by the canaries that have no session, so their share would be too high.
         return attempts if Kind.UNCONNECTABLE in request.alarms.own and not has_alarm else sessions
 
-    def _call_row(self, request: _Request, activity: Activity, aspect: Aspect) -> ResultRow:
+    def _call_row(self, request: _Request, activity: Activity, before: ResultRow | None) -> ResultRow:
+        aspect = Aspect.CONNECT if activity is Activity.CONNECT else Aspect.READ
         recent_at = request.now - CALLS_S[request.has_alarm(activity)]
         since_at = request.since_at - self._timing.of(request.shard).period_s
         results = self._calls.calls(request.shard, aspect, since_at, recent_at)
         results = self._without_restarts(request, activity, results)
         from_at = min((one.due_at for one in results), default=recent_at)
-        return self._row(request, activity, results, from_at, request.now)
+        usual_s = before.usual_s if before else self._calls.usual_s(request.shard, aspect, request.onset_at)
+        if request.is_slowdown and usual_s:  # calls are too rare to show a slowdown by themselves
+            bound_s = max(self._tolerated_s, FAR_ABOVE * usual_s)
+            results = [
+                one._replace(is_slow=one.is_slow or (one.latency_s or 0.0) > bound_s) for one in results
+            ]
+        return replace(self._row(request, activity, results, from_at, request.now), usual_s=usual_s)
 
     # --- send and receive ---
 
@@ -214,7 +229,7 @@ class ResultMeter:
             since_at = max(since_at, recent_at)
         usual_s = before.usual_s if before else _usual_s(results, request.onset_at)
         if activity is Activity.SEND and usual_s:  # the bound of a route is made for deliveries
-            results = [_slow_only_above(one, 2 * usual_s) for one in results]
+            results = [_slow_only_above(one, FAR_ABOVE * usual_s) for one in results]
         results = self._without_stalls(self._without_restarts(request, activity, results), timing.deadline_s)
 
         # A success is known earlier than a failure. So the window ends where all tests have a result.

@@ -133,7 +133,7 @@ def _hurting_forms(row: ResultRow, alarms: Alarms) -> list[ResultRow]:
     if row.slow:
         slow_kind = Kind.UNREADABLE if row.activity is Activity.HISTORY else Kind.LATE
         alarm = alarms.of(slow_kind)
-        if row.activity is Activity.SEND and alarm is RowAlarm.OWN:
+        if row.activity in (Activity.CONNECT, Activity.SEND) and alarm is RowAlarm.OWN:
             alarm = RowAlarm.NONE  # the detector times only deliveries
         forms.append(replace(row, state=RowState.SLOW, alarm=alarm))
     return [one for one in forms if one.alarm is not RowAlarm.NONE or one.share >= NOTABLE_SHARE]
