@@ -86,6 +86,15 @@ def test_the_routes_of_each_agent_and_the_reach_between_regions_are_shown():
     ]
 
 
+def test_a_slow_pair_of_regions_has_its_latency_beside_its_availability():
+    near = HEALTHY.region_pairs[0]
+    far = replace(near, receiver_region="eu", latency=replace(near.latency, p99_s=1.6))
+    slow = replace(HEALTHY.cells[0], receiver_region="eu", latency_s=1.5, is_slow=True)
+    with agent(replace(HEALTHY, region_pairs=(near, far), cells=(*HEALTHY.cells, slow))) as url:
+        lines = invoke("status", url).stdout.splitlines()
+    assert [" ".join(line.split()[2:]) for line in lines[-2:]] == ["eu 100% slow 1.5 s", "us-east 100%"]
+
+
 def test_the_configuration_names_the_agents(tmp_path):
     config = tmp_path / "regions.toml"
     with agent(replace(HEALTHY, state="page")) as url:

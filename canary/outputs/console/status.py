@@ -14,7 +14,8 @@ from canary.outputs.console.briefings import HEADLINE_STYLES, body_texts
 from canary.outputs.console.function_states import STYLES, function_lines
 from canary.outputs.console.terminal import FittedTable, WrappedText
 from canary.outputs.functions import OK, PAGE, TICKET, UNKNOWN_STATE, shown_state
-from canary.outputs.status.agent_status import AgentStatus
+from canary.outputs.region_matrix import slow_reading
+from canary.outputs.status.agent_status import AgentStatus, PairStatus, RegionPairStatus
 from canary.outputs.status.client import AgentAnswer
 from canary.outputs.status.coordination import PeerStatus, acknowledgement_text
 from canary.outputs.status.fleet_status import (
@@ -137,13 +138,23 @@ def _pair_table(statuses: Sequence[AgentStatus]) -> Table:
     for name in ("shard", "from", "to", "availability"):
         table.add_column(name, no_wrap=True)
     rows = [
-        (pair.shard, pair.sender_region, pair.receiver_region, status.instance, _reach_text(pair.reach))
+        (pair.shard, pair.sender_region, pair.receiver_region, status.instance, _pair_text(pair, status))
         for status in statuses
         for pair in status.region_pairs or status.pairs
     ]
     for shard, sender, receiver, instance, reach in sorted(rows):
         table.add_row(shard, sender or "-", f"{receiver} ({instance})" if instance else receiver, reach)
     return table
+
+
+def _pair_text(pair: PairStatus, status: AgentStatus) -> str:
+    """Return the availability, and the latency if it is slow."""
+    slow = None
+    if isinstance(pair, RegionPairStatus) and pair.latency:
+        there = pair.shard, pair.receiver_region
+        received = (one.reading for one in status.cells if (one.shard, one.receiver_region) == there)
+        slow = slow_reading(received, pair.latency.p99_s)
+    return _reach_text(pair.reach) + (f" {slow.latency}" if slow else "")
 
 
 def _reach_text(reach: float | None) -> str:

@@ -5,6 +5,7 @@ Positions are percentages of the width, so the same drawing fits every screen an
 """
 
 from collections.abc import Iterator, Sequence
+from itertools import groupby
 from math import ceil, floor, log10
 from operator import itemgetter
 from typing import NamedTuple
@@ -287,29 +288,34 @@ def latency_charts(
     gaps = [(silence.begin_wall, None) for silence in silences]
     for title, points in kinds.items():
         if any(latency for _, latency in points):
-            placed = [
-                (1000 * scale.share(wall + step_s / 2), latency)
-                for wall, latency in sorted([*points, *gaps], key=itemgetter(0))
+            parts = groupby(sorted([*points, *gaps], key=itemgetter(0)), key=lambda point: point[1] is None)
+            runs = [[(wall, latency) for wall, latency in part if latency] for _, part in parts]
+            placed = [_placed(run, step_s, scale) for run in runs if run]
+            lines = [
+                _Curve(name, "".join(_path(run, name, low, high) for run in placed))
+                for name in ("p50", "p95", "p99")
             ]
-            lines = [_Curve(name, _path(placed, name, low, high)) for name in ("p50", "p95", "p99")]
             yield LatencyChart(title, lines, grid)
 
 
-def _path(points: Sequence[tuple[float, LatencyQuantiles | None]], name: str, low: int, high: int) -> str:
+_Points = Sequence[tuple[float, LatencyQuantiles]]
+
+
+def _placed(steps: _Points, step_s: float, scale: Scale) -> _Points:
+    """Return the middle of each step, and both ends of all, so that even a single step is a line."""
+    middles = [(wall + step_s / 2, latency) for wall, latency in steps]
+    last_wall, last = steps[-1]
+    points = [steps[0], *middles, (last_wall + step_s, last)]
+    return [(1000 * scale.share(wall), latency) for wall, latency in points]
+
+
+def _path(points: _Points, name: str, low: int, high: int) -> str:
     """Return the SVG path of the quantile `name` (`p50`, `p95` or `p99`), in a chart 1000 wide and 100 high.
 
-    `points` pairs horizontal positions with quantiles. None interrupts the line, and a point without neighbours becomes a dot.
     The chart reaches from 10**`low` to 10**`high` seconds.
     """
-    path, joined = [], False
-    for x, latency in points:
-        if latency is None:
-            joined = False
-            continue
-        share = (high - log10(getattr(latency, name))) / (high - low)
-        path.append(f"{'L' if joined else 'M'}{x:.1f} {100 * share:.1f}{'' if joined else 'h.1'}")
-        joined = True
-    return "".join(path)
+    shares = ((x, (high - log10(getattr(latency, name))) / (high - low)) for x, latency in points)
+    return "M" + "L".join(f"{x:.1f} {100 * share:.1f}" for x, share in shares)
 
 
 def _latency_label(seconds: float) -> str:

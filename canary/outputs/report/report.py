@@ -125,7 +125,7 @@ class ExampleHeartbeat(Struct, frozen=True):
 class ImpactFigure(NamedTuple):
     """A number in a report that shows how severe an incident was: its name, its value and a detail, all as text.
 
-    Example: `lasted`, `1 min`, `22:15:00 UTC to 22:16:00 UTC`.
+    Example: `lasted`, `1 min`, `22:15:00 to 22:16:00 UTC`.
     """
 
     name: str
@@ -298,13 +298,14 @@ class Report(Struct, frozen=True):
             yield ImpactFigure("availability at its worst", share_text(worst.deliveries.share), when)
 
     def _duration_figures(self, incident: Incident) -> list[ImpactFigure]:
-        ended = "still open" if incident.ended_wall is None else f"to {self._time_text(incident.ended_wall)}"
+        began = self._time_text(incident.onset_wall)
+        span = f"since {began}, still open"
+        if incident.ended_wall is not None:
+            span = f"{began.removesuffix(' UTC')} to {self._time_text(incident.ended_wall)}"
         if incident.recovering:
-            ended += ", recovering"
+            span += ", recovering"
         lasted_s = incident.duration_s if incident.last_failure_wall else self.counted.lasted_s
-        lasted = ImpactFigure(
-            "lasted", duration_text(lasted_s), f"{self._time_text(incident.onset_wall)} {ended}"
-        )
+        lasted = ImpactFigure("lasted", duration_text(lasted_s), span)
         paged_wall, paged = incident.alerted_wall, "ticket" if incident.is_ticket else "paged"
         if paged_wall is None:
             return [lasted, ImpactFigure(paged, "no", "during maintenance")]
@@ -319,9 +320,7 @@ def course_text(part: FailureRecord) -> str:
     """Describe one function of an incident, such as `undelivered for 2 min; 67% at its worst, 50% on average; resolved`."""
     texts = [f"{part.kind_name} for {duration_text(part.duration_s)}"]
     if part.worst.total:
-        texts.append(
-            f"{percent(part.worst.share)} at its worst, {percent(part.deliveries.share)} on average"
-        )
+        texts.append(f"{percent(part.worst.share)} at its worst, {percent(part.deliveries.share)} on average")
     if part.is_failing:
         texts.append("still failing")
     else:

@@ -96,7 +96,7 @@ def test_an_incident_is_counted_from_its_onset_to_its_end_and_shown_with_a_margi
 def test_the_impact_has_figures_with_their_notes():
     facts = {fact.name: (fact.value, fact.note) for fact in plain_outage_report().impact()}
     assert facts == {
-        "lasted": ("1 min", "22:15:00 UTC to 22:16:00 UTC"),
+        "lasted": ("1 min", "22:15:00 to 22:16:00 UTC"),
         "paged after": ("4 s", "at 22:15:04 UTC"),
         "availability": ("58%", "on us-east"),
         "deliveries failed": ("42%", "50 of 120"),
@@ -439,7 +439,7 @@ def test_an_open_incident_ends_with_the_journal(tmp_path):
     assert (report.counted.end_wall, report.shown.end_wall) == (at(130), at(130))
     assert report.shown.begin_wall == at(99)
     assert briefing(report.incident).headline in report.headline
-    assert report.impact()[0] == ("lasted", "30 s", "22:15:00 UTC still open")
+    assert report.impact()[0] == ("lasted", "30 s", "since 22:15:00 UTC, still open")
 
 
 def test_an_incident_without_heartbeats_in_the_journal_is_reported(tmp_path):

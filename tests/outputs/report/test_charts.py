@@ -26,8 +26,8 @@ from tests.outputs.report.outages import attached, built
 
 def test_a_line_of_latencies_is_interrupted_where_none_is_known():
     page = render_page(built(*(closed(heartbeat(seq, float(seq))) for seq in (0, 1, 50))))
-    (path,) = re.findall(r'<path class="line p50" d="(M5.0.*?)"', page)
-    assert re.sub(r" \d+\.\d", "", path) == "M5.0h.1L15.0M505.0h.1"
+    (path,) = re.findall(r'<path class="line p50" d="(M0.0.*?)"', page)
+    assert re.sub(r" \d+\.\d", "", path) == "M0.0L5.0L15.0L20.0M500.0L505.0L510.0"
     (height,) = set(re.findall(r" (\d+\.\d)", path))
     assert float(height) == pytest.approx(40, abs=2)  # 4 ms between 1 ms and 10 ms, on a logarithmic scale
     assert '<span class="y" style="top:0.0%">10 ms</span>' in page
@@ -72,9 +72,8 @@ def test_the_scale_of_latencies_has_room_for_the_slowest():
         [(100.0, "10 ms"), (66.67, "100 ms"), (33.33, "1 s"), (0.0, "10 s")],
     )
     assert [(line.name, line.path) for line in chart.lines] == [
-        ("p50", "M50.0 56.6h.1L150.0 90.0M450.0 56.6h.1"),
-        ("p95", "M50.0 56.6h.1L150.0 56.6M450.0 56.6h.1"),
-        ("p99", "M50.0 56.6h.1L150.0 23.3M450.0 56.6h.1"),
+        (name, f"M0.0 56.6L50.0 56.6L150.0 {y}L200.0 {y}M400.0 56.6L450.0 56.6L500.0 56.6")
+        for name, y in (("p50", 90.0), ("p95", 56.6), ("p99", 23.3))
     ]
 
 
