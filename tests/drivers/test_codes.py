@@ -338,7 +338,8 @@ def test_a_circle_of_causes_ends():
         (Cause.PAGE, "no box; the websocket ws://chat.test/ failed with 502", BAD_GATEWAY),
         (Cause.SCRIPT, "missing script: GET http://chat.test/app.js got HTTP 404", codes.SCRIPT),
         (Cause.LIMIT, "POST http://chat.test/login got HTTP 429", TOO_MANY),
-        (Cause.OUTDATED, "the page has changed: `box` no longer fits it", codes.PAGE_CHANGED),
+        (Cause.EXPIRED, "the saved login has expired", codes.LOGIN),
+        (Cause.CHANGED, "the page has changed: `box` no longer fits it", codes.PAGE_CHANGED),
         (Cause.PASSWORD, "the login failed", codes.LOGIN),
     ],
 )

@@ -32,6 +32,7 @@ from canary.drivers.browser.description import Description
 from canary.drivers.browser.failures import BrokenScript, Outdated, WrongStep, attach_error, failure_code
 from canary.drivers.browser.history import History
 from canary.drivers.browser.messages import (
+    OUTDATED,
     Cause,
     Failure,
     Open,
@@ -167,7 +168,7 @@ class BrowserDriver:
                 if isinstance(result, Failure):
                     if self._lacks_permission(result):
                         raise WrongStep(result.text)
-                    may_be_lag = result.is_timeout and result.cause not in (Cause.PASSWORD, Cause.OUTDATED)
+                    may_be_lag = result.is_timeout and result.cause not in (Cause.PASSWORD, *OUTDATED)
                     if may_be_lag and session.stopwatch.is_starved():
                         raise ClientFault(LAGS)
                     raise attach_error(result)
@@ -249,11 +250,9 @@ class BrowserDriver:
             return ClientFault("; ".join([problem, *map(str, list(self._outdated.values())[:1])]))
         failure = of_typing or await sender.examine()
         code = failure_code(failure)
-        if failure.cause is Cause.OUTDATED:
+        if failure.cause in OUTDATED:
             sender.end(Outdated(failure.text, code=code))
-        if failure.cause in (Cause.BROWSER, Cause.DESCRIPTION, Cause.OUTDATED) or self._lacks_permission(
-            failure
-        ):
+        if failure.cause in (Cause.BROWSER, Cause.DESCRIPTION, *OUTDATED) or self._lacks_permission(failure):
             return ClientFault(failure.text, code=code)
         if of_typing is not None:
             return SendUnanswered(failure.text, code=code)

@@ -66,7 +66,8 @@ def failure_code(failure: Failure) -> ErrorCode | None:
         Cause.SCRIPT: SCRIPT,
         Cause.PASSWORD: LOGIN,
         Cause.LIMIT: http_code(429),
-        Cause.OUTDATED: PAGE_CHANGED if failure.text.startswith("the page has changed") else LOGIN,
+        Cause.EXPIRED: LOGIN,
+        Cause.CHANGED: PAGE_CHANGED,
         Cause.BOX_GONE: PAGE_CHANGED,
         Cause.BROWSER: None,
         Cause.RELOADED: None,
@@ -91,7 +92,7 @@ def _attach_error(failure: Failure) -> DriverError:
     match failure.cause:
         case Cause.BROWSER | Cause.RELOADED:
             return ClientFault(failure.text)
-        case Cause.OUTDATED:
+        case Cause.EXPIRED | Cause.CHANGED:
             return Outdated(failure.text)
         case Cause.DESCRIPTION:
             return WrongStep(failure.text)

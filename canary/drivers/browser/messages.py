@@ -172,14 +172,20 @@ class Cause(Enum):
     DESCRIPTION = "description"
     """A step cannot work on any page."""
     BROWSER = "browser"
-    OUTDATED = "outdated"
-    """The saved login has expired, or the page has other elements than the configuration names."""
+    EXPIRED = "expired"
+    """The saved login has expired."""
+    CHANGED = "changed"
+    """The page has other elements than the configuration names."""
     PERMISSION = "permission"
     """The browser has kept the page from calling a private address."""
     RELOADED = "reloaded"
     """An open page has begun to load another document."""
     BOX_GONE = "box gone"
     """An open page no longer shows its box."""
+
+
+OUTDATED = (Cause.EXPIRED, Cause.CHANGED)
+"""The page works for its users, and the operator must renew a part of the configuration."""
 
 
 class Failure(Message, frozen=True):

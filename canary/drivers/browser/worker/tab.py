@@ -110,7 +110,8 @@ class Tab:
                     if await self._is_password_refused():
                         cause = Cause.PASSWORD
                     elif outdated := await self._what_is_outdated():
-                        cause, problem = Cause.OUTDATED, f"{outdated} ({problem})" if problem else outdated
+                        cause = outdated.cause
+                        problem = f"{outdated.text} ({problem})" if problem else outdated.text
         text = "; ".join(dict.fromkeys(filter(None, [problem, *troubles])))
         return Failure(cause, text, await self._local_note())
 
@@ -206,20 +207,19 @@ class Tab:
         has_answer = not self._is_ready and self._has_given_secret and self._traffic.has_login_answer
         return has_answer and await visible(self._page, "[type=password]") is not None
 
-    async def _what_is_outdated(self) -> str:
-        """Return what the operator must renew if the page works for its users, and else an empty text."""
+    async def _what_is_outdated(self) -> Failure | None:
+        """Return what the operator must renew if the page works for its users, and else None."""
         page, traffic = self._page, self._traffic
         if self._script.state_file and not self._has_given_secret:
             is_shown = not self._is_ready and not traffic.has_server_error
             if traffic.is_login_refused or (is_shown and await asks_for_login(page, self._visitor.url)):
-                return EXPIRED
+                return Failure(Cause.EXPIRED, EXPIRED)
         if self._awaited and (traffic.is_live or not traffic.troubles):
             step, key = self._awaited
             if await has_replacement(page, step, is_in_chat=key != "login"):
-                return (
-                    f"the page has changed: `{key}` no longer fits it; `canary init` finds the new selectors"
-                )
-        return ""
+                problem = f"the page has changed: `{key}` no longer fits it"
+                return Failure(Cause.CHANGED, f"{problem}; `canary init` finds the new selectors")
+        return None
 
     async def _local_note(self) -> str:
         """Save a screenshot, if one is wanted and this page has none, and return a line that names it."""
