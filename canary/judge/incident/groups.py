@@ -6,7 +6,7 @@ direction. The parties are nodes if they have names, and else canaries.
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence, Set
-from itertools import combinations
+from itertools import chain, combinations
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -18,6 +18,19 @@ MISSES_MIN = 2
 
 SCATTERED_MIN = 20
 """So many heartbeats must fit groups that do not depend on the sender. Random losses can fit a few."""
+
+SCATTERED_ALIKE_MIN = 6
+"""So many are enough if a group has several named nodes, which random losses would not hit alike.
+
+Each heartbeat then fits by a chance of at most a third. Clients without a node's name may share one node."""
+
+CONFINED_MIN = 3
+"""So many heartbeats for each node must have reached only its clients.
+
+If three nodes lose a fifth of their deliveries at random, that fits in one case of a thousand."""
+
+HeartbeatDeliveries = Sequence[tuple[Labels, bool]]
+"""The deliveries of one heartbeat, each with True if it is missing."""
 
 
 class _Party(NamedTuple):
@@ -49,18 +62,69 @@ def find_split(deliveries: Iterable[tuple[Labels, bool]]) -> Pattern | None:
     return Pattern(Form.SPLIT, tuple(sorted(nodes, key=lambda names: (len(names), names))))
 
 
-def find_scattering(heartbeats: Collection[Sequence[tuple[Labels, bool]]]) -> Pattern | None:
+def find_scattering(heartbeats: Collection[HeartbeatDeliveries]) -> Pattern | None:
     """Return the groups if each heartbeat reaches one of them or none, and half of all arrive. Else None.
 
-    Each heartbeat has its deliveries, as for `find_split`. A receiver that got it stands for its sender.
+    A receiver that got a heartbeat stands for its sender.
     """
     deliveries, arrived = [], 0
     for results in heartbeats:
         if origin := next((labels.receiver for labels, is_missing in results if not is_missing), None):
             deliveries += [(replace(labels, sender=origin), is_missing) for labels, is_missing in results]
             arrived += 1
-    split = find_split(deliveries) if arrived >= max(SCATTERED_MIN, len(heartbeats) / 2) else None
-    return replace(split, form=Form.SCATTERED) if split else None
+    if arrived < len(heartbeats) / 2 or (split := find_split(deliveries)) is None:
+        return None
+    needed = SCATTERED_ALIKE_MIN if len(split.groups[-1]) > 1 else SCATTERED_MIN
+    return replace(split, form=Form.SCATTERED) if arrived >= needed else None
+
+
+def find_confinement(heartbeats: Iterable[HeartbeatDeliveries]) -> Pattern | None:
+    """Return a pattern if each heartbeat reaches all clients, or only those of one node. Else None.
+
+    This finds a node that passes no messages on, where only the receivers' nodes have names. The heartbeats
+    are in the order of time.
+    """
+    confined, missing, served_again = Counter[str](), set[str](), set[str]()
+    for results in heartbeats:
+        if any(one.sender.node != UNKNOWN or one.receiver.node == UNKNOWN for one, _ in results):
+            return None
+        reached = {labels.receiver.node for labels, is_missing in results if not is_missing}
+        missed = {labels.receiver.node for labels, is_missing in results if is_missing}
+        if missed and (len(reached) != 1 or reached & missed):
+            return None
+        if len(missed) > 1:  # a single node may have lost the heartbeat itself
+            confined.update(reached)
+        served_again |= reached & missing
+        missing |= missed
+    nodes, others = tuple(sorted(confined)), tuple(sorted(missing - confined.keys()))
+    # Nodes whose clients get nothing at all are the faulty ones themselves.
+    if not (nodes and others) or served_again != missing or confined.total() < CONFINED_MIN * len(nodes):
+        return None
+    return Pattern(Form.SCATTERED, (*((node,) for node in nodes), others), confining_nodes=nodes)
+
+
+def still_fits(pattern: Pattern, heartbeats: Iterable[HeartbeatDeliveries]) -> bool:
+    """Return True if only one end of each delivery has a node's name, and the groups explain all results.
+
+    Canary cannot keep the other end in each group. If all receivers have moved to a node that is cut off,
+    the healthy nodes would look faulty without the earlier groups.
+    """
+    by_unnamed_end = defaultdict[int | str, list[tuple[str, bool]]](list)
+    for number, results in enumerate(heartbeats):
+        for labels, is_missing in results:
+            if (labels.sender.node == UNKNOWN) == (labels.receiver.node == UNKNOWN):
+                return False
+            if labels.sender.node == UNKNOWN:
+                by_unnamed_end[number].append((labels.receiver.node, is_missing))
+            else:
+                by_unnamed_end[labels.receiver.canary].append((labels.sender.node, is_missing))
+    reaches = pattern.groups
+    if pattern.confining_nodes:
+        reaches = (*reaches[:-1], tuple(chain(*reaches)))
+    return bool(by_unnamed_end) and all(
+        any(all((node in reach) != is_missing for node, is_missing in seen) for reach in reaches)
+        for seen in by_unnamed_end.values()
+    )
 
 
 def _party(end: End) -> _Party:

@@ -25,12 +25,25 @@ from canary.events import (
 )
 from canary.judge.failed_calls import GAP_MAX_S
 from canary.judge.incident.diagnosis import DiagnosedSymptom
-from canary.judge.incident.groups import MISSES_MIN, find_scattering, find_split
+from canary.judge.incident.groups import (
+    MISSES_MIN,
+    HeartbeatDeliveries,
+    find_confinement,
+    find_scattering,
+    find_split,
+    still_fits,
+)
 from canary.judge.incident.history import TrialRecord
+from canary.judge.incident.scope import fit
 from canary.judge.renewals import BY_A_FULL_PROXY
 
 RESULTS = 5
 """So many of the latest results of each route are compared."""
+
+FITTING_ROUNDS = 3
+"""Groups stay while so many of the latest rounds fit them.
+
+They are fewer than `RESULTS`, so that an arrival over a replaced session does not end the pattern."""
 
 SETTLING_S = 2.0
 """After a renewal, heartbeats may still arrive over the replaced session for this long."""
@@ -53,8 +66,8 @@ class Patterns:
         self._sessions: dict[CanaryName, Attached] = {}
         self._openings = defaultdict[str, deque[float]](lambda: deque(maxlen=OPENINGS_KEPT))
         """When each canary's latest sessions opened."""
-        self._moved_at = dict[CanaryName, float]()
-        """When each canary last got a session that may be on another node than the one before."""
+        self._moves = defaultdict[str, deque[float]](lambda: deque([-inf], maxlen=OPENINGS_KEPT))
+        """Those of `_openings` whose sessions may be on another node than the one before."""
         self._renewals: dict[CanaryName, Tried] = {}
         """The last renewal of each canary that has kept its session since."""
 
@@ -64,7 +77,7 @@ class Patterns:
         if isinstance(fact, Attached):
             before = self._sessions.get(fact.canary)
             if before is None or fact.node != before.node or fact.node == UNKNOWN:
-                self._moved_at[fact.canary] = fact.at
+                self._moves[fact.canary].append(fact.at)
             self._sessions[fact.canary] = fact
             self._openings[fact.canary].append(fact.at)
         elif isinstance(fact, Detached):
@@ -92,6 +105,8 @@ class Patterns:
             symptom.pattern = None
         else:
             found = self._of_deliveries(symptom, shard, period_s)
+            if self._still_fits(symptom, shard, last_at - FITTING_ROUNDS * period_s):
+                symptom.pattern_at = last_at
             is_outdated = last_at > symptom.pattern_at + SETTLING_S + (RESULTS + 1) * period_s
             if is_outdated or _extent(found) >= _extent(symptom.pattern):
                 symptom.pattern, symptom.pattern_at = found, last_at
@@ -104,21 +119,42 @@ class Patterns:
 
     def _of_deliveries(self, symptom: DiagnosedSymptom, shard: str, period_s: float) -> Pattern | None:
         by_route = defaultdict[Route, deque[TrialRecord]](lambda: deque(maxlen=RESULTS))
-        by_heartbeat = defaultdict[HeartbeatId | None, list[tuple[Labels, bool]]](list)
-        for trial in symptom.latest:
-            if trial.labels.shard == shard and self._is_of_present_nodes(trial):
-                by_route[trial.route].append(trial)
-            if trial.labels.shard == shard and self._is_settled(trial):
-                by_heartbeat[trial.heartbeat].append(_result(trial))
+        latest = [trial for trial in symptom.latest if trial.labels.shard == shard]
+        for trial in filter(self._is_of_present_nodes, latest):
+            by_route[trial.route].append(trial)
         trials = [trial for of_route in by_route.values() for trial in of_route]
-        split = find_split(map(_result, trials)) or find_scattering(by_heartbeat.values())
-        return split or self._of_ages(list(filter(self._is_settled, trials)), symptom, period_s)
+        heartbeats, scope = self._by_heartbeat(latest), symptom.present.scope
+        # Nodes that all drop large messages, for example, leave these to the clients of the healthy one.
+        is_explained = bool(scope.rules) and fit(scope) == 0
+        return (
+            find_split(map(_result, trials))
+            or find_scattering(heartbeats)
+            or (None if is_explained else find_confinement(heartbeats))
+            or self._of_ages(list(filter(self._is_settled, trials)), symptom, period_s)
+        )
+
+    def _still_fits(self, symptom: DiagnosedSymptom, shard: str, from_at: float) -> bool:
+        recent = (one for one in symptom.latest if one.labels.shard == shard and one.due_at > from_at)
+        return symptom.pattern is not None and still_fits(symptom.pattern, self._by_heartbeat(recent))
+
+    def _by_heartbeat(self, trials: Iterable[TrialRecord]) -> list[HeartbeatDeliveries]:
+        """Return the deliveries whose receivers can be compared, for each heartbeat in the order of time."""
+        by_heartbeat = defaultdict[HeartbeatId | None, list[tuple[Labels, bool]]](list)
+        for trial in sorted(trials, key=attrgetter("due_at")):
+            if trial.labels.receiver.node == UNKNOWN:
+                is_comparable = self._is_settled(trial)
+            else:  # the name holds for earlier sessions too
+                moves = self._moves[trial.route.receiver]
+                is_comparable = all(abs(trial.due_at - at) > SETTLING_S for at in moves)
+            if is_comparable:
+                by_heartbeat[trial.heartbeat].append(_result(trial))
+        return list(by_heartbeat.values())
 
     def _is_of_present_nodes(self, trial: TrialRecord) -> bool:
         # A heartbeat may have arrived over the replaced session. A missing one has missed both.
         doubt_s = 0.0 if trial.shows(Kind.UNDELIVERED) else SETTLING_S
-        receiver_at = self._moved_at.get(trial.route.receiver, -inf) + doubt_s
-        return trial.due_at > max(self._moved_at.get(trial.route.sender, -inf), receiver_at)
+        receiver_at = self._moves[trial.route.receiver][-1] + doubt_s
+        return trial.due_at > max(self._moves[trial.route.sender][-1], receiver_at)
 
     def _is_settled(self, trial: TrialRecord) -> bool:
         route = trial.route

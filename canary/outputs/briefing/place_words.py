@@ -55,7 +55,8 @@ def place_text(place: Place, is_over: bool, with_builds: bool = True) -> str:
     if place.working:
         working = f"{names_text(place.working)} {agreeing('works', 'work', place.working)}."
     elif place.others_work:
-        working = in_tense("All other paths [work|worked].", is_over)
+        others = "The other tests" if place.has_unnamed_end else "All other paths"
+        working = in_tense(f"{others} [work|worked].", is_over)
     network = _network_text(place.network, is_over, bool(first or paths)) if place.network else ""
     text = sentences(first, paths, working, network)
     return one_line(f"Where: {text}") if text else ""
@@ -115,6 +116,9 @@ def _nodes_text(place: Place, is_over: bool) -> str:
 
 
 def _pattern_text(pattern: Pattern, is_over: bool) -> str:
+    if pattern.confining_nodes:
+        reach = in_tense("[reach|reached]", is_over)
+        return f"the missing messages {reach} only clients of {names_text(pattern.confining_nodes, 'or')}."
     groups, nodes = pattern.groups, ""
     if all(groups):
         nodes = ": " + first_names_text([f"one on {names_text(group)}" for group in groups], NAMES_MAX)

@@ -120,18 +120,21 @@ class Place(Struct, frozen=True):
     users: FailingUsers | None = None
     refuses_logins: bool = False
     """True if the nodes of `down` answer, and refuse the login."""
+    has_unnamed_end: bool = False
+    """True if only the senders' or only the receivers' nodes have names, so that paths may be untested."""
 
     @property
     def nodes(self) -> tuple[str, ...]:
         """All nodes to which the failure is limited."""
-        named = {*self.down, *(node.name for node in self.lost), self.cut_off_node}
+        confining = self.pattern.confining_nodes if self.pattern else ()
+        named = {*self.down, *(node.name for node in self.lost), self.cut_off_node, *confining}
         return tuple(sorted(named.union(*(one.nodes for one in self.paths)) - {""}))
 
     @property
     def cut_off_node(self) -> str:
         """The node that is alone while all others form one group. Empty if there is none."""
-        match self.pattern.groups if self.pattern else ():
-            case ((node,), (_, _, *_)):
+        match self.pattern:
+            case Pattern(groups=((node,), (_, _, *_)), confining_nodes=()):
                 return node
         return ""
 
@@ -237,7 +240,9 @@ def scope_place(
     is_limited = is_named and not any(is_whole_shard(one) for rule in rules for one in rule.conjunctions)
     others_work = is_limited and not pattern and outside.total > 0 and outside.share <= WORKING_SHARE
     has_rivals = any(len(explanations(rule)) > 1 for rule in rules)
-    return Place(paths, has_rivals, others_work and is_alone and is_complete, pattern=pattern)
+    place = Place(paths, has_rivals, others_work and is_alone and is_complete, pattern=pattern)
+    is_half_named = any(bool(rule.sender_nodes) != bool(rule.receiver_nodes) for rule in rules)
+    return replace(place, has_unnamed_end=is_half_named and topology.is_balanced)
 
 
 def _is_between_nodes(rule: Rule) -> bool:
@@ -263,12 +268,14 @@ def _rule_paths(rule: Rule, kind: Kind, topology: Topology, function: str) -> Fa
         senders, receivers = rule.sender_nodes, rule.receiver_nodes
     is_at_one_node = ASPECTS[kind] in _AT_ONE_NODE or is_local(function)
     sender_region = values.get("sender.region", "")
+    # Beside a named sender, the receivers that fail are just those on other nodes, whose names are unknown.
+    user_ends = ("sender",) if senders and not rule.receiver_nodes else ENDS
     paths = FailingPaths(
         senders=() if is_at_one_node else senders,
         receivers=() if is_at_one_node else receivers,
         at_nodes=senders or receivers if is_at_one_node else (),
         is_between_nodes=is_between and not (senders and receivers),
-        test_users=tuple(value for key, value in best if key in ENDS),
+        test_users=tuple(value for key, value in best if key in user_ends),
         region=values.get("receiver.region", sender_region if is_at_one_node else ""),
         sender_region="" if is_at_one_node else sender_region,
         same_region=values.get("same_region", ""),

@@ -137,7 +137,7 @@ class ChatServer:
         pass
 
     def handle(self, client: Client, frame: Any) -> None:
-        raise NotImplementedError
+        raise NotImplementedError(f"{type(self).__name__} expects no frame, and got {frame!r}")
 
 
 class PhoenixServer(ChatServer):

@@ -32,9 +32,12 @@ class Message:
 
 
 class Product(ChatServer):
-    """`cut_off` is a node that exchanges no live events with the others."""
+    """The messages and logins that all nodes share, and the faults of single nodes."""
 
     cut_off = ""
+    """A node that exchanges no live events with the others."""
+    local_fanout = ""
+    """A node that gets the events of the others, and passes its own only to its clients, as on 9 December."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -62,17 +65,15 @@ class Product(ChatServer):
     def reached(self, topic: str) -> list[Client]:
         """Return the subscribers that get an event of the present node."""
         here = NODE.get(NODES[0])
-        return [
-            client
-            for client in self.members(topic)
-            if client.socket_id == here or self.cut_off not in (here, client.socket_id)
-        ]
+        nodes = {here} if here in (self.cut_off, self.local_fanout) else set(NODES) - {self.cut_off}
+        return [client for client in self.members(topic) if client.socket_id in nodes]
 
     def greet(self, client: Client) -> None:
         client.socket_id = NODE.get(NODES[0])
 
     def rest(self, request: httpx.Request) -> httpx.Response:
-        raise NotImplementedError
+        """Answer an HTTP request. A chat that has only a websocket serves no path."""
+        return httpx.Response(404)
 
 
 class Mattermost(Product):

@@ -15,6 +15,7 @@ from canary.drivers.probes import Edit, Post, ReadHistory
 from canary.drivers.tags import WORD
 from canary.events import Alarm, IncidentChanged, Settled, Verdict
 from canary.judge.batches import flat
+from canary.outputs.briefing import briefing
 from canary.outputs.briefing.places import incident_place
 from canary.plan import make_plan
 from canary.recipes import RECIPES
@@ -59,22 +60,24 @@ async def test_a_healthy_chat_causes_no_alarm(autojump_clock, name, duration_s):
 
 
 @CLUSTERED
+@pytest.mark.parametrize("fault", ["cut_off", "local_fanout"])
 @pytest.mark.parametrize("address", [LISTED, ONE_ADDRESS], ids=["listed", "one-address"])
-def test_a_node_that_is_cut_off_causes_one_incident(name, address):
+def test_a_faulty_node_causes_one_page_that_names_it(name, address, fault):
     chat, events = STAND_INS[name](), []
 
-    async def cut():
+    async def break_node():
         await trio.sleep(20)
-        chat.cut_off = "n2"
-        await trio.sleep(50)  # without the sender's node, the groups show only after 20 heartbeats
+        setattr(chat, fault, "n2")
+        await trio.sleep(50)
 
     async def watch():
-        events.extend((await play(chat, recipe(name, address=address), cut))[0])
+        events.extend((await play(chat, recipe(name, address=address), break_node, seed=3))[0])
 
-    run_seeded(1, MockClock(autojump_threshold=0), watch)
+    run_seeded(3, MockClock(autojump_threshold=0), watch)
     incidents = [event.incident for event in events if isinstance(event, IncidentChanged)]
     assert len({incident.id for incident in incidents}) == 1
-    assert {node for incident in incidents for node in incident_place(incident).nodes} == {"n2"}
+    assert {incident_place(one).nodes for one in incidents if one.is_failing} == {("n2",)}
+    assert ("All other paths work" in briefing(incidents[0]).text) == (address == LISTED)
 
 
 @CLUSTERED

@@ -9,6 +9,7 @@ import pytest
 from canary.events import UNKNOWN, Attached, End, Kind, Labels, Live, Route
 from canary.judge.incident.history import TrialRecord
 from canary.judge.incident.patterns import Patterns
+from canary.judge.incident.summary import Summary
 from canary.plan import make_plan
 from tests.support.one_address import one_address
 
@@ -28,7 +29,7 @@ def test_a_cut_off_node_shows_in_the_first_two_rounds_of_a_canary_on_it(renews):
         return TrialRecord(f"{sender.canary}.{at}", route, at, labels, live)
 
     symptom = SimpleNamespace(shards={"chat"}, alarm=Kind.UNDELIVERED, pattern=None, pattern_at=0.0)
-    symptom.present = SimpleNamespace(kind=Kind.UNDELIVERED)
+    symptom.present = Summary(Kind.UNDELIVERED)
     symptom.latest = [trial(*each) for each in product((10.5, 11.5), ends, ends)]
     patterns.follow(symptom, 1.0)
     assert symptom.pattern.groups == (("c",), ("a", "b"))

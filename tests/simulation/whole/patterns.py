@@ -19,6 +19,9 @@ Check = Callable[[Evidence, list[Use], Pattern], str]
 
 def _groups(evidence: Evidence, uses: list[Use], said: Pattern) -> str:
     missing = {(use.sender.node, use.receiver.node) for use in uses if Kind.UNDELIVERED in use.kinds}
+    if said.confining_nodes:
+        passing = set(map(evidence.node, said.confining_nodes)) - {sender for sender, _ in missing}
+        return f"no message from {sorted(passing)} is missing" if passing else ""
     cut = {pair for pair in missing if pair[0] != pair[1] and pair[::-1] in missing}
     if len({sender for sender, _ in cut}) < len(said.groups):
         return f"only these nodes miss each other's messages: {sorted(cut)}"
