@@ -250,9 +250,8 @@ def test_a_gate_that_rolls_back_keeps_its_journal_and_names_the_command_for_a_tr
     finally:
         cluster.order("deploy", "--build", "good-1", "--pause", "0s")
     assert done.code == 1, done.stdout
-    named = [line.split() for line in done.stdout.splitlines() if line.startswith("its trace: canary trace ")]
-    shown = [invoke(*words[3:]) for words in named]
-    assert any("UNDELIVERED" in one.stdout for one in shown), done.stdout
+    command = done.stdout.partition("A failed message: canary ")[2]
+    assert "UNDELIVERED" in invoke(*command.split()).stdout, done.stdout
 
 
 @pytest.mark.slow

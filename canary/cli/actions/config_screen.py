@@ -12,6 +12,7 @@ from canary.cli.actions.costs import bill_lines, extra_line, millions
 from canary.cli.actions.node_times import session_lines
 from canary.cli.actions.routing import routing_lines
 from canary.config import Shard
+from canary.config.document import DEFAULT_FLEET
 from canary.judge.detector.promise import Promise
 from canary.lists import first_names_text
 from canary.outputs.console.terminal import FittedTable
@@ -34,9 +35,10 @@ def screen(
 ) -> Iterator[RenderableType]:
     """Yield the parts of the screen. `further` are the plans of the agents that run beside that of `plan`; `usage` includes theirs."""
     config = plan.config
-    agent = f", agent {plan.instance}" if plan.instance else ""
-    title = f"fleet {config.fleet}{agent}: a heartbeat of each sender every {period_text(plan)}"
-    yield Text(title, "bold")
+    names = [f"fleet {config.fleet}"] if config.fleet != DEFAULT_FLEET else []
+    names += [f"agent {plan.instance}"] if plan.instance else []
+    subject = ", ".join(names) or "The plan"
+    yield Text(f"{subject}: a heartbeat of each sender every {period_text(plan)}", "bold")
     yield FittedTable(_shard_table(plan, usage))
     yield from session_lines(plan)
     yield from sending_lines(plan)

@@ -134,9 +134,10 @@ def _journal_or_none(path: Path | None) -> Iterator[CommandJournal | None]:
 
 
 def _traced(journal: Path, decision: Decision) -> tuple[HeartbeatId, ...]:
-    # The examples whose results are in the journal.
+    # The examples whose results are in the journal. Only the first is printed, so failed ones come first.
     with suppress(JournalError), follow(journal) as follower:
-        return tuple(example for example in decision.examples if follower.find(example))
+        found = {example: closed for example in decision.examples if (closed := follower.find(example))}
+        return tuple(sorted(found, key=lambda example: not failures(found[example])))
     return ()
 
 

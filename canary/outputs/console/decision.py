@@ -14,7 +14,7 @@ from canary.judge.gate.latency import SLOW_EXCLUDED, SLOW_TOLERATED, ComparedLat
 from canary.outputs.briefing.wordings import latency_text
 from canary.outputs.console.terminal import aligned
 from canary.outputs.junit import Case, CaseOutcome, junit_text
-from canary.outputs.text import EXAMPLES_MAX, one_line, rate_text, same_line
+from canary.outputs.text import one_line, rate_text, same_line
 
 ANSWER_TEXTS = {
     GateAnswer.PROMOTE: "PROMOTE",
@@ -36,9 +36,8 @@ def decision_text(decision: Decision, command: str = "") -> str:
 
     The first line is the decision, such as `PROMOTE` or `ROLL BACK`, with its reason. A table of the tests
     follows. `command` is the beginning of a command that shows a trace, such as `canary trace`. If it is
-    empty, the text has trace ids instead.
+    empty, the text has a trace id instead.
     """
-    code = "" if decision.answer is GateAnswer.PROMOTE else f" ({decision.reason.value})"
     rows = [
         ("", decision.candidate, "baseline", "result"),
         *_loss_rows(decision),
@@ -50,15 +49,15 @@ def decision_text(decision: Decision, command: str = "") -> str:
         [[Text(same_line(cell.replace(decision.candidate, name))) for cell in row] for row in rows]
     )
     lines = [
-        f"{ANSWER_TEXTS[decision.answer]}: {same_line(decision.text)}{code}",
+        f"{ANSWER_TEXTS[decision.answer]}: {same_line(decision.text)}",
         "",
         *(line.plain for line in table),
     ]
     notes = list(_notes(decision))
-    for example in decision.examples[:EXAMPLES_MAX]:
-        notes.append(
-            f"its trace: {command} {example}" if command else f"trace {trace_id(example)}  {example}"
-        )
+    if decision.examples:
+        example = decision.examples[0]
+        trace = f"{command} {example}" if command else f"trace {trace_id(example)}  {example}"
+        notes.append(f"A failed message: {trace}")
     return "\n".join([*lines, "", *notes]).rstrip()
 
 

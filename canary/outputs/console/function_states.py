@@ -59,7 +59,7 @@ def _lines(table: FunctionTable, width: int, rows_max: int | None) -> Iterator[T
         if rows_max:
             yield Text(one_line(text), style)
         else:
-            for line in wrap(one_line(text), width, subsequent_indent="  "):
+            for line in wrap(one_line(text), width, subsequent_indent="  ", break_on_hyphens=False):
                 yield Text(line, style)
 
 

@@ -19,17 +19,15 @@ HELD = replace(GOOD, answer=GateAnswer.INCONCLUSIVE, reason=Reason.NOT_COVERED, 
 def test_the_answer_is_the_first_line_with_its_reason():
     assert [decision_text(one).splitlines()[0] for one in (GOOD, BAD, HELD)] == [
         "PROMOTE: new loses less than 5 % of the messages on every path",
-        "ROLL BACK: new does not deliver what the builds beside it deliver (candidate-loses)",
-        "INCONCLUSIVE: the time was too short (not-covered)",
+        "ROLL BACK: new does not deliver what the builds beside it deliver",
+        "INCONCLUSIVE: the time was too short",
     ]
 
 
-def test_the_text_has_a_command_for_each_example():
+def test_the_text_has_one_command_even_with_several_examples():
     names = HeartbeatId("e.s.1"), HeartbeatId("e.s.2")
     lines = decision_text(replace(BAD, examples=names), "canary trace").splitlines()
-    assert [line for line in lines if "trace" in line] == [
-        f"its trace: canary trace {name}" for name in names
-    ]
+    assert [line for line in lines if "trace" in line] == ["A failed message: canary trace e.s.1"]
 
 
 def test_the_text_has_the_counts_behind_the_decision():
@@ -80,7 +78,7 @@ def test_junit_has_a_case_for_the_decision_and_one_for_each_path(decision, cases
 
 
 def test_an_example_has_the_command_for_its_trace_if_no_page_shows_it():
-    assert "its trace: canary trace e.s.1" in decision_text(BAD, "canary trace").splitlines()
+    assert "A failed message: canary trace e.s.1" in decision_text(BAD, "canary trace").splitlines()
 
 
 def test_in_junit_a_failed_decision_has_its_reason_and_a_path_the_missing_messages():
