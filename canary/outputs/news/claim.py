@@ -58,6 +58,8 @@ class HowMuch(Struct, frozen=True):
     outages: tuple[int, int]
     """As from `Outage.extent_of`."""
     escalations: int
+    has_no_session: bool = False
+    """True if no test client is connected. The chat counts as down some seconds later."""
 
 
 class Evidence(Struct, frozen=True):
@@ -121,6 +123,7 @@ def claim_of(incident: Incident) -> Claim:
             is_down=is_down(incident),
             outages=Outage.extent_of(incident.outages),
             escalations=incident.escalations,
+            has_no_session=findings.has_no_session or is_down(incident),
         ),
         Evidence(
             episodes=incident.episodes,

@@ -56,9 +56,9 @@ DIFFERENCES = (
         lambda sent, now: now.how_much.escalations > sent.how_much.escalations and not now.what.is_ticket,
     ),
     Difference(
-        "the chat is now down",
+        "the chat is now down, and test clients were connected before",
         {News.GRAVE, News.URGENT},
-        lambda sent, now: now.how_much.is_down and not sent.how_much.is_down,
+        lambda sent, now: now.how_much.is_down and not sent.how_much.has_no_session,
     ),
     Difference(
         "new connections turn out to fail too",

@@ -211,8 +211,8 @@ RULES = (
         Message.UPDATE,
         {Topic.FAILURE},
         UNRECOVERED,
-        f"that has lasted for {STEADY_S:.0f} s, and the pause is over",
-        lambda now: now.is_pause_over and now.wall - now.last.changed_wall >= STEADY_S,
+        f"tests have shown that for {STEADY_S:.0f} s, and the pause is over",
+        lambda now: now.is_pause_over and now.changed_for_s >= STEADY_S,
         News.CHANGED,
     ),
     # The journal may be a restored one, which lacks that a run in between has closed the alert.

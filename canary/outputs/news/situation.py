@@ -151,6 +151,18 @@ class Situation:
         return self.quiet_s >= min(self.address.pause_s * 2.0**doublings, PAUSE_MAX_S)
 
     @property
+    def changed_for_s(self) -> float:
+        """How long the claim has differed from the last message.
+
+        Failing rows count only up to their last failure. After a repair, their share and place keep changing
+        until the recovery is certain.
+        """
+        claim, until_wall = self.subject.claim, self.wall
+        if claim and claim.what.leading and not claim.evidence.is_unobserved:
+            until_wall = claim.evidence.last_failure_wall
+        return until_wall - self.last.changed_wall
+
+    @property
     def has_relapsed(self) -> bool:
         claim = self.subject.claim
         return claim is not None and claim.evidence.last_failure_wall > self.last.stopped_wall + LATER_S

@@ -5,7 +5,22 @@ from dataclasses import replace as changed
 import pytest
 from msgspec.structs import replace
 
-from canary.events import Form, Incident, Kind, Outage, Pattern, Rate, Recovering, Rule, Scope
+from canary.events import (
+    Activity,
+    Form,
+    Incident,
+    Kind,
+    Outage,
+    Pattern,
+    Rate,
+    Recovering,
+    ResultRow,
+    RowAlarm,
+    RowState,
+    Rule,
+    Scope,
+    ShardResults,
+)
 from canary.outputs.news.claim import claim_of
 from canary.outputs.news.differences import News, news_between
 from canary.outputs.news.due import RULES, Message, message_due
@@ -125,6 +140,26 @@ def test_the_message_and_its_reason(now, message, reason):
 def test_each_rule_decides_an_example():
     deciding = [next((rule for rule in RULES if rule.fits(now)), None) for now, _, _ in CASES]
     assert [rule for rule in RULES if rule not in deciding] == []
+
+
+def disconnected(clients: int, **fields) -> Incident:
+    kinds = ((Kind.DETACHED, clients),)
+    rows = (ResultRow(Activity.CONNECT, RowState.FAILING, 3, clients, kinds=kinds, alarm=RowAlarm.OWN),)
+    return replace(FAILING, kind=Kind.DETACHED, measured=(ShardResults("us-east", rows, rows),), **fields)
+
+
+@pytest.mark.parametrize(("failed_wall", "message"), [(50.0, Message.NOTHING), (55.0, Message.UPDATE)])
+def test_a_change_that_follows_a_repair_is_not_sent(failed_wall, message):
+    sent = replace(OUTDATED, claim=claim_of(disconnected(1)))
+    moved = disconnected(1, scope=on_node("n2"), last_failure_wall=failed_wall)
+    assert message_due(at(60, sent, moved)).message is message
+
+
+@pytest.mark.parametrize(("clients", "message"), [(3, Message.NOTHING), (2, Message.UPDATE)])
+def test_an_outage_is_sent_at_once_unless_the_page_has_shown_it(clients, message):
+    sent = replace(PAGED, claim=claim_of(disconnected(clients)))
+    down = disconnected(3, outages=(Outage("us-east", (), 0, True),))
+    assert message_due(at(1, sent, down)).message is message
 
 
 def test_a_failure_on_another_node_is_another_failure_and_a_larger_share_is_not():
