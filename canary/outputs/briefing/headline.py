@@ -89,7 +89,7 @@ def failure_clause(incident: Incident, shown_s: float) -> str:
         return f"from {regions_text(path.regions)}, {symptom}, {when}"
     if is_down(incident):
         return f"{_outage_clause(incident)}, {when}"
-    return f"{_regions_clause(incident.scope)}{_symptom(incident)}, {when}"
+    return f"{_symptom(incident)}{_regions_clause(incident.scope)}, {when}"
 
 
 def symptom_text(kind: Kind, is_over: bool = False, function: str = TEXT) -> str:
@@ -177,15 +177,16 @@ def _outage_clause(incident: Incident) -> str:
 
 
 def _regions_clause(scope: Scope) -> str:
-    # Without it, a cut link would read like an outage of the shards for everyone.
+    # Without it, a cut link would read like an outage of the shards for everyone. It follows the share,
+    # which counts the tests of the other regions too.
     conjunctions = scope.places
     if not conjunctions or not all(map(is_link, conjunctions)):
         return ""
     regions = {dict(words).get("receiver.region", "") for words in conjunctions}
     if len(regions) == 1 and all(regions):
-        return f"in region {names_text(regions)}, "
+        return f", seen only in region {names_text(regions)}"
     is_inside = any(("same_region", "yes") in words for words in conjunctions)
-    return "" if is_inside else "between regions, "
+    return "" if is_inside else ", seen only between regions"
 
 
 def _symptom(incident: Incident) -> str:
