@@ -321,11 +321,14 @@ def _worst(recent: Sequence[ResultRow], before: Sequence[ResultRow]) -> tuple[Re
     """
     leading, worst = leading_row(recent), {row.activity: row for row in before}
     is_peak = leading is not None and leading_row([leading, *before]) is leading
+    has_sent_nothing = any(row.activity is Activity.SEND and 0 < row.failed == row.tests for row in before)
     for row in recent:
         known = worst.get(row.activity)
         is_beside_peak = is_peak and row.alarm is RowAlarm.NONE
         if row.hurts and (row is leading or row.alarm is RowAlarm.OWN or is_beside_peak):
             is_worse = known is None or not known.hurts or harm_of(row) > harm_of(known)
+        elif row.activity is Activity.RECEIVE and known and has_sent_nothing:
+            is_worse = False  # these deliveries are from after the worst time
         else:
             is_worse = not row.hurts and (known is None or known.state is RowState.UNTESTED)
         if is_worse:

@@ -7,7 +7,7 @@ from canary.events import Activity, CommonNode, ErrorClass, ErrorCode, Kind, Res
 from canary.judge.results.calls import SilentSession
 from canary.judge.results.heartbeats import recent_window, with_silences
 from canary.judge.results.leading import leading_row
-from canary.judge.results.meter import _kept
+from canary.judge.results.meter import _kept, _worst
 from canary.judge.results.rows import ACTIVITIES, Alarms, Result, row_of, summed
 
 NODES = ("n1", "n2", "n3")
@@ -127,3 +127,9 @@ def test_a_few_slow_tests_do_not_replace_the_row_of_an_open_alarm_for_a_loss():
     loss, alarms = failing(Kind.UNDELIVERED, 6, 12, RowAlarm.OWN), Alarms({Kind.UNDELIVERED})
     few, many = (ResultRow(Activity.RECEIVE, RowState.SLOW, tests, slow=tests) for tests in (2, 20))
     assert (_kept(few, loss, alarms), _kept(many, loss, alarms)) == (loss, many)
+
+
+def test_deliveries_after_a_repair_do_not_stand_beside_sends_that_all_failed():
+    worst = failing(Kind.REJECTED, 42, 42, RowAlarm.OWN), ResultRow(Activity.RECEIVE, RowState.UNTESTED)
+    repaired = failing(Kind.REJECTED, 39, 45, RowAlarm.OWN), ResultRow(Activity.RECEIVE, RowState.OK, 18)
+    assert _worst(repaired, worst) == worst
