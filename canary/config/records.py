@@ -284,7 +284,7 @@ class Shard:
     @property
     def expects_several_nodes(self) -> bool:
         """Whether a key suggests that its `url` leads to several nodes."""
-        return self.min_nodes > 1 or self.node_from is not None or self.address_per_node
+        return self.min_nodes > 1 or self.node_from is not None or bool(self.address_per_node)
 
     @property
     def sending_regions(self) -> tuple[str, ...]:

@@ -104,7 +104,7 @@ MAIN_KILLED = Act(
     lambda chat: chat.killed(MAIN),
     90,
     {*SENDS, "undelivered"},
-    wrong_advice=("keeps the counts",),
+    wrong_advice=("counts unread messages",),
 )
 SPLIT = Act(
     "n2 is back, the cluster is split", STAYS_SPLIT, 75, {"undelivered"}, wrong_advice=("take n2 out",)
