@@ -53,9 +53,9 @@ def test_agents_of_several_regions_share_a_namespace_and_the_job_of_the_alerting
     for command in copying:
         subprocess.run(shlex.split(command), cwd=tmp_path, check=True)
     second = shutil.copytree(KUBERNETES / "eu", tmp_path / "deploy/kubernetes/eu-b") / "kustomization.yaml"
-    for old, new in (("nameSuffix: -eu", "nameSuffix: -eu-b"), ('canary-instance: ""', "canary-instance: b")):
-        assert f"`{new}`" in how_to
-        second.write_text(second.read_text().replace(old, new))
+    for key, old, new in (("nameSuffix", "-eu", "-eu-b"), ("canary-instance", '""', "b")):
+        assert f"`{key}` to `{new}`" in how_to
+        second.write_text(second.read_text().replace(f"{key}: {old}", f"{key}: {new}"))
     names = ["eu", "us", "asia", "eu-b"]
     every = [one for name in names for one in build(tmp_path / "deploy/kubernetes" / name)]
     assert len({(one["kind"], one["metadata"]["name"]) for one in every}) == len(every)
