@@ -2,7 +2,8 @@
 
 from collections.abc import Collection, Iterable, Mapping
 
-from canary.events import UNKNOWN, Canary, CanaryName, NodeCoverage, NodesReached
+from canary.events import UNKNOWN, Canary, CanaryName, Incident, NodeCoverage, NodesReached
+from canary.functions import TEXT
 from canary.lists import first_names_text
 
 NAMED_MAX = 3
@@ -84,6 +85,13 @@ def gaps_of_canaries(
     found = present_gaps([(shard, node) for shard, node in nodes if node], reached)
     # A further node would have no name either, and `min_nodes` applies to each agent's own canaries.
     return [gap for gap in found if gap.shard not in waiting or not gap.nodes or forbids_green(gap)]
+
+
+def beside_incidents(found: Iterable[NodeCoverage], incidents: Iterable[Incident]) -> list[NodeCoverage]:
+    """Leave out the untested nodes of shards that page: the failure is why no heartbeat has crossed."""
+    paging = (one for one in incidents if one.function == TEXT and not one.is_ticket)
+    failing = {shard for one in paging for shard in one.shards}
+    return [gap for gap in found if not (gap.untested and gap.shard in failing)]
 
 
 def gaps_clause(found: Collection[NodeCoverage]) -> str:

@@ -103,6 +103,14 @@ def test_a_run_on_too_few_nodes_is_inconclusive_also_with_their_ticket():
     assert result.health is with_ticket.health is Health.INCONCLUSIVE
 
 
+def test_a_run_names_an_untested_node_unless_its_shard_pages():
+    result = result_of(one_shard(), us_east=Availability(9))
+    result.handlers(NodesReached("us-east", 1.0, ("a", "b", "c"), 0, untested=("c",)))
+    assert result.health is Health.INCONCLUSIVE
+    assert "nodes not tested: c" in result.text(HERE)
+    assert "not tested" not in replace(result, open=[incident()]).text(HERE)
+
+
 def test_a_scheduled_run_is_long_enough_to_resolve_the_incident_of_an_earlier_one():
     plan = make_plan(demo_config(resolve_hold_s=120.0), Random(1))
     holds = [

@@ -41,6 +41,7 @@ from canary.events import (
 from canary.journal import JournalError, follow
 from canary.judge.coverage import (
     ONE_ACCOUNT,
+    beside_incidents,
     forbids_green,
     gaps_clause,
     gaps_of_canaries,
@@ -230,7 +231,7 @@ class _RunResult:
         if unmeasured := [name for name, share in shares.items() if share is None]:
             names = ", ".join(unmeasured) if len(unmeasured) <= NAMED_MAX else f"{len(unmeasured)} functions"
             deliveries += f"; {names} not yet measured"
-        if gaps := self._gaps(self.plan.config.shards):
+        if gaps := beside_incidents(self._gaps(self.plan.config.shards), self.open):
             deliveries += f"; {gaps_clause(gaps)}"
         if self.plan.has_one_account:
             deliveries += f"; {ONE_ACCOUNT}"

@@ -65,6 +65,10 @@ class Needs:
         is_tested = any(opened_at <= trail.due[user] for trail in self._all_trails() if user in trail.due)
         return is_tested and not self._is_witness(user)
 
+    def is_searching(self, shard: str) -> bool:
+        """Return True if a failure has lost its witnesses, so that new sessions count on any node."""
+        return any(trail.lost for trail in self._all_trails() if trail.shard == shard)
+
     def is_in_doubt(self, shard: str) -> bool:
         """Return True if the shard is suspect, or has an open failure."""
         return shard in self._alarmed or any(trail.shard == shard for trail in self._all_trails())

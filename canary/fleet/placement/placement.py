@@ -133,7 +133,7 @@ class Placement:
             if is_wanted:
                 del self._tries[search.goal]
         else:
-            is_wanted = is_forced or self._is_tested(client) or self._accepts_renewal(client, node)
+            is_wanted = is_forced or self._accepts_renewal(client, node)
         if _is_named(node):
             self._census.count(node, self._occupied())
         occupied = self._occupied()
@@ -150,10 +150,12 @@ class Placement:
             self._met.note_session(node, trio.current_time())
 
     def _is_tested(self, client: Client) -> bool:
-        """Return True if the search for a failure needs the next session of this canary, on any node."""
+        """Return True if an open failure needs the next session of this canary."""
         return self._needs.is_due(client.canary.name, client.opened_at)
 
     def _accepts_renewal(self, client: Client, node: str) -> bool:
+        if self._is_tested(client):
+            return self._needs.is_searching(self.shard.name) or self._loses_nothing(client, node)
         if self._takes_turns() and not self._has_stayed(client, trio.current_time()):
             return False
         if self._loses_nothing(client, node):

@@ -24,6 +24,7 @@ from canary.events.acknowledgements import Acknowledgement
 from canary.judge.availability import by_shard, total
 from canary.judge.coverage import (
     ONE_ACCOUNT,
+    beside_incidents,
     forbids_green,
     gaps_clause,
     gaps_of_canaries,
@@ -342,6 +343,7 @@ def agent_status(about: AgentFacts, state: LiveState, wall: float, problem: str)
         agent_state = UNKNOWN_STATE if any(map(forbids_green, gaps)) else OK
         clause = one_line(gaps_clause(gaps))
         text = f"{clause[0].upper()}{clause[1:]}. Otherwise {text[0].lower()}{text[1:]}"
+    gaps = beside_incidents(gaps, incidents)
     lasting_gaps = [gap for gap in gaps if not (gap.untested and agent_state == STARTING)]
     return AgentStatus(
         reload_problem=about.reload_problem,

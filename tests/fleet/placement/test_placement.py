@@ -33,6 +33,7 @@ class Stage:
             for canary in self.plan.canaries
         ]
         self.facts, self.kept, self.tested_at = [], set(), -1.0
+        self.has_lost_witness = True
         self.attempts = self.open = self.most_open = 0
 
     async def start(self, nursery: trio.Nursery) -> "Stage":
@@ -63,6 +64,9 @@ class Stage:
 
     def only_searches(self, canary: str) -> bool:
         return False
+
+    def is_searching(self, shard: str) -> bool:
+        return self.has_lost_witness
 
     def is_due(self, canary: str, opened_at: float) -> bool:
         return opened_at <= self.tested_at
@@ -247,3 +251,12 @@ async def test_the_search_for_a_failure_replaces_tested_sessions_by_any_other(au
     stage.tested_at = trio.current_time()
     await trio.sleep(20)
     assert stage.nodes == "aaa"
+
+
+async def test_the_test_whether_new_sessions_fail_too_leaves_no_node_vacant(autojump_clock, nursery):
+    stage = await Stage(at_random("abc", first="abc"), "").start(nursery)
+    stage.tested_at, stage.has_lost_witness = trio.current_time(), False
+    for _ in range(60):
+        await trio.sleep(0.5)
+        assert stage.nodes == "abc"
+    assert all(client.opened_at > stage.tested_at for client in stage.clients)

@@ -1,0 +1,51 @@
+"""When a failure behind a load balancer needs a search, and when its node is tested again."""
+
+from random import Random
+
+import pytest
+
+from canary.events import Attached, End, Kind, Labels, Live, Route
+from canary.events.fleet_memory import Trail
+from canary.judge.incident.history import TrialRecord
+from canary.judge.incident.symptom import Symptom
+from canary.judge.incident.witnesses.proof import Proof
+from canary.judge.incident.witnesses.sessions import OpenSessions
+from canary.plan import make_plan
+from tests.support.one_address import one_address
+
+PLAN = make_plan(one_address(""), Random(0), outsiders=False)
+CANARY_ON = dict(zip("abc", (one.name for one in PLAN.canaries), strict=True))
+
+
+def proof_of(kind: Kind, reconnected_at: float = 0.0) -> Proof:
+    sessions, symptom = OpenSessions(PLAN.canaries), Symptom(kind, PLAN.config.detection, 0.0, None)
+    for node, canary in CANARY_ON.items():
+        sessions.observe(Attached(canary, reconnected_at, node, "v1", "c"))
+    symptom.onset_at = 10.0
+    return Proof(Trail("chat", kind), symptom, sessions, PLAN.config.heartbeat, 0)
+
+
+def trial(sender: str, receiver: str, at: float, live: Live | None = None) -> TrialRecord:
+    labels = Labels("chat", End("here", sender, "v1"), End("here", receiver, "v1"))
+    return TrialRecord(None, Route(CANARY_ON[sender], CANARY_ON[receiver]), at, labels, live)
+
+
+@pytest.mark.parametrize(
+    ("refusing", "read_at", "is_searching"), [("abc", 40.0, False), ("ab", 40.0, True), ("abc", 90.0, True)]
+)
+def test_a_failed_read_needs_no_search_if_all_sends_have_failed_meanwhile(refusing, read_at, is_searching):
+    sends, reads = proof_of(Kind.REJECTED), proof_of(Kind.UNREADABLE, reconnected_at=100.0)
+    for node in CANARY_ON:
+        sends.note(trial(node, node, 50.0), has_failed=node in refusing)
+    reads.note(trial("a", "a", read_at), has_failed=True)
+    reads.advance(101.0, may_hide=not sends.explains(reads), is_failing=True, may_move=True)
+    assert reads.is_searching is is_searching
+
+
+@pytest.mark.parametrize(("receiver", "missed"), [("a", {"a"}), ("b", set())])
+def test_a_delivery_within_a_node_is_no_test_of_it(receiver, missed):
+    proof = proof_of(Kind.UNDELIVERED)
+    proof.trail.missed_nodes = {"a"}
+    proof.note(trial("a", receiver, 20.0, Live.ARRIVED), has_failed=False)
+    proof.advance(21.0, may_hide=True, is_failing=True, may_move=True)
+    assert proof.trail.missed_nodes == missed
