@@ -401,10 +401,9 @@ async def _wait_attached(clients: Sequence[Client], plan: Plan) -> None:
 
 
 async def _wait_tried(clients: Sequence[Client], following: Following) -> None:
-    """If no first attempt to open a session has ended yet, wait for all of them. A spot check would end without a reason otherwise."""
+    """Wait until each first attempt to open a session has ended. Else a spot check would miss a slow node."""
     await following.wait_tried()
-    if not any(client.attached or client.trouble for client in clients):
-        await _wait_first_attempts(clients, 2 * ATTACH_PATIENCE_S)
+    await _wait_first_attempts(clients, 2 * ATTACH_PATIENCE_S)
 
 
 async def _wait_first_attempts(clients: Sequence[Client], within_s: float) -> None:

@@ -295,6 +295,20 @@ def test_sessions_are_judged_while_facts_arrive_faster_than_they_are_processed()
     assert simulation.pages() == []
 
 
+def test_a_run_with_a_number_of_heartbeats_waits_for_a_node_that_is_slow_to_connect():
+    async def timeline(_simulation: Simulation) -> None:
+        await trio.sleep(60)
+
+    class WithSlowNode(MemoryNetwork):
+        def hop_s(self, door, *key) -> float:
+            return 2.0 if door and door.node.name == "us-east-3" else super().hop_s(door, *key)
+
+    simulation = simulate(timeline, config=one_shard(1000.0), network=WithSlowNode, beats=2)
+    attached_at = [event.at for event in simulation.of(Attached)]
+    assert max(attached_at) > min(attached_at) + ATTACH_PATIENCE_S
+    assert [one.verdict for one in simulation.settled()] == [Verdict.DELIVERED] * 18
+
+
 def test_a_run_with_a_number_of_heartbeats_ends_by_itself_and_names_the_canaries_without_a_session():
     async def timeline(simulation: Simulation) -> None:
         simulation.network.nodes["us-east-1"].up = False

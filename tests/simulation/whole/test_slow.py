@@ -3,7 +3,8 @@
 import pytest
 import trio
 
-from canary.events import Change, Kind
+from canary.events import Change, Kind, RowState
+from canary.outputs.briefing import briefing
 from canary.testing.memory import GOOD, LOCAL_FANOUT, Build
 from tests.simulation.whole import disruptions, promises
 from tests.simulation.whole.play import WARM_UP_S, Run, simulated
@@ -50,6 +51,21 @@ def test_a_slowdown_after_30_s_pages_within_a_minute_and_lasts_across_a_restart(
         assert kind is Kind.LATE
         assert opened_at < 30.0 + 60.0
         assert resolved_at > 300.0
+
+
+def test_on_a_slow_path_no_row_reads_ok_and_messages_lead(monkeypatch):
+    async def script(run: Run) -> None:
+        await trio.sleep(45.0)
+        monkeypatch.setattr(type(run.site.stage.world), "hop_s", lambda _world, far: 0.6)
+        await trio.sleep(45.0)
+        monkeypatch.undo()
+
+    with simulated(options(agents=1, period_s=2.0, renew_s=30.0), script) as run:
+        [life] = run.hosts[0].lives
+        brief = briefing([event.incident for at, event in life.changes if at < 90.0][-1])
+        assert [row.state for row in brief.rows] == [RowState.SLOW] * 4
+        assert all("usually" in row.text for row in brief.rows)
+        assert brief.leading == "receive"
 
 
 def test_a_chat_that_has_always_been_slow_is_named_once_and_does_not_page():
