@@ -128,7 +128,7 @@ class BrowserDriver:
         except BrokenScript as error:
             # As a user who reloads. A failed renewal alone is at first taken for a node that drains.
             for old in self._deliveries.sessions_of(canary.name):
-                old.end(SessionEnded(str(error)))
+                old.end(SessionEnded(str(error), code=error.code))
             raise
         except Outdated as error:
             # The old page would go on, so no alert would report that new pages are no longer tested.
