@@ -70,6 +70,8 @@ class Trait(Flag):
     """A probe changes a state of its users, such as typing. So the next probe of the same prober must wait for its end."""
     DIRECT = auto()
     """Each of its routes is a direct chat of two users."""
+    LOGS_IN = auto()
+    """A probe presents the credentials of its account, which makes only one login at a time."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -43,7 +43,7 @@ _RECORDS = (
             missing="[do|did] not finish",
             wrong=ARRIVE_ALTERED,
         ),
-        traits=Trait.NEEDS_NEW_SESSION,
+        traits=Trait.NEEDS_NEW_SESSION | Trait.LOGS_IN,
     ),
     Function(
         name="connect",

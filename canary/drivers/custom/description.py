@@ -226,6 +226,8 @@ class Description:
     limits: Limits = UNKNOWN_LIMITS
     limit_header: str = ""
     """The header in which `history` states how many calls of a kind the account may make in a minute."""
+    login_period_s: float = 0.0
+    """The shortest default period of the function `login`."""
 
     def is_delivery(self, event: Any) -> bool:
         """Return whether a heartbeat in this event counts as delivered."""

@@ -93,6 +93,7 @@ def functions_of(description: Description) -> dict[str, Support]:
     """Return the functions that can be probed with a description."""
     gaps = gaps_of(description)
     supports = {name: Support(is_described=name in description.events) for name in DESCRIBABLE}
+    supports["login"] = Support(period_min_s=description.login_period_s)
     quiet = description.connect.quiet
     supports["idle_session"] = Support(
         keeps_quiet=quiet is not False, quiet_advice="" if quiet else QUIET_ADVICE

@@ -627,7 +627,12 @@ class _DescriptionReader:
 
 
 def _with_limits(description: Description, table: Table) -> Description:
-    limited = replace(description, limits=read_limits(table), limit_header=table.text("header", ""))
+    limited = replace(
+        description,
+        limits=read_limits(table),
+        limit_header=table.text("header", ""),
+        login_period_s=table.duration("login_period", 0.0),
+    )
     table.close()
     return limited
 

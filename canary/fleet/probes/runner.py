@@ -170,6 +170,7 @@ class ShardProbes:
         self._turns: defaultdict[_Turn, trio.Lock] = defaultdict(trio.Lock)
         self._regular_turns: set[_Turn] = set()
         """The turns that a batch of a regular round has, or waits for."""
+        self._login_turn = trio.Lock()
         self._open_probes: list[Probe] = []
         self._short_until: dict[str, float] = {}
         """The last `ProbesDue.short_until_at` of each function."""
@@ -498,8 +499,15 @@ class ShardProbes:
         self._open_probes += batch.probes
         if Trait.EXCLUSIVE in function.traits:
             nursery.start_soon(self._run_in_turn, batch, _turn_of(batch.entry, function), is_regular)
+        elif Trait.LOGS_IN in function.traits and self._shard.driver.has_one_account and self._run.rounds:
+            nursery.start_soon(self._log_in_in_turn, batch)
         else:
             nursery.start_soon(run_batch, batch)
+
+    async def _log_in_in_turn(self, batch: ProbeBatch) -> None:
+        # The probers of a spot check begin at once. The wait for their account must not count as the chat's.
+        async with self._login_turn:
+            await run_batch(batch)
 
     async def _run_in_turn(self, batch: ProbeBatch, turn: _Turn, is_regular: bool) -> None:
         # A regular batch waits for an extra one. It does not wait for another regular one, because they would queue without end.

@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from random import Random
 
 import httpx
@@ -12,7 +13,7 @@ from canary.config import Config, parse
 from canary.drivers.plugins import Drivers
 from canary.events import Event, IncidentId
 from canary.fleet import Fleet, run_fleet
-from canary.judge.watch import Watch
+from canary.judge.watch import watch_of
 from canary.plan import make_plan
 from tests.drivers.custom.chats import SECRET
 from tests.drivers.custom.products import NODE, NODES, Product
@@ -44,7 +45,9 @@ class ProductNetwork:
         await self._chat.serve(stream)
 
     def transport(self):
-        def answer(request: httpx.Request) -> httpx.Response:
+        async def answer(request: httpx.Request) -> httpx.Response:
+            if self._chat.login_s and request.url.path.endswith("/login"):
+                await trio.sleep(self._chat.login_s)
             NODE.set(self._node(request.url.host))
             return self._chat.rest(request)
 
@@ -63,10 +66,11 @@ async def play(
     timeline: Callable[[], Awaitable[None]],
     regions: tuple[str, ...] = (),
     seed: int = 1,
+    probe_rounds: int | None = None,
 ) -> tuple[list[Event], list[str]]:
     """Run one agent until `timeline` returns. Return its events and the lines that it has printed."""
     events, said, stop, random = list[Event](), list[str](), trio.Event(), Random(seed)
-    plan = make_plan(config, random, regions)
+    plan = replace(make_plan(config, random, regions), probe_rounds=probe_rounds)
 
     async def play_and_stop() -> None:
         await timeline()
@@ -78,14 +82,7 @@ async def play(
         driver = await stack.enter_async_context(Drivers().open(shard, config.fleet, period_s, network))
         nursery.start_soon(play_and_stop)
         offset_s = network.wall() - trio.current_time()
-        watch = Watch(
-            config,
-            plan.canaries,
-            plan.routes,
-            offset_s,
-            lambda wall: IncidentId(f"{wall:.0f}"),
-            remote_senders=plan.remote_senders,
-        )
+        watch = watch_of(plan, offset_s, lambda wall: IncidentId(f"{wall:.0f}"))
         drivers = {shard.name: driver}
         await run_fleet(
             Fleet(

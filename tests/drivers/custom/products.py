@@ -38,6 +38,8 @@ class Product(ChatServer):
     """A node that exchanges no live events with the others."""
     local_fanout = ""
     """A node that gets the events of the others, and passes its own only to its clients, as on 9 December."""
+    login_s = 0.0
+    """How long the hash of a password takes."""
 
     def __init__(self) -> None:
         super().__init__()

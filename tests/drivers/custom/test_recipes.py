@@ -13,7 +13,7 @@ from canary.drivers.custom import open_driver
 from canary.drivers.plugins import Drivers
 from canary.drivers.probes import Edit, Post, ReadHistory
 from canary.drivers.tags import WORD
-from canary.events import Alarm, IncidentChanged, Settled, Verdict
+from canary.events import Alarm, IncidentChanged, Probed, Settled, Verdict
 from canary.judge.batches import flat
 from canary.outputs.briefing import briefing
 from canary.outputs.briefing.places import incident_place
@@ -121,6 +121,21 @@ async def test_the_silent_connection_of_an_expired_login_is_replaced(autojump_cl
 
     events, said = await play(chat, recipe("mattermost", address=ONE_ADDRESS), expire)
     assert_silent(events, said, {Verdict.DELIVERED, Verdict.VOID})
+
+
+async def test_a_spot_check_times_each_slow_login_of_one_account_alone(autojump_clock):
+    chat, config = Mattermost(), recipe("mattermost", 'functions = ["login"]', ONE_ADDRESS)
+    chat.login_s = 2.0
+    events, _ = await play(chat, config, partial(trio.sleep, 30), probe_rounds=1)
+    results = [one for event in events if isinstance(event, Probed) for one in event.observations]
+    assert [result.latency_s for result in results] == pytest.approx([2.0] * 3)
+
+
+@pytest.mark.parametrize(("name", "logins", "within_s"), [("open-webui", 15, 240), ("rocketchat", 50, 7200)])
+def test_the_probes_of_logins_leave_room_in_the_limit_of_the_account(name, logins, within_s):
+    (shard,) = recipe(name, 'functions = ["login"]').shards
+    (login,) = shard.functions
+    assert len(shard.entries) * within_s / login.period_s < 0.75 * logins
 
 
 async def test_a_reaction_to_a_heartbeat_is_no_duplicate(autojump_clock):
