@@ -181,9 +181,11 @@ def test_a_node_that_refuses_logins_is_not_down_and_the_secret_is_not_blamed():
     assert brief.advice == Advice(Action.TAKE_OUT, ("n2",))
 
 
-def test_a_slow_node_is_named_although_the_age_of_its_sessions_fits_too():
-    young = Scope((Rule(((("session", "new"),),), Rate(9, 9)),), Rate(0, 9))
-    assert briefing(measured(Kind.LATE, young, SLOW_NODE)).place.nodes == ("n3",)
+@pytest.mark.parametrize("named", [(), (Rule(((("sender.node", "n3"),),), Rate(9, 9)),)])
+def test_a_slow_node_is_named_although_the_age_of_its_sessions_fits_too(named):
+    young = Scope((*named, Rule(((("session", "new"),),), Rate(9, 9))), Rate(0, 9))
+    [paths] = briefing(measured(Kind.LATE, young, SLOW_NODE)).place.paths
+    assert (paths.around, paths.properties) == (("n3",), ())
 
 
 def test_no_function_has_the_name_of_another_row():

@@ -232,7 +232,7 @@ def scope_place(
     is_complete = all(any(one.may_include(*pair) for one in paths) for pair in pairs)
     if row and row.node and row.state is RowState.SLOW:
         # A restart has made the sessions of a slow node the youngest, so their age fits as well.
-        is_named = any(one.nodes or any(one.regions) for one in paths)
+        is_named = is_named and all(one.nodes or any(one.regions) for one in paths)
     if row and row.node and not (is_named and is_complete) and not (pattern and pattern.groups):
         return Place((_node_paths(row.node),), others_work=is_alone, pattern=pattern)
     outside = scope.outside
