@@ -249,4 +249,4 @@ def test_init_finds_the_steps_and_the_history(chat, tmp_path):
     assert done.code == 0, done
     shard = tomllib.loads((tmp_path / "regions.toml").read_text())["shards"]["chat"]
     assert [step.get("text") for step in shard["login"]] == ["{user}", "{secret}", None]
-    assert (shard["box"], shard["history"], shard["canaries"]) == ("#message", True, 2)
+    assert (shard["box"], shard["history"], shard.get("canaries")) == ("#message", True, None)
