@@ -49,3 +49,13 @@ def test_a_delivery_within_a_node_is_no_test_of_it(receiver, missed):
     proof.note(trial("a", receiver, 20.0, Live.ARRIVED), has_failed=False)
     proof.advance(21.0, may_hide=True, is_failing=True, may_move=True)
     assert proof.trail.missed_nodes == missed
+
+
+def test_a_failure_is_not_quiet_while_another_agent_sends_through_its_other_nodes():
+    proof, route = proof_of(Kind.UNDELIVERED), Route("far", CANARY_ON["a"])
+    are_quiet = []
+    for second in range(40):
+        labels = Labels("chat", End("far", f"n{second % 10}", "v1"), End("here", "a", "v1"))
+        proof.note(TrialRecord(None, route, 10.0 + second, labels, Live.ARRIVED), has_failed=False)
+        are_quiet.append(proof.is_quiet_since(10.0))
+    assert 20 < are_quiet.index(True) < 30

@@ -228,8 +228,8 @@ class Proof:
 
     def is_quiet_since(self, at: float) -> bool:
         """Return True if tests have succeeded for so long that a failure among them would be known."""
-        since_at = max(at, self._first_at)
-        return self._clean_at > since_at + self._timing.period_s + self._timing.deadline_s
+        since_at, gap_s = max(at, self._first_at), self._sightings.gap_periods * self._timing.period_s
+        return self._clean_at > since_at + gap_s + self._timing.deadline_s
 
     @property
     def doubt(self) -> Unobserved | None:

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 from math import inf
 
+from canary.config.document import OCCUPIED_MAX
 from canary.events import UNKNOWN, CanaryName, Labels, Route
 from canary.events.fleet_memory import NodePair
 from canary.judge.incident.history import TrialRecord
@@ -58,10 +59,14 @@ class Sightings:
         self._successes_left: dict[Route, int] = {}
         """For each tested route, the successes that it needs to count as working, on any sessions."""
         self._nodes = set[str]()
+        self._remote_senders, self._remote_nodes = set[CanaryName](), set[str]()
         self._everywhere_at = -inf
 
     def note(self, trial: TrialRecord, has_failed: bool, clean_needed: int) -> None:
         route = trial.route
+        if route.sender not in self._sessions.canaries and len(self._remote_nodes) < OCCUPIED_MAX:
+            self._remote_senders.add(route.sender)
+            self._remote_nodes.add(trial.labels.sender.node)
         sighting = self.open.get(route)
         if sighting and self._is_lost(sighting):
             self._lost.append(self.open.pop(route))
@@ -112,6 +117,15 @@ class Sightings:
         ]
         lost, self._lost = [*self._lost, *map(self.open.pop, routes)], []
         return lost
+
+    @property
+    def gap_periods(self) -> float:
+        """The most periods between two heartbeats through one node.
+
+        Another agent may send through more nodes than it has senders, and in a varying order.
+        """
+        stretch = len(self._remote_nodes) / max(len(self._remote_senders), 1)
+        return 2 * stretch if stretch > 1 else 1.0
 
     def confirmed(self) -> dict[Route, Sighting]:
         return {route: one for route, one in self.open.items() if one.failures >= CONFIRMING}
