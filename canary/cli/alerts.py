@@ -15,7 +15,7 @@ def alerts(**options: Any) -> None:
     """List the alert destinations, or send each a test alert (with --test).
 
     A destination is a service that gets alerts, such as Slack, and has a table [alerts.NAME] in the
-    configuration. The list does not show their URLs, because they may contain secrets.
+    configuration. `canary alerts` does not print the URLs of destinations, because they may contain secrets.
 
     The test alert really pages, so warn the person on call first.
 

@@ -73,7 +73,9 @@ def gate(**options: Any) -> None:
     prints a command that shows the trace of one of them.
 
     Exit codes: 0 continue the rollout of the new build, 1 roll it back, 2 configuration error, 3
-    inconclusive. Pause the rollout after any code other than 0 and 1.
+    inconclusive.
+
+    Pause the rollout if `canary gate` exits with any code other than 0 and 1.
 
     \b
     canary gate --candidate 7.3.1

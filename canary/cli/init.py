@@ -53,7 +53,8 @@ def init(**options: Any) -> None:
     `--secret-file -`, is stored beside the configuration, in a file that only you can read.
 
     Exit codes: 0 the configuration was written, 2 usage or configuration error, 3 the chat did not answer.
-    After an error, the output says if a draft was written for you to complete.
+
+    If `canary init` fails, its output says whether it has written a draft for you to complete.
 
     \b
     canary init                                                        ask for everything

@@ -75,12 +75,15 @@ def run(quiet: bool, env_file: Path | None, **options: Any) -> None:
     signal ends it at once. After SIGHUP, it reads the configuration again. If that has errors, it prints them
     and keeps the old configuration.
 
-    Exit codes: 0 stopped, 2 configuration error. With --for: 0 no incident, 1 an incident, 3 inconclusive.
+    Exit codes: 0 the agent was stopped, or a run with --for found no incident; 1 a run with --for found an
+    incident; 2 configuration error; 3 a run with --for was inconclusive.
 
-    A run with --for that finds no incident is still inconclusive if it could not test a shard, or if a
-    shard's availability was below 95 %. It is also inconclusive if the test of a chat function, such as
-    search, failed or had no result. A missing result is accepted if the run was too short to test that
-    function twice.
+    `canary run --for` is inconclusive if it found no incident, but cannot call the chat healthy either. That
+    happens if a shard went untested, if its availability was below 95 %, or if a test of a chat function
+    failed.
+
+    A long `canary run --for` is also inconclusive if a chat function, such as search, never had a result. The
+    run counts as long if it lasts for at least two test intervals of that function.
 
     \b
     canary run                              all regions, until stopped

@@ -480,7 +480,10 @@ class Alerts:
 
 @dataclass(frozen=True, slots=True)
 class RecurringMaintenance:
-    """Settings for planned work that recurs, such as a weekly update. Alerts about the affected shards wait until it ends."""
+    """Settings for planned work that recurs, such as a weekly update.
+
+    Canary holds back alerts about the affected shards during that work.
+    """
 
     name: str
     start: str

@@ -49,7 +49,7 @@ class Alarm(Struct, frozen=True, gc=False):
 
 
 class Tolerated(Struct, frozen=True, gc=False):
-    """The event that canary has adapted its limit for lost messages to the loss that a shard normally has.
+    """The event that canary has learned a shard's normal loss, and has changed its alarm limit.
 
     The limit is the share of messages, 0 to 1, that the shard may lose without an alarm.
     """
@@ -87,9 +87,9 @@ class Rate(Struct, frozen=True, gc=False):
 
 
 class Rule(Struct, frozen=True, gc=False):
-    """A description of messages that fail, by what they have in common, such as `sender.node=us-1`.
+    """A group of messages with many failures, such as all messages sent through the node `us-1`.
 
-    `inside` is the failure rate of the messages that fit this description.
+    The field `inside` is the failure rate within that group.
     """
 
     conjunctions: tuple[Conjunction, ...]
@@ -111,7 +111,10 @@ class Rule(Struct, frozen=True, gc=False):
 
 
 class Scope(Struct, frozen=True, gc=False):
-    """Conditions that describe which messages fail, such as `sender.node=us-1`: those that the chat server `us-1` accepted."""
+    """Which messages fail, as a set of conditions.
+
+    For example, `sender.node=us-1` means the messages that the chat server `us-1` accepted.
+    """
 
     rules: tuple[Rule, ...]
     """One rule for each separate fault of the shard."""
@@ -229,7 +232,7 @@ class Episode(Struct, frozen=True, gc=False):
 
 
 class Recovering(Struct, frozen=True, gc=False):
-    """An incident is recovering when its failure has stopped, but may still return."""
+    """The state of an incident whose failure has stopped, but may still return."""
 
     since_wall: float
     """When the last failure was due."""
@@ -270,10 +273,10 @@ class Blind(Struct, frozen=True, gc=False):
 
 
 class ClockWrong(Struct, frozen=True, gc=False):
-    """The event that the wall clock of this machine is wrong by seconds, or that it is right again.
+    """The event that the clock of the agent's machine is wrong by several seconds.
 
-    The field `over` is True in the second case. A wrong clock does not affect the results of the agent's own
-    heartbeats, which it times with a monotonic clock.
+    When the clock is right again, the event is repeated with `over` set to True. A wrong clock does not
+    affect the results of the agent's own heartbeats, which it times with a monotonic clock.
     """
 
     at: float

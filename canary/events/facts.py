@@ -307,9 +307,11 @@ class StallCause(Word):
 
 
 class Stalled(Struct, frozen=True, gc=False):
-    """The event that the agent itself could not work for `lasted_s` seconds until the time `at`.
+    """The event that the agent itself was unable to work for a while.
 
-    A message that it did not receive in that time is no evidence of a fault of the chat service.
+    The pause lasted `lasted_s` seconds, and ended at the time `at`.
+
+    Canary does not blame the chat for messages that the agent missed in that time.
     """
 
     at: float
@@ -393,7 +395,10 @@ class MaintenanceChanged(Struct, frozen=True, gc=False):
 
 
 class ProbeStep(Struct, frozen=True, gc=False):
-    """One step in the test of a function: a call to the chat, or the wait for an event from it."""
+    """One step in the test of a chat feature, such as editing.
+
+    A step either sends a request to the chat, or waits for an event from it.
+    """
 
     name: str
     """For people, such as `upload`."""

@@ -21,7 +21,7 @@ class Form(Word):
 
 
 class Pattern(Struct, frozen=True, gc=False):
-    """A pattern in the failing connections, such as two groups that miss each other's messages."""
+    """A pattern in the failing connections, such as two groups of clients that miss each other's messages."""
 
     form: Form
     groups: tuple[tuple[str, ...], ...] = ()

@@ -34,8 +34,8 @@ class RowState(Word):
 class RowAlarm(Word):
     """Which incident reports the failure of a basic action, such as connecting or sending.
 
-    An alert shows the results of all these actions. A failure among them can belong to the alert's own
-    incident, to another incident, or to none yet.
+    An alert has a row for each such action. The failure in a row can belong to the alert's own incident, to
+    another incident, or to none yet.
     """
 
     NONE = "none"

@@ -45,7 +45,7 @@ def test_the_details_of_a_complete_configuration_have_each_function_and_no_warni
     assert "Alerts go to oncall." in shown
     assert re.search(r"edit +50 s +page +\d+ s +shard-0", shown)
     assert "Warning" not in shown
-    assert "Billed" not in shown
+    assert "Estimated monthly use" not in shown
 
 
 @pytest.mark.parametrize(

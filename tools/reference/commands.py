@@ -68,6 +68,9 @@ def _help(command: click.Command) -> Iterator[str]:
     for paragraph in inspect.cleandoc(command.help or "").split("\n\n"):
         if paragraph.startswith("\b"):
             yield f"```text\n{dedent(paragraph.removeprefix(chr(8)).strip(chr(10)))}\n```"
+        elif paragraph.startswith("Exit codes: "):
+            codes = re.findall(r"(\d+) (.*?)(?:[,;.] (?=\d+ )|\.$)", one_line(paragraph))
+            yield table(("exit code", "means"), [(code, prose(meaning)) for code, meaning in codes])
         else:
             yield prose(one_line(paragraph))
 

@@ -8,16 +8,18 @@ import canary.events
 import canary.rehearsal.score
 from canary.events import EVENT_NAMES, KIND_TEXTS
 from canary.outputs.console.changes import CHANGES
-from tools.reference.text import MADE, docstrings, one_line, prose, record_text, table
+from tools.reference.text import MADE, docstrings, one_line, prose, record_text, sentence, table
 
 EVENTS = """\
 # Events
 
 <!-- {made} from canary/events/ -->
 
-`canary run --json-changes` writes its log as JSON, with one event on each line. This page lists those events.
-`canary incidents --json` prints incidents in the same format, [`Incident`](#incident-1). `canary run --json`
-logs the same events, and also [an event for each step of each heartbeat](../contributing/events.md).
+`canary run --json-changes` writes its log as JSON, with one event on each line. An event reports a change,
+such as a lost connection or a new incident. With `--json` instead, the log also has
+[an event for each step of each heartbeat](../contributing/events.md).
+
+`canary incidents --json` prints each incident as a JSON object of the type [`Incident`](#incident-1).
 
 In each line of the JSON log, the field `event` is the name of the event, and `wall` is its Unix time.
 The field `at`, and those that end in `_at`, are seconds on the agent's monotonic clock.
@@ -66,12 +68,19 @@ UNWRITTEN = ("subjects",)
 
 
 def events() -> str:
-    return EVENTS.format(made=MADE, sections=_sections(_logged_types()))
+    types = _logged_types()
+    said = {
+        name: _introduced(kind, words)
+        for name, words in _descriptions().items()
+        if (kind := getattr(canary.events, name, None)) in types
+    }
+    return EVENTS.format(made=MADE, sections=_sections(types, said))
 
 
 def inner_events() -> str:
     types = {getattr(canary.events, name) for name in _descriptions() if not name.startswith("_")}
-    return INNER_EVENTS.format(made=MADE, sections=_sections(types - _logged_types() - {canary.events.Word}))
+    inner = types - _logged_types() - {canary.events.Word}
+    return INNER_EVENTS.format(made=MADE, sections=_sections(inner, _descriptions()))
 
 
 def _logged_types() -> set[Any]:
@@ -99,8 +108,7 @@ def _descriptions() -> dict[str, dict[str, str]]:
     return said
 
 
-def _sections(types: set[Any]) -> str:
-    said = _descriptions()
+def _sections(types: set[Any], said: dict[str, dict[str, str]]) -> str:
     kinds = [kind for name in said if (kind := getattr(canary.events, name, None)) and kind in types]
     words = [kind for kind in kinds if issubclass(kind, canary.events.Word)]
     parts = [kind for kind in kinds if kind not in EVENT_NAMES and kind not in words]
@@ -114,6 +122,18 @@ def _sections(types: set[Any]) -> str:
             *(_word(kind, said) for kind in words),
         ]
     )
+
+
+def _introduced(kind: Any, words: dict[str, str]) -> dict[str, str]:
+    """Return the docstrings of a type, with its opening phrase turned into a sentence that names the type."""
+    phrase = words[""].removeprefix("The event ")
+    if kind in EVENT_NAMES:
+        start = f"The log event `{EVENT_NAMES[kind]}` reports"
+    elif issubclass(kind, canary.events.Word):
+        start = f"In canary's JSON, the values of the type `{kind.__name__}` indicate"
+    else:
+        start = f"In canary's JSON, an object of the type `{kind.__name__}` describes"
+    return words | {"": sentence(start, phrase)}
 
 
 def _word(kind: Any, said: dict[str, dict[str, str]]) -> str:

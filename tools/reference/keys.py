@@ -13,7 +13,7 @@ import canary.rehearsal.score
 from canary.capabilities import Capabilities
 from canary.outputs.alerts.receivers import RECEIVERS
 from tools.reference.drivers import FIXED, OPTIONS, WITH_RECIPES
-from tools.reference.text import MADE, Row, docstrings, one_line, prose, table
+from tools.reference.text import MADE, Row, docstrings, one_line, prose, sentence, table
 
 CONFIGURATION = """\
 # Configuration
@@ -274,7 +274,7 @@ def _section_text(name: str, paths: list[str], keys: dict[str, canary.config.Key
         if _field(path)[1] != "options"
     ]
     title = f"## `[{name}]`" if name else "## At the top"
-    about = one_line(docstrings(canary.config.records)[_field(name)[2].__name__][""]) if name else ""
+    about = _about(name) if name else ""
     below = {
         "shards.NAME": map(_driver_keys, FIXED.values()),
         "alerts.NAME": map(_receiver_keys, RECEIVERS),
@@ -285,6 +285,11 @@ def _section_text(name: str, paths: list[str], keys: dict[str, canary.config.Key
             [title, prose(about), table(("key", "must be", "default", "means"), rows), *below.get(name, ())],
         )
     )
+
+
+def _about(name: str) -> str:
+    docstring = docstrings(canary.config.records)[_field(name)[2].__name__][""]
+    return sentence(f"The table `[{name}]` of `regions.toml` holds", one_line(docstring))
 
 
 def _receiver_keys(kind: str) -> str:

@@ -23,6 +23,11 @@ def one_line(text: str) -> str:
     return " ".join(text.split())
 
 
+def sentence(start: str, phrase: str) -> str:
+    """Join the start of a sentence and a docstring that begins with a phrase, such as "A failure rate"."""
+    return f"{start} {phrase[0].lower()}{phrase[1:]}"
+
+
 def prose(text: str) -> str:
     """Escape a text from the code for Markdown. Parts in backticks stay as they are."""
     parts = re.split(r"(`[^`]*`)", text)

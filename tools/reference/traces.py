@@ -81,9 +81,10 @@ request then appear only in the trace of the first of these heartbeats.
 | ejabberd, Prosody | nothing. `messaging.message.id` is the id of the stanza | Debian's packages of both contain neither `traceparent` nor `opentelemetry` |
 | hosted Stream | nothing that reaches your collector | |
 
-A proxy that supports OpenTelemetry adds its spans to canary's traces, whichever chat is behind it. If your
-server records one span for a whole websocket connection, everything on that connection appears in canary's
-trace of opening the connection (`connect`), and not in the traces of the heartbeats.
+A proxy that supports OpenTelemetry adds its spans to canary's traces, whichever chat is behind it.
+
+Some servers record one span for a whole websocket connection. Their work on heartbeats then appears in
+canary's trace of opening that connection (`connect`), and is missing from the traces of the heartbeats.
 
 If your server records a span when it delivers a message to a client, it can put that span's `traceparent`
 into the message. Canary's span `receive` then links to that span. With the driver `custom`, name that field
@@ -115,10 +116,9 @@ tail_sampling:
         span: ['trace_state["canary"] != "true"']
 ```
 
-Canary marks its requests with the trace state `canary=true`, and your servers' spans inherit that mark.
-Canary's own spans do not have it. The collector's processor `tail_sampling`, configured as above, drops a
-trace only if every span has the mark. So it drops the test traces that lack canary's own spans, and keeps
-both the complete test traces and those of your real users.
+When your servers handle a request from canary, their spans get the trace state `canary=true`. A trace that
+consists only of such spans is incomplete, because canary has not exported its part of it. A collector can
+safely drop these traces. The traces of real users never have that state, so they are kept.
 
 With the driver `custom`, you can pass the trace context to your server inside a websocket frame, with the
 placeholder `{{traceparent}}`. Add the field `tracestate = "canary=true"` to that frame too. Your trace

@@ -88,7 +88,8 @@ def bill_lines(config: Config, usage: Sequence[Usage]) -> Iterator[str]:
     for (_, name), parts in by_application.items():
         total = total_usage(name, parts)
         yield (
-            f"Billed to the app `{name}`: {total.users} monthly active users, up to {total.connections_max} connections, "
+            f"Estimated monthly use of the app `{name}`: {total.users} monthly active users, "
+            f"up to {total.connections_max} connections, "
             f"{millions(total.calls)} calls and {total.stored_messages:,} stored messages."
         )
 
