@@ -68,6 +68,8 @@ class CallResults:
         self._restart_s = restart_s
         self._canaries = {canary.name: canary for canary in canaries}
         self._sessions: dict[CanaryName, Attached] = {}
+        self._own_nodes: dict[CanaryName, str] = {}
+        """The node of each canary that does not use a load balancer, also while it has no session."""
         self._absent: dict[CanaryName, Detached] = {}
         """The canaries without a session, each with the latest reason."""
         self._ends = defaultdict[str, deque[_End]](lambda: deque(maxlen=ENDS_KEPT))
@@ -102,6 +104,8 @@ class CallResults:
 
     def _attach(self, canary: Canary, fact: Attached) -> None:
         self._sessions[canary.name] = fact
+        if not canary.is_balanced:
+            self._own_nodes[canary.name] = fact.node
         absence = self._absent.pop(canary.name, None)
         if absence is None or not absence.is_silent:
             # A renewal is reported as a call too, with its duration. That call replaces this one.
@@ -188,6 +192,11 @@ class CallResults:
         ends = [one for one in self._ends[shard] if one.is_drop and from_at <= one.fact.at <= until_at]
         lost = (one for one in reversed(ends) if one.node_back_at == inf and one.node not in reached)
         return {one.node: one.fact.at for one in lost}
+
+    def own_nodes(self, canaries: Iterable[CanaryName]) -> list[str]:
+        """Return the nodes to which all calls of these canaries go. Empty unless each of them is known."""
+        nodes = {self._own_nodes.get(name, UNKNOWN) for name in canaries}
+        return [] if UNKNOWN in nodes else sorted(nodes)
 
     def has_session(self, shard: str) -> bool:
         return any(one.name in self._sessions for one in self._members(shard))

@@ -32,3 +32,13 @@ def harm_of(row: ResultRow) -> tuple[bool, bool, bool, bool, float]:
         is_failing,
         row.share + ALARM_LEAD * (row.alarm is RowAlarm.OWN),
     )
+
+
+def harm_within_row(row: ResultRow) -> tuple[bool, bool, bool, bool, float]:
+    """As `harm_of`, to compare rows of one activity. Doubled and reordered messages weigh as slow ones.
+
+    A slowdown reorders a few messages, and they must not hide it.
+    """
+    is_irreversible, is_main, is_certain, is_failing, share = harm_of(row)
+    is_mild = row.kind in (Kind.DUPLICATED, Kind.REORDERED)
+    return is_irreversible, is_main, is_certain, is_failing and not is_mild, share

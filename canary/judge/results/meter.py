@@ -42,8 +42,8 @@ from canary.judge.results.heartbeats import (
     recent_window,
     with_silences,
 )
-from canary.judge.results.leading import TESTS_MIN, harm_of, leading_row
-from canary.judge.results.rows import ACTIVITIES, Alarms, Result, alarmed_kinds, row_of, send_share
+from canary.judge.results.leading import TESTS_MIN, harm_within_row, leading_row
+from canary.judge.results.rows import ACTIVITIES, NODE_PAIRS_MAX, Alarms, Result, alarmed_kinds, row_of, send_share
 
 PART = "results of incidents"
 """The name under which bugs are reported."""
@@ -276,6 +276,9 @@ class ResultMeter:
         self, request: _Request, activity: Activity, results: list[Result], from_at: float, until_at: float
     ) -> ResultRow:
         row = row_of(activity, results, request.alarms)
+        if activity in (Activity.CONNECT, Activity.HISTORY) and row.state is RowState.FAILING:
+            nodes = self._calls.own_nodes(one.canary for one in results if one.failed)
+            row = replace(row, node_pairs=tuple((node, node) for node in nodes[:NODE_PAIRS_MAX]))
         return replace(
             row, from_wall=from_at + self._wall_offset_s, until_wall=until_at + self._wall_offset_s
         )
@@ -326,7 +329,7 @@ def _worst(recent: Sequence[ResultRow], before: Sequence[ResultRow]) -> tuple[Re
         known = worst.get(row.activity)
         is_beside_peak = is_peak and row.alarm is RowAlarm.NONE
         if row.hurts and (row is leading or row.alarm is RowAlarm.OWN or is_beside_peak):
-            is_worse = known is None or not known.hurts or harm_of(row) > harm_of(known)
+            is_worse = known is None or not known.hurts or harm_within_row(row) > harm_within_row(known)
         elif row.activity is Activity.RECEIVE and known and has_sent_nothing:
             is_worse = False  # these deliveries are from after the worst time
         else:

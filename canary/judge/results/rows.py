@@ -22,7 +22,7 @@ from canary.events import (
     RowState,
     ShardResults,
 )
-from canary.judge.results.leading import IRREVERSIBLE, harm_of
+from canary.judge.results.leading import IRREVERSIBLE, harm_within_row
 
 NOTABLE_SHARE = 0.1
 """From this share on, a row is failing or slow although the detector has no alarm for it."""
@@ -142,7 +142,7 @@ def _hurting_forms(row: ResultRow, alarms: Alarms) -> list[ResultRow]:
 def _priority(row: ResultRow) -> tuple[object, ...]:
     # Reads have one alarm for errors and for slow answers, and the first slow reads are given up.
     is_slow_history = row.activity is Activity.HISTORY and row.state is RowState.SLOW and row.share >= 1 / 3
-    return row.hurts, row.alarm is not RowAlarm.OTHER, is_slow_history, harm_of(row)
+    return row.hurts, row.alarm is not RowAlarm.OTHER, is_slow_history, harm_within_row(row)
 
 
 def _main_error(failed: Sequence[Result]) -> tuple[ErrorCode | None, str]:

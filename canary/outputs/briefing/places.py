@@ -164,7 +164,10 @@ def _delivery_place(incident: Incident) -> Place:
     if incident.has_stopped and incident.down_shards:
         # The scope of lost sessions only names the canaries that returned last.
         place = replace(place, paths=tuple(one for one in place.paths if not one.test_users))
-    if incident.also and not all(_is_explained(row, incident, place) for row in rows if row.hurts):
+    # Without a further alarm, only a row that fails at known nodes can contradict the scope.
+    located = [row for row in rows if row.state is RowState.FAILING and row.node_pairs and place.nodes]
+    further = [row for row in rows if row.hurts] if incident.also else located
+    if not all(_is_explained(row, incident, place) for row in further):
         place = replace(place, others_work=False)  # the scope counts only one kind of failure
     if is_on_a_link(incident.scope):
         return place

@@ -133,3 +133,12 @@ def test_deliveries_after_a_repair_do_not_stand_beside_sends_that_all_failed():
     worst = failing(Kind.REJECTED, 42, 42, RowAlarm.OWN), ResultRow(Activity.RECEIVE, RowState.UNTESTED)
     repaired = failing(Kind.REJECTED, 39, 45, RowAlarm.OWN), ResultRow(Activity.RECEIVE, RowState.OK, 18)
     assert _worst(repaired, worst) == worst
+
+
+def test_a_few_reordered_messages_do_not_hide_a_slowdown():
+    def slow_or_overtaken(sender, receiver):
+        return {"failed": Kind.REORDERED} if sender == receiver == "n1" else {"is_slow": True}
+
+    row = row_of(Activity.RECEIVE, deliveries(6, slow_or_overtaken), Alarms({Kind.LATE, Kind.REORDERED}))
+    assert (row.state, row.slow, row.failed) == (RowState.SLOW, 48, 6)
+    assert _worst([failing(Kind.REORDERED, 6, 54, RowAlarm.OWN)], [row]) == (row,)
