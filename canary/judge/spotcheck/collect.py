@@ -74,6 +74,7 @@ def judge_spot_check(
         remarks=[event.remark for event in events if isinstance(event, Acked) and event.remark],
         min_nodes=min_nodes,
         reached={event.shard: event for event in events if isinstance(event, NodesReached)},
+        unready=_unready(events),
     )
 
 
@@ -106,6 +107,16 @@ def _interruptions(events: Iterable[Event]) -> tuple[list[Detached], list[Detach
                 has_session[event.canary] = False
                 endings.append(event)
     return [refusal for refusal in refusals if refusal.canary in has_session], endings
+
+
+def _unready(events: Iterable[Event]) -> list[CanaryName]:
+    tried, unready = set[CanaryName](), set[CanaryName]()
+    for event in events:
+        if isinstance(event, Attached | Detached):
+            tried.add(event.canary)
+        elif isinstance(event, Skipped) and event.sender not in tried:
+            unready.add(event.sender)
+    return sorted(unready)
 
 
 def _troubles_so_far(events: Iterable[Event]) -> dict[CanaryName, str]:

@@ -114,6 +114,8 @@ class SpotCheckResult:
     """That key of each shard."""
     reached: Mapping[str, NodesReached] = field(default_factory=dict)
     """The last such event of each shard."""
+    unready: Sequence[CanaryName] = ()
+    """Senders that skipped a heartbeat before their first attempt to connect had ended."""
 
     @cached_property
     def settled(self) -> list[Settled]:

@@ -258,6 +258,13 @@ def _unjudged_text(result: SpotCheckResult, follow_up: FollowUp) -> Diagnosis:
     )
     if cause:
         return Diagnosis(CheckBriefing(f"Not everything could be tested: {one_line(cause)}.", mend))
+    if result.unready:
+        headline = (
+            f"Not everything could be tested: {result.unready[0]}{_others_text(result.unready)} was still "
+            "waiting for its account, its channels or its connection."
+        )
+        next_step = f"Next: see whether the chat is slow to answer, and check again: {follow_up.again}"
+        return Diagnosis(CheckBriefing(headline, next_step))
     next_step = f"Next: look at this machine's own network, and check again: {follow_up.again}"
     return Diagnosis(CheckBriefing("Not everything could be tested.", next_step))
 

@@ -146,6 +146,15 @@ def test_a_check_with_a_skipped_heartbeat_or_without_any_result_is_inconclusive(
     assert check(good(), skipped).health is Health.INCONCLUSIVE
 
 
+def test_a_check_that_ends_before_a_client_is_ready_says_so_and_does_not_blame_the_network():
+    skipped = [Skipped(SENDER, seq, 101.0, 101.0, "no session") for seq in (1, 2)]
+    summary = summarise(skipped, {}, None)
+    assert summary.health is Health.INCONCLUSIVE
+    assert f"{SENDER} was still waiting for its account" in summary.diagnosis
+    assert summary.next_step.startswith("Next: see whether the chat is slow to answer")
+    assert "still waiting" not in check(good(), *skipped).diagnosis
+
+
 def test_a_check_without_any_session_is_inconclusive():
     summary = check(troubles=REFUSED | {NEAR: "connection refused"})
     assert summary.health is Health.INCONCLUSIVE
