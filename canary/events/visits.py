@@ -21,6 +21,10 @@ class SentAs(Struct, frozen=True, gc=False):
     heartbeat: HeartbeatId
     user: CanaryName
     at: float
+    node: str = ""
+    """The node of the visiting account's own connection. It is empty in the events of earlier versions."""
+    build: str = ""
+    """The build that this node runs."""
 
 
 class Visited(Struct, frozen=True, gc=False):

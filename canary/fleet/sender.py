@@ -147,6 +147,9 @@ class GuestSend:
     """One heartbeat that a visiting account sends in a canary's place."""
 
     user: Canary
+    node: str
+    """That of the account's own session."""
+    build: str
     heartbeat: HeartbeatId | None = None
     sent_at: float = inf
     result: Accepted | DriverError | None = None
@@ -306,9 +309,9 @@ class Sender:
         self._is_suspect = is_suspect
 
     @contextmanager
-    def lent_to(self, user: Canary) -> Iterator[GuestSend]:
+    def lent_to(self, user: Canary, node: str, build: str) -> Iterator[GuestSend]:
         """Let `user` send the next heartbeat, if that is sent during the `with` block."""
-        self._guest = GuestSend(user)
+        self._guest = GuestSend(user, node, build)
         try:
             yield self._guest
         finally:
@@ -424,7 +427,7 @@ class Sender:
         with isolated(PART) as report:
             await self._tell(Sent(heartbeat, sent_at))
             if guest is not None:
-                await self._tell(SentAs(heartbeat.id, guest.user.name, sent_at))
+                await self._tell(SentAs(heartbeat.id, guest.user.name, sent_at, guest.node, guest.build))
         if report.failed:
             self._in_flight.discard(heartbeat.id)
             nursery.start_soon(self._void, heartbeat)

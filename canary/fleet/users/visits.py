@@ -15,6 +15,7 @@ from canary.drivers import (
     Accepted,
     OwnFault,
     Receipt,
+    Session,
 )
 from canary.drivers.driver import as_direct
 from canary.events import (
@@ -125,16 +126,16 @@ class Visits:
             inbox, direct = _Inbox(), as_direct(session)
             async with trio.open_nursery() as reading:
                 reading.start_soon(direct.pass_receipts, inbox.add)
-                if user.sends and (sent := await self._send(host, user)) is not None:
+                if user.sends and (sent := await self._send(host, user, session)) is not None:
                     visit = await self._judge_send(sent, inbox, visit)
                 if visit.can_receive is None:
                     visit = structs.replace(visit, can_receive=await self._receives(inbox))
                 reading.cancel_scope.cancel()
         return visit
 
-    async def _send(self, host: Client, user: Canary) -> GuestSend | None:
+    async def _send(self, host: Client, user: Canary, session: Session) -> GuestSend | None:
         # Returns None if the canary sends nothing at present.
-        with host.sender.lent_to(user) as send:
+        with host.sender.lent_to(user, session.node, session.build) as send:
             with trio.move_on_after(self._timing.period_s + AHEAD_S):
                 await send.begun.wait()
             if not send.begun.is_set():

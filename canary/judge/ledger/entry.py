@@ -241,10 +241,13 @@ class LedgerEntry(Struct, eq=False, gc=False):
         self.acked = acked
         if self.sender is None or not self.sender.is_remote:
             self.accepted_at = acked.at  # else a later heartbeat reports it
-        end, build = self.sender_end, acked.build or UNKNOWN
-        if end.node != acked.node or end.build != build:
-            # The sender's session is on another node than the one that accepted the heartbeat.
-            self.sender_end = end = End(end.region, acked.node, build, end.canary)
+        self.move_sender(acked.node, acked.build)
+
+    def move_sender(self, node: str, build: str) -> None:
+        """Record the node through which it was sent. The sender's session may be on another one."""
+        end, build = self.sender_end, build or UNKNOWN
+        if end.node != node or end.build != build:
+            self.sender_end = end = End(end.region, node, build, end.canary)
             if self.arrivals is not None:
                 self.arrivals.accept_on(end)
                 return

@@ -248,8 +248,10 @@ class Ledger:
                 if entry := self._entry(fact.heartbeat):
                     self._add_answer(entry, fact)
                     self._settle(entry, fact.at)
-            case SentAs() if fact.heartbeat in self._open:
-                self._open[fact.heartbeat].user = fact.user
+            case SentAs() if visited := self._open.get(fact.heartbeat):
+                visited.user = fact.user
+                if fact.node:
+                    visited.move_sender(fact.node, fact.build)
             case Tried():
                 self._out += self._calls.observe(fact)
             case Attached():

@@ -2,7 +2,7 @@
 
 import pytest
 
-from canary.events import UNKNOWN, Aspect, Refused, Unanswered
+from canary.events import UNKNOWN, Aspect, Refused, SentAs, Unanswered
 from canary.judge.ledger.send_places import FOLLOWING_MIN
 from tests.judge.ledger_rig import SENDER, Rig
 
@@ -43,4 +43,15 @@ def test_only_a_row_without_failures_shows_that_sends_follow_their_sessions_agai
         accept(rig, "node-1", FOLLOWING_MIN - 1)
         assert blamed_node(rig) == UNKNOWN
     accept(rig, "node-1", FOLLOWING_MIN)
+    assert blamed_node(rig) == "node-1"
+
+
+def test_the_send_of_a_visiting_account_counts_at_the_node_of_its_own_session():
+    rig = Rig()
+    accepted, refused = rig.send(answered=False), rig.send(answered=False)
+    for heartbeat in (accepted, refused):
+        rig.observe(SentAs(heartbeat.id, "spare-1", rig.now, "node-2"))
+    rig.ack(accepted, "node-2")
+    rig.observe(Refused(refused.id, rig.now, "an error"))
+    assert rig.trials(Aspect.SEND)[-1].labels.sender.node == "node-2"
     assert blamed_node(rig) == "node-1"
