@@ -260,3 +260,22 @@ def test_an_alarm_for_a_row_that_the_last_alert_has_shown_is_no_news():
 def test_a_failure_that_may_have_begun_before_its_first_test_has_a_least_duration():
     record = measured(Kind.LATE, NOWHERE, SLOW_NODE, resolved_wall=ONSET + 60, may_be_older=True)
     assert "or earlier, for at least" in briefing(record).headline
+
+
+@pytest.mark.parametrize(("missing", "is_news"), [(17, False), (30, True)])
+def test_a_higher_peak_is_news_only_if_the_headline_differs(missing, is_news):
+    def claim(missing: int, worst: int):
+        row = failing(Kind.UNDELIVERED, missing, 100, alarm=RowAlarm.OWN)
+        rate = Rate(worst, 100)
+        return claim_of(measured(Kind.UNDELIVERED, NOWHERE, row, worst=rate, deliveries=rate))
+
+    assert bool(news_between(claim(18, 18), claim(missing, 33))) is is_news
+
+
+@pytest.mark.parametrize("also", [(), (Kind.UNREADABLE,)])
+@pytest.mark.parametrize(("node", "others_work"), [("n2", True), ("n1", False)])
+def test_other_paths_work_only_if_the_failed_reads_are_at_the_failing_node(node, others_work, also):
+    at_n2 = Scope((Rule(((("sender.node", "n2"),),), Rate(9, 9)),), Rate(0, 18))
+    sends = failing(Kind.REJECTED, 9, 27, alarm=RowAlarm.OWN)
+    reads = failing(Kind.UNREADABLE, 1, 3, node_pairs=((node, node),))
+    assert briefing(measured(Kind.REJECTED, at_n2, sends, reads, also=also)).place.others_work is others_work

@@ -9,6 +9,7 @@ from enum import Enum
 from typing import NamedTuple
 
 from canary.events import Episode, Form, Kind, Pattern, Phase
+from canary.outputs.briefing.updates import SHARE_STEP
 from canary.outputs.news.claim import Claim
 
 GROWN_FACTOR, GROWN_SHARE = 1.2, 0.1
@@ -91,9 +92,13 @@ DIFFERENCES = (
         lambda sent, now: now.how_much.outages > sent.how_much.outages,
     ),
     Difference(
-        f"the worst share has grown {GROWN_FACTOR} times, and by {100 * GROWN_SHARE:.0f} points",
+        f"the worst share has grown {GROWN_FACTOR} times, and by {100 * GROWN_SHARE:.0f} points; "
+        "the rows differ too",
         {News.WORSE},
-        lambda sent, now: _has_grown(sent.how_much.worst_share, now.how_much.worst_share),
+        lambda sent, now: (
+            _has_grown(sent.how_much.worst_share, now.how_much.worst_share)
+            and not _has_same_headline(sent, now)
+        ),
     ),
     Difference(
         "a new kind leads",
@@ -182,6 +187,18 @@ def _show_same_kinds(sent: Claim, now: Claim) -> bool:
 
 def _has_grown(sent: float | None, share: float | None) -> bool:
     return sent is not None and share is not None and share >= max(GROWN_FACTOR * sent, sent + GROWN_SHARE)
+
+
+def _has_same_headline(sent: Claim, now: Claim) -> bool:
+    """Return True if the same rows fail, and the leading share is about the same.
+
+    The worst share of a steady failure grows by chance.
+    """
+    before, share = sent.how_much.share, now.how_much.share
+    if now.what.leading is None or before is None or share is None:
+        return False
+    has_same_rows = (sent.what.leading, sent.what.in_rows) == (now.what.leading, now.what.in_rows)
+    return has_same_rows and abs(share - before) < SHARE_STEP
 
 
 def _is_far_from(sent: float | None, share: float | None) -> bool:
