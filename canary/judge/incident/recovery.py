@@ -198,8 +198,10 @@ class Recovery:
         gaps, counted_at = max(self.clean - first.trials, 1), self._last_clean.at
         if now - counted_at > (counted_at - first.at) / gaps:
             counted_at = now
-        trial_s = (counted_at - first.at) / gaps
         quiet_at = min(self.failed_at, now)
+        trial_s = (counted_at - first.at) / gaps
+        if self.clean == first.trials:  # all came at once, which shows no pace
+            trial_s = max(trial_s, (first.at - quiet_at) / self.clean)
         proofs = self._proofs(hold_s)
         return min(max(now, quiet_at + wait_s, counted_at + lacking * trial_s) for wait_s, lacking in proofs)
 

@@ -237,7 +237,7 @@ def _state_clause(incident: Incident, shown_s: float) -> str:
     clause = f"no failure of {_recovered_part(incident)} since {time_text(recovering.since_wall, shown_s)}"
     if builds := recovering.gone_builds:
         clause += f"; {names_text(builds)} {agreeing('is', 'are', builds)} gone"
-    return f"{clause}. Resolves at {time_text(recovering.resolves_wall, shown_s)} if it stays so"
+    return f"{clause}. Resolves at about {time_text(recovering.resolves_wall, shown_s)} if it stays so"
 
 
 def _recovered_part(incident: Incident) -> str:

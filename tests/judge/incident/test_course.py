@@ -140,7 +140,7 @@ def test_within_20_s_of_a_rollback_it_is_recovering_and_gives_no_advice():
     assert (incident.resolved_wall, brief.is_recovering, brief.next_step) == (None, True, "")
     assert brief.headline == (
         "chat: no failure of delivery at n1, n2 and n3 since 00:01:39 UTC; b7 is gone. "
-        "Resolves at 00:03:39 UTC if it stays so"
+        "Resolves at about 00:03:39 UTC if it stays so"
     )
     assert "do not arrive" not in brief.text
 

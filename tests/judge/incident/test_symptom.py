@@ -252,3 +252,13 @@ def test_the_first_clean_trials_already_predict_the_end(trials_per_s):
         one.note_time(now := now + 1)
         estimates.append(one.over_at(now, hold_s=10))
     assert estimates[1] == pytest.approx(now, abs=1)
+
+
+def test_a_burst_of_clean_trials_does_not_predict_that_the_others_come_at_once():
+    one = Recovery(0.001, 1.0, strict=True)
+    one.bet(failed=True)
+    one.fail(0)
+    for _ in range(2):
+        one.bet(failed=False)
+    one.note_time(60)
+    assert one.over_at(60, hold_s=10) >= 90
