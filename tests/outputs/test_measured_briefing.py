@@ -188,6 +188,13 @@ def test_a_slow_node_is_named_although_the_age_of_its_sessions_fits_too(named):
     assert (paths.around, paths.properties) == (("n3",), ())
 
 
+@pytest.mark.parametrize(("outside", "properties"), [(0, ("smaller than 4 kB",)), (12, ())])
+def test_a_slowdown_is_limited_to_a_kind_of_message_only_if_the_others_are_fast(outside, properties):
+    small = Scope((Rule(((("size", "small"),),), Rate(61, 102)),), Rate(outside, 42))
+    [paths] = briefing(measured(Kind.LATE, small, replace(SLOW_NODE, node=None))).place.paths
+    assert paths.properties == properties
+
+
 def test_no_function_has_the_name_of_another_row():
     brief = briefing(measured(Kind.UNDELIVERED, NOWHERE, function="history"))
     assert [row.name for row in brief.rows[-2:]] == ["history", brief.leading] == ["history", "history probe"]

@@ -2,14 +2,14 @@
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from statistics import median, median_low
+from statistics import median, median_high, median_low
 from typing import NamedTuple
 
 from canary.events import UNKNOWN, Settled, Verdict
 from canary.judge.spotcheck.matrix import MatrixPlace, place_of
 
 FAR_SLOWER = 3.0
-"""A path stands out if it takes more than this multiple of the fastest path's latency."""
+"""A path stands out if it takes more than this multiple of the other paths' latency."""
 
 
 class Slowdown(NamedTuple):
@@ -52,13 +52,17 @@ def _slowdown(
 ) -> Slowdown | None:
     # Of two heartbeats the faster one counts, because the first may meet a cold cache.
     typical_s = {place: median_low(latencies) for place, latencies in paths.items()}
-    fastest_s = min(typical_s.values())
-    bound_s = max(tolerated_s, FAR_SLOWER * fastest_s)
-    if max(typical_s.values()) <= bound_s:
-        if fastest_s <= tolerated_s:
-            return None
-        bound_s = tolerated_s
-    places = frozenset(place for place in paths if typical_s[place] > bound_s)
-    slow_s = [latency_s for place in places for latency_s in paths[place] if latency_s > bound_s]
-    others_s = [latency_s for place in paths.keys() - places for latency_s in paths[place]]
-    return Slowdown(shard, places, bound_s, median(slow_s), median(others_s) if others_s else None)
+    bound_s = max(tolerated_s, FAR_SLOWER * min(typical_s.values()))
+    if places := frozenset(place for place in paths if typical_s[place] > bound_s):
+        others_s = median(latency_s for place in paths.keys() - places for latency_s in paths[place])
+        slow_s = _median_above(bound_s, map(paths.__getitem__, places))
+        if slow_s > FAR_SLOWER * others_s:  # else latencies vary on all paths, and chance has chosen these
+            return Slowdown(shard, places, bound_s, slow_s, others_s)
+    overall_s = median_low(latency_s for latencies in paths.values() for latency_s in latencies)
+    if min(overall_s, *map(median_high, paths.values())) <= tolerated_s:
+        return None
+    return Slowdown(shard, frozenset(paths), tolerated_s, _median_above(tolerated_s, paths.values()), None)
+
+
+def _median_above(bound_s: float, paths: Iterable[Sequence[float]]) -> float:
+    return median(latency_s for latencies in paths for latency_s in latencies if latency_s > bound_s)

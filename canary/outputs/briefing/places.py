@@ -29,6 +29,7 @@ from canary.events import (
 from canary.functions import TEXT
 from canary.judge.incident.escalation import NEARLY_ALL
 from canary.judge.results.leading import TESTS_MIN, leading_row
+from canary.judge.results.rows import NOTABLE_SHARE
 from canary.outputs.briefing.functions import described_parts, is_local
 from canary.outputs.briefing.rows import result_rows
 from canary.outputs.briefing.suspects import (
@@ -227,6 +228,8 @@ def scope_place(
     elif pattern:
         scope = scope.only(lambda _: False)
     rules = [rule for rule in scope.rules if rule.conjunctions]
+    if kind is Kind.LATE and scope.outside.share >= NOTABLE_SHARE:  # other kinds of message are slow too
+        rules = [_without_properties(rule) for rule in rules]
     paths = _joined(one for rule in rules if (one := _rule_paths(rule, kind, topology, function)))
     row, is_alone = leading_row(rows), not any(one.alarm is RowAlarm.OTHER for one in rows)
     is_named = any(one.nodes or one.properties or any(one.regions) for one in paths)
@@ -246,6 +249,11 @@ def scope_place(
     place = Place(paths, has_rivals, others_work and is_alone and is_complete, pattern=pattern)
     is_half_named = any(bool(rule.sender_nodes) != bool(rule.receiver_nodes) for rule in rules)
     return replace(place, has_unnamed_end=is_half_named and topology.is_balanced)
+
+
+def _without_properties(rule: Rule) -> Rule:
+    kept = (tuple(one for one in literals if not property_words((one,))) for literals in rule.conjunctions)
+    return replace(rule, conjunctions=tuple(kept))
 
 
 def _is_between_nodes(rule: Rule) -> bool:

@@ -16,7 +16,7 @@ from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderR
 from rich.table import Table
 from rich.text import Text
 
-from canary.events import Attempted, Closed, Kind, Probed, Verdict, round_of, trace_id
+from canary.events import UNKNOWN, Attempted, Closed, Kind, Probed, Verdict, round_of, trace_id
 from canary.journal import Author
 from canary.judge.failures import failures
 from canary.judge.spotcheck import UNJUDGED
@@ -307,8 +307,8 @@ def _result(span: ReadableSpan) -> str:
     if spans.ORACLE in attributes:
         return "found" if attributes[spans.FOUND] else str(kind or "not found")
     if spans.ANSWER in attributes and spans.VERDICT not in attributes:
-        build = f" ({attributes[spans.BUILD]!s})" if spans.BUILD in attributes else ""
-        return str(attributes[spans.ANSWER]) + build
+        build = attributes.get(spans.BUILD, UNKNOWN)
+        return str(attributes[spans.ANSWER]) + ("" if build == UNKNOWN else f" ({build!s})")
     words = [attributes.get(spans.VERDICT), kind]
     if spans.SLOW in attributes and words == [Verdict.DELIVERED.value, Kind.LATE.value]:
         return SLOW
