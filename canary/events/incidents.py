@@ -202,7 +202,7 @@ class FailureRecord(Struct, frozen=True, gc=False):
         begins = [one.begin_wall for one in self.episodes if one.is_present and one.kind is self.kind]
         begin_wall = min(begins, default=self.onset_wall)
         is_later = len(self.episodes) > 1 and begin_wall > self.onset_wall + APART_S
-        return begin_wall if is_later else self.onset_wall
+        return begin_wall if is_later and self.resolved_wall is None else self.onset_wall
 
     @property
     def duration_s(self) -> float:

@@ -43,8 +43,16 @@ def limited_to(incident: Incident, shards: Collection[str]) -> Incident | None:
 
 
 def all_limited_to(incidents: Iterable[Incident], shards: Collection[str]) -> list[Incident]:
-    """Return those that `limited_to` leaves. No `shards` stand for all, as in a destination."""
-    return list(filter(None, (limited_to(one, shards) for one in incidents)) if shards else incidents)
+    """Return what `limited_to` leaves of one agent's incidents, each record once. No `shards` mean all."""
+    if not shards:
+        return list(incidents)
+    limited = list(filter(None, (limited_to(one, shards) for one in incidents)))
+
+    def has_moved(one: Incident) -> bool:
+        later = (other for other in limited if (other.resolved_wall or inf) > (one.resolved_wall or inf))
+        return any(continues(other, one) for other in later)
+
+    return [one for one in limited if not has_moved(one)]
 
 
 def without_other_shards(failure: AnyRecord, shards: Collection[str]) -> AnyRecord:

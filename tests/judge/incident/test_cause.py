@@ -261,6 +261,24 @@ def test_a_rollout_that_breaks_two_shards_one_node_after_the_other_is_one_incide
     assert story.incident.shards == ("us", "sg")
 
 
+def test_another_fault_that_looked_like_a_relapse_leaves_the_first_incident_stopped() -> None:
+    story = Story(only_shard_us())
+    story.loss = any_of(to_node("us-0"))
+    story.play(6)
+    first = story.page("us", onset_at=0).incident.id
+    story.play(10)
+    story.loss = any_of()
+    story.play(30)
+    assert story.incident.recovering
+    story.builds = rollout(1)
+    story.loss = any_of(from_node("us-1"))
+    story.play(30)
+    assert opened(story) == 2
+    separated_at = next(one.at for one in story.changes if one.incident.id != first)
+    later = [one.incident for one in story.changes if one.incident.id == first and one.at >= separated_at]
+    assert {one.has_stopped for one in later} == {True}
+
+
 def test_a_shard_without_an_alarm_is_no_place_of_the_incident() -> None:
     story = Story(own_region_per_node())
     story.loss = any_of(to_node("us-0"), to_node("sg-1"))

@@ -15,7 +15,7 @@ from canary.events import (
     ShardResults,
 )
 from canary.events.acknowledgements import Acknowledgement
-from canary.judge.incident.limited import continues, limited_to
+from canary.judge.incident.limited import all_limited_to, continues, limited_to
 from canary.outputs.alerts.fleet.acknowledgements import Acknowledgements
 from tests.outputs.records import incident
 
@@ -86,6 +86,11 @@ def test_an_incident_continues_another_only_if_nothing_else_fails_there():
     assert continues(whole(moves), limited_to(whole(stays, moves), ["b"]))
     assert not continues(whole(moves), whole(stays, moves))
     assert not continues(whole(moves), whole(record("b", 10.0, 20.0)))
+
+
+def test_a_record_that_has_moved_counts_only_in_its_last_incident():
+    left, last = whole(record("b", 200.0, 250.0)), whole(record("b", 200.0, 400.0))
+    assert [one.resolved_wall for one in all_limited_to([left, last], ["b"])] == [400.0]
 
 
 def test_only_a_listed_shard_that_gets_worse_ends_an_acknowledgement():

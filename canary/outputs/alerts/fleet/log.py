@@ -175,11 +175,15 @@ class NotificationLog:
                 yield status, message
 
     def in_thread(self, thread: Thread) -> Iterator[tuple[AgentStatus, Incident]]:
-        for status, message in self._of_peers():
-            if message.last and message.last.thread == thread:
-                incidents = (*status.incidents, *status.ended_incidents)
-                about = [other for other in incidents if other.id == message.subject]
-                yield from ((status, one) for one in all_limited_to(about, self._receiver.destination.shards))
+        messages = [(its, one) for its, one in self._of_peers() if one.last and one.last.thread == thread]
+        for status in self._answers.recent():
+            subjects = {one.subject for its, one in messages if its.id == status.id}
+            about = [one for one in (*status.incidents, *status.ended_incidents) if one.id in subjects]
+            yield from ((status, one) for one in all_limited_to(about, self._receiver.destination.shards))
+
+    def threads_of(self, notice: Notification, same_cause: SameCause) -> set[Thread]:
+        """Return the threads in which the peers have reported their records of `same_cause`."""
+        return {message.last.thread for _, message in self._about_same(notice, same_cause) if message.last}
 
     def threads_apart_from(self, notice: Notification) -> set[Thread]:
         """Return the threads of the failures that this agent has separated from that of `notice`.

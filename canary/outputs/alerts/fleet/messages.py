@@ -325,7 +325,10 @@ class SharedMessages:
         in_thread = list(self.log.in_thread(view.last.thread)) if view.last else []
         view.is_open_elsewhere = any(other.resolved_wall is None for _, other in in_thread)
         view.records.append(notice.incident)
-        apart = self.log.threads_apart_from(notice) - {view.last and view.last.thread}
+        apart = self.log.threads_apart_from(notice)
+        if notice.over and view.last:  # a record with an alert of its own gets its end there
+            apart |= self.log.threads_of(notice, same_cause)
+        apart -= {view.last and view.last.thread}
         of_others = [other for thread in apart for _, other in self.log.in_thread(thread)]
         for status, other in (*in_thread, *same_cause):
             # An end needs records that have ended, and a headline those that have not.
