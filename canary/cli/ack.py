@@ -25,8 +25,9 @@ def ack(**options: Any) -> None:
     """Stop the updates and reminders of an incident.
 
     After `canary ack`, you get no further alerts about the incident until it ends or gets worse. If another
-    node or function begins to fail, you get a new page. The incident still lowers the reported availability.
-    You can also acknowledge an alert about an agent that does not answer or cannot test the chat.
+    node or chat function begins to fail, you get a new page. The incident still lowers the reported
+    availability. You can also acknowledge an alert about an agent that does not answer or cannot test the
+    chat.
 
     ID is the id of the incident, from the last line of its alert or from `canary status`. You can leave it
     out if only one incident is open.

@@ -156,7 +156,7 @@ class Deploy(Struct, frozen=True, gc=False):
 
 
 class Outage(Struct, frozen=True, gc=False):
-    """The nodes of a shard that are down: no test client has a session with them."""
+    """The nodes of a shard that are down: no test client is connected to them."""
 
     shard: str
     down: tuple[str, ...]

@@ -6,7 +6,7 @@ from canary.events.heartbeats import Word
 
 
 class ErrorClass(Word):
-    """Why a call or a session has failed."""
+    """Why a request or a connection to the chat has failed."""
 
     NAME_NOT_FOUND = "name-not-found"
     """DNS has no address for the chat's name."""

@@ -158,7 +158,7 @@ class Unanswered(Struct, frozen=True, gc=False):
 
 
 class Attached(Struct, frozen=True, gc=False):
-    """The event that a test client has opened a session, and the chat service has confirmed the subscription.
+    """The event that a test client has connected, and the chat has confirmed its subscription to the channel.
 
     From then on, a heartbeat that does not arrive at this test client counts as missing.
     """
@@ -395,7 +395,7 @@ class MaintenanceChanged(Struct, frozen=True, gc=False):
 
 
 class ProbeStep(Struct, frozen=True, gc=False):
-    """One step in the test of a chat feature, such as editing.
+    """One step in the test of a chat function, such as editing.
 
     A step either sends a request to the chat, or waits for an event from it.
     """

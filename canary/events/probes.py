@@ -29,7 +29,10 @@ class Observation(Struct, frozen=True, gc=False):
 
 
 class Probed(Struct, frozen=True, gc=False):
-    """The result of one test of a function, such as editing. Each scheduled test has exactly one result."""
+    """The result of one test of a chat function, such as editing.
+
+    Each scheduled test has exactly one result.
+    """
 
     id: HeartbeatId
     function: str

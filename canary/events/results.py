@@ -117,7 +117,7 @@ class LostNode(Struct, frozen=True, gc=False):
 
 
 class ConnectedNode(Struct, frozen=True, gc=False):
-    """A named node on which a test client has a session."""
+    """A node whose name is known, and to which a test client is connected."""
 
     name: str
     build: str
