@@ -12,13 +12,17 @@ from canary.events import Canary
 from canary.plan import REMOVALS_PER_KEEP, first_removal_s, spot_channels
 from canary.supervision import isolated, keep_running
 
+LONG_RUN_S = 300.0
+"""The removal is behind if a run takes longer than this, and than `keep_heartbeats`."""
+
 
 async def keep_removing(
     driver: Driver, shard: Shard, asker: Canary, wall: Callable[[], float], say: Callable[[str], None]
 ) -> None:
     """Remove the old heartbeats again and again. Return at once if the shard keeps them.
 
-    A failure is no evidence against the chat. `say` gets one line about it, and no more until a run has succeeded.
+    A failure is no evidence against the chat. `say` gets one line about it, and no more until a run has
+    succeeded. It also gets one when the removal falls behind.
     """
     if shard.keep_heartbeats_s and isinstance(driver, HeartbeatRemoval):
         removal = _Removal(driver, shard, asker, shard.keep_heartbeats_s, wall, say)
@@ -44,21 +48,23 @@ class _Removal:
         self._say = say
         self._offset_s: float | None = None
         """The wall clock minus the monotonic one, at the first run."""
-        self._is_failing = False
+        self._is_failing = self._is_behind = False
 
     async def run(self) -> None:
         every_s = self._keep_s / REMOVALS_PER_KEEP
         await trio.sleep(first_removal_s(self._keep_s))
         while True:
+            next_at = trio.current_time() + every_s
             with isolated(self.part):  # a run makes many calls, so one that has a bug is not repeated sooner
                 await self._remove()
-            await trio.sleep(every_s)
+            await trio.sleep_until(next_at)
 
     async def _remove(self) -> None:
-        before_wall = self._now_wall() - self._keep_s
+        began_at, before_wall = trio.current_time(), self._now_wall() - self._keep_s
         try:
             await self._driver.remove_heartbeats(self._asker, before_wall, spot_channels(self._shard))
             self._is_failing = False
+            self._note_duration(trio.current_time() - began_at)
         except* DriverError as errors:
             if not self._is_failing:
                 reason = innermost_errors(errors)[0]
@@ -66,6 +72,15 @@ class _Removal:
                     f"shard {self._asker.shard}: old heartbeats were not removed, and canary will try again: {reason}"
                 )
             self._is_failing = True
+
+    def _note_duration(self, took_s: float) -> None:
+        was_behind, self._is_behind = self._is_behind, took_s > max(self._keep_s, LONG_RUN_S)
+        if self._is_behind and not was_behind:
+            self._say(
+                f"shard {self._asker.shard}: heartbeats stay longer than `keep_heartbeats`, because deleting "
+                f"the old ones took {took_s / 60:.0f} minutes. Canary pauses it while the chat is slow; "
+                "if they keep piling up, choose a longer `period`"
+            )
 
     def _now_wall(self) -> float:
         """Return the Unix time without the jumps forward since the first run.

@@ -45,6 +45,20 @@ async def test_the_store_does_not_grow_and_a_failure_is_reported_once(autojump_c
     assert said == ["shard east: old heartbeats were not removed, and canary will try again: HTTP 503"]
 
 
+async def test_a_removal_that_is_behind_goes_on_at_once_and_is_reported_once(autojump_clock):
+    class Slow(Store):
+        async def remove_heartbeats(self, asker, before_wall, others=()):
+            began_at.append(trio.current_time())
+            await trio.sleep(2 * HOUR_S)
+
+    east, store, began_at, said = replace(shard("east"), keep_heartbeats_s=HOUR_S), Slow(), [], []
+    asker = plan(config(east, east=("east",))).canaries[0]
+    with trio.move_on_after(5 * HOUR_S):
+        await keep_removing(store, east, asker, store.wall, said.append)
+    assert [at - began_at[0] for at in began_at] == [0, 2 * HOUR_S, 4 * HOUR_S]
+    assert ["took 120 minutes" in line for line in said] == [True]
+
+
 async def test_a_bug_is_counted_and_the_next_run_comes_at_its_usual_time(autojump_clock):
     class Buggy(Store):
         async def remove_heartbeats(self, asker, before_wall, others=()):
