@@ -32,13 +32,13 @@ from canary.events.verdicts import Kind
 
 
 class FailureRecord(Struct, frozen=True, gc=False):
-    """The record of one failure of text messages or of another chat function: what fails, where and when.
+    """One failure of text messages or of another chat function: what fails, where and when.
 
     A failure can affect several shards, and its record survives a restart of the agent. All times are Unix
     times.
 
-    While the failure lasts, the fields for its kinds, place, error and outages describe what fails at
-    present. After its end, they sum up everything that failed.
+    While the failure lasts, the fields describe what fails at present. After its end, they sum up everything
+    that failed.
     """
 
     id: IncidentId
@@ -237,8 +237,8 @@ AnyRecord = TypeVar("AnyRecord", bound=FailureRecord)
 class FunctionPart(FailureRecord, frozen=True, gc=False):
     """The failure of one chat function, such as editing, within an incident that affects several functions.
 
-    This record has all fields of `FailureRecord`. Its other fields exist only for compatibility with earlier
-    versions. In their place, read the fields with the same names in the enclosing `Incident`.
+    Read only the fields that it shares with `FailureRecord`. The others are obsolete, and their current
+    values are in the enclosing `Incident`.
     """
 
     maintenance: str = ""
@@ -249,9 +249,9 @@ class FunctionPart(FailureRecord, frozen=True, gc=False):
 class Incident(FailureRecord, frozen=True, gc=False):
     """All failures that have one cause, and so share one alert. It has all fields of `FailureRecord`.
 
-    If several functions, such as edits and reactions, fail from one cause, the field `parts` has a record for
-    each function. The incident's state and times then cover all of these functions, while `function`, `kind`,
-    `scope` and the failure rates describe only the main one.
+    If several chat functions, such as edits and reactions, fail from one cause, the field `parts` has a
+    record for each function. The incident's state and times then cover all of these functions, while
+    `function`, `kind`, `scope` and the failure rates describe only one of them.
     """
 
     maintenance: str = ""
