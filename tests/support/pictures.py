@@ -83,9 +83,10 @@ def _picture_of_jaeger() -> None:
     with tempfile.TemporaryDirectory() as folder, running_with_pages(Path(folder)) as jaeger:
         url = traced_incident(jaeger, Path(folder, "canary.sqlite"), NET)["examples"][0]["url"]
         with browser(Path(folder, "profile")) as chromium:
-            wide_names = "localStorage.setItem('spanNameColumnWidth', '0.34')"
-            chromium.ask("Page.addScriptToEvaluateOnNewDocument", source=wide_names)
             open_page(chromium, url, ".span-row", height=600)
+            for action, x in (("Pressed", 350), ("Moved", 470), ("Released", 470)):  # widens the names
+                chromium.ask("Input.dispatchMouseEvent", type=f"mouse{action}", x=x, y=230, button="left")
+            chromium.ask("Input.dispatchMouseEvent", type="mouseMoved", x=0, y=0)
             # The font of these icons is not loaded.
             chromium.evaluate("document.querySelectorAll('i.anticon').forEach(one => one.style.opacity = 0)")
             chromium.picture(JAEGER, whole=False)

@@ -256,12 +256,12 @@ class ShardState:
     def slow_arrival(self, event: Outcome, delayed_s: float) -> SlowArrival | None:
         """Return the event for an arrival that is slow. Call this before `arrive` learns from it.
 
-        `delayed_s` is the longest time that it can have waited for the agent. That excuses it only until the
-        shard pages. From then on, a busy agent would hide a part of the failure.
+        `delayed_s` is the longest time that it can have waited for the agent. That excuses it only until a
+        slowdown has raised an alarm. From then on, a busy agent would hide a part of it.
         """
         if event.latency_s is None or event.latency_s <= self._fast_s:
             return None
-        excused_s = 0.0 if self.tier is Tier.PAGE else delayed_s
+        excused_s = 0.0 if Kind.LATE in self.paging else delayed_s
         if event.latency_s - excused_s <= self.slow_from_s(event.route, event.at):
             return None
         return SlowArrival(event.heartbeat, event.route, event.at, event.latency_s, event.labels)

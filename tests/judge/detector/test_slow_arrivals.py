@@ -3,6 +3,7 @@
 import pytest
 
 from canary.events import Kind, Live, SlowArrival, Trial
+from canary.judge.detector.detector import Detector
 from canary.judge.detector.learned import LEARN_FROM
 from tests.support.clockwork import Rig, grid
 
@@ -47,8 +48,9 @@ def test_a_later_run_has_the_usual_latency_of_an_earlier_one():
     assert slow_ones(later, 0.6, 0.9) == [0.9]
 
 
-@pytest.mark.parametrize(("paging", "slow"), [((), []), ((SHARD,), [1.5])])
-def test_a_delay_of_the_agent_excuses_an_arrival_until_the_shard_pages(paging, slow):
-    rig = Rig(ROUTES, paging=paging)
+@pytest.mark.parametrize(("paging", "slow"), [((), []), ((Kind.UNDELIVERED,), []), ((Kind.LATE,), [1.5])])
+def test_a_delay_of_the_agent_excuses_an_arrival_until_a_slowdown_pages(paging, slow):
+    rig = Rig(ROUTES)
+    rig.detector = Detector(rig.heartbeats, rig.detection, ROUTES, {SHARD: paging} if paging else None)
     slow_ones(rig, *[0.006] * 20)
     assert slow_ones(rig, 1.5, delayed_s=1.2) == slow
