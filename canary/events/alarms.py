@@ -175,7 +175,7 @@ class Outage(Struct, frozen=True, gc=False):
 
 
 class Topology(Struct, frozen=True, gc=False):
-    """How a shard is built: for example, as federated servers, or with its rooms on another server."""
+    """How a shard is built: for example, whether it is federated, or hosts rooms apart from accounts."""
 
     is_federated: bool = False
     """True if each node is a service with its own users and store, such as a Matrix homeserver."""
