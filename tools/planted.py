@@ -332,6 +332,12 @@ BUGS = (
         "for place in filter(None, batch.places):",
     ),
     Bug(
+        "figure: a row leaves out the missing heartbeats from another region",
+        "judge/results/heartbeats",
+        "event.live is not Live.EXPECTED",
+        "event.live is not Live.EXPECTED and event.labels.sender.region == event.labels.receiver.region",
+    ),
+    Bug(
         "cause: messages that the store has are called not found",
         "outputs/briefing/rows",
         "missed, total = lookups.rate.missed, lookups.rate.total",
@@ -364,7 +370,7 @@ TESTS = {
     "journal/resuming/takeover": ("tests/simulation/whole/test_whole.py",),
     "judge/incident/open_incident": ("tests/judge/incident/test_cause.py",),
     "judge/results/heartbeats": (
-        "tests/simulation/whole/test_plays.py::test_rows_have_the_exact_counts_while_no_session_is_renewed",
+        "tests/simulation/whole/test_plays.py::test_rows_have_the_exact_counts_with_two_agents",
     ),
     "judge/pager": (
         "tests/simulation/whole/test_plays.py::test_an_open_alert_does_not_stand_for_a_second_fault",

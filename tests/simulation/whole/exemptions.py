@@ -6,13 +6,14 @@ An entry must state why no client could do better, and hold only at the time and
 from math import inf, sqrt
 
 from canary.events import ASPECTS, Conjunction, Incident, Kind, Occasion, Rate, Rule
-from canary.functions import FUNCTIONS, TEXT
+from canary.functions import FUNCTIONS, TEXT, Trait
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.turns import search_s
 from tests.simulation.disruptions import Disruption
 from tests.simulation.whole.deployment import shard_in_chat
 from tests.simulation.whole.destinations import Alert
 from tests.simulation.whole.play import EVIDENCE_S, Run
+from tests.simulation.whole.record import Use
 
 # --- evidence takes time ------------------------------------------------------------------------------------
 
@@ -96,6 +97,48 @@ def reach_s(run: Run, fault: Disruption) -> float:
     if run.options.chat.policy == "by source" or fault.functions or run.options.is_scheduled:
         return inf
     return search_s(config, config.shards[0], max(run.options.nodes, 2))
+
+
+# --- one fault explains another -----------------------------------------------------------------------------
+
+AT_THEIR_NODES = {Kind.UNDELIVERED, Kind.REJECTED, Kind.UNACKED, Kind.DETACHED}
+NEEDED_BY = {Kind.UNCONNECTABLE: Trait.NEEDS_NEW_SESSION, Kind.UNREADABLE: Trait.NEEDS_STORE}
+PARTIAL_S = 60.0
+"""A node that fails only some messages may work for so long by chance."""
+
+
+def is_by_text(
+    run: Run, fault: Disruption, function: str, failed: list[Use], from_at: float, until_at: float
+) -> bool:
+    """A probe needs two nodes on which messages work. Without them, an open alert about text stands for it.
+
+    Messages that are slow, altered or badly stored spoil the probes of all nodes, which share them.
+    """
+    if function == TEXT or not (kinds := _alerted_kinds(run, fault.shard, from_at, until_at)):
+        return False
+    unneeded = {kind for kind, trait in NEEDED_BY.items() if trait not in FUNCTIONS[function].traits}
+    if kinds - AT_THEIR_NODES - unneeded:
+        return True
+    nodes = {node.name for node in run.site.stage.world.in_service(fault.shard)}
+    near = (use for use in failed if use.function == TEXT and from_at - PARTIAL_S <= use.at <= until_at)
+    working = nodes.difference(
+        *((use.sender.node, use.receiver.node) for use in near if use.kinds & AT_THEIR_NODES)
+    )
+    if run.options.chat.access == "balancer":  # a probe may meet any node
+        return working != nodes
+    return len(working) < 2 or fault.place in nodes - working
+
+
+def _alerted_kinds(run: Run, shard: str, from_at: float, until_at: float) -> set[Kind]:
+    """Return the kinds in the alerts about text on a shard that were open in this time."""
+    sent = [
+        one
+        for one in run.site.internet.alerts
+        if one.is_of_failure and one.at <= until_at and one.incident.function == TEXT
+        if shard in map(shard_in_chat, one.incident.shards)
+    ]
+    last = {one.subject: one for one in sent}.values()
+    return {kind for one in last if not one.closes or one.at >= from_at for kind in one.incident.kinds}
 
 
 # --- the agent cannot see or send ---------------------------------------------------------------------------

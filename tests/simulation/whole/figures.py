@@ -1,12 +1,16 @@
 """Compares the rows of incidents with the chat's own count of the same tests.
 
 Messages add up the rows of the agents, so the rows are checked where they are made: in each agent's events.
+
+A row may have no more successes or failures than the chat allows, and no fewer than `certain.py` finds. Where
+each test is certain, both limits are equal, and the row must be exact.
 """
 
 from collections.abc import Iterator
 from typing import NamedTuple
 
 from canary.events import Activity, Kind, ResultRow
+from tests.simulation.whole.certain import CertainTests, Least
 from tests.simulation.whole.deployment import shard_in_chat
 from tests.simulation.whole.host import Life
 from tests.simulation.whole.play import Run
@@ -42,31 +46,34 @@ def false_figures(run: Run, uses: list[Use]) -> Iterator[str]:
                 if not (change.incident.measured or change.incident.has_stopped or change.occasion):
                     yield f"figure: {machine} at {at:.0f} s: incident {change.incident.id} has no rows"
             offset_s = run.site.stage.world.wall_at(0.0) + life.clock_error_s
+            certain = CertainTests(run, machine, life)
             for at, shard, row in _new_rows(life, offset_s):
                 from_at, until_at = row.from_wall - offset_s, row.until_wall - offset_s
                 # The due times of another agent's heartbeats are known only as well as its clock.
                 if row.activity is Activity.RECEIVE and _has_wrong_clock(run):
                     continue
                 if row.activity in CALLS:
-                    count, is_exact = _count_calls(row.activity, machine, shard, uses, from_at, at), False
+                    count, least = _count_calls(row.activity, machine, shard, uses, from_at, at), Least()
                 else:
                     error_s = DUE_ERROR_S if row.activity is Activity.RECEIVE and len(run.hosts) > 1 else 0.0
                     due = _due_between(uses, shard, from_at - error_s, until_at + error_s)
                     count = _count(row.activity, life, machine, shard, due)
-                    is_exact = _is_undisturbed(run, uses, from_at, at)
+                    inside = _due_between(due, shard, from_at + error_s, until_at - error_s)
+                    least = certain.count(row, shard, inside, at)
                     if truth := _other_latency(run, row, due):
                         yield f"figure: {machine} at {at:.0f} s: receive takes {row.latency_s} s, but {truth}"
-                if not _agrees(row, count, is_exact):
+                if not _agrees(row, count, least):
                     said = f"{row.failed} of {row.tests} fail and {row.slow} are slow"
-                    span = f"from {from_at:.1f} to {until_at:.1f} s"
-                    yield f"figure: {machine} at {at:.0f} s: {row.activity.value}: {said} {span}, but {count}"
+                    span = f"from {from_at:.1f} to {until_at:.1f} s, but {count} and {least}"
+                    yield f"figure: {machine} at {at:.0f} s: {row.activity.value}: {said} {span}"
 
 
 def _new_rows(life: Life, offset_s: float) -> Iterator[tuple[float, str, ResultRow]]:
     """Yield each row that was measured in this life, with the time of its event and its shard."""
     seen = set[tuple[str, ResultRow]]()
     for at, change in life.changes:
-        for results in change.incident.measured:
+        records = change.incident, *change.incident.by_shard
+        for results in (results for record in records for results in record.measured):
             for row in results.recent:
                 is_own = life.from_at <= row.until_wall - offset_s <= at + 0.01
                 is_new = row.tests and is_own and (results.shard, row) not in seen
@@ -121,7 +128,7 @@ def _other_latency(run: Run, row: ResultRow, due: list[Use]) -> str:
     has_one_clock = len(run.hosts) == 1 and not any(one.kind == "stalled" for one in run.disruptions)
     if row.activity is not Activity.RECEIVE or row.latency_s is None or not has_one_clock:
         return ""
-    latencies_s = [use.latency_s for use in due if use.latency_s is not None]
+    latencies_s = [use.latency_s for use in due if use.what == "delivery" and use.latency_s is not None]
     least_s, most_s = min(latencies_s, default=0.0), max(latencies_s, default=0.0)
     is_true = least_s - LATENCY_ERROR_S <= row.latency_s <= most_s + LATENCY_ERROR_S
     return "" if is_true else f"deliveries took {least_s:.3f} to {most_s:.3f} s"
@@ -132,22 +139,11 @@ def _is_to_idle(delivery: Use, life: Life) -> bool:
     return delivery.receiver.user.is_reserve and delivery.receiver.user not in life.members_at(delivery.at)
 
 
-def _agrees(row: ResultRow, count: Count, is_exact: bool) -> bool:
+def _agrees(row: ResultRow, count: Count, least: Least) -> bool:
     leaks = dict(row.kinds).get(Kind.MISDELIVERED, 0)  # they are tests of other routes
     tests, failed = row.tests - leaks, row.failed - leaks
     # An agent leaves out what it cannot judge. It never adds a failure or a success.
     is_within = (
         failed <= count.tests - count.worked and tests - failed - row.slow <= count.tests - count.failed
     )
-    return is_within and (not is_exact or (tests, failed) == (count.tests, count.failed))
-
-
-def _is_undisturbed(run: Run, uses: list[Use], from_at: float, until_at: float) -> bool:
-    """Return True if one agent could judge every heartbeat of this time, and each has a certain result."""
-    near = [use for use in uses if from_at - 10.0 <= use.at <= until_at]
-    is_certain = all(use.cause and use.what == "delivery" for use in near if use.kinds)
-    kept = (one for one in run.site.service.record.connections.values() if one.until_at > one.from_at)
-    has_new_session = any(from_at - 10.0 <= one.from_at <= until_at for one in kept)
-    is_plain = len(run.hosts) == 1 and not run.options.chat.users
-    has_own_fault = any(not one.shard and one.touches(from_at - 30.0, until_at) for one in run.disruptions)
-    return is_plain and is_certain and not has_new_session and not has_own_fault
+    return is_within and failed >= least.failed and tests - failed >= least.worked

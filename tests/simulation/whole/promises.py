@@ -149,7 +149,13 @@ def faults_reported(run: Run) -> Iterator[str]:
             met = [use for use in failed if _may_be_by(fault, function, use)]
             proofs = [*_sure_spans(run, fault, function), *_met_spans(run, function, met)]
             waited = (proof._replace(until_at=proof.until_at + wait_s) for proof in proofs)
-            due_at = min((one.until_at for one in waited if _could_report(run, fault, one)), default=inf)
+            usable = (
+                one.until_at
+                for one in sorted(waited, key=lambda one: one.until_at)
+                if _could_report(run, fault, one)
+                and not exemptions.is_by_text(run, fault, function, failed, one.from_at, one.until_at)
+            )
+            due_at = next(usable, inf)
             if due_at >= fault.until_at:
                 continue
             if not _was_reported(Evidence(run, [fault.shard], uses), fault, function, met, due_at):
@@ -205,13 +211,15 @@ def _could_report(run: Run, fault: Disruption, proof: Proof) -> bool:
 def _was_reported(evidence: Evidence, fault: Disruption, function: str, met: list[Use], by_at: float) -> bool:
     """Return True if a message describes the kind and place of this fault. `met` may have failed by it."""
     alerts = evidence.run.site.internet.alerts
-    about = [one for one in alerts if _is_about(one, {function, TEXT}, [fault.shard])]
+    about = [one for one in alerts if _is_about(one, {function}, [fault.shard])]
     before = {alert.subject: alert for alert in about if alert.at < fault.from_at}
     since = [alert for alert in about if fault.from_at <= alert.at <= by_at]
     reported = [one.incident for one in before.values() if one.is_of_failure and not one.incident.has_stopped]
     reported += [one.incident for one in since if one.is_of_failure and one.incident.is_failing]
-    if reported and function != TEXT:  # while text fails, its incident stands for the functions of its shard
-        return True
+    if function != TEXT:  # `messages.py` judges its place
+        return any(
+            part.function == function and part.is_failing for one in reported for part in one.by_function
+        )
     if not reported and not any(one.is_of_failure and one.incident.has_paused for one in before.values()):
         return False
     # The reader of an open alert gets the next message after a pause.

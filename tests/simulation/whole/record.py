@@ -65,7 +65,7 @@ class Use(NamedTuple):
     heartbeat: Heartbeat | None = None
     function: str = TEXT
     latency_s: float | None = None
-    """For a delivery that has arrived."""
+    """For a call, and for a delivery that has arrived."""
 
     @property
     def place(self) -> tuple[str, ...]:
@@ -106,7 +106,8 @@ class Record:
 
     def add_call(self, use: Use, error: BaseException | None) -> None:
         """Record a call that ends now."""
-        is_slow = trio.current_time() > use.at + SLOW_S
+        use = use._replace(latency_s=trio.current_time() - use.at)
+        is_slow = use.latency_s > SLOW_S
         if is_slow or isinstance(error, Exception):
             kind = Kind.REJECTED if isinstance(error, SendRefused) else CALL_KINDS[use.what]
             kinds = {kind, Kind.UNMEASURED, CALL_KINDS[use.what] if is_slow else kind}

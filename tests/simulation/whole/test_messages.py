@@ -12,7 +12,7 @@ from canary.testing.memory import Build
 from tests.simulation.disruptions import LIVE, NOTHING, Disruption
 from tests.simulation.whole.deployment import ChatShape
 from tests.simulation.whole.destinations import Alert
-from tests.simulation.whole.disruptions import break_functions, close_sessions, restart_after
+from tests.simulation.whole.disruptions import break_functions, close_sessions, refuse_calls, restart_after
 from tests.simulation.whole.exemptions import SELDOM_PROBED
 from tests.simulation.whole.messages import messages_true
 from tests.simulation.whole.play import Run, simulated
@@ -35,14 +35,14 @@ FALSIFIED = [
     ("place", FAILING_AT, {"scope": scope("session", "old")}),
     ("place", FAILING_AT, {"outages": (Outage("s0", ("s0-2",), 2, False),)}),
     ("place", FAILING_AT, {"outages": (Outage("s0", (), 0, True),)}),
-    ("place", FAILING_AT, {"users": FailingUsers(("r0-at-s0-1",), 4)}),
+    ("place, advice", FAILING_AT, {"users": FailingUsers(("r0-at-s0-1",), 4)}),
     ("share", FAILING_AT, {"current": Rate(1, 200)}),
     ("share", FAILING_AT, {"current": Rate(2, 3)}),
     ("phase", FAILING_AT, {"recovering": Recovering(0.0, 0.0)}),
     ("phase", HEALED_AT, {}),
     ("outdated phase", FAILING_AT, {}),
 ]
-"""The part that is false if the page is the only message, and is sent at this time with these fields."""
+"""The parts that are false if the page is the only message, and is sent at this time with these fields."""
 
 
 def test_a_true_story_passes_and_each_falsified_part_is_found():
@@ -55,7 +55,7 @@ def test_a_true_story_passes_and_each_falsified_part_is_found():
         page = next(alert for alert in run.site.internet.alerts if alert.incident)
         for part, at, fields in FALSIFIED:
             incident = replace(page.incident, **{"current": Rate(1, 4), **fields})
-            assert false_parts(run, page, at, incident) == {part}, fields
+            assert false_parts(run, page, at, incident) == set(part.split(", ")), fields
 
 
 def false_parts(run: Run, alert: Alert, at: float, incident: Incident) -> set[str]:
@@ -63,8 +63,7 @@ def false_parts(run: Run, alert: Alert, at: float, incident: Incident) -> set[st
     brief = briefing(incident)
     alert.data.update(summary=brief.headline, description=brief.body)
     run.site.internet.alerts = [dataclasses.replace(alert, at=at, incident=incident)]
-    # The advice follows from the falsified fields, so it may be false too.
-    return {line.partition(":")[0] for line in messages_true(run)} - {"advice"}
+    return {line.partition(":")[0] for line in messages_true(run)}
 
 
 def test_an_earlier_outage_excuses_no_false_message_about_a_function():
@@ -85,6 +84,27 @@ def test_an_earlier_outage_excuses_no_false_message_about_a_function():
             ("place", {"scope": Scope((both,), Rate(0, 9))}),
         ]:
             assert false_parts(run, page, 260.0, replace(page.incident, **fields)) == {part}
+
+
+@pytest.mark.parametrize(("refusing", "is_due"), [("s0-1", False), ("s0-3", True)])
+def test_an_alert_about_text_stands_for_a_function_only_at_its_own_node(refusing, is_due):
+    async def script(run: Run) -> None:
+        nodes, broken = run.site.stage.world.nodes, frozenset({"edit"})
+        run.site.nursery.start_soon(refuse_calls, run.site, {"send": [nodes[refusing]]}, 220.0)
+        await trio.sleep(20.0)
+        now = trio.current_time()
+        run.disruptions.append(
+            Disruption("functions broken", "s0-1", "s0", NOTHING, 0, now, now + 200, broken)
+        )
+        await break_functions(run.site, [nodes["s0-1"]], broken, 200.0)
+
+    with simulated(options({"edit"}, agents=1, nodes=3), script) as run:
+        assert list(faults_reported(run)) == []
+        internet = run.site.internet
+        internet.alerts = [one for one in internet.alerts if "edit" not in one.functions]
+        assert bool(list(faults_reported(run))) is is_due
+        internet.alerts.clear()
+        assert list(faults_reported(run))
 
 
 def test_an_alert_is_due_for_a_partial_loss_behind_a_load_balancer():

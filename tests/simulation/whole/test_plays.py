@@ -82,7 +82,7 @@ def test_an_open_alert_does_not_stand_for_a_second_fault():
         assert list(faults_reported(run))
 
 
-def test_rows_have_the_exact_counts_while_no_session_is_renewed():
-    with simulated(options(agents=1, renew_s=3000.0), lambda run: lose_messages(run, 40.0)) as run:
+def test_rows_have_the_exact_counts_with_two_agents():
+    with simulated(options(), lambda run: lose_messages(run, 40.0)) as run:
         assert run.site.internet.alerts
         assert list(messages_true(run)) == []

@@ -1,0 +1,100 @@
+"""Finds the sends and deliveries that a row must count, whatever has happened at other times and places."""
+
+from collections import defaultdict
+from collections.abc import Iterator
+from math import inf
+from typing import NamedTuple
+
+from canary.events import Activity, Kind, ResultRow, RowAlarm
+from canary.judge.results.calls import DRAINING_S
+from tests.simulation.whole.host import Life
+from tests.simulation.whole.play import Run
+from tests.simulation.whole.record import OF_ACCOUNTS, Connection, Use
+
+BLINDING, BLIND_S = {"stalled", "unplugged", "clock wrong"}, 30.0
+"""An agent judges no heartbeat that is under way during these, and may need this time to recover."""
+
+JUDGED_S = 0.3
+"""The judge takes facts in batches, so it may lack those of this time."""
+
+CLOCK_S = 1.0
+"""Within this time, an agent may order a heartbeat and the begin of a session or a deadline either way."""
+
+ONLY_SLOW = {Kind.LATE, Kind.UNDELIVERED}
+"""The kinds of a heartbeat that arrives once, intact and in order."""
+
+
+class Least(NamedTuple):
+    worked: int = 0
+    failed: int = 0
+
+
+class CertainTests:
+    """The tests of one agent."""
+
+    def __init__(self, run: Run, machine: str, life: Life) -> None:
+        self._machine, self._life, self._timing = machine, life, life.plan.config.heartbeat
+        self._truth = run.site.stage.world.truth
+        self._blinding = [one for one in run.disruptions if one.kind in BLINDING]
+        self._sessions = defaultdict[str, list[Connection]](list)
+        for one in run.site.service.record.connections.values():
+            if one.party.machine == machine and life.from_at <= one.from_at <= life.until_at:
+                self._sessions[one.party.user.name].append(one)
+
+    def count(self, row: ResultRow, shard: str, uses: list[Use], at: float) -> Least:
+        """Count those of `uses` whose results the agent must have had at the time `at`."""
+        uses = [use for use in uses if use.heartbeat.shard == shard and self._was_watching(use)]
+        results = self._sends if row.activity is Activity.SEND else self._deliveries
+        failed = list(results(row, uses, at - JUDGED_S))
+        may_be_held = bool(self._life.plan.spare_users.get(shard))  # until a spare account was tried
+        return Least(failed.count(False), 0 if may_be_held else failed.count(True))
+
+    def _was_watching(self, use: Use) -> bool:
+        from_at, until_at = use.at - BLIND_S, use.at + self._timing.deadline_s
+        return self._life.from_at < use.at and not any(
+            one.touches(from_at, until_at) for one in self._blinding
+        )
+
+    def _sends(self, row: ResultRow, uses: list[Use], by_at: float) -> Iterator[bool]:
+        """Yield True for each send that has failed, and False for each that has worked."""
+        for use in uses:
+            if use.what != "send" or use.sender.machine != self._machine or use.at + use.latency_s > by_at:
+                continue
+            if not use.kinds:
+                yield False
+            elif Kind.REJECTED in use.kinds and use.cause not in OF_ACCOUNTS:
+                is_by_restart = any(abs(at - use.at) < DRAINING_S for at, _ in self._truth.restarts)
+                if row.alarm is not RowAlarm.NONE or not is_by_restart:
+                    yield True
+
+    def _deliveries(self, row: ResultRow, uses: list[Use], by_at: float) -> Iterator[bool]:
+        sends = {use.heartbeat.id: use for use in uses if use.what == "send" and not use.kinds}
+        copies = defaultdict[tuple[str, str], list[Use]](list)  # a renewing canary has two sessions
+        for use in uses:
+            if use.what == "delivery" and use.receiver.machine == self._machine and use.heartbeat.id in sends:
+                copies[use.heartbeat.id, use.receiver.user.name].append(use)
+        # The heartbeat of another agent that reaches no receiver here is known only from a later one.
+        known = {name for name, send in sends.items() if send.sender.machine == self._machine}
+        known |= {name for (name, _), same in copies.items() if any(not use.kinds for use in same)}
+        deadline_s = self._timing.deadline_s
+        # During a slowdown, an overdue heartbeat counts as slow until its deadline.
+        missing_s = deadline_s if row.slow else self._timing.pause_allowance_s
+        for (name, _), same in copies.items():
+            first, kinds = same[0], {kind for use in same for kind in use.kinds}
+            if not self._has_listened(first) or any(use.cause in OF_ACCOUNTS for use in same):
+                continue
+            latency_s = min(inf if use.latency_s is None else use.latency_s for use in same)
+            if latency_s < min(deadline_s - CLOCK_S, by_at - first.at) and kinds <= ONLY_SLOW:
+                yield False
+            elif latency_s > deadline_s + CLOCK_S and name in known and first.at + missing_s <= by_at:
+                yield True
+
+    def _has_listened(self, delivery: Use) -> bool:
+        """Return True if the receiver was a member with a session from the due time to the deadline."""
+        user, until_at = delivery.receiver.user, delivery.at + self._timing.deadline_s
+        covered_at = from_at = delivery.at - CLOCK_S
+        for session in self._sessions[user.name]:
+            if session.from_at <= covered_at:
+                covered_at = max(covered_at, session.until_at)
+        is_member = all(user in self._life.members_at(at) for at in (from_at, until_at))
+        return is_member and covered_at > until_at and not self._truth.is_dark(user.name, from_at, until_at)
