@@ -5,11 +5,17 @@ HTTP request to any node, and the accepted sends show whether it does. The sends
 unknown node. That includes the accepted ones, or "unknown" would look like a node at which every send fails.
 """
 
+from collections import defaultdict, deque
+
 from canary.events import End
 from canary.judge.ledger.sessions import Presence
 
 FOLLOWING_MIN = 100
 """Sends follow their sessions again after so many in a row were accepted at the node of their session."""
+
+RECENT_SENDS, ELSEWHERE_SHARE = 30, 0.2
+"""Sends leave their sessions if more than this share of so many were accepted at another node. A few always
+are: drivers send over the newest session of an account, which may be that of a visit or of a search."""
 
 
 class SendPlaces:
@@ -18,11 +24,16 @@ class SendPlaces:
     def __init__(self) -> None:
         self._lacking: dict[str, int] = {}
         """For each shard, how many of `FOLLOWING_MIN` it still needs."""
+        self._were_elsewhere = defaultdict[str, deque[bool]](lambda: deque(maxlen=RECENT_SENDS))
 
     def note_accepted(self, sender: Presence, session_node: str, accepting_node: str) -> None:
         """`session_node` is that of the time of sending. The session may have been renewed since."""
-        shard = sender.canary.shard
-        if accepting_node not in (session_node, sender.end.node) and sender.canary.is_balanced:
+        if not sender.canary.is_balanced:
+            return
+        shard, is_elsewhere = sender.canary.shard, accepting_node not in (session_node, sender.end.node)
+        recent = self._were_elsewhere[shard]
+        recent.append(is_elsewhere)
+        if is_elsewhere and sum(recent) > ELSEWHERE_SHARE * len(recent):
             self._lacking[shard] = FOLLOWING_MIN
         elif self._lacking.get(shard):
             self._lacking[shard] -= 1

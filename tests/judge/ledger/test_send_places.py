@@ -55,3 +55,11 @@ def test_the_send_of_a_visiting_account_counts_at_the_node_of_its_own_session():
     rig.observe(Refused(refused.id, rig.now, "an error"))
     assert rig.trials(Aspect.SEND)[-1].labels.sender.node == "node-2"
     assert blamed_node(rig) == "node-1"
+
+
+@pytest.mark.parametrize(("elsewhere", "blamed"), [(2, "node-1"), (10, UNKNOWN)])
+def test_a_few_sends_over_a_further_session_leave_the_others_their_node(elsewhere, blamed):
+    rig = Rig()
+    accept(rig, "node-1", 30)
+    accept(rig, "node-2", elsewhere)
+    assert blamed_node(rig) == blamed
