@@ -19,6 +19,7 @@ from canary.judge.incident.cause import (
     share_a_place,
     usual_reason,
 )
+from canary.judge.incident.escalation import is_total
 from canary.judge.incident.history import ARRIVED, TrialHistory, TrialRecord
 from canary.judge.incident.outages import Outages
 from canary.judge.incident.scope import outside
@@ -165,7 +166,8 @@ class Attribution:
         """Return True if `fault` has taken the place of the cause, so that it continues the incident.
 
         That is a fix that fails in another way on the same nodes, or a node that returns and does not
-        rejoin the others. The second can harm any node of its shard.
+        rejoin the others. The second can harm any node of its shard. It is also a chat that delivers nothing,
+        and then ends its sessions one by one.
         """
         is_elsewhere = cause.place.nodes.isdisjoint(fault.place.nodes)
         if is_elsewhere and not self._outages.has_returned(fault.place.shards):
@@ -175,7 +177,9 @@ class Attribution:
             return True
         ending = self._symptoms.endings.get(cause.kind)
         pause_s = fault.onset_at - ending.last_failure_at if ending and fault.kind is not cause.kind else inf
-        return -self._symptoms.period_s - OVERTAKEN_S <= pause_s <= REPLACED_S
+        is_total_loss = cause.kind is Kind.UNDELIVERED and is_total(cause.rule)
+        may_overlap = is_total_loss and fault.kind is Kind.DETACHED
+        return pause_s <= REPLACED_S and (may_overlap or pause_s >= -self._symptoms.period_s - OVERTAKEN_S)
 
     def _faults_elsewhere(self, symptom: Symptom, history: TrialHistory, now: float) -> list[Fault]:
         """Return the faults outside the known places of this incident, from recent trials."""

@@ -13,7 +13,7 @@ from canary.judge.incident.attribution import Attribution
 from canary.judge.incident.cause import read_alike
 from canary.judge.incident.diagnosis import DiagnosedSymptom
 from canary.judge.incident.episodes import is_brief
-from canary.judge.incident.escalation import NEARLY_ALL
+from canary.judge.incident.escalation import is_total
 from canary.judge.incident.outages import STEADY_S, Outages
 from canary.judge.incident.scope import RuleSet, add_region, covers, rule_set, spell
 from canary.judge.incident.summary import Summary
@@ -131,8 +131,7 @@ def _rank(symptom: DiagnosedSymptom) -> tuple[int, int, bool, bool]:
 
 
 def _stops_all_sends(failure: Summary) -> bool:
-    total = failure.scope.only(lambda rule: rule.inside.share >= NEARLY_ALL)
-    return ASPECTS[failure.kind] is Aspect.SEND and any(dict(one).keys() <= {"shard"} for one in total.places)
+    return ASPECTS[failure.kind] is Aspect.SEND and any(map(is_total, failure.scope.rules))
 
 
 def _changes(

@@ -12,7 +12,7 @@ from math import inf
 from msgspec import Struct
 from msgspec.structs import replace
 
-from canary.events import FailureRecord, Kind, severity_of
+from canary.events import FailureRecord, Kind, Rule, severity_of
 from canary.judge.incident.deliveries import WORST_MIN
 
 FIRST_PAGE_S = 30.0
@@ -28,6 +28,12 @@ NEARLY_ALL = 0.95
 
 SAME_OUTAGE_S = 60.0
 """Clients give up their sessions with a frozen chat within this time. The page about its unanswered sends covers that."""
+
+
+def is_total(rule: Rule) -> bool:
+    """Return True if nearly all trials of a whole shard fail."""
+    is_whole_shard = any(dict(best).keys() <= {"shard"} for best in rule.conjunctions[:1])
+    return is_whole_shard and rule.inside.share >= NEARLY_ALL
 
 
 class Harm(Struct, frozen=True):

@@ -27,6 +27,9 @@ ALARM_TRIALS = 2
 ROUND_S, ROUNDS_KEPT = 20.0, 7
 """Regular probes whose results come within this time are one round. So many rounds give their pace."""
 
+UNKNOWN_PACE_S = 1.0
+"""The least time between two clean trials that an estimate assumes before it has measured one."""
+
 LATE_TOLERATED = 0.02
 """Share of late arrivals in health: 1 % exceed the learned q99 by definition, and normal latency may drift to twice that."""
 
@@ -201,7 +204,7 @@ class Recovery:
         quiet_at = min(self.failed_at, now)
         trial_s = (counted_at - first.at) / gaps
         if self.clean == first.trials:  # all came at once, which shows no pace
-            trial_s = max(trial_s, (first.at - quiet_at) / self.clean)
+            trial_s = max(trial_s, UNKNOWN_PACE_S)
         proofs = self._proofs(hold_s)
         return min(max(now, quiet_at + wait_s, counted_at + lacking * trial_s) for wait_s, lacking in proofs)
 

@@ -43,7 +43,15 @@ from canary.judge.results.heartbeats import (
     with_silences,
 )
 from canary.judge.results.leading import TESTS_MIN, harm_within_row, leading_row
-from canary.judge.results.rows import ACTIVITIES, NODE_PAIRS_MAX, Alarms, Result, alarmed_kinds, row_of, send_share
+from canary.judge.results.rows import (
+    ACTIVITIES,
+    NODE_PAIRS_MAX,
+    Alarms,
+    Result,
+    alarmed_kinds,
+    row_of,
+    send_share,
+)
 
 PART = "results of incidents"
 """The name under which bugs are reported."""

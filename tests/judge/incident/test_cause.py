@@ -338,6 +338,21 @@ def test_a_node_that_is_cut_off_from_the_others_is_one_incident() -> None:
     assert set(story.symptoms()) == {Kind.UNACKED, Kind.UNDELIVERED}
 
 
+@pytest.mark.parametrize(("loss", "incidents"), [(1.0, 1), (0.3, 2)])
+def test_a_chat_that_delivers_nothing_and_then_ends_a_session_is_one_incident(loss, incidents) -> None:
+    def is_dropped(labels: Labels) -> Kind | None:
+        return Kind.DETACHED if to_node("us-0")(labels) and story.now >= 20 else None
+
+    story = Story(own_region_per_node(), tries={Aspect.SESSION: is_dropped})
+    story.loss = lambda labels: loss * (labels.shard == "us")
+    story.play(6)
+    story.page("us", onset_at=0)
+    story.play(24)
+    story.page("us", onset_at=20, kind=Kind.DETACHED)
+    story.play(20)
+    assert opened(story) == incidents
+
+
 def test_a_link_that_is_cut_both_ways_is_one_incident() -> None:
     def cut(labels: Labels) -> Kind | None:
         return Kind.DETACHED if labels.receiver.region != labels.shard else None

@@ -261,4 +261,4 @@ def test_a_burst_of_clean_trials_does_not_predict_that_the_others_come_at_once()
     for _ in range(2):
         one.bet(failed=False)
     one.note_time(60)
-    assert one.over_at(60, hold_s=10) >= 90
+    assert 61 < one.over_at(60, hold_s=10) < 90
