@@ -286,3 +286,15 @@ def test_other_paths_work_only_if_the_failed_reads_are_at_the_failing_node(node,
     sends = failing(Kind.REJECTED, 9, 27, alarm=RowAlarm.OWN)
     reads = failing(Kind.UNREADABLE, 1, 3, node_pairs=((node, node),))
     assert briefing(measured(Kind.REJECTED, at_n2, sends, reads, also=also)).place.others_work is others_work
+
+
+def test_late_and_missing_messages_are_one_share():
+    kinds = ((Kind.LATE, 24), (Kind.UNDELIVERED, 12))
+    row = failing(Kind.LATE, 36, 108, alarm=RowAlarm.OWN, kinds=kinds)
+    assert "33% of messages do not arrive in time" in briefing(measured(Kind.LATE, NOWHERE, row)).headline
+
+
+def test_the_place_has_each_node_whose_client_is_disconnected():
+    at_n2 = Scope((Rule(((("receiver.node", "n2"),),), Rate(9, 9)),), Rate(0, 18))
+    row = failing(Kind.DETACHED, 2, 3, alarm=RowAlarm.OWN, node_pairs=(("n1", "n1"), ("n2", "n2")))
+    assert briefing(measured(Kind.DETACHED, at_n2, row)).place.nodes == ("n1", "n2")

@@ -62,6 +62,9 @@ _SLOW_NOUNS = {
     Activity.HISTORY: "history reads",
 }
 
+_NOT_IN_TIME = {Kind.UNDELIVERED, Kind.LATE}
+"""A headline counts these together, because a message is missing until it arrives late."""
+
 _DOUBTS = {
     Unobserved.MOVED: "the failing connections have ended, and new connections may be on other nodes",
     Unobserved.RESTARTED: "canary has restarted, and can test only new connections",
@@ -117,7 +120,7 @@ def rows_symptom(rows: Sequence[ResultRow], kind: Kind, is_over: bool = False) -
     suffers, code = wording.suffers, row.code
     if is_given_up(row):
         suffers, code = "[get|got] no answer", None
-    elif {Kind.UNDELIVERED, Kind.LATE} <= dict(row.kinds).keys() and row.kind is Kind.UNDELIVERED:
+    elif row.kind in _NOT_IN_TIME and _NOT_IN_TIME.issubset(dict(row.kinds)):
         suffers = "[do|did] not arrive in time"
     return _with_code(_with_share(in_tense(f"{wording.noun} {suffers}", is_over), share, is_over), code)
 
@@ -134,8 +137,14 @@ def further_failures_text(incident: Incident) -> str:
     named = _kind_in_words(leading) if leading else incident.kind
     by_kind = {_kind_in_words(row): [row] for row in rows if row.hurts}
     kinds = (kind for kind in (incident.kind, *incident.also) if kind not in (named, Kind.UNMEASURED))
-    clauses = [rows_symptom(by_kind.get(kind, []), kind, is_over=True) for kind in kinds]
+    clauses = [_past_symptom(kind, by_kind.get(kind, [])) for kind in kinds]
     return f"Also: {'; '.join(clauses)}." if clauses else ""
+
+
+def _past_symptom(kind: Kind, rows: Sequence[ResultRow]) -> str:
+    # Slow and late messages raise the same alarm, and only a row shows which they were.
+    is_unsure = kind is Kind.LATE and not rows
+    return "messages were slow or late" if is_unsure else rows_symptom(rows, kind, is_over=True)
 
 
 def _kind_in_words(row: ResultRow) -> Kind | None:
@@ -153,7 +162,7 @@ def _failed_share(row: ResultRow, rows: Sequence[ResultRow]) -> float:
         return _failed_share(missing, rows) if row.failed == row.tests else 0.0
     if row.activity is not Activity.RECEIVE:
         return row.share
-    alike = {Kind.UNDELIVERED, Kind.LATE} if row.kind is Kind.UNDELIVERED else {row.kind}
+    alike = _NOT_IN_TIME if row.kind in _NOT_IN_TIME else {row.kind}
     return sum(count for kind, count in row.kinds if kind in alike) / row.tests
 
 

@@ -241,6 +241,8 @@ def scope_place(
         is_named = is_named and all(one.nodes or any(one.regions) for one in paths)
     if row and row.node and not (is_named and is_complete) and not (pattern and pattern.groups):
         return Place((_node_paths(row.node),), others_work=is_alone, pattern=pattern)
+    if row and row.activity in (Activity.CONNECT, Activity.HISTORY) and not is_complete and not pattern:
+        return Place((FailingPaths(at_nodes=tuple(node for node, _ in pairs), are_calls=True),))
     outside = scope.outside
     # If the whole shard fits as well, the tests that work are those of other shards.
     is_limited = is_named and not any(is_whole_shard(one) for rule in rules for one in rule.conjunctions)

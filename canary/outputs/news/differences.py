@@ -93,11 +93,10 @@ DIFFERENCES = (
     ),
     Difference(
         f"the worst share has grown {GROWN_FACTOR} times, and by {100 * GROWN_SHARE:.0f} points; "
-        "the rows differ too",
+        "the rows show it too",
         {News.WORSE},
         lambda sent, now: (
-            _has_grown(sent.how_much.worst_share, now.how_much.worst_share)
-            and not _has_same_headline(sent, now)
+            _has_grown(sent.how_much.worst_share, now.how_much.worst_share) and not _reads_no_worse(sent, now)
         ),
     ),
     Difference(
@@ -189,8 +188,8 @@ def _has_grown(sent: float | None, share: float | None) -> bool:
     return sent is not None and share is not None and share >= max(GROWN_FACTOR * sent, sent + GROWN_SHARE)
 
 
-def _has_same_headline(sent: Claim, now: Claim) -> bool:
-    """Return True if the same rows fail, and the leading share is about the same.
+def _reads_no_worse(sent: Claim, now: Claim) -> bool:
+    """Return True if the same rows fail, and the leading share has not grown.
 
     The worst share of a steady failure grows by chance.
     """
@@ -198,7 +197,7 @@ def _has_same_headline(sent: Claim, now: Claim) -> bool:
     if now.what.leading is None or before is None or share is None:
         return False
     has_same_rows = (sent.what.leading, sent.what.in_rows) == (now.what.leading, now.what.in_rows)
-    return has_same_rows and abs(share - before) < SHARE_STEP
+    return has_same_rows and share < before + SHARE_STEP
 
 
 def _is_far_from(sent: float | None, share: float | None) -> bool:
