@@ -54,6 +54,9 @@ SPOT_DEADLINE_S = 10.0
 VISIT_ROUND_S = 210.0
 """In this time each spare user of a shard visits a canary once. The rest of five minutes is for proving that it fails."""
 
+NODE_SEARCH_S = 10.0
+"""Behind a load balancer, each region opens a session this often to look for new nodes."""
+
 ROUND_CALLS = 15
 """The most calls that count against a prober's rate limit in one round of all functions."""
 

@@ -13,8 +13,7 @@ from typing import NamedTuple
 
 from canary.config import Config, Shard
 from canary.config.records import ShardTiming
-from canary.judge.turns import TURN_S, turns_of
-from canary.plan import MONTH_S, VISIT_ROUND_S, Load, Plan, make_plan
+from canary.plan import MONTH_S, NODE_SEARCH_S, VISIT_ROUND_S, Load, Plan, make_plan
 from canary.probe_plan import probe_users
 
 HEARTBEAT_PERIODS_S = (*range(1, 11), 12, 15, 20, 30, 45, 60)
@@ -101,10 +100,10 @@ def _usage(plan: Plan, load: Load) -> Usage:
 
 def _search_calls(plan: Plan, shard: Shard) -> float:
     """Return the calls of the sessions that look for nodes. They include the renewals of the reserve."""
-    if not shard.expects_several_nodes or turns_of(plan.config, shard).every_s == inf:
+    if not shard.expects_several_nodes or shard.driver.opens_pages or not plan.config.heartbeat.extra_traffic:
         return 0.0
     regions = {one.region for one in plan.canaries if one.shard == shard.name and one.is_balanced}
-    return len(regions) * (1 + _subscriptions(shard)) * MONTH_S / TURN_S
+    return len(regions) * (1 + _subscriptions(shard)) * MONTH_S / NODE_SEARCH_S
 
 
 def _subscriptions(shard: Shard) -> int:

@@ -26,6 +26,7 @@ from canary.fleet.placement.needs import Needs
 from canary.fleet.reserve import Reserve, ReserveClient
 from canary.judge.extra_budget import Budget, Extra
 from canary.judge.turns import STEP_S, TURN_S, TURN_TRIES, Turns
+from canary.plan import NODE_SEARCH_S
 
 QUICK_TRIES = 4
 """A search opens so many candidates for each node without a pause, and then one in every `TURN_S`."""
@@ -255,7 +256,7 @@ class Placement:
     def _is_due(self, goal: Goal, now: float) -> bool:
         if goal is Goal.EXPLORE and self._census.has_enough is not None:
             # Any new session could have met a new node.
-            return now >= max(self._met.sampled_at, self._tried_at[goal]) + TURN_S
+            return now >= max(self._met.sampled_at, self._tried_at[goal]) + NODE_SEARCH_S
         is_quick = goal is Goal.RENEW or self._tries[goal] < self._quick_tries
         return is_quick or self._seeks_stopped(goal, now) or now >= self._tried_at[goal] + TURN_S
 
