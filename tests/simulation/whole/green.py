@@ -11,7 +11,7 @@ from tests.simulation.whole.record import Use
 MET_S, CROSSED_S = 280.0, 620.0
 """The times of the manual, with a margin."""
 REPORTED_S = 5.0
-"""An agent may need this long to report a node that it has met."""
+"""An agent may need this long to report a node that it has met, unless the configuration lists it."""
 
 
 def green_only_if_tested(run: Run) -> Iterator[str]:
@@ -40,10 +40,11 @@ def _met(run: Run, machine: str, life: Life, shard: str, at: float) -> set[str]:
     """Return the nodes that have opened a session lately, unless a disruption may have stopped them since."""
     names = {one.name for one in (*life.plan.canaries, *life.plan.reserve) if one.shard == shard}
     faults = [one for one in run.disruptions if one.shard in (None, "", shard_in_chat(shard))]
+    met_by_at = at if run.options.chat.access == "nodes" else at - REPORTED_S
     return {
         one.party.node
         for one in run.site.service.record.connections.values()
         if one.party.machine == machine and one.party.user.name in names
-        if life.from_at <= one.from_at <= at - REPORTED_S and one.until_at >= at - MET_S
+        if life.from_at <= one.from_at <= met_by_at and one.until_at >= at - MET_S
         if one.until_at > at or not any(fault.touches(one.from_at, at) for fault in faults)
     }

@@ -23,10 +23,12 @@ from canary.events import (
     FailureHandler,
     IncidentChanged,
     Measured,
+    Outcome,
     Settled,
     Verdict,
     Withdrawn,
 )
+from canary.judge.batches import ignore
 from canary.judge.spotcheck import Health
 from canary.plan import Plan, make_plan
 from canary.supervision import Supervisor, supervising
@@ -35,6 +37,8 @@ from tests.simulation.whole.deployment import Deployment
 from tests.simulation.whole.machine import PROCESS, Machine, Process
 
 GREEN_EVERY_S = 20.0
+START_S = 30.0
+"""For this long, or until it is green, the status of a new agent is read after each delivery."""
 
 
 @dataclass
@@ -50,7 +54,7 @@ class Life:
     blindness: list[Blind] = field(default_factory=list)
     voids: list[Settled] = field(default_factory=list)
     green_at: list[float] = field(default_factory=list)
-    """Times at which `canary run --for` would have exited with 0, apart from incidents and functions."""
+    """Times at which all shards were ok, or `canary run --for` would have exited with 0 but for incidents."""
     sessions: list[Attached | Withdrawn] = field(default_factory=list)
     """Those of the reserve."""
 
@@ -63,16 +67,25 @@ class Life:
         if any(one.name == event.canary for one in self.plan.reserve):
             self.sessions.append(event)
 
-    def green_outputs(self) -> list[EventHandlers]:
+    def green_outputs(self, machine: Machine) -> list[EventHandlers]:
         result = _RunResult(replace(self.plan, probes=()))
+
+        def are_shards_ok() -> bool:
+            shards = machine.site.__self__.status().shards if machine.site else ()
+            return {shard.state for shard in shards} == {"ok"}
 
         def sample(event: Measured) -> None:
             result.incident = False
             is_due = event.at >= max(self.green_at[-1:], default=-inf) + GREEN_EVERY_S
-            if is_due and result.health is Health.HEALTHY:
+            if is_due and (result.health is Health.HEALTHY or are_shards_ok()):
                 self.green_at.append(event.at)
 
-        return [result.handlers, EventHandlers({Measured: sample})]
+        def sample_start(at: float) -> None:
+            if not self.green_at and at < self.from_at + START_S and are_shards_ok():
+                self.green_at.append(at)
+
+        samples = EventHandlers({Measured: sample, Outcome: FailureHandler(ignore, sample_start)})
+        return [result.handlers, samples]
 
     def note_verdict(self, settled: Settled) -> None:
         if settled.verdict is Verdict.VOID:
@@ -210,7 +223,7 @@ class Host:
             listen="" if runner.scheduled else ":9464",
             scheduled=runner.scheduled,
             is_unattended=True,
-            outputs=[EventHandlers(record), *life.green_outputs()],
+            outputs=[EventHandlers(record), *life.green_outputs(self.machine)],
             stop=stop,
             patient=True,
             network=self.machine,

@@ -129,6 +129,14 @@ def draw_with_chat(seed: int) -> Options:
     )
 
 
+def with_further_nodes(options: Options) -> Options:
+    """Give a chat that names and counts its nodes more of them than `min_nodes` and its planned canaries."""
+    chat = options.chat
+    if not (chat.names_nodes and chat.states_min_nodes):
+        return options
+    return replace(options, nodes=4, chat=replace(chat, states_min_nodes=False, keys=("min_nodes = 2",)))
+
+
 def _with_balancer(chat: ChatShape, random: Random) -> ChatShape:
     return replace(
         chat,

@@ -15,7 +15,15 @@ from tests.simulation.disruptions import FAULTS
 from tests.simulation.whole import exemptions, promises
 from tests.simulation.whole.destinations import Alert
 from tests.simulation.whole.messages import messages_true
-from tests.simulation.whole.play import Options, Run, Script, draw_with_chat, follow_ticket, simulated
+from tests.simulation.whole.play import (
+    Options,
+    Run,
+    Script,
+    draw_with_chat,
+    follow_ticket,
+    simulated,
+    with_further_nodes,
+)
 from tests.support.pagerduty import PagerDutyAlerts
 
 FOR_S, EVERY_S = 120.0, 900.0
@@ -45,7 +53,7 @@ class Story:
 def draw_scheduled(seed: int) -> tuple[Options, Story]:
     random = Random(f"scheduled {seed}")
     options = replace(draw_with_chat(seed), agents=1, period_s=2.0, renew_s=180.0, resolve_hold_s=120.0)
-    return options, Story(
+    return with_further_nodes(options), Story(
         fault=random.choice(LASTING_FAULTS),
         keeps_journal=random.random() < 0.6,
         begins_s=random.choice([EVERY_S / 2, EVERY_S + random.uniform(0, FOR_S)]),
