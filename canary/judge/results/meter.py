@@ -14,6 +14,7 @@ from canary.events import (
     Aspect,
     Attached,
     Canary,
+    CanaryName,
     Detached,
     Fact,
     FailingDelivery,
@@ -285,7 +286,7 @@ class ResultMeter:
     ) -> ResultRow:
         row = row_of(activity, results, request.alarms)
         if activity in (Activity.CONNECT, Activity.HISTORY) and row.state is RowState.FAILING:
-            nodes = self._calls.own_nodes(one.canary for one in results if one.failed)
+            nodes = self._calls.own_nodes(CanaryName(one.canary) for one in results if one.failed)
             row = replace(row, node_pairs=tuple((node, node) for node in nodes[:NODE_PAIRS_MAX]))
         return replace(
             row, from_wall=from_at + self._wall_offset_s, until_wall=until_at + self._wall_offset_s
