@@ -4,7 +4,7 @@ A judge reports a `FailureRecord`. The owner groups those with one cause into an
 and sent to people. If it has grouped several, the incident lists each as a `FunctionPart`.
 """
 
-from typing import Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import force_setattr, replace
@@ -29,6 +29,9 @@ from canary.events.places import FailingUsers, NodeCoverage
 from canary.events.results import ShardResults
 from canary.events.subjects import FailingDelivery, FailingFunction, RestartingNodes, Subject
 from canary.events.verdicts import Kind
+
+_RESERVED = frozenset({"maintenance", "paged_wall", "parts"})
+"""Fields of the subclasses. `FailureRecord` only holds their positions, which released programs rely on."""
 
 
 class FailureRecord(Struct, frozen=True, gc=False):
@@ -64,6 +67,9 @@ class FailureRecord(Struct, frozen=True, gc=False):
     """The most frequent error text of the shard or of the connection to it. Empty if there was none."""
     counted_wall: float = 0.0
     """The time up to which the rates of scope and lookups are counted. 0 in records of versions that did not store it."""
+    if not TYPE_CHECKING:  # see `_RESERVED`
+        maintenance: str = ""
+        paged_wall: float | None = None
     deliveries: Rate = Rate(0, 0)
     """Of the deliveries that were due on its shards from the onset to the last failure, how many failed: the mean share.
 
@@ -103,6 +109,8 @@ class FailureRecord(Struct, frozen=True, gc=False):
     """The other suspected builds that no node of its shards runs any more. No test has yet shown that it fails without them."""
     users: FailingUsers | None = None
     """Set if the failure follows some test clients, and no node."""
+    if not TYPE_CHECKING:
+        parts: tuple[()] = ()
     episodes: tuple[Episode, ...] = ()
     """What has failed, in the order of time: the first episode and the latest ones. Empty in records of earlier versions."""
     restarting: tuple[str, ...] = ()
@@ -136,7 +144,8 @@ class FailureRecord(Struct, frozen=True, gc=False):
     @classmethod
     def of(cls, failure: "FailureRecord") -> Self:
         """Return `failure` as this type. The fields that a subclass adds have their defaults."""
-        fields: dict[str, Any] = {name: getattr(failure, name) for name in FailureRecord.__struct_fields__}
+        names = (name for name in FailureRecord.__struct_fields__ if name not in _RESERVED)
+        fields: dict[str, Any] = {name: getattr(failure, name) for name in names}
         fields["by_shard"] = tuple(map(cls.of, failure.by_shard))
         return cls(**fields)
 
