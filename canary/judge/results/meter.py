@@ -37,6 +37,7 @@ from canary.judge.bugs import OnBug
 from canary.judge.results.calls import CallResults
 from canary.judge.results.heartbeats import (
     EVENTS_KEPT_S,
+    ROUNDING_S,
     WINDOW_S,
     HeartbeatResults,
     SlowBound,
@@ -229,7 +230,7 @@ class ResultMeter:
         has_alarm = request.has_alarm(activity)
         since_at = max(request.since_at, self.heartbeats.complete_from_at, now - EVENTS_KEPT_S)
         # The usual latency is measured once, at the first change of the incident.
-        from_at = since_at if before else request.onset_at - max(USUAL_S, 3 * timing.period_s)
+        from_at = since_at - ROUNDING_S if before else request.onset_at - max(USUAL_S, 3 * timing.period_s)
         recent_at = now - WINDOW_S[1] - timing.deadline_s - 3 * timing.period_s
         results = self._results(request, activity, max(from_at, recent_at) if before else from_at)
         if has_alarm and not any(one.failed or one.is_slow for one in results):
