@@ -39,6 +39,9 @@ SWITCHED = 0.9
 LOOKED_UP_S = 15.0
 """Missing heartbeats get a kind of their own only after this time. Until then they may still arrive, or be found."""
 
+PRECEDING_S = 5.0
+"""The onset is estimated from the routes that raised the alarm. Others may have failed this much earlier."""
+
 ERROR_S = 5.0
 """The present error is the most frequent one of this time before the last failure."""
 
@@ -57,6 +60,8 @@ class DiagnosedSymptom(Symptom):
         """When a route last began or stopped to fail."""
         self.latest: Sequence[TrialRecord] = ()
         """The trials of each route from its last change to the last failure, oldest first."""
+        self.preceding: Sequence[TrialRecord] = ()
+        """The trials of the heartbeats that failed just before the onset, while that is recent."""
         self.pattern, self.pattern_at = carried.pattern if carried else None, -inf
         """What `Patterns` has found, and when the last failure was due that fitted it."""
         self._shown = ShownPlaces(alarm, self.tolerated, self.scope)
@@ -85,7 +90,7 @@ class DiagnosedSymptom(Symptom):
             self.located = self._shown.with_shown_properties(self.scope, cells, trials)
             shown = self._shown.shown_part(self.located, cells, trials)
             latest, changed_at = self._since_last_changes(trials)
-            self.latest = latest
+            self.latest, self.preceding = latest, self._preceding(history, trials[0].due_at)
             healed = {key for rule in shown.rules for key in self._healed(rule, trials)}
             latest = [one for one in latest if (one.route, one.due_at) not in healed]
             self._failed_now = [trial for trial in latest if trial.shows(self.alarm)]
@@ -120,6 +125,12 @@ class DiagnosedSymptom(Symptom):
             from_at = times[bisect_left(times, begin_at)] - SAME_TIME_S
         trials = [one for one in history.since(self.source, from_at) if one.due_at <= times[-1] + SAME_TIME_S]
         return [one for one in trials if one.shows(self.alarm) is not None and self.is_counted(one)]
+
+    def _preceding(self, history: TrialHistory, first_at: float) -> list[TrialRecord]:
+        recent, end_at = history.since(self.source, first_at - PRECEDING_S), min(first_at, self.onset_at)
+        early = [one for one in recent if one.due_at < end_at and one.shows(self.alarm) is not None]
+        failed = {one.heartbeat for one in early if one.shows(self.alarm)}
+        return [one for one in early if one.heartbeat in failed]
 
     def _rates_until_last_failure(self, history: TrialHistory) -> Cells:
         # Later successes show that the failure is over, not where it was.

@@ -123,11 +123,14 @@ class Patterns:
         for trial in filter(self._is_of_present_nodes, latest):
             by_route[trial.route].append(trial)
         trials = [trial for of_route in by_route.values() for trial in of_route]
+        early = (one for one in symptom.preceding if one.labels.shard == shard)
+        with_early = [*filter(self._is_of_present_nodes, early), *trials]
         heartbeats, scope = self._by_heartbeat(latest), symptom.present.scope
         # Nodes that all drop large messages, for example, leave these to the clients of the healthy one.
         is_explained = bool(scope.rules) and fit(scope) == 0
         return (
             find_split(map(_result, trials))
+            or find_split(map(_result, with_early))
             or find_scattering(heartbeats)
             or (None if is_explained else find_confinement(heartbeats))
             or self._of_ages(list(filter(self._is_settled, trials)), symptom, period_s)

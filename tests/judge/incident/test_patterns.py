@@ -15,7 +15,8 @@ from tests.support.one_address import one_address
 
 
 @pytest.mark.parametrize("renews", [False, True], ids=["the others stay", "another renews on its node"])
-def test_a_cut_off_node_shows_in_the_first_two_rounds_of_a_canary_on_it(renews):
+@pytest.mark.parametrize("is_early", [False, True], ids=["after the onset", "its sends precede the onset"])
+def test_a_cut_off_node_shows_in_the_first_two_rounds_of_a_canary_on_it(renews, is_early):
     canaries = make_plan(one_address(""), Random(1), outsiders=False).canaries
     a, b, c = ends = [End("eu", node, UNKNOWN, one.name) for node, one in zip("abc", canaries, strict=True)]
     patterns = Patterns(canaries)
@@ -30,6 +31,8 @@ def test_a_cut_off_node_shows_in_the_first_two_rounds_of_a_canary_on_it(renews):
 
     symptom = SimpleNamespace(shards={"chat"}, alarm=Kind.UNDELIVERED, pattern=None, pattern_at=0.0)
     symptom.present = Summary(Kind.UNDELIVERED)
-    symptom.latest = [trial(*each) for each in product((10.5, 11.5), ends, ends)]
+    trials = [trial(*each) for each in product((10.5, 11.5), ends, ends)]
+    symptom.preceding = [one for one in trials if is_early and one.labels.sender == c]
+    symptom.latest = [one for one in trials if one not in symptom.preceding]
     patterns.follow(symptom, 1.0)
     assert symptom.pattern.groups == (("c",), ("a", "b"))
