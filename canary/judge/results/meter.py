@@ -339,7 +339,7 @@ def _worst(recent: Sequence[ResultRow], before: Sequence[ResultRow]) -> tuple[Re
         known = worst.get(row.activity)
         is_beside_peak = is_peak and row.alarm is RowAlarm.NONE
         if row.hurts and (row is leading or row.alarm is RowAlarm.OWN or is_beside_peak):
-            is_worse = known is None or not known.hurts or harm_within_row(row) > harm_within_row(known)
+            is_worse = known is None or not known.hurts or _exceeds(row, known)
         elif row.activity is Activity.RECEIVE and known and has_sent_nothing:
             is_worse = False  # these deliveries are from after the worst time
         else:
@@ -347,3 +347,9 @@ def _worst(recent: Sequence[ResultRow], before: Sequence[ResultRow]) -> tuple[Re
         if is_worse:
             worst[row.activity] = row
     return tuple(worst[activity] for activity in Activity if activity in worst)
+
+
+def _exceeds(row: ResultRow, worst: ResultRow) -> bool:
+    # The tests of a relapse begin with a failure, so the share of the first few is too high.
+    is_too_early = row.kind is worst.kind and row.tests < TESTS_MIN <= worst.tests
+    return not is_too_early and harm_within_row(row) > harm_within_row(worst)

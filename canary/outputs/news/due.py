@@ -188,7 +188,7 @@ RULES = (
         {Topic.RECOVERY},
         UNRECOVERED,
         "it has failed again",
-        lambda now: now.has_relapsed and not now.awaits_place,
+        lambda now: now.has_relapsed and not now.awaits_tests,
     ),
     MessageRule(Message.UPDATE, {Topic.FAILURE}, UNRECOVERED, "", news=News.GRAVE),
     MessageRule(
@@ -203,8 +203,8 @@ RULES = (
         Message.UPDATE,
         {Topic.FAILURE},
         {Phase.FAILING},
-        "the pause is over",
-        lambda now: now.is_pause_over,
+        f"the pause is over, and a test has failed in the last {STEADY_S:.0f} s",
+        lambda now: now.is_pause_over and now.failed_ago_s <= STEADY_S,
         News.NEW,
     ),
     MessageRule(

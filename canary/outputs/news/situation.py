@@ -18,7 +18,7 @@ BURST = 6
 """After so many messages in a row the pause doubles with each, so that no failure fills a channel."""
 
 LOCATING_S = 10.0
-"""A single failed test shows a relapse, and its place takes a few more. The message waits so long for it."""
+"""One failed test shows a relapse. Its place and share take a few more, for which a message waits so long."""
 
 LATER_S = 2.0
 """A failure is later than another one only by more than this. The times may be those of two agents."""
@@ -168,8 +168,18 @@ class Situation:
         return claim is not None and claim.evidence.last_failure_wall > self.last.stopped_wall + LATER_S
 
     @property
-    def awaits_place(self) -> bool:
+    def failed_ago_s(self) -> float:
+        """The time since the last failed test of the rows. It is 0 if no row leads."""
+        claim = self.subject.claim
+        return self.wall - claim.evidence.last_failure_wall if claim and claim.what.leading else 0.0
+
+    @property
+    def awaits_tests(self) -> bool:
+        """True while a relapse lacks the place or the share that the last message had."""
         sent, claim = self.last.claim, self.subject.claim
-        if sent is None or claim is None or claim.has_place:
+        if sent is None or claim is None:
             return False
-        return sent.has_place and 0 <= self.wall - claim.evidence.since_wall < LOCATING_S
+        lacks_place = sent.has_place and not claim.has_place
+        is_same_row = claim.what.leading is not None and claim.what.leading == sent.what.leading
+        lacks_share = is_same_row and sent.how_much.share is not None and claim.how_much.share is None
+        return (lacks_place or lacks_share) and 0 <= self.wall - claim.evidence.since_wall < LOCATING_S

@@ -142,3 +142,8 @@ def test_a_few_reordered_messages_do_not_hide_a_slowdown():
     row = row_of(Activity.RECEIVE, deliveries(6, slow_or_overtaken), Alarms({Kind.LATE, Kind.REORDERED}))
     assert (row.state, row.slow, row.failed) == (RowState.SLOW, 48, 6)
     assert _worst([failing(Kind.REORDERED, 6, 54, RowAlarm.OWN)], [row]) == (row,)
+
+
+def test_the_first_tests_of_a_relapse_are_not_the_worst_time():
+    worst = failing(Kind.REJECTED, 3, 24, RowAlarm.OWN)
+    assert _worst([failing(Kind.REJECTED, 1, 3, RowAlarm.OWN)], [worst]) == (worst,)

@@ -6,7 +6,6 @@ import pytest
 from msgspec.structs import replace
 
 from canary.events import (
-    Activity,
     Form,
     Incident,
     Kind,
@@ -21,6 +20,7 @@ from canary.events import (
     Scope,
     ShardResults,
 )
+from canary.judge.results.rows import ACTIVITIES
 from canary.outputs.news.claim import claim_of
 from canary.outputs.news.differences import News, news_between
 from canary.outputs.news.due import RULES, Message, message_due
@@ -142,10 +142,29 @@ def test_each_rule_decides_an_example():
     assert [rule for rule in RULES if rule not in deciding] == []
 
 
+def with_row(kind: Kind, failed: int, tests: int, **fields) -> Incident:
+    kinds = ((kind, failed),)
+    rows = (ResultRow(ACTIVITIES[kind], RowState.FAILING, tests, failed, kinds=kinds, alarm=RowAlarm.OWN),)
+    return replace(FAILING, kind=kind, measured=(ShardResults("us-east", rows, rows),), **fields)
+
+
 def disconnected(clients: int, **fields) -> Incident:
-    kinds = ((Kind.DETACHED, clients),)
-    rows = (ResultRow(Activity.CONNECT, RowState.FAILING, 3, clients, kinds=kinds, alarm=RowAlarm.OWN),)
-    return replace(FAILING, kind=Kind.DETACHED, measured=(ShardResults("us-east", rows, rows),), **fields)
+    return with_row(Kind.DETACHED, clients, 3, **fields)
+
+
+@pytest.mark.parametrize(("failed_wall", "message"), [(40.0, Message.NOTHING), (55.0, Message.UPDATE)])
+def test_an_alarm_that_comes_after_the_repair_is_not_sent(failed_wall, message):
+    refusing = with_row(Kind.UNCONNECTABLE, 7, 21, last_failure_wall=failed_wall)
+    assert message_due(at(60, PAGED, refusing)).message is message
+
+
+@pytest.mark.parametrize(
+    ("wall", "tests", "message"), [(51, 3, Message.NOTHING), (53, 9, Message.UPDATE), (60, 3, Message.UPDATE)]
+)
+def test_a_relapse_waits_some_seconds_for_its_share(wall, tests, message):
+    sent = replace(RECOVERED, claim=claim_of(with_row(Kind.REJECTED, 3, 24)))
+    again = with_row(Kind.REJECTED, 1, tests, onset_wall=50.0, last_failure_wall=50.0)
+    assert message_due(at(wall, sent, again)).message is message
 
 
 @pytest.mark.parametrize(("failed_wall", "message"), [(50.0, Message.NOTHING), (55.0, Message.UPDATE)])
