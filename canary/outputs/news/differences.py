@@ -45,6 +45,10 @@ class Difference(NamedTuple):
     """Those of the present claim in which it counts."""
 
 
+def _has_other_lead(sent: Claim, now: Claim) -> bool:
+    return bool(sent.what.leading and now.what.leading) and now.what.leading != sent.what.leading
+
+
 DIFFERENCES = (
     Difference(
         "a function that pages has joined a ticket",
@@ -106,11 +110,17 @@ DIFFERENCES = (
         {Phase.FAILING},
     ),
     Difference(
+        "the kinds that had raised the alarm have ended, and another row goes on failing",
+        {News.NEW},
+        lambda sent, now: (
+            sent.what.kinds.isdisjoint(now.what.kinds | now.what.in_rows) and _has_other_lead(sent, now)
+        ),
+        {Phase.FAILING},
+    ),
+    Difference(
         "another row leads",
         {News.CHANGED},
-        lambda sent, now: (
-            bool(sent.what.leading and now.what.leading) and now.what.leading != sent.what.leading
-        ),
+        _has_other_lead,
         {Phase.FAILING},
     ),
     Difference(

@@ -19,7 +19,7 @@ from tests.simulation.__main__ import counted
 from tests.simulation.whole.blindness import blindness_true
 from tests.simulation.whole.messages import messages_true
 from tests.simulation.whole.one_address import draw_one_address, one_address_failures, work_and_cut_off
-from tests.simulation.whole.play import Run, draw_with_chat, simulated
+from tests.simulation.whole.play import Run, draw_with_chat, simulated, with_further_nodes
 from tests.simulation.whole.promises import failures
 from tests.simulation.whole.scheduled import draw_scheduled, played, scheduled_failures
 from tests.simulation.whole.week import play_week
@@ -57,7 +57,7 @@ def play(seed: int, tells_story: bool = False) -> Report:
         with played(*draw_scheduled(seed)) as run:
             failed = scheduled_failures(run)
     else:
-        with simulated(draw_with_chat(seed)) as run:
+        with simulated(with_further_nodes(draw_with_chat(seed))) as run:
             failed = [*failures(run), *messages_true(run), *blindness_true(run)]
     if tells_story:
         print(run.options)

@@ -181,6 +181,8 @@ def _sure_spans(run: Run, fault: Disruption, function: str) -> Iterator[Proof]:
 
 
 def _may_be_by(fault: Disruption, function: str, failed: Use) -> bool:
+    if failed.cause == "deaf account" and fault.kind != "accounts deaf":
+        return False
     is_there = shard_in_chat(failed.sender.user.shard) == fault.shard and fault.touches(failed.at, failed.at)
     return is_there and failed.function == function and (function != TEXT or bool(failed.kinds & fault.says))
 

@@ -12,7 +12,7 @@ from tests.simulation.whole.deployment import ChatShape
 from tests.simulation.whole.green import green_only_if_tested
 from tests.simulation.whole.messages import messages_true
 from tests.simulation.whole.operations import cut_off, restart_in_turn, scale
-from tests.simulation.whole.play import Options, Run, draw_with_chat, simulated, with_further_nodes
+from tests.simulation.whole.play import Options, Run, simulated
 from tests.simulation.whole.scheduled import on_schedule, pager_of, pages_of, run_once
 from tests.simulation.whole.scripts import lose_messages, options
 
@@ -114,10 +114,3 @@ def test_canaries_that_take_turns_are_green_only_after_their_first_lap():
         assert not list(green_only_if_tested(run))
         life.green_at.append(life.from_at + 20)
         assert list(green_only_if_tested(run))
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("seed", [n for n in range(1, 81) if with_further_nodes(draw_with_chat(n)).nodes > 3])
-def test_all_promises_hold_with_more_nodes_than_min_nodes(seed):
-    with simulated(with_further_nodes(draw_with_chat(seed))) as run:
-        assert [*promises.failures(run), *messages_true(run)] == []
