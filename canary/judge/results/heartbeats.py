@@ -130,7 +130,7 @@ class HeartbeatResults:
                 results.pop(key, None)
         return sorted(results.values(), key=lambda result: result.due_at)
 
-    def delivering_nodes(self, shard: str, after_at: float) -> tuple[str, ...]:
+    def tested_nodes(self, shard: str, after_at: float) -> tuple[str, ...]:
         """Return the nodes of receivers that are tested by the heartbeats which were due after this time."""
         batches = (one for one in self._batches(shard, after_at) if one.arrivals.heartbeat.due_at > after_at)
         labels = (one.arrivals.labels[at] for one in batches for at in one.places)

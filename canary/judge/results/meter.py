@@ -162,7 +162,7 @@ class ResultMeter:
         measured = [results[shard] for shard in incident.shards if shard in results]
         if incident.resolved_wall is not None and isinstance(incident.subject, FailingDelivery):
             ended_at = (incident.ended_wall or 0.0) - self._wall_offset_s
-            nodes_of = self.heartbeats.delivering_nodes
+            nodes_of = self.heartbeats.tested_nodes
             measured = [replace(one, retested_nodes=nodes_of(one.shard, ended_at)) for one in measured]
         return replace(incident, measured=tuple(measured))
 
