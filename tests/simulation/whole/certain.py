@@ -36,6 +36,9 @@ class CertainTests:
         self._machine, self._life, self._timing = machine, life, life.plan.config.heartbeat
         self._truth = run.site.stage.world.truth
         self._blinding = [one for one in run.disruptions if one.kind in BLINDING]
+        plan = life.plan
+        self._senders = {one.name for one in (*plan.canaries, *plan.reserve, *plan.remote_senders)}
+        """While a peer has another file, it may have further senders. They are no tests of this agent."""
         self._sessions = defaultdict[str, list[Connection]](list)
         for one in run.site.service.record.connections.values():
             if one.party.machine == machine and life.from_at <= one.from_at <= life.until_at:
@@ -44,6 +47,7 @@ class CertainTests:
     def count(self, row: ResultRow, shard: str, uses: list[Use], at: float) -> Least:
         """Count those of `uses` whose results the agent must have had at the time `at`."""
         uses = [use for use in uses if use.heartbeat.shard == shard and self._was_watching(use)]
+        uses = [use for use in uses if use.heartbeat.sender in self._senders]
         results = self._sends if row.activity is Activity.SEND else self._deliveries
         failed = list(results(row, uses, at - JUDGED_S))
         may_be_held = bool(self._life.plan.spare_users.get(shard))  # until a spare account was tried
