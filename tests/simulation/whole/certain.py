@@ -39,6 +39,7 @@ class CertainTests:
         plan = life.plan
         self._senders = {one.name for one in (*plan.canaries, *plan.reserve, *plan.remote_senders)}
         """While a peer has another file, it may have further senders. They are no tests of this agent."""
+        self._lost = [use for use in run.site.service.record.calls if use.what == "session" and use.kinds]
         self._sessions = defaultdict[str, list[Connection]](list)
         for one in run.site.service.record.connections.values():
             if one.party.machine == machine and life.from_at <= one.from_at <= life.until_at:
@@ -97,6 +98,9 @@ class CertainTests:
         """Return True if the receiver was a member with a session from the due time to the deadline."""
         user, until_at = delivery.receiver.user, delivery.at + self._timing.deadline_s
         covered_at = from_at = delivery.at - CLOCK_S
+        # A canary that loses its new session is detached, although the one before may still be open.
+        if any(from_at <= lost.at <= until_at and lost.receiver.user == user for lost in self._lost):
+            return False
         for session in self._sessions[user.name]:
             if session.from_at <= covered_at:
                 covered_at = max(covered_at, session.until_at)
