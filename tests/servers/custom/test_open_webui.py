@@ -13,7 +13,6 @@ from tests.support.proving import canary
 pytestmark = [
     pytest.mark.servers,
     pytest.mark.long,
-    pytest.mark.timeout(5400),
     pytest.mark.skipif(not FULL, reason="Open WebUI is installed only with CANARY_SERVERS=full"),
 ]
 
@@ -35,6 +34,7 @@ def test_init_writes_a_healthy_configuration(chat: OpenWebUi, tmp_path: Path):
     assert '"edit", "delete"' in path.read_text()
 
 
+@pytest.mark.timeout(5400)
 def test_for_an_hour_the_heartbeats_are_bounded_and_a_persons_messages_stay(chat: OpenWebUi, tmp_path: Path):
     config, messages = f'{chat.config()}keep_heartbeats = "{KEEP_S}s"\n', f"channels/{chat.room}/messages"
     written, counts = set(), []
