@@ -45,8 +45,12 @@ async def run_canary(place, secret, *words):
     return await trio.to_thread.run_sync(command)
 
 
+class _Centrifugo(Centrifugo):
+    network = "127.0.123"  # test_centrifugo.py may run at the same time
+
+
 async def test_compression_and_origin_on_centrifugo(tmp_path, nursery):
-    with Centrifugo(tmp_path / "cluster") as cluster:
+    with _Centrifugo(tmp_path / "cluster") as cluster:
         proxy, run = BreakingProxy(cluster.urls["n1"]), partial(run_canary, tmp_path, cluster.secret)
         chat = [await proxy.start(nursery), "--driver=centrifugo", "--secret-env=CHAT"]
         chat += [f"--set=audience={AUDIENCE}", f"--set=issuer={ISSUER}"]
