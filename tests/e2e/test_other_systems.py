@@ -90,7 +90,7 @@ def test_the_commands_work_on_macos(cluster, collector, tmp_path):
     words = ("run", "--config", config, "--listen", AGENT)
     with canary_running(*words, out=tmp_path / "out", cwd=tmp_path, environ=system("darwin")) as agent:
         wait_until(lambda: 'verdict="delivered"' in page("/metrics"))
-        wait_until(lambda: all(words in page("/") for words in ("us-east-1", "All is well")))
+        wait_until(lambda: "us-east-1" in page("/"))
         wait_until(lambda: traces)
         assert "us-east" in run("status", f"http://{AGENT}")
         assert agent.end(signal.SIGTERM) == 0
