@@ -37,6 +37,7 @@ from canary.journal.resuming.fleet import keeping_memory
 from canary.journal.resuming.own_faults import OwnFaults
 from canary.journal.resuming.takeover import ClockCorrection, Takeover, take_over
 from canary.journal.sums.probes import periods_note
+from canary.journal.write_ahead import writing_ahead
 from canary.judge.incident.restart import STILL_OPEN
 from canary.judge.watch import Watch, watch_of
 from canary.memory import frozen_heap
@@ -180,6 +181,7 @@ async def run_agent(agent: Agent) -> dict[CanaryName, str]:
             clock_corrected=agent.clock_corrected,
             keeps_sessions=agent.scheduled is not None and agent.scheduled.keeps_sessions(agent.plan),
             gap_s=inf if agent.scheduled is None else agent.scheduled.gap_s or USUAL_GAP_S,
+            before_send=None if journal is None else stack.enter_context(writing_ahead(journal)),
         )
         stack.enter_context(frozen_heap())
         ending = await _watch(agent, fleet, OwnFaults(takeover.own_faults, fleet.outputs))

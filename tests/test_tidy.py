@@ -40,6 +40,7 @@ ARROWS = {
     "schedule": {"config", "events", "plan"},
     "judge": {"bounded", "config", "events", "functions", "lists", "plan", "probe_plan"},
     "journal": {
+        "bounded",
         "supervision",
         "errors",
         "config",

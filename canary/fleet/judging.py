@@ -81,9 +81,13 @@ Output = Callable[[Event], None]
 
 
 class FactQueue:
-    """The facts that wait for the judge. A channel of trio costs ten times as much for each fact."""
+    """The facts that wait for the judge. A channel of trio costs ten times as much for each fact.
 
-    def __init__(self) -> None:
+    `before_send` gets each `Sent` at once. A sender passes that fact before it calls its driver.
+    """
+
+    def __init__(self, before_send: Callable[[Sent], None] | None = None) -> None:
+        self._before_send = before_send
         self._facts: deque[Fact] = deque()
         self._room = trio.lowlevel.ParkingLot()
         self.discarded_at: float | None = None
@@ -96,6 +100,8 @@ class FactQueue:
         """Add a fact. Wait while the queue is full."""
         while len(self._facts) >= FACTS_MAX:
             await self._room.park()
+        if type(fact) is Sent and self._before_send is not None:
+            self._before_send(fact)
         self._facts.append(fact)
 
     def put_receipt(self, receipt: Received | Discovered) -> None:

@@ -33,6 +33,7 @@ from canary.events import (
     Operation,
     Resumed,
     SearchDue,
+    Sent,
 )
 from canary.events.fleet_memory import FleetMemory
 from canary.fleet.attempts import Attempts
@@ -124,6 +125,8 @@ class Fleet:
     """True: only the outsiders make regular renewals."""
     gap_s: float = inf
     """The time between the starts of two scheduled runs."""
+    before_send: Callable[[Sent], None] | None = None
+    """Called for each heartbeat before the chat gets it. The outputs get the same event a little later."""
 
 
 async def run_fleet(fleet: Fleet) -> dict[CanaryName, str]:
@@ -156,7 +159,7 @@ async def run_fleet(fleet: Fleet) -> dict[CanaryName, str]:
 
 
 async def _run(fleet: Fleet, following: Following, nursery: trio.Nursery) -> dict[CanaryName, str]:
-    config, facts = fleet.plan.config, FactQueue()
+    config, facts = fleet.plan.config, FactQueue(fleet.before_send)
     ways = ways_to([config.shard(shard) for shard in fleet.drivers], fleet.network)
     control = ControlTargets(config.agent.control, ways[0], facts.put, ways[1:], fleet.memory.controls)
     bugs, clock = BugReporter(fleet.say), _machine_clock(fleet)

@@ -51,9 +51,9 @@ FAILURES_EVERY_S = 0.1
 """The same for the results of heartbeats that did not arrive everywhere. A later lookup cannot find out all that they contain."""
 
 LOG_EVERY_S = 0.1
-"""Shortest time between two entries in the log of sent heartbeats. A small fleet hardly ever waits for it.
+"""Shortest time between two entries of this thread in the log of sent heartbeats.
 
-A killed agent loses the record of the heartbeats that it sent in this time.
+It logs the heartbeats of other agents, and those that `canary.journal.write_ahead` has missed.
 """
 
 SUM_EVERY_S = 0.2
@@ -170,9 +170,9 @@ class _WriterThread:
     def _note_alive(self, event: Measured) -> None:
         self._alive_at = event.at
 
-    def _put_sent(self, event: Event) -> None:
+    def _put_sent(self, event: Sent | SentElsewhere) -> None:
         self._queue.append(event)
-        if self._bell.empty():
+        if not self._journal.has_logged(event) and self._bell.empty():
             self._bell.put(None)
 
     def _put_result(self, event: Closed) -> None:

@@ -129,8 +129,6 @@ class Journal(Follower):
         self._unwritten = UnwrittenEvents(database.path, wall_offset_s)
         self._postponed: list[Event] = [*self._unwritten.read()]
         self._log = database.sent_log
-        self._last_logged: HeartbeatId | None = None
-        """The newest heartbeat in the log of sent heartbeats that no transaction has written yet."""
         with suppress(JournalUnwritable):
             self._report(set_aside_unusable_notes(self))
         self._resume_log()
@@ -247,16 +245,18 @@ class Journal(Follower):
         """Write to a small file that heartbeats were sent, in case the agent is killed before the next `append`.
 
         This is much faster than `append`. Pass the same events to `append` later, or at once if the result is False: then the
-        file cannot be written.
+        file cannot be written. Any thread may call this.
         """
-        if not sent:
-            return True
-        self._last_logged = sent[-1].heartbeat.id
-        return self._log.append([SentLine(one.heartbeat, one.at, self._offset_s) for one in sent])
+        lines = [SentLine(one.heartbeat, one.at, self._offset_s) for one in sent if not self.has_logged(one)]
+        return not lines or self._log.append(lines)
+
+    def has_logged(self, sent: Sent | SentElsewhere) -> bool:
+        """Return whether `log_sent` has this heartbeat already. Any thread may call this; it never blocks."""
+        return sent.heartbeat.id in self._log
 
     def _resume_log(self) -> None:
         # The log has lines if an earlier run was killed. Some of them may be in the database already.
-        lines = self._log.read()
+        lines = {line.heartbeat.id: line for line in self._log.read()}.values()
         known = self._kept["open"]
         sent = [
             Sent(self._on_this_clock(heartbeat), at + offset_s - self._offset_s)
@@ -265,7 +265,6 @@ class Journal(Follower):
         ]
         left = self.read_sound(lambda: [one for one in sent if self.find(one.heartbeat.id) is None], sent)
         if left:
-            self._last_logged = left[-1].heartbeat.id
             # Not as events of this run, because they are dated by the clock of the run before.
             self._postponed += left
             self.append_or_postpone([])
@@ -341,9 +340,10 @@ class Journal(Follower):
         self._postponed.clear()
         self._unlogged_run = None
         self._report(self._clock.committed())
-        if self._last_logged in sent:
+        if lost:  # no transaction will follow for the lines of the discarded events
             self._log.clear()
-            self._last_logged = None
+        elif sent or ended:
+            self._log.remove(sent.keys() | ended)
         self._keep(opened, ended, changed)
 
     def _log_run(self, database: sqlite3.Connection, changes: Sequence[MaintenanceChanged]) -> None:
