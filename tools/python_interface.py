@@ -52,10 +52,11 @@ PAGE = """\
 
 <!-- {made} from the docstrings -->
 
-The Python names on this page keep working in later versions, with their public methods, fields and arguments.
-So do [the records of `canary.events`](events.md), and all public names of version 0.1.0.
+Your code can rely on the Python classes and functions on this page: later versions of canary keep them, with
+their public methods, fields and arguments. The same holds for [the records of `canary.events`](events.md),
+and for all public names of version 0.1.0.
 **Any other name can change in any version**, even if it has no underscore.
-A name that has moved still works at its old place, with a `DeprecationWarning`.
+If one of the stable names moves to another module, the old import still works, with a `DeprecationWarning`.
 
 `python -m pydoc MODULE` shows the full documentation of each name.
 

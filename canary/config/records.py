@@ -82,7 +82,7 @@ class ShardTiming:
 
 @dataclass(frozen=True, slots=True)
 class Heartbeats:
-    """Settings for heartbeats: how often they are sent, and how long they may take to arrive."""
+    """Settings for the test messages (heartbeats): how often they are sent, and how long they may take."""
 
     # Shards can differ in `period_s`, `deadline_s` and `renew_s`. Read these three from the result of `of`.
 
@@ -92,12 +92,14 @@ class Heartbeats:
     """A heartbeat that arrives later than this is `late`; one that never arrives is missing. Counted from its intended send
     time."""
     pause_allowance_s: float = 3.0
-    """A pause of the whole shard that is shorter than this never pages. Such a pause is expected once a month."""
+    """A pause of the whole shard that is shorter than this never pages. Canary expects even a healthy shard
+    to have one such pause a month."""
     audit_window_s: float = 10.0
-    """After the deadline, store and replay are asked again for this long before a missing heartbeat counts as absent."""
+    """How long after its deadline canary keeps searching for a missing heartbeat: in the history, and among
+    the missed messages that a reconnecting client gets."""
     audit_each: int = 5
-    """One in this many heartbeats is looked up in store and replay although it arrived. The default means 12 lookups a minute
-    at 1 Hz, well below the rate limit of a user."""
+    """Canary checks for one in this many delivered heartbeats that the chat has stored it too. With one
+    heartbeat a second, the default makes 12 reads a minute, well below the rate limit of a user."""
     renew_s: float = 180.0
     """Each test client replaces its session at this interval, since some faults affect only new or only old
     connections. It may take this long to notice that no client can connect."""
@@ -105,8 +107,9 @@ class Heartbeats:
     """Whether a shard that may be failing gets extra heartbeats, probes, renewals and lookups, within a budget. Without them, small
     losses, failing functions and refused connections take several times as long to page and to resolve."""
     long_session_s: float = 7200.0
-    """One test client of each shard and region keeps its session for this long, as a browser's tab does. That
-    shows a token that expires, or a limit after an hour. A value up to `renew` switches it off."""
+    """One test client of each shard and region keeps its connection for this long, as a browser's tab does.
+    That finds faults of old connections, such as a token that expires after an hour. To switch it off, set a
+    value no higher than `renew`."""
     shard_timings: tuple[ShardTiming, ...] = ()
 
     def of(self, shard: str) -> "Heartbeats":
@@ -187,11 +190,12 @@ class NodeFrom(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Shard:
-    """Settings for one shard."""
+    """Settings for one deployment of your chat, such as production, which canary calls a shard."""
 
     name: str
     region: str
-    """The region in which the shard runs. It always sends heartbeats, and it alone probes the `functions`."""
+    """The region in which the shard runs. Its test clients always send heartbeats, and only they test the
+    `functions`."""
     driver: Capabilities
     """The chat protocol, or a chat with a recipe. The reference of drivers lists what each can detect."""
     options: Mapping[str, str]
@@ -229,24 +233,26 @@ class Shard:
     """The number of channels over which the same heartbeats are spread. A chat distributes channels over partitions, and a fault may
     affect only some. All agents of the shard must have the same number."""
     keep_heartbeats_s: float | None = None
-    """After this time the agent of the shard's own region deletes its heartbeats from the chat, also those of `canary check` and `canary
-    gate`. On a described chat, each agent deletes its own. It deletes nothing else.
-    The reference of drivers says which can."""
+    """The age at which canary deletes its heartbeats from the chat. It deletes nothing else. The agent in the
+    shard's `region` does that, also for `canary check` and `canary gate`. With the driver `custom`, each
+    agent deletes its own. The page "Drivers" says which drivers can delete."""
     users: int = 0
-    """The number of accounts among which the test clients of an agent take turns, their own included, to find
-    a fault that hits only some users. It adds no heartbeats. Without it, each test client has one account.
-    The reference of drivers says which can."""
+    """The number of accounts that an agent tests in turn, to find a fault that hits only some users. It
+    includes the test clients' own accounts, and adds no heartbeats. The page "Drivers" says which drivers
+    support it."""
     address_per_node: bool | str = False
-    """With `url`: its host name has one address for each node, as that of a headless Service in Kubernetes or
-    of a service in Consul. The test clients spread over these addresses, and follow them when nodes come and
-    go. The agent's machine must resolve the name, also with a `proxy`. In place of `true`, give the name that
-    lists the nodes if TLS and `Host` need another one in `url`. The port is that of `url`."""
+    """Set `true` if the host name in `url` resolves to one address for each node, as a headless Service in
+    Kubernetes or a service in Consul does. The test clients then spread over these addresses, and follow them
+    when nodes come and go. If TLS and the header `Host` need the chat's public name, put that into `url`, and
+    write the name that lists the nodes here. The port is that of `url`. The agent's machine must resolve the
+    name, also with a `proxy`."""
     min_nodes: int = 0
     """The least number of nodes behind the load balancer at `url`. If the test clients reach fewer,
     `canary check` is inconclusive and an agent opens a ticket."""
     send_from: tuple[str, ...] = ()
-    """The regions whose test clients send heartbeats, the shard's own among them. `"all"` stands for all that
-    watch it. Each adds as many heartbeats as the first. All agents of the shard must have the same value."""
+    """The regions whose test clients send heartbeats. The list must include the shard's `region`. `"all"`
+    means all regions that watch the shard. Each further region sends as many heartbeats as the first. All
+    agents of the shard must have the same value."""
     node_from: NodeFrom | None = None
     """Where the answers of the chat or of its load balancer name the node, such as `header:X-Node`."""
     sticky_cookies: tuple[str, ...] = ()
@@ -261,7 +267,8 @@ class Shard:
     compression: bool | None = None
     """Whether websockets offer `permessage-deflate` as browsers do. For `stream`, `centrifugo` and `xmpp`."""
     quiet: bool | None = None
-    """For `xmpp`: whether a timeout that ends connections without pings fails `idle_session`."""
+    """For `xmpp`: with `true`, the test `idle_session` fails if a server or proxy closes connections that
+    send nothing."""
     canaries_max: int = 0
     """With `url` and without `canaries`: the number up to which each further node gets a canary."""
 
@@ -334,7 +341,10 @@ class Shard:
 
 @dataclass(frozen=True, slots=True)
 class Region:
-    """Settings for one region: its name, and which shards its test clients watch."""
+    """Settings for one place from which canary tests, such as a data centre.
+
+    They list the deployments of your chat (shards) that canary tests from there.
+    """
 
     name: str
     watches: tuple[str, ...]
@@ -382,25 +392,27 @@ class Metrics:
 
 @dataclass(frozen=True, slots=True)
 class Retention:
-    """Settings for the journal: how long it keeps records, and how large it may be."""
+    """Settings for the file of results (the journal): how long it keeps them, and how large it may be."""
 
     keep_s: float = 30 * 86400.0
-    """Older heartbeats and events are deleted. Sums and incidents stay for 13 months."""
+    """How long the journal keeps single heartbeats and events. Summary statistics and incidents stay for 13
+    months."""
     bytes_max: int = 1_000_000_000
-    """If the journal grows beyond this size, the oldest heartbeats are deleted early, failed ones last. No sum is deleted."""
+    """If the journal grows beyond this size, the oldest heartbeats are deleted early, failed ones last.
+    Summary statistics are not deleted."""
 
 
 @dataclass(frozen=True, slots=True)
 class OwnHealth:
-    """Settings with which the agent detects its own faults, such as URLs to test its own network."""
+    """Settings for the agent itself: the addresses of the other agents, and tests of its own health."""
 
     control: tuple[str, ...] = ()
     """URLs of reliable servers that do not depend on the shards. If nothing arrives from any shard, the agent tries these first. If
     none answers either, it reports a fault of its own network instead of a failure of the shards.
     A server counts only after it has answered once."""
     void_alarm_s: float = 60.0
-    """If the agent cannot judge the shards for longer than this because of its own faults, it raises an alarm about itself. It does so
-    too if the clock of its machine is wrong by seconds for longer than this."""
+    """The agent alerts about itself if its own faults keep it from testing the chat for longer than this. It
+    also does so if the clock of its machine is wrong by seconds for longer than this."""
     peers: tuple[str, ...] = ()
     """The URLs of all agents of the fleet, such as `http://eu.example.com:9464`. They send each alert once, share maintenance and
     acknowledgements, and page if one of them is silent. The live page

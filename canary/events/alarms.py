@@ -49,9 +49,9 @@ class Alarm(Struct, frozen=True, gc=False):
 
 
 class Tolerated(Struct, frozen=True, gc=False):
-    """The event that canary has learned a shard's normal loss, and has changed its alarm limit.
+    """The event that canary has adjusted the share of messages that a shard may lose without an alarm.
 
-    The limit is the share of messages, 0 to 1, that the shard may lose without an alarm.
+    Canary adjusts that limit by itself when it learns how much the shard loses while it is healthy.
     """
 
     shard: str
@@ -111,9 +111,10 @@ class Rule(Struct, frozen=True, gc=False):
 
 
 class Scope(Struct, frozen=True, gc=False):
-    """Which messages fail, as a set of conditions.
+    """Which messages fail in an incident, as a set of conditions.
 
-    For example, `sender.node=us-1` means the messages that the chat server `us-1` accepted.
+    For example, the condition `sender.node=us-1` means that the messages sent through the chat server `us-1`
+    fail.
     """
 
     rules: tuple[Rule, ...]
@@ -144,7 +145,7 @@ class Change(Word):
 
 
 class Deploy(Struct, frozen=True, gc=False):
-    """The change of a node's build."""
+    """A deploy that canary has noticed: one chat server (node) began to report another build."""
 
     shard: str
     node: str
@@ -156,7 +157,7 @@ class Deploy(Struct, frozen=True, gc=False):
 
 
 class Outage(Struct, frozen=True, gc=False):
-    """The nodes of a shard that are down: no test client is connected to them."""
+    """The chat servers (nodes) that canary regards as down, because no test client is connected to them."""
 
     shard: str
     down: tuple[str, ...]
@@ -175,7 +176,10 @@ class Outage(Struct, frozen=True, gc=False):
 
 
 class Topology(Struct, frozen=True, gc=False):
-    """How a shard is built: for example, whether it is federated, or hosts rooms apart from accounts."""
+    """The architecture of the failing chat, which canary uses to choose the advice in an alert.
+
+    For example, it says whether the chat is federated, or is behind a load balancer.
+    """
 
     is_federated: bool = False
     """True if each node is a service with its own users and store, such as a Matrix homeserver."""

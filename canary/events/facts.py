@@ -68,7 +68,10 @@ class Sent(Struct, frozen=True, gc=False):
 
 
 class Excuse(Word):
-    """Why a test was skipped or has no result. Programs should read this code, not the text in `reason`."""
+    """Why a test was skipped or has no result, for example because its sender was not connected.
+
+    Programs should read this code from the field `cause`, and not parse the text in the field `reason`.
+    """
 
     NO_SESSION = "no-session"
     """The sender had no session."""
@@ -298,7 +301,10 @@ GARBAGE = "garbage collection held the agent up"
 
 
 class StallCause(Word):
-    """Why the agent could not work. Programs should read this code, not the text in `reason`."""
+    """Why the agent itself could not work for a while, for example because it got no CPU time.
+
+    Programs should read this code from the field `cause`, and not parse the text in the field `reason`.
+    """
 
     OVERLOAD = "overload"
     """More data arrived than the agent could judge."""

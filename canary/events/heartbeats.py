@@ -65,16 +65,16 @@ class Canary(Struct, frozen=True, gc=False):
 
 
 class Route(Struct, frozen=True, gc=False, cache_hash=True):
-    """An ordered pair of test clients: a sender and a receiver."""
+    """The direction in which a test message travels: from one test client to another."""
 
     sender: CanaryName
     receiver: CanaryName
 
 
 class End(Struct, frozen=True, gc=False, cache_hash=True):
-    """One end of a message's path: the region, chat server (node) and software build where it was sent or received.
+    """The sender or the receiver of a test message: its region, chat server (node) and software build.
 
-    For the sender, the server is the one that accepted the message.
+    The sender's server is the one that accepted the message.
     """
 
     region: str

@@ -35,13 +35,12 @@ _RESERVED = frozenset({"maintenance", "paged_wall", "parts"})
 
 
 class FailureRecord(Struct, frozen=True, gc=False):
-    """One failure of text messages or of another chat function: what fails, where and when.
-
-    A failure can affect several shards, and its record survives a restart of the agent. All times are Unix
-    times.
+    """One failure of text messages, or of a chat function such as editing: what fails, where and when.
 
     While the failure lasts, the fields describe what fails at present. After its end, they sum up everything
-    that failed.
+    that failed. All times are Unix times.
+
+    A failure can affect several shards, and its record survives a restart of the agent.
     """
 
     id: IncidentId
@@ -52,8 +51,11 @@ class FailureRecord(Struct, frozen=True, gc=False):
     earlier: tuple[Scope, ...]
     """The scopes reported before this one, oldest first. During a rollout there is one for each stage."""
     onset_wall: float
+    """When the failure began."""
     opened_wall: float
+    """When canary opened the incident."""
     resolved_wall: float | None
+    """When canary resolved the incident. None while it is open."""
     stored: Rate
     """Of the missing heartbeats that were looked up, how many were *not* in the store."""
     replayed: Rate
@@ -61,6 +63,7 @@ class FailureRecord(Struct, frozen=True, gc=False):
     routes: tuple[Route, ...]
     """The routes inside the scope on which a heartbeat has failed since the onset."""
     examples: tuple[HeartbeatId, ...]
+    """The ids of some failed tests, for `canary trace`."""
     also: tuple[Kind, ...] = ()
     """The other kinds that paged."""
     reason: str = ""
@@ -85,7 +88,7 @@ class FailureRecord(Struct, frozen=True, gc=False):
     is_ticket: bool = False
     """True if all its functions only make a ticket, and wake no one."""
     topology: Topology = Topology()
-    """That of its shards, if they all have the same."""
+    """The architecture of the failing shards, if they all have the same."""
     stranded: int = 0
     """Missing heartbeats that were stored on their sender's server, and not on their receiver's. `stored` counts them as found."""
     current: Rate = Rate(0, 0)
@@ -108,7 +111,7 @@ class FailureRecord(Struct, frozen=True, gc=False):
     withdrawn_builds: tuple[str, ...] = ()
     """The other suspected builds that no node of its shards runs any more. No test has yet shown that it fails without them."""
     users: FailingUsers | None = None
-    """Set if the failure follows some test clients, and no node."""
+    """Set if the failure affects certain test accounts, whichever node they use."""
     if not TYPE_CHECKING:
         parts: tuple[()] = ()
     episodes: tuple[Episode, ...] = ()
@@ -117,9 +120,11 @@ class FailureRecord(Struct, frozen=True, gc=False):
     """The nodes that keep dropping out and returning; `unknown` for one without a name. Such an incident is a
     ticket, and has no scope."""
     left_nodes: tuple[str, ...] = ()
-    """Once the failure has stopped: those of its nodes that have left the shard's name, and are no longer tested."""
+    """Once the failure has stopped: the failing nodes that DNS no longer lists, and that are no longer
+    tested."""
     has_paused: bool = False
-    """True if no test fails any more, but it is not recovering yet: too few were made where it has failed, or others may be failing."""
+    """True if no test fails any more, but canary cannot report a recovery yet: it has made too few tests
+    where the failure was, or other tests may be failing."""
     unreached_nodes: tuple[str, ...] = ()
     """Its nodes that are no longer tested, because a load balancer has moved the test clients."""
     spans_runs: bool = False
@@ -133,7 +138,8 @@ class FailureRecord(Struct, frozen=True, gc=False):
     path: PathEvidence | None = None
     """What is known about the network between the agent and the chat. None if that shows nothing."""
     trace_region: str = ""
-    """The region in whose service a search finds its failed traces. Empty if none are exported."""
+    """The region whose service, such as `canary-us-east` in Jaeger, has the failed traces. Empty if none are
+    exported."""
     compared: tuple[HeartbeatId, ...] = ()
     """A failed heartbeat and a healthy one of the same sender, whose traces are both exported. Or empty."""
     by_shard: tuple["FailureRecord", ...] = ()
@@ -246,8 +252,8 @@ AnyRecord = TypeVar("AnyRecord", bound=FailureRecord)
 class FunctionPart(FailureRecord, frozen=True, gc=False):
     """The failure of one chat function, such as editing, within an incident that affects several functions.
 
-    Read only the fields that it shares with `FailureRecord`. The others are obsolete, and their current
-    values are in the enclosing `Incident`.
+    It has the fields of `FailureRecord`. Ignore its three further fields, `maintenance`, `paged_wall` and
+    `parts`: they are obsolete, and the enclosing `Incident` has their current values.
     """
 
     maintenance: str = ""
@@ -258,9 +264,9 @@ class FunctionPart(FailureRecord, frozen=True, gc=False):
 class Incident(FailureRecord, frozen=True, gc=False):
     """All failures that have one cause, and so share one alert. It has all fields of `FailureRecord`.
 
-    If several chat functions, such as edits and reactions, fail from one cause, the field `parts` has a
-    record for each function. The incident's state and times then cover all of these functions, while
-    `function`, `kind`, `scope` and the failure rates describe only one of them.
+    One incident can cover several chat functions, such as edits and reactions. Its state and times then apply
+    to all of them, but `function`, `kind`, `scope` and the failure rates describe only the leading one. Read
+    the field `parts` for the figures of each function.
     """
 
     maintenance: str = ""
@@ -322,7 +328,10 @@ class Incident(FailureRecord, frozen=True, gc=False):
 
 
 class Occasion(Word):
-    """The reason why an incident is logged without a new test result, such as a restart of the agent."""
+    """Why the log has an entry about an incident although no test result has changed it.
+
+    For example, a restarted agent logs the incidents that it continues from its earlier run.
+    """
 
     CARRIED = "carried"
     """The agent has started, and continues an incident of its earlier run."""

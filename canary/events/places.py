@@ -17,7 +17,7 @@ class NodesListed(Struct, frozen=True, gc=False):
 
 
 class NodeCoverage(Struct, frozen=True, gc=False):
-    """The nodes of a shard that canary's test clients have reached.
+    """The nodes that canary has found behind a load balancer.
 
     `min_nodes` is the number of nodes that the configuration expects, or 0 if it sets none.
     """

@@ -32,10 +32,11 @@ class RowState(Word):
 
 
 class RowAlarm(Word):
-    """Which incident reports the failure of a basic action, such as connecting or sending.
+    """Which incident a failure in one row of an alert belongs to.
 
-    An alert has a row for each such action. The failure in a row can belong to the alert's own incident, to
-    another incident, or to none yet.
+    An alert has a row each for connecting, sending, receiving and reading the history. A failure in such a
+    row belongs to this alert's incident (`own`), to another open incident (`other`), or to no incident yet
+    (`none`).
     """
 
     NONE = "none"

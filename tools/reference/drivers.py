@@ -29,8 +29,8 @@ as in `driver = "xmpp"`. Canary can test only what the protocol offers. For exam
 client no way to fetch the messages that it missed while offline. Canary then reports that step as not
 checked.
 
-Drivers such as `mattermost` are [ready-made settings](../howto/recipes.md) for the driver `custom`.
-So the section on `custom` applies to them too.
+The driver for a product such as Mattermost is a set of [ready-made settings](../howto/recipes.md) for the
+general driver `custom`. So it has no section of its own on this page: see [`custom`](#custom).
 
 {sections}
 
@@ -87,6 +87,7 @@ This page lists those that canary can test. [A guide](../howto/functions.md) sho
 
 With the driver `custom`, canary can test a function such as editing only if you
 [describe its request and its event](custom.md#further-events) in `regions.toml`.
+The driver `browser` tests only text messages.
 
 {notes}
 """
@@ -118,7 +119,7 @@ def functions() -> str:
 def _support_word(driver: Capabilities, name: str) -> str:
     if name in driver.functions:
         return "yes"
-    return "if described" if driver.guide and name not in driver.gaps else "no"
+    return "if described" if driver.guide and driver.actions and name not in driver.gaps else "no"
 
 
 def _function_notes(driver: Capabilities) -> str:

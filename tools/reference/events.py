@@ -22,8 +22,10 @@ such as a lost connection or a new incident. With `--json` instead, the log also
 `canary incidents --json` prints each incident as a JSON object of the type [`Incident`](#incident-1).
 
 In each line of the JSON log, the field `event` is the name of the event, and `wall` is its Unix time.
-The field `at`, and those that end in `_at`, are seconds on the agent's monotonic clock.
-To convert one of them to Unix time, add the difference `wall - at` of the same line.
+
+In the JSON log, the field `at` and all fields that end in `_at` are not Unix times. They are seconds on the
+agent's monotonic clock. Each line has its own time in both forms, as `wall` and `at`, so you can convert
+the others: the Unix time of `since_at` is `since_at + wall - at`.
 
 {sections}
 """

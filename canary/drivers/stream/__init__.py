@@ -18,7 +18,7 @@ from canary.events import Oracle
 
 CAPABILITIES = Capabilities(
     name="stream",
-    title="Stream Chat's client protocol, version 1",
+    title="Stream Chat's client protocol, versions 1 and 2",
     oracles=(Oracle.STORED, Oracle.REPLAYED),
     acceptance=Acceptance.STORED,
     repeat=Repeat.REFUSED,

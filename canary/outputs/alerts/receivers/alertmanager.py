@@ -52,8 +52,8 @@ class Alertmanager(Receiver):
         **secret_keys("token", "a bearer token, or the password of `user`. Optional"),
         "user": "The user name for basic authentication. Optional.",
         "labels.NAME": "A label of your own that all alerts get. It cannot replace one that canary sets.",
-        "expires": 'When Alertmanager resolves an alert that is not repeated. Default: `"4m"`, to which '
-        "`canary run --for` adds the time between two runs.",
+        "expires": 'When Alertmanager resolves an alert that is not repeated. Default: `"4m"`. '
+        "`canary run --for` adds 45 minutes to two hours to the default, to last until the next run.",
     }
     is_paced = False
 
