@@ -103,6 +103,8 @@ class Recovery:
         self._failures = 0
         self._trials = 0
         """The number of trials up to the last failed one."""
+        self._gaps = 0
+        """How often a failed trial has followed a clean one."""
         self._rounds = _Rounds()
         self.is_rolled_back = False
         """True if the trials are rare and a rollback explains the end of the failure, which then needs less proof."""
@@ -116,8 +118,11 @@ class Recovery:
     @property
     def has_stopped(self) -> bool:
         """True if the failure probably does not go on as it did. It may still return, or have become smaller."""
+        # Each gap of a partial loss may be long by chance. With these weights, the chances of all gaps add
+        # up to less than three times STOPPED_CHANCE, however long the loss lasts.
+        needed = self.clean_needed(STOPPED_CHANCE / max(self._gaps, 1) ** 2)
         # The trials of one message succeed together, and one message may be luck.
-        return self.clean > self._trials_per_message and self.clean >= self.clean_needed(STOPPED_CHANCE)
+        return self.clean > self._trials_per_message and self.clean >= needed
 
     def clean_needed(self, chance: float) -> int:
         """Return the number of clean trials in a row that the failure leaves with at most this chance."""
@@ -161,6 +166,7 @@ class Recovery:
         if failed:
             self._odds = max(1.0, self._odds * self._tolerated / self.lossy)
             self._failures += 1
+            self._gaps += self.clean > 0
             self._trials += self.clean + 1
             self.clean = 0
         else:

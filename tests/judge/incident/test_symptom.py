@@ -240,6 +240,15 @@ def test_the_lookups_of_one_message_do_not_show_that_a_failure_has_stopped():
     assert lookups.has_stopped
 
 
+@pytest.mark.parametrize(("gaps", "has_stopped"), [(1, True), (50, False)])
+def test_a_long_gap_is_no_end_of_a_partial_loss_that_has_had_many_gaps(gaps, has_stopped):
+    """At a loss of 10 %, one of 200 gaps has 50 clean trials."""
+    one = recovery(0.1)
+    for failed in ([False] * 9 + [True]) * gaps + [False] * 50:
+        one.bet(failed)
+    assert one.has_stopped is has_stopped
+
+
 @pytest.mark.parametrize("trials_per_s", [1, 2])
 def test_the_first_clean_trials_already_predict_the_end(trials_per_s):
     one, estimates = Recovery(0.001, 1.0, strict=True), []
