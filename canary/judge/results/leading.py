@@ -1,6 +1,7 @@
 """Chooses the row that hurts most, which becomes the headline."""
 
 from collections.abc import Iterable
+from math import sqrt
 
 from canary.events import Activity, Kind, ResultRow, RowAlarm, RowState
 
@@ -11,14 +12,35 @@ ALARM_LEAD = 0.1
 """A row without an alarm needs a share that is so much larger to lead. One faulty node fails the same share
 of several rows, and chance would change the headline from one alert to the next."""
 
+CHANCE_ERRORS = 2.5
+"""Chance explains a share that is at most so many standard errors above the true one: 99 % of all shares."""
+
 IRREVERSIBLE = frozenset({Kind.LOST, Kind.MISDELIVERED})
 
 
 def leading_row(rows: Iterable[ResultRow]) -> ResultRow | None:
     """Return the failing or slow row with the highest `harm_of`. None if there is no such row."""
     own = [row for row in rows if row.hurts and row.alarm is not RowAlarm.OTHER]
+    own = [row for row in own if not (_is_sample(row) and any(is_chance_peak(row, one) for one in own))]
     # `max` returns the first of equal rows, so their order decides a tie.
     return max(own, key=harm_of, default=None)
+
+
+def is_chance_peak(row: ResultRow, other: ResultRow) -> bool:
+    """Return True if only chance may have given `row` a larger share than `other`, which has far more tests.
+
+    If a third of all tests fail, three of five do so every fifth time.
+    """
+    is_comparable = harm_within_row(row)[:-1] == harm_within_row(other)[:-1]
+    if not is_comparable or row.share <= other.share or other.affected < 2 * row.affected:
+        return False
+    standard_error = sqrt(other.share * (1 - other.share) / row.tests)
+    return row.share <= other.share + CHANCE_ERRORS * standard_error
+
+
+def _is_sample(row: ResultRow) -> bool:
+    """Return True for attempts to connect behind a load balancer. The other rows test each node equally."""
+    return row.activity is Activity.CONNECT and row.kind is Kind.UNCONNECTABLE and not row.node_pairs
 
 
 def harm_of(row: ResultRow) -> tuple[bool, bool, bool, bool, float]:

@@ -44,7 +44,7 @@ from canary.judge.results.heartbeats import (
     recent_window,
     with_silences,
 )
-from canary.judge.results.leading import TESTS_MIN, harm_within_row, leading_row
+from canary.judge.results.leading import TESTS_MIN, harm_within_row, is_chance_peak, leading_row
 from canary.judge.results.rows import (
     ACTIVITIES,
     NODE_PAIRS_MAX,
@@ -350,6 +350,10 @@ def _worst(recent: Sequence[ResultRow], before: Sequence[ResultRow]) -> tuple[Re
 
 
 def _exceeds(row: ResultRow, worst: ResultRow) -> bool:
+    """Return True if `row` is worse than `worst`, or shows that its share was too high by chance."""
+    is_worse = (harm_within_row(row), row.affected) > (harm_within_row(worst), worst.affected)
+    if row.kind is not worst.kind:
+        return is_worse
     # The tests of a relapse begin with a failure, so the share of the first few is too high.
-    is_too_early = row.kind is worst.kind and row.tests < TESTS_MIN <= worst.tests
-    return not is_too_early and harm_within_row(row) > harm_within_row(worst)
+    is_too_early = row.tests < TESTS_MIN <= worst.tests
+    return is_chance_peak(worst, row) or (is_worse and not is_too_early and not is_chance_peak(row, worst))

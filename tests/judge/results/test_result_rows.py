@@ -90,6 +90,8 @@ def test_a_row_without_tests_is_not_ok():
         (failing(Kind.REJECTED, 3, 27), SLOW),
         (failing(Kind.UNACKED, 9, 27, RowAlarm.OWN), failing(Kind.UNDELIVERED, 10, 27)),
         (SLOW, failing(Kind.REJECTED, 27, 27, RowAlarm.OTHER)),
+        (failing(Kind.UNDELIVERED, 18, 54, RowAlarm.OWN), failing(Kind.UNCONNECTABLE, 3, 5)),
+        (failing(Kind.UNCONNECTABLE, 6, 6), failing(Kind.UNDELIVERED, 18, 54, RowAlarm.OWN)),
     ],
 )
 def test_the_row_that_hurts_most_leads_whichever_alarm_is_open(leader, other):
@@ -147,3 +149,13 @@ def test_a_few_reordered_messages_do_not_hide_a_slowdown():
 def test_the_first_tests_of_a_relapse_are_not_the_worst_time():
     worst = failing(Kind.REJECTED, 3, 24, RowAlarm.OWN)
     assert _worst([failing(Kind.REJECTED, 1, 3, RowAlarm.OWN)], [worst]) == (worst,)
+
+
+def test_the_first_few_connections_do_not_remain_the_worst_time():
+    first, later = (failing(Kind.UNCONNECTABLE, *counts, RowAlarm.OWN) for counts in [(3, 5), (9, 27)])
+    assert _worst([later], [first]) == _worst([first], [later]) == (later,)
+
+
+def test_a_short_peak_that_chance_does_not_explain_is_the_worst_time():
+    peak, lasting = (failing(Kind.REJECTED, *counts, RowAlarm.OWN) for counts in [(18, 18), (40, 120)])
+    assert _worst([lasting], [peak]) == _worst([peak], [lasting]) == (peak,)

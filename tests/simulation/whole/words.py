@@ -6,7 +6,7 @@ So the headline must be the row that hurts most, and each symptom, place and cau
 
 import re
 from collections.abc import Callable, Iterator
-from math import inf
+from math import comb, inf
 
 from canary.events import Activity, Kind, ResultRow, RowAlarm, RowState
 from canary.judge.results.leading import ALARM_LEAD, IRREVERSIBLE
@@ -88,11 +88,19 @@ def _false_headline(
     is_sure = leading.state is RowState.FAILING and leading.activity is not Activity.HISTORY
     for row in rows:
         is_rival = row.state is RowState.FAILING and row.activity is not Activity.HISTORY and row.tests >= 5
+        if is_sure and row.kind is Kind.UNCONNECTABLE and 2 * row.failed <= leading.failed:
+            is_rival &= not _may_be_chance(row, leading.share)
         least = leading.share + ALARM_LEAD * (leading.alarm is RowAlarm.OWN and row.alarm is RowAlarm.NONE)
         if is_rival and row.alarm is not RowAlarm.OTHER and row.share > (least if is_sure else 0.0):
             yield Falsehood(
                 "kind", said, f"{row.activity.value} hurts more: {row.failed} of {row.tests} fail"
             )
+
+
+def _may_be_chance(row: ResultRow, share: float) -> bool:
+    """Return True if at least one of a thousand such samples has as many failures, at this true share."""
+    counts = range(row.failed, row.tests + 1)
+    return sum(comb(row.tests, n) * share**n * (1 - share) ** (row.tests - n) for n in counts) >= 0.001
 
 
 def _false_tense(message: Alert, brief: Briefing) -> Iterator[Falsehood]:
