@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from canary.events import Attached, End, Kind, Labels, Live, Route
+from canary.events import Attached, End, Kind, Labels, Live, Rate, Route, Rule, Scope
 from canary.events.fleet_memory import Trail
 from canary.judge.incident.history import TrialRecord
 from canary.judge.incident.symptom import Symptom
@@ -49,6 +49,25 @@ def test_a_delivery_within_a_node_is_no_test_of_it(receiver, missed):
     proof.note(trial("a", receiver, 20.0, Live.ARRIVED), has_failed=False)
     proof.advance(21.0, may_hide=True, is_failing=True, may_move=True)
     assert proof.trail.missed_nodes == missed
+
+
+@pytest.mark.parametrize(("sender", "receiver", "is_searching"), [("a", "b", True), ("b", "a", False)])
+def test_a_node_with_a_session_needs_the_test_that_its_build_has_failed(sender, receiver, is_searching):
+    proof = proof_of(Kind.UNDELIVERED)
+    rule = Rule(((("receiver.build", "v1"),),), Rate(9, 9), receiver_nodes=("a",))
+    proof.symptom.scope = Scope((rule,), Rate(0, 9))
+    proof.trail.lost, proof.trail.has_moved = {("b", "a"), ("c", "a")}, True
+    proof.trail.sessions = {"sender": 100, "receiver": 100}
+    proof.note(trial(sender, receiver, 20.0, Live.ARRIVED), has_failed=False)
+    proof.advance(21.0, may_hide=True, is_failing=True, may_move=True)
+    assert proof.is_searching is is_searching
+
+
+def test_a_node_that_fails_again_was_tested_again():
+    proof = proof_of(Kind.UNDELIVERED)
+    proof.trail.missed_nodes = {"a"}
+    proof.note(trial("a", "b", 20.0, Live.MISSED), has_failed=True)
+    assert not proof.trail.missed_nodes
 
 
 def test_a_failure_is_not_quiet_while_another_agent_sends_through_its_other_nodes():

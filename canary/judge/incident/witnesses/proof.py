@@ -53,6 +53,7 @@ class Proof:
         self._first_at, nodes = min(self._first_at, trial.due_at), nodes_of(trial.labels)
         self._sightings.note(trial, has_failed, self._pair_needs)
         if has_failed:
+            self.trail.missed_nodes.difference_update(nodes)
             if nodes[0] in (nodes[1], UNKNOWN) and len(self.trail.failing_within) < NODES_MAX:
                 self.trail.failing_within.add(nodes[1])
             for lost in self._lost_like(nodes):
@@ -109,7 +110,7 @@ class Proof:
         is_everywhere = sightings.check_everywhere()
         if is_everywhere or not (may_hide and is_failing and self._is_balanced):
             trail.failing, trail.lost = set(), set()
-        elif self._search.is_complete and not self._search.is_stuck:
+        elif self._search.is_complete and not self._search.is_stuck and not self._has_untested_suspect():
             trail.missed_nodes, trail.lost = self._suspected_nodes() or trail.missed_nodes, set()
         if not is_failing:
             trail.spares_new_sessions = trail.is_abandoned = False
@@ -129,16 +130,22 @@ class Proof:
         trail, failed_at = self.trail, self.symptom.ending(now).last_failure_at
         if failed_at > self._failed_at:
             trail.working_nodes.clear()
-        self._failed_at, failed_ways = failed_at, self.failed_ways
-
-        def is_tested(node: str) -> bool:
-            if node in failed_ways:
-                return self._crossings.is_tested(node, failed_at, failed_ways[node])
-            # Outside the scope, it is not known in which direction the node has failed.
-            return any(self._crossings.is_tested(node, failed_at, [way]) for way in Way)
-
-        trail.working_nodes.update(filter(is_tested, {*failed_ways, *trail.missed_nodes}))
+        self._failed_at = failed_at
+        trail.working_nodes.update(filter(self._is_tested, {*self.failed_ways, *trail.missed_nodes}))
         trail.missed_nodes -= trail.working_nodes
+
+    def _is_tested(self, node: str) -> bool:
+        """Return True if a test has succeeded at this node since the last failure, in the same direction."""
+        if ways := self.failed_ways.get(node) or self._ways_of_builds(node):
+            return self._crossings.is_tested(node, self._failed_at, ways)
+        # Outside the scope, it is not known in which direction the node has failed.
+        return any(self._crossings.is_tested(node, self._failed_at, [way]) for way in Way)
+
+    def _has_untested_suspect(self) -> bool:
+        """Return True if a suspected node has a session, and so is not gone, but lacks the failed test."""
+        occupied = {self._sessions.node_of(canary.name) for canary in self._canaries} - {UNKNOWN}
+        doubted = (self._suspected_nodes() & occupied) - self.trail.working_nodes
+        return not all(map(self._is_tested, doubted))
 
     @property
     def failed_ways(self) -> dict[str, list[Way]]:
@@ -148,6 +155,18 @@ class Proof:
             if key.endswith(".node"):
                 ways.setdefault(node, []).append(Way(key))
         return ways
+
+    def _ways_of_builds(self, node: str) -> list[Way]:
+        """Return the directions in which the scope names a build that this node has run."""
+        return [
+            way
+            for rule in self.symptom.scope.rules
+            for way, key, nodes in (
+                (Way.FROM, "sender.build", rule.sender_nodes),
+                (Way.TO, "receiver.build", rule.receiver_nodes),
+            )
+            if node in nodes and key in dict(rule.conjunctions[0])
+        ]
 
     def _note_losses(self) -> None:
         for sighting in self._sightings.take_lost(self._clean_at - self._limit_s):
