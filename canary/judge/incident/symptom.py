@@ -29,7 +29,7 @@ from canary.events import (
     Route,
     Scope,
 )
-from canary.judge.failed_calls import FailedCalls
+from canary.judge.failed_calls import GAP_MAX_S, FailedCalls
 from canary.judge.incident.cause import usual_reason
 from canary.judge.incident.course import Ending
 from canary.judge.incident.history import (
@@ -227,12 +227,17 @@ class Symptom:
         if self.source is Aspect.LOOK and Kind.STALE in trial.failed:
             self._unsettled.append(trial)
 
-    def add_failed_calls(self, calls: FailedCalls) -> float:
-        """Count the calls that have failed in a row with its trials for the duration. Return the time of the first, or infinity."""
+    def add_failed_calls(self, calls: FailedCalls, is_recovering: bool) -> float:
+        """Count the failed calls that belong to it for the duration. Return the time of the first, or inf.
+
+        These have failed in a row with its trials. Until the incident recovers, those soon after count too:
+        a call becomes a trial only after half a minute, and the failure would seem to pause meanwhile.
+        """
         if self.source not in (Aspect.SESSION, Aspect.CONNECT, Aspect.READ):
             return inf
         canaries = {route.receiver for route in self.affected}
-        rows = calls.overlapping(self.source, canaries, self.onset_at, self._last_failure_at(inf))
+        later_s = 0.0 if is_recovering or self.source is Aspect.SESSION else GAP_MAX_S
+        rows = calls.overlapping(self.source, canaries, self.onset_at, self._last_failure_at(inf) + later_s)
         for row in rows:
             self._cut_short_at = max(self._cut_short_at, row.last_at)
             self._recovery.fail(row.last_at)

@@ -23,10 +23,10 @@ class Timeline:
         self._first_call_at: dict[Kind, float] = {}
         """For each symptom, since when its calls have failed in a row; infinity if it has none."""
 
-    def add_failed_calls(self, calls: FailedCalls) -> float:
+    def add_failed_calls(self, calls: FailedCalls, is_recovering: bool) -> float:
         """Count the failed calls for the symptoms. Return the Unix time of the first, or infinity."""
-        symptoms = self._symptoms.by_alarm
-        self._first_call_at = {kind: one.add_failed_calls(calls) for kind, one in symptoms.items()}
+        symptoms = self._symptoms.by_alarm.items()
+        self._first_call_at = {kind: one.add_failed_calls(calls, is_recovering) for kind, one in symptoms}
         return min(self._first_call_at.values()) + self._wall_offset_s
 
     def present(self, failure: FailureRecord) -> list[DiagnosedSymptom]:

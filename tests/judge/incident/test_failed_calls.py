@@ -49,6 +49,10 @@ def test_an_earlier_failure_is_no_part_of_it_after_a_success_or_a_long_time(call
     assert span_of(refusing_story(calls)) == (20, 29)
 
 
+def test_a_call_that_fails_after_a_success_continues_the_failure_before_it_is_a_trial():
+    assert span_of(refusing_story([*refused(20, 29), (40, ""), *refused(55)]))[1] == 55
+
+
 def test_the_calls_that_fail_while_the_node_restarts_are_no_part_of_it():
     assert span_of(refusing_story(refused(20, 29, 45, 52), detached_at=50)) == (20, 45)
 
