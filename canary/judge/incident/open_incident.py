@@ -108,7 +108,7 @@ class OpenIncident:
             # kinds stay listed in the incident, and they are followed again if they page again.
             alarm, record = alarm_kind_of(failure), _without_regions(failure, region_of)
             self.symptoms[alarm] = DiagnosedSymptom(alarm, detection, -inf, record)
-        self._outages = Outages(failure.outages, carried, detection.session_down_s)
+        self._outages = Outages(failure.outages, carried and failure.is_failing, detection.session_down_s)
         self._attribution = Attribution(self._symptoms, self._outages, failure)
         self._silence = Silence()
         self._course = Course(wall_offset_s, failure if carried else None, schedule)
@@ -213,7 +213,8 @@ class OpenIncident:
 
     def add_failed_calls(self, calls: FailedCalls) -> None:
         """Extend the incident to the first and the last of the failed calls that belong to it."""
-        if (first_wall := self._timeline.add_failed_calls(calls)) < self.failure.onset_wall:
+        first_wall = self._timeline.add_failed_calls(calls, is_recovering=bool(self.failure.recovering))
+        if first_wall < self.failure.onset_wall:
             self.failure = replace(self.failure, onset_wall=first_wall)
 
     def forget_successes(self) -> None:

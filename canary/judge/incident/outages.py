@@ -11,9 +11,12 @@ STEADY_S = 4.0
 
 
 class Outages:
-    """The nodes that are down now, and the most that were down together."""
+    """The nodes that are down now, and the most that were down together.
 
-    def __init__(self, recorded: tuple[Outage, ...], is_carried: bool, session_down_s: float) -> None:
+    `were_down` is True if an earlier run has ended while the `recorded` nodes were down.
+    """
+
+    def __init__(self, recorded: tuple[Outage, ...], were_down: bool, session_down_s: float) -> None:
         self.present = self.worst = recorded
         self.changed_at = -inf
         """When `present` last changed from one outage to another."""
@@ -21,7 +24,7 @@ class Outages:
         """When the last session on the shards of `present` was lost."""
         self._seen_at = -inf
         """When `present` was last found to be down."""
-        self._starting_until = inf if is_carried else -inf
+        self._starting_until = inf if were_down else -inf
         """A new run needs until this time to find that the nodes are still down."""
         self._starting_s = 2 * session_down_s
 
