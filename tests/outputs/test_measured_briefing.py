@@ -173,6 +173,13 @@ def test_clients_that_are_all_disconnected_do_not_point_to_a_shared_service():
     assert briefing(record).advice == Advice(Action.CHECK_SERVERS)
 
 
+def test_nodes_that_have_all_dropped_their_connections_are_no_place():
+    lost = {"lost_nodes": (LostNode("n1", ONSET), LostNode("n2", ONSET))}
+    rows = [failing(Kind.DETACHED, 2, 2, alarm=RowAlarm.OWN)]
+    brief = briefing(measured(Kind.DETACHED, NOWHERE, *rows, builds="--", results=lost, topology=BALANCED))
+    assert (brief.where, brief.advice) == ("", Advice(Action.CHECK_SERVERS))
+
+
 def test_a_node_that_refuses_logins_is_not_down_and_the_secret_is_not_blamed():
     refused = failing(Kind.DETACHED, 1, 3, ErrorCode(ErrorClass.LOGIN), RowAlarm.OWN)
     outages = (Outage("us", ("n2",), 3, False),)

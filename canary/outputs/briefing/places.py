@@ -201,7 +201,9 @@ def _lost_nodes(incident: Incident, rows: Sequence[ResultRow]) -> tuple[LostNode
         return ()
     if row.share >= NEARLY_ALL and row.tests >= TESTS_MIN:
         return ()
-    return tuple(node for results in incident.measured for node in results.lost_nodes)
+    lost = tuple(node for results in incident.measured for node in results.lost_nodes)
+    are_all_lost = len(lost) > 1 and not any(results.connected_nodes for results in incident.measured)
+    return () if are_all_lost else lost
 
 
 def _working_nodes(incident: Incident, rows: Sequence[ResultRow], place: Place) -> tuple[str, ...]:
