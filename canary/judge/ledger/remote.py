@@ -210,6 +210,8 @@ class RemoteSenders:
         """The receivers of this agent on shards that have remote senders."""
         self._clocks: dict[str, RemoteClock] = {}
         self._known: dict[HeartbeatId, None] = {}
+        self._maybe_old: dict[HeartbeatId, None] = {}
+        """Those of `_known` that a search has found, and that may be from before the start of this agent."""
         self._held: dict[HeartbeatId, list[Received]] = {}
         self._waiting: dict[HeartbeatId, _AssumedNode] = {}
         self._builds: dict[str, str] = {}
@@ -311,12 +313,16 @@ class RemoteSenders:
     def _discover(self, found: Discovered) -> Iterator[RemoteFinding]:
         epoch, name, _ = found.heartbeat.split(".")
         sender = self._senders.get(CanaryName(name))
+        if found.arrived and found.heartbeat in self._maybe_old:  # it is new, and the search was faster
+            del self._maybe_old[found.heartbeat]
+            self._known.pop(found.heartbeat, None)
         if sender is None or sender.canary.shard != found.shard or found.heartbeat in self._known:
             return  # today's plan does not have the sender, or the heartbeat has arrived at another receiver before
         clock = self._clock(epoch)
         due_at, latest_at, error_s = clock.convert(found)
         if error_s is None and not clock.has_arrival and self._may_be_old(sender, epoch, found):
             self._remember(found.heartbeat)
+            put_bounded(self._maybe_old, found.heartbeat, None, HELD_MAX)
             return
         report = found.report or SenderReport()
         heartbeat = sender.heartbeat(found.heartbeat, found.seq, due_at, found.due_wall)

@@ -244,6 +244,14 @@ def test_a_heartbeat_from_before_the_first_session_is_not_expected():
     assert rig.expected() == [11, 10]
 
 
+def test_a_heartbeat_that_a_first_search_has_found_is_expected_once_it_arrives():
+    rig = Rig()
+    rig.find(5, 5.0, 5.05, None)
+    assert rig.expected() == []
+    rig.discover(5)
+    assert rig.expected() == [5]
+
+
 @pytest.mark.parametrize("error_s", [0.0, 0.01, None])
 def test_old_heartbeats_in_the_store_are_not_expected_by_an_agent_that_has_just_started(
     error_s: float | None,
