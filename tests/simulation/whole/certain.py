@@ -1,4 +1,4 @@
-"""Finds the sends and deliveries that a row must count, whatever has happened at other times and places."""
+"""Finds the calls and deliveries that a row must count, whatever has happened at other times and places."""
 
 from collections import defaultdict
 from collections.abc import Iterator
@@ -9,7 +9,7 @@ from canary.events import Activity, Kind, ResultRow, RowAlarm
 from canary.judge.results.calls import DRAINING_S
 from tests.simulation.whole.host import Life
 from tests.simulation.whole.play import Run
-from tests.simulation.whole.record import OF_ACCOUNTS, Connection, Use
+from tests.simulation.whole.record import OF_ACCOUNTS, SLOW_S, Connection, Use
 
 BLINDING, BLIND_S = {"stalled", "unplugged", "clock wrong"}, 30.0
 """An agent judges no heartbeat that is under way during these, and may need this time to recover."""
@@ -19,6 +19,8 @@ JUDGED_S = 0.3
 
 CLOCK_S = 1.0
 """Within this time, an agent may order a heartbeat and the begin of a session or a deadline either way."""
+
+CALLS = {Activity.CONNECT: {"attach"}, Activity.HISTORY: {"read", "replay"}}
 
 ONLY_SLOW = {Kind.LATE, Kind.UNDELIVERED}
 """The kinds of a heartbeat that arrives once, intact and in order."""
@@ -54,6 +56,29 @@ class CertainTests:
         may_be_held = bool(self._life.plan.spare_users.get(shard))  # until a spare account was tried
         return Least(failed.count(False), 0 if may_be_held else failed.count(True))
 
+    def count_calls(self, row: ResultRow, shard: str, calls: list[Use], from_at: float, at: float) -> Least:
+        """Count the new sessions or reads that a row must have at the time `at`.
+
+        `calls` are those of its shard from this agent. The oldest in the row has begun at `from_at`.
+        """
+        if row.activity is Activity.CONNECT and self._life.plan.spare_users.get(shard):
+            return Least()  # a row leaves out visits, which the record cannot distinguish from renewals
+        oldest_until_at = max((_end(use) for use in calls if use.at <= from_at + JUDGED_S), default=from_at)
+        if not any(use.sender.user.is_balanced for use in calls):
+            calls = list({(use.sender.user.name, use.what): use for use in sorted(calls, key=_end)}.values())
+        calls = [use for use in calls if use.at >= from_at and oldest_until_at <= _end(use) <= at - JUDGED_S]
+        calls = [use for use in calls if use.sender.user in self._life.members_at(use.at)]
+        calls = [use for use in calls if self._was_watching(use) and use.cause not in OF_ACCOUNTS]
+        failed = [use for use in calls if use.kinds and use.latency_s <= SLOW_S]
+        # While the store or the replay fails, a row has only the reads of that one.
+        shown = {use.what for use in failed} if row.failed else CALLS[row.activity]
+        worked = sum(not use.kinds and use.what in shown for use in calls)
+        return Least(worked, sum(self._must_count(row, use) for use in failed))
+
+    def _must_count(self, row: ResultRow, failed: Use) -> bool:
+        is_by_restart = any(abs(at - failed.at) < DRAINING_S for at, _ in self._truth.restarts)
+        return row.alarm is not RowAlarm.NONE or not is_by_restart
+
     def _was_watching(self, use: Use) -> bool:
         from_at, until_at = use.at - BLIND_S, use.at + self._timing.deadline_s
         return self._life.from_at < use.at and not any(
@@ -67,10 +92,8 @@ class CertainTests:
                 continue
             if not use.kinds:
                 yield False
-            elif Kind.REJECTED in use.kinds and use.cause not in OF_ACCOUNTS:
-                is_by_restart = any(abs(at - use.at) < DRAINING_S for at, _ in self._truth.restarts)
-                if row.alarm is not RowAlarm.NONE or not is_by_restart:
-                    yield True
+            elif Kind.REJECTED in use.kinds and use.cause not in OF_ACCOUNTS and self._must_count(row, use):
+                yield True
 
     def _deliveries(self, row: ResultRow, uses: list[Use], by_at: float) -> Iterator[bool]:
         sends = {use.heartbeat.id: use for use in uses if use.what == "send" and not use.kinds}
@@ -106,3 +129,7 @@ class CertainTests:
                 covered_at = max(covered_at, session.until_at)
         is_member = all(user in self._life.members_at(at) for at in (from_at, until_at))
         return is_member and covered_at > until_at and not self._truth.is_dark(user.name, from_at, until_at)
+
+
+def _end(call: Use) -> float:
+    return call.at + call.latency_s

@@ -164,10 +164,10 @@ class Driver:
         )
 
     @contextmanager
-    def _recorded(self, what: str, user: Canary, heartbeat: Heartbeat | None = None) -> Iterator[Party]:
+    def _recorded(self, what: str, user: Canary, **fields: Any) -> Iterator[Party]:
         party = self._party(user)
         cause = BANNED if user.name in self._world.banned else ""
-        use = Use(trio.current_time(), what, party, party, cause=cause, heartbeat=heartbeat)
+        use = Use(trio.current_time(), what, party, party, cause=cause, **fields)
         try:
             yield party
         except (DriverError, trio.Cancelled) as error:
@@ -220,7 +220,7 @@ class Driver:
 
     async def send(self, canary: Canary, heartbeat: Heartbeat) -> Any:
         self._world.limit_capacity(shard_in_chat(canary.shard))
-        with self._recorded("send", canary, heartbeat) as party:
+        with self._recorded("send", canary, heartbeat=heartbeat) as party:
             self._record.senders[heartbeat.id] = party
             async with self._calling("send", canary, SendRefused):
                 accepted = await self._send(canary, heartbeat)
@@ -240,7 +240,7 @@ class Driver:
                 return self._looked("stored", party, heartbeats, await self._chat.stored(asker, heartbeats))
 
     async def recent(self, asker: Canary, since_wall: float) -> Any:
-        with self._recorded("read", asker):
+        with self._recorded("read", asker, is_search=True):
             async with self._calling("read", asker, LookFailed):
                 return await self._chat.recent(asker, since_wall)
 

@@ -10,16 +10,14 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from canary.events import Activity, Kind, ResultRow
-from tests.simulation.whole.certain import CertainTests, Least
+from canary.functions import TEXT
+from tests.simulation.whole.certain import CALLS, CertainTests, Least
 from tests.simulation.whole.deployment import shard_in_chat
 from tests.simulation.whole.host import Life
 from tests.simulation.whole.play import Run
 from tests.simulation.whole.record import OF_ACCOUNTS, Use
 
-CALLS = {Activity.CONNECT: {"attach"}, Activity.HISTORY: {"read", "replay"}}
-
-CALL_S = 15.0
-"""A call that has ended in the time of a row may have begun this much earlier."""
+ROUNDING_S = 0.01
 
 DUE_ERROR_S = 0.15
 """An agent knows the due time of another agent's heartbeat only to within its fastest delivery."""
@@ -53,7 +51,10 @@ def false_figures(run: Run, uses: list[Use]) -> Iterator[str]:
                 if row.activity is Activity.RECEIVE and _has_wrong_clock(run):
                     continue
                 if row.activity in CALLS:
-                    count, least = _count_calls(row.activity, machine, shard, uses, from_at, at), Least()
+                    calls = _calls(row.activity, machine, shard, uses, from_at, at)
+                    # The record calls a slow answer failed, which a row may count as a success.
+                    count = Count(len(calls), sum(not use.kinds for use in calls), 0)
+                    least = certain.count_calls(row, shard, calls, from_at, at)
                 else:
                     error_s = DUE_ERROR_S if row.activity is Activity.RECEIVE and len(run.hosts) > 1 else 0.0
                     due = _due_between(uses, shard, from_at - error_s, until_at + error_s)
@@ -75,7 +76,7 @@ def _new_rows(life: Life, offset_s: float) -> Iterator[tuple[float, str, ResultR
         records = change.incident, *change.incident.by_shard
         for results in (results for record in records for results in record.measured):
             for row in results.recent:
-                is_own = life.from_at <= row.until_wall - offset_s <= at + 0.01
+                is_own = life.from_at <= row.until_wall - offset_s <= at + ROUNDING_S
                 is_new = row.tests and is_own and (results.shard, row) not in seen
                 if is_new and row.kind is not Kind.DETACHED:  # `messages.py` judges the lost sessions
                     seen.add((results.shard, row))
@@ -114,13 +115,14 @@ def _count(activity: Activity, life: Life, machine: str, shard: str, uses: list[
     return Count(due, worked, withheld)
 
 
-def _count_calls(
+def _calls(
     activity: Activity, machine: str, shard: str, uses: list[Use], from_at: float, until_at: float
-) -> Count:
-    calls = [use for use in uses if use.what in CALLS[activity] and from_at - CALL_S <= use.at <= until_at]
+) -> list[Use]:
+    """Return the calls of members that have ended in this time."""
+    calls = [use for use in uses if use.what in CALLS[activity] and use.function == TEXT]
+    calls = [use for use in calls if use.sender.user.member and not use.is_search]
     own = [use for use in calls if (use.sender.machine, use.sender.user.shard) == (machine, shard)]
-    # The record calls a slow answer failed, which a row may count as a success.
-    return Count(len(own), sum(not use.kinds for use in own), 0)
+    return [use for use in own if from_at - ROUNDING_S <= use.at + use.latency_s <= until_at + ROUNDING_S]
 
 
 def _other_latency(run: Run, row: ResultRow, due: list[Use]) -> str:

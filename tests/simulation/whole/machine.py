@@ -26,6 +26,8 @@ import trio
 from greenlet import getcurrent, greenlet
 
 from canary.drivers.net.dates import ServerDate
+from canary.events import Sent
+from canary.journal import Journal
 from canary.journal.thread import WriterLimits, write_journal
 from canary.outputs.alerts.notifications import Notification, Stage
 from canary.outputs.alerts.notifier import alert_notifier
@@ -128,6 +130,7 @@ def simulated_system(now: Callable[[], float], poll_s: float) -> Iterator[None]:
         patch.setattr("canary.agent.gethostname", lambda: this_machine().name)
         patch.setattr("canary.agent.alert_notifier", partial(alert_notifier, times=AlertTimes(poll_s=poll_s)))
         patch.setattr("canary.agent.write_journal", partial(write_journal, limits=WriterLimits(poll_s / 2)))
+        patch.setattr("canary.agent.writing_ahead", _writing_ahead)
         patch.setattr("canary.outputs.alerts.receivers.webhook.webhook_body", _noted_body)
         patch.setattr("canary.agent.frozen_heap", nullcontext)
         patch.setattr("canary.journal.database.monotonic", monotonic)
@@ -222,6 +225,11 @@ async def _run_in_thread(function: Callable[..., Any], *arguments: object, **_: 
     if getattr(function, "__module__", "") == "canary.journal.thread":
         return await _Thread(partial(function, *arguments)).run_to_end()
     return function(*arguments)
+
+
+def _writing_ahead(journal: Journal) -> nullcontext[Callable[[Sent], object]]:
+    """Stand for `writing_ahead`, whose caller waits for its thread."""
+    return nullcontext(lambda sent: journal.log_sent([sent]))
 
 
 class _Thread(greenlet):

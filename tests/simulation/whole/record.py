@@ -66,6 +66,8 @@ class Use(NamedTuple):
     function: str = TEXT
     latency_s: float | None = None
     """For a call, and for a delivery that has arrived."""
+    is_search: bool = False
+    """True for a read that looks for the heartbeats of a silent agent. It is no test of the history."""
 
     @property
     def place(self) -> tuple[str, ...]:
