@@ -91,6 +91,14 @@ OUTLIER_FROM, OUTLIER_EVERY = 5, 20
 """The rough bound ignores the slowest arrival from the first number of arrivals on, and one more for each second number.
 
 The first heartbeat often waits for a cold cache, and later ones for a deploy."""
+HELD_FROM, HELD_SHARE = 40, 0.25
+"""From this number of arrivals until `LEARN_FROM`, a normal arrival does not end the wait of unusual ones.
+
+They wait until the route has this share more arrivals. Otherwise a slowdown that spares some messages would
+raise the rough bound long before an alarm. A younger route may always have had that many slow messages.
+"""
+SLOWDOWN_FROM = 10
+"""So many unusual arrivals that are held back are a slowdown. The rough bound then loses its margin."""
 SLOW_FROM = 10
 """Arrivals on a route before its median is stated."""
 RUN_MAX = 100
@@ -113,10 +121,22 @@ class Latencies:
     """The normal latency from one sender to one receiver: the 95 % and 99 % quantiles of earlier messages.
 
     A latency up to `floor_s` seconds always counts as normal. Arrivals above the quantiles are learned only when a normal one
-    follows. Otherwise a slowdown would raise the quantiles before it has paged.
+    follows, and on a young route later (see `HELD_FROM`). Otherwise a slowdown would raise the quantiles
+    before it has paged.
     """
 
-    __slots__ = ("_bounds_s", "_counts", "_fast", "_fast_mean_s", "_relearn_at", "_run", "_total", "floor_s")
+    __slots__ = (
+        "_bounds_s",
+        "_counts",
+        "_fast",
+        "_fast_mean_s",
+        "_held_until",
+        "_relearn_at",
+        "_run",
+        "_total",
+        "_unusual_s",
+        "floor_s",
+    )
 
     def __init__(self, floor_s: float) -> None:
         self.floor_s = floor_s
@@ -128,25 +148,35 @@ class Latencies:
         self._total = 0
         self._relearn_at = JUDGE_FROM
         self._bounds_s: tuple[float, float] | None = None
+        self._unusual_s = inf
+        """A latency above this is held back: the 95 % quantile, or the rough bound without its margin."""
         self._run: tuple[float, ...] = ()
-        """The latest latencies, if all were above the 95 % quantile. They are not counted yet."""
+        """The latencies that are held back. They are not counted yet."""
+        self._held_until = 0
+        """The number of samples from which a normal arrival lets them be counted."""
 
     def learn(self, latency_s: float) -> None:
         if latency_s <= self.floor_s:
             self._fast += 1
             self._fast_mean_s += (latency_s - self._fast_mean_s) / self._fast
             self._total += 1
-        elif self.exceeded(latency_s)[0] and len(self._run) < RUN_MAX:
+        elif latency_s > self._unusual_s and len(self._run) < RUN_MAX:
+            if not self._run and HELD_FROM <= self._total < LEARN_FROM and self._is_steady():
+                self._held_until = self._total + int(HELD_SHARE * self._total)
             self._run += (latency_s,)
             return
         else:
             self._count_slow(latency_s)
-        if self._run:
+        if self._run and (self._total >= self._held_until or len(self._run) >= RUN_MAX):
             for earlier_s in self._run:
                 self._count_slow(earlier_s)
             self._run = ()
         if self._total >= self._relearn_at:
             self._relearn()
+
+    def _is_steady(self) -> bool:
+        # A route that has often been unusually slow must learn that at once, or it raises a false alarm.
+        return self._slowest_s(ignored=EXCEEDED[1] * self._total) <= self._unusual_s
 
     def discard_run(self) -> None:
         """Do not learn the latest slow arrivals, because they were the beginning of a failure."""
@@ -188,8 +218,7 @@ class Latencies:
             return 0.0 if is_failing else inf
         if self._total < LEARN_FROM:
             # The rough bound is made to prevent false alarms, and rises with the first slow arrivals.
-            median_s = self._slowest_s(ignored=self._total / 2) or self._fast_mean_s
-            return min(ROUGH_MARGIN * median_s, self._bounds_s[0])
+            return min(ROUGH_MARGIN * self._median_s(), self._bounds_s[0])
         q95, q99 = self._bounds_s
         return q95 if is_failing else q99
 
@@ -201,13 +230,21 @@ class Latencies:
         if self._bounds_s is None or latency_s <= self.floor_s:
             return False, False
         q95, q99 = self._bounds_s
+        if self._total < LEARN_FROM and len(self._run) >= SLOWDOWN_FROM:
+            q95 = q99 = self._unusual_s
         return latency_s > q95, latency_s > q99
+
+    def _median_s(self) -> float:
+        # Of the arrivals up to the floor, only the mean is known.
+        return self._slowest_s(ignored=self._total / 2) or self._fast_mean_s
 
     def _relearn(self) -> None:
         if self._total < LEARN_FROM:
             outliers = 1 + (self._total - OUTLIER_FROM) // OUTLIER_EVERY
-            rough_s = ROUGH_MARGIN * max(self._slowest_s(ignored=outliers), self.floor_s)
+            slowest_s = max(self._slowest_s(ignored=outliers), self.floor_s)
+            rough_s = ROUGH_MARGIN * slowest_s
             self._bounds_s = rough_s, rough_s
+            self._unusual_s = min(max(ROUGH_MARGIN * self._median_s(), slowest_s), rough_s)
             self._relearn_at = min(self._total + 1 + self._total // 10, LEARN_FROM)
             return
         if self._total >= LATENCIES_MAX:
@@ -216,7 +253,7 @@ class Latencies:
             self._total = self._fast + sum(self._counts.values())
         self._relearn_at = self._total + max(LEARN_EVERY, self._total // 10)
         q95, q99 = (self._bound_s(share) for share in EXCEEDED)
-        self._bounds_s = q95, q99
+        self._bounds_s, self._unusual_s = (q95, q99), q95
 
     def _bound_s(self, share: float) -> float:
         # The latency that a healthy route exceeds for at most this share of its heartbeats.
