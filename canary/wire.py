@@ -3,8 +3,9 @@
 The message has a custom field with everything that a receiver in another agent needs to expect the next heartbeat:
 fleet, epoch, sequence number, period and intended time. If other agents receive the heartbeat, a report follows: the
 state of the sender's clock, the node that accepts the heartbeat, and what became of the heartbeats before it. If the clocks
-of two machines differ, `early` says so. `failed` names heartbeats that failed at a receiver. The field also contains the trace
-context, and a digest that reveals whether the message was altered.
+of two machines differ, `early` says so. `failed` names heartbeats that failed at a receiver, and `errors`
+marks those whose spans show it. The field also contains the trace context, and a digest that reveals whether
+the message was altered.
 
 Versions of canary that do not know the report ignore it. They still find the message intact, because the digest covers
 every field, whatever its name.
@@ -75,6 +76,9 @@ FAILED_CHARS_MAX = 400
 FAILED = re.compile(r"([a-z0-9]+\.[a-z0-9-]+)((?: [0-9]{1,9})+)", re.ASCII)
 """One part of the field `failed`: epoch and sender, and the sequence numbers of the heartbeats that failed."""
 
+ERRORS = re.compile(rf"[0-9a-f]{{1,{FAILED_CHARS_MAX}}}", re.ASCII)
+"""The field `errors`: a number with a bit for each heartbeat in `failed`, the lowest for the first."""
+
 REPORT_HEAD = re.compile(r"([0-9a-f]*) (-?[0-9]{1,15}) ([0-9]{1,12}|-) ([0-9]{1,9}) (\S+) (\S+)", re.ASCII)
 REPORT_ENTRY = re.compile(r"([0-9]{1,9}) ([a-z]) ([0-9]{1,9}) ([0-9]{1,9})(?: (\S+) (\S+))?", re.ASCII)
 
@@ -136,6 +140,8 @@ def encode(heartbeat: Heartbeat, fleet: str, period_s: float) -> dict[str, Any]:
             )
         if heartbeat.report.failed:
             body["failed"] = _failed_text(fit_failed(heartbeat.report.failed))
+            if heartbeat.report.errors:
+                body["errors"] = _errors_text(_read_failed(body["failed"]), heartbeat.report.errors)
     body["digest"] = _digest(heartbeat.id, text, body)
     return {"id": heartbeat.id, "text": text, "silent": True, FIELD: body}
 
@@ -180,7 +186,8 @@ def read_origin(heartbeat: Recognised) -> Origin | None:
         machines = EARLY.findall(early)[:EARLY_MAX]
         report = structs.replace(report, early=tuple((machine, int(ms) / 1000) for machine, ms in machines))
     if report is not None and isinstance(failed, str):
-        report = structs.replace(report, failed=_read_failed(failed))
+        names = _read_failed(failed)
+        report = structs.replace(report, failed=names, errors=_read_errors(names, body.get("errors")))
     return Origin(seq, due_ns / 1e9, period_ms / 1000, report)
 
 
@@ -315,3 +322,13 @@ def _read_failed(text: str) -> tuple[HeartbeatId, ...]:
         return ()
     found = [part for entry in text.split(";") if (part := FAILED.fullmatch(entry))]
     return tuple(HeartbeatId(f"{part[1]}.{seq}") for part in found for seq in part[2].split())
+
+
+def _errors_text(failed: Iterable[HeartbeatId], errors: Iterable[HeartbeatId]) -> str:
+    marked = set(errors)
+    return f"{sum(1 << place for place, name in enumerate(failed) if name in marked):x}"
+
+
+def _read_errors(failed: Iterable[HeartbeatId], text: object) -> tuple[HeartbeatId, ...]:
+    bits = int(text, 16) if isinstance(text, str) and ERRORS.fullmatch(text) else 0
+    return tuple(name for place, name in enumerate(failed) if bits >> place & 1)

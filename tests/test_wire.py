@@ -321,6 +321,17 @@ def test_failed_heartbeats_are_named_in_a_field_of_their_own():
     assert "failed" not in message(reporting(REPORT))[wire.FIELD]
 
 
+def test_the_errors_among_the_failed_heartbeats_arrive_although_their_order_changes():
+    errors = FAILED[1], FAILED[3], FAILED[7]
+    assert set(arrived(structs.replace(REPORT, failed=FAILED, errors=errors)).errors) == set(errors)
+    assert "errors" not in message(reporting(structs.replace(REPORT, failed=FAILED)))[wire.FIELD]
+
+
+@pytest.mark.parametrize("text", ["", "-1", "x", "f" * 999, 1, None, ["1"]])
+def test_an_invalid_field_about_errors_is_ignored(text):
+    assert report_with(failed="a.b 5", errors=text) == structs.replace(REPORT, failed=("a.b.5",))
+
+
 def test_as_many_failed_heartbeats_are_named_as_fit():
     many = tuple(wire.heartbeat_id("k3x9", f"sender-{seq % 9}", 10**6 + seq) for seq in range(1000))
     fitting = wire.fit_failed(many)

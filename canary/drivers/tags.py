@@ -32,7 +32,7 @@ TAG = re.compile(
 )
 """Its groups are the id of the heartbeat, its sequence number, the fleet and DATA. The `0` shows that DATA was not cut."""
 
-FIELDS = ("period_ms", "due_ns", "report", "early", "failed")
+FIELDS = ("period_ms", "due_ns", "report", "early", "failed", "errors")
 """The fields of `canary.wire.encode` in DATA, one on each line. Later versions may append others."""
 
 TEXT_CHARS_MIN = 280
@@ -95,7 +95,7 @@ def recognise_text(message: Any, fleet: str, verbatim: bool = True) -> list[wire
 
 def _shortened(fields: list[str]) -> Iterator[list[str]]:
     """Yield the fields, and then ever shorter versions: without `failed`, with fewer entries of the report, and at last without `early`."""
-    period, due, report, early, _failed = fields
+    period, due, report, early, *_failed = fields
     yield fields
     entries = report.split(";")
     for count in range(len(entries), 0, -1):

@@ -202,6 +202,9 @@ class SenderReport(Struct, frozen=True, gc=False):
     failed: tuple[HeartbeatId, ...] = ()
     """Heartbeats that failed at a test client of any agent. Each agent that reads this exports its part of
     their traces."""
+    errors: tuple[HeartbeatId, ...] = ()
+    """Those of `failed` for which this sender's agent exports a span with a failure. If that agent has sent
+    such a heartbeat, the span is the root."""
 
 
 class ReportingHeartbeat(Heartbeat, frozen=True, gc=False):

@@ -317,6 +317,8 @@ class Closed(Struct, frozen=True, gc=False):
     """The round trip of the network between this agent and the shard when it was sent, if that is known."""
     is_compared: bool | UnsetType = UNSET
     """True if it is the healthy one in `Incident.compared`. Only the journal has this field."""
+    reported_wall: float | UnsetType = UNSET
+    """The `reported_wall` of `FailedElsewhere`. Only the journal has this field."""
 
 
 class FailedElsewhere(Struct, frozen=True, gc=False):
@@ -328,3 +330,5 @@ class FailedElsewhere(Struct, frozen=True, gc=False):
 
     heartbeat: HeartbeatId
     at: float
+    reported_wall: float | None = None
+    """The Unix time at which the report was due to be sent, if the trace's root span shows the failure."""

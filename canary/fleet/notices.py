@@ -3,6 +3,10 @@
 An agent exports only a share of the heartbeats that succeeded at its own canaries. If one of those failed at a canary of another
 agent, the trace would lack its root, or some receivers. So each agent names the heartbeats that failed at its canaries in its
 next heartbeats. The agent that sent a failed heartbeat names it too: its heartbeats reach every agent that received the failed one.
+
+Slow heartbeats are named too, and those that could not be judged. So each name has a mark, `errors`, if the
+agent's spans show a failure. From the sender's agent it means that the root does. The other agents then put
+their spans below that root. Without the mark, an agent that saw a failure adds a root of its own.
 """
 
 from collections.abc import Callable, Iterable
@@ -15,9 +19,12 @@ from canary.events import (
     FailedElsewhere,
     FailureHandler,
     HeartbeatId,
+    SlowArrival,
+    is_sampled,
     sender_of,
+    trace_id,
 )
-from canary.judge.failures import is_success
+from canary.judge.failures import failures, is_success
 from canary.plan import Plan
 from canary.wire import fit_failed
 
@@ -43,20 +50,33 @@ class FailureNotices:
     ) -> None:
         self._own = frozenset(canary.name for canary in plan.canaries if canary.sends)
         self._senders = self._own.union(canary.name for canary in plan.remote_senders)
+        self._regions = {canary.name: canary.region for canary in plan.remote_senders}
+        self._successes = plan.config.traces.successes
         self._report = report
         self._named: dict[HeartbeatId, int] = {}
         """How many accepted heartbeats have named each failed one, oldest first."""
-        self._known: dict[HeartbeatId, None] = {}
-        for name in filter(self._is_new, failed):
-            self._add(name)
+        self._known: dict[HeartbeatId, bool] = {}
+        """For each failed heartbeat, whether this agent's spans show a failure."""
+        self._with_root: dict[HeartbeatId, None] = {}
+        """The heartbeats of other agents whose roots show a failure."""
+        for name in failed:
+            self._add(name, is_error=True)
         self.handlers = EventHandlers(
-            {Closed: FailureHandler(self._observe_result), Discovered: self._observe_report}
+            {
+                Closed: FailureHandler(self._observe_result),
+                SlowArrival: self._observe_slow,
+                Discovered: self._observe_report,
+            }
         )
         """The functions that must get all events of this agent."""
 
     def next_names(self) -> tuple[HeartbeatId, ...]:
         """Return the failed heartbeats that the next one must name. In a flood, each is named once before any is named again."""
         return fit_failed(sorted(self._named, key=self._named.__getitem__)) if self._named else ()
+
+    def errors(self, names: Iterable[HeartbeatId]) -> tuple[HeartbeatId, ...]:
+        """Return those of `names` for which this agent exports a span with a failure."""
+        return tuple(filter(self._known.get, names))
 
     def count(self, names: Iterable[HeartbeatId]) -> None:
         """Record that the chat accepted a heartbeat that names these failed ones."""
@@ -67,24 +87,45 @@ class FailureNotices:
                     del self._named[name]
 
     def _observe_result(self, closed: Closed) -> None:
-        if not is_success(closed) and self._is_new(closed.heartbeat.id):
-            self._add(closed.heartbeat.id)
+        if not is_success(closed):
+            self._add(closed.heartbeat.id, is_error=bool(failures(closed)))
+
+    def _observe_slow(self, slow: SlowArrival) -> None:
+        if slow.route.sender in self._senders:
+            self._add(slow.heartbeat, is_error=True)
 
     def _observe_report(self, found: Discovered) -> None:
         if found.report is None or not found.report.failed:
             return
+        errors = set(found.report.errors)
         for name in found.report.failed:
-            sender = sender_of(name)
-            if sender in self._senders and self._is_new(name):
-                if sender in self._own:
-                    self._add(name)
-                self._report(FailedElsewhere(name, found.at))
+            if sender_of(name) in self._own:
+                self._observe_own(name, found, name in errors)
+            elif sender_of(name) in self._senders:
+                self._observe_remote(name, found, name in errors)
 
-    def _is_new(self, name: HeartbeatId) -> bool:
-        if name in self._known:
-            return False
-        put_bounded(self._known, name, None, KNOWN_MAX)
-        return True
+    def _observe_own(self, name: HeartbeatId, found: Discovered, is_error: bool) -> None:
+        if name not in self._known:
+            # The root of a sampled success is exported at once, and cannot be changed.
+            fails_root = is_error and not is_sampled(trace_id(name), self._successes)
+            self._add(name, fails_root)
+            self._report(FailedElsewhere(name, found.at, found.due_wall if fails_root else None))
 
-    def _add(self, name: HeartbeatId) -> None:
-        put_bounded(self._named, name, 0, NAMED_MAX)  # the oldest one was named most often
+    def _observe_remote(self, name: HeartbeatId, found: Discovered, is_error: bool) -> None:
+        if is_error and name not in self._with_root and self._have_one_agent(name, found.heartbeat):
+            put_bounded(self._with_root, name, None, KNOWN_MAX)
+            self._report(FailedElsewhere(name, found.at, found.due_wall))
+        elif name not in self._known:
+            self._report(FailedElsewhere(name, found.at))
+        if name not in self._known:
+            put_bounded(self._known, name, False, KNOWN_MAX)
+
+    def _have_one_agent(self, one: HeartbeatId, other: HeartbeatId) -> bool:
+        is_same_epoch = one.partition(".")[0] == other.partition(".")[0]
+        return is_same_epoch and self._regions.get(sender_of(one)) == self._regions.get(sender_of(other))
+
+    def _add(self, name: HeartbeatId, is_error: bool) -> None:
+        # A heartbeat is named again only if it has become an error.
+        if name not in self._known or (is_error and not self._known[name]):
+            put_bounded(self._known, name, is_error, KNOWN_MAX)
+            put_bounded(self._named, name, 0, NAMED_MAX)  # the oldest one was named most often

@@ -103,6 +103,7 @@ class SendHistory:
             tuple(self._before(heartbeat)),
             clock.early,
             failed,
+            self._notices.errors(failed) if self._notices is not None else (),
         )
         self._add(heartbeat.seq, heartbeat.due_at, EarlierSend(0.0, SendAnswer.WAITING, lag_s), failed)
         return ReportingHeartbeat(**structs.asdict(heartbeat), report=report)

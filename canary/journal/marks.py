@@ -1,4 +1,4 @@
-"""Marks the heartbeats that arrived in time at this agent, and whose traces must be exported all the same."""
+"""Marks heartbeats with what their traces need besides their results, such as a failure at another agent."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -20,7 +20,10 @@ class Marks(dict[HeartbeatId, dict[str, Any]]):
         marked = []
         for event in events:
             if type(event) is FailedElsewhere:
-                self.setdefault(event.heartbeat, {})["failed_elsewhere"] = True
+                fields = self.setdefault(event.heartbeat, {})
+                fields["failed_elsewhere"] = True
+                if event.reported_wall is not None:
+                    fields["reported_wall"] = event.reported_wall
                 marked.append(event.heartbeat)
             elif type(event) is SlowArrival:
                 fields = self.setdefault(event.heartbeat, {})

@@ -378,12 +378,10 @@ class Journal(Follower):
     def _marked_rows(self, heartbeats: Iterable[HeartbeatId]) -> Iterator[Row]:
         # Readers with a cursor may have passed the row of a heartbeat, so the mark needs a row of its own.
         for heartbeat in heartbeats:
-            closed = self.find(heartbeat)
-            if (
-                closed is not None
-                and not failures(closed)
-                and (marked := self._marks.applied(closed)) != closed
-            ):
+            if (closed := self.find(heartbeat)) is None or (marked := self._marks.applied(closed)) == closed:
+                continue
+            # A failure is exported without a mark. But the exporter waits for the report about a remote root.
+            if not failures(closed) or (closed.remote and marked.reported_wall != closed.reported_wall):
                 yield _heartbeat_row(marked)
 
     def _on_sound_file(self, work: Callable[[], T]) -> T:

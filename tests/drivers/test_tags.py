@@ -18,6 +18,12 @@ REPORT = SenderReport(machine="3f2a", step_s=0, error_s=0.01, lag_s=0, node="n1"
 REPORTING = ReportingHeartbeat(NAME, "here-at-n1", "chat", 99, 10.0, 1798237616.25, report=REPORT)
 
 
+def test_a_text_carries_the_failed_heartbeats_and_their_errors():
+    report = replace(REPORT, failed=("a.b.1", "a.b.2"), errors=("a.b.2",))
+    (found,) = recognise_text(encode_text(replace(REPORTING, report=report), "demo", 1.0), "demo")
+    assert wire.read_origin(found).report == report
+
+
 def seen(message, **options):
     return [(one.id, one.intact) for one in recognise_text(message, "demo", **options)]
 

@@ -63,8 +63,8 @@ def test_a_failure_that_one_agent_sees_is_one_whole_trace(cluster, jaeger, tmp_p
             assert {span.tags["service.instance.id"] for span in spans if span.name == "receive"} == {
                 f"{gethostname()}/{region}" for region in REGIONS
             }
-            assert root.parent is None
-            assert not root.failed
+            assert [span for span in spans if span.parent is None] == [root]
+            assert root.failed
             assert missed.tags["canary.route.receiver"] == DEAF
         assert "undelivered" not in {one["verdict"] for one in near.events("settled")}
 

@@ -1,8 +1,26 @@
 """Agents name failed heartbeats in their own heartbeats, so that each agent exports its part of the traces."""
 
+from itertools import count
+
+import pytest
+
 from canary import wire
+from canary.config import Traces
 from canary.drivers import Receipt
-from canary.events import Acked, CanaryName, FailedElsewhere, Heartbeat, HeartbeatId, Refused, Stamp
+from canary.events import (
+    Acked,
+    CanaryName,
+    FailedElsewhere,
+    Heartbeat,
+    HeartbeatId,
+    Refused,
+    Route,
+    SlowArrival,
+    Stamp,
+    Verdict,
+    is_sampled,
+    sender_of,
+)
 from canary.fleet.clocks import MachineClock
 from canary.fleet.notices import FailureNotices
 from canary.fleet.remote import RemoteReader, SendHistory
@@ -29,7 +47,11 @@ class AgentStub:
     """The parts of one agent that exchange failed heartbeats, without a chat."""
 
     def __init__(self, of: Plan, failed: tuple[HeartbeatId, ...] = ()) -> None:
+        self.failed = set(failed)
         self.told: list[HeartbeatId] = []
+        """The reported heartbeats, without the reports about the root of one that failed at this agent."""
+        self.with_root: list[HeartbeatId] = []
+        """The heartbeats of which this agent has learned that their root shows a failure."""
         self.notices = FailureNotices(of, self._hear, failed)
         clock = MachineClock(World(), OFFSET_S)
         self.senders = [canary for canary in of.canaries if canary.sends]
@@ -40,9 +62,15 @@ class AgentStub:
 
     def _hear(self, event: FailedElsewhere) -> None:
         assert event.at % 1.0 == 0.25, "the time of arrival, and not that of sending"
+        if event.reported_wall is not None:
+            assert event.reported_wall == pytest.approx(OFFSET_S + event.at - 0.25, abs=1e-3)
+            self.with_root.append(event.heartbeat)
+            if event.heartbeat in self.failed and sender_of(event.heartbeat) in self.hears:
+                return
         self.told.append(event.heartbeat)
 
     def fail(self, heartbeat: Heartbeat) -> None:
+        self.failed.add(heartbeat.id)
         self.notices.handlers(records.failed(heartbeat))
 
     def beat(self, *others: "AgentStub", is_accepted: bool = True) -> int:
@@ -172,3 +200,51 @@ async def test_names_of_unknown_senders_are_ignored():
     west.fail(heartbeat("mars-at-mars-1"))
     west.beat(east)
     assert east.told == []
+
+
+def of_east(sampled: bool) -> Heartbeat:
+    beats = (heartbeat("east-at-east-1", seq) for seq in count())
+    return next(one for one in beats if is_sampled(one.trace_id, Traces().successes) == sampled)
+
+
+def observe(agent: AgentStub, beat: Heartbeat, result: str) -> None:
+    if result == "slow":
+        route = Route(beat.sender, records.FAR)
+        agent.notices.handlers(SlowArrival(beat.id, route, 6.5, 1.5, records.labels("east-1")))
+    verdict = Verdict.DELIVERED if result == "slow" else Verdict(result)
+    agent.notices.handlers(records.closed(beat, records.settled(beat, records.FAR, verdict)))
+
+
+@pytest.mark.parametrize(
+    ("at_sender", "at_other", "sampled", "root_fails"),
+    [
+        ("delivered", "undelivered", False, True),
+        ("delivered", "slow", False, True),
+        ("undelivered", "undelivered", True, True),
+        ("slow", "slow", True, True),
+        ("delivered", "undelivered", True, False),
+        ("detached", "undelivered", False, False),
+        ("delivered", "detached", False, False),
+    ],
+)
+async def test_an_agent_learns_once_whether_the_senders_root_shows_a_failure(
+    at_sender, at_other, sampled, root_fails
+):
+    east, west, beat = AgentStub(plan(TWO, "east")), AgentStub(plan(TWO, "west")), of_east(sampled)
+    observe(east, beat, at_sender)
+    observe(west, beat, at_other)
+    for _ in range(5):
+        west.beat(east)
+        east.beat(west)
+    assert west.with_root == west.told == [beat.id] * root_fails
+    assert east.told == [beat.id] * (at_sender == "delivered")
+    assert east.with_root == [beat.id] * (root_fails and at_sender == "delivered")
+
+
+async def test_the_report_of_a_third_agent_says_nothing_about_the_root():
+    regions = {name: (name, *({"east", "west", "north"} - {name})) for name in ("east", "west", "north")}
+    everywhere = config(*map(shard, regions), **regions)
+    west, north = AgentStub(plan(everywhere, "west")), AgentStub(plan(everywhere, "north"))
+    west.fail(beat := of_east(sampled=False))
+    west.beat(north)
+    assert (north.told, north.with_root) == ([beat.id], [])

@@ -49,6 +49,8 @@ SERVER_CLOCK_ERROR_MAX_S = 60.0
 MESSAGING_SYSTEM = "chat"
 SLOW = "slow"
 SLOWER = "within the deadline, and far slower than usual"
+ELSEWHERE = "elsewhere"
+FAILED_ELSEWHERE = "another agent reports that a delivery failed or was slow"
 
 _NO_REACH = UNJUDGED | {Verdict.REJECTED}
 
@@ -57,11 +59,12 @@ def spans_of(closed: Closed, author: Author, builds: Builds | None = None) -> li
     """Return the spans that the agent `author` adds to the trace of a heartbeat, the root first.
 
     All ids follow from the heartbeat's id, so the spans of all agents form one trace. Only the sending agent adds the root.
-    Its root may be a success, so a failed or slow delivery at another agent gets a summary span.
+    Another agent adds a summary span if it saw a failed or slow delivery. That is below the root if the root
+    is known to show a failure, and otherwise a root itself.
     """
     is_sender = not closed.remote
-    has_summary = not is_sender and _worst_failure(closed) is not None
-    builder = _TraceBuilder(closed, author, builds or Builds(), has_summary)
+    builder = _TraceBuilder(closed, author, builds or Builds(), has_summary(closed))
+    builder.is_below_root = builder.has_summary and bool(closed.reported_wall)
     below = [
         *([builder.send()] if is_sender else []),
         *(builder.receive(settled, RECEIVE.name) for settled in closed.settled),
@@ -69,6 +72,11 @@ def spans_of(closed: Closed, author: Author, builds: Builds | None = None) -> li
         *(builder.leak(number) for number in range(len(closed.leaks))),
     ]
     return [builder.top(), *below] if is_sender or builder.has_summary else below
+
+
+def has_summary(closed: Closed) -> bool:
+    """Return True if another agent sent the heartbeat, and it failed or was slow at this one."""
+    return closed.remote and _worst_failure(closed) is not None
 
 
 def spans_since(
@@ -102,7 +110,9 @@ class _TraceBuilder:
     author: Author
     builds: Builds
     has_summary: bool
-    """The spans are below a summary of this result, which is a second root, and not below the root."""
+    """The spans are below a summary of this result, and not directly below the root."""
+    is_below_root: bool = False
+    """The summary is a child of the root, and not a second root."""
     starts_us: set[int] = field(default_factory=set)
     ends_us: int = 0
     named_ids: dict[str, str] = field(default_factory=dict)
@@ -115,6 +125,11 @@ class _TraceBuilder:
     @property
     def due_us(self) -> int:
         return _microseconds(self.closed.heartbeat.due_at)
+
+    @property
+    def begins_us(self) -> int:
+        """The earliest start of a span below the root."""
+        return self.due_us + 1 + self._spread_us(self.top_role) if self.is_below_root else self.due_us
 
     @property
     def top_role(self) -> str:
@@ -134,22 +149,30 @@ class _TraceBuilder:
         attributes |= self._accepting_node()
         if any(is_slower(closed, settled) for settled in closed.settled):
             attributes[spans.SLOW] = True
-        name, start_us = ROOT.name, self.due_us
+        name, start_us = ROOT.name, self.begins_us
         if worst:
             # A heartbeat that arrived everywhere can still be missing in the store.
             verdict = Verdict.LOST if failed and failed.kind is Kind.LOST else worst.verdict
             attributes |= {spans.VERDICT: verdict.value, spans.REASON: (failed or worst).reason}
             if self.has_summary:
                 name = f"{ROOT.name} ({_word(failed) if failed else verdict.value})"
-        if self.has_summary:  # the newest summary is the first row, and the root comes after all of them
+        if self.has_summary and not self.is_below_root:
+            # The newest summary is the first row, and the root comes after all of them.
             start_us -= 1 + self._changes() + self._spread_us(self.top_role)
         attributes |= _failure_attributes(failed)
         expected = [settled.verdict for settled in closed.settled if settled.verdict not in _NO_REACH]
         if expected:
             attributes[spans.REACH] = expected.count(Verdict.DELIVERED) / len(expected)
-        ends_us = max(self.ends_us, _microseconds(closed.at))
+        ends_us, status = max(self.ends_us, _microseconds(closed.at)), _status(failed)
+        if closed.reported_wall and not self.has_summary:
+            # The other agent's spans have ended by then. The critical path would cut them at an earlier end.
+            ends_us = max(ends_us, _microseconds(closed.reported_wall))
+            if not failed:
+                attributes |= {spans.FAILED_AT_ALL: True, spans.ERROR_TYPE: ELSEWHERE}
+                attributes[spans.REASON] = FAILED_ELSEWHERE
+                status = Status(StatusCode.ERROR, FAILED_ELSEWHERE)
         return self._readable(
-            ROOT, name, self.top_role, start_us, ends_us, attributes, _status(failed), self._agent_region()
+            ROOT, name, self.top_role, start_us, ends_us, attributes, status, self._agent_region()
         )
 
     def send(self) -> ReadableSpan:
@@ -315,7 +338,7 @@ class _TraceBuilder:
         linked_id: str = "",
     ) -> ReadableSpan:
         # The parent is the root or the summary. `linked_id` is a span of a server.
-        start_us = max(self.due_us, _microseconds(begins_at))
+        start_us = max(self.begins_us, _microseconds(begins_at))
         while start_us in self.starts_us:
             start_us += 1
         self.starts_us.add(start_us)
@@ -345,7 +368,7 @@ class _TraceBuilder:
             name,
             trace_id=self.closed.heartbeat.trace_id,
             span_id=self._own_id(role),
-            parent_id="" if role == self.top_role else self._own_id(self.top_role),
+            parent_id=self._parent_id(role),
             linked_id=linked_id,
             resource=resource_of(self.author, region, self.closed.heartbeat.shard),
             attributes=attributes,
@@ -354,6 +377,11 @@ class _TraceBuilder:
             start_us=start_us,
             end_us=end_us,
         )
+
+    def _parent_id(self, role: str) -> str:
+        if role != self.top_role:
+            return self._own_id(self.top_role)
+        return self._own_id("root") if self.is_below_root else ""
 
     def _own_id(self, role: str) -> str:
         return self.named_ids.get(role) or span_id(role, self.closed.heartbeat.id)

@@ -24,6 +24,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import takewhile
 from pathlib import Path
 from random import Random
 from types import FrameType
@@ -46,7 +47,7 @@ from canary.outputs.otlp.collector import (
 from canary.outputs.traces.builds import Builds
 from canary.outputs.traces.collected import note_collector
 from canary.outputs.traces.process import BUG_STATUS, DRAIN_S
-from canary.outputs.traces.rows import TracedRow, row_spans
+from canary.outputs.traces.rows import TracedRow, row_spans, waits_for_root
 from canary.outputs.traces.sampling import (
     ATTEMPTS_CURSOR,
     CURSOR,
@@ -175,7 +176,7 @@ class Exporter:
                 if self.parent and os.getppid() != self.parent and not self.stop.is_set():
                     signal.raise_signal(signal.SIGTERM)
                 stopping = self.stop.is_set()
-                track, batch = self._next()
+                track, batch = self._next(may_wait=not (stopping or until_drained))
                 if batch:
                     if not self._export(track, batch) and stopping:
                         return False
@@ -204,12 +205,15 @@ class Exporter:
             _Track(CURSOR, partial(self.journal.heartbeats_after, failed=False), others),
         ]
 
-    def _next(self) -> tuple["_Track", _Batch | None]:
+    def _next(self, may_wait: bool) -> tuple["_Track", _Batch | None]:
         # The batch is None if there is nothing to export.
         for track in self._tracks:
             if track.batch:
                 return track, track.batch
-            if rows := track.read(track.position, BATCH_MAX):
+            rows = track.read(track.position, BATCH_MAX)
+            if may_wait:
+                rows = [*takewhile(lambda row: not waits_for_root(row, self.journal, time.time()), rows)]
+            if rows:
                 if track.unstarted:
                     with suppress(JournalUnwritable):
                         self.journal.start_cursor(track.cursor, track.unstarted)

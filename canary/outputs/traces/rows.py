@@ -1,16 +1,37 @@
 """Returns the spans that one row of the journal adds to its trace."""
 
+from msgspec.structs import replace
 from opentelemetry.sdk.trace import ReadableSpan
 
+from canary.events import Closed
 from canary.journal import Author, ClosedRow, Follower
 from canary.journal.rows import AttemptRow, ProbeRow
 from canary.outputs.traces.attempts import attempt_spans
-from canary.outputs.traces.builder import spans_of, spans_since
+from canary.outputs.traces.builder import has_summary, spans_of, spans_since
 from canary.outputs.traces.builds import Builds
 from canary.outputs.traces.rounds import round_spans
 from canary.outputs.traces.sampling import is_exported, is_round_exported
 
 TracedRow = ClosedRow | ProbeRow | AttemptRow
+
+ROOT_WAIT_S = 10.0
+"""A failure of another agent's heartbeat waits so long for that agent's report that the root span shows it.
+
+The report needs a heartbeat in each direction. Without it, the failure gets a root of its own.
+"""
+
+
+def waits_for_root(row: TracedRow, journal: Follower, now_wall: float) -> bool:
+    """Return True if it is not known yet where in its trace the spans of a row belong. See `ROOT_WAIT_S`."""
+    if not isinstance(row, ClosedRow) or abs(now_wall - row.closed.at) >= ROOT_WAIT_S:
+        return False
+    return has_summary(row.closed) and not _with_report(row.closed, journal).reported_wall
+
+
+def _with_report(closed: Closed, journal: Follower) -> Closed:
+    # The report is in a later row.
+    latest = journal.find(closed.heartbeat.id) if has_summary(closed) and not closed.reported_wall else None
+    return replace(closed, reported_wall=latest.reported_wall) if latest else closed
 
 
 def row_spans(
@@ -24,7 +45,9 @@ def row_spans(
     before = journal.heartbeat_before(row.closed.heartbeat.id, row.position)
     if before is not None and is_exported(before, successes):
         return spans_since(row.closed, before, author, builds)
-    return spans_of(row.closed, author, builds) if is_exported(row.closed, successes) else []
+    if not is_exported(row.closed, successes):
+        return []
+    return spans_of(_with_report(row.closed, journal), author, builds)
 
 
 def _probe_spans(

@@ -49,9 +49,11 @@ ROOT = SpanType(
     "the sender's region",
     "nothing: the root",
     "when it was due",
-    "with its last verdict",
-    "The whole heartbeat, with the worst result of all its routes. If the result changes later, or fails only in another agent, "
-    "the trace gets a second root above it, named after the new result: `heartbeat (lost)`. The new spans are below that one.",
+    "with its last verdict, or when another agent reported a failure",
+    "The whole heartbeat, with the worst result of all its routes. If the result changes later, "
+    "the trace gets a second root above it, named after the new result: `heartbeat (lost)`. "
+    "The new spans are below that one. Another agent that sees a failure sums up its spans in such a span "
+    "too, [below the root](#traces-of-several-agents).",
 )
 SEND = SpanType(
     "send",
@@ -283,8 +285,9 @@ ERROR_TYPE = _attribute(
     "error.type",
     "string",
     (*SPANS, *ROUND_SPANS, *ATTEMPT_SPANS),
-    "On spans with an error: the value of `canary.kind`, or `_OTHER` if the shard is not at fault. In an attempt: the HTTP "
-    "status, the class of the error, or `no_answer`.",
+    "On spans with an error: the value of `canary.kind`, or `_OTHER` if the shard is not at fault. "
+    "On a root that has an error only because of another agent's report: `elsewhere`. "
+    "In an attempt: the HTTP status, the class of the error, or `no_answer`.",
 )
 UPGRADES = _attribute("canary.upgrades", "string", [RECEIVE], "The verdict that this one replaces.")
 ANSWER = _attribute(

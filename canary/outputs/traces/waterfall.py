@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from typing import NamedTuple
 
+from msgspec import UNSET
 from msgspec.structs import replace
 from opentelemetry.sdk.trace import ReadableSpan
 from opentelemetry.trace import StatusCode
@@ -68,7 +69,7 @@ class Waterfall(NamedTuple):
 
 def waterfall_of(closed: Closed) -> Waterfall:
     """Return the waterfall of a heartbeat. That of another agent's heartbeat has the spans that this agent has data for."""
-    root, *children = spans_of(replace(closed, remote=False), NO_AUTHOR)
+    root, *children = spans_of(replace(closed, remote=False, reported_wall=UNSET), NO_AUTHOR)
     children.sort(key=lambda span: (span.start_time or 0, span.end_time or 0))
     begin, end = root.start_time or 0, root.end_time or 0  # the root lasts as long as all others
     return Waterfall(_took(end - begin), list(_rows([root, *children], begin, max(end - begin, 1))))

@@ -389,6 +389,18 @@ def test_a_failure_that_only_another_agent_sees_is_summed_up_too():
     assert not any("canary.latency_error_s" in span.attributes for span in unknown)
 
 
+def test_a_failure_of_which_the_sender_has_learned_is_below_its_only_root():
+    (root, *_) = spans_of(replace(closed(heartbeat()), reported_wall=106.0), DEMO)
+    summary, *below = spans_of(replace(failed(heartbeat()), remote=True, reported_wall=107.0), DEMO)
+    assert (root.name, root.parent, root.status.is_ok) == ("heartbeat", None, False)
+    assert (root.attributes["canary.failed"], root.attributes["error.type"]) == (True, "elsewhere")
+    assert (summary.name, summary.parent) == ("heartbeat (undelivered)", root.context)
+    assert root.start_time < summary.start_time < summary.end_time < root.end_time == 106 * 10**9
+    for span in below:
+        assert span.parent == summary.context
+        assert summary.start_time <= span.start_time < span.end_time <= summary.end_time
+
+
 def test_each_agent_has_a_summary_of_the_failure_that_it_sees():
     summaries = []
     for region in ("singapore", "eu"):

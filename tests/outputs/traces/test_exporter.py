@@ -236,6 +236,24 @@ def test_a_success_that_failed_at_another_agent_is_exported_whole_and_once(journ
     assert exported(journal, *reports, successes=0.0).spans == []
 
 
+@pytest.mark.parametrize("is_reported", [True, False])
+@pytest.mark.parametrize("is_slow", [True, False])
+def test_a_failure_of_another_agents_heartbeat_waits_for_the_report_about_its_root(
+    journal, is_slow, is_reported
+):
+    beat = heartbeat()
+    result = replace(closed(beat), slower_at=(FAR,)) if is_slow else failed(beat)
+    journal.append([replace(result, remote=True)])
+    (row,) = journal.heartbeats_after(0, 9)
+    assert rows.waits_for_root(row, journal, row.closed.at + 1)
+    assert not rows.waits_for_root(row, journal, row.closed.at + rows.ROOT_WAIT_S)
+    journal.append([FailedElsewhere(beat.id, 110.0, WALL_OFFSET_S + 110.0 if is_reported else None)])
+    assert rows.waits_for_root(row, journal, row.closed.at + 1) != is_reported
+    spans = exported(journal).spans
+    (summary,) = [span for span in spans if span.name.startswith("heartbeat")]
+    assert bool(summary.parent) == is_reported
+
+
 def test_what_changes_after_the_report_of_another_agent_is_added_to_the_trace(journal):
     first = closed(heartbeat())
     exported(journal, first, FailedElsewhere(first.heartbeat.id, 110.0), successes=0.0)
