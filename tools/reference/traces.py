@@ -1,5 +1,7 @@
 """The page of the traces, from the definitions of spans and attributes."""
 
+from canary.outputs.traces.builder import TOGETHER_SHARE
+from canary.outputs.traces.rows import ROOT_WAIT_S
 from canary.outputs.traces.spans import ATTEMPT_SPANS, ATTRIBUTES, ROUND_SPANS, SPANS, Attribute
 from tools.reference.text import MADE, Row, table
 
@@ -99,6 +101,30 @@ For example, each node of canary's test cluster adds these spans:
 
 {servers}
 
+## Traces of several agents
+
+The agent that sent a heartbeat exports the root. Another agent that sees a failed or slow delivery reports
+that [in its own heartbeats](regions.md#complete-traces). The root then has an error, and lasts until that
+report. The other agent's spans are below the root, under a summary such as `heartbeat (undelivered)`.
+
+The other agent waits up to {root_wait_s:g} s for the sender's agent to confirm that the root has an error.
+Without that confirmation its summary is a root itself, so that the first row of the trace is still red:
+
+| case | the trace has |
+| --- | --- |
+| the sender's agent has already exported the heartbeat without an error, as one of the sample of successes | two roots |
+| no report or confirmation arrives in time, or one of the agents runs version 0.4.0 or older | one root, or two if the sender's agent exports the heartbeat too |
+
+## The critical path
+
+Jaeger's critical path begins at the span that ends last, and leaves out the spans that overlap with it. A
+node often answers the sender at the same moment as it delivers the message. The order of the two would then
+decide between `send` and `receive`.
+
+So if the last delivery is slow or late, and the answer follows within {together_percent:g} % of its duration, its
+`receive` ends one microsecond after the answer. `canary.latency_s` is always the measured latency. If the
+answer comes later still, the time was spent waiting for it, and the path goes through `send`.
+
 ## Traces without a root
 
 Canary cannot know in advance which heartbeat will fail, so it asks your servers to trace every heartbeat. But
@@ -167,6 +193,8 @@ def traces() -> str:
     known = ATTRIBUTES.values()
     return TRACES.format(
         made=MADE,
+        root_wait_s=ROOT_WAIT_S,
+        together_percent=100 * TOGETHER_SHARE,
         spans=table(("span", "kind", "service", "below", "begins; ends", "means"), spans),
         servers=table(("span", "kind", "below", "means"), SERVERS),
         resource=table(

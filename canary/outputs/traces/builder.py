@@ -1,6 +1,6 @@
 """Builds the spans of one closed heartbeat, after the fact, with explicit times. `spans.py` describes them.
 
-Five details are for Jaeger's pages, as of version 2.13:
+Six details are for Jaeger's pages, as of version 2.13:
 
 * Jaeger returns the spans of a trace in random order, and its pages sort the children of a span by their start in
   microseconds. So no two of them start in the same microsecond.
@@ -11,6 +11,8 @@ Five details are for Jaeger's pages, as of version 2.13:
 * A row shows `peer.service` only if the span is of the kind `client` and has no children.
 * The critical path cuts a span at the end of its parent (`sanitizeOverFlowingChildren` in jaeger-ui). A
   delivery outlasts its request. So `receive` is below the root, and has only a link to the server's span.
+* The critical path begins at the child that ends last. So the last slow `receive` ends after an answer that
+  came together with it. A shorter `send` would end before the server's span, which causes a skew warning.
 """
 
 from dataclasses import dataclass, field
@@ -45,6 +47,9 @@ before `send`, each is delayed by this and by up to as much again, which follows
 
 SERVER_CLOCK_ERROR_MAX_S = 60.0
 """If the begin of a server's span differs by more from the time of the send, it is ignored."""
+
+TOGETHER_SHARE = 0.05
+"""An answer came together with a delivery if it followed within this share of the delivery's duration."""
 
 MESSAGING_SYSTEM = "chat"
 SLOW = "slow"
@@ -197,8 +202,7 @@ class _TraceBuilder:
         attributes |= _failure_attributes(failed) | ({spans.SLOW: True} if slow else {})
         status = _status(failed)
         role = f"{name}:{settled.route.receiver}"
-        ends_at = settled.received_at if settled.received_at is not None else settled.at
-        begins_at = self._receive_begins_at(settled)
+        begins_at, ends_at = self._receive_begins_at(settled), self._receive_ends_at(settled)
         if self.closed.remote:
             begins_at += max(0.0, min((SPREAD_US + self._spread_us(role)) / 1e6, (ends_at - begins_at) / 2))
         if settled.received_at is None and settled.verdict in UNJUDGED:
@@ -224,6 +228,17 @@ class _TraceBuilder:
         if settled.received_at is None and closed.answered_at is not None:
             return closed.answered_at
         return closed.sent_at
+
+    def _receive_ends_at(self, settled: Settled) -> float:
+        closed, received_at = self.closed, settled.received_at
+        if received_at is None:
+            return settled.at
+        is_delayed = settled.verdict is Verdict.LATE or is_slower(closed, settled)
+        if not is_delayed or closed.remote or closed.answered_at is None:
+            return received_at
+        is_last = all(one.received_at is None or one.received_at <= received_at for one in closed.settled)
+        is_together = 0 <= closed.answered_at - received_at <= TOGETHER_SHARE * (received_at - closed.sent_at)
+        return (_microseconds(closed.answered_at) + 1) / 1e6 if is_last and is_together else received_at
 
     def _accepting_node(self) -> Attributes:
         closed = self.closed

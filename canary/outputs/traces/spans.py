@@ -70,7 +70,7 @@ RECEIVE = SpanType(
     "the receiver's region",
     "`heartbeat`",
     "when the request was written; without a receipt, when `send` ends",
-    "with the receipt; without one, with the verdict",
+    "with the receipt, or [with an answer just after it](#the-critical-path); without one, with the verdict",
     "One route. It has a link to the server's span that handed out the event, if the event names it. "
     "A slow delivery has an error. "
     "A message that did not arrive has this span too, with an error. "

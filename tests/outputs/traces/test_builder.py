@@ -259,6 +259,26 @@ def test_a_receive_span_lasts_from_the_send_however_late_the_server_hands_the_ev
     assert receive.attributes.get("canary.fan_out_s") == pytest.approx(after_s)
 
 
+@pytest.mark.parametrize(
+    ("answered_at", "slower_at", "ends_us"),
+    [
+        (102.0, (NEAR, FAR), 102_000_001),
+        (102.09, (NEAR, FAR), 102_090_001),
+        (102.11, (NEAR, FAR), 102_000_000),
+        (101.9, (NEAR, FAR), 102_000_000),
+        (102.09, (), 102_000_000),
+    ],
+    ids=["at once", "together", "the answer is much later", "the answer is first", "not slow"],
+)
+def test_the_last_slow_delivery_ends_after_an_answer_that_came_with_it(answered_at, slower_at, ends_us):
+    """Jaeger's critical path begins at the span that ends last."""
+    routes = settled(heartbeat(), NEAR, latency_s=1.999), settled(heartbeat(), FAR, latency_s=2.0)
+    of = replace(closed(heartbeat(), *routes), answered_at=answered_at, slower_at=slower_at)
+    _, send, near, far = spans_of(of, DEMO)
+    assert (far.end_time, far.attributes["canary.latency_s"]) == (ends_us * 1000, 2.0)
+    assert (near.end_time, send.end_time) == (101_999_000_000, round(answered_at * 1e6) * 1000)
+
+
 def test_a_slow_delivery_makes_its_span_and_the_only_root_red():
     root, send, near, far = spans_of(replace(closed(heartbeat()), slower_at=(FAR,)), DEMO)
     wanted = {
