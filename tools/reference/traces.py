@@ -108,12 +108,13 @@ that [in its own heartbeats](regions.md#complete-traces). The root then has an e
 report. The other agent's spans are below the root, under a summary such as `heartbeat (undelivered)`.
 
 The other agent waits up to {root_wait_s:g} s for the sender's agent to confirm that the root has an error.
-Without that confirmation its summary is a root itself, so that the first row of the trace is still red:
+Without that confirmation its summary is a root itself, so that the first row of the trace is still red.
+That happens in two cases:
 
-| case | the trace has |
-| --- | --- |
-| the sender's agent has already exported the heartbeat without an error, as one of the sample of successes | two roots |
-| no report or confirmation arrives in time, or one of the agents runs version 0.4.0 or older | one root, or two if the sender's agent exports the heartbeat too |
+* The sender's agent has already exported the heartbeat without an error, for example in its sample of
+  successes. The trace then has two roots.
+* The report or the confirmation does not arrive in time, or one of the agents is too old to send it.
+  The trace then has two roots if the sender's agent exports the heartbeat too.
 
 ## The critical path
 
@@ -121,9 +122,10 @@ Jaeger's critical path begins at the span that ends last, and leaves out the spa
 node often answers the sender at the same moment as it delivers the message. The order of the two would then
 decide between `send` and `receive`.
 
-So if the last delivery is slow or late, and the answer follows within {together_percent:g} % of its duration, its
-`receive` ends one microsecond after the answer. `canary.latency_s` is always the measured latency. If the
-answer comes later still, the time was spent waiting for it, and the path goes through `send`.
+So the `receive` of the last delivery ends one microsecond after the answer, if that delivery is slow or late
+and the answer follows within {together_percent:g} % of its duration. `canary.latency_s` is always the
+measured latency. If the answer comes later still, the time was spent waiting for it, and the path goes
+through `send`.
 
 ## Traces without a root
 

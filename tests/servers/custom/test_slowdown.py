@@ -1,4 +1,4 @@
-"""A slow node and a slow store of real Socket.IO: canary has a plain client's latency, and Jaeger its path."""
+"""A slow node and a slow store of real Socket.IO: canary's latencies, and Jaeger's critical path."""
 
 import json
 import re
@@ -6,7 +6,6 @@ import shutil
 import signal
 import sys
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from statistics import median
@@ -115,7 +114,7 @@ class Slowdown(NamedTuple):
     params=[(part, is_traced) for part in ("node", "store") for is_traced in (True, False)],
     ids=lambda param: f"{param[0]}-{'traced' if param[1] else 'untraced'}",
 )
-def slowdown(request, tmp_path_factory) -> Iterator[Slowdown]:
+def slowdown(request, tmp_path_factory) -> Slowdown:
     (part, is_traced), place = request.param, tmp_path_factory.mktemp("slowdown")
     stack, config, journal = SlowSocketIo(place / "chat"), place / "regions.toml", place / "journal"
     address = f"127.0.0.1:{free_port()}"
@@ -137,7 +136,7 @@ def slowdown(request, tmp_path_factory) -> Iterator[Slowdown]:
         with follow(journal) as follower:
             slow = [one.heartbeat for one in follower.heartbeats_between(0.0, time.time()) if one.slower_at]
         traces = [spans_of(wait_until(lambda one=one: jaeger.trace(one.trace_id))) for one in slow]
-    yield Slowdown(latencies, status, canary("report", "--journal", journal, "--json").json, traces)
+    return Slowdown(latencies, status, canary("report", "--journal", journal, "--json").json, traces)
 
 
 def test_each_matrix_marks_the_slow_paths_and_has_their_latency(slowdown):
