@@ -114,8 +114,11 @@ class ShownPlaces:
         near = {labels for labels in {trial.labels for trial in trials} if matches(wider, labels)}
         covered = {labels for labels in near if matches(place, labels)}
         ends = {labels.receiver for labels in covered}
-        if literal[0] == "session" and len(ends) == 1 and ends.pop().node == UNKNOWN:
-            return False  # a newer session of this canary may be on another node
+        # A newer session of one canary may be on another node. And beside a further property, its node is the
+        # simpler explanation.
+        is_one_session = literal[0] == "session" and len(ends) == 1
+        if is_one_session and (ends.pop().node == UNKNOWN or len(_properties(place)) > 1):
+            return False
         inside = self._results(trials, covered)
         rest = self._results(trials, outside(scope.places, near))
 
