@@ -34,6 +34,7 @@ from canary.drivers import (
     Unreachable,
 )
 from canary.drivers.net.pinning import PIN
+from canary.drivers.silence import SessionSilent
 from canary.events import Canary, CanaryName, Heartbeat, HeartbeatId, Stamp
 from canary.testing.memory import BORN_WALL, GOOD, Build
 from tests.simulation.capacity import Queue
@@ -348,7 +349,7 @@ class World:
         await trio.sleep(min(lasting_s, patience_s))
         if lasting_s > patience_s:
             for session in quiet:
-                session.end("half-open: no pong and no other data", violation=True)
+                session.end_with(SessionSilent("half-open: no pong and no other data", patience_s))
             await trio.sleep(lasting_s - patience_s)
         for gate in gates:
             gate.open()
@@ -416,8 +417,11 @@ class DirectSession:
         return trio.current_time() - self._began_at
 
     def end(self, reason: str, violation: bool = False) -> None:
+        self.end_with(SessionEnded(reason, violation=violation))
+
+    def end_with(self, error: SessionEnded) -> None:
         if self._ended is None:
-            self._ended, self._ended_at = SessionEnded(reason, violation=violation), trio.current_time()
+            self._ended, self._ended_at = error, trio.current_time()
             self.poke()
 
     def miss_checks(self) -> None:
