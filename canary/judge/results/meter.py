@@ -86,7 +86,7 @@ class _Request(NamedTuple):
 
     @property
     def is_slowdown(self) -> bool:
-        return self.alarms.own == {Kind.LATE}
+        return self.alarms.own - {Kind.REORDERED} == {Kind.LATE}  # a slowdown reorders a few messages
 
     def has_alarm(self, activity: Activity) -> bool:
         return any(ACTIVITIES[kind] is activity for kind in self.alarms.own | self.alarms.other)
@@ -216,8 +216,8 @@ class ResultMeter:
         results = self._without_restarts(request, activity, results)
         from_at = min((one.due_at for one in results), default=recent_at)
         usual_s = before.usual_s if before else self._calls.usual_s(request.shard, aspect, request.onset_at)
-        if request.is_slowdown and usual_s:  # calls are too rare to show a slowdown by themselves
-            bound_s = max(self._tolerated_s, FAR_ABOVE * usual_s)
+        if request.is_slowdown:  # calls are too rare to show a slowdown by themselves
+            bound_s = max(self._tolerated_s, FAR_ABOVE * (usual_s or self._tolerated_s))
             results = [
                 one._replace(is_slow=one.is_slow or (one.latency_s or 0.0) > bound_s) for one in results
             ]

@@ -1,6 +1,7 @@
 """Counts the tests of a spot check in the rows of an alert: connect, send, receive and history."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from math import inf
 from typing import NamedTuple
 
 from canary.events import (
@@ -50,7 +51,7 @@ def spot_rows(
         Activity.CONNECT: _sessions(result, events),
         Activity.SEND: [*_sends(result.closed, codes, slowdowns)],
         Activity.RECEIVE: [_delivery(one, slowdowns) for one in result.settled if _is_judged(one)],
-        Activity.HISTORY: [*_lookups(result.closed, events)],
+        Activity.HISTORY: [*_lookups(result.closed, events, slowdowns)],
     }
     for kind, test in _further_failures(result):
         tests[ACTIVITIES[kind]].append(test._replace(failed=kind))
@@ -124,12 +125,19 @@ def _delivery(settled: Settled, slowdowns: Sequence[Slowdown]) -> Result:
     )
 
 
-def _lookups(heartbeats: Iterable[Closed], events: Sequence[Event]) -> Iterator[Result]:
-    """Yield one test for each heartbeat that was looked up."""
-    looked_up = {event.heartbeat for event in events if isinstance(event, Looked)}
+def _lookups(
+    heartbeats: Iterable[Closed], events: Sequence[Event], slowdowns: Sequence[Slowdown]
+) -> Iterator[Result]:
+    """Yield one test for each heartbeat that was looked up, with the latency of its last lookup."""
+    lookups_s = {one.heartbeat: one.at - one.began_at for one in events if isinstance(one, Looked)}
+    bounds_s = {one.shard: one.bound_s for one in slowdowns}
     for closed in heartbeats:
-        if (kind := _failure_of(closed, Activity.HISTORY)) or closed.heartbeat.id in looked_up:
-            yield _test(closed.heartbeat.sender, kind)
+        heartbeat, took_s = closed.heartbeat, lookups_s.get(closed.heartbeat.id)
+        if kind := _failure_of(closed, Activity.HISTORY):
+            yield _test(heartbeat.sender, kind)
+        elif took_s is not None:
+            is_slow = took_s > bounds_s.get(heartbeat.shard, inf)
+            yield _test(heartbeat.sender)._replace(latency_s=took_s, is_slow=is_slow)
 
 
 def _further_failures(result: SpotCheckResult) -> Iterator[tuple[Kind, Result]]:
