@@ -180,6 +180,13 @@ def test_nodes_that_have_all_dropped_their_connections_are_no_place():
     assert (brief.where, brief.advice) == ("", Advice(Action.CHECK_SERVERS))
 
 
+def test_no_other_path_works_if_only_the_outsiders_have_kept_their_sessions():
+    members = tuple(Rule(((("receiver", f"at-{node}"),),), Rate(9, 9), (), (node,)) for node in ("n1", "n2"))
+    row = failing(Kind.DETACHED, 2, 2, alarm=RowAlarm.OWN, node_pairs=(("n1", "n1"), ("n2", "n2")))
+    brief = briefing(measured(Kind.DETACHED, Scope(members, Rate(0, 18)), row))
+    assert (brief.where, brief.advice) == ("Where: on all tested nodes.", Advice(Action.CHECK_SERVERS))
+
+
 def test_a_node_that_refuses_logins_is_not_down_and_the_secret_is_not_blamed():
     refused = failing(Kind.DETACHED, 1, 3, ErrorCode(ErrorClass.LOGIN), RowAlarm.OWN)
     outages = (Outage("us", ("n2",), 3, False),)

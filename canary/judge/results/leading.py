@@ -34,13 +34,15 @@ def is_chance_peak(row: ResultRow, other: ResultRow) -> bool:
     is_comparable = harm_within_row(row)[:-1] == harm_within_row(other)[:-1]
     if not is_comparable or row.share <= other.share or other.affected < 2 * row.affected:
         return False
+    if row.share == 1 and not _is_sample(row):  # a total failure, which `other` has only after its repair
+        return False
     standard_error = sqrt(other.share * (1 - other.share) / row.tests)
     return row.share <= other.share + CHANCE_ERRORS * standard_error
 
 
 def _is_sample(row: ResultRow) -> bool:
-    """Return True for attempts to connect behind a load balancer. The other rows test each node equally."""
-    return row.activity is Activity.CONNECT and row.kind is Kind.UNCONNECTABLE and not row.node_pairs
+    """Return True for new sessions and reads behind a load balancer. Other tests use each node equally."""
+    return row.kind in (Kind.UNCONNECTABLE, Kind.UNREADABLE) and not row.node_pairs
 
 
 def harm_of(row: ResultRow) -> tuple[bool, bool, bool, bool, float]:

@@ -234,6 +234,9 @@ def scope_place(
         rules = [_without_properties(rule) for rule in rules]
     paths = _joined(one for rule in rules if (one := _rule_paths(rule, kind, topology, function)))
     row, is_alone = leading_row(rows), not any(one.alarm is RowAlarm.OTHER for one in rows)
+    if row and _has_hit_all_clients(row) and not any(any(one.regions) or one.shard for one in paths):
+        # The scope counts the outsiders too, whose idle sessions may stay open where no user's does.
+        return Place((FailingPaths(are_calls=True),), pattern=pattern)
     is_named = any(one.nodes or one.properties or any(one.regions) for one in paths)
     # A scope needs evidence for each of its rules, so it can lag behind the row.
     pairs = row.node_pairs if row else ()
@@ -253,6 +256,11 @@ def scope_place(
     place = Place(paths, has_rivals, others_work and is_alone and is_complete, pattern=pattern)
     is_half_named = any(bool(rule.sender_nodes) != bool(rule.receiver_nodes) for rule in rules)
     return replace(place, has_unnamed_end=is_half_named and topology.is_balanced)
+
+
+def _has_hit_all_clients(row: ResultRow) -> bool:
+    """Return True if all members have lost their sessions, at several nodes with their own addresses."""
+    return row.kind is Kind.DETACHED and row.failed == row.tests and len(row.node_pairs) > 1
 
 
 def _without_properties(rule: Rule) -> Rule:

@@ -156,6 +156,7 @@ def test_the_first_few_connections_do_not_remain_the_worst_time():
     assert _worst([later], [first]) == _worst([first], [later]) == (later,)
 
 
-def test_a_short_peak_that_chance_does_not_explain_is_the_worst_time():
-    peak, lasting = (failing(Kind.REJECTED, *counts, RowAlarm.OWN) for counts in [(18, 18), (40, 120)])
-    assert _worst([lasting], [peak]) == _worst([peak], [lasting]) == (peak,)
+@pytest.mark.parametrize("counts", [[(12, 18), (40, 180)], [(4, 4), (8, 10)]])
+def test_a_short_peak_that_chance_does_not_explain_is_the_worst_time(counts):
+    peak, lasting = (failing(Kind.REJECTED, *one, RowAlarm.OWN) for one in counts)
+    assert _worst([lasting], [peak]) == (peak,)
