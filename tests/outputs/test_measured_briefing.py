@@ -187,6 +187,12 @@ def test_no_other_path_works_if_only_the_outsiders_have_kept_their_sessions():
     assert (brief.where, brief.advice) == ("Where: on all tested nodes.", Advice(Action.CHECK_SERVERS))
 
 
+def test_a_row_does_not_quote_the_error_of_another():
+    rows = failing(Kind.DETACHED, 1, 9, alarm=RowAlarm.OWN), failing(Kind.UNDELIVERED, 41, 98)
+    brief = briefing(measured(Kind.DETACHED, NOWHERE, *rows, reason="no pong"))
+    assert (brief.leading, brief.rows[2].text) == ("receive", "41 of 98 missing")
+
+
 def test_a_node_that_refuses_logins_is_not_down_and_the_secret_is_not_blamed():
     refused = failing(Kind.DETACHED, 1, 3, ErrorCode(ErrorClass.LOGIN), RowAlarm.OWN)
     outages = (Outage("us", ("n2",), 3, False),)

@@ -139,7 +139,10 @@ def incident_rows(incident: Incident) -> tuple[BriefingRow, ...]:
     rows = result_rows(incident)
     match subject := incident.subject:
         case FailingDelivery():
-            return briefing_rows(rows, Lookups.of(incident), incident.reason, incident.path)
+            leading = leading_row(rows)
+            is_own_row = leading is not None and leading.activity is ACTIVITIES[incident.kind]
+            reason = incident.reason if is_own_row else ""
+            return briefing_rows(rows, Lookups.of(incident), reason, incident.path)
         case FailingFunction():
             return (*briefing_rows(rows), *(_function_row(part, incident) for part in incident.by_function))
         case FailingUsers(names=names, total=total):
