@@ -441,4 +441,5 @@ def _monitor(agent: Agent, watch: Watch, view: Callable[[], str], link: FleetLin
         probes=plan.probes,
         on_listening=lambda host, port: agent.on_serving(served_url(metrics, host, port)),
         reserve=plan.reserve,
+        port_fallback=metrics.port_fallback and agent.listen == metrics.listen,
     )

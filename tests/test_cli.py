@@ -570,6 +570,24 @@ def test_a_listen_address_in_use_is_reported_before_anything_is_sent(regions, tm
     )
 
 
+def test_with_port_fallback_an_agent_takes_a_free_port_and_names_it(regions, tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        address = f"127.0.0.1:{taken.getsockname()[1]}"
+        path = regions(text=f'{GOOD}[metrics]\nlisten = "{address}"\nport_fallback = true\n')
+        words = "run", "--for", "1s", "--listen", address, "--journal", tmp_path / "journal.sqlite"
+        done = on(path, *words, run=invoke_in_virtual_time)
+    assert done.code == 3
+    assert re.search(rf"{address} is in use, so this agent listens on (?!{address})127.0.0.1:", done.stderr)
+
+
+def test_port_fallback_does_not_move_an_address_that_other_machines_use(regions, tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        address = f":{taken.getsockname()[1]}"
+        path = regions(text=f'{GOOD}[metrics]\nlisten = "{address}"\nport_fallback = true\n')
+        done = on(path, "run", "--journal", tmp_path / "journal.sqlite", run=invoke_in_virtual_time)
+    assert (done.code, "Address already in use" in done.stderr) == (2, True)
+
+
 def test_a_run_with_a_time_limit_ignores_the_configured_listen_address(regions, tmp_path):
     """Scheduled runs may overlap with each other and with the agent that uses the configured address."""
     with socket.create_server(("127.0.0.1", 0)) as taken:

@@ -317,6 +317,7 @@ TAIL = f"""
 # The live page for a browser, and metrics for Prometheus. Only this machine can open this address.
 [metrics]
 listen = "{PAGE_ADDRESS}"
+port_fallback = true  # take a free port if another agent uses this one
 
 # Remove the `#` in front of the keys of a section to use it.
 

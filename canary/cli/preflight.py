@@ -51,6 +51,8 @@ def check_listen(config: Config) -> str:
     except EndpointError as error:
         port = listen_address(listen).port
         cause = getattr(error.__cause__, "errno", None)
+        if cause == errno.EADDRINUSE and config.metrics.port_fallback:
+            return f"Port {port} is in use, so a further agent will take another one."
         if cause == errno.EADDRINUSE:
             return f"Port {port} is in use. A running agent can reload this file; another one needs --listen."
         if cause == errno.EACCES:

@@ -13,7 +13,7 @@ from ipaddress import ip_address
 from urllib.parse import urlsplit
 
 from canary.capabilities import DEFAULT_DRIVER, Capabilities, Option
-from canary.config.addresses import listen_address
+from canary.config.addresses import is_loopback, listen_address
 from canary.config.alerts import Receivers, check_intervals, check_routed_shards, read_alerts
 from canary.config.balancing import (
     check_balancing,
@@ -297,9 +297,10 @@ def _otlp(table: "Table", signal: str) -> tuple[str | None, str]:
 def _metrics(table: "Table") -> Metrics:
     default = Metrics()
     listen = table.text("listen", default.listen) if table.has("listen") else default.listen
+    port_fallback = table.flag("port_fallback", default.port_fallback)
     if listen:
         try:
-            listen_address(listen)
+            port_fallback &= is_loopback(listen_address(listen).host)
         except ValueError as error:
             table.problem("listen", str(error))
     metrics = Metrics(
@@ -308,6 +309,7 @@ def _metrics(table: "Table") -> Metrics:
         table.duration("interval", default.interval_s),
         web_config_file=table.file("web_config_file"),
         external_url=table.base_url("external_url", WEB) if table.has("external_url") else "",
+        port_fallback=port_fallback,
     )
     table.close()
     return metrics

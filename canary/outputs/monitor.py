@@ -4,8 +4,10 @@ Besides the agent's events it measures how late the event loop wakes, the backlo
 CPU time and memory of the process.
 """
 
+import errno
 import gc
 import resource
+import socket
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, nullcontext
@@ -116,11 +118,29 @@ class MonitorConfig:
     on_listening: Callable[[str, int], None] = lambda host, port: None
     has_one_account: bool = False
     reserve: Sequence[Canary] = ()
+    port_fallback: bool = False
+    """As in `[metrics]`."""
 
     @property
     def constant_labels(self) -> dict[str, str]:
         """The labels that every sample has, whether it is scraped or pushed."""
         return {"fleet": self.fleet}
+
+
+def _listener(monitor: MonitorConfig) -> socket.socket:
+    try:
+        return bind(monitor.listen)
+    except EndpointError as error:
+        if not monitor.port_fallback or getattr(error.__cause__, "errno", None) != errno.EADDRINUSE:
+            raise
+    host = monitor.listen.rpartition(":")[0]
+    listener = bind(f"{host}:0")
+    address = f"{host}:{listener.getsockname()[1]}"
+    monitor.say(
+        f"{monitor.listen} is in use, so this agent listens on {address}. "
+        f"To ask it for its state, type `canary status {address}`"
+    )
+    return listener
 
 
 @asynccontextmanager
@@ -134,7 +154,7 @@ async def monitoring(monitor: MonitorConfig) -> AsyncIterator[Callable[[Event], 
         access = WebAccess(monitor.web_config if monitor.listen else None, monitor.say)
     except WebConfigError as error:
         raise EndpointError(str(error)) from None
-    listener = bind(monitor.listen) if monitor.listen else None
+    listener = _listener(monitor) if monitor.listen else None
     measuring = _Measuring(monitor)
     with listener or nullcontext():
         async with trio.open_nursery() as nursery:
