@@ -53,7 +53,8 @@ def false_figures(run: Run, uses: list[Use]) -> Iterator[str]:
                 if row.activity in CALLS:
                     calls = _calls(row.activity, machine, shard, uses, from_at, at)
                     # The record calls a slow answer failed, which a row may count as a success.
-                    count = Count(len(calls), sum(not use.kinds for use in calls), 0)
+                    tests = len(calls) + _unprepared(row.activity, machine, uses, from_at, at)
+                    count = Count(tests, sum(not use.kinds for use in calls), 0)
                     least = certain.count_calls(row, shard, calls, from_at, at)
                 else:
                     error_s = DUE_ERROR_S if row.activity is Activity.RECEIVE and len(run.hosts) > 1 else 0.0
@@ -123,6 +124,13 @@ def _calls(
     calls = [use for use in calls if use.sender.user.member and not use.is_search]
     own = [use for use in calls if (use.sender.machine, use.sender.user.shard) == (machine, shard)]
     return [use for use in own if from_at - ROUNDING_S <= use.at + use.latency_s <= until_at + ROUNDING_S]
+
+
+def _unprepared(activity: Activity, machine: str, uses: list[Use], from_at: float, until_at: float) -> int:
+    """Count the attempts to connect that have failed before their call, because no account could be made."""
+    lost = (use for use in uses if use.what == "session" and use.kinds and use.latency_s is None)
+    own = (use for use in lost if use.sender.machine == machine and activity is Activity.CONNECT)
+    return sum(from_at - ROUNDING_S <= use.at <= until_at for use in own)
 
 
 def _other_latency(run: Run, row: ResultRow, due: list[Use]) -> str:
