@@ -140,8 +140,8 @@ def incident_rows(incident: Incident) -> tuple[BriefingRow, ...]:
     match subject := incident.subject:
         case FailingDelivery():
             leading = leading_row(rows)
-            is_own_row = leading is not None and leading.activity is ACTIVITIES[incident.kind]
-            reason = incident.reason if is_own_row else ""
+            is_other_row = leading and leading.tests and leading.activity is not ACTIVITIES[incident.kind]
+            reason = "" if is_other_row else incident.reason
             return briefing_rows(rows, Lookups.of(incident), reason, incident.path)
         case FailingFunction():
             return (*briefing_rows(rows), *(_function_row(part, incident) for part in incident.by_function))
