@@ -149,6 +149,12 @@ DIFFERENCES = (
         {Phase.FAILING},
     ),
     Difference(
+        "a named account works again, while others go on failing",
+        {News.CHANGED},
+        lambda sent, now: bool(now.where.accounts) and not sent.where.accounts <= now.where.accounts,
+        {Phase.FAILING},
+    ),
+    Difference(
         "the failing node or session can no longer be tested",
         {News.CHANGED},
         lambda sent, now: now.evidence.is_unobserved and not sent.evidence.is_unobserved,

@@ -154,11 +154,11 @@ class Situation:
     def changed_for_s(self) -> float:
         """How long the claim has differed from the last message.
 
-        Failing rows count only up to their last failure. After a repair, their share and place keep changing
-        until the recovery is certain.
+        Failing rows and accounts count only up to their last failure. After a repair, their share and place
+        keep changing until the recovery is certain.
         """
         claim, until_wall = self.subject.claim, self.wall
-        if claim and claim.what.leading and not claim.evidence.is_unobserved:
+        if claim and (claim.what.leading or claim.where.accounts) and not claim.evidence.is_unobserved:
             until_wall = claim.evidence.last_failure_wall
         return until_wall - self.last.changed_wall
 
