@@ -76,7 +76,8 @@ class FailureRecord(Struct, frozen=True, gc=False):
     deliveries: Rate = Rate(0, 0)
     """Of the deliveries that were due on its shards from the onset to the last failure, how many failed: the mean share.
 
-    They are counted as for the availability. For a function that is probed, these are the results of its probes."""
+    They are counted as for the availability. While sends fail, only the agent's own senders count.
+    For a function that is probed, these are the results of its probes."""
     unfound: int = 0
     """Missing heartbeats that the store has not returned so far, and that are still looked up. They are not counted in `stored`."""
     deploys: tuple[Deploy, ...] = ()

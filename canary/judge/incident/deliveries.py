@@ -56,12 +56,19 @@ ROUNDING_S = 1e-4
 PROBE_STEP_S = 1.0
 """The period in which the results of probes are counted, whatever their pace."""
 
+OF_SENDS = (Kind.REJECTED, Kind.UNACKED)
+"""Only the agent of the sender sees these failures. Other agents would add only their successes."""
+
 SEPARATE = 0.0
 """The `Measured.period_s` of probes: each count has the due time of one probe."""
 
 
 class IncidentDeliveries:
-    """Pass each `Measured` event to `observe`. `carried` are the incidents of an earlier run, whose counts are continued."""
+    """Pass each `Measured` event to `observe`.
+
+    `carried` are the incidents of an earlier run, whose counts are continued.
+    `regions` are those of this agent's canaries.
+    """
 
     def __init__(
         self,
@@ -70,7 +77,9 @@ class IncidentDeliveries:
         carried: Iterable[FailureRecord],
         history: TrialHistory,
         stretch: Callable[[Collection[str]], float] = lambda _: 1.0,
+        regions: Collection[str] = (),
     ) -> None:
+        self._regions = regions
         self._stretch = stretch
         self._history = history
         self._heartbeats = heartbeats
@@ -219,7 +228,10 @@ class IncidentDeliveries:
 
     def _own(self, failure: FailureRecord, counts: Iterable[Counted]) -> list[Counted]:
         begin_at = self._begin_at(failure)
-        return [one for one in counts if one.due_at >= begin_at and one.group.shard in failure.shards]
+        own = [one for one in counts if one.due_at >= begin_at and one.group.shard in failure.shards]
+        if failure.kind in OF_SENDS and self._regions:
+            return [one for one in own if one.group.sender_region in self._regions]
+        return own
 
     def _begin_at(self, failure: FailureRecord) -> float:
         onset_at, period_s = self._onset_at(failure), self._period_s(failure)

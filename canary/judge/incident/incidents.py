@@ -136,8 +136,9 @@ class Incidents:
         self._witnesses = Witnesses(canaries, heartbeats, self._history, trails, min_nodes)
         self._lookups = LookupResults()
         self._failed_calls = FailedCalls(self._unjudged_s(shards))
+        regions = {canary.region for canary in canaries}
         self._deliveries = IncidentDeliveries(
-            heartbeats, wall_offset_s, carried, self._history, self._nodes.stretch
+            heartbeats, wall_offset_s, carried, self._history, self._nodes.stretch, regions
         )
         self._patterns = Patterns(canaries)
         self._shard_of = {canary.name: canary.shard for canary in canaries}

@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from canary.config import Heartbeats
-from canary.events import Availability, Counted, DeliveryGroup, Incident, Measured, Rate
+from canary.events import Availability, Counted, DeliveryGroup, Incident, Kind, Measured, Rate
 from canary.judge.incident.deliveries import KEPT_S, IncidentDeliveries
 from canary.judge.incident.history import TrialHistory
 from tests.outputs.records import incident
@@ -38,3 +38,17 @@ def test_an_agent_that_measures_nothing_any_more_has_no_share_that_fails_now():
 
 def test_an_incident_that_still_fails_does_not_say_that_nothing_fails():
     assert after([FAILING] * 20 + [CLEAN] * int(KEPT_S + 30), every_s=10).current.missed > 0
+
+
+def test_the_share_of_refused_sends_leaves_out_other_agents_whose_refused_sends_are_not_seen():
+    def share(kind: Kind) -> float:
+        deliveries = IncidentDeliveries(Heartbeats(), 0.0, (), TrialHistory(), regions={"us"})
+        state = replace(INCIDENT, kind=kind, last_failure_wall=20.0)
+        for second in range(20):
+            own = Counted(second + 0.5, GROUP, FAILING)
+            remote = Counted(own.due_at, from_europe, Availability(arrived=6, unwatched=3))
+            deliveries.observe(Measured(second + 4.5, 1.0, (own, remote), ()), [state])
+        return deliveries.with_shares(state, 23.5).current.share
+
+    from_europe = DeliveryGroup(GROUP.shard, "eu", "us", "b1")
+    assert (share(Kind.REJECTED), share(Kind.UNDELIVERED)) == (3 / 9, 3 / 15)
