@@ -75,7 +75,7 @@ WORDS = {
     Action.CHECK_FEDERATION: "check the federation between {names}: DNS, certificate and firewall",
     Action.CHECK_ROOMS_SERVER: "check {names}, the other server that has the rooms, and the connection to it",
     Action.CHECK_NETWORK: "check the network from {names} to the chat",
-    Action.CHECK_REGION: "check what only the clients in {names} use, such as a proxy or a node",
+    Action.CHECK_REGION: "check what only the clients in {names} use: their network, a proxy or a node",
     Action.TRY_ELSEWHERE: "try the chat from outside {names}, because dead machines look like a dead network",
     Action.RENEW_CERTIFICATE: "check the chat's certificate: its dates, names and issuer",
     Action.CHECK_DNS: "check the DNS records of the chat's name",
@@ -159,10 +159,11 @@ def _dead_network(now: Findings) -> Names:
     return path.regions if path and is_alone and len(path.regions) == 1 else None
 
 
-def _deaf_regions(now: Findings) -> Names:
+def _regions_on_sound_network(now: Findings) -> Names:
+    # A load balancer that chooses by the client's address sends a whole region to one node.
     path = now.place.network
-    is_connected = now.row is not None and now.row.activity is Activity.RECEIVE
-    return path.regions if path and path.finding is PathFinding.UNKNOWN and is_connected else None
+    is_sound = path and path.finding in (PathFinding.UNKNOWN, PathFinding.MUTE)
+    return path.regions if path and is_sound and path.works_from else None
 
 
 def _bad_network(now: Findings) -> Names:
@@ -251,7 +252,7 @@ STEPS = (
     Step(
         "no packet is acknowledged, and only one region tests the chat", Action.TRY_ELSEWHERE, _dead_network
     ),
-    Step("only peers get messages, and TCP shows no fault", Action.CHECK_REGION, _deaf_regions),
+    Step("the chat works for peers, and TCP shows no fault", Action.CHECK_REGION, _regions_on_sound_network),
     Step("TCP shows a fault, or only some regions fail", Action.CHECK_NETWORK, _bad_network),
     Step("named nodes keep restarting", Action.READ_LOGS, lambda now: now.restarting or None),
     Step(

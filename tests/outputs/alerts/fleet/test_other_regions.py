@@ -37,7 +37,7 @@ async def test_each_message_and_the_board_name_the_region_that_works(autojump_cl
         await trio.sleep(10)
     page, end = world.texts()
     assert "From near it works." in page
-    assert "check the network from far to the chat" in page
+    assert "check what only the clients in far use: their network, a proxy or a node" in page
     assert "from far, the chat could not be reached" in end
     assert " down" not in page + end
     assert (shown.incident.path.regions, shown.incident.path.works_from) == (("far",), ("near",))
