@@ -15,6 +15,7 @@ from canary.judge.incident.cause import (
     Fault,
     find_faults,
     have_one_cause,
+    is_within_outages,
     place_of,
     share_a_place,
     usual_reason,
@@ -95,8 +96,9 @@ class Attribution:
         if self.cause is None:
             return False
         known = self.cause, *self._with_same_cause.values()
-        has_replaced = self._has_replaced(self.cause, fault, failure)
-        return has_replaced or any(have_one_cause(own, fault) for own in known)
+        if self._has_replaced(self.cause, fault, failure) or is_within_outages(fault, known):
+            return True
+        return any(have_one_cause(own, fault) for own in known)
 
     def find_cause(self, failure: FailureRecord) -> None:
         """Find the cause among the present scopes again, and the rules that belong to it."""

@@ -224,6 +224,12 @@ def _is_outage_around(one: Fault, other: Fault) -> bool:
     return one.kind in OUTAGES and (one.place.contains(other.place) or _is_at(other, one.place.canaries))
 
 
+def is_within_outages(fault: Fault, known: Iterable[Fault]) -> bool:
+    """Return True if each failed route of `fault` has a canary that one of the `known` outages affects."""
+    outages = (one for one in known if one.kind in OUTAGES)
+    return _is_at(fault, {canary for one in outages for canary in one.place.canaries})
+
+
 def _is_at(fault: Fault, canaries: Set[str]) -> bool:
     return bool(fault.routes) and all(
         one.sender in canaries or one.receiver in canaries for one in fault.routes

@@ -26,7 +26,7 @@ from canary.events import (
     Trial,
 )
 from canary.judge.incident import Incidents
-from canary.judge.incident.cause import TOGETHER_S, Fault, Place, have_one_cause, place_of
+from canary.judge.incident.cause import TOGETHER_S, Fault, Place, have_one_cause, is_within_outages, place_of
 from canary.judge.incident.paths import Paths
 from tests.judge.incident.stories import OFFSET_S, Story
 from tests.support.places import (
@@ -449,6 +449,15 @@ def test_an_outage_explains_missing_messages_if_each_begins_or_ends_there(receiv
     missing = replace(fault(Kind.UNDELIVERED, "same_node=no"), routes=routes)
     assert have_one_cause(outage, missing) is same
     assert have_one_cause(missing, outage) is same
+
+
+def test_outages_at_several_nodes_together_explain_a_fault_at_all_of_them() -> None:
+    outages = [fault(Kind.DETACHED, f"receiver.node={node}") for node in ("us-0", "us-1")]
+    routes = tuple(Route(name, name) for name in ("us-0-us", "us-1-us"))
+    stale = replace(fault(Kind.STALE, "shard=us"), routes=routes)
+    assert is_within_outages(stale, outages)
+    assert not is_within_outages(stale, outages[:1])
+    assert not is_within_outages(stale, [replace(one, kind=Kind.LATE) for one in outages])
 
 
 def test_a_place_without_servers_has_no_cause_in_common_with_any_other() -> None:
