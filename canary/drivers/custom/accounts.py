@@ -169,6 +169,16 @@ class Accounts:
         """Call `Renewal.before` for the login of a canary."""
         self._login(canary).renewal.before(call)
 
+    def left_session(self, canary: Canary, call: str) -> None:
+        """Record that a refusal has ended the session of a canary, so that the next one has a new login."""
+        # A canary returns to a node with a name by itself.
+        if canary.sends and canary.is_balanced and self.node_from is None:
+            self._login(canary).renewal.left_unknown_node(call)
+
+    def before_session(self, canary: Canary) -> None:
+        """Call `Renewal.before_session` for the login of a canary."""
+        self._login(canary).renewal.before_session()
+
     def accepted(self, canary: Canary, call: str) -> None:
         """Call `Renewal.accepted` for the login of a canary."""
         if self.can_expire:

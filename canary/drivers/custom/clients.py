@@ -160,6 +160,8 @@ class Clients:
     async def _open(self, stack: AsyncExitStack, canary: Canary, attacher: Attacher) -> CustomSession:
         accounts = self.accounts
         users = attacher.accounts_of(canary)
+        for user in users:
+            accounts.before_session(user)
         logins = [await accounts.values(user) for user in users]
         async with accounts.opening_session(canary):
             began_at = trio.current_time()

@@ -245,6 +245,7 @@ class StepSender:
         reason = f"{failure}; the login may have expired, and was renewed"
         if not step.method:
             session.expire(reason)  # its frames would still be sent under the old login
+            self._accounts.left_session(canary, step.name)
         return _RefusedAndRenewed(reason) if isinstance(failure, SendRefused) else LoginExpired(reason)
 
     async def _post(self, session: CustomSession, step: DescribedStep, of_message: Values) -> Result:
