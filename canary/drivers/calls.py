@@ -33,7 +33,7 @@ from canary.drivers import (
 from canary.drivers.codes import TIMEOUT, http_code
 from canary.drivers.lenient_json import read_json
 from canary.drivers.net.identity import IDENTITY
-from canary.drivers.net.tracing import is_recording, stage, trace_headers
+from canary.drivers.net.tracing import is_recording, record_answer, stage, trace_headers
 from canary.drivers.net.transport import FOREIGN, PORTS, REPEATABLE, DialledTransport
 from canary.drivers.network import AGENT, Network, no_answer, redirect_text
 from canary.drivers.node_names import observe_cookies
@@ -236,6 +236,8 @@ class Calls:
         with stage(method, url.host, url.port or PORTS.get(url.scheme, 0), method) as reached:
             response = await self._transfer(canary, request)
             reached.status = response.status_code
+            if not request.extensions.get(FOREIGN):
+                record_answer(response.status_code, response.headers)
             return response
 
     async def _transfer(self, canary: Canary, request: httpx.Request) -> httpx.Response:

@@ -5,7 +5,7 @@ from msgspec.structs import force_setattr
 
 from canary.events.attempts import Attempted
 from canary.events.errors import ErrorCode
-from canary.events.heartbeats import CanaryName, Heartbeat, HeartbeatId, SenderReport, Word
+from canary.events.heartbeats import UNKNOWN, CanaryName, Heartbeat, HeartbeatId, SenderReport, Word
 from canary.events.paths import PathMeasured
 from canary.events.places import NodesListed, NodesReached, UsersRefused
 from canary.events.visits import SentAs, Visited
@@ -291,6 +291,8 @@ class Tried(Struct, frozen=True, gc=False):
     """The class of the error. None if the driver has set none."""
     is_for_alert: bool = False
     """True if it was made only so that an alert can show its result. It raises and ends no alarm."""
+    node: str = UNKNOWN
+    """The node that has answered, if the chat names it."""
 
 
 OVERLOADED = "more data arrives than this agent can judge"

@@ -4,12 +4,16 @@ The fleet decides and not the exporter, so that an incident names only traces th
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from itertools import count
 
 import trio
 
+from canary.config.records import NodeFrom
+from canary.drivers import DriverError
+from canary.drivers.codes import code_of
 from canary.drivers.net.tracing import Tracing
+from canary.drivers.node_names import named_node
 from canary.events import UNKNOWN, Attempted, Canary, HeartbeatId, Operation, is_sampled, trace_id
 
 WINDOW_S, FAILURES_MAX = 60.0, 10
@@ -23,11 +27,19 @@ STAGES_MAX = 50
 
 
 class Attempts:
-    """The attempts of a run. `tell` gets those with a trace, and must not wait. `successes` is the share from `[traces]`."""
+    """The attempts of a run. `tell` gets those with a trace, and must not wait.
+
+    `successes` is the share from `[traces]`. `node_from` has that key of each shard.
+    """
 
     def __init__(
-        self, epoch: str = "", successes: float = 0.0, tell: Callable[[Attempted], None] = lambda _: None
+        self,
+        epoch: str = "",
+        successes: float = 0.0,
+        tell: Callable[[Attempted], None] = lambda _: None,
+        node_from: Mapping[str, NodeFrom | None] = {},
     ) -> None:
+        self._node_from = node_from
         self._epoch, self._successes, self._tell = epoch, successes, tell
         self._numbers = count(1)
         self._traced: dict[str, list[Attempted]] = {}
@@ -36,7 +48,8 @@ class Attempts:
     def begin(self, operation: Operation, canary: Canary, traceparent: str = "") -> "Attempt":
         """Return the `with` block of an attempt. With a `traceparent`, the server's spans join that span and not the attempt."""
         name = HeartbeatId(f"{self._epoch}.{canary.name}.{operation.value}-{next(self._numbers)}")
-        return Attempt(name, operation, canary, traceparent, self._report)
+        node_from = self._node_from.get(canary.shard) if canary.is_balanced else None
+        return Attempt(name, operation, canary, traceparent, self._report, node_from)
 
     def _report(self, attempt: Attempted) -> None:
         if self._admit(attempt) if attempt.error else is_sampled(trace_id(attempt.id), self._successes):
@@ -62,7 +75,7 @@ def _sort_of(failure: Attempted) -> tuple[Operation, object]:
 class Attempt(Tracing):
     """One attempt. It gets no trace unless `end` is called, inside its `with` block or after it."""
 
-    __slots__ = ("_canary", "_operation", "_report")
+    __slots__ = ("_canary", "_node_from", "_operation", "_report")
 
     def __init__(
         self,
@@ -71,15 +84,31 @@ class Attempt(Tracing):
         canary: Canary,
         traceparent: str,
         report: Callable[[Attempted], None],
+        node_from: NodeFrom | None,
     ) -> None:
         super().__init__(traceparent, name)
         self._operation, self._canary, self._report = operation, canary, report
+        self._node_from = node_from
+
+    def answering_node(self, failure: DriverError | None = None) -> str:
+        """Return the node behind a load balancer whose HTTP answer has decided the attempt, or UNKNOWN.
+
+        Call this before `end`.
+        """
+        if self.last_answer is None:
+            return UNKNOWN
+        status, headers = self.last_answer
+        # A failure with another status has come later, for example on a websocket.
+        code = None if failure is None else code_of(failure)
+        has_decided = failure is None or (code is not None and code.status == status)
+        return (has_decided and named_node(self._node_from, headers)) or UNKNOWN
 
     def end(self, error: str = "", node: str | None = None) -> None:
         """Stop recording. `error` is empty after a success. The default `node` is the configured one."""
         canary, stages = self._canary, tuple(self.stages[-STAGES_MAX:])
         self.is_open = False
         self.stages.clear()  # the block of a session lasts long
+        self.last_answer = None
         self._report(
             Attempted(
                 self.attempt,

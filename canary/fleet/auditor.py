@@ -272,7 +272,7 @@ class _Reads:
             for oracle in Oracle:
                 look = Looked(request.heartbeat.id, oracle, True, began_at, at, node, asker.name)
                 await self._tell(span.mark(look))
-        await self._tell(Tried(asker.name, Aspect.READ, began_at, at, oracle=Oracle.STORED))
+        await self._tell(Tried(asker.name, Aspect.READ, began_at, at, oracle=Oracle.STORED, node=node))
         return True
 
     async def _look_up(self, asker: Canary, oracle: Oracle, heartbeats: list[Heartbeat]) -> None:
@@ -298,7 +298,8 @@ class _Reads:
             await self._report_failure(asker, oracle, attempt, _SlowAnswer(slow_text(at - began_at)))
             return
         self._pauses.pop((asker.name, oracle), None)
-        await self._tell(Tried(asker.name, Aspect.READ, began_at, at, oracle=oracle))
+        node = attempt.answering_node()
+        await self._tell(Tried(asker.name, Aspect.READ, began_at, at, oracle=oracle, node=node))
 
     async def _report_failure(
         self, asker: Canary, oracle: Oracle, attempt: Attempt, failure: DriverError
@@ -311,8 +312,9 @@ class _Reads:
         is_own = isinstance(failure, _OWN_FAILURES)
         remedy = failure.remedy if isinstance(failure, LookForbidden) and oracle not in self._answered else ""
         is_slow = isinstance(failure, _SlowAnswer)
+        node = attempt.answering_node(failure)
         if not is_own and not remedy:
-            attempt.end(str(failure))
+            attempt.end(str(failure), node)
         await self._tell(
             Tried(
                 asker.name,
@@ -325,6 +327,7 @@ class _Reads:
                 remedy,
                 is_slow,
                 code=code_of(failure),
+                node=node,
             )
         )
 
@@ -335,13 +338,14 @@ async def read_for_alert(
     """Look up an earlier heartbeat again, and report only whether the read has worked."""
     began_at, failure, answers = trio.current_time(), None, list[Looked]()
     with isolated(PART):
+        attempt, due_wall = asker.attempts.begin(Operation.READ, asker.canary), attrgetter("due_wall")
         try:
-            due_wall = attrgetter("due_wall")
-            answers = await _facts_from_driver(asker.driver, asker, oracle, [heartbeat], due_wall)
+            with attempt:
+                answers = await _facts_from_driver(asker.driver, asker, oracle, [heartbeat], due_wall)
         except* Exception as errors:  # noqa: BLE001 - as in `_look_up`
             failure = bugs.driver_error(errors, f"a lookup in shard {heartbeat.shard}")
-        name, at = asker.canary.name, trio.current_time()
-        call = Tried(name, Aspect.READ, began_at, at, oracle=oracle, is_for_alert=True)
+        name, at, node = asker.canary.name, trio.current_time(), attempt.answering_node(failure)
+        call = Tried(name, Aspect.READ, began_at, at, oracle=oracle, is_for_alert=True, node=node)
         if answers:
             await tell(call)
         elif failure is not None and not isinstance(failure, _OWN_FAILURES):

@@ -445,12 +445,13 @@ class Client:
         if is_declined:
             self.is_connecting = False
             if self.is_serving:
-                await self._tell(self._tried(began_at, is_for_alert))
+                await self._tell(self._tried(began_at, is_for_alert, session.node))
         elif failure is not None and opened is None:
+            node = attempt.answering_node(failure)
             try:
                 if not isinstance(failure, OWN_MATTERS):
-                    attempt.end(str(failure))
-                await self._report_failed_attempt(failure, began_at, is_for_alert)
+                    attempt.end(str(failure), node)
+                await self._report_failed_attempt(failure, began_at, is_for_alert, node)
             finally:
                 self.is_connecting = False
         elif failure is not None and opened is not None and not is_end_reported:
@@ -471,11 +472,13 @@ class Client:
             return self.placer is None or self.placer.accepts(self, node, is_forced)
         return True
 
-    def _tried(self, began_at: float, is_for_alert: bool) -> Tried:
+    def _tried(self, began_at: float, is_for_alert: bool, node: str) -> Tried:
         now = trio.current_time()
-        return Tried(self.canary.name, Aspect.CONNECT, began_at, now, is_for_alert=is_for_alert)
+        return Tried(self.canary.name, Aspect.CONNECT, began_at, now, is_for_alert=is_for_alert, node=node)
 
-    async def _report_failed_attempt(self, failure: DriverError, began_at: float, is_for_alert: bool) -> None:
+    async def _report_failed_attempt(
+        self, failure: DriverError, began_at: float, is_for_alert: bool, node: str
+    ) -> None:
         is_own = isinstance(failure, OWN_MATTERS)
         if isinstance(failure, OwnFault):
             # A proxy's fault is not admitted while sessions work, and is no fault of the chat either.
@@ -483,7 +486,7 @@ class Client:
         if self._current is None:
             await self.leave(failure)
         else:
-            call = self._tried(began_at, is_for_alert)
+            call = self._tried(began_at, is_for_alert, node)
             await self._tell(structs.replace(call, error=str(failure), excused=is_own, code=code_of(failure)))
             if isinstance(failure, LoginHeld) and self._sessions is not None and not is_for_alert:
                 due_at = call.at + max(failure.again_s, BACKOFF_MAX_S)
@@ -524,7 +527,7 @@ class Client:
             self._history.attach(session.node, session.build)
         await self._tell(self._attached_fact(session, now))
         if is_renewal:
-            await self._tell(Tried(self.canary.name, Aspect.CONNECT, began_at, now))
+            await self._tell(Tried(self.canary.name, Aspect.CONNECT, began_at, now, node=session.node))
         if self._attached is not None:
             self._attached.set()
             self._attached = None

@@ -173,7 +173,8 @@ async def _run(fleet: Fleet, following: Following, nursery: trio.Nursery) -> dic
     outputs: list[Output] = [*fleet.outputs, *([notices.handlers] if notices is not None else [])]
     # Once for all clients, because each mention of a method creates an object.
     put, put_receipt, admit = facts.put, facts.put_receipt, control.admit
-    attempts = Attempts(fleet.epoch, config.traces.successes, facts.put_probe)
+    node_from = {shard.name: shard.node_from for shard in config.shards}
+    attempts = Attempts(fleet.epoch, config.traces.successes, facts.put_probe, node_from)
     clients = [
         (ReserveClient if canary.is_reserve else Client)(
             canary,

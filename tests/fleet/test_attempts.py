@@ -5,15 +5,19 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from random import Random
 
+import httpx
 import pytest
 import trio
 from msgspec.structs import replace
 
+from canary.config.records import NodeFrom
+from canary.drivers import AttachError
+from canary.drivers.codes import TIMEOUT, http_code
 from canary.drivers.custom import open_driver
 from canary.drivers.net.tls import SystemTls
-from canary.drivers.net.tracing import stage, traceparent
+from canary.drivers.net.tracing import record_answer, stage, traceparent
 from canary.drivers.network import Sockets
-from canary.events import Attempted, Operation, trace_id
+from canary.events import UNKNOWN, Attempted, Operation, trace_id
 from canary.fleet.attempts import Attempts
 from canary.fleet.client import Client
 from canary.journal import Author
@@ -109,3 +113,20 @@ async def test_a_new_sort_of_failure_has_a_trace_although_a_deploy_has_just_caus
             raise OSError
         attempt.end("failed", f"n{node}")
     assert failing_stage(traced[-1]).name == "login"
+
+
+@pytest.mark.parametrize(
+    ("status", "failure", "node"),
+    [
+        (200, None, "n2"),
+        (500, AttachError("failed", code=http_code(500)), "n2"),
+        (200, AttachError("the handshake after the login failed", code=http_code(502)), UNKNOWN),
+        (200, AttachError("the next request got no answer", code=TIMEOUT), UNKNOWN),
+    ],
+)
+async def test_an_attempt_has_the_node_of_the_answer_that_decided_it(status, failure, node):
+    attempts = Attempts(node_from={ONE.shard: NodeFrom("header", "X-Node")})
+    with attempts.begin(Operation.READ, ONE) as attempt:
+        record_answer(200, httpx.Headers({"X-Node": "n1"}))
+        record_answer(status, httpx.Headers({"X-Node": "n2"}))
+    assert attempt.answering_node(failure) == node

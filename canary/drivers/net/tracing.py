@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from secrets import token_hex
 from typing import Any, Self
 
+import httpx
 import trio
 
 from canary.events import HeartbeatId, Stage, span_id, trace_id
@@ -33,7 +34,7 @@ class Tracing:
     Stages are recorded if there is an `attempt`. Tasks that outlast the block belong to no span afterwards.
     """
 
-    __slots__ = ("attempt", "began_at", "begun", "is_open", "stages", "traceparent")
+    __slots__ = ("attempt", "began_at", "begun", "is_open", "last_answer", "stages", "traceparent")
 
     def __init__(self, traceparent: str = "", attempt: HeartbeatId = HeartbeatId("")) -> None:  # noqa: B008 - a text
         self.traceparent, self.attempt = traceparent, attempt
@@ -42,6 +43,8 @@ class Tracing:
         self.stages: list[Stage] = []
         self.begun = 0
         """The number of stages that have begun."""
+        self.last_answer: tuple[int, httpx.Headers] | None = None
+        """The status and the headers of the chat's latest HTTP answer in an attempt."""
 
     def __enter__(self) -> Self:
         _CURRENT.set((self, ""))
@@ -95,6 +98,12 @@ def is_recording() -> bool:
     """Return whether `stage` has an effect in the current task."""
     current = _CURRENT.get()
     return current is not None and current[0].is_open and bool(current[0].attempt)
+
+
+def record_answer(status: int, headers: httpx.Headers) -> None:
+    """Keep an HTTP answer of the chat as `last_answer` of the current attempt, if there is one."""
+    if (current := _CURRENT.get()) is not None and is_recording():
+        current[0].last_answer = status, headers
 
 
 @contextmanager

@@ -1,7 +1,7 @@
 """The tests of the rows connect and history, and the nodes that have dropped their sessions."""
 
 from collections import defaultdict, deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Sequence, Set
 from dataclasses import dataclass
 from math import inf
 from statistics import median
@@ -150,7 +150,14 @@ class CallResults:
             calls = sorted((one for one in latest if one.at >= since_at), key=lambda one: one.at)
         # A replay that works says nothing about a store that fails.
         failing = {one.oracle for one in calls if one.error}
-        return [_of_call(one) for one in calls if not failing or one.oracle in failing]
+        nodes = self._met_nodes(shard)
+        return [_of_call(one, nodes) for one in calls if not failing or one.oracle in failing]
+
+    def _met_nodes(self, shard: str) -> set[str]:
+        return {
+            *(node.name for node in self.connected_nodes(shard)),
+            *(end.node for end in self._ends[shard]),
+        }
 
     def usual_s(self, shard: str, aspect: Aspect, before_at: float) -> float | None:
         """Return the median duration of the calls that had succeeded by this time, if any is still kept."""
@@ -221,8 +228,10 @@ def _is_same_session(attached: Tried, renewal: Tried) -> bool:
     return is_untimed and not (attached.error or renewal.error)
 
 
-def _of_call(call: Tried) -> Result:
+def _of_call(call: Tried, met_nodes: Set[str]) -> Result:
+    # A load balancer that has reached no node may put another word in the place of the name.
+    node = call.node if call.node in met_nodes else UNKNOWN
+    result = Result(call.began_at, call.at, call.canary, sender_node=node, receiver_node=node)
     if call.error and not call.is_slow:
-        kind = CALL_RULES[call.aspect].kind
-        return Result(call.began_at, call.at, call.canary, kind, code=call.code, reason=call.error)
-    return Result(call.began_at, call.at, call.canary, None, call.at - call.began_at or None, call.is_slow)
+        return result._replace(failed=CALL_RULES[call.aspect].kind, code=call.code, reason=call.error)
+    return result._replace(latency_s=call.at - call.began_at or None, is_slow=call.is_slow)

@@ -286,8 +286,10 @@ class ResultMeter:
         self, request: _Request, activity: Activity, results: list[Result], from_at: float, until_at: float
     ) -> ResultRow:
         row = row_of(activity, results, request.alarms)
-        if activity in (Activity.CONNECT, Activity.HISTORY) and row.state is RowState.FAILING:
-            nodes = self._calls.own_nodes(CanaryName(one.canary) for one in results if one.failed)
+        if activity in (Activity.CONNECT, Activity.HISTORY):
+            # Calls behind a load balancer are too few to show each failing node.
+            failed = [one for one in results if one.failed and row.state is RowState.FAILING]
+            nodes = self._calls.own_nodes(CanaryName(one.canary) for one in failed)
             row = replace(row, node_pairs=tuple((node, node) for node in nodes[:NODE_PAIRS_MAX]))
         return replace(
             row, from_wall=from_at + self._wall_offset_s, until_wall=until_at + self._wall_offset_s
