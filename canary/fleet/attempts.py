@@ -98,10 +98,11 @@ class Attempt(Tracing):
         if self.last_answer is None:
             return UNKNOWN
         status, headers = self.last_answer
-        # A failure with another status has come later, for example on a websocket.
-        code = None if failure is None else code_of(failure)
-        has_decided = failure is None or (code is not None and code.status == status)
-        return (has_decided and named_node(self._node_from, headers)) or UNKNOWN
+        if failure is not None:
+            code = code_of(failure)
+            if code is None or code.status != status:
+                return UNKNOWN  # the failure came after that answer, for example on a websocket
+        return named_node(self._node_from, headers) or UNKNOWN
 
     def end(self, error: str = "", node: str | None = None) -> None:
         """Stop recording. `error` is empty after a success. The default `node` is the configured one."""

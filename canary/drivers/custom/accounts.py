@@ -170,7 +170,7 @@ class Accounts:
         self._login(canary).renewal.before(call)
 
     def left_session(self, canary: Canary, call: str) -> None:
-        """Record that a refusal has ended the session of a canary, so that the next one has a new login."""
+        """Call `Renewal.left_unknown_node` if a refusal has ended the session of a sender on such a node."""
         # A canary returns to a node with a name by itself.
         if canary.sends and canary.is_balanced and self.node_from is None:
             self._login(canary).renewal.left_unknown_node(call)
