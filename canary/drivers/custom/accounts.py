@@ -4,6 +4,7 @@ import dataclasses
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 from urllib.parse import urlencode, urlsplit
 from uuid import uuid4
@@ -31,7 +32,7 @@ from canary.drivers.custom.templates import (
 )
 from canary.drivers.custom.web.calls import PageCalls
 from canary.drivers.logins import LockedOut, LoginPolicy, Renewal, TooManyLogins, limit_in
-from canary.drivers.net.tracing import stage
+from canary.drivers.net.tracing import stage, untraced
 from canary.drivers.network import Network
 from canary.drivers.tokens import IssuedTokens, sign_token
 from canary.drivers.web.cors import CROSS_ORIGIN
@@ -183,6 +184,20 @@ class Accounts:
         """Call `Renewal.accepted` for the login of a canary."""
         if self.can_expire:
             self._login(canary).renewal.accepted(call)
+
+    async def is_login_valid(
+        self, canary: Canary, call: str, values: Values, repeat: Callable[[], Awaitable[bool]]
+    ) -> bool:
+        """Return True if a call that was refused behind a load balancer works again with the same login.
+
+        `repeat` makes the call, and returns whether it has worked. It is no part of the failure's trace.
+        """
+        may_be_valid = partial(self._login(canary).renewal.may_be_valid, call, values[LOGIN_NUMBER])
+        if not canary.is_balanced or not may_be_valid():
+            return False
+        with untraced():
+            has_worked = await repeat()
+        return has_worked and may_be_valid()  # a login of another task may have replaced the cookies
 
     def refused(self, canary: Canary, call: str, values: Values, *, hides_failure: bool = False) -> bool:
         """Return True if a call with these placeholders may have failed because its login has expired, as `Renewal.refused` does.

@@ -1,7 +1,7 @@
 """The clients of one shard of a described chat: keeps their sessions, and chooses the one over which a step is sent."""
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from math import inf
@@ -174,12 +174,15 @@ class Clients:
                 except AttachError as error:
                     if not any(self._sessions.values()):
                         self._created.forget()
+                    # A second timeout would delay the report of an outage. The next attach has the new login.
+                    is_timeout = trio.current_time() >= began_at + HELLO_S
+                    repeat = partial(_can_open, attacher, canary, logins)
+                    if not is_timeout and await accounts.is_login_valid(canary, "connect", logins[0], repeat):
+                        raise
                     may_have_expired = [
                         accounts.session_refused(user, login, error)
                         for user, login in zip(users, logins, strict=True)
                     ]
-                    # A second timeout would delay the report of an outage. The next attach has the new login.
-                    is_timeout = trio.current_time() >= began_at + HELLO_S
                     if is_last or is_timeout or not any(may_have_expired):
                         raise
                 logins = [await accounts.values(user) for user in users]
@@ -312,6 +315,14 @@ class Clients:
             if not self._sessions.get(canary.name):  # messages must go to the session that is read
                 self._remember(session)
             yield session
+
+
+async def _can_open(attacher: Attacher, canary: Canary, logins: Sequence[Values]) -> bool:
+    """Return whether a session opens with these logins. It is closed at once."""
+    with trio.move_on_after(HELLO_S), suppress(AttachError):
+        async with attacher.open(canary, *logins):
+            return True
+    return False
 
 
 async def _end(sessions: list[CustomSession]) -> None:

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from math import inf
 from typing import Any
 
@@ -65,9 +66,17 @@ async def read_messages(
     """
     call, known = history.step.name, known or {}
     login = {**known, **await _login(accounts, asker)}
-    answer = await _ask(accounts, history, asker, room, login)
-    if isinstance(answer, LookFailed) and accounts.refused(asker, call, login):
-        answer = await _ask(accounts, history, asker, room, {**known, **await _login(accounts, asker)})
+    ask = partial(_ask, accounts, history, asker, room)
+
+    async def repeat() -> bool:
+        return not isinstance(await ask(login), LookFailed)
+
+    answer = await ask(login)
+    if isinstance(answer, LookFailed):
+        if await accounts.is_login_valid(asker, call, login, repeat):
+            raise answer
+        if accounts.refused(asker, call, login):
+            answer = await ask({**known, **await _login(accounts, asker)})
     if isinstance(answer, LookFailed):
         raise answer
     accounts.accepted(asker, call)

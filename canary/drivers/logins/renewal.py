@@ -2,6 +2,9 @@
 
 Chats refuse an expired login in many forms, and a failing chat uses the same ones. So the form proves little. The login is renewed
 once, and if the same kind of call fails with the new login too, the chat is at fault.
+
+Behind a load balancer, the new login may succeed only because it reaches another node. So the old one is
+tried once more before that. If it works, it has not expired, and the refusal counts.
 """
 
 from dataclasses import dataclass
@@ -48,6 +51,10 @@ class Renewal:
         self._blamed: set[str] = set()
         """The kinds of calls whose last refusal counted against the chat, without a renewal."""
         self._doubts: dict[str, _Doubt] = {}
+        self._accepted_numbers: dict[str, int] = {}
+        """The login that the chat has last accepted for each kind of call."""
+        self._reusable: set[str] = set()
+        """The kinds of calls for which the chat has accepted a login twice. Others may use a login up."""
         self._left_at: dict[str, float] = {}
         """When the refusal of each kind of call last ended a session on an unknown node."""
 
@@ -76,6 +83,13 @@ class Renewal:
         self._life_s = max(self._life_s, trio.current_time() - self._began_at)
         self._doubts.pop(call, None)
         self._blamed.discard(call)
+        if self._accepted_numbers.get(call) == self.number:
+            self._reusable.add(call)
+        self._accepted_numbers[call] = self.number
+
+    def may_be_valid(self, call: str, number: int) -> bool:
+        """Return True if `number` is the present login, and nothing shows that `call` needs another."""
+        return number == self.number and call in self._reusable and call not in self._doubts
 
     def refused(self, call: str, number: int, *, hides_failure: bool = False) -> bool:
         """Record that the chat refused a call with the login `number`. Return True if expiry may explain that.

@@ -59,6 +59,17 @@ def default_span(parent: str) -> AbstractContextManager[object]:
     return nullcontext() if traceparent() else Tracing(parent)
 
 
+@contextmanager
+def untraced() -> Iterator[None]:
+    """Run a block whose calls belong to no span."""
+    outer = _CURRENT.get()
+    _CURRENT.set(None)
+    try:
+        yield
+    finally:
+        _CURRENT.set(outer)
+
+
 def traceparent() -> str:
     """Return the `traceparent` of the current span, or an empty string if there is none."""
     tracing, stage_id = _CURRENT.get() or (None, "")

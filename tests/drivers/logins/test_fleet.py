@@ -13,12 +13,13 @@ import trio
 from websockets.protocol import State
 
 from canary.config import Secret
+from canary.drivers import AttachError, LookFailed
 from canary.drivers.custom import open_driver
 from canary.events import Acked, Alarm, Attached, Blind, Detached, IncidentId, Kind, Tier, Unanswered
 from canary.fleet import Fleet, run_fleet
 from canary.judge.watch import Watch
 from canary.plan import make_plan
-from tests.drivers.custom.chats import SECRET, ChatServer, described
+from tests.drivers.custom.chats import ONE, SECRET, ChatServer, described
 
 LOGIN = 'login = { post = "/login", json = { user = "{user}", password = "{secret}" }, take = { token = "token" } }\n'
 FORM = LOGIN.replace('take = { token = "token" }', 'take = { token = "cookie:session" }')
@@ -28,6 +29,7 @@ subscribe = { frame = { type = "join", room = "{room}" }, expect = { type = "ok"
 """
 POST = 'send = { post = "/say", json = { token = "{token}", room = "{room}", text = "{text}" }, expect = { type = "ok" } }\n'
 FRAME = 'send = { frame = { type = "say", room = "{room}", text = "{text}" }, expect = { type = "ok" }, refused = { type = "no" } }\n'
+HISTORY = 'history = { get = "/history?token={token}", list = "messages" }\n'
 OK, NO = {"type": "ok"}, {"type": "no"}
 WINDOW_S = 25
 """The chat allows `logins_max` logins in this time. A canary that has no session for so long would page otherwise."""
@@ -233,3 +235,75 @@ async def test_a_limit_that_lets_no_user_log_in_pages_for_the_chat(
     assert pages(events)[0].kind is (Kind.DETACHED if ends_sessions else Kind.REJECTED)
     assert not [event for event in events if isinstance(event, Blind)]
     assert chat.limited <= {"": 12, "2": 66, "300": 4}[retry_after]
+
+
+class BalancedChat(Chat):
+    """While `is_broken`, every third session and read reaches a node that refuses all logins."""
+
+    def __init__(self, life_s=inf):
+        super().__init__(life_s=life_s)
+        self.asked_for, self.refused = Counter(), Counter()
+
+    def accepts(self, call, token):
+        self.asked_for[call] += 1
+        is_accepted = self.is_valid(token) and not (self.is_broken and self.asked_for[call] % 3 == 0)
+        self.refused[call] += not is_accepted
+        return is_accepted
+
+    def refusal(self, client):
+        return 0 if self.accepts("connect", client.query["token"]) else 401
+
+    def rest(self, request):
+        if request.url.path != "/history":
+            return super().rest(request)
+        is_accepted = self.accepts("read", request.url.params["token"])
+        return httpx.Response(200, json={"messages": []}) if is_accepted else httpx.Response(401)
+
+
+class ChatWithTickets(BalancedChat):
+    """A login opens one session."""
+
+    def refusal(self, client):
+        status = super().refusal(client)
+        self.expiries.pop(client.query["token"], None)
+        return status
+
+
+async def failed_calls(odd, beat, chat, call, is_broken=False):
+    """Make three calls and then twenty more, through one address. Return how many of those have failed."""
+    odd.websocket, odd.rest = chat.serve, chat.rest
+    config = described(LOGIN + SESSION + FRAME + HISTORY)
+    failures = 0
+    async with open_driver(config.shards[0], config.fleet, 1.0, odd) as driver:
+        for number in range(23):
+            chat.is_broken = is_broken and number >= 3
+            try:
+                if call == "read":
+                    await driver.stored(ONE, [beat(ONE)])
+                else:
+                    async with driver.attach(ONE):
+                        pass
+            except (AttachError, LookFailed):
+                failures += 1
+            await trio.sleep(20)
+    return failures
+
+
+@pytest.mark.parametrize("call", ["connect", "read"])
+async def test_each_refusal_of_a_valid_login_by_one_node_counts(odd, beat, call, autojump_clock):
+    chat = BalancedChat()
+    assert await failed_calls(odd, beat, chat, call, is_broken=True) == chat.refused[call] >= 6
+    assert len(chat.login_times) == 1
+
+
+@pytest.mark.parametrize("call", ["connect", "read"])
+async def test_an_expired_login_is_no_failure_behind_one_address(odd, beat, call, autojump_clock):
+    chat = BalancedChat(life_s=90)
+    assert await failed_calls(odd, beat, chat, call) == 0
+    assert len(chat.login_times) == 5
+
+
+async def test_a_login_that_opens_only_one_session_is_not_tried_a_third_time(odd, beat, autojump_clock):
+    chat = ChatWithTickets()
+    assert await failed_calls(odd, beat, chat, "connect") == 0
+    assert chat.refused["connect"] == len(chat.login_times) - 1
