@@ -289,14 +289,22 @@ def test_a_failure_that_may_have_begun_before_its_first_test_has_a_least_duratio
     assert "or earlier, for at least" in briefing(record).headline
 
 
+def test_a_node_that_is_down_is_not_named_a_second_time():
+    rules = tuple(Rule(((("receiver.node", node),),), Rate(9, 9)) for node in ("n2", "n3"))
+    row, down = failing(Kind.DETACHED, 2, 3, alarm=RowAlarm.OWN), (Outage("us", ("n3",), 3, False),)
+    record = measured(Kind.DETACHED, Scope(rules, Rate(0, 9)), row, outages=down)
+    assert "Where: n3 is down. Also at n2." in briefing(record).text
+
+
+@pytest.mark.parametrize("paged", [(18, 100), (1, 6)])
 @pytest.mark.parametrize(("missing", "is_news"), [(17, False), (30, True)])
-def test_a_higher_peak_is_news_only_if_the_headline_differs(missing, is_news):
-    def claim(missing: int, worst: int):
-        row = failing(Kind.UNDELIVERED, missing, 100, alarm=RowAlarm.OWN)
+def test_a_higher_peak_is_news_only_if_the_headline_differs(paged, missing, is_news):
+    def claim(missing: int, tests: int, worst: int):
+        row = failing(Kind.UNDELIVERED, missing, tests, alarm=RowAlarm.OWN)
         rate = Rate(worst, 100)
         return claim_of(measured(Kind.UNDELIVERED, NOWHERE, row, worst=rate, deliveries=rate))
 
-    assert bool(news_between(claim(18, 18), claim(missing, 33))) is is_news
+    assert bool(news_between(claim(*paged, 18), claim(missing, 100, 33))) is is_news
 
 
 @pytest.mark.parametrize("also", [(), (Kind.UNREADABLE,)])

@@ -178,6 +178,7 @@ def _delivery_place(incident: Incident) -> Place:
         return place
     paths = tuple(one for one in place.paths if not one.nodes or not set(one.nodes) <= set(down))
     paths = tuple(one for one in paths if not (one.test_users or one.is_everywhere))
+    paths = tuple(replace(one, at_nodes=tuple(sorted({*one.at_nodes} - {*down}))) for one in paths)
     codes = (row.code for row in rows if row.activity is Activity.CONNECT and row.code)
     refuses = any(code.error_class is ErrorClass.LOGIN for code in codes)
     place = replace(place, paths=paths, down=down, lost=lost, others_work=False, refuses_logins=refuses)

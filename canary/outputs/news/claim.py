@@ -60,6 +60,8 @@ class HowMuch(Struct, frozen=True):
     escalations: int
     has_no_session: bool = False
     """True if no test client is connected. The chat counts as down some seconds later."""
+    shown_share: float | None = None
+    """The share in the headline. Unlike `share`, it may be that of a few tests."""
 
 
 class Evidence(Struct, frozen=True):
@@ -124,6 +126,7 @@ def claim_of(incident: Incident) -> Claim:
             outages=Outage.extent_of(incident.outages),
             escalations=incident.escalations,
             has_no_session=findings.has_no_session or is_down(incident),
+            shown_share=row.share if row and row.tests and not incident.has_stopped else None,
         ),
         Evidence(
             episodes=incident.episodes,

@@ -209,7 +209,7 @@ def _reads_no_worse(sent: Claim, now: Claim) -> bool:
 
     The worst share of a steady failure grows by chance.
     """
-    before, share = sent.how_much.share, now.how_much.share
+    before, share = sent.how_much.shown_share, now.how_much.shown_share
     if now.what.leading is None or before is None or share is None:
         return False
     has_same_rows = (sent.what.leading, sent.what.in_rows) == (now.what.leading, now.what.in_rows)
