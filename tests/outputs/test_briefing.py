@@ -308,15 +308,3 @@ def test_resolved_names_each_failure_of_the_incident():
     assert "80% of messages did not arrive" in end.headline
     assert end.ending == f"Also: up to 20% of sends failed; {symptom_text(Kind.DUPLICATED, is_over=True)}."
     assert briefing(failing).ending == ""
-
-
-def test_resolved_states_no_share_of_a_few_reads():
-    rows = (
-        ResultRow(Activity.SEND, RowState.FAILING, 10, 10, kinds=((Kind.UNACKED, 10),), alarm=RowAlarm.OWN),
-        ResultRow(
-            Activity.HISTORY, RowState.FAILING, 3, 1, kinds=((Kind.UNREADABLE, 1),), alarm=RowAlarm.OWN
-        ),
-    )
-    ended = failure(ONE_NODE, also=(Kind.UNREADABLE,), measured=(ShardResults("us", rows, rows),))
-    end = briefing(replace(ended, kind=Kind.UNACKED, resolved_wall=ONSET + 60)).shortened()
-    assert end.ending == "Also: history reads failed."

@@ -1,6 +1,6 @@
 """The tests of the rows connect and history, and the nodes that have dropped their sessions."""
 
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Sequence, Set
 from dataclasses import dataclass
 from math import inf
@@ -147,11 +147,23 @@ class CallResults:
         else:
             members = {one.name for one in self._members(shard)}
             latest = (one for one in self._latest.values() if one.aspect is aspect and one.canary in members)
-            calls = sorted((one for one in latest if one.at >= since_at), key=lambda one: one.at)
+            calls = self._at_last_failure([one for one in latest if one.at >= since_at], since_at)
         # A replay that works says nothing about a store that fails.
         failing = {one.oracle for one in calls if one.error}
         nodes = self._met_nodes(shard)
         return [_of_call(one, nodes) for one in calls if not failing or one.oracle in failing]
+
+    def _at_last_failure(self, latest: Sequence[Tried], since_at: float) -> list[Tried]:
+        """Return the `latest` calls as they were when the last of them failed, oldest first.
+
+        The canaries notice a repair one after the other, and the share would fall meanwhile.
+        """
+        calls = {(one.canary, one.oracle): one for one in latest}
+        if failed := [one for one in latest if one.error]:
+            last = max(failed, key=lambda one: one.at)
+            kept = self._calls[self._canaries[last.canary].shard, last.aspect]
+            calls |= {(one.canary, one.oracle): one for one in kept if since_at <= one.at <= last.at}
+        return sorted(calls.values(), key=lambda one: one.at)
 
     def _met_nodes(self, shard: str) -> set[str]:
         return {
@@ -169,9 +181,12 @@ class CallResults:
         """Return a result for each member: failed if it has no session, or if the chat has dropped one.
 
         A drop counts from `from_at` on. Unless `counts_restarts`, it does not once the canary is back.
+        While a node is down, which explains the alarm, the single drop of another one is a restart too.
         """
-        drops = [one for one in self._ends[shard] if one.is_drop and one.fact.at >= from_at]
-        lost = {one.fact.canary: one.fact for one in drops if counts_restarts} | self._absent
+        drops = [one.fact for one in self._ends[shard] if one.is_drop and one.fact.at >= from_at]
+        counts, least = Counter(one.canary for one in drops), 2 if self._has_outage(shard, now) else 1
+        lost = {one.canary: one for one in drops if counts_restarts and counts[one.canary] >= least}
+        lost |= self._absent
         results = []
         for canary in self._members(shard):
             if fact := lost.get(canary.name):
@@ -181,6 +196,11 @@ class CallResults:
             elif canary.name in self._sessions:
                 results.append(Result(now, now, canary.name))
         return results
+
+    def _has_outage(self, shard: str, now: float) -> bool:
+        """Return True if a canary has been without a session for longer than a restart takes."""
+        ended_at = {one.fact.canary: one.fact.at for one in self._ends[shard]}
+        return any(now >= at + self._restart_s for name, at in ended_at.items() if name in self._absent)
 
     def is_by_restart(self, shard: str, result: Result, now: float) -> bool:
         """Return True if the test was made during a restart of its node that is over, or may soon be."""

@@ -135,9 +135,7 @@ def further_failures_text(incident: Incident) -> str:
     rows = result_rows(incident)
     leading = leading_row(rows)
     named = _kind_in_words(leading) if leading else incident.kind
-    # A row of reads has the latest one of each client. Some of those few may be from after the repair.
-    counted = (row for row in rows if row.activity is not Activity.HISTORY or row.tests >= TESTS_MIN)
-    by_kind = {_kind_in_words(row): [row] for row in counted if row.hurts}
+    by_kind = {_kind_in_words(row): [row] for row in rows if row.hurts}
     kinds = (kind for kind in (incident.kind, *incident.also) if kind not in (named, Kind.UNMEASURED))
     clauses = [_past_symptom(kind, by_kind.get(kind, [])) for kind in kinds]
     return f"Also: {'; '.join(clauses)}." if clauses else ""

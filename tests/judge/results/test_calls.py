@@ -1,11 +1,12 @@
-"""Behind one address, the answers to reads name the node at which they fail."""
+"""Which calls and sessions the rows connect and history count."""
 
 import pytest
 
-from canary.events import Activity, Aspect, Attached, Canary, CanaryName, Tried
+from canary.events import Activity, Aspect, Attached, Canary, CanaryName, Detached, Tried
 from canary.judge.results.calls import CallResults
 from canary.judge.results.rows import Alarms, row_of
 
+NODES = ("n1", "n2", "n3")
 CANARIES = {
     node: Canary(CanaryName(f"at-{node}"), "here", "chat", "http://door", sends=True) for node in ("n1", "n2")
 }
@@ -29,3 +30,42 @@ def test_failed_reads_name_a_known_node_if_reads_work_at_another(failing, workin
             calls.observe(Tried(CANARIES["n1"].name, Aspect.READ, second, second + 0.1, error, node=node))
     row = row_of(Activity.HISTORY, calls.calls("chat", Aspect.READ, 0.0, 0.0), Alarms())
     assert (row.node and row.node.name) == named
+
+
+def attached_to_listed_nodes():
+    canaries = [Canary(CanaryName(node), "here", "chat", "", sends=True, node=node) for node in NODES]
+    calls = CallResults(canaries, restart_s=5.0)
+    for node in NODES:
+        calls.observe(Attached(CanaryName(node), 0.0, node, "b1", node))
+    return calls
+
+
+def test_the_share_of_failed_reads_does_not_fall_while_the_canaries_notice_a_repair():
+    calls = attached_to_listed_nodes()
+
+    def read(node, at, error=""):
+        calls.observe(Tried(CanaryName(node), Aspect.READ, at - 0.1, at, error))
+        return sum(bool(one.failed) for one in calls.calls("chat", Aspect.READ, 0.0, 0.0))
+
+    assert [read(node, at, "HTTP 500") for at, node in enumerate(NODES, 1)] == [1, 2, 3]
+    assert [read("n1", 4), read("n2", 5)] == [3, 3]
+    assert read("n3", 6, "HTTP 500") == 1
+    assert read("n3", 7) == 0
+
+
+def test_beside_a_node_that_is_down_another_one_counts_only_if_it_drops_its_sessions_again():
+    calls = attached_to_listed_nodes()
+
+    def restart(node, at):
+        calls.observe(Detached(CanaryName(node), at, "closed"))
+        calls.observe(Attached(CanaryName(node), at + 1, node, "b1", node))
+
+    def lost(now):
+        return [one.canary for one in calls.sessions("chat", 0.0, True, now) if one.failed]
+
+    calls.observe(Detached(CanaryName("n3"), 1.0, "closed"))
+    restart("n2", 1.0)
+    assert lost(3.0) == ["n2", "n3"]
+    assert lost(10.0) == ["n3"]
+    restart("n2", 11.0)
+    assert lost(13.0) == ["n2", "n3"]
