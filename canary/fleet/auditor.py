@@ -336,7 +336,7 @@ async def read_for_alert(
     asker: Client, oracle: Oracle, heartbeat: Heartbeat, tell: ReportFact, bugs: BugReporter
 ) -> None:
     """Look up an earlier heartbeat again, and report only whether the read has worked."""
-    began_at, failure, answers = trio.current_time(), None, list[Looked]()
+    failure, answers = None, list[Looked]()
     with isolated(PART):
         attempt, due_wall = asker.attempts.begin(Operation.READ, asker.canary), attrgetter("due_wall")
         try:
@@ -345,7 +345,7 @@ async def read_for_alert(
         except* Exception as errors:  # noqa: BLE001 - as in `_look_up`
             failure = bugs.driver_error(errors, f"a lookup in shard {heartbeat.shard}")
         name, at, node = asker.canary.name, trio.current_time(), attempt.answering_node(failure)
-        call = Tried(name, Aspect.READ, began_at, at, oracle=oracle, is_for_alert=True, node=node)
+        call = Tried(name, Aspect.READ, attempt.began_at, at, oracle=oracle, is_for_alert=True, node=node)
         if answers:
             await tell(call)
         elif failure is not None and not isinstance(failure, _OWN_FAILURES):
