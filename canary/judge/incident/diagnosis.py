@@ -99,7 +99,7 @@ class DiagnosedSymptom(Symptom):
                 present_scope = present_scope.only(lambda rule: rule.conjunctions[0])
             for rule in present_scope.rules:
                 self.affected.update(one.route for one in self._failed_now if covers(rule, one.labels))
-            past_scope = next((one for one in (shown, past_scope) if one.rules), present_scope)
+            past_scope = next((one for one in (rated(shown, cells), past_scope) if one.rules), present_scope)
         _, before = self._scope_before
         if self._exclusions and before.rules and self._last_failure_at(inf) < begin_at:
             past_scope = before  # what looked like a relapse belongs to another incident

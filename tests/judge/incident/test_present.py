@@ -10,6 +10,7 @@ from canary.events import UNKNOWN, Aspect, Canary, Incident, Kind, Tried
 from canary.functions import TEXT
 from canary.judge.incident.diagnosis import last_change
 from canary.outputs.briefing import is_down
+from canary.outputs.briefing.headline import failure_clause
 from canary.outputs.briefing.suspects import scope_nodes
 from canary.outputs.news.differences import News
 from canary.testing.memory import BORN_WALL, GOOD, Build
@@ -248,3 +249,11 @@ def test_an_overload_gets_no_invented_place(seed):
 )
 def test_the_last_change_of_a_route_is_found(results, first):
     assert last_change([result == "x" for result in results])[0] == first
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_lookups_after_a_repair_do_not_lower_the_share_of_lost_messages(seed):
+    played = night({3: [Build(unstored=1.0)] * 3, 43: [GOOD] * 3}, until=110, seed=seed)
+    over = state(played, 110)
+    assert over.has_stopped
+    assert failure_clause(over, 0.0).startswith("100% of messages were accepted and then lost")
