@@ -42,9 +42,10 @@ class SendPlacement:
             self._tries = 0
         if nodes < 2 or len(senders_on) >= nodes or self._turns.every_s == inf:
             return
-        for client in sorted(senders, key=self._moved_at.__getitem__):
-            is_sharing = senders_on[client.sender.accepting_node] > 1
-            is_quick = is_sharing and self._tries < QUICK_TRIES * nodes
+        # A sender that is alone on its node stays while two others share one. It may be testing a new build.
+        sharing = [client for client in senders if senders_on[client.sender.accepting_node] > 1]
+        is_quick = bool(sharing) and self._tries < QUICK_TRIES * nodes
+        for client in sorted(sharing or senders, key=self._moved_at.__getitem__):
             if (is_quick or self._has_turn(client, now)) and self._may_move(client, now):
                 self._moved_at[client], self._tries = now, self._tries + 1
                 client.sender.reconnect(nursery)

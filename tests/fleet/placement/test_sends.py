@@ -76,3 +76,11 @@ async def test_a_futile_search_slows_down_and_spares_a_witness(autojump_clock, n
     assert 0 < len(await connections.opened_in(60)) <= 60 / TURN_S
     connections.are_kept = True
     assert not await connections.opened_in(60)
+
+
+async def test_the_only_sender_on_a_node_stays_while_two_share_another(autojump_clock, nursery):
+    connections = Connections(nursery, "a", 3)
+    alone = next(iter(connections.accepting))
+    connections.accepting[alone] = "b"
+    assert await connections.opened_in(120)
+    assert connections.accepting[alone] == "b"
