@@ -326,3 +326,10 @@ def test_the_place_has_each_node_whose_client_is_disconnected():
     at_n2 = Scope((Rule(((("receiver.node", "n2"),),), Rate(9, 9)),), Rate(0, 18))
     row = failing(Kind.DETACHED, 2, 3, alarm=RowAlarm.OWN, node_pairs=(("n1", "n1"), ("n2", "n2")))
     assert briefing(measured(Kind.DETACHED, at_n2, row)).place.nodes == ("n1", "n2")
+
+
+@pytest.mark.parametrize(("alarm", "share"), [(RowAlarm.OWN, "17%"), (RowAlarm.NONE, "100%")])
+def test_the_share_of_lost_messages_is_that_of_the_missing_ones_only_if_these_were_looked_up(alarm, share):
+    stored = Rate(1, 1) if alarm is RowAlarm.OWN else Rate(0, 0)
+    record = measured(Kind.LOST, EVERYWHERE, failing(Kind.UNDELIVERED, 1, 6, alarm=alarm), stored=stored)
+    assert f"{share} of messages are accepted and then lost" in briefing(record).headline

@@ -17,6 +17,7 @@ from canary.events import (
     NodeCoverage,
     RestartingNodes,
     ResultRow,
+    RowAlarm,
     RowState,
     Scope,
     Unobserved,
@@ -157,7 +158,8 @@ def _failed_share(row: ResultRow, rows: Sequence[ResultRow]) -> float:
     """Return the share for the words of the row's kind, or 0 if there is none."""
     if not row.tests or row.kind is Kind.MISDELIVERED:  # a leak is no share of the deliveries
         return 0.0
-    missing = next((one for one in rows if one.kind is Kind.UNDELIVERED and one.hurts), None)
+    alarmed = (one for one in rows if one.alarm is RowAlarm.OWN)
+    missing = next((one for one in alarmed if one.kind is Kind.UNDELIVERED), None)
     if row.kind is Kind.LOST and missing:  # only the missing messages were counted
         return _failed_share(missing, rows) if row.failed == row.tests else 0.0
     if row.activity is not Activity.RECEIVE:
