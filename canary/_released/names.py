@@ -298,7 +298,7 @@ NAMES: dict[str, str] = {
     "canary.drivers.centrifugo.ENDPOINT": "canary.drivers.centrifugo.logins.ENDPOINT",
     "canary.drivers.centrifugo.EXPIRED": "canary.drivers.centrifugo.messages.EXPIRED",
     "canary.drivers.centrifugo.HELLO_S": "canary.drivers.websocket.HELLO_S",
-    "canary.drivers.centrifugo.IDLE_S": "canary.drivers.centrifugo.driver.IDLE_S",
+    "canary.drivers.centrifugo.IDLE_S": "canary.drivers.lookup_sessions.KEPT_S",
     "canary.drivers.centrifugo.INTERNAL": "canary.drivers.centrifugo.messages.INTERNAL",
     "canary.drivers.centrifugo.INVALID_TOKEN": "canary.drivers.centrifugo.messages.INVALID_TOKEN",
     "canary.drivers.centrifugo.IssuedTokens": "canary.drivers.tokens.IssuedTokens",

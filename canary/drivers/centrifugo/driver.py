@@ -3,12 +3,8 @@
 from collections import defaultdict
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass
 from functools import partial
 from itertools import chain
-from math import inf
-
-import trio
 
 from canary import wire
 from canary.config import Shard
@@ -33,13 +29,11 @@ from canary.drivers.centrifugo.probes import CentrifugoProbes
 from canary.drivers.channels import ask_each, by_channel, channel_of
 from canary.drivers.exchanges import looking, sending
 from canary.drivers.live import RecentHeartbeats
-from canary.drivers.net.pinning import PIN, Pin
+from canary.drivers.lookup_sessions import LookupSessions
+from canary.drivers.net.pinning import PIN
 from canary.drivers.net.tracing import stage
 from canary.drivers.network import Network, through_first
 from canary.events import Canary, CanaryName, Heartbeat, HeartbeatId
-
-IDLE_S = 60.0
-"""How long the connection of a lookup is kept for the next one at the same address."""
 
 
 class CentrifugoDriver(CentrifugoProbes):
@@ -51,8 +45,7 @@ class CentrifugoDriver(CentrifugoProbes):
         self._period_s = period_s
         self._sessions: defaultdict[tuple[CanaryName, str], list[CentrifugoSession]] = defaultdict(list)
         """By user and address: the sessions that receive heartbeats, oldest first."""
-        self._idle: list[_IdleSession] = []
-        """Connections for lookups that are not in use, oldest first."""
+        self._lookups = LookupSessions[CentrifugoSession]()
         self._authors = FirstAuthors()
         self._recent = RecentHeartbeats()
         self._offsets: defaultdict[str, LiveOffsets] = defaultdict(LiveOffsets)
@@ -61,7 +54,7 @@ class CentrifugoDriver(CentrifugoProbes):
     async def aclose(self) -> None:
         """Close the connections that are kept for lookups and probes. Each session is closed by the block that opened it."""
         try:
-            await self._close_idle(inf)
+            await self._lookups.aclose()
         finally:
             await super().aclose()
 
@@ -196,36 +189,10 @@ class CentrifugoDriver(CentrifugoProbes):
         except CommandError as error:
             raise LookFailed(str(error)) from error
 
-    @asynccontextmanager
-    async def _lookup_session(self, asker: Canary) -> AsyncIterator[CentrifugoSession]:
-        # A session whose lookup failed or was cancelled is not used again. The canaries at one address share their sessions, because
-        # a session takes as much memory as a canary, and all members have the same rights.
-        await self._close_idle(trio.current_time() - IDLE_S)
-        # The newest one is used, so that those which were needed only for simultaneous lookups are closed.
-        place = asker.url, PIN.get()
-        usable = [idle for idle in self._idle if idle.place == place and idle.session.is_open]
-        stack, session = AsyncExitStack(), None
-        if usable:
-            newest = usable[-1]
-            self._idle.remove(newest)
-            stack, session = newest.closing, newest.session
-        async with stack:
-            if session is None:
-                session = await stack.enter_async_context(self._open_session(asker))
-            yield session
-            self._idle.append(_IdleSession(place, session, stack.pop_all(), trio.current_time()))
+    def _lookup_session(self, asker: Canary) -> AbstractAsyncContextManager[CentrifugoSession]:
+        async def open_session(stack: AsyncExitStack) -> CentrifugoSession:
+            return await stack.enter_async_context(self._open_session(asker))
 
-    async def _close_idle(self, since: float) -> None:
-        # The stack closes all of them, also if the first one is cancelled or fails.
-        async with AsyncExitStack() as closing:
-            while self._idle and self._idle[0].since < since:
-                closing.push_async_exit(self._idle.pop(0).closing)
-
-
-@dataclass(frozen=True, slots=True)
-class _IdleSession:
-    place: tuple[str, Pin | None]
-    session: CentrifugoSession
-    closing: AsyncExitStack
-    """Closes the connection."""
-    since: float
+        # The canaries at one address share their sessions, because a session takes as much memory as a
+        # canary, and all members have the same rights.
+        return self._lookups.borrow(asker, (asker.url, PIN.get()), open_session)

@@ -32,13 +32,13 @@ from canary.drivers.custom.history import read_by_frame, read_messages
 from canary.drivers.custom.messages import masked
 from canary.drivers.custom.session import CustomSession
 from canary.drivers.custom.steps.deliveries import Deliveries
-from canary.drivers.custom.steps.lookups import LookupSessions
 from canary.drivers.custom.steps.rooms import CreatedRooms
 from canary.drivers.custom.steps.sending import Result, StepSender, Submission, recipient_of
 from canary.drivers.custom.templates import Values
 from canary.drivers.exchanges import sending
 from canary.drivers.live import RecentHeartbeats
 from canary.drivers.logins import TooManyLogins
+from canary.drivers.lookup_sessions import LookupSessions
 from canary.drivers.net.pinning import PIN
 from canary.drivers.network import Network
 from canary.drivers.websocket import HELLO_S
@@ -84,7 +84,7 @@ class Clients:
             self._created,
             self.deliveries,
         )
-        self._lookups = LookupSessions()
+        self._lookups = LookupSessions[CustomSession]()
         self._sessions: dict[str, list[CustomSession]] = {}
         """The open sessions of each canary, the newest last."""
         self._opening: list[str] = []
@@ -280,8 +280,12 @@ class Clients:
         )
         reader = structs.replace(canary, sends=False, member=True)
         key = canary.name, canary.url, PIN.get(), room
-        async with self._lookups.borrow(key, lambda stack: self._open(stack, reader, attacher)) as session:
-            return await read_by_frame(session, history, room, known)
+        open_session = partial(self._open, canary=reader, attacher=attacher)
+        async with self._lookups.borrow(canary, key, open_session) as session:
+            session.keeps_receipts = False
+            messages = await read_by_frame(session, history, room, known)
+            session.on_event = None
+            return messages
 
     async def read_old_messages(self, canary: Canary, room: Room, page: int) -> list[Any]:
         """Return a page of `old_messages`. Page 0 has the newest ones. Raises DriverError."""

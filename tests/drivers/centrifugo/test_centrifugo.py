@@ -694,11 +694,11 @@ async def test_the_place_of_a_heartbeat_is_forgotten_after_some_seconds(
 
 
 async def test_a_connection_for_lookups_keeps_no_receipts(driver, server, stream, canary, beat):
-    """It gets the heartbeats of a channel during each lookup, and stays open for as long as the agent runs."""
+    """It gets the heartbeats of a channel during each lookup, and stays open for many lookups."""
     stream([])
     await driver.stored(canary, [beat(canary)])
     await server.say(push(beat(canary), 1))
-    (kept,) = driver._idle
+    (kept,) = driver._lookups._idle
     assert (kept.session._recent.frames != [], kept.session._receipts) == (True, [])
 
 
@@ -708,12 +708,12 @@ async def test_a_heartbeat_is_looked_up_in_its_channel(driver, server, stream, c
     assert {asked["channel"] for asked in server.asked("history")} == {shard.channels[1]}
 
 
-async def test_the_lookups_of_a_canary_share_a_connection_until_it_was_idle_for_a_minute(
+async def test_the_lookups_of_a_canary_share_a_connection_for_fifty_seconds(
     driver, server, stream, canaries, beat, autojump_clock
 ):
     first, second, _ = canaries
     stream([beat(first)])
-    asked = ((first, 50), (first, 0), (second, 50), (second, 20), (first, 0), (first, 0), (second, 0))
+    asked = ((first, 30), (first, 0), (second, 10), (second, 20), (first, 0), (first, 0), (second, 0))
     for asker, pause_s in asked:
         await driver.stored(asker, [beat(first)])
         await trio.sleep(pause_s)
