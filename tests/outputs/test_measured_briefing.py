@@ -333,3 +333,12 @@ def test_the_share_of_lost_messages_is_that_of_the_missing_ones_only_if_these_we
     stored = Rate(1, 1) if alarm is RowAlarm.OWN else Rate(0, 0)
     record = measured(Kind.LOST, EVERYWHERE, failing(Kind.UNDELIVERED, 1, 6, alarm=alarm), stored=stored)
     assert f"{share} of messages are accepted and then lost" in briefing(record).headline
+
+
+@pytest.mark.parametrize(
+    ("end", "words"), [("sender", "only messages sent by"), ("receiver", "seen only by")]
+)
+def test_a_test_client_is_named_as_the_sender_or_as_the_receiver(end, words):
+    scope = Scope((Rule((((end, "door-1"),),), Rate(9, 9)),), Rate(0, 18))
+    record = measured(Kind.LATE, scope, replace(SLOW_NODE, node=None), topology=BALANCED)
+    assert f"Where: {words} test client door-1." in briefing(record).text

@@ -73,8 +73,9 @@ def _paths_text(paths: FailingPaths, with_build: bool) -> str:
         noun = "clients" if paths.are_calls and not paths.properties else "messages"
     text = sentences(noun, limits)
     if users := paths.test_users:
-        seen = f"seen only by test {agreeing('client', 'clients', users)} {names_text(users)}"
-        text = f"{text}, {seen}" if text else seen
+        verb = "only messages sent" if paths.are_senders else "seen only"
+        only = f"{verb} by test {agreeing('client', 'clients', users)} {names_text(users)}"
+        text = f"{text}, {only}" if text else only
     if paths.build and not paths.nodes:
         return f"{text}, through build {paths.build}" if text else f"through build {paths.build}"
     return f"{text} (build {paths.build})" if paths.build and with_build else text

@@ -63,6 +63,8 @@ class FailingPaths(Struct, frozen=True):
     """True if only messages fail that pass from one node to another."""
     test_users: tuple[str, ...] = ()
     """The only canaries that see it. Behind one address, they stand for nodes without a name."""
+    are_senders: bool = False
+    """True if the messages of `test_users` fail, at whichever receiver."""
     region: str = ""
     """That of the clients which get the messages, or make the calls."""
     sender_region: str = ""
@@ -300,6 +302,7 @@ def _rule_paths(rule: Rule, kind: Kind, topology: Topology, function: str) -> Fa
         at_nodes=senders or receivers if is_at_one_node else (),
         is_between_nodes=is_between and not (senders and receivers),
         test_users=tuple(value for key, value in best if key in user_ends),
+        are_senders=not is_at_one_node and values.keys() & user_ends == {"sender"},
         region=values.get("receiver.region", sender_region if is_at_one_node else ""),
         sender_region="" if is_at_one_node else sender_region,
         same_region=values.get("same_region", ""),
