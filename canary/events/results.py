@@ -111,10 +111,12 @@ class ResultRow(Struct, frozen=True, gc=False):
 
 
 class LostNode(Struct, frozen=True, gc=False):
-    """A node that disconnected its test clients when a failure began, and has accepted none since."""
+    """A node whose test clients lost their connections when a failure began. It has accepted none since."""
 
     name: str
     wall: float
+    is_silent: bool = False
+    """True if it did not close the connections, and only stopped answering. `wall` is when that showed."""
 
 
 class ConnectedNode(Struct, frozen=True, gc=False):

@@ -342,3 +342,11 @@ def test_a_test_client_is_named_as_the_sender_or_as_the_receiver(end, words):
     scope = Scope((Rule((((end, "door-1"),),), Rate(9, 9)),), Rate(0, 18))
     record = measured(Kind.LATE, scope, replace(SLOW_NODE, node=None), topology=BALANCED)
     assert f"Where: {words} test client door-1." in briefing(record).text
+
+
+def test_a_frozen_node_stays_named_when_only_new_connections_still_fail():
+    lost = {"lost_nodes": (LostNode("n2", ONSET + 6, is_silent=True),)}
+    row = failing(Kind.UNCONNECTABLE, 5, 15, ErrorCode(ErrorClass.TIMEOUT), RowAlarm.OWN)
+    record = measured(Kind.UNCONNECTABLE, NOWHERE, row, builds="1-1", results=lost, topology=BALANCED)
+    assert briefing(record).where.startswith("Where: n2 had stopped answering by ")
+    assert briefing(record).place.working == ("n1", "n3")

@@ -16,6 +16,7 @@ from canary.events import (
     Detached,
     ErrorClass,
     Kind,
+    LostNode,
     Oracle,
     Tried,
     Withdrawn,
@@ -41,10 +42,15 @@ class _End:
     """When any canary has opened a session on that node again."""
 
     @property
-    def is_drop(self) -> bool:
-        """True if the chat has ended it without notice. Canary itself gives up a silent session."""
+    def is_silence(self) -> bool:
+        """True if the session got no data. Canary itself gives up such a session."""
         is_given_up = self.fact.code is not None and self.fact.code.error_class is ErrorClass.TIMEOUT
-        return not (is_given_up or self.fact.is_silent or self.fact.is_orderly)
+        return is_given_up or self.fact.is_silent
+
+    @property
+    def is_drop(self) -> bool:
+        """True if the chat has ended it without notice."""
+        return not (self.is_silence or self.fact.is_orderly)
 
 
 @dataclass(slots=True)
@@ -213,12 +219,15 @@ class CallResults:
                 return True
         return False
 
-    def lost_nodes(self, shard: str, from_at: float, until_at: float) -> dict[str, float]:
-        """Return the nodes that dropped a session in this time and were not reached since, and when."""
+    def lost_nodes(self, shard: str, from_at: float, until_at: float, wall_offset_s: float) -> list[LostNode]:
+        """Return the nodes on which a session broke in this time, and which were not reached since."""
         reached = {UNKNOWN, *(node.name for node in self.connected_nodes(shard))}
-        ends = [one for one in self._ends[shard] if one.is_drop and from_at <= one.fact.at <= until_at]
-        lost = (one for one in reversed(ends) if one.node_back_at == inf and one.node not in reached)
-        return {one.node: one.fact.at for one in lost}
+        ends = [one for one in self._ends[shard] if from_at <= one.fact.at <= until_at]
+        broken = (one for one in reversed(ends) if not one.fact.is_orderly and one.node_back_at == inf)
+        first = {one.node: one for one in broken if one.node not in reached}
+        return [
+            LostNode(name, one.fact.at + wall_offset_s, one.is_silence) for name, one in sorted(first.items())
+        ]
 
     def own_nodes(self, canaries: Iterable[CanaryName]) -> list[str]:
         """Return the nodes to which all calls of these canaries go. Empty unless each of them is known."""

@@ -22,7 +22,6 @@ from canary.events import (
     IncidentChanged,
     IncidentId,
     Kind,
-    LostNode,
     Refused,
     ResultRow,
     RowAlarm,
@@ -68,7 +67,7 @@ FAR_ABOVE = 2.0
 """A send or another call is slow only if it takes more than this multiple of its usual time."""
 
 LOST_S = (60.0, 10.0)
-"""A node is lost with an incident if it has dropped its sessions at most so long before and after the onset.
+"""A node is lost with an incident if its sessions broke at most so long before and after the onset.
 Calls are seconds apart, so the first that fails may come long after the drop."""
 
 STALLS_KEPT = FAULTY_BUILDS_KEPT = 20
@@ -184,12 +183,12 @@ class ResultMeter:
             rows = [row if row.hurts else _untested(row) for row in rows]
         recent = tuple(_kept(row, earlier.get(row.activity), request.alarms) for row in rows)
         before_s, after_s = LOST_S
-        lost = self._calls.lost_nodes(shard, request.since_at - before_s, request.since_at + after_s)
+        from_at, until_at = request.since_at - before_s, request.since_at + after_s
         return ShardResults(
             shard,
             recent,
             _worst(recent, before.worst if before else ()),
-            tuple(LostNode(node, at + self._wall_offset_s) for node, at in sorted(lost.items())),
+            tuple(self._calls.lost_nodes(shard, from_at, until_at, self._wall_offset_s)),
             tuple(self._calls.connected_nodes(shard)),
             tuple(sorted({*self._faulty_builds[shard], *(before.faulty_builds if before else ())})),
         )

@@ -113,7 +113,9 @@ def _nodes_text(place: Place, is_over: bool) -> str:
         return ""
     names, at = [node.name for node in place.lost], clock_text(min(node.wall for node in place.lost))
     its, has = agreeing("its", "their", names), agreeing("has", "have", names)
-    return f"{names_text(names)} dropped {its} connections at {at}, and {has} not been reached since."
+    is_silent = any(node.is_silent for node in place.lost)
+    ending = f"had stopped answering by {at}" if is_silent else f"dropped {its} connections at {at}"
+    return f"{names_text(names)} {ending}, and {has} not been reached since."
 
 
 def _pattern_text(pattern: Pattern, is_over: bool) -> str:

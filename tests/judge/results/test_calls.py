@@ -2,7 +2,7 @@
 
 import pytest
 
-from canary.events import Activity, Aspect, Attached, Canary, CanaryName, Detached, Tried
+from canary.events import Activity, Aspect, Attached, Canary, CanaryName, Detached, LostNode, Tried
 from canary.judge.results.calls import CallResults
 from canary.judge.results.rows import Alarms, row_of
 
@@ -69,3 +69,15 @@ def test_beside_a_node_that_is_down_another_one_counts_only_if_it_drops_its_sess
     assert lost(10.0) == ["n3"]
     restart("n2", 11.0)
     assert lost(13.0) == ["n2", "n3"]
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_a_node_is_lost_from_the_break_of_its_session_until_another_one_opens_there(is_silent):
+    calls = CallResults(CANARIES.values(), restart_s=5.0)
+    name = CANARIES["n2"].name
+    calls.observe(Attached(name, 0.0, "n2", "b1", "first"))
+    calls.observe(Detached(name, 6.0, "no pong", is_silent=is_silent))
+    calls.observe(Attached(name, 40.0, "n1", "b1", "second"))
+    assert calls.lost_nodes("chat", 0.0, 10.0, 100.0) == [LostNode("n2", 106.0, is_silent)]
+    calls.observe(Attached(name, 50.0, "n2", "b1", "third"))
+    assert calls.lost_nodes("chat", 0.0, 10.0, 100.0) == []
