@@ -3,6 +3,7 @@
 import gzip
 import tracemalloc
 import zlib
+from itertools import count
 from math import inf
 
 import httpx
@@ -299,3 +300,25 @@ async def test_a_connection_ahead_that_fails_is_left_to_the_send(calls, url):
     await calls.connect_ahead(there, trio.current_time() + HANG_S)
     with pytest.raises(SendRefused):
         await calls.send(there, calls.request(there, "POST", "/x"))
+
+
+@pytest.mark.parametrize(("node", "connections"), [("", [0, 1, 0, 1]), ("n1", [0, 0, 0, 0])])
+async def test_behind_a_load_balancer_the_sends_have_a_connection_of_their_own(
+    calls, nursery, node, connections
+):
+    numbers = count()
+
+    async def tell_number(stream: trio.SocketStream) -> None:
+        number = next(numbers)
+        while await stream.receive_some():
+            await stream.send_all(b"HTTP/1.1 200 OK\r\nContent-Length: 1\r\n\r\n%d" % number)
+
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    nursery.start_soon(trio.serve_listeners, tell_number, [listener])
+    there = structs.replace(canary_at(f"http://127.0.0.1:{listener.socket.getsockname()[1]}"), node=node)
+    used = []
+    for _ in range(2):
+        sent, _ = await calls.send(there, calls.request(there, "GET", "/x"))
+        looked = await calls.look(there, calls.request(there, "GET", "/x"))
+        used += [int(sent.content), int(looked.content)]
+    assert used == connections
