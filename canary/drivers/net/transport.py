@@ -48,6 +48,10 @@ SERVER_IDLE_SHARE = 0.7
 """The part of a server's idle timeout during which a connection is used again. The rest is a margin."""
 SERVER_IDLE_KEPT_S = 3600.0
 """How long an idle timeout is remembered if it is not seen again. A restart may have been mistaken for one."""
+SERVER_IDLE_STEP_S = 1.0
+"""A server may close an idle connection this much after its timeout. gunicorn checks once a second."""
+OUTLASTED_KEPT_S = 60.0
+"""How long an idle connection that stayed open shows that the timeout is no shorter."""
 
 
 class IdleTimeouts:
@@ -56,12 +60,26 @@ class IdleTimeouts:
     def __init__(self) -> None:
         self._shortest: dict[Origin, tuple[float, float]] = {}
         """The timeout of each server, and the monotonic time at which it is forgotten."""
+        self._outlasted: dict[Origin, tuple[float, float]] = {}
+        """The same for the longest time after which an idle connection was still open."""
+
+    def note_open(self, origin: Origin, idle_s: float) -> None:
+        """Record that a connection is still open after it was idle for so long."""
+        if idle_s > SERVER_IDLE_MIN_S + SERVER_IDLE_STEP_S and idle_s >= self._outlasted_s(origin):
+            self._outlasted[origin] = idle_s, trio.current_time() + OUTLASTED_KEPT_S
+
+    def is_too_short(self, origin: Origin, idle_s: float) -> bool:
+        """Return True if a connection was idle for clearly longer, so that no timeout explains an end."""
+        return idle_s + SERVER_IDLE_STEP_S < self._outlasted_s(origin)
+
+    def _outlasted_s(self, origin: Origin) -> float:
+        idle_s, forgotten_at = self._outlasted.get(origin, (0.0, inf))
+        return idle_s if trio.current_time() < forgotten_at else 0.0
 
     def note(self, origin: Origin, idle_s: float) -> None:
         """Record that a server has closed a connection that was idle for so long."""
         known_s = self._timeout_s(origin)
-        # gunicorn looks for idle connections once a second, so a slightly longer time confirms the known one.
-        if SERVER_IDLE_MIN_S <= idle_s < known_s + 1:
+        if SERVER_IDLE_MIN_S <= idle_s < known_s + SERVER_IDLE_STEP_S:  # a slightly longer time confirms it
             self._shortest[origin] = min(idle_s, known_s), trio.current_time() + SERVER_IDLE_KEPT_S
 
     def safe_s(self, origin: Origin) -> float:
@@ -113,7 +131,7 @@ class DialledTransport(httpx.AsyncBaseTransport):
             try:
                 return await self._ask(idle, origin, request)
             except (httpx.ReadError, httpx.RemoteProtocolError):
-                self._note_end(origin, idle)
+                self._note_end(origin, idle, has_failed_request=True)
                 if not may_repeat:
                     raise
         connection = await self._connect(origin, timeouts.get("connect"))
@@ -186,6 +204,8 @@ class DialledTransport(httpx.AsyncBaseTransport):
             idle_max_s = REPEATABLE_IDLE_S if is_repeatable else self._safe_s(origin, connection)
             lasts = connection.idle_since + idle_max_s > trio.current_time() + wait_s
             if lasts and connection.pin == PIN.get() and connection.is_quiet():
+                if connection.was_used:
+                    self._timeouts.note_open(origin, trio.current_time() - connection.idle_since)
                 return connection
             self._note_end(origin, connection)
             await connection.aclose()
@@ -195,9 +215,14 @@ class DialledTransport(httpx.AsyncBaseTransport):
         # Servers wait longer for the first request of a connection than for the next one.
         return min(self._idle_s, self._timeouts.safe_s(origin)) if connection.was_used else self._idle_s
 
-    def _note_end(self, origin: Origin, connection: "_Connection") -> None:
-        if connection.was_used and connection.ended_at is not None:
-            self._timeouts.note(origin, connection.ended_at - connection.idle_since)
+    def _note_end(self, origin: Origin, connection: "_Connection", has_failed_request: bool = False) -> None:
+        if not connection.was_used or connection.ended_at is None:
+            return
+        # A restart closes idle connections too. If it passed for a timeout, each send would open a new one.
+        # An end that has failed a request always counts, because the timeout may have been shortened.
+        idle_s = connection.ended_at - connection.idle_since
+        if has_failed_request or not self._timeouts.is_too_short(origin, idle_s):
+            self._timeouts.note(origin, idle_s)
 
     async def put_back(self, origin: Origin, connection: "_Connection") -> None:
         """Keep a connection for the next request to `origin`, or close it if it cannot be used again."""

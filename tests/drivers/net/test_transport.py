@@ -2,7 +2,7 @@
 
 import re
 import ssl
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import partial
 from itertools import count
 
@@ -380,3 +380,30 @@ async def test_the_idle_timeout_of_a_server_is_learnt(first_pause_s, failures, n
                 failed += 1
             await trio.sleep(pause_s)
     assert (failed, len(dialled)) == (failures, 11 - failures)
+
+
+@pytest.mark.parametrize(("outlasted_s", "connections"), [(4.0, 2), (1.5, 6)])
+async def test_a_restart_is_no_idle_timeout_if_a_connection_was_idle_for_longer(
+    outlasted_s, connections, nursery, autojump_clock
+):
+    async def answer(stream: trio.abc.Stream) -> None:
+        with suppress(trio.ClosedResourceError):
+            while await stream.receive_some():
+                await stream.send_all(b"HTTP/1.1 204 No Content\r\n\r\n")
+
+    async def dial(host: str, port: int) -> trio.abc.HalfCloseableStream:
+        ours, theirs = memory_stream_pair()
+        accepted.append(theirs)
+        nursery.start_soon(answer, theirs)
+        return ours
+
+    accepted = []
+    async with client_of(dial, idle_s=5.0) as client:
+        for pause_s in (outlasted_s, 0.95):
+            await client.get("http://chat.example")
+            await trio.sleep(pause_s)
+        await accepted[0].aclose()
+        for _ in range(5):
+            await trio.sleep(1.0)
+            await client.get("http://chat.example")
+    assert len(accepted) == connections
