@@ -9,7 +9,7 @@ When the store acknowledges a message, a delivery is owed to every user with a w
     withheld      no event was written, although a websocket stayed open for the whole time in which it should have come
     interrupted   unclear: no event was written, but each websocket opened or closed at about that time; or the event was
                   written so close to the deadline that it may count as in time or as late; or it was written
-                  to only one of two websockets, which was just being closed
+                  to only one of two websockets, which was just being closed, or stayed open for less than a second
 
 The logs also show the failures that clients have met; `FailureKind` lists them.
 """
@@ -253,12 +253,17 @@ def _outcome(
     if came := [handed[name] for name in names if name in handed]:
         in_time = min(came) < accepted + deadline_s - MARGIN_S
         served = (socket for socket, name in zip(sockets, names, strict=True) if name in handed)
-        may_be_unread = len(came) < len(sockets) and all(one.until < min(came) + CLOSE_S for one in served)
+        may_be_unread = len(came) < len(sockets) and all(_is_unread(one, min(came)) for one in served)
         return DeliveryOutcome.HANDED if in_time and not may_be_unread else DeliveryOutcome.INTERRUPTED
     for socket in sockets:
         if socket.since < accepted - MARGIN_S and socket.until > accepted + deadline_s + MARGIN_S:
             return DeliveryOutcome.WITHHELD
     return DeliveryOutcome.INTERRUPTED
+
+
+def _is_unread(socket: _Watch, handed_wall: float) -> bool:
+    # Behind one address, a client also opens websockets only to learn their node, and closes them unread.
+    return socket.until < handed_wall + CLOSE_S or socket.until < socket.since + MARGIN_S
 
 
 # --- failures that clients met. `lines` are in the order of time, and `accepts` are the `accept` lines by message.

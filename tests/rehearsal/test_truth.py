@@ -258,3 +258,13 @@ def test_a_delivery_is_interrupted_if_only_a_second_socket_got_it_while_it_was_c
     logs.hand(10.01, "east-1", "a", connection="declined")
     logs.write(10.02, "east-1", "close", connection="declined", user="a")
     assert logs.outcomes() == {("m", "a"): DeliveryOutcome.INTERRUPTED}
+
+
+@pytest.mark.parametrize(("opened_at", "outcome"), [(9.9, "interrupted"), (5.0, "handed")])
+def test_a_second_socket_that_was_open_only_for_a_moment_proves_no_delivery(logs: Logs, opened_at, outcome):
+    logs.watch(1, "east-2", "user", "kept")
+    logs.watch(opened_at, "east-1", "user", "second")
+    logs.accept(10, "east-1")
+    logs.hand(10.01, "east-1", "user", connection="second")
+    logs.write(10.5, "east-1", "close", connection="second")
+    assert logs.outcomes() == {("m", "user"): DeliveryOutcome(outcome)}
