@@ -9,7 +9,7 @@ When the store acknowledges a message, a delivery is owed to every user with a w
     withheld      no event was written, although a websocket stayed open for the whole time in which it should have come
     interrupted   unclear: no event was written, but each websocket opened or closed at about that time; or the event was
                   written so close to the deadline that it may count as in time or as late; or it was written
-                  to only one of two websockets, which was just being closed, or stayed open for less than a second
+                  to only one of two websockets, which was just being closed, or was open for only a moment
 
 The logs also show the failures that clients have met; `FailureKind` lists them.
 """
