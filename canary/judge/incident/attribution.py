@@ -103,9 +103,9 @@ class Attribution:
     def find_cause(self, failure: FailureRecord) -> None:
         """Find the cause among the present scopes again, and the rules that belong to it."""
         faults = [
-            Fault(kind, rule, place_of(rule, labels), symptom.onset_at, symptom.reason())
+            Fault(kind, rule, place_of(rule, labels), symptom.onset_at, symptom.reason(), routes=routes)
             for kind, symptom in self._symptoms.by_alarm.items()
-            for labels in [symptom.labels()]
+            for labels, routes in [(symptom.labels(), tuple(symptom.affected))]
             for rule in symptom.located.rules
         ]
         if not faults:

@@ -451,6 +451,21 @@ def test_an_outage_explains_missing_messages_if_each_begins_or_ends_there(receiv
     assert have_one_cause(missing, outage) is same
 
 
+def test_an_outage_joins_the_missing_messages_that_have_paged_before_it() -> None:
+    story = Story(only_shard_us()[:2], detection=SHORT)
+    story.tries = {Aspect.SEND: lambda _: None}
+    story.play(10)
+    story.loss, story.excused = any_of(to_node("us-1")), from_node("us-1")
+    story.tries = {Aspect.SEND: lambda labels: Kind.UNACKED if from_node("us-1")(labels) else None}
+    story.play(7)
+    story.page("us", onset_at=10)
+    story.play(6)
+    story.page("us", onset_at=10, kind=Kind.UNACKED)
+    story.play(6)
+    assert opened(story) == 1
+    assert {Kind.UNDELIVERED, Kind.UNACKED} == {latest(story)[0].kind, *latest(story)[0].also}
+
+
 def test_outages_at_several_nodes_together_explain_a_fault_at_all_of_them() -> None:
     outages = [fault(Kind.DETACHED, f"receiver.node={node}") for node in ("us-0", "us-1")]
     routes = tuple(Route(name, name) for name in ("us-0-us", "us-1-us"))
