@@ -34,6 +34,9 @@ AFTER_S = 5.0
 UNWATCHED_S = 10.0
 """If a node has had no canary for longer, its failure may be much older than the first test that shows it."""
 
+BRIEF_S = 3.0
+"""A shorter stay on a node does not count. A canary leaves at once if a refusal may be due to its login."""
+
 PROVEN_FAILURES = 10
 """A further build is suspected at once if the scope names it with so many failures. A few may be under way while it is deployed."""
 
@@ -65,6 +68,8 @@ class Nodes:
         """The canaries whose last `Detached` has left the session open."""
         self._arrived_at: dict[CanaryName, float] = {}
         """For each member, since when its present node has had a canary."""
+        self._moved_at: dict[CanaryName, float] = {}
+        """When each member came to its present node."""
         self._last_stays: dict[tuple[str, str], tuple[float, float]] = {}
         """By shard and node, that time for the last member that has left it, and when it left."""
         self._started_at = inf
@@ -111,7 +116,7 @@ class Nodes:
             self._note_build(canary.shard, node, fact.build, fact.at, fact.earlier_build)
 
     def _note_move(self, canary: Canary, node: str, at: float) -> None:
-        if canary.name in self._arrived_at:
+        if at >= self._moved_at.get(canary.name, inf) + BRIEF_S:
             stay = self._arrived_at[canary.name], self._detached_at.get(canary.name, at)
             put_bounded(self._last_stays, (canary.shard, self._node_of[canary.name]), stay, DEPLOYS_MAX)
         stays = [self._last_stays.get((canary.shard, node), (at, at))]
@@ -122,6 +127,7 @@ class Nodes:
         )
         unbroken_from = (from_at for from_at, until_at in stays if at <= until_at + UNWATCHED_S)
         self._arrived_at[canary.name] = min(unbroken_from, default=at)
+        self._moved_at[canary.name] = at
 
     def withdraw(self, canary: CanaryName) -> None:
         self._canaries.pop(canary, None)

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from canary.events import UNKNOWN, Attached, Canary, CanaryName, Detached, Outage
+from canary.events import UNKNOWN, Attached, Canary, CanaryName, Detached, Outage, Rate, Rule, Scope
 from canary.judge.incident.nodes import Nodes
 from tests.outputs.records import WALL_OFFSET_S, incident
 
@@ -82,3 +82,12 @@ def test_an_onset_is_uncertain_only_if_the_nodes_have_lacked_their_canaries(left
         nodes.observe(Attached(name, 99.0, node, "b1", "c"))
     everywhere = replace(INCIDENT, scope=replace(INCIDENT.scope, rules=()))
     assert nodes.were_just_reached(everywhere, 1.0) is may_be_older
+
+
+@pytest.mark.parametrize(("stay_s", "may_be_older"), [(0.1, True), (4.0, False)])
+def test_a_node_that_its_canary_has_left_again_at_once_was_not_watched(stay_s, may_be_older):
+    nodes = attached(is_balanced=True)
+    for at, node in ((50.0, "x"), (86.0, "y"), (92.0, "x"), (92.0 + stay_s, "y"), (99.0, "x")):
+        nodes.observe(Attached(NAMES[0], at, node, "b1", "c"))
+    at_x = Scope((Rule(((("sender.node", "x"),),), Rate(9, 9)),), Rate(0, 9))
+    assert nodes.were_just_reached(replace(INCIDENT, scope=at_x), 1.0) is may_be_older
