@@ -34,7 +34,7 @@ from canary.drivers.codes import TIMEOUT, http_code
 from canary.drivers.lenient_json import read_json
 from canary.drivers.net.identity import IDENTITY
 from canary.drivers.net.tracing import is_recording, record_answer, stage, trace_headers
-from canary.drivers.net.transport import FOREIGN, PORTS, REPEATABLE, DialledTransport
+from canary.drivers.net.transport import FOREIGN, PORTS, REPEATABLE, RESERVES, DialledTransport
 from canary.drivers.network import AGENT, Network, no_answer, redirect_text
 from canary.drivers.node_names import observe_cookies
 from canary.drivers.own_fault import own_fault
@@ -56,8 +56,6 @@ COOKIES_MAX = 50
 NOT_CONNECTED = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
 """The errors of httpx after which nothing was sent."""
 
-IS_SEND = "canary.send"
-"""The key of a request's extensions that is True if `Calls.send` makes it."""
 RETURNS_REDIRECTS = "canary.returns_redirects"
 """The key of a request's extensions that is True if the caller handles redirects."""
 
@@ -133,8 +131,7 @@ class Calls:
                 **(headers or {}),
             }
         )
-        self._transports: dict[tuple[str, bool], httpx.AsyncBaseTransport] = {}
-        """By canary, and by whether its connections carry only sends."""
+        self._transports: dict[str, httpx.AsyncBaseTransport] = {}
         self._is_closed = False
         self._cookies: dict[str, httpx.Cookies] = {}
         """Those of each canary that was given any. A load balancer may choose the node by them."""
@@ -147,9 +144,8 @@ class Calls:
 
     async def close_idle(self, canary: Canary) -> None:
         """Close the idle connections of one canary. Its cookies stay."""
-        for key in ((canary.name, False), (canary.name, True)):
-            if key in self._transports:
-                await self._transports.pop(key).aclose()
+        if canary.name in self._transports:
+            await self._transports.pop(canary.name).aclose()
 
     def request(
         self,
@@ -182,8 +178,8 @@ class Calls:
     async def connect_ahead(self, canary: Canary, needed_at: float) -> None:
         """Implement `canary.drivers.EarlyConnection` for the chat address of `canary`."""
         with suppress(httpx.RequestError, httpx.InvalidURL, ValueError):  # the send reports it
-            if isinstance(transport := self._transport(canary, is_send=True), DialledTransport):
-                await transport.connect_ahead(_url(canary.url, ()), needed_at)
+            if isinstance(transport := self._transport(canary), DialledTransport):
+                await transport.connect_ahead(_url(canary.url, ()), needed_at, canary.is_balanced)
 
     async def attach(
         self, canary: Canary, request: httpx.Request, returns_redirects: bool = False
@@ -208,7 +204,9 @@ class Calls:
         Raises SendRefused if no connection could be opened, SendUnanswered if the server did not answer, and OwnFault if
         this machine could not connect.
         """
-        request.extensions[IS_SEND] = True
+        # A load balancer may choose a node for each connection. If lookups shared those of the sends, these
+        # would change their node at random, and leave a faulty one before its failure is proven.
+        request.extensions[RESERVES] = canary.is_balanced
         try:
             response = await self._exchange(canary, request)
             return response, trio.current_time()
@@ -252,8 +250,7 @@ class Calls:
                     request.headers[name] = value
         try:
             with trio.move_on_after(call_limit_s()):
-                transport = self._transport(canary, request.extensions.get(IS_SEND, False))
-                response = await transport.handle_async_request(request)
+                response = await self._transport(canary).handle_async_request(request)
                 response.request, stream = request, response.stream
                 assert isinstance(stream, httpx.AsyncByteStream)
                 try:
@@ -279,15 +276,12 @@ class Calls:
             for cookie in list(cookies.jar)[COOKIES_MAX:]:
                 cookies.jar.clear(cookie.domain, cookie.path, cookie.name)
 
-    def _transport(self, canary: Canary, is_send: bool) -> httpx.AsyncBaseTransport:
+    def _transport(self, canary: Canary) -> httpx.AsyncBaseTransport:
         if self._is_closed:
             raise httpx.ConnectError("the client has been closed")
-        # A load balancer may choose a node for each connection. If lookups shared those of the sends, these
-        # would change their node at random, and leave a faulty one before its failure is proven.
-        key = canary.name, is_send and canary.is_balanced
-        if key not in self._transports:
-            self._transports[key] = self._network.transport()
-        return self._transports[key]
+        if canary.name not in self._transports:
+            self._transports[canary.name] = self._network.transport()
+        return self._transports[canary.name]
 
 
 @lru_cache(maxsize=1024)

@@ -302,9 +302,12 @@ async def test_a_connection_ahead_that_fails_is_left_to_the_send(calls, url):
         await calls.send(there, calls.request(there, "POST", "/x"))
 
 
-@pytest.mark.parametrize(("node", "connections"), [("", [0, 1, 0, 1]), ("n1", [0, 0, 0, 0])])
+@pytest.mark.parametrize(
+    ("node", "pause_s", "connections"),
+    [("", 1, [0, 1, 0, 1]), ("", 10, [0, 1, 2, 1]), ("n1", 1, [0, 0, 0, 0])],
+)
 async def test_behind_a_load_balancer_the_sends_have_a_connection_of_their_own(
-    calls, nursery, node, connections
+    calls, nursery, mock_clock, node, pause_s, connections
 ):
     numbers = count()
 
@@ -321,4 +324,5 @@ async def test_behind_a_load_balancer_the_sends_have_a_connection_of_their_own(
         sent, _ = await calls.send(there, calls.request(there, "GET", "/x"))
         looked = await calls.look(there, calls.request(there, "GET", "/x"))
         used += [int(sent.content), int(looked.content)]
+        mock_clock.jump(pause_s)
     assert used == connections

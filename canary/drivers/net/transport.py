@@ -33,6 +33,8 @@ LATE_S = 0.25
 """A connection that is kept for an announced request must last this much longer, because the request may be late."""
 REPEATABLE = "canary.repeatable"
 """The key of a request's extensions that is True if the request may be sent twice, as a lookup may and a heartbeat may not."""
+RESERVES = "canary.reserves"
+"""The key of a request's extensions that is True if only such requests may use its connection afterwards."""
 FOREIGN = "canary.foreign"
 """The key of a request's extensions that is True if its host is not the chat's. The configured headers may be secrets, and are left out."""
 REPEATABLE_IDLE_S = 50.0
@@ -124,7 +126,8 @@ class DialledTransport(httpx.AsyncBaseTransport):
             request.headers.update(headers)
         origin, timeouts = _origin_of(request.url), request.extensions.get("timeout", {})
         is_repeatable = request.extensions.get(REPEATABLE, False)
-        if idle := await self._take_idle(origin, is_repeatable=is_repeatable):
+        reserves = request.extensions.get(RESERVES, False)
+        if idle := await self._take_idle(origin, is_repeatable=is_repeatable, reserves=reserves):
             idle_s = trio.current_time() - idle.idle_since
             # Only after this time is it normal for a server to close a connection. An earlier failure counts.
             may_repeat = is_repeatable and idle_s >= self._safe_s(origin, idle)
@@ -140,6 +143,7 @@ class DialledTransport(httpx.AsyncBaseTransport):
     async def _ask(self, connection: "_Connection", origin: Origin, request: httpx.Request) -> httpx.Response:
         timeout = request.extensions.get("timeout", {}).get("read")
         asked_at = trio.current_time()
+        connection.is_reserved = request.extensions.get(RESERVES, False)
         try:
             head = await connection.ask(request, await request.aread(), timeout)
         except BaseException:
@@ -157,16 +161,17 @@ class DialledTransport(httpx.AsyncBaseTransport):
             response.headers.encoding = "ascii"  # httpx would decode each header to find that out
         return response
 
-    async def connect_ahead(self, url: httpx.URL, needed_at: float) -> None:
+    async def connect_ahead(self, url: httpx.URL, needed_at: float, reserves: bool = False) -> None:
         """Open a connection for a request to `url` at the monotonic time `needed_at`, unless an idle one lasts until then.
 
-        Gives up at that time. Raises httpx.RequestError if the connection fails.
+        `reserves` is as RESERVES. Gives up at that time. Raises httpx.RequestError if the connection fails.
         """
         origin = _origin_of(url)
         with trio.move_on_at(needed_at):
             wait_s = needed_at + LATE_S - trio.current_time()
-            idle = await self._take_idle(origin, wait_s)
+            idle = await self._take_idle(origin, wait_s, reserves=reserves)
             connection = idle or await self._connect(origin, None)
+            connection.is_reserved = reserves
             self._idle.setdefault(origin, []).append(connection)
 
     async def _connect(self, origin: Origin, timeout: float | None) -> "_Connection":
@@ -196,14 +201,18 @@ class DialledTransport(httpx.AsyncBaseTransport):
             return connection
 
     async def _take_idle(
-        self, origin: Origin, wait_s: float = 0.0, is_repeatable: bool = False
+        self, origin: Origin, wait_s: float = 0.0, is_repeatable: bool = False, reserves: bool = False
     ) -> "_Connection | None":
         """Return an open connection that can carry a request in `wait_s` seconds. Older ones are closed, and those to another node."""
         idle = self._idle.get(origin, [])
-        while connection := _pop_own_or_ended(idle):
+        while connection := (reserves and _pop_own_or_ended(idle, True)) or _pop_own_or_ended(idle, False):
             idle_max_s = REPEATABLE_IDLE_S if is_repeatable else self._safe_s(origin, connection)
             lasts = connection.idle_since + idle_max_s > trio.current_time() + wait_s
-            if lasts and connection.pin == PIN.get() and connection.is_quiet():
+            is_intact = connection.pin == PIN.get() and connection.is_quiet()
+            if is_intact and not lasts and reserves and not connection.is_reserved:
+                idle.append(connection)  # a lookup can still use it
+                break
+            if is_intact and lasts:
                 if connection.was_used:
                     self._timeouts.note_open(origin, trio.current_time() - connection.idle_since)
                 return connection
@@ -244,7 +253,7 @@ class _Connection:
     def __init__(self, link: Link, descriptor: int | None) -> None:
         self.idle_since = -inf
         self.pin, self.source = PIN.get(), IDENTITY.get().source
-        self.was_used = False
+        self.was_used = self.is_reserved = False
         self.ended_at: float | None = None
         """When the server closed the connection, if it has."""
         self.closing = AsyncExitStack()
@@ -354,14 +363,15 @@ class _Body(httpx.AsyncByteStream):
             await self._transport.put_back(self._origin, self._connection)
 
 
-def _pop_own_or_ended(idle: list[_Connection]) -> _Connection | None:
-    """Remove and return the newest connection, except the open ones from another source address or proxy.
+def _pop_own_or_ended(idle: list[_Connection], is_reserved: bool) -> _Connection | None:
+    """Remove and return the newest connection that has ended, or that has this reservation and source.
 
-    These stay, because canaries that share an account also share a transport.
+    Those from another address or proxy stay, because canaries that share an account also share a transport.
     """
     source = IDENTITY.get().source
     for connection in reversed(idle):
-        if connection.source == source or connection.ended_at is not None:
+        is_own = connection.source == source and connection.is_reserved == is_reserved
+        if is_own or connection.ended_at is not None:
             idle.remove(connection)
             return connection
     return None
