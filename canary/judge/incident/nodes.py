@@ -132,6 +132,7 @@ class Nodes:
     def withdraw(self, canary: CanaryName) -> None:
         self._canaries.pop(canary, None)
         self._arrived_at.pop(canary, None)
+        self._moved_at.pop(canary, None)
 
     def stretch(self, shards: Collection[str]) -> float:
         """Return the most periods between two heartbeats through one node of these shards."""
