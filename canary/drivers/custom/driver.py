@@ -9,6 +9,7 @@ import trio
 from msgspec import structs
 
 from canary import wire
+from canary.bounded import put_bounded
 from canary.config import Shard
 from canary.drivers import (
     Accepted,
@@ -36,10 +37,13 @@ from canary.drivers.exchanges import looking
 from canary.drivers.network import Network, through_first
 from canary.drivers.tags import encode_text, tag_chars
 from canary.drivers.text import clean_name
-from canary.events import UNKNOWN, Canary, Heartbeat, ReportingHeartbeat
+from canary.events import UNKNOWN, Canary, Heartbeat, HeartbeatId, ReportingHeartbeat
 
 REPORTING_BYTES_MAX = wire.LARGE_CHARS + 100
 """The report for other agents must not make a heartbeat longer than any that a check or a trial sends."""
+
+DELAYS_MAX = 2000
+"""The slow or unanswered heartbeats that are remembered: twice the highest `limit` of a history."""
 
 
 class CustomDriver(CustomProbes):
@@ -59,6 +63,8 @@ class CustomDriver(CustomProbes):
             self._description, Clients(shard, fleet, network, [*dict.fromkeys(self._rooms.values())])
         )
         self._accounts = self._clients.accounts
+        self._delays_s: dict[HeartbeatId, float] = {}
+        """How long each slow heartbeat waited for its acceptance. Infinite for those that have none."""
         self._removal = Removal(
             self._description, self._clients, fleet, period_s, shard.keep_heartbeats_s or 0.0
         )
@@ -150,12 +156,16 @@ class CustomDriver(CustomProbes):
         known, sent_at = self._clients.deliveries.known, trio.current_time()
         known.add(heartbeat.id)
         changes.add_sent(heartbeat.id, text)
+        put_bounded(self._delays_s, heartbeat.id, inf, DELAYS_MAX)
         try:
             with self._removal.pace.timing(self._period_s):
                 accepted, values = await self._clients.send_text(canary, room, text, heartbeat.id)
         except DriverError:
             self._removal.send_failed(canary)
             raise
+        self._delays_s.pop(heartbeat.id, None)
+        if (delay_s := accepted.at - heartbeat.due_at) > self._period_s:
+            put_bounded(self._delays_s, heartbeat.id, delay_s, DELAYS_MAX)
         if self._shard.keep_heartbeats_s:
             self._removal.send_accepted(canary, room, values, heartbeat.due_wall)
         known.passed_at = max(known.passed_at, sent_at)
@@ -194,7 +204,7 @@ class CustomDriver(CustomProbes):
     async def _page(self, asker: Canary, room: Room) -> Page:
         messages = await self._clients.read_history(asker, room)
         assert self._description.history is not None
-        return page_of(messages, self._description.history, self._fleet)
+        return page_of(messages, self._description.history, self._fleet, self._delays_s)
 
 
 class SearchingDriver(CustomDriver):

@@ -1,7 +1,7 @@
 """Looks heartbeats up with the step `history`."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from math import inf
@@ -31,7 +31,7 @@ from canary.drivers.custom.steps.sending import Submission, prepared
 from canary.drivers.custom.templates import Values, matches, placeholders
 from canary.drivers.lenient_json import pick
 from canary.drivers.tags import recognise_text
-from canary.events import Canary
+from canary.events import Canary, HeartbeatId
 
 PAGE_MIN = 10
 """No chat limits a page to fewer messages. A longer page that is not full may have been cut by a limit of the chat's own."""
@@ -183,11 +183,17 @@ def _is_keyed_by_id(messages: Any, history: DescribedHistory) -> bool:
     return all(isinstance(message, dict) and LIKE_AN_ID.search(key) for key, message in messages.items())
 
 
-def page_of(messages: list[Any], history: DescribedHistory, fleet: str) -> Page:
-    """Return the heartbeats among the newest messages of a room."""
+def page_of(
+    messages: list[Any], history: DescribedHistory, fleet: str, delays_s: Mapping[HeartbeatId, float] = {}
+) -> Page:
+    """Return the heartbeats among the newest messages of a room.
+
+    `delays_s` says how long after its due time a heartbeat may have been stored. A node that has hung stores
+    its old ones at once, and they push newer ones off the page.
+    """
     heartbeats = recognise_text(messages, fleet, verbatim=False)
     if history.limit is not None and len(messages) < min(history.limit, PAGE_MIN):
         return Page(heartbeats, -inf)
-    origins = [wire.read_origin(heartbeat) for heartbeat in heartbeats]
-    oldest = sorted(origin.due_wall for origin in origins if origin is not None)[:EDGE]
+    origins = [(wire.read_origin(one), delays_s.get(one.id, 0.0)) for one in heartbeats]
+    oldest = sorted(origin.due_wall + delay_s for origin, delay_s in origins if origin is not None)[:EDGE]
     return Page(heartbeats, oldest[-1] if oldest else inf)
