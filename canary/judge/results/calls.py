@@ -141,19 +141,23 @@ class CallResults:
         calls.append(call)
         self._latest[key] = call
 
-    def calls(self, shard: str, aspect: Aspect, since_at: float, recent_at: float) -> list[Result]:
+    def calls(
+        self, shard: str, aspect: Aspect, since_at: float, recent_at: float, at_last_failure: bool = False
+    ) -> list[Result]:
         """Return the new sessions or the reads of a shard, in the order of time.
 
         Behind a load balancer each call is a sample of all nodes, so those from `recent_at` on count.
         Otherwise a failing canary calls far more often than the others, so only the latest call of each
-        counts, from `since_at` on.
+        counts, from `since_at` on. With `at_last_failure`, those are taken as they were at that time.
         """
         if any(one.is_balanced for one in self._members(shard)):
             calls = [one for one in self._calls[shard, aspect] if one.at >= max(since_at, recent_at)]
         else:
             members = {one.name for one in self._members(shard)}
             latest = (one for one in self._latest.values() if one.aspect is aspect and one.canary in members)
-            calls = self._at_last_failure([one for one in latest if one.at >= since_at], since_at)
+            calls = sorted((one for one in latest if one.at >= since_at), key=lambda one: one.at)
+            if at_last_failure:
+                calls = self._at_last_failure(calls, since_at)
         # A replay that works says nothing about a store that fails.
         failing = {one.oracle for one in calls if one.error}
         nodes = self._met_nodes(shard)

@@ -187,7 +187,7 @@ class ResultMeter:
         return ShardResults(
             shard,
             recent,
-            _worst(recent, before.worst if before else ()),
+            _worst([self._at_last_failure(request, row) for row in recent], before.worst if before else ()),
             tuple(self._calls.lost_nodes(shard, from_at, until_at, self._wall_offset_s)),
             tuple(self._calls.connected_nodes(shard)),
             tuple(sorted({*self._faulty_builds[shard], *(before.faulty_builds if before else ())})),
@@ -207,11 +207,20 @@ class ResultMeter:
         # Most attempts are made by the canaries that have no session, so their share would be too high.
         return attempts if Kind.UNCONNECTABLE in request.alarms.own and not has_alarm else sessions
 
-    def _call_row(self, request: _Request, activity: Activity, before: ResultRow | None) -> ResultRow:
+    def _at_last_failure(self, request: _Request, row: ResultRow) -> ResultRow:
+        """Return a row as a candidate for the worst one. Its latest reads may be from after a repair."""
+        if row.activity is not Activity.HISTORY or row.alarm is not RowAlarm.OWN:
+            return row
+        earlier = self._call_row(request, row.activity, row, at_last_failure=True)
+        return earlier if earlier.failed > row.failed else row
+
+    def _call_row(
+        self, request: _Request, activity: Activity, before: ResultRow | None, at_last_failure: bool = False
+    ) -> ResultRow:
         aspect = Aspect.CONNECT if activity is Activity.CONNECT else Aspect.READ
         recent_at = request.now - CALLS_S[request.has_alarm(activity)]
         since_at = request.since_at - self._timing.of(request.shard).period_s
-        results = self._calls.calls(request.shard, aspect, since_at, recent_at)
+        results = self._calls.calls(request.shard, aspect, since_at, recent_at, at_last_failure)
         results = self._without_restarts(request, activity, results)
         from_at = min((one.due_at for one in results), default=recent_at)
         usual_s = before.usual_s if before else self._calls.usual_s(request.shard, aspect, request.onset_at)

@@ -1,10 +1,29 @@
 """Which calls and sessions the rows connect and history count."""
 
-import pytest
+from random import Random
 
-from canary.events import Activity, Aspect, Attached, Canary, CanaryName, Detached, LostNode, Tried
+import pytest
+from msgspec.structs import replace
+
+from canary.events import (
+    Activity,
+    Aspect,
+    Attached,
+    Canary,
+    CanaryName,
+    Change,
+    Detached,
+    IncidentChanged,
+    Kind,
+    LostNode,
+    Tried,
+)
 from canary.judge.results.calls import CallResults
+from canary.judge.results.meter import ResultMeter
 from canary.judge.results.rows import Alarms, row_of
+from canary.plan import make_plan
+from tests.outputs.records import WALL_OFFSET_S, incident
+from tests.support.simulated import one_shard
 
 NODES = ("n1", "n2", "n3")
 CANARIES = {
@@ -45,7 +64,8 @@ def test_the_share_of_failed_reads_does_not_fall_while_the_canaries_notice_a_rep
 
     def read(node, at, error=""):
         calls.observe(Tried(CanaryName(node), Aspect.READ, at - 0.1, at, error))
-        return sum(bool(one.failed) for one in calls.calls("chat", Aspect.READ, 0.0, 0.0))
+        reads = calls.calls("chat", Aspect.READ, 0.0, 0.0, at_last_failure=True)
+        return sum(bool(one.failed) for one in reads)
 
     assert [read(node, at, "HTTP 500") for at, node in enumerate(NODES, 1)] == [1, 2, 3]
     assert [read("n1", 4), read("n2", 5)] == [3, 3]
@@ -81,3 +101,17 @@ def test_a_node_is_lost_from_the_break_of_its_session_until_another_one_opens_th
     assert calls.lost_nodes("chat", 0.0, 10.0, 100.0) == [LostNode("n2", 106.0, is_silent)]
     calls.observe(Attached(name, 50.0, "n2", "b1", "third"))
     assert calls.lost_nodes("chat", 0.0, 10.0, 100.0) == []
+
+
+def test_the_worst_row_has_all_failed_reads_even_if_it_is_measured_during_the_repair():
+    plan = make_plan(one_shard(), Random(1))
+    members = [one.name for one in plan.canaries if one.member]
+    meter = ResultMeter(plan.config, plan.canaries, lambda *_: 1.0, WALL_OFFSET_S, [], pytest.fail)
+    for name in members:
+        meter.observe(Attached(name, 0.0, name, "b1", name))
+        meter.observe(Tried(name, Aspect.READ, 110.0, 110.1, "HTTP 500"))
+    meter.observe(Tried(members[0], Aspect.READ, 111.0, 111.1))
+    failing = replace(incident(), kind=Kind.UNREADABLE)
+    (change,) = meter.with_results([IncidentChanged(failing, Change.OPENED, "", 112.0)])
+    (results,) = change.incident.measured
+    assert (results.recent[-1].failed, results.worst[-1].failed) == (len(members) - 1, len(members))
