@@ -8,7 +8,18 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from canary.events import ASPECTS, GRAVITY, Aspect, FailureRecord, Kind, Labels, Outage, Scope, severity_of
+from canary.events import (
+    ASPECTS,
+    GRAVITY,
+    Aspect,
+    Conjunction,
+    FailureRecord,
+    Kind,
+    Labels,
+    Outage,
+    Scope,
+    severity_of,
+)
 from canary.judge.incident.attribution import Attribution
 from canary.judge.incident.cause import read_alike
 from canary.judge.incident.diagnosis import DiagnosedSymptom
@@ -54,11 +65,12 @@ class Description:
         looked_up = shown.get(Kind.UNDELIVERED, leading)
         kinds = past_kinds | {one.kind for one in shown.values()}
         region_of = self._region_of if ASPECTS[leading.kind] is Aspect.SESSION else {}
+        scope = _by_shared_node(leading.scope, [one.scope for one in shown.values() if one is not leading])
         after = replace(
             before,
             kind=leading.kind,
             also=tuple(sorted(kinds - {leading.kind}, key=GRAVITY.index)),
-            scope=add_region(_on_shards(leading.scope, before.shards, leader.labels()), region_of),
+            scope=add_region(_on_shards(scope, before.shards, leader.labels()), region_of),
             earlier=tuple(add_region(scope, region_of) for scope in leader.earlier),
             stored=looked_up.stored,
             replayed=looked_up.replayed,
@@ -94,6 +106,25 @@ class Description:
         episodes = failure.episodes
         lasting = [one for one in symptoms if one is self.overall_leader or not is_brief(one.kind, episodes)]
         return min(lasting or symptoms, key=lambda one: (GRAVITY.index(one.kind), not one.past.scope.rules))
+
+
+def _by_shared_node(scope: Scope, others: Sequence[Scope]) -> Scope:
+    """Return `scope` with a node as its best explanation, if that fits as well and the `others` name it too.
+
+    If one of two nodes sends nothing, the messages that it misses are also all those between nodes.
+    """
+    named = {value for one in others for place in one.places for key, value in place if key.endswith(".node")}
+
+    def names_node(words: Conjunction) -> bool:
+        return any(key.endswith(".node") and value in named for key, value in words)
+
+    rules = (
+        replace(rule, conjunctions=tuple(sorted(rule.conjunctions, key=names_node, reverse=True)))
+        if rule.conjunctions[0] == (("same_node", "no"),)
+        else rule
+        for rule in scope.rules
+    )
+    return replace(scope, rules=tuple(rules))
 
 
 def _on_shards(scope: Scope, shards: Collection[str], tested: Collection[Labels]) -> Scope:

@@ -464,6 +464,7 @@ def test_an_outage_joins_the_missing_messages_that_have_paged_before_it() -> Non
     story.play(6)
     assert opened(story) == 1
     assert {Kind.UNDELIVERED, Kind.UNACKED} == {latest(story)[0].kind, *latest(story)[0].also}
+    assert latest(story)[0].scope.places == ((("receiver.node", "us-1"),),)
 
 
 def test_outages_at_several_nodes_together_explain_a_fault_at_all_of_them() -> None:
