@@ -12,7 +12,9 @@ from typing import NamedTuple
 
 from canary.events import Conjunction, FailureRecord, Kind, Rate, Rule
 from canary.judge.incident.cause import (
+    BETWEEN_NODES,
     Fault,
+    Place,
     find_faults,
     have_one_cause,
     is_within_outages,
@@ -103,9 +105,9 @@ class Attribution:
     def find_cause(self, failure: FailureRecord) -> None:
         """Find the cause among the present scopes again, and the rules that belong to it."""
         faults = [
-            Fault(kind, rule, place_of(rule, labels), symptom.onset_at, symptom.reason(), routes=routes)
-            for kind, symptom in self._symptoms.by_alarm.items()
-            for labels, routes in [(symptom.labels(), tuple(symptom.affected))]
+            _fault_of(symptom, rule, place_of(rule, labels))
+            for symptom in self._symptoms.by_alarm.values()
+            for labels in [symptom.labels()]
             for rule in symptom.located.rules
         ]
         if not faults:
@@ -204,3 +206,9 @@ class Attribution:
         results = [result for trial in inside if (result := trial.shows(kind)) is not None]
         known = Rate(sum(results), len(results))
         return find_faults(kind, elsewhere, symptom.labels(), symptom.tolerated, known)
+
+
+def _fault_of(symptom: Symptom, rule: Rule, place: Place) -> Fault:
+    # The place "between nodes" has all nodes, so only its routes can show that one outage explains it.
+    routes = tuple(symptom.affected) if rule.conjunctions[0] == BETWEEN_NODES else ()
+    return Fault(symptom.alarm, rule, place, symptom.onset_at, symptom.reason(), routes=routes)

@@ -35,6 +35,9 @@ BY_ACCOUNTS = frozenset({Kind.UNDELIVERED, Kind.REJECTED, Kind.UNACKED, Kind.DET
 BY_ORACLES = frozenset({Kind.UNDELIVERED, Kind.LATE, Kind.LOST, Kind.UNREPLAYED})
 """Kinds of failure that the lookups of missing heartbeats may find."""
 
+BETWEEN_NODES = (("same_node", "no"),)
+"""The place of a failure of all messages that pass from one node to another."""
+
 
 @dataclass(frozen=True, slots=True)
 class Place:

@@ -21,7 +21,7 @@ from canary.events import (
     severity_of,
 )
 from canary.judge.incident.attribution import Attribution
-from canary.judge.incident.cause import read_alike
+from canary.judge.incident.cause import BETWEEN_NODES, read_alike
 from canary.judge.incident.diagnosis import DiagnosedSymptom
 from canary.judge.incident.episodes import is_brief
 from canary.judge.incident.escalation import is_total
@@ -120,7 +120,7 @@ def _by_shared_node(scope: Scope, others: Sequence[Scope]) -> Scope:
 
     rules = (
         replace(rule, conjunctions=tuple(sorted(rule.conjunctions, key=names_node, reverse=True)))
-        if rule.conjunctions[0] == (("same_node", "no"),)
+        if rule.conjunctions[0] == BETWEEN_NODES
         else rule
         for rule in scope.rules
     )
