@@ -11,6 +11,7 @@ MODULES: dict[str, tuple[str, ...]] = {
     "canary.outputs.briefing.patterns": ("canary.outputs.briefing.place_words",),
     "canary.outputs.briefing.unobserved": ("canary.outputs.briefing.headline",),
     "canary.outputs.briefing.users": ("canary.outputs.briefing.headline",),
+    "canary.drivers.custom.steps.lookups": ("canary.drivers.lookup_sessions",),
     "canary.cli.encoding": ("canary.loading.encoding",),
     "canary.cli.released": ("canary._released.cli",),
     "canary.cli.telling": ("canary.cli.console", "canary.cli.view"),

@@ -12,8 +12,6 @@ from typing import Generic, Protocol, TypeVar
 
 import trio
 
-from canary.events import Canary
-
 KEPT_S = 50.0
 """How long a session is used. It may send no pings, and proxies close a silent connection after a minute."""
 
@@ -46,7 +44,7 @@ class LookupSessions(Generic[S]):
 
     @asynccontextmanager
     async def borrow(
-        self, asker: Canary, key: Hashable, open_session: Callable[[AsyncExitStack], Awaitable[S]]
+        self, key: Hashable, open_session: Callable[[AsyncExitStack], Awaitable[S]], is_balanced: bool = False
     ) -> AsyncIterator[S]:
         """Yield an idle session with this key, or a new one.
 
@@ -64,7 +62,7 @@ class LookupSessions(Generic[S]):
                     stack.push_async_exit(kept.closing)
                 yield kept.session
             except BaseException:  # a timeout cancels the block
-                if asker.is_balanced:
+                if is_balanced:
                     self._sampling_until_at = trio.current_time() + SAMPLING_S
                 raise
             if not self._is_sampling:

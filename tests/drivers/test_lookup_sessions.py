@@ -29,7 +29,7 @@ class Reader:
         worked = 0
         for _ in range(int(seconds)):
             with suppress(LookFailed):
-                async with self._sessions.borrow(self._asker, "key", self._open) as session:
+                async with self._sessions.borrow("key", self._open, self._asker.is_balanced) as session:
                     if session.node == failing:
                         raise LookFailed("no history")
                     worked += 1

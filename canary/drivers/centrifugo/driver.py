@@ -195,4 +195,4 @@ class CentrifugoDriver(CentrifugoProbes):
 
         # The canaries at one address share their sessions, because a session takes as much memory as a
         # canary, and all members have the same rights.
-        return self._lookups.borrow(asker, (asker.url, PIN.get()), open_session)
+        return self._lookups.borrow((asker.url, PIN.get()), open_session, asker.is_balanced)

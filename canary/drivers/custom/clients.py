@@ -281,7 +281,7 @@ class Clients:
         reader = structs.replace(canary, sends=False, member=True)
         key = canary.name, canary.url, PIN.get(), room
         open_session = partial(self._open, canary=reader, attacher=attacher)
-        async with self._lookups.borrow(canary, key, open_session) as session:
+        async with self._lookups.borrow(key, open_session, canary.is_balanced) as session:
             session.keeps_receipts = False
             messages = await read_by_frame(session, history, room, known)
             session.on_event = None
