@@ -1,10 +1,11 @@
-"""The cluster that `canary rehearse` starts."""
+"""The cluster, the directory and the list of faults of `canary rehearse`."""
 
 from dataclasses import replace
 
 import pytest
 
 from canary.cli.actions.rehearse import _cluster_options
+from canary.cli.work_directory import work_directory
 from canary.config import Traces
 from tests.support.proving import invoke
 from tests.support.simulated import demo_config
@@ -25,6 +26,18 @@ def test_the_cluster_gets_the_options_of_the_command_before_those_of_the_configu
 ):
     config = replace(demo_config(), traces=Traces(endpoint=configured))
     assert _cluster_options(config, net, otlp, None) == options
+
+
+def test_a_rehearsal_deletes_the_files_of_a_finished_one_but_not_of_a_running_one(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with work_directory(None, "2020-12-09") as work:
+        (journal := work / "journal.sqlite").write_text("of the first")
+        second = invoke("rehearse", "2020-12-09", cwd=tmp_path)
+    assert (second.code, journal.read_text()) == (2, "of the first")
+    assert "another rehearsal is using .rehearsals/2020-12-09" in second.stderr
+
+    with work_directory(None, "2020-12-09"):
+        assert not journal.exists()
 
 
 def test_the_faults_of_the_catalogue_are_listed_without_playing_them():

@@ -1,6 +1,5 @@
 """`canary rehearse`: replays an incident on a local cluster and scores how the monitor reported it."""
 
-import shutil
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -27,6 +26,7 @@ from canary.cli.scenarios import CATALOGUE, SCENARIOS, known_scenarios
 from canary.cli.score_text import score_lines
 from canary.cli.signals import run_until_signal
 from canary.cli.timeline import Timeline
+from canary.cli.work_directory import work_directory
 from canary.config import Config
 from canary.judge.spotcheck import Health
 from canary.loading.config_file import load_config
@@ -86,9 +86,8 @@ def rehearse_command(
     if balancer and any(step.kind in LINK_FAULTS for step in played.steps):
         raise click.UsageError("--balancer bypasses the link that this SCENARIO breaks; leave the option out")
     options = _cluster_options(config, net, otlp, balancer)
-    work = _work_directory(keep, name)
-    timeline = Timeline(work / "journal.sqlite", verbose, has_one_agent=not per_region)
-    with _event_file(None if per_region else events_path) as write_event:
+    with work_directory(keep, name) as work, _event_file(None if per_region else events_path) as write_event:
+        timeline = Timeline(work / "journal.sqlite", verbose, has_one_agent=not per_region)
         rehearsal = Rehearsal(
             played.behind_one_address() if balancer else played,
             config,
@@ -160,9 +159,9 @@ def _rehearse_catalogue(
     score_path: Path | None,
 ) -> NoReturn:
     catalogue = load_catalogue(only)
-    work = _work_directory(keep, "catalogue")
-    play = partial(play_all, catalogue, repeat, config, seed, work, net)
-    score = run_main(partial(run_until_signal, play))
+    with work_directory(keep, "catalogue") as work:
+        play = partial(play_all, catalogue, repeat, config, seed, work, net)
+        score = run_main(partial(run_until_signal, play))
     if score_path:
         write_report(score_path, format_json(score).decode())
     print_catalogue_score(score, work)
@@ -234,24 +233,6 @@ def _pages_text(regions: Mapping[str, RegionScore]) -> str:
         f"{shard} not at all" if one.page_after_s is None else f"{shard} after {one.page_after_s:.1f} s"
         for shard, one in regions.items()
     )
-
-
-def _work_directory(keep: Path | None, name: str) -> Path:
-    """Create the directory for the files of a rehearsal, and return its path.
-
-    The path is `keep`. If `keep` is None, it is .rehearsals/NAME, and the files of the previous rehearsal with this
-    name are deleted. Raises click.BadParameter if `keep` exists already.
-    """
-    if keep is not None and keep.exists():
-        raise click.BadParameter(f"{keep} exists already; give a new directory", param_hint="--keep")
-    work = keep or Path(".rehearsals") / name
-    try:
-        if keep is None and work.exists():
-            shutil.rmtree(work)
-        work.mkdir(parents=True)
-    except OSError as error:
-        exit_with(f"cannot create {work}: {error.strerror}; name a directory that can be written with --keep")
-    return work
 
 
 def _cleared_events_path(score_path: Path) -> Path:
