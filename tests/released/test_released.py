@@ -18,7 +18,8 @@ RELEASED = sorted(
     {line for file in Path(__file__).parent.glob("*.txt") for line in file.read_text().splitlines()}
 )
 THINGS = [line for line in RELEASED if line.startswith(("canary.", "cluster."))]
-NAMES = sorted({*RELEASED} - {*THINGS})
+MODULES = [line for line in RELEASED if line.startswith("module ")]
+NAMES = sorted({*RELEASED} - {*THINGS, *MODULES})
 STARRED = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 
 
@@ -57,6 +58,13 @@ def test_every_released_name_is_there_and_takes_the_same_arguments():
             if name not in arguments and one.default is Parameter.empty and one.kind not in STARRED
         ]
     assert not broken
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_every_released_module_can_be_imported():
+    assert MODULES
+    for line in MODULES:
+        import_module(line.removeprefix("module "))
 
 
 def test_every_released_command_option_key_metric_and_attribute_is_there():
