@@ -40,7 +40,7 @@ class LateWait:
     """Returns True while a later probe of the function makes a call, so that it is about to wait for a signal."""
 
 
-class Claim(Enum):
+class Ownership(Enum):
     """To which probe a signal belongs."""
 
     OWN = auto()
@@ -81,7 +81,7 @@ class Inbox:
         """Return the first matching signal that arrived at the monotonic time `since` or later."""
         return next((signal for signal in self._signals if signal.at >= since and matches(signal)), None)
 
-    def claim(self, signal: Signal, called_at: float) -> Claim:
+    def claim(self, signal: Signal, called_at: float) -> Ownership:
         """Decide whether a signal of `find` belongs to the probe whose call was answered at `called_at`.
 
         If it belongs to an earlier probe, that one gets it, and `find` no longer returns it.
@@ -90,18 +90,18 @@ class Inbox:
         late_wait = self._late_wait_for(signal)
         if late_wait is None:
             self._delays_s[signal.notice] = delay_s
-            return Claim.OWN
+            return Ownership.OWN
         usual_s = self._delays_s.get(signal.notice)
         late_by_s = self._late_by_s.get(signal.notice, inf)
         is_as_late_as_last = abs(signal.at - late_wait.missed_at - late_by_s) < PROMPT_S
         if is_as_late_as_last or delay_s > (PROMPT_UNKNOWN_S if usual_s is None else PROMPT_S + 2 * usual_s):
             self._signals.remove(signal)
             self._give(signal, late_wait)
-            return Claim.EARLIER
+            return Ownership.EARLIER
         if key in self._prompt_keys:
-            return Claim.OWN
+            return Ownership.OWN
         self._prompt_keys.add(key)
-        return Claim.DOUBTFUL
+        return Ownership.DOUBTFUL
 
     def wait_on(self, notice: Notice, key: str, late_wait: LateWait) -> None:
         """Pass the next signal that fits to a probe that has missed it."""

@@ -49,7 +49,7 @@ from canary.events import (
     Visited,
 )
 from canary.fleet.probes.chat import LastingLimit, NotJudged, ProbedChat
-from canary.fleet.probes.inbox import Claim, Inbox, LateWait, Matches
+from canary.fleet.probes.inbox import Inbox, LateWait, Matches, Ownership
 from canary.fleet.probes.users import HOOKS, ProbeUser, SignalSource
 from canary.functions import Function
 
@@ -397,9 +397,9 @@ class Probe:
 def _own_signal(inbox: Inbox, since: float, called_at: float, matches: Matches) -> Signal | None:
     """Return the matching signal that belongs to no earlier probe. Raises NotJudged if that cannot be decided."""
     while (signal := inbox.find(since, matches)) is not None:
-        claim = inbox.claim(signal, called_at)
-        if claim is Claim.DOUBTFUL:
+        ownership = inbox.claim(signal, called_at)
+        if ownership is Ownership.DOUBTFUL:
             raise NotJudged(f"the {signal.notice.noun} may be the late one of an earlier probe")
-        if claim is Claim.OWN:
+        if ownership is Ownership.OWN:
             break
     return signal

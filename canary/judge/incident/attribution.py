@@ -14,7 +14,6 @@ from canary.events import Conjunction, FailureRecord, Kind, Rate, Rule
 from canary.judge.incident.cause import (
     BETWEEN_NODES,
     Fault,
-    Place,
     find_faults,
     have_one_cause,
     is_within_outages,
@@ -104,12 +103,7 @@ class Attribution:
 
     def find_cause(self, failure: FailureRecord) -> None:
         """Find the cause among the present scopes again, and the rules that belong to it."""
-        faults = [
-            _fault_of(symptom, rule, place_of(rule, labels))
-            for symptom in self._symptoms.by_alarm.values()
-            for labels in [symptom.labels()]
-            for rule in symptom.located.rules
-        ]
+        faults = [fault for symptom in self._symptoms.by_alarm.values() for fault in _faults_of(symptom)]
         if not faults:
             return
         if last := self.cause:
@@ -208,7 +202,10 @@ class Attribution:
         return find_faults(kind, elsewhere, symptom.labels(), symptom.tolerated, known)
 
 
-def _fault_of(symptom: Symptom, rule: Rule, place: Place) -> Fault:
-    # The place "between nodes" has all nodes, so only its routes can show that one outage explains it.
-    routes = tuple(symptom.affected) if rule.conjunctions[0] == BETWEEN_NODES else ()
-    return Fault(symptom.alarm, rule, place, symptom.onset_at, symptom.reason(), routes=routes)
+def _faults_of(symptom: Symptom) -> Iterator[Fault]:
+    labels = symptom.labels()
+    for rule in symptom.located.rules:
+        place = place_of(rule, labels)
+        # The place "between nodes" has all nodes, so only its routes can show that one outage explains it.
+        routes = tuple(symptom.affected) if rule.conjunctions[0] == BETWEEN_NODES else ()
+        yield Fault(symptom.alarm, rule, place, symptom.onset_at, symptom.reason(), routes=routes)
