@@ -98,6 +98,9 @@ class Nodes:
             elif not fact.bug:
                 self._detached_at.setdefault(canary.name, fact.at)
                 self.closed_at[self._node_of[canary.name]] = fact.at
+            elif canary.name in self._moved_at:
+                # The excuse may hide the first failure. So the stay counts as brief if the canary leaves now.
+                self._moved_at[canary.name] = fact.at
             return
         node = "" if fact.node == UNKNOWN else fact.node
         if canary.member and (node != self._node_of[canary.name] or canary.name not in self._arrived_at):

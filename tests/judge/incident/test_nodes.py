@@ -91,3 +91,14 @@ def test_a_node_that_its_canary_has_left_again_at_once_was_not_watched(stay_s, m
         nodes.observe(Attached(NAMES[0], at, node, "b1", "c"))
     at_x = Scope((Rule(((("sender.node", "x"),),), Rate(9, 9)),), Rate(0, 9))
     assert nodes.were_just_reached(replace(INCIDENT, scope=at_x), 1.0) is may_be_older
+
+
+@pytest.mark.parametrize("is_excused", [False, True])
+def test_a_failure_may_be_older_if_an_excused_refusal_has_driven_the_canary_from_its_node(is_excused):
+    nodes = attached(is_balanced=True)
+    nodes.observe(Attached(NAMES[0], 50.0, "x", "b1", "c"))
+    nodes.observe(Detached(NAMES[0], 93.0, "refused", bug=is_excused))
+    for at, node in ((93.1, "y"), (99.0, "x")):
+        nodes.observe(Attached(NAMES[0], at, node, "b1", "c"))
+    at_x = Scope((Rule(((("sender.node", "x"),),), Rate(9, 9)),), Rate(0, 9))
+    assert nodes.were_just_reached(replace(INCIDENT, scope=at_x), 1.0) is is_excused
