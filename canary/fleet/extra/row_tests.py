@@ -6,7 +6,6 @@ fail. No alarm waits for these tests, and the detector does not count them.
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from math import inf
 
 import trio
@@ -53,6 +52,10 @@ class _Shard:
     """That of the last regular read. None if it has failed, because the auditor then repeats it."""
     heartbeat: Heartbeat | None = None
     """The last one that was looked up."""
+    failed_read: Tried | None = None
+    """The first read that has failed during this alarm."""
+    readers: set[CanaryName] = field(default_factory=set)
+    """The canaries that have read since `failed_read`."""
 
 
 class RowTests:
@@ -86,7 +89,10 @@ class RowTests:
         )
 
     def _follow_alarm(self, alarm: Alarm) -> None:
-        self._shards[alarm.shard].alarm = None if alarm.tier is Tier.OK else alarm
+        shard = self._shards[alarm.shard]
+        shard.alarm = alarm
+        if alarm.tier is Tier.OK:
+            shard.alarm = shard.failed_read = None
         self._test_rows(alarm)
 
     def _note_lookup(self, due: AuditDue) -> None:
@@ -100,8 +106,8 @@ class RowTests:
             shard.refused_at.pop(call.canary, None)
             if call.error and call.is_for_alert:
                 shard.refused_at[call.canary] = call.at
-        elif not call.is_for_alert:
-            shard.read_at, shard.oracle = call.at, None if call.error else call.oracle
+        else:
+            _note_read(shard, call)
 
     def _test_rows(self, event: Alarm | Measured) -> None:
         for shard in self._shards.values():
@@ -110,12 +116,29 @@ class RowTests:
                 self._test_history(shard, alarm, event.at)
 
     def _test_history(self, shard: _Shard, alarm: Alarm, now: float) -> None:
-        if shard.read_at >= max(alarm.onset_at, now - RECENT_S) or not (shard.oracle and shard.heartbeat):
-            return
-        asker = next((one for one in shard.members if one.attached), None)
-        if asker and shard.budget.spend_on_alert(now):
-            shard.read_at, read = now, partial(read_for_alert, asker, shard.oracle, shard.heartbeat)
-            self._nursery.start_soon(read, self._tell, self._bugs)
+        attached = [one for one in shard.members if one.attached]
+        if attached and shard.read_at < max(alarm.onset_at, now - RECENT_S):
+            self._read(shard, attached[0], shard.oracle, now)
+        if shard.failed_read:
+            # On nodes with their own addresses, the row has the latest read of each canary, however old.
+            for client in attached:
+                if not client.canary.is_balanced and client.canary.name not in shard.readers:
+                    self._read(shard, client, shard.failed_read.oracle, now)
+
+    def _read(self, shard: _Shard, asker: Client, oracle: Oracle | None, now: float) -> None:
+        if oracle and shard.heartbeat and shard.budget.spend_on_alert(now):
+            shard.read_at = now
+            shard.readers.add(asker.canary.name)
+            self._nursery.start_soon(read_for_alert, asker, oracle, shard.heartbeat, self._tell, self._bugs)
+
+
+def _note_read(shard: _Shard, read: Tried) -> None:
+    if not read.is_for_alert:
+        shard.read_at, shard.oracle = read.at, None if read.error else read.oracle
+    has_failed = bool(read.error) and not (read.excused or read.remedy)
+    if has_failed and shard.alarm and not shard.failed_read:
+        shard.failed_read, shard.readers = read, set()
+    shard.readers.add(read.canary)
 
 
 def _test_connect(shard: _Shard, alarm: Alarm, now: float) -> None:

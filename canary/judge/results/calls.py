@@ -151,20 +151,20 @@ class CallResults:
         counts, from `since_at` on. With `at_last_failure`, those are taken as they were at that time.
         """
         if any(one.is_balanced for one in self._members(shard)):
-            calls = [one for one in self._calls[shard, aspect] if one.at >= max(since_at, recent_at)]
+            recent = [one for one in self._calls[shard, aspect] if one.at >= max(since_at, recent_at)]
+            calls = _of_failing_oracles(recent)
         else:
             members = {one.name for one in self._members(shard)}
             latest = (one for one in self._latest.values() if one.aspect is aspect and one.canary in members)
-            calls = sorted((one for one in latest if one.at >= since_at), key=lambda one: one.at)
+            calls = [one for one in latest if one.at >= since_at]
             if at_last_failure:
                 calls = self._at_last_failure(calls, since_at)
-        # A replay that works says nothing about a store that fails.
-        failing = {one.oracle for one in calls if one.error}
+            calls = _one_per_canary(_of_failing_oracles(calls))
         nodes = self._met_nodes(shard)
-        return [_of_call(one, nodes) for one in calls if not failing or one.oracle in failing]
+        return [_of_call(one, nodes) for one in calls]
 
     def _at_last_failure(self, latest: Sequence[Tried], since_at: float) -> list[Tried]:
-        """Return the `latest` calls as they were when the last of them failed, oldest first.
+        """Return the `latest` calls as they were when the last of them failed.
 
         The canaries notice a repair one after the other, and the share would fall meanwhile.
         """
@@ -173,7 +173,7 @@ class CallResults:
             last = max(failed, key=lambda one: one.at)
             kept = self._calls[self._canaries[last.canary].shard, last.aspect]
             calls |= {(one.canary, one.oracle): one for one in kept if since_at <= one.at <= last.at}
-        return sorted(calls.values(), key=lambda one: one.at)
+        return list(calls.values())
 
     def _met_nodes(self, shard: str) -> set[str]:
         return {
@@ -254,6 +254,21 @@ class CallResults:
 
     def _members(self, shard: str) -> Sequence[Canary]:
         return [one for one in self._canaries.values() if one.shard == shard and one.member]
+
+
+def _of_failing_oracles(calls: Sequence[Tried]) -> list[Tried]:
+    """Return all calls if none has failed. A replay that works says nothing about a store that fails."""
+    failing = {one.oracle for one in calls if one.error}
+    return [one for one in calls if not failing or one.oracle in failing]
+
+
+def _one_per_canary(calls: Iterable[Tried]) -> list[Tried]:
+    """Return the latest failed call of each canary, or else its latest one, in the order of time.
+
+    A canary whose reads fail asks store and replay separately, while the others need only one request.
+    """
+    chosen = {one.canary: one for one in sorted(calls, key=lambda one: (bool(one.error), one.at))}
+    return sorted(chosen.values(), key=lambda one: one.at)
 
 
 def _is_same_session(attached: Tried, renewal: Tried) -> bool:

@@ -224,11 +224,10 @@ class ResultMeter:
         results = self._without_restarts(request, activity, results)
         from_at = min((one.due_at for one in results), default=recent_at)
         usual_s = before.usual_s if before else self._calls.usual_s(request.shard, aspect, request.onset_at)
-        if request.is_slowdown:  # calls are too rare to show a slowdown by themselves
-            bound_s = max(self._tolerated_s, FAR_ABOVE * (usual_s or self._tolerated_s))
-            results = [
-                one._replace(is_slow=one.is_slow or (one.latency_s or 0.0) > bound_s) for one in results
-            ]
+        # Calls are too rare to show a mild slowdown by themselves.
+        least_s = self._tolerated_s if request.is_slowdown else self._timing.of(request.shard).deadline_s
+        bound_s = max(least_s, FAR_ABOVE * (usual_s or self._tolerated_s))
+        results = [one._replace(is_slow=one.is_slow or (one.latency_s or 0.0) > bound_s) for one in results]
         return replace(self._row(request, activity, results, from_at, request.now), usual_s=usual_s)
 
     # --- send and receive ---

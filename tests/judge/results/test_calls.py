@@ -16,6 +16,8 @@ from canary.events import (
     IncidentChanged,
     Kind,
     LostNode,
+    Oracle,
+    RowState,
     Tried,
 )
 from canary.judge.results.calls import CallResults
@@ -115,3 +117,26 @@ def test_the_worst_row_has_all_failed_reads_even_if_it_is_measured_during_the_re
     (change,) = meter.with_results([IncidentChanged(failing, Change.OPENED, "", 112.0)])
     (results,) = change.incident.measured
     assert (results.recent[-1].failed, results.worst[-1].failed) == (len(members) - 1, len(members))
+
+
+def test_a_canary_counts_once_although_both_its_store_and_its_replay_fail():
+    calls = attached_to_listed_nodes()
+    for node in NODES:  # one request confirms both
+        calls.observe(Tried(CanaryName(node), Aspect.READ, 1.0, 1.1, oracle=Oracle.STORED))
+    for oracle in Oracle:
+        calls.observe(Tried(CanaryName("n1"), Aspect.READ, 2.0, 2.1, "HTTP 500", oracle))
+    calls.observe(Tried(CanaryName("n1"), Aspect.READ, 3.0, 3.1, "HTTP 500", Oracle.STORED))
+    row = row_of(Activity.HISTORY, calls.calls("chat", Aspect.READ, 0.0, 0.0), Alarms())
+    assert (row.failed, row.tests) == (1, 3)
+
+
+@pytest.mark.parametrize(("took_s", "state"), [(1.0, RowState.OK), (10.8, RowState.SLOW)])
+def test_a_read_that_takes_longer_than_the_deadline_is_slow_whichever_alarm_is_open(took_s, state):
+    plan = make_plan(one_shard(), Random(1))
+    name = next(one.name for one in plan.canaries if one.member)
+    meter = ResultMeter(plan.config, plan.canaries, lambda *_: 1.0, WALL_OFFSET_S, [], pytest.fail)
+    meter.observe(Attached(name, 0.0, name, "b1", name))
+    meter.observe(Tried(name, Aspect.READ, 111.0 - took_s, 111.0))
+    failing = replace(incident(), kind=Kind.UNACKED)
+    (change,) = meter.with_results([IncidentChanged(failing, Change.OPENED, "", 112.0)])
+    assert change.incident.measured[0].recent[-1].state is state

@@ -64,16 +64,21 @@ class CertainTests:
         if row.activity is Activity.CONNECT and self._life.plan.spare_users.get(shard):
             return Least()  # a row leaves out visits, which the record cannot distinguish from renewals
         oldest_until_at = max((_end(use) for use in calls if use.at <= from_at + JUDGED_S), default=from_at)
-        if not any(use.sender.user.is_balanced for use in calls):
+        is_balanced = any(use.sender.user.is_balanced for use in calls)
+        if not is_balanced:
             calls = list({(use.sender.user.name, use.what): use for use in sorted(calls, key=_end)}.values())
+        failing_users = {use.sender.user.name for use in calls if use.kinds}
         calls = [use for use in calls if use.at >= from_at and oldest_until_at <= _end(use) <= at - JUDGED_S]
         calls = [use for use in calls if use.sender.user in self._life.members_at(use.at)]
         calls = [use for use in calls if self._was_watching(use) and use.cause not in OF_ACCOUNTS]
         failed = [use for use in calls if use.kinds and use.latency_s <= SLOW_S]
         # While the store or the replay fails, a row has only the reads of that one.
         shown = {use.what for use in failed} if row.failed else CALLS[row.activity]
-        worked = sum(not use.kinds and use.what in shown for use in calls)
-        return Least(worked, sum(self._must_count(row, use) for use in failed))
+        worked_by = [use.sender.user.name for use in calls if not use.kinds and use.what in shown]
+        failed_by = [use.sender.user.name for use in failed if self._must_count(row, use)]
+        if is_balanced:
+            return Least(len(worked_by), len(failed_by))
+        return Least(len({*worked_by} - failing_users), len({*failed_by}))  # each client counts once
 
     def _must_count(self, row: ResultRow, failed: Use) -> bool:
         is_by_restart = any(abs(at - failed.at) < DRAINING_S for at, _ in self._truth.restarts)

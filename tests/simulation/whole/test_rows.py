@@ -50,6 +50,27 @@ def test_a_suspicion_tests_connect_and_history_without_moving_a_canary_or_raisin
         assert all(one.until_at == one.from_at for one in later)
 
 
+@pytest.mark.parametrize("unreadable", [1, 3])
+def test_after_a_failed_read_the_history_is_read_at_each_node_although_no_send_works(unreadable):
+    async def script(run: Run) -> None:
+        await trio.sleep(30.0)
+        nodes = run.site.stage.world.nodes_of("s0")
+        for node in nodes:
+            node.refused_calls.add("send")
+        await trio.sleep(4.0)
+        for node in nodes[:unreadable]:
+            node.refused_calls.update(["read", "replay"])
+        await trio.sleep(120.0)
+        for node in nodes:
+            node.refused_calls.clear()
+
+    with simulated(options(agents=1, nodes=3, period_s=2.0), script) as run:
+        [life] = run.hosts[0].lives
+        last = [event.incident for _, event in life.changes if not event.incident.has_stopped][-1]
+        history = last.measured[0].recent[-1]
+        assert (history.failed, history.tests) == (unreadable, 3)
+
+
 def test_a_slow_fan_out_is_found_after_the_send():
     async def script(run: Run) -> None:
         await trio.sleep(30.0)
