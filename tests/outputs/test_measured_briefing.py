@@ -238,6 +238,8 @@ def test_an_update_states_what_has_changed_since_the_last_message():
     slow_node, reads = measured(Kind.LATE, NOWHERE, SLOW_NODE), failing(Kind.UNREADABLE, 3, 9)
     wider = update_text(slow_node, measured(Kind.LATE, NOWHERE, SLOW_NODE, reads), has_relapsed=False)
     assert wider == "Now also affected: history."
+    beside = measured(Kind.LATE, NOWHERE, SLOW_NODE, replace(reads, alarm=RowAlarm.OTHER))
+    assert "Another incident affects: history." in update_text(slow_node, beside, has_relapsed=False)
     refused = update_text(loss(3), measured(Kind.REJECTED, NOWHERE, ALL_REFUSED), has_relapsed=False)
     assert refused.startswith("The last alert was: 33% of messages do not arrive.")
 
@@ -350,3 +352,11 @@ def test_a_frozen_node_stays_named_when_only_new_connections_still_fail():
     record = measured(Kind.UNCONNECTABLE, NOWHERE, row, builds="1-1", results=lost, topology=BALANCED)
     assert briefing(record).where.startswith("Where: n2 had stopped answering by ")
     assert briefing(record).place.working == ("n1", "n3")
+
+
+def test_it_is_no_news_that_the_scope_confirms_the_node_which_the_rows_had_shown():
+    row = failing(Kind.DETACHED, 1, 2, alarm=RowAlarm.OWN, node_pairs=(("n2", "n2"),))
+    rule = Rule(((("receiver", "at-n2"),),), Rate(9, 9), receiver_nodes=("n2",))
+    sent, now = (measured(Kind.DETACHED, scope, row) for scope in (NOWHERE, Scope((rule,), Rate(0, 18))))
+    assert briefing(sent).place.nodes == ("n2",)
+    assert news_between(claim_of(sent), claim_of(now)) == {}

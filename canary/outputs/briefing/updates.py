@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from canary.events import Incident
+from canary.events import Incident, RowAlarm
 from canary.outputs.briefing.briefing import incident_advice
 from canary.outputs.briefing.functions import nouns_text
 from canary.outputs.briefing.headline import rows_symptom
@@ -35,10 +35,11 @@ def _of_rows(sent: Incident, incident: Incident) -> Iterator[str]:
     if before.tests and abs(before.share - now.share) >= SHARE_STEP:
         yield f"The share was {percent(before.share)}."
     known = {row.activity for row in result_rows(sent) if row.hurts}
-    if new := [
-        row.activity.value for row in result_rows(incident) if row.hurts and row.activity not in known
-    ]:
-        yield f"Now also affected: {names_text(new)}."
+    new = [row for row in result_rows(incident) if row.hurts and row.activity not in known]
+    if own := [row.activity.value for row in new if row.alarm is not RowAlarm.OTHER]:
+        yield f"Now also affected: {names_text(own)}."
+    if others := [row.activity.value for row in new if row.alarm is RowAlarm.OTHER]:
+        yield f"Another incident affects: {names_text(others)}."
 
 
 def _of_place(sent: Incident, incident: Incident) -> Iterator[str]:

@@ -43,6 +43,8 @@ class Where(Struct, frozen=True):
     builds: frozenset[str]
     accounts: frozenset[str]
     pattern: Pattern | None = None
+    shown_nodes: frozenset[str] = frozenset()
+    """Those that the message names. Its rows can show a node before the scope has the evidence for it."""
 
     @property
     def places(self) -> frozenset[str]:
@@ -118,6 +120,7 @@ def claim_of(incident: Incident) -> Claim:
             builds=frozenset(incident.scope.builds),
             accounts=frozenset(incident.users.names if incident.users else ()),
             pattern=incident.pattern,
+            shown_nodes=frozenset(findings.place.nodes),
         ),
         HowMuch(
             share=_share(incident, row),

@@ -186,7 +186,7 @@ def _advice(claim: Claim) -> tuple[object, ...]:
     pattern = claim.where.pattern
     if pattern == Pattern(Form.NEW_REFUSED):  # only the row for connect shows it
         pattern = None
-    return pattern or claim.where.nodes, claim.how_much.is_down, claim.advice
+    return pattern or claim.where.nodes or claim.where.shown_nodes, claim.how_much.is_down, claim.advice
 
 
 def _has_other_kind(sent: Claim, now: Claim) -> bool:
