@@ -423,7 +423,7 @@ class Incidents:
             faults = current.other_faults(self._history, now, proof)
         else:
             reasons, faults = self._follow(current, now), []
-        for fault in filterfalse(self._paths.is_by_loss, faults):
+        for fault in filterfalse(self._paths.is_by_network, faults):
             # An earlier fault of this list may have taken this kind on these shards with it. Its incident then follows this one too.
             if not current.paging_shards_of(fault):
                 continue

@@ -174,18 +174,24 @@ class Paths:
         if event.addresses:
             self._measured[event.shard].append(event)
 
-    def is_by_loss(self, fault: Fault) -> bool:
-        """Return True if heavy loss of packets explains a fault, whose place is then a matter of chance."""
-        if fault.kind not in BY_A_NETWORK or ("same_node", "no") in fault.rule.conjunctions[0]:
+    def is_by_network(self, fault: Fault) -> bool:
+        """Return True if the network explains a fault, whose place is then a matter of chance.
+
+        Heavy loss of packets explains any place. Stuck connections explain single canaries, but no node.
+        """
+        place = fault.rule.conjunctions[0]
+        if fault.kind not in BY_A_NETWORK or ("same_node", "no") in place:
             return False
-        resent = [
-            Rate(address.resent, address.packets)
+        addresses = [
+            address
             for shard in fault.shards
             for event in self._measured[shard]
             if fault.last_at - BACKLOG_S < event.at <= fault.last_at + AFTER_S
             for address in event.addresses
         ]
-        return Rate.sum_of(resent).share >= HEAVY_LOSS
+        is_lossy = Rate.sum_of([Rate(one.resent, one.packets) for one in addresses]).share >= HEAVY_LOSS
+        is_stuck = any(one.state is PathState.STUCK for one in addresses)
+        return is_lossy or (is_stuck and {key for key, _ in place} in ({"sender"}, {"receiver"}))
 
     def evidence(self, failure: FailureRecord, earlier: PathEvidence | None) -> PathEvidence | None:
         """Return what the paths show about an incident. `earlier` is what was reported last."""

@@ -18,6 +18,7 @@ from canary.events import (
     Scope,
 )
 from canary.judge.bugs import raise_bug
+from canary.judge.incident.cause import Fault, Place
 from canary.judge.incident.merged_fields import combined
 from canary.judge.incident.owner import Owner
 from canary.judge.incident.paths import Paths
@@ -143,3 +144,18 @@ def test_a_lossy_path_pages_again_only_if_it_is_cut_or_the_chat_fails(later, esc
         owner.observe_path(measured(at, later))
     owner.report(replace(failure(Kind.DETACHED, 20), escalations=1), "graver")
     assert owner.advance(113)[0].incident.escalations == escalations
+
+
+@pytest.mark.parametrize(
+    ("address", "key", "is_by_network"),
+    [
+        (CLEAN, "receiver", False),
+        (STUCK, "receiver", True),
+        (STUCK, "receiver.node", False),
+        (HEAVY, "receiver.node", True),
+    ],
+)
+def test_a_further_place_is_no_further_cause_if_the_network_explains_it(address, key, is_by_network):
+    rule = Rule((((key, "x"),),), Rate(9, 9))
+    fault = Fault(Kind.DETACHED, rule, Place(), 100.0, last_at=104.0, shards=("us-east",))
+    assert paths_with(address).is_by_network(fault) is is_by_network
