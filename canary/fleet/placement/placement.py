@@ -159,10 +159,16 @@ class Placement:
             return self._needs.is_searching(self.shard.name) or self._loses_nothing(client, node)
         if self._takes_turns() and not self._has_stayed(client, trio.current_time()):
             return False
-        if self._loses_nothing(client, node):
+        if self._may_renew_on(client, node):
             return True
         self._unrenewed.setdefault(client, self._quick_tries)
         return False
+
+    def _may_renew_on(self, client: Client, node: str) -> bool:
+        if self._needs.is_in_doubt(self.shard.name):
+            # A failing session is kept, so canaries would gather on a faulty node and raise its share.
+            return node == client.node or node not in self._occupied()
+        return self._loses_nothing(client, node)
 
     def _loses_nothing(self, client: Client, node: str) -> bool:
         occupied = self._occupied()
@@ -285,7 +291,7 @@ class Placement:
         ]
         yield from self._spreading(sharing, now)
         if unrenewed := next((one for one in free if one in self._unrenewed), None):
-            yield _Search(Goal.RENEW, unrenewed, lambda node: self._loses_nothing(unrenewed, node))
+            yield _Search(Goal.RENEW, unrenewed, partial(self._may_renew_on, unrenewed))
         if free and not sharing:
             is_time = now >= max(self._opened_at.values()) + self._turns.every_s
             if is_time and self._takes_turns() and self._has_stayed(free[0], now):

@@ -33,7 +33,7 @@ class Stage:
             for canary in self.plan.canaries
         ]
         self.facts, self.kept, self.tested_at = [], set(), -1.0
-        self.has_lost_witness = True
+        self.has_lost_witness, self.has_failure = True, False
         self.attempts = self.open = self.most_open = 0
 
     async def start(self, nursery: trio.Nursery) -> "Stage":
@@ -67,6 +67,9 @@ class Stage:
 
     def is_searching(self, shard: str) -> bool:
         return self.has_lost_witness
+
+    def is_in_doubt(self, shard: str) -> bool:
+        return self.has_failure
 
     def is_due(self, canary: str, opened_at: float) -> bool:
         return opened_at <= self.tested_at
@@ -260,3 +263,11 @@ async def test_the_test_whether_new_sessions_fail_too_leaves_no_node_vacant(auto
         await trio.sleep(0.5)
         assert stage.nodes == "abc"
     assert all(client.opened_at > stage.tested_at for client in stage.clients)
+
+
+async def test_during_a_failure_renewals_move_no_canary_to_the_node_of_another(autojump_clock, nursery):
+    stage = await Stage(at_random("ab", first="abb"), "min_nodes = 2").start(nursery)
+    stage.has_failure = True
+    await trio.sleep(1800)
+    sessions = [(one.canary, one.node) for one in stage.of(Attached)]
+    assert len(set(sessions)) == 3 < len(sessions)
