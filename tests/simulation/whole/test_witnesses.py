@@ -281,3 +281,21 @@ def test_new_sessions_are_no_recovery_while_other_attempts_hang_on_the_faulty_no
 
     with simulated(behind_one_address(True, nodes=3), script) as run:
         assert_one_page_and_a_true_end(run)
+
+
+def test_a_failure_is_observed_while_new_sessions_fail_although_all_heartbeats_arrive():
+    async def script(run: Run) -> None:
+        world, faulty = run.site.stage.world, node_of_a_sender(run)
+        faulty.build = CUT_OFF
+        await trio.sleep(30.0)
+        turns = cycle(world.in_service("s0"))
+        world.balancers["s0"].choose = lambda *_: next(turns)
+        faulty.refused_calls.add("attach")
+        close_sessions(run.site, faulty)
+        await trio.sleep(400.0)
+        faulty.refused_calls.clear()
+        faulty.build = GOOD
+
+    with simulated(behind_one_address(True, nodes=2), script) as run:
+        assert {one.incident.unobserved for one in messages(run)} == {None}
+        assert_one_page_and_a_true_end(run)

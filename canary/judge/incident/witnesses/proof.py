@@ -20,6 +20,9 @@ SEARCH_MIN_S, SEARCH_MAX_S, SEARCH_PERIODS = 600.0, 1800.0, 60
 PAIR_CHANCE, SESSION_CHANCE = 0.01, 0.1
 """The chance that a failure goes on unseen: between two witnesses, and on one of the many new sessions."""
 
+ATTEMPT_GAP_S = 30.0
+"""While a part of the new sessions fail, two failures may be this far apart. Heartbeats arrive meanwhile."""
+
 
 class Proof:
     """Keeps `trail` up to date. Pass each result to `note`, and call `advance` at each evaluation."""
@@ -37,7 +40,7 @@ class Proof:
         self._clean = Counter[NodePair]()
         """The successes between each lost pair of named nodes since its last failure."""
         self._crossings = Crossings()
-        self._lost_at = self._clean_at = self._failed_at = -inf
+        self._lost_at = self._clean_at = self._failed_at = self._failed_attempt_at = -inf
         self._first_at = self._advanced_at = inf
         self._measure()
         # The sessions of an earlier run have ended with it.
@@ -68,9 +71,10 @@ class Proof:
             if UNKNOWN not in nodes and age_s >= max(SETTLE_S, self._age_s):
                 self._clean.update(self._lost_like(nodes))
 
-    def note_failed_attempt(self, canary: CanaryName) -> None:
+    def note_failed_attempt(self, canary: CanaryName, at: float) -> None:
         if any(one.name == canary for one in self._canaries):
             self._search.note_failed_attempt()
+            self._failed_attempt_at = at
 
     def _lost_like(self, nodes: NodePair) -> list[NodePair]:
         """Return the lost pairs that a trial repeats. If one node is in all, any other can be its partner."""
@@ -247,7 +251,8 @@ class Proof:
 
     def is_quiet_since(self, at: float) -> bool:
         """Return True if tests have succeeded for so long that a failure among them would be known."""
-        since_at, gap_s = max(at, self._first_at), self._sightings.gap_periods * self._timing.period_s
+        since_at = max(at, self._first_at, self._failed_attempt_at + ATTEMPT_GAP_S)
+        gap_s = self._sightings.gap_periods * self._timing.period_s
         return self._clean_at > since_at + gap_s + self._timing.deadline_s
 
     @property

@@ -46,7 +46,7 @@ class Witnesses:
             return
         for proofs in self._proofs.values():
             for proof in proofs:
-                proof.note_failed_attempt(call.canary)
+                proof.note_failed_attempt(call.canary, call.at)
 
     def follow(self, current: OpenIncident, now: float, may_move: bool, is_rolled_back: bool) -> bool:
         """Update `unobserved` of an incident, and return True if successes do not show its recovery.
