@@ -21,6 +21,7 @@ from canary.judge.incident.cause import (
     share_a_place,
     usual_reason,
 )
+from canary.judge.incident.diagnosis import DiagnosedSymptom
 from canary.judge.incident.escalation import is_total
 from canary.judge.incident.history import ARRIVED, TrialHistory, TrialRecord
 from canary.judge.incident.outages import Outages
@@ -202,7 +203,7 @@ class Attribution:
         return find_faults(kind, elsewhere, symptom.labels(), symptom.tolerated, known)
 
 
-def _faults_of(symptom: Symptom) -> Iterator[Fault]:
+def _faults_of(symptom: DiagnosedSymptom) -> Iterator[Fault]:
     labels = symptom.labels()
     for rule in symptom.located.rules:
         place = place_of(rule, labels)
