@@ -34,6 +34,9 @@ AFTER_S = 5.0
 UNWATCHED_S = 10.0
 """If a node has had no canary for longer, its failure may be much older than the first test that shows it."""
 
+NOTICED_S = 30.0
+"""The canaries of a node notice its end within this time. One that lost its session earlier was refused."""
+
 BRIEF_S = 3.0
 """A shorter stay on a node does not count. A canary leaves at once if a refusal may be due to its login."""
 
@@ -233,10 +236,7 @@ class Nodes:
         # All nodes without a name count as one, whose name is empty.
         node_of = {name: self._node_of[name] for name, one in self._canaries.items() if one.shard == shard}
         up = {node for name, node in node_of.items() if name not in self._detached_at}
-        long_lost = {
-            node for name, node in node_of.items() if self._detached_at.get(name, inf) <= now - self._down_s
-        }
-        if long_lost <= up:
+        if not any(self._lost_at(node, node_of) <= now - self._down_s for node in {*node_of.values()} - up):
             return None
         # A load balancer chooses the node of each attempt, so a failed one shows nothing about the last node.
         named = set() if shard in self.balanced else set(node_of.values()) - {""}
@@ -246,6 +246,11 @@ class Nodes:
             return None
         is_silent = node_of.keys() & self._detached_at.keys() <= self._silent
         return Outage(shard, tuple(sorted(down)), len(named), is_total=not up, is_silent=is_silent)
+
+    def _lost_at(self, node: str, node_of: Mapping[CanaryName, str]) -> float:
+        """Return when a node without sessions stopped working."""
+        times = [self._detached_at[name] for name in node_of if node_of[name] == node]
+        return min(at for at in times if at >= max(times) - NOTICED_S)
 
 
 def _further_deploys(

@@ -102,3 +102,12 @@ def test_a_failure_may_be_older_if_an_excused_refusal_has_driven_the_canary_from
         nodes.observe(Attached(NAMES[0], at, node, "b1", "c"))
     at_x = Scope((Rule(((("sender.node", "x"),),), Rate(9, 9)),), Rate(0, 9))
     assert nodes.were_just_reached(replace(INCIDENT, scope=at_x), 1.0) is is_excused
+
+
+def test_a_restart_is_no_outage_although_the_node_had_long_refused_one_of_its_canaries():
+    nodes = attached()
+    nodes.observe(Attached("b", 0.0, "a", "b1", "c"))
+    nodes.observe(Detached("a", 10.0, "unknown channel"))
+    nodes.observe(Detached("b", 80.0, "closed"))
+    assert nodes.outages(["us-east"], 81.0) == ()
+    assert nodes.outages(["us-east"], 85.0) == (Outage("us-east", ("a",), 2, is_total=False),)
