@@ -228,13 +228,14 @@ def recent_window(
         needed = (fewest if length_s >= longest_s else enough) if has_alarm else 0
         if length_s >= shortest_s and failures >= needed:
             break
-    return Window(due[first:], end_at - length_s, end_at)
+    window = Window(due[first:], end_at - length_s, end_at)
+    return _in_whole_rounds(window) if length_s < shortest_s else window
 
 
 def _in_whole_rounds(window: Window) -> Window:
     """Drop the oldest heartbeats until each sender has as many as the others, if a failure remains then.
 
-    A suspect shard gets extra heartbeats, so less than a period can have several rounds.
+    A suspect shard gets extra heartbeats, so a short window can end within a round.
     """
     heartbeats = sorted({(one.due_at, one.sender) for one in window.results})
     counts = Counter(sender for _, sender in heartbeats)
