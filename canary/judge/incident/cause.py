@@ -216,10 +216,15 @@ def _look_alike(one: Fault, other: Fault) -> bool:
     return (
         not (here.builds or there.builds)
         and one.kind is other.kind
-        and not here.forms.isdisjoint(there.forms)
+        and not _forms_at_any_age(here).isdisjoint(_forms_at_any_age(there))
         and abs(one.onset_at - other.onset_at) <= TOGETHER_S
         and read_alike(one.reason, other.reason)
     )
+
+
+def _forms_at_any_age(place: Place) -> set[frozenset[str]]:
+    # A further fault is searched in trials from before its onset too, when the sessions had another age.
+    return {form - {"session"} or form for form in place.forms}
 
 
 def _is_outage_around(one: Fault, other: Fault) -> bool:

@@ -282,6 +282,10 @@ ONE = {
     "a build can fail in several ways, on any shard": (B7, B7 | TWICE | ELSEWHERE | LATER),
     "so can a node": (N1, N1 | TWICE | LATER),
     "a rollout without names of builds breaks one node after the other": (N1, N2),
+    "the sessions change their age meanwhile, which then fits the later node by chance": (
+        N1,
+        {"scope": place(("sender.node", "n2"), ("session", "old"))},
+    ),
     "an outage explains any other failure": (EVERYWHERE | DOWN, N1),
     "one agent may have found the place already": (EVERYWHERE, N1 | LATER),
     "functions that begin together share something": (EDIT | EVERYWHERE, SEARCH | N1),
