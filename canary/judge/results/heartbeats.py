@@ -233,18 +233,21 @@ def recent_window(
 
 
 def _in_whole_rounds(window: Window) -> Window:
-    """Drop the oldest heartbeats until each sender has as many as the others, if a failure remains then.
+    """Drop a few heartbeats so that each sender has as many as the others, if a failure remains then.
 
-    A suspect shard gets extra heartbeats, so a short window can end within a round.
+    A suspect shard gets extra heartbeats, so a short window can begin or end within a round.
     """
     heartbeats = sorted({(one.due_at, one.sender) for one in window.results})
-    counts = Counter(sender for _, sender in heartbeats)
-    from_at = window.from_at
-    for due_at, sender in heartbeats[: len(counts)]:
-        if len(set(counts.values())) == 1:
-            rest = [one for one in window.results if one.due_at > from_at]
-            has_failure = any(one.failed or one.is_slow for one in rest)
-            return Window(rest, from_at, window.until_at) if has_failure else window
-        counts[sender] -= 1
-        from_at = due_at + ROUNDING_S
+    senders = {sender for _, sender in heartbeats}
+    surplus = len(heartbeats) % max(len(senders), 1)
+    if not surplus:
+        return window
+    without_oldest = heartbeats[surplus - 1][0] + ROUNDING_S, window.until_at
+    without_newest = window.from_at, heartbeats[-surplus][0] - ROUNDING_S
+    for from_at, until_at in (without_oldest, without_newest):
+        counts = Counter(sender for due_at, sender in heartbeats if from_at <= due_at <= until_at)
+        rest = [one for one in window.results if from_at <= one.due_at <= until_at]
+        is_even = len({counts[sender] for sender in senders}) == 1
+        if is_even and any(one.failed or one.is_slow for one in rest):
+            return Window(rest, from_at, until_at)
     return window

@@ -113,11 +113,12 @@ def test_the_share_does_not_depend_on_the_moment_at_which_it_is_counted(until_at
     assert 9 * sum(one.failed is not None for one in window.results) == 2 * len(window.results) > 0
 
 
-def test_the_first_extra_heartbeat_gives_its_sender_no_more_weight():
-    sends = [(1.1, "a"), (1.3, "a"), (1.5, "b"), (1.8, "c")]
+@pytest.mark.parametrize("senders", ["aabc", "bcaa"])
+def test_the_first_extra_heartbeat_gives_its_sender_no_more_weight(senders):
+    sends = zip((1.1, 1.3, 1.5, 1.8), senders, strict=True)
     results = [Result(at, at, "d", Kind.UNDELIVERED if by == "a" else None, sender=by) for at, by in sends]
     window = recent_window(results, 0.5, 2.0, 1.0, has_alarm=True)
-    assert [one.sender for one in window.results] == ["a", "b", "c"]
+    assert sorted(one.sender for one in window.results) == ["a", "b", "c"]
 
 
 def test_a_row_without_an_alarm_forgets_its_failures_within_seconds():
