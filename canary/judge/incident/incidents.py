@@ -211,6 +211,7 @@ class Incidents:
 
     def observe_stall(self, fact: Stalled) -> None:
         self._deliveries.observe_stall(fact)
+        self._witnesses.note_stall(fact.at)
 
     def observe_all(self, event: Expected | Deliveries | Successes) -> None:
         """Process a batch, as `observe` does for each of its events."""

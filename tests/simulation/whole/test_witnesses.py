@@ -299,3 +299,20 @@ def test_a_failure_is_observed_while_new_sessions_fail_although_all_heartbeats_a
     with simulated(behind_one_address(True, nodes=2), script) as run:
         assert {one.incident.unobserved for one in messages(run)} == {None}
         assert_one_page_and_a_true_end(run)
+
+
+def test_successes_between_the_stalls_of_an_agent_show_no_pause_of_a_failure():
+    async def script(run: Run) -> None:
+        world, faulty = run.site.stage.world, node_of_a_sender(run)
+        faulty.build = CUT_OFF
+        await trio.sleep(30.0)
+        close_sessions(run.site, faulty)
+        for _ in range(15):
+            world.clock.jump(1.5)
+            await trio.sleep(3.0)
+        await trio.sleep(60.0)
+        faulty.build = GOOD
+
+    with simulated(behind_one_address(True, nodes=3), script) as run:
+        [life] = run.hosts[0].lives
+        assert {event.incident.unobserved for at, event in life.changes if at < run.healed_at} == {None}

@@ -40,7 +40,9 @@ class Proof:
         self._clean = Counter[NodePair]()
         """The successes between each lost pair of named nodes since its last failure."""
         self._crossings = Crossings()
-        self._lost_at = self._clean_at = self._failed_at = self._failed_attempt_at = -inf
+        self._lost_at = self._clean_at = self._failed_at = -inf
+        self.unclear_until = -inf
+        """Until then, successes show no pause: a stall excused the failures, or new sessions failed."""
         self._first_at = self._advanced_at = inf
         self._measure()
         # The sessions of an earlier run have ended with it.
@@ -74,7 +76,10 @@ class Proof:
     def note_failed_attempt(self, canary: CanaryName, at: float) -> None:
         if any(one.name == canary for one in self._canaries):
             self._search.note_failed_attempt()
-            self._failed_attempt_at = at
+            self.unclear_until = max(self.unclear_until, at + ATTEMPT_GAP_S)
+
+    def note_stall(self, at: float) -> None:
+        self.unclear_until = max(self.unclear_until, at)
 
     def _lost_like(self, nodes: NodePair) -> list[NodePair]:
         """Return the lost pairs that a trial repeats. If one node is in all, any other can be its partner."""
@@ -251,8 +256,7 @@ class Proof:
 
     def is_quiet_since(self, at: float) -> bool:
         """Return True if tests have succeeded for so long that a failure among them would be known."""
-        since_at = max(at, self._first_at, self._failed_attempt_at + ATTEMPT_GAP_S)
-        gap_s = self._sightings.gap_periods * self._timing.period_s
+        since_at, gap_s = max(at, self._first_at), self._sightings.gap_periods * self._timing.period_s
         return self._clean_at > since_at + gap_s + self._timing.deadline_s
 
     @property

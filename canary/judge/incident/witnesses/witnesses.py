@@ -48,6 +48,11 @@ class Witnesses:
             for proof in proofs:
                 proof.note_failed_attempt(call.canary, call.at)
 
+    def note_stall(self, at: float) -> None:
+        for proofs in self._proofs.values():
+            for proof in proofs:
+                proof.note_stall(at)
+
     def follow(self, current: OpenIncident, now: float, may_move: bool, is_rolled_back: bool) -> bool:
         """Update `unobserved` of an incident, and return True if successes do not show its recovery.
 
@@ -69,7 +74,10 @@ class Witnesses:
         if self.is_searching(name):
             current.forget_successes()
         doubted = [proof for proof in proofs if proof.doubt]
-        is_quiet = all(may_move and one.is_quiet_since(current.last_failure_at(now)) for one in doubted)
+        quiet_from_at = current.last_failure_at(now)
+        if not current.failure.unobserved:
+            quiet_from_at = max([quiet_from_at, *(one.unclear_until for one in doubted)])
+        is_quiet = all(may_move and one.is_quiet_since(quiet_from_at) for one in doubted)
         are_back = bool(doubted) and all(one.is_back for one in doubted)
         if is_quiet and not are_back:
             current.failure = self.with_doubt(current.failure)
