@@ -33,6 +33,7 @@ from canary.events import (
     Withdrawn,
 )
 from canary.judge.bugs import OnBug
+from canary.judge.incident.escalation import NEARLY_ALL
 from canary.judge.results.calls import CallResults
 from canary.judge.results.heartbeats import (
     EVENTS_KEPT_S,
@@ -82,6 +83,8 @@ class _Request(NamedTuple):
     since_at: float
     """When the present failure began. After a relapse, that is later than the onset."""
     now: float
+    has_become_total: bool
+    """True if nearly all fails now, after a milder beginning. A long window would mix the two."""
 
     @property
     def is_slowdown(self) -> bool:
@@ -169,7 +172,8 @@ class ResultMeter:
         beside = [one for one in known if one.id != incident.id and shard in one.shards]
         alarms = Alarms(_alarms_of(incident), {kind for one in beside for kind in _alarms_of(one)})
         onset_at, since_at = (one - self._wall_offset_s for one in (incident.onset_wall, incident.since_wall))
-        return _Request(shard, alarms, onset_at, since_at, now)
+        has_become_total = incident.escalations > 0 and incident.current.share >= NEARLY_ALL
+        return _Request(shard, alarms, onset_at, since_at, now, has_become_total)
 
     def _of_shard(self, request: _Request, before: ShardResults | None) -> ShardResults:
         shard, earlier = request.shard, {row.activity: row for row in before.recent} if before else {}
@@ -256,7 +260,7 @@ class ResultMeter:
         # A node that freezes again and again works in between, which a short window would show alone.
         is_long = has_alarm or len(self._calls.silences(request.shard, max(since_at, recent_at))) > 1
         round_s = timing.period_s * self._calls.stretch(request.shard)
-        window = recent_window(results, since_at, until_at, round_s, is_long)
+        window = recent_window(results, since_at, until_at, round_s, is_long and not request.has_become_total)
         if has_alarm and not any(one.failed or one.is_slow for one in window.results):
             window = recent_window(results, since_at, now, round_s, has_alarm)
         row = self._row(request, activity, window.results, window.from_at, window.until_at)

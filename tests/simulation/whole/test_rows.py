@@ -138,3 +138,20 @@ def test_the_journal_of_a_peer_has_the_incident_under_the_id_of_the_alert():
         with follow(run.hosts[1].journal) as journal:
             ids = AlertIds(journal)
             assert (ids.find(name).id, ids.shown(ids.find(own))) == (own, name)
+
+
+def test_the_page_about_a_failure_that_has_become_total_counts_no_tests_from_before():
+    async def script(run: Run) -> None:
+        nodes = run.site.stage.world.nodes_of("s0")
+        for node in nodes:
+            await trio.sleep(50.0)
+            node.refused_calls.add("send")
+        await trio.sleep(60.0)
+        for node in nodes:
+            node.refused_calls.clear()
+
+    with simulated(options(agents=1, nodes=2, period_s=1.0), script) as run:
+        incidents = (one.incident for one in run.site.internet.alerts if one.incident)
+        page = briefing(next(one for one in incidents if one.escalations))
+        assert "100% of sends fail" in page.headline
+        assert page.advice.action is Action.CHECK_SHARED
