@@ -10,7 +10,8 @@ AUTHORITIES := $(CURDIR)/tests/authorities
 without = $(addprefix --ignore=tests/,$(1))
 # MARKS narrows the suites that take minutes: `.ci/run` sets it to `not long`, and `make long` to `long`.
 marked = -m "($(1))$(if $(MARKS), and ($(MARKS)))"
-COMPILE := $(BIN)/uv pip compile -q --generate-hashes --no-header --no-emit-index-url
+# For the oldest supported Python, because some packages need a later 3.11 than that of Debian 12.
+COMPILE := $(BIN)/uv pip compile -q --generate-hashes --no-header --no-emit-index-url --python-version 3.11.0
 
 .PHONY: help ci demo demo-jaeger demo-socketio test golden long endurance lowest newest slow properties sim sim-agents sim-cases sim-cut-off sim-week mutants check style types e2e e2e-shared e2e-quiet servers nights catalogue catalogue-short sdk slow-and-sdk bench bench-short certify nats-server tools tools-e2e tools-servers tools-long docs pictures reference jaeger wheel image release lock clean
 

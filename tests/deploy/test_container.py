@@ -4,10 +4,12 @@ import re
 import subprocess
 import sys
 import tomllib
+from importlib.metadata import metadata
 from pathlib import Path
 
 import pytest
 from packaging.requirements import Requirement
+from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
 
 from tests.deploy.manifests import DEPLOY
@@ -76,3 +78,9 @@ def test_an_extra_installs_tested_packages_beside_those_of_production(extra):
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     wanted = {canonicalize_name(Requirement(line).name) for line in project["optional-dependencies"][extra]}
     assert wanted <= {canonicalize_name(pin.partition("==")[0]) for pin in with_extra}
+
+
+def test_each_pinned_package_accepts_the_oldest_supported_python():
+    names = (pin.partition("==")[0] for pin in pins(ROOT / "requirements.lock"))
+    needs = {name: metadata(name).get("Requires-Python", "") for name in names}
+    assert {name: need for name, need in needs.items() if "3.11.0" not in SpecifierSet(need)} == {}
