@@ -376,6 +376,12 @@ def test_no_module_has_a_meaningless_name():
     assert not banned & {path.stem for path in CANARY + CLUSTER}
 
 
+def test_a_group_with_a_possessive_quantifier_is_atomic():
+    """Python 3.11.2 keeps what a failed repetition of any other group has consumed (CPython's gh-106052)."""
+    lines = (line for path in CANARY + CLUSTER for line in path.read_text().splitlines())
+    assert [line for line in lines if re.search(r"[^(]\)[*+?]\+", line) and "(?>" not in line] == []
+
+
 SUITES = {"bench": "bench", "catalogue": "e2e", "quiet": "e2e", "sdk": "sdk", "servers": "servers"}
 """Mark -> the folder of all tests with this mark. The Makefile runs each of these suites from its folder alone."""
 

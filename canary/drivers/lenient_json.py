@@ -23,7 +23,7 @@ HALF_OR_ESCAPE = re.compile(
 """A lone surrogate, and the escapes that must not be taken for one: a backslash, and a whole pair."""
 
 # The last quote is optional, so that a string without an end is searched only once.
-STRING = rb'"(?:[^"\\]++|\\.)*+"?'
+STRING = rb'"(?>[^"\\]++|\\.)*+"?'
 STRING_OR_NUMBER = re.compile(STRING + rb"|(?P<number>-?\d++(?:\.\d++)?(?:[eE][+-]?\d++)?)")
 STRING_OR_BRACKETS = re.compile(STRING + rb"|(?P<opening>[\[{]+)|(?P<closing>[\]}]+)")
 

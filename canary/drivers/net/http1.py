@@ -18,7 +18,7 @@ _LAST_CHUNK = b"0\r\n\r\n"
 _TOKEN = rb"[-!#$%&'*+.^_`|~0-9A-Za-z]+"
 _VALUE = rb"(?:(?![ \t])[^\0\n-\r]+(?<![ \t]))?"
 _REQUEST_HEAD = re.compile(rb"%b [!-~]+ HTTP/1\.1\r\n(?:%b: %b\r\n)*\r\n" % (_TOKEN, _TOKEN, _VALUE))
-_FINAL_HEAD = re.compile(rb"(?s)(?:HTTP/\S+ 1\d\d.*?\n\r?\n)*+(.*?\n\r?\n)")
+_FINAL_HEAD = re.compile(rb"(?s)(?>HTTP/\S+ 1\d\d.*?\n\r?\n)*+(.*?\n\r?\n)")
 _LENGTH_LINE = re.compile(rb"(?im)^content-length:(.*)\n")
 
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 CDATA = b"<![CDATA["
 MARKUP = re.compile(
     rb"<!\[CDATA\[.*?(?:(?P<cdata>\]\]>)|\Z)"
-    rb"""|<(?:[^<>"']++|"[^<"]*+"|'[^<']*+')*+(?:(?P<tag>>)|(?P<quote>["'])[^<]*+)?""",
+    rb"""|<(?>[^<>"']++|"[^<"]*+"|'[^<']*+')*+(?:(?P<tag>>)|(?P<quote>["'])[^<]*+)?""",
     re.DOTALL,
 )
 """A CDATA section or a tag, or as much of it as has arrived. The group `quote` begins an unfinished value."""
