@@ -116,11 +116,20 @@ class CertainTests:
             first, kinds = same[0], {kind for use in same for kind in use.kinds}
             if not self._has_listened(first) or any(use.cause in OF_ACCOUNTS for use in same):
                 continue
+            arrivals = [use for use in same if use.latency_s is not None]
+            if arrivals and all(map(self._is_to_candidate, arrivals)):
+                continue
             latency_s = min(inf if use.latency_s is None else use.latency_s for use in same)
             if latency_s < min(deadline_s - CLOCK_S, by_at - first.at) and kinds <= ONLY_SLOW:
                 yield False
             elif latency_s > deadline_s + CLOCK_S and name in known and first.at + missing_s <= by_at:
                 yield True
+
+    def _is_to_candidate(self, delivery: Use) -> bool:
+        """Return True if the receiver was on that node only for a moment, with a session that it declined."""
+        at, sessions = delivery.at, self._sessions[delivery.receiver.user.name]
+        near = (one for one in sessions if one.from_at - CLOCK_S <= at <= one.until_at)
+        return all(one.until_at < one.from_at + CLOCK_S for one in near if one.party == delivery.receiver)
 
     def _has_listened(self, delivery: Use) -> bool:
         """Return True if the receiver was a member with a session from the due time to the deadline."""
