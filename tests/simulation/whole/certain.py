@@ -72,6 +72,7 @@ class CertainTests:
         calls = [use for use in calls if use.sender.user in self._life.members_at(use.at)]
         calls = [use for use in calls if self._was_watching(use) and use.cause not in OF_ACCOUNTS]
         failed = [use for use in calls if use.kinds and use.latency_s <= SLOW_S]
+        failed = [use for use in failed if not self._is_repeated_reconnect(use, failed)]
         # While the store or the replay fails, a row has only the reads of that one.
         shown = {use.what for use in failed} if row.failed else CALLS[row.activity]
         worked_by = [use.sender.user.name for use in calls if not use.kinds and use.what in shown]
@@ -79,6 +80,14 @@ class CertainTests:
         if is_balanced:
             return Least(len(worked_by), len(failed_by))
         return Least(len({*worked_by} - failing_users), len({*failed_by}))  # each client counts once
+
+    def _is_repeated_reconnect(self, call: Use, failed: list[Use]) -> bool:
+        """Return True if its user has no session and has failed to get one before. That is reported once."""
+        user = call.sender.user
+        ends_at = (one.until_at for one in self._sessions[user.name] if one.from_at <= call.at)
+        lost_at = max(ends_at, default=-inf)
+        earlier = (use for use in failed if use.sender.user == user and use.at < call.at)
+        return call.what == "attach" and any(lost_at <= use.at for use in earlier)
 
     def _must_count(self, row: ResultRow, failed: Use) -> bool:
         is_by_restart = any(abs(at - failed.at) < DRAINING_S for at, _ in self._truth.restarts)
