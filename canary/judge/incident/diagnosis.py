@@ -25,6 +25,11 @@ from canary.judge.incident.symptom import EXAMPLES_MAX, Symptom
 WINDOW_S, WINDOW_FAILURES = 30.0, 12
 """The present is searched in this time before the last failure, or further back until trials have failed at so many different times."""
 
+PAUSE_FACTOR = 2.0
+"""A failure has paused if a gap is so many times as long as the `WINDOW_FAILURES` failures before it.
+
+At a steady rate, that is one gap in 170 000."""
+
 DIFFERENT = 5.5
 """Two rates or two scopes differ if that makes the trials this much likelier, as a logarithm.
 
@@ -123,6 +128,7 @@ class DiagnosedSymptom(Symptom):
         from_at = min(times[-WINDOW_FAILURES:][0], times[-1] - WINDOW_S)
         if from_at < begin_at <= times[-1]:
             from_at = times[bisect_left(times, begin_at)] - SAME_TIME_S
+        from_at = max(from_at, resumed_at(times) - WINDOW_S)
         trials = [one for one in history.since(self.source, from_at) if one.due_at <= times[-1] + SAME_TIME_S]
         return [one for one in trials if one.shows(self.alarm) is not None and self.is_counted(one)]
 
@@ -238,6 +244,18 @@ def _still_equivalent(rule: Rule, cells: Cells) -> Rule:
 def _is_unchanged(whole: Rule, now: Rule) -> bool:
     has_same_nodes = (whole.sender_nodes, whole.receiver_nodes) == (now.sender_nodes, now.receiver_nodes)
     return has_same_nodes and now.inside.missed > 0 and contrast(whole.inside, now.inside) < 1
+
+
+def resumed_at(times: Sequence[float]) -> float:
+    """Return when the latest of these failures followed a pause that chance does not explain, or -inf.
+
+    Another kind of failure may keep the incident from recovering during that pause.
+    """
+    for after in reversed(range(WINDOW_FAILURES, len(times))[-WINDOW_FAILURES:]):
+        pause_s, before_s = times[after] - times[after - 1], times[after - 1] - times[after - WINDOW_FAILURES]
+        if pause_s > max(WINDOW_S, PAUSE_FACTOR * before_s):
+            return times[after]
+    return -inf
 
 
 def last_change(failed: Sequence[bool]) -> tuple[int, float]:

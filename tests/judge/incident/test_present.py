@@ -2,13 +2,14 @@
 
 from dataclasses import replace
 from itertools import count
+from math import inf
 
 import pytest
 import trio
 
 from canary.events import UNKNOWN, Aspect, Canary, Incident, Kind, Tried
 from canary.functions import TEXT
-from canary.judge.incident.diagnosis import last_change
+from canary.judge.incident.diagnosis import last_change, resumed_at
 from canary.outputs.briefing import is_down
 from canary.outputs.briefing.headline import failure_clause
 from canary.outputs.briefing.suspects import scope_nodes
@@ -257,3 +258,11 @@ def test_lookups_after_a_repair_do_not_lower_the_share_of_lost_messages(seed):
     over = state(played, 110)
     assert over.has_stopped
     assert failure_clause(over, 0.0).startswith("100% of messages were accepted and then lost")
+
+
+@pytest.mark.parametrize(
+    ("gap_s", "pause_s", "has_paused"), [(1, 120, True), (1, 25, False), (20, 120, False)]
+)
+def test_the_present_begins_after_a_pause_that_the_earlier_rate_does_not_explain(gap_s, pause_s, has_paused):
+    times = [*range(-20 * gap_s, 1, gap_s), pause_s, pause_s + 1]
+    assert resumed_at(times) == (pause_s if has_paused else -inf)
