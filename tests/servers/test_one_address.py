@@ -181,7 +181,7 @@ def test_the_sessions_follow_a_chat_from_three_nodes_to_ten_and_to_three_others(
     (descriptors, memory_mb), _, (last_descriptors, last_memory_mb) = sizes
     assert on_call.messages() == []
     assert last_descriptors <= descriptors + 2  # a candidate and its call
-    assert last_memory_mb < 1.1 * memory_mb  # the judge's records fill up for ten minutes
+    assert last_memory_mb < 1.1 * memory_mb  # the judge's records are still filling up
 
 
 FAULTS = {"cut off": "resetchannels", "local fan-out": "-publish"}
