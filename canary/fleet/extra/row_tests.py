@@ -119,8 +119,9 @@ class RowTests:
         attached = [one for one in shard.members if one.attached]
         if attached and shard.read_at < max(alarm.onset_at, now - RECENT_S):
             self._read(shard, attached[0], shard.oracle, now)
-        if shard.failed_read:
-            # On nodes with their own addresses, the row has the latest read of each canary, however old.
+        # On nodes with their own addresses, the row has the latest read of each canary, however old.
+        # If reads have raised the alarm, the regular lookups go on, and reach each node.
+        if shard.failed_read and ASPECTS[alarm.kind] is not Aspect.READ:
             for client in attached:
                 if not client.canary.is_balanced and client.canary.name not in shard.readers:
                     self._read(shard, client, shard.failed_read.oracle, now)
