@@ -1,6 +1,7 @@
 """Keeps a `Proof` for each kind of failure and each shard of the open incidents."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import chain
 from math import inf
 
 from msgspec.structs import replace
@@ -37,21 +38,18 @@ class Witnesses:
         self._proofs: dict[IncidentId, list[Proof]] = {}
 
     def note(self, step: TrialChange) -> None:
-        for proofs in self._proofs.values():
-            for proof in proofs:
-                _pass_on(step, proof)
+        for proof in self._all_proofs():
+            _pass_on(step, proof)
 
     def note_call(self, call: Tried) -> None:
         if call.aspect is not Aspect.CONNECT or not call.error or call.excused:
             return
-        for proofs in self._proofs.values():
-            for proof in proofs:
-                proof.note_failed_attempt(call.canary, call.at)
+        for proof in self._all_proofs():
+            proof.note_failed_attempt(call.canary, call.at)
 
     def note_stall(self, at: float) -> None:
-        for proofs in self._proofs.values():
-            for proof in proofs:
-                proof.note_stall(at)
+        for proof in self._all_proofs():
+            proof.note_stall(at)
 
     def follow(self, current: OpenIncident, now: float, may_move: bool, is_rolled_back: bool) -> bool:
         """Update `unobserved` of an incident, and return True if successes do not show its recovery.
@@ -99,6 +97,9 @@ class Witnesses:
 
     def drop(self, name: IncidentId) -> None:
         self._proofs.pop(name, None)
+
+    def _all_proofs(self) -> Iterable[Proof]:
+        return chain.from_iterable(self._proofs.values())
 
     def _proof_of(self, name: IncidentId, symptom: Symptom, shard: str) -> Proof:
         for proof in self._proofs.get(name, ()):
