@@ -147,6 +147,8 @@ class FailureRecord(Struct, frozen=True, gc=False):
     """The failures of each shard, judged as if it were alone. Empty unless a destination has `shards`."""
     may_be_older: bool = False
     """True if it may have begun before its onset: its nodes were not tested then, or the agent stalled."""
+    may_have_ended_later: bool = False
+    """True if it may have gone on after its last failed test, because the agent stalled then."""
 
     @classmethod
     def of(cls, failure: "FailureRecord") -> Self:

@@ -47,8 +47,11 @@ OWN_S = 30.0
 COUNTED_AFTER_S = 5.0
 """The counts of a period come within this time after its last heartbeat is overdue."""
 
-BEFORE_ONSET_S, STALLED_S = 15.0, 5.0
-"""A failure may be older if the agent stalled for the second time, within the first before the onset."""
+MARGIN_S = 15.0
+"""Stalls within this time before the first failed test, or after the last, may hide a part of a failure."""
+
+STALLED_S = 5.0
+"""They do so if they add up to this time."""
 
 ROUNDING_S = 1e-4
 """The onset and the begin of a period can be due times, which rounding must not exclude."""
@@ -119,8 +122,17 @@ class IncidentDeliveries:
 
     def began_after_stall(self, failure: FailureRecord) -> bool:
         onset_at = self._onset_at(failure)
-        before = (one for one in self._stalls if onset_at - BEFORE_ONSET_S < one.at <= onset_at + 1.0)
+        before = (one for one in self._stalls if onset_at - MARGIN_S < one.at <= onset_at + 1.0)
         return sum(one.lasted_s for one in before) >= STALLED_S
+
+    def ended_before_stall(self, failure: FailureRecord) -> bool:
+        if failure.ended_wall is None:
+            return False
+        ended_at = failure.ended_wall - self._wall_offset_s
+        # A stall also excuses the tests that still wait for their deadline.
+        until_at = ended_at + self._heartbeats.slowest(failure.shards).deadline_s + MARGIN_S
+        after = (one for one in self._stalls if ended_at < one.at <= until_at + one.lasted_s)
+        return failure.may_have_ended_later or sum(one.lasted_s for one in after) >= STALLED_S
 
     def with_shares(self, failure: FailureRecord, now: float, changed_at: float = -inf) -> FailureRecord:
         """Return `failure` with `deliveries`, `current` and `worst`, from its onset to its last failed test.

@@ -345,6 +345,8 @@ class Incidents:
         was_unwatched = self._deliveries.began_after_stall(current.failure)
         if was_unwatched or self._nodes.were_just_reached(current.failure, self._period_s(shards)):
             current.failure = replace(current.failure, may_be_older=True)
+        has_hidden_end = self._deliveries.ended_before_stall(current.failure)
+        current.failure = replace(current.failure, may_have_ended_later=has_hidden_end)
 
         # The deliveries to an absent canary fail, but belong to the share only once the incident reports lost sessions.
         if not absent or Kind.DETACHED in current.symptoms or not current.failure.deliveries.missed:

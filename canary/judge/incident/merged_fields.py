@@ -88,6 +88,7 @@ FIELDS: dict[str, Callable[[_Records], object]] = {
     "unreached_nodes": lambda records: _all_nodes(one.unreached_nodes for one in records.present),
     "path": lambda records: common_evidence(records.present),
     "may_be_older": lambda records: any(one.may_be_older for one in records.alike),
+    "may_have_ended_later": lambda records: any(one.may_have_ended_later for one in records.alike),
     "spans_runs": lambda records: any(one.spans_runs for one in records.alike),
     "left_nodes": lambda records: _all_nodes(one.left_nodes for one in records.present),
     # Two agents look up the same heartbeat if both miss it, so these counts cannot be added up.

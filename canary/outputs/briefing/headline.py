@@ -30,6 +30,7 @@ from canary.outputs.briefing.functions import (
     functions_symptom,
     nouns_text,
 )
+from canary.outputs.briefing.places import stated_scope
 from canary.outputs.briefing.rows import (
     incident_leading_row,
     is_given_up,
@@ -246,6 +247,8 @@ def _state_clause(incident: Incident, shown_s: float) -> str:
     if not (recovering := incident.recovering):
         return failure_clause(incident, shown_s)
     clause = f"no failure of {_recovered_part(incident)} since {time_text(recovering.since_wall, shown_s)}"
+    if incident.may_have_ended_later:
+        clause += ", but canary could not test for part of that time"
     if builds := recovering.gone_builds:
         clause += f"; {names_text(builds)} {agreeing('is', 'are', builds)} gone"
     return f"{clause}. Resolves at about {time_text(recovering.resolves_wall, shown_s)} if it stays so"
@@ -261,7 +264,7 @@ def _recovered_part(incident: Incident) -> str:
     kind = row.kind if row and row.kind and row.state is RowState.FAILING else incident.kind
     if row and is_given_up(row):  # the connections have stayed open
         kind = Kind.UNDELIVERED
-    part, nodes = WORDINGS[kind].part, scope_nodes(incident.scope)
+    part, nodes = WORDINGS[kind].part, scope_nodes(stated_scope(incident))
     is_tested = nodes and not (incident.unreached_nodes or incident.left_nodes or incident.pattern)
     return f"{part} at {names_text(nodes)}" if is_tested else part
 
@@ -277,7 +280,7 @@ def _when(incident: Incident, shown_s: float) -> str:
     # it, and end after the last.
     is_sampled = ASPECTS[incident.kind] in (Aspect.LOOK, Aspect.READ, Aspect.CONNECT)
     is_seldom_tested = is_sampled or incident.function != TEXT or incident.users is not None
-    if is_seldom_tested or incident.spans_runs:
+    if is_seldom_tested or incident.spans_runs or incident.may_have_ended_later:
         return f"from {onset} for {lasted} or longer"
     if incident.may_be_older:
         return f"from {onset} or earlier, for at least {lasted}"

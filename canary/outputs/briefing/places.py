@@ -39,6 +39,7 @@ from canary.outputs.briefing.suspects import (
     is_down,
     is_on_a_link,
     is_whole_shard,
+    scope_nodes,
 )
 from canary.outputs.scope_words import property_words
 
@@ -159,11 +160,22 @@ def incident_place(incident: Incident) -> Place:
     return Place()
 
 
+def stated_scope(incident: Incident) -> Scope:
+    """Return the scope of an incident. It is empty for a past failure that had spread beyond its nodes.
+
+    A record keeps the last scope that had rules, and a failure of all nodes may have none.
+    """
+    nodes, row = set(scope_nodes(incident.scope)), leading_row(result_rows(incident))
+    if incident.has_stopped and nodes and row and any(nodes.isdisjoint(pair) for pair in row.node_pairs):
+        return incident.scope.only(lambda _: False)
+    return incident.scope
+
+
 def _delivery_place(incident: Incident) -> Place:
     if is_down(incident):
         return Place(down=tuple(incident.down_nodes), is_chat_down=True)
     rows = result_rows(incident)
-    place = scope_place(incident.scope, incident.kind, incident.topology, rows, incident.pattern)
+    place = scope_place(stated_scope(incident), incident.kind, incident.topology, rows, incident.pattern)
     if incident.has_stopped and incident.down_shards:
         # The scope of lost sessions only names the canaries that returned last.
         place = replace(place, paths=tuple(one for one in place.paths if not one.test_users))

@@ -1,0 +1,49 @@
+"""RECOVERING and RESOLVED state only what was measured about the place and the end of a failure."""
+
+from dataclasses import replace
+
+import pytest
+import trio
+
+from canary.testing.memory import GOOD
+from tests.simulation.whole.play import Run, simulated
+from tests.simulation.whole.scripts import lose_messages, options, run_everywhere
+
+pytestmark = pytest.mark.slow
+
+
+def last_two_texts(run: Run) -> list[str]:
+    *_, recovering, resolved = (alert for alert in run.site.internet.alerts if alert.incident)
+    assert recovering.incident.recovering
+    assert resolved.closes
+    return [recovering.text, resolved.text]
+
+
+@pytest.mark.parametrize("stalls", [0, 10])
+def test_an_end_that_stalls_have_hidden_has_no_exact_time(stalls):
+    async def script(run: Run) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(lose_messages, run, 60.0)
+            await trio.sleep(30.0)
+            for _ in range(stalls):
+                run.site.stage.jump(3.0)
+                await trio.sleep(1.0)
+
+    with simulated(options(agents=1, nodes=3, period_s=1.0), script) as run:
+        recovering, resolved = last_two_texts(run)
+    assert ("canary could not test" in recovering) is bool(stalls), recovering
+    assert ("or longer" in resolved) is bool(stalls), resolved
+
+
+@pytest.mark.parametrize("nodes", [2, 3])
+def test_a_failure_that_has_spread_to_all_nodes_does_not_end_only_at_the_first(nodes):
+    refusing = replace(GOOD, refused=1.0)
+
+    async def script(run: Run) -> None:
+        run.site.stage.world.nodes["s0-1"].build = refusing
+        await trio.sleep(50.0)
+        await run_everywhere(run, refusing, 50.0)
+
+    with simulated(options(agents=1, nodes=nodes, period_s=1.0), script) as run:
+        for text in last_two_texts(run):
+            assert "at s0-1" not in text
