@@ -1,5 +1,6 @@
 """A real agent on Socket.IO behind a real load balancer, while the chat scales. `-s` prints its sizes."""
 
+import json
 import re
 import time
 from functools import partial
@@ -20,6 +21,7 @@ pytestmark = [pytest.mark.servers, pytest.mark.long]
 
 NETWORK, STEADY_NETWORK = "127.0.141", "127.0.142"
 FOLLOWS_WITHIN_S, SETTLE_S = 600.0, 30.0
+SESSION_EVENT = re.compile(r'{"event": ?"(attached|detached|withdrawn)"')
 SPARE_DESCRIPTORS = 2
 """For a candidate and its call."""
 
@@ -44,7 +46,8 @@ def size_of(on_call: OnCall) -> Size:
 
 def members_nodes(on_call: OnCall) -> list[str]:
     """Return the node of each member's session, sorted."""
-    events = (one for one in on_call.agent.events() if one["event"] in ("attached", "detached", "withdrawn"))
+    with on_call.agent.out.open() as lines:  # parsing all events of an hour would take a core
+        events = [json.loads(line) for line in lines if SESSION_EVENT.match(line) and line.endswith("\n")]
     last = {one["canary"]: one for one in events if "-outside-" not in one["canary"]}
     return sorted(one["node"] for one in last.values() if one["event"] == "attached")
 
