@@ -88,7 +88,7 @@ def test_the_sessions_follow_a_chat_from_three_nodes_to_ten_and_to_three_others(
     assert after.memory_mib < 1.1 * before.memory_mib  # the judge's records are still filling up
 
 
-@pytest.mark.skipif(not FULL, reason="needs CANARY_SERVERS=full")
+@pytest.mark.skipif(not FULL, reason="takes over an hour, so it needs CANARY_SERVERS=full")
 @pytest.mark.timeout(3 * 3600)
 def test_an_agent_with_full_records_returns_to_its_size(tmp_path_factory):
     """A second agent watches a chat that does not scale, which shows the growth that time alone causes."""
