@@ -10,7 +10,8 @@ from itertools import count
 
 YOUNG_MAX = 20_000
 """Python searches for garbage each time this many objects were created and not deleted, 700 by default. One search takes up to a
-millisecond. Nearly all objects of an agent are deleted without it."""
+millisecond. Nearly all objects of an agent are deleted without it. An agent that no longer grows may not
+search for hours, so what is renewed, such as a session, must leave no reference cycle."""
 
 RELEASE_EVERY = 100
 """After so many new websockets, free memory is returned to the kernel. Sessions are renewed all the time, and the gaps that they

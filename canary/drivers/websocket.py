@@ -465,6 +465,7 @@ class DatedConnection:
         self._link.close()
         self.protocol.receive_eof()  # completes the state; it does nothing if the end was received before
         self.protocol.data_to_send()
+        _break_cycles(self.protocol)
         error = self.protocol.close_exc
         if self._link.failure is not None:
             error.__cause__ = self._link.failure
@@ -482,6 +483,17 @@ class DatedConnection:
             await self._wait_closed()
         finally:
             self._abort()
+
+
+def _break_cycles(protocol: ClientProtocol) -> None:
+    """Let a closed protocol be freed without garbage collection, which is rare: see `canary.memory`.
+
+    Its parser is a generator whose frame refers to it, and so does the traceback of the parser's error:
+    `Protocol.parse` in `websockets/protocol.py`.
+    """
+    protocol.parser.close()
+    if protocol.parser_exc is not None:
+        protocol.parser_exc.__traceback__ = None
 
 
 def _nothing() -> None:

@@ -555,6 +555,8 @@ class Client:
                 if not opened.is_released:
                     await session.pass_receipts(partial(self._report_receipt, report, (session.connection,)))
             except SessionEnded as error:
+                # The session keeps its error, so the traceback would keep both until a garbage collection.
+                error.__traceback__ = None
                 return None if opened.is_released else error
             finally:
                 ON_SILENCE.reset(token)

@@ -385,7 +385,7 @@ class SocketLink(Dating):
         except BlockingIOError:
             return None
         except OSError as error:
-            self.failure = error
+            self.failure = error.with_traceback(None)  # which would refer to this link
             return b"", [], 0, None
 
     def write(self, data: bytes) -> None:
