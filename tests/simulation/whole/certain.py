@@ -6,7 +6,9 @@ from math import inf
 from typing import NamedTuple
 
 from canary.events import Activity, Kind, ResultRow, RowAlarm
+from canary.judge.own_health.selfcheck import TICK_S
 from canary.judge.results.calls import DRAINING_S
+from tests.simulation.chat import PING_EVERY_S
 from tests.simulation.whole.host import Life
 from tests.simulation.whole.play import Run
 from tests.simulation.whole.record import OF_ACCOUNTS, SLOW_S, Connection, Use
@@ -38,6 +40,8 @@ class CertainTests:
         self._machine, self._life, self._timing = machine, life, life.plan.config.heartbeat
         self._truth = run.site.stage.world.truth
         self._blinding = [one for one in run.disruptions if one.kind in BLINDING]
+        self._alive_known_s = PING_EVERY_S + TICK_S * run.options.tick_factor
+        """The longest time until the judge has a new sign of life from a session that gets no message."""
         plan = life.plan
         self._senders = {one.name for one in (*plan.canaries, *plan.reserve, *plan.remote_senders)}
         """While a peer has another file, it may have further senders. They are no tests of this agent."""
@@ -47,17 +51,19 @@ class CertainTests:
             if one.party.machine == machine and life.from_at <= one.from_at <= life.until_at:
                 self._sessions[one.party.user.name].append(one)
 
-    def count(self, row: ResultRow, shard: str, uses: list[Use], at: float) -> Least:
-        """Count those of `uses` whose results the agent must have had at the time `at`."""
+    def count(self, row: ResultRow, shard: str, uses: list[Use], by_at: float) -> Least:
+        """Count those of `uses` whose results the agent must have had at the time `by_at`."""
         uses = [use for use in uses if use.heartbeat.shard == shard and self._was_watching(use)]
         uses = [use for use in uses if use.heartbeat.sender in self._senders]
         results = self._sends if row.activity is Activity.SEND else self._deliveries
-        failed = list(results(row, uses, at - JUDGED_S))
+        failed = list(results(row, uses, by_at))
         may_be_held = bool(self._life.plan.spare_users.get(shard))  # until a spare account was tried
         return Least(failed.count(False), 0 if may_be_held else failed.count(True))
 
-    def count_calls(self, row: ResultRow, shard: str, calls: list[Use], from_at: float, at: float) -> Least:
-        """Count the new sessions or reads that a row must have at the time `at`.
+    def count_calls(
+        self, row: ResultRow, shard: str, calls: list[Use], from_at: float, by_at: float
+    ) -> Least:
+        """Count the new sessions or reads that a row must have: those that have ended by `by_at`.
 
         `calls` are those of its shard from this agent. The oldest in the row has begun at `from_at`.
         """
@@ -68,7 +74,7 @@ class CertainTests:
         if not is_balanced:
             calls = list({(use.sender.user.name, use.what): use for use in sorted(calls, key=_end)}.values())
         failing_users = {use.sender.user.name for use in calls if use.kinds}
-        calls = [use for use in calls if use.at >= from_at and oldest_until_at <= _end(use) <= at - JUDGED_S]
+        calls = [use for use in calls if use.at >= from_at and oldest_until_at <= _end(use) <= by_at]
         calls = [use for use in calls if use.sender.user in self._life.members_at(use.at)]
         calls = [use for use in calls if self._was_watching(use) and use.cause not in OF_ACCOUNTS]
         failed = [use for use in calls if use.kinds and use.latency_s <= SLOW_S]
@@ -120,7 +126,9 @@ class CertainTests:
         known |= {name for (name, _), same in copies.items() if any(not use.kinds for use in same)}
         deadline_s = self._timing.deadline_s
         # During a slowdown, an overdue heartbeat counts as slow until its deadline.
-        missing_s = deadline_s if row.slow else self._timing.pause_allowance_s
+        # It counts as missing only after a sign of life from the receiver's session.
+        overdue_s = self._timing.pause_allowance_s
+        missing_s = deadline_s if row.slow or self._alive_known_s > overdue_s else overdue_s
         for (name, _), same in copies.items():
             first, kinds = same[0], {kind for use in same for kind in use.kinds}
             if not self._has_listened(first) or any(use.cause in OF_ACCOUNTS for use in same):

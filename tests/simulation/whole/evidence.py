@@ -7,7 +7,7 @@ from itertools import takewhile
 from math import inf
 from typing import NamedTuple
 
-from canary.events import UNKNOWN, Conjunction, Incident, Kind
+from canary.events import UNKNOWN, Conjunction, Form, Incident, Kind
 from canary.functions import TEXT
 from tests.simulation.whole import exemptions
 from tests.simulation.whole.deployment import shard_in_chat
@@ -104,7 +104,17 @@ class Evidence:
             return not nodes or bool(ends & set(map(self.node, nodes)))
         if failure.kind not in use.kinds and use.kinds.intersection(failure.also):
             return True  # further kinds are listed without a place
-        return any(self.fits(use, place) for place in failure.scope.places or [()])
+        is_in_scope = any(self.fits(use, place) for place in failure.scope.places or [()])
+        return is_in_scope or self._is_between_groups(failure, use)
+
+    def _is_between_groups(self, failure: Incident, use: Use) -> bool:
+        """Return True if the ends of a delivery are in two groups that miss each other's messages."""
+        pattern = failure.pattern
+        if pattern is None or pattern.form is not Form.SPLIT or Kind.UNDELIVERED not in use.kinds:
+            return False
+        group_of = {self.node(name): group for group in pattern.groups for name in group}
+        sending, receiving = group_of.get(use.sender.node), group_of.get(use.receiver.node)
+        return bool(sending and receiving) and sending != receiving
 
     def fits(self, use: Use, place: Conjunction) -> bool:
         return all(value == UNKNOWN or self._holds(use, key, value) for key, value in place)

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from canary.events import Activity, Kind, ResultRow
 from canary.functions import TEXT
-from tests.simulation.whole.certain import CALLS, CertainTests, Least
+from tests.simulation.whole.certain import CALLS, JUDGED_S, CertainTests, Least
 from tests.simulation.whole.deployment import shard_in_chat
 from tests.simulation.whole.host import Life
 from tests.simulation.whole.play import Run
@@ -45,7 +45,8 @@ def false_figures(run: Run, uses: list[Use]) -> Iterator[str]:
                     yield f"figure: {machine} at {at:.0f} s: incident {change.incident.id} has no rows"
             offset_s = run.site.stage.world.wall_at(0.0) + life.clock_error_s
             certain = CertainTests(run, machine, life)
-            for at, shard, row in _new_rows(life, offset_s):
+            for at, measured_at, shard, row in _new_rows(life, offset_s):
+                known_at = min(at - JUDGED_S, measured_at - ROUNDING_S)
                 from_at, until_at = row.from_wall - offset_s, row.until_wall - offset_s
                 # The due times of another agent's heartbeats are known only as well as its clock.
                 if row.activity is Activity.RECEIVE and _has_wrong_clock(run):
@@ -55,13 +56,13 @@ def false_figures(run: Run, uses: list[Use]) -> Iterator[str]:
                     # The record calls a slow answer failed, which a row may count as a success.
                     tests = len(calls) + _unprepared(row.activity, machine, uses, from_at, at)
                     count = Count(tests, sum(not use.kinds for use in calls), 0)
-                    least = certain.count_calls(row, shard, calls, from_at, at)
+                    least = certain.count_calls(row, shard, calls, from_at, known_at)
                 else:
                     error_s = DUE_ERROR_S if row.activity is Activity.RECEIVE and len(run.hosts) > 1 else 0.0
                     due = _due_between(uses, shard, from_at - error_s, until_at + error_s)
                     count = _count(row.activity, life, machine, shard, due)
                     inside = _due_between(due, shard, from_at + error_s, until_at - error_s)
-                    least = certain.count(row, shard, inside, at)
+                    least = certain.count(row, shard, inside, known_at)
                     if truth := _other_latency(run, row, due):
                         yield f"figure: {machine} at {at:.0f} s: receive takes {row.latency_s} s, but {truth}"
                 if not _agrees(row, count, least):
@@ -70,8 +71,8 @@ def false_figures(run: Run, uses: list[Use]) -> Iterator[str]:
                     yield f"figure: {machine} at {at:.0f} s: {row.activity.value}: {said} {span}"
 
 
-def _new_rows(life: Life, offset_s: float) -> Iterator[tuple[float, str, ResultRow]]:
-    """Yield each row that was measured in this life, with the time of its event and its shard."""
+def _new_rows(life: Life, offset_s: float) -> Iterator[tuple[float, float, str, ResultRow]]:
+    """Yield each row of this life: when it was published, when it was measured, its shard, and the row."""
     seen = set[tuple[str, ResultRow]]()
     for at, change in life.changes:
         records = change.incident, *change.incident.by_shard
@@ -81,7 +82,7 @@ def _new_rows(life: Life, offset_s: float) -> Iterator[tuple[float, str, ResultR
                 is_new = row.tests and is_own and (results.shard, row) not in seen
                 if is_new and row.kind is not Kind.DETACHED:  # `messages.py` judges the lost sessions
                     seen.add((results.shard, row))
-                    yield at, results.shard, row
+                    yield at, change.at, results.shard, row
 
 
 def _has_wrong_clock(run: Run) -> bool:

@@ -80,6 +80,11 @@ class Options:
     is_scheduled: bool = False
     """True if no agent runs but those that the script starts."""
 
+    @property
+    def tick_factor(self) -> float:
+        """The multiple of `TICK_S` after which the judge gets the new facts and signs of life."""
+        return UNHURRIED["TICK_S"] * min(self.poll_s / Options.poll_s, 4)
+
 
 def draw(seed: int) -> Options:
     random = Random(f"whole {seed}")
@@ -211,17 +216,17 @@ def simulated(options: Options, script: Script = disrupt_at_random) -> Iterator[
     with TemporaryDirectory(prefix="canary-simulation-", dir=memory) as folder:
         with (
             simulated_system(clock.current_time, options.poll_s),
-            unit_of_time(1.0, _unhurried(options.poll_s) | {"EVALUATE_S": options.evaluate_s}),
+            unit_of_time(1.0, _unhurried(options) | {"EVALUATE_S": options.evaluate_s}),
             sped_up(options.speedup),
         ):
             run_seeded(options.seed, clock, _simulate, options, script, clock, Path(folder), runs)
         yield runs[0]
 
 
-def _unhurried(poll_s: float) -> dict[str, float]:
-    factor = poll_s / Options.poll_s
+def _unhurried(options: Options) -> dict[str, float]:
+    factor = options.poll_s / Options.poll_s
     polls = dict.fromkeys(("CHECK_S", "LOOP_CHECK_S", "JOURNAL_CHECK_S"), factor)
-    ticks = {"TICK_S": UNHURRIED["TICK_S"] * min(factor, 4), "BEHIND_S": min(factor, 4)}
+    ticks = {"TICK_S": options.tick_factor, "BEHIND_S": min(factor, 4)}
     return UNHURRIED | polls | ticks
 
 
