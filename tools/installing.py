@@ -108,6 +108,7 @@ class GoProgram:
         flags = [
             "-buildvcs=false",
             "-trimpath",
+            "-gcflags=all=-dwarf=false -l",  # no debug data and no inlining: the build is a third shorter
             "-ldflags",
             linked,
             *(["-tags", self.tags] if self.tags else []),

@@ -43,6 +43,7 @@ PARTS = {
     "slow-and-sdk": Part("cluster", "long"),
     "e2e-shared": Part("e2e", "long"),
     "sim": Part("simulation"),
+    "sim-agents": Part("simulation"),
     "sim-cases": Part("simulation"),
     "lowest": Part("cluster"),
     "endurance": Part("e2e"),

@@ -66,7 +66,9 @@ def test_a_linter_is_built_once_and_its_path_is_all_that_is_printed(clone):
     assert binary.read_text() == "built\n"
     download, build = clone.go_commands
     assert download == "mod download -json github.com/rhysd/actionlint@v1.7.7"
-    assert build.startswith("build -C /module -buildvcs=false -trimpath -ldflags -s -w -o ")
+    assert build.startswith(
+        "build -C /module -buildvcs=false -trimpath -gcflags=all=-dwarf=false -l -ldflags -s -w -o "
+    )
     assert build.endswith(" ./cmd/actionlint")
 
 
