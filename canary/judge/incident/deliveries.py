@@ -132,6 +132,7 @@ class IncidentDeliveries:
         # A stall also excuses the tests that still wait for their deadline.
         until_at = ended_at + self._heartbeats.slowest(failure.shards).deadline_s + MARGIN_S
         after = (one for one in self._stalls if ended_at < one.at <= until_at + one.lasted_s)
+        # An earlier finding stays, because old stalls are dropped while the incident may still be open.
         return failure.may_have_ended_later or sum(one.lasted_s for one in after) >= STALLED_S
 
     def with_shares(self, failure: FailureRecord, now: float, changed_at: float = -inf) -> FailureRecord:
