@@ -112,6 +112,8 @@ class Evidence:
         pattern = failure.pattern
         if pattern is None or pattern.form is not Form.SPLIT or Kind.UNDELIVERED not in use.kinds:
             return False
+        if not any(pattern.groups):  # the nodes have no names, so the message excludes none
+            return use.sender.node != use.receiver.node
         group_of = {self.node(name): group for group in pattern.groups for name in group}
         sending, receiving = group_of.get(use.sender.node), group_of.get(use.receiver.node)
         return bool(sending and receiving) and sending != receiving
