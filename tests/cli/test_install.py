@@ -41,7 +41,7 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return next(place.iterdir())
 
 
-@pytest.fixture(params=["wheel", "git"])
+@pytest.fixture(params=["wheel", pytest.param("git", marks=pytest.mark.long)])
 def canary(request: pytest.FixtureRequest, wheel: Path, tmp_path: Path) -> Path:
     """Install canary without extras into a new environment, and return its command."""
     place = wheel if request.param == "wheel" else f"git+{ROOT.as_uri()}"

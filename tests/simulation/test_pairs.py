@@ -48,6 +48,7 @@ def test_a_single_fault_is_one_incident(name: str):
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_of_twenty_pairs_of_faults_at_least_nineteen_are_two_incidents_with_the_right_kind_and_scope():
     wrong = []
     for seed in range(1, PAIRS + 1):
