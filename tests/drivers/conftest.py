@@ -180,6 +180,15 @@ class OddNetwork:
         return 1.6e9 + trio.current_time()
 
 
+async def accepted_websocket(stream) -> ServerProtocol:
+    """Return a protocol that has accepted the handshake on this stream, and has still to send its answer."""
+    protocol = ServerProtocol()
+    protocol.receive_data(await stream.receive_some())
+    (request,) = protocol.events_received()
+    protocol.send_response(protocol.accept(request))
+    return protocol
+
+
 HELLO = '{"type": "health.check", "connection_id": "odd-1", "me": {"id": "x"}}'
 
 

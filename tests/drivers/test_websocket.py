@@ -18,7 +18,7 @@ from canary.drivers import AttachError, SessionEnded, Unreachable, WrongProtocol
 from canary.drivers.net.reactor import reactor_running
 from canary.drivers.network import Sockets
 from canary.drivers.websocket import is_violation, open_websocket
-from tests.drivers.conftest import open_and_close
+from tests.drivers.conftest import accepted_websocket, open_and_close
 from tests.drivers.stream.resets import Reset
 from tests.support.proving import HANG_S
 
@@ -62,7 +62,7 @@ async def test_a_handshake_that_redirects_is_reported_with_the_target(
 @pytest.mark.parametrize("frames", [1, 3])
 async def test_a_message_that_is_too_large_is_skipped(odd, canary, frames):
     async def serve(stream):
-        protocol, part = await accepted(stream), b"x" * (ANSWER_BYTES_MAX // frames + 1)
+        protocol, part = await accepted_websocket(stream), b"x" * (ANSWER_BYTES_MAX // frames + 1)
         protocol.send_text(part, fin=frames == 1)
         for number in range(2, frames + 1):
             protocol.send_continuation(part, fin=number == frames)
@@ -81,7 +81,7 @@ async def test_a_message_that_no_client_accepts_ends_the_connection_and_a_later_
     odd, canary, autojump_clock
 ):
     async def serve(stream):
-        protocol = await accepted(stream)
+        protocol = await accepted_websocket(stream)
         await stream.send_all(b"".join(protocol.data_to_send()) + b"\x81\x7f" + (100 * 2**20 + 1).to_bytes(8))
 
     odd.websocket = serve
@@ -94,7 +94,7 @@ async def test_a_message_that_no_client_accepts_ends_the_connection_and_a_later_
 
 async def test_a_message_in_several_frames_has_one_arrival_time(odd, canary, autojump_clock):
     async def in_parts(stream):
-        protocol = await accepted(stream)
+        protocol = await accepted_websocket(stream)
         for first, rest in ((b"{", b"}"), (b"[", b"]")):
             protocol.send_text(first, fin=False)
             protocol.send_continuation(rest, fin=True)
@@ -118,21 +118,12 @@ async def test_messages_of_every_length_arrive_whole(odd, canary, says):
             assert [len((await websocket.receive())[0]) for _ in sizes] == list(sizes)
 
 
-async def accepted(stream) -> ServerProtocol:
-    """Return a protocol that has accepted the handshake on this stream, and has still to send its answer."""
-    protocol = ServerProtocol()
-    protocol.receive_data(await stream.receive_some())
-    (request,) = protocol.events_received()
-    protocol.send_response(protocol.accept(request))
-    return protocol
-
-
 @pytest.mark.parametrize("is_open", [True, False])
 async def test_a_websocket_that_is_cancelled_closes_its_connection(odd, canary, is_open):
     closed, scope = trio.Event(), trio.CancelScope()
 
     async def listen(stream):
-        protocol = await accepted(stream)
+        protocol = await accepted_websocket(stream)
         if is_open:
             await stream.send_all(b"".join(protocol.data_to_send()))
         else:
@@ -154,7 +145,7 @@ async def test_a_websocket_that_is_cancelled_closes_its_connection(odd, canary, 
 @pytest.mark.parametrize("known", range(5))
 async def test_the_first_message_may_arrive_with_the_rest_of_the_handshake(odd, canary, known):
     async def answer(stream):
-        protocol = await accepted(stream)
+        protocol = await accepted_websocket(stream)
         protocol.send_text(b"first")
         data = b"".join(protocol.data_to_send())
         middle = data.index(b"\r\n\r\n") + known
@@ -174,7 +165,7 @@ async def test_the_chat_has_to_wait_while_many_messages_are_unread(odd, canary, 
     written = []
 
     async def write_on(stream):
-        protocol = await accepted(stream)
+        protocol = await accepted_websocket(stream)
         for number in range(100):
             protocol.send_text(b"%d" % number)
             await stream.send_all(b"".join(protocol.data_to_send()))

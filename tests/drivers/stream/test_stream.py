@@ -15,7 +15,6 @@ import pytest
 import trio
 import trustme
 from msgspec import structs
-from websockets.server import ServerProtocol
 
 from canary import wire
 from canary.config import Secret
@@ -37,7 +36,7 @@ from canary.drivers.stream import CAPABILITIES, open_driver
 from canary.drivers.tokens import RETRY_S
 from canary.events import Canary, CanaryName, Heartbeat, Shape, Stamp
 from canary.testing.memory import Build
-from tests.drivers.conftest import CANARIES, HELLO, SHARD, open_and_close, require_proxy
+from tests.drivers.conftest import CANARIES, HELLO, SHARD, accepted_websocket, open_and_close, require_proxy
 from tests.drivers.silence import first_silence
 from tests.drivers.stream.resets import Reset
 
@@ -104,9 +103,7 @@ async def test_a_heartbeat_in_a_binary_frame_is_not_received(odd, odd_driver, ca
         ).encode()
 
     async def accept(stream):
-        protocol = ServerProtocol()
-        protocol.receive_data(await stream.receive_some())
-        protocol.send_response(protocol.accept(protocol.events_received()[0]))
+        protocol = await accepted_websocket(stream)
         protocol.send_text(HELLO.encode())
         protocol.send_binary(event(1))
         protocol.send_text(event(2))
@@ -586,9 +583,7 @@ async def test_a_connection_that_breaks_before_the_hello_refuses_the_canary(
     odd, odd_driver, canary, autojump_clock
 ):
     async def accept(stream):
-        protocol = ServerProtocol()
-        protocol.receive_data(await stream.receive_some())
-        protocol.send_response(protocol.accept(protocol.events_received()[0]))
+        protocol = await accepted_websocket(stream)
         await stream.send_all(b"".join(protocol.data_to_send()))
         await stream.aclose()
 
