@@ -181,6 +181,8 @@ class LiveSession(ABC):
         if self._ending is None:
             try:
                 self._handle(message, arrival)
+            except SessionEnded as error:
+                self._end_with(error.with_traceback(None))  # which would refer to this session
             except Exception as error:  # noqa: BLE001 - also a bug: the tasks that wait raise it
                 self._end_with(error)
 

@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import UTC, datetime
 from functools import partial
 from itertools import chain
@@ -230,9 +230,10 @@ class XmppDriver(XmppProbes):
     ) -> AsyncIterator["XmppSession"]:
         # A session that is not read must not be available to others: the server would give it the messages that wait for
         # the canary's next session. It joins all rooms unless `only` names some.
-        async with self._accounts.connected(canary.url) as connection:
+        async with AsyncExitStack() as after_close, self._accounts.connected(canary.url) as connection:
             with stage("login"), logging_in(canary.url):
                 stream, is_new = await self._log_in(connection, canary, receives)
+            after_close.callback(stream.forget_listener)
             rooms = tuple(only or self._rooms.values()) if canary.member else ()
             session = XmppSession(stream, canary, self._fleet, rooms, self._authors)
             async with session.listening():

@@ -5,7 +5,7 @@ who may be offline always goes to its account, because a server keeps no message
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -199,9 +199,10 @@ class XmppProbes:
     @asynccontextmanager
     async def _opened(self, user: Canary, url: str) -> AsyncIterator[XmppProbeSession]:
         # A session that can be resumed would keep its user online for minutes after the agent was killed.
-        async with self._accounts.connected(url) as connection:
+        async with AsyncExitStack() as after_close, self._accounts.connected(url) as connection:
             with logging_in(url):
                 stream = await (await self._accounts.log_in(connection, url, user.name)).bind(resumable=False)
+            after_close.callback(stream.forget_listener)
             try:
                 yield XmppProbeSession(stream, user)
             finally:

@@ -376,6 +376,14 @@ class XmlStream(LiveSession):
         self._on_stanza = on_stanza
         self._start()
 
+    def forget_listener(self) -> None:
+        """Break the reference cycle with the listener, so that both are freed without a garbage collection.
+
+        Close the connection first. Otherwise a running search in an archive could end without its results.
+        """
+        self._on_stanza = lambda *_: None
+        self.accepts = lambda *_: False
+
     async def read(self, hear: Hear) -> None:
         """Do what `listen` does with an async function, and return when the stream has ended. `ending` has the reason."""
         stanzas: list[tuple[Element, Arrival]] = []
