@@ -18,7 +18,7 @@ from canary.judge.incident.cause import read_alike, usual_reason
 from canary.judge.incident.history import TrialHistory, TrialRecord, cells_of
 from canary.judge.incident.lookups import LookupResults
 from canary.judge.incident.scope import Cells, contrast, covers, explain, fit, matches, rated, rule_set
-from canary.judge.incident.shown import SAME_TIME_S, ShownPlaces
+from canary.judge.incident.shown import SAME_TIME_S, STRAY_SHARE, ShownPlaces
 from canary.judge.incident.summary import Summary
 from canary.judge.incident.symptom import EXAMPLES_MAX, Symptom
 
@@ -104,7 +104,7 @@ class DiagnosedSymptom(Symptom):
                 present_scope = present_scope.only(lambda rule: rule.conjunctions[0])
             for rule in present_scope.rules:
                 self.affected.update(one.route for one in self._failed_now if covers(rule, one.labels))
-            past_scope = next((one for one in (rated(shown, cells), past_scope) if one.rules), present_scope)
+            past_scope = _past_scope(shown, past_scope, cells) or present_scope
         _, before = self._scope_before
         if self._exclusions and before.rules and self._last_failure_at(inf) < begin_at:
             past_scope = before  # what looked like a relapse belongs to another incident
@@ -232,6 +232,20 @@ class DiagnosedSymptom(Symptom):
         if missing and (has_moved or not present.examples):
             present = replace(present, examples=tuple(missing)[:EXAMPLES_MAX])
         return present
+
+
+def _past_scope(shown: Scope, before: Scope, cells: Cells) -> Scope | None:
+    """Return the scope of a symptom's whole time, whose trials are in `cells`, or None if it has no rules.
+
+    After a relapse or an escalation, a place must be shown again. Until then the scope from `before` stays,
+    unless the failure has spread beyond it.
+    """
+    if shown.rules:
+        return rated(shown, cells)
+    now = rated(before, cells)
+    inside = Rate.sum_of(rule.inside for rule in now.rules)
+    has_spread = now.outside.missed - before.outside.missed > STRAY_SHARE * inside.missed
+    return before if before.rules and not has_spread else None
 
 
 def _still_equivalent(rule: Rule, cells: Cells) -> Rule:

@@ -172,7 +172,7 @@ def _failed_share(row: ResultRow, rows: Sequence[ResultRow]) -> float:
 def _with_share(clause: str, share: float, is_worst: bool) -> str:
     if not share:
         return clause
-    return f"{'up to ' if is_worst and share < 1 else ''}{percent(share)} of {clause}"
+    return f"{'up to ' if is_worst else ''}{percent(share)} of {clause}"
 
 
 def _with_code(clause: str, code: ErrorCode | None) -> str:

@@ -47,3 +47,6 @@ def test_a_failure_that_has_spread_to_all_nodes_does_not_end_only_at_the_first(n
     with simulated(options(agents=1, nodes=nodes, period_s=1.0), script) as run:
         for text in last_two_texts(run):
             assert "at s0-1" not in text
+        resolved = next(alert for alert in run.site.internet.alerts if alert.incident and alert.closes)
+    assert not any(resolved.incident.scope.places)
+    assert "up to 100% of sends failed" in resolved.text
