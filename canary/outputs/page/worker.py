@@ -48,8 +48,7 @@ def main() -> None:
             question.number, response.status, response.content_type, response.policy, len(response.body)
         )
         with writing:
-            sys.stdout.buffer.write(msgspec.json.encode(head) + b"\n" + response.body)
-            sys.stdout.buffer.flush()
+            _write_or_exit(msgspec.json.encode(head) + b"\n" + response.body)
 
     for line in sys.stdin.buffer:
         question = msgspec.json.decode(line, type=Question)
@@ -58,6 +57,14 @@ def main() -> None:
         else:
             answer(question)
     searching.shutdown(wait=False, cancel_futures=True)
+
+
+def _write_or_exit(data: bytes) -> None:
+    try:
+        sys.stdout.buffer.write(data)
+        sys.stdout.buffer.flush()
+    except BrokenPipeError:
+        os._exit(0)  # The agent was killed. A normal exit would flush again, and print the error.
 
 
 def _keep_counting(history: History) -> None:

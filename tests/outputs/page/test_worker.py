@@ -40,6 +40,17 @@ def test_the_process_has_a_low_priority_and_reads_the_journal_while_it_waits(tmp
         assert process.wait(HANG_S) == 0
 
 
+@pytest.mark.slow
+def test_the_process_ends_without_a_traceback_if_its_agent_is_killed_during_a_request(tmp_path):
+    command = [sys.executable, "-m", "canary.outputs.page.worker", str(tmp_path / "journal")]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=pipe) as process:
+        process.stdout.close()
+        process.stdin.write(msgspec.json.encode(Question(1, "/", "", HEALTHY)) + b"\n")
+        process.stdin.close()
+        assert (process.stderr.read(), process.wait(HANG_S)) == (b"", 0)
+
+
 def test_a_bug_in_one_page_is_reported_and_does_not_affect_other_pages(tmp_path, capsys):
     views = Views(tmp_path / "none", History(tmp_path / "none"))
     broken = _answer(views, Question(1, "/not-a-page", "", HEALTHY))
