@@ -13,7 +13,7 @@ marked = -m "($(1))$(if $(MARKS), and ($(MARKS)))"
 # For the oldest supported Python, because some packages need a later 3.11 than that of Debian 12.
 COMPILE := $(BIN)/uv pip compile -q --generate-hashes --no-header --no-emit-index-url --python-version 3.11.0
 
-.PHONY: help ci demo demo-jaeger demo-socketio test golden long endurance lowest newest slow properties sim sim-agents sim-cases sim-cut-off sim-week mutants check style types e2e e2e-shared e2e-quiet servers servers-quiet nights catalogue catalogue-short sdk slow-and-sdk bench bench-short certify nats-server tools tools-e2e tools-servers tools-long docs pictures reference jaeger wheel image release lock clean
+.PHONY: help ci demo demo-jaeger demo-socketio test golden long endurance lowest newest slow properties sim sim-agents sim-cases sim-cut-off sim-week mutants check style types e2e e2e-shared e2e-quiet servers servers-alone nights catalogue catalogue-short sdk slow-and-sdk bench bench-short certify nats-server tools tools-e2e tools-servers tools-long docs pictures reference jaeger wheel image release lock clean
 
 FIRST_TARGETS := demo test check golden reference ci
 described = grep -E "^$(1):.*\#\#" Makefile | sed 's/:.*\#\#/\t/' | expand -t 17
@@ -120,11 +120,11 @@ e2e-quiet: .venv/ready ## run the rehearsals that measure, three at a time on a 
 	@$(BIN)/pytest -q -n 3 --dist loadfile tests/e2e $(call marked,quiet)
 
 servers: tools-servers .venv/ready ## test fleets on real chat servers, with every driver and four presets; CANARY_SERVERS=full runs for an hour
-	@$(BIN)/pytest -q -n 3 --dist loadfile tests/servers --deselect tests/servers/test_nights.py::test_night $(call marked,servers and not quiet)
+	@$(BIN)/pytest -q -n 3 --dist loadfile tests/servers --deselect tests/servers/test_nights.py::test_night $(call marked,servers and not alone)
 
-servers-quiet: tools-servers .venv/ready ## run the tests on Synapse and Dendrite that need an idle machine, one at a time
+servers-alone: tools-servers .venv/ready ## run the tests on Synapse and Dendrite that need an idle machine, one at a time
 	@$(PYTHON) tools/servers.py install dendrite
-	@$(BIN)/pytest -q tests/servers -m quiet
+	@$(BIN)/pytest -q tests/servers -m alone
 
 nights: tools-servers .venv/ready ## play whole incidents on real chat servers, on an idle machine, and print the alerts; NIGHT=name plays one
 	@$(BIN)/pytest -v -s -n 0 "tests/servers/test_nights.py::test_night$(if $(NIGHT),[$(NIGHT)])"

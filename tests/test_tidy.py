@@ -382,7 +382,14 @@ def test_a_group_with_a_possessive_quantifier_is_atomic():
     assert [line for line in lines if re.search(r"[^(]\)[*+?]\+", line) and "(?>" not in line] == []
 
 
-SUITES = {"bench": "bench", "catalogue": "e2e", "quiet": "e2e", "sdk": "sdk", "servers": "servers"}
+SUITES = {
+    "bench": "bench",
+    "catalogue": "e2e",
+    "quiet": "e2e",
+    "alone": "servers",
+    "sdk": "sdk",
+    "servers": "servers",
+}
 """Mark -> the folder of all tests with this mark. The Makefile runs each of these suites from its folder alone."""
 
 

@@ -51,7 +51,7 @@ PARTS = {
     "newest": Part(ALONE),
     "catalogue": Part(ALONE),
     "e2e-quiet": Part(ALONE, "long"),
-    "servers-quiet": Part(ALONE),
+    "servers-alone": Part(ALONE),
     "bench-short": Part(ALONE),
     "nights": Part(ALONE),
 }

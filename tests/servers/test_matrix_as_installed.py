@@ -61,7 +61,7 @@ def test_heartbeats_beyond_the_rate_limit_are_void_and_name_it(tmp_path: Path):
             assert fleet.verdicts()["delivered"] > 2 * 2 * HEALTHY_S / 10
 
 
-@pytest.mark.quiet
+@pytest.mark.alone
 def test_access_tokens_that_expire_are_renewed_without_a_page(tmp_path: Path):
     lives = dict.fromkeys(
         ("refreshable_access_token_lifetime", "nonrefreshable_access_token_lifetime"), f"{LIFE_S}s"

@@ -19,7 +19,7 @@ from tests.drivers.conftest import FLEET
 from tests.drivers.matrixserver import CHAT
 from tests.servers.synapse import LIMITS, Person, installed_running, register
 
-pytestmark = [pytest.mark.servers, pytest.mark.long, pytest.mark.quiet, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.servers, pytest.mark.long, pytest.mark.alone, pytest.mark.timeout(1800)]
 
 HOST, BACKLOG = "127.0.26.9", 50_000
 SIZES = ["small"] * 5 + ["large"] * 2

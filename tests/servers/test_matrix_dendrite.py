@@ -10,7 +10,7 @@ from tests.servers.dendrite import dendrite_running
 from tests.servers.synapse import Installed
 from tests.support.proving import canary
 
-pytestmark = [pytest.mark.servers, pytest.mark.long, pytest.mark.quiet]
+pytestmark = [pytest.mark.servers, pytest.mark.long, pytest.mark.alone]
 
 COMMAND_S = 600.0
 

@@ -75,7 +75,7 @@ def test_the_how_to_names_the_direction_without_a_common_secret(tmp_path: Path):
     assert all(line in failing.stdout for line in alert.splitlines())
 
 
-@pytest.mark.quiet
+@pytest.mark.alone
 def test_a_third_homeserver_does_not_hide_a_broken_pair(tmp_path: Path):
     environ = {"CHAT_SECRET": secrets.token_hex(32)}
     with federation_running(

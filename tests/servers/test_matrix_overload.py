@@ -17,7 +17,7 @@ from tests.servers.fleet import Fleet, fleet_on, is_page, watching
 from tests.servers.synapse import WORKERS, Homeserver, homeserver_running
 from tests.support.proving import Json, wait_until
 
-pytestmark = [pytest.mark.servers, pytest.mark.long, pytest.mark.quiet, pytest.mark.timeout(1500)]
+pytestmark = [pytest.mark.servers, pytest.mark.long, pytest.mark.alone, pytest.mark.timeout(1500)]
 
 PERIOD_S, OUTAGE_S, CALM_S = 2.0, 60.0, 30.0
 ROOM = 1.5
