@@ -1,6 +1,6 @@
 """Driver for a chat that the configuration describes: `driver = "custom"`.
 
-    reading.py       tables of `regions.toml` -> `description.py`
+    reading/         tables of `regions.toml` -> `description.py`
     framings/        what each realtime library adds around the application's messages
     accounts.py      the login, and other HTTP steps
     attaching.py     opens a `session.py`, which has one or more `connections.py`

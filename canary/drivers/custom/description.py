@@ -1,6 +1,6 @@
 """The description of a chat: the steps by which a client logs in, connects, subscribes, sends and reads the history.
 
-`reading.py` makes it from the tables of a shard. `docs/reference/custom.md` explains each key.
+`reading/` makes it from the tables of a shard. `docs/reference/custom.md` explains each key.
 """
 
 from collections.abc import Mapping, Sequence

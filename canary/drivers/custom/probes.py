@@ -31,7 +31,7 @@ from canary.drivers.custom.connections import Room
 from canary.drivers.custom.description import DescribedStep, Description
 from canary.drivers.custom.framings.framing import to_json
 from canary.drivers.custom.quoting import text_of
-from canary.drivers.custom.reading import EVENTS
+from canary.drivers.custom.reading.events import EVENTS
 from canary.drivers.custom.session import MARK, CustomSession
 from canary.drivers.custom.steps.sending import Submission
 from canary.drivers.custom.templates import Values, matches, placeholders

@@ -18,7 +18,7 @@ from canary.capabilities import Capabilities, Option
 from canary.config.table import Reader, Table
 from canary.drivers import custom
 from canary.drivers.custom.limits import read_limits
-from canary.drivers.custom.reading import ENCODINGS, METHODS
+from canary.drivers.custom.reading.step import ENCODINGS, METHODS
 
 LISTS = {"user": "accounts", "room": "rooms"}
 """The keys that answer a question of a recipe with several values."""

@@ -11,7 +11,7 @@ from canary.drivers.custom.framings import PRESETS
 from canary.drivers.custom.framings.framing import Framing, to_json
 from canary.drivers.custom.framings.names import ROOM, Name, with_names
 from canary.drivers.custom.guide.answers import read_body, read_json, read_path, read_request
-from canary.drivers.custom.reading import BUILT_IN
+from canary.drivers.custom.reading.step import BUILT_IN
 from canary.drivers.custom.templates import PLACEHOLDER, placeholders
 
 NONE = "none"
