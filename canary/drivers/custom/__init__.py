@@ -3,6 +3,7 @@
     reading/         tables of `regions.toml` -> `description.py`
     framings/        what each realtime library adds around the application's messages
     accounts.py      the login, and other HTTP steps
+    logouts.py       ends the logins that are no longer used
     attaching.py     opens a `session.py`, which has one or more `connections.py`
     event_stream.py  a connection with Server-Sent Events
     web/             what a browser does below the messages: CORS, polling, resumed streams

@@ -18,6 +18,7 @@ from canary.drivers import AttachError, LoginHeld, Unauthorized, Unreachable, Wr
 from canary.drivers.codes import REFUSED_BY_CHAT, http_code
 from canary.drivers.custom.description import THE_SECRET, DescribedStep, Description
 from canary.drivers.custom.framings.framing import Meaning, from_json_or_text, to_json
+from canary.drivers.custom.logouts import Logouts
 from canary.drivers.custom.messages import http_failure_text, log
 from canary.drivers.custom.steps.answers import NotTaken, is_form_again, is_readable, meaning_of, taken
 from canary.drivers.custom.steps.users import Users
@@ -113,6 +114,7 @@ class Accounts:
         }
         """The pause of a listed account ends when its own secret changes."""
         self._logins: dict[tuple[str, str], _Login] = {}
+        self.logouts = Logouts(description.logout, self._log_out)
         self._registered: set[str] = set()
         self._registration_errors: dict[str, str] = {}
         """By user, until a login has shown that the user exists."""
@@ -159,14 +161,27 @@ class Accounts:
         return values | login.values | {LOGIN_NUMBER: login.number}
 
     async def _renew(self, canary: Canary, login: _Login, values: Values) -> None:
+        await self.logouts.end_unused()
         number = login.renewal.number
         try:
-            login.values = await self._log_in(canary, values)
+            self._keep_login(canary, await self._log_in(canary, values))
         except (LoginHeld, LockedOut):
             if login.number is None or not login.renewal.is_optional:
                 raise
         else:
             login.number, login.is_used = number, False
+
+    def _keep_login(self, canary: Canary, results: dict[str, Any]) -> None:
+        """Replace the login of a canary by what the step `login` has taken."""
+        login, constants = self._login(canary), self._constants(canary)
+        if login.values:
+            self.logouts.release(constants | login.values)
+        login.values = results
+        self.logouts.add(canary, constants | results)
+
+    async def _log_out(self, canary: Canary, step: DescribedStep, values: Values) -> None:
+        await self.attach(canary, step, values)
+        await self.calls.close_idle(self.client(canary, step))
 
     def before(self, canary: Canary, call: str) -> None:
         """Call `Renewal.before` for the login of a canary."""
@@ -259,7 +274,7 @@ class Accounts:
 
     async def try_login(self, canary: Canary) -> None:
         """Run the step `login`, and keep what it takes in place of the earlier login. Raises as `values`."""
-        self._login(canary).values = await self._log_in(canary, await self.values(canary))
+        self._keep_login(canary, await self._log_in(canary, await self.values(canary)))
 
     async def register(
         self, canary: Canary, send_frames: Callable[[Canary, Values], Awaitable[None]]
@@ -436,11 +451,13 @@ class Accounts:
     def client(self, canary: Canary, step: DescribedStep | None = None) -> Canary:
         """Return the canary under which `calls` makes the requests of this one."""
         # `Calls` keeps cookies by name, and canaries that share a login must share its cookies.
-        url = canary.url
+        name, url = " at ".join(self._key(canary)), canary.url
+        if step is not None and step.name == "logout":
+            name += ", logout"  # the cookies may be those of a newer login
         if step is not None and not step.url.startswith("/"):
             scheme, _, host = step.url.split("/")[:3]
             url = f"{scheme}//{host}"
-        return replace(canary, name=" at ".join(self._key(canary)), url=url)
+        return replace(canary, name=name, url=url)
 
 
 def meaning_of_http(step: DescribedStep, document: Any, values: Values) -> Meaning:
@@ -455,7 +472,7 @@ def meaning_of_http(step: DescribedStep, document: Any, values: Values) -> Meani
 
 def refusal_of(step: DescribedStep, reason: str, status: int = 0) -> Unauthorized:
     """Return the error for a step before the first heartbeat that the chat has refused."""
-    kind = SubscriptionRefused if step.name in ("create", "subscribe") else Unauthorized
+    kind = SubscriptionRefused if step.name in ("room_list", "create", "subscribe") else Unauthorized
     error_class = ErrorClass.REFUSED_BY_CHAT if kind is SubscriptionRefused else ErrorClass.LOGIN
     code = ErrorCode(error_class, status if status >= 400 else 0)
     remedy = step.remedy or f"check the secret, the user and the table `{step.name}`"

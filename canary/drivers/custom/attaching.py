@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any
 from uuid import uuid4
 
@@ -89,6 +90,9 @@ class Attacher:
         if self._has_sending_connections(canary):
             roles.append((self.accounts.sender(canary), logins[-1], False))
         async with AsyncExitStack() as stack:
+            for login in logins:
+                self.accounts.logouts.hold(login)
+                stack.callback(self.accounts.logouts.release, login)
             connections = [
                 await self._connect(stack, account, login, rooms, receives)
                 for account, login, receives in roles
@@ -197,8 +201,10 @@ class Attacher:
     ) -> None:
         """Run the steps of `subscribe` for each room of a connection, except those that would repeat what an earlier room sent."""
         first_rooms: dict[str, Room] = {}
+        run_frame = partial(self._run, session, connection, room="", unawaited=unawaited)
         for room in connection.rooms:
             of_room, may_skip = connection.room_values[room], True
+            of_room["room"] = await self.created.ids.find_by_frame(room, run_frame)
             for number, step in enumerate(self.description.subscribe):
                 values = connection.values_in(room)
                 first_room = first_rooms.setdefault(_content(number, step, values), room)

@@ -121,6 +121,7 @@ class Clients:
 
     async def aclose(self) -> None:
         await self._lookups.aclose()
+        await self.accounts.logouts.end_all()
         await self.accounts.calls.aclose()
 
     async def register(self, canaries: Sequence[Canary], url: str) -> None:

@@ -139,6 +139,8 @@ class RoomList:
     id: str
     """The dotted path of the id in a room."""
     names: tuple[str, ...]
+    id_pattern: str
+    """What each id matches, and no name. Empty if their form does not distinguish them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -269,6 +271,7 @@ class Description:
     ignored_cookies: tuple[str, ...] = ()
     room_list: RoomList | None = None
     members: Members | None = None
+    logout: DescribedStep | None = None
 
     def is_delivery(self, event: Any) -> bool:
         """Return whether a heartbeat in this event counts as delivered."""
@@ -353,7 +356,7 @@ class Description:
 
     def _is_from_page(self, step: DescribedStep) -> bool:
         # Canary's users and rooms may be set up through an API for servers. No page signs with the secret.
-        return step.name not in ("register", "create") and not self.framing.uses_secret
+        return step.name not in ("register", "create", "logout") and not self.framing.uses_secret
 
     def cross_origin(
         self, step: DescribedStep, request: httpx.Request, headers: Mapping[str, str]

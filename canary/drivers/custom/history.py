@@ -99,7 +99,7 @@ async def read_list(
     if response.is_server_error or response.status_code in (408, 429):
         text = accounts.failure_text(step, "failed", response, values)
         raise AttachError(text, code=http_code(response.status_code))
-    return _list_in(document, listing) if response.is_success else None
+    return list_in(document, listing) if response.is_success else None
 
 
 def request_values(history: DescribedHistory, room: Room, login: Values) -> Values:
@@ -133,7 +133,7 @@ async def _ask(
         if response.is_server_error or response.status_code in (408, 429):
             raise error
         return error
-    messages = _list_in(document, history)
+    messages = list_in(document, history)
     if messages is None:
         problem = f"got no list at `{history.list}`"
     elif step.expect is not None and not matches(step.expect, document, values):
@@ -184,7 +184,7 @@ async def read_by_frame(
         if not frames and is_complaint(session.reply_to(awaited)):
             raise LookFailed(session.failure_text(awaited, "failed"), code=REFUSED_BY_CHAT)
         return frames
-    if (messages := _list_in(awaited.answer.content, history)) is None:
+    if (messages := list_in(awaited.answer.content, history)) is None:
         raise LookFailed(session.failure_text(awaited, f"got no list at `{history.list}`"), violation=True)
     return messages
 
@@ -202,7 +202,7 @@ def _require_values(step: DescribedStep, values: Values) -> None:
         raise LookImpossible(f"step `{step.name}` needs `{{{min(missing)}}}`, which no step has taken yet")
 
 
-def _list_in(document: Any, history: DescribedHistory) -> list[Any] | None:
+def list_in(document: Any, history: DescribedHistory) -> list[Any] | None:
     messages = pick(document, history.list)
     if _is_keyed_by_id(messages, history):
         return list(messages.values())

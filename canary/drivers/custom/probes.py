@@ -257,7 +257,9 @@ class CustomProbes:
                 await self._clients.accounts.try_login(user)
         except AttachError as error:
             raise SendRefused(str(error)) from error
-        return _answered_now(user)
+        performed = _answered_now(user)
+        await self._clients.accounts.logouts.end_unused()
+        return performed
 
     async def _read_history(self, user: Canary, action: ReadHistory) -> Performed:
         room = self._room_of(action.channel)

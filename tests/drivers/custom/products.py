@@ -20,7 +20,7 @@ from websockets.protocol import State
 from tests.drivers.custom.chats import KEY, SECRET, ChatServer, Client
 
 NODES = ("n1", "n2", "n3")
-ROOM, ROOM_NAME = "r00m", "heartbeats"
+ROOM, ROOM_NAME = "grpr00m", "heartbeats"
 NODE: ContextVar[str] = ContextVar("node")
 """The node that serves the present connection or request."""
 
@@ -162,10 +162,14 @@ class Mattermost(Product):
         if path == ["users", "login"] and self.is_password(body["password"]):
             user = body["login_id"]
             return httpx.Response(200, json={"id": f"id-{user}"}, headers={"Token": self.new_token(user)})
-        if not (user := self.tokens.get(request.headers.get("authorization", "")[len("Bearer ") :])):
+        token = request.headers.get("authorization", "")[len("Bearer ") :]
+        if not (user := self.tokens.get(token)):
             return self.error(401, "Invalid or expired session, please login again.")
         is_bot, is_silent = user == "bot", query.get("silent") == "true"
         match request.method, path:
+            case "POST", ["users", "logout"]:
+                del self.tokens[token]
+                return httpx.Response(200, json={"status": "OK"})
             case "GET", ["users", "me"]:
                 return httpx.Response(200, json={"id": f"id-{user}"} | ({"is_bot": True} if is_bot else {}))
             case "GET", ["users", "me", "channels"]:
@@ -475,6 +479,7 @@ class Tinode(Product):
     def __init__(self) -> None:
         super().__init__()
         self._logins: set[str] = set()
+        self._joined: set[str] = set()
 
     def restart(self, node: str) -> None:
         self.notify()
@@ -490,7 +495,9 @@ class Tinode(Product):
 
     def handle(self, client: Client, frame: Any) -> None:
         ((kind, request),) = frame.items()
-        if kind != "get" or request["topic"] not in client.topics:
+        if kind == "sub" and request["topic"] == "me":
+            self.list_topics(client, request["id"])
+        elif kind != "get" or request["topic"] not in client.topics:
             code = self.perform(client, kind, request)
             client.send({"ctrl": {"id": request["id"], "code": code, "text": HTTPStatus(code).phrase}})
         elif request["what"] == "sub":
@@ -500,6 +507,14 @@ class Tinode(Product):
             page = self.newest(0, request["data"]["limit"])
             client.send({"ctrl": {"id": request["id"], "code": 208, "params": {"count": len(page)}}})
             client.nursery.start_soon(self.send_page, client, page)
+
+    def list_topics(self, client: Client, request_id: str) -> None:
+        client.send({"ctrl": {"id": request_id, "code": 200, "text": "ok"}})
+        if client.query["user"] in self._joined:
+            topics = [{"topic": topic, "public": {"fn": ROOM_NAME}} for topic in (ROOM, "usrNamesake")]
+            client.send({"meta": {"id": request_id, "sub": topics}})
+        else:
+            client.send({"ctrl": {"id": request_id, "code": 204, "text": "no content"}})
 
     async def send_page(self, client: Client, page: list[Message]) -> None:
         await trio.sleep(self.overtaken_s)
@@ -522,6 +537,7 @@ class Tinode(Product):
                 return 200
             case "sub" if "user" in client.query and request["topic"] == ROOM:
                 client.topics[ROOM] = None
+                self._joined.add(client.query["user"])
                 return 200
             case "pub" if request["topic"] in client.topics:
                 self.store(client.query["user"], request["content"])

@@ -12,9 +12,10 @@ from trio.testing import MockClock
 from canary.config import ConfigError, parse
 from canary.drivers import LoginHeld, SendRefused, SendUnanswered, Unauthorized, WrongProtocol
 from canary.drivers.custom import open_driver
+from canary.drivers.custom.logouts import UNUSED_S
 from canary.drivers.logins.policy import EVIDENCE_S
 from canary.drivers.plugins import Drivers
-from canary.drivers.probes import Edit, Post, ReadHistory
+from canary.drivers.probes import Edit, LogIn, Post, ReadHistory
 from canary.drivers.tags import WORD
 from canary.events import Alarm, IncidentChanged, Kind, Probed, Settled, Verdict
 from canary.judge.batches import flat
@@ -90,7 +91,7 @@ async def test_a_token_and_the_name_of_the_room_are_enough(autojump_clock, name,
     chat.tokens[SECRET] = account
     config = shard_of(f'driver = "{name}"\nroom = "Heartbeats"\n{LISTED}')
     assert_silent(*await play(chat, config, partial(trio.sleep, 20)))
-    assert chat.logins == 0
+    assert (chat.logins, chat.tokens) == (0, {SECRET: account})
     if isinstance(chat, Mattermost):
         assert chat.loud_posts == (0 if account == "bot" else len(chat.messages))
 
@@ -144,7 +145,8 @@ async def test_the_other_members_are_named_before_any_message(odd, autojump_cloc
         ("mattermost", 'user = "probe"', "", "for a password, also give `user`"),
         ("rocketchat", ROOM, "other", "no room with the name or ID `other`"),
         ("open-webui", ROOM, "heartbeat", "did you mean `heartbeats`"),
-        ("tinode", ROOM, "other", "check that `room`"),
+        ("tinode", ROOM, "grpOther", "check that `room`"),
+        ("tinode", ROOM, ROOM_NAME, "only if the accounts are members"),
         ("tinode", KEY, "other", "`api_key`"),
     ],
 )
@@ -155,6 +157,36 @@ async def test_an_error_names_what_the_operator_wrote(odd, autojump_clock, name,
             with pytest.raises(Unauthorized, match=words) as error:
                 await driver.prepare([ONE])
         assert not [word for word in ("table", "409") if word in str(error.value)]
+
+
+async def test_a_member_finds_a_group_of_tinode_by_its_title(odd, autojump_clock):
+    chat = Tinode()
+    for room in (ROOM, "Heartbeats"):
+        async with driver_on(chat, odd, shard_of(lines_of("tinode").replace(ROOM, room) + LISTED)) as driver:
+            await driver.prepare([ONE])
+            await driver.perform(ONE, Post(room, "canary:team", "", "one"))
+            assert (await driver.perform(ONE, ReadHistory("read", "canary:team", ""))).found == {room}
+    async with driver_on(chat, odd, shard_of(lines_of("tinode").replace(ROOM, "news") + LISTED)) as driver:
+        with pytest.raises(Unauthorized, match="no room named `news`"):
+            await driver.prepare([ONE])
+
+
+async def test_a_login_is_ended_when_no_session_uses_it(odd, autojump_clock):
+    chat = Mattermost()
+    async with driver_on(chat, odd, recipe("mattermost")) as driver:
+
+        async def probe_logins():
+            for _ in range(5):
+                await trio.sleep(UNUSED_S + 1)
+                await driver.perform(ONE, LogIn("login", "canary:team", ""))
+
+        async with driver.attach(ONE) as session:
+            (first,) = chat.tokens
+            await probe_logins()
+            assert (session.is_open, first in chat.tokens, len(chat.tokens)) == (True, True, 3)
+        await probe_logins()
+        assert (first in chat.tokens, len(chat.tokens)) == (False, 2)
+    assert not chat.tokens
 
 
 async def test_an_error_shows_the_path_of_the_address(odd, autojump_clock):
@@ -407,12 +439,15 @@ async def test_a_wrong_password_gets_three_attempts_in_twenty_starts_until_a_che
 @pytest.mark.long
 @pytest.mark.parametrize("name", STAND_INS)
 async def test_init_writes_a_healthy_configuration(nursery, tmp_path, name):
-    driver, url = Drivers()[name], await listen(STAND_INS[name](), nursery)
+    chat = STAND_INS[name]()
+    driver, url = Drivers()[name], await listen(chat, nursery)
     options = [f"--set={option.name}={ANSWERS[option.name]}" for option in driver.options]
     options += ["--secret-env=S"] * driver.needs_secret
     for words in (["init", url, "--driver", name, *options], ["check"]):
         done = await command(canary, tmp_path, *words)
         assert done.code == 0, done
+    if name == "mattermost":
+        assert not chat.tokens
     can_delete = recipe(name).shards[0].driver.removes_heartbeats
     functions = '["history", "edit", "delete"]' if can_delete else "[]"
     assert f"functions = {functions}" in (tmp_path / "regions.toml").read_text()

@@ -26,6 +26,7 @@ async function mattermost() {
   const edited = await arrives("post_edited", () => rest.patchPost({ id: sent.id, message: "two" }));
   const { order, posts } = await rest.getPosts(room, 0, 50, false);
   const deleted = await arrives("post_deleted", () => rest.deletePost(sent.id));
+  await rest.logout();
   return [sent.message, edited.message, posts[order[0]].message, deleted.id === sent.id];
 }
 

@@ -163,7 +163,8 @@ class Tinode(Product):
         with connect(
             f"ws://{self.host('n1')}:{HTTP_PORT}/v0/channels?apikey={self.api_key}", proxy=None
         ) as ada:
-            for frame in ({"hi": {"ver": "0.25"}}, {"acc": account}, {"sub": {"topic": "new"}}):
+            group = {"topic": "new", "set": {"desc": {"public": {"fn": "news of canary"}}}}
+            for frame in ({"hi": {"ver": "0.25"}}, {"acc": account}, {"sub": group}):
                 ada.send(json.dumps(frame))
                 answer = json.loads(ada.recv(HANG_S))["ctrl"]
                 assert answer["code"] < 300, answer

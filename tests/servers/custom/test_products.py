@@ -87,6 +87,19 @@ def test_a_frozen_node_of_tinode_is_named(tmp_path):
         tell("n2 frozen", fleet, page, named, fleet.wait_resolved(400))
 
 
+def test_tinode_finds_a_group_by_its_title_for_members_and_creates_none(tmp_path):
+    with running(Tinode, tmp_path) as chat:
+        path, group = chat.place / "regions.toml", chat.options[-1].removeprefix("room=")
+        assert run(chat, "check").code == 0
+        by_title = path.read_text().replace(group, "news of canary")
+        as_stranger = by_title.replace('driver = "tinode"', 'driver = "tinode"\nuser = "x{short}"')
+        for config, code in ((by_title, 0), (by_title.replace("news of", "new"), 2), (as_stranger, 2)):
+            path.write_text(config)
+            done = run(chat, "check")
+            assert (done.code, "members already" in " ".join(done.stderr.split())) == (code, code == 2), done
+        assert chat.database.query("tinode", "SELECT name FROM topics WHERE name LIKE 'grp%'") == [group]
+
+
 def test_ergo_lists_no_channel_of_canary_and_shows_the_members_of_a_given_one(tmp_path):
     with running(Ergo, tmp_path) as chat, connect(chat.urls["n1"].replace("http", "ws"), proxy=None) as ada:
 

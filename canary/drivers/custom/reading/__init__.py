@@ -20,7 +20,7 @@ from canary.drivers.custom.reading.connection import read_connect, read_ping, re
 from canary.drivers.custom.reading.events import read_events
 from canary.drivers.custom.reading.heartbeats import read_send, with_receive
 from canary.drivers.custom.reading.lists import read_history, read_members, read_old_messages, read_room_list
-from canary.drivers.custom.reading.login import read_accounts, read_login, read_register
+from canary.drivers.custom.reading.login import read_accounts, read_login, read_logout, read_register
 from canary.drivers.custom.reading.step import OF_RECIPIENT, StepReader, check_new_placeholder, tables_at
 from canary.drivers.tags import TEXT_MAX_MIN
 
@@ -46,6 +46,7 @@ def _description(reader: StepReader) -> Description:
     values = _values(reader)
     register = read_register(reader)
     login, jwt = read_login(reader)
+    logout = read_logout(reader, login) if shard.has("logout") else None
     of_user = {*reader.available}
     room_list = read_room_list(reader) if shard.has("room_list") else None
     create = tuple(reader.step(table, is_http=True, extra={"room"}) for table in tables_at(shard, "create"))
@@ -98,6 +99,7 @@ def _description(reader: StepReader) -> Description:
         ignored_cookies=shard.texts("ignored_cookies", ()),
         room_list=room_list,
         members=members,
+        logout=logout,
     )
     description = with_receive(reader, description)
     if description.deletes_by_id and shard.has("keep_heartbeats"):

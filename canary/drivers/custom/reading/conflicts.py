@@ -34,6 +34,9 @@ def report_conflicts(shard: Table, description: Description) -> None:
                 "register",
                 f"its frames come before the login, and `connect` needs `{{{name}}}`; give a request",
             )
+    needs_room_first = description.connect.is_for_one_room or description.framing.needs_subscription
+    if description.room_list and description.room_list.rooms.step.frame is not None and needs_room_first:
+        shard.problem("room_list", "this chat needs the room before it takes a frame; give a request")
     if description.old_messages and not description.deletes_by_id:
         shard.problem("old_messages", "has no effect without `events.delete` with `{target}`; add that")
     if description.events and (description.of_recipient or description.receive_id):

@@ -3,6 +3,7 @@
 from canary.config.table import Table
 from canary.drivers.custom.description import (
     DescribedHistory,
+    DescribedStep,
     Members,
     OldMessages,
     RoomList,
@@ -18,26 +19,32 @@ def read_history(reader: StepReader, table: Table) -> DescribedHistory:
     """Read a step that lists the messages or the members of a room."""
     path = reader.template_text(table, "list", ".", only=set())
     limit = table.count("limit", LIMIT, 1000)
-    is_frame = table.has("frame")
-    extra = {"limit", "room", "ref"} if is_frame else {"limit", "room"}
-    each = reader.template(table, "each", only={"room"}) if is_frame else None
+    each = reader.template(table, "each", only={"room"}) if table.has("frame") else None
     count = reader.template_text(table, "count", "", only=set())
     if count and each is None:
         table.problem("count", "has no effect without `each`; add that, or remove this key")
-    if is_frame and not (table.has("expect") or reader.framing.acknowledges):
-        table.problem("frame", "needs `expect`, by which the reply is recognised")
-    step = with_answer_form(reader.step(table, extra=extra), reader.framing.acknowledges)
-    if step.take:
-        table.problem("take", "has no use here; remove it")
+    step = _listing_step(reader, table, {"limit", "room"})
     is_known = table.has("limit") or "limit" in step.placeholders
     return DescribedHistory(step, path, limit if is_known else None, each, count)
+
+
+def _listing_step(reader: StepReader, table: Table, extra: set[str]) -> DescribedStep:
+    is_frame = table.has("frame")
+    if is_frame and not (table.has("expect") or reader.framing.acknowledges):
+        table.problem("frame", "needs `expect`, by which the reply is recognised")
+    step = reader.step(table, extra=extra | {"ref"} if is_frame else extra)
+    if step.take:
+        table.problem("take", "has no use here; remove it")
+    return with_answer_form(step, reader.framing.acknowledges)
 
 
 def read_room_list(reader: StepReader) -> RoomList:
     table = reader.shard.section("room_list")
     path = reader.template_text(table, "list", ".", only=set())
     id_path, names = reader.template_text(table, "id", None, only=set()), table.names("names")
-    return RoomList(DescribedHistory(reader.step(table, is_http=True), path, None), id_path, names)
+    id_pattern = reader.template_text(table, "id_pattern", "", only=set())
+    step = _listing_step(reader, table, set())
+    return RoomList(DescribedHistory(step, path, None), id_path, names, id_pattern)
 
 
 def read_members(reader: StepReader) -> Members:

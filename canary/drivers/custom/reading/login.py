@@ -1,6 +1,6 @@
 """Reads the tables about accounts and their logins."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from canary.config import Secret
@@ -54,3 +54,16 @@ def read_login(reader: StepReader) -> tuple[tuple[DescribedStep, ...], Mapping[s
     tables[0].close()
     reader.available.add("token")
     return (), claims
+
+
+def read_logout(reader: StepReader, login: Sequence[DescribedStep]) -> DescribedStep | None:
+    """Return None if the step uses nothing that `login` takes. It would end a token of the operator."""
+    table = reader.shard.section("logout")
+    step = reader.step(table, is_http=True)
+    if step.take:
+        table.problem("take", "has no use here; remove it")
+    if step.method and not step.placeholders:
+        reader.shard.problem(
+            "logout", "gets no cookies; `take` the token or cookie in `login`, and send it here"
+        )
+    return step if any(step.placeholders & one.take.keys() for one in login) else None

@@ -19,7 +19,7 @@ KEPT_MIN_S = 300.0
 
 class CreatedRooms:
     def __init__(self, description: Description, accounts: Accounts, ids: RoomIds) -> None:
-        self._ids = ids
+        self.ids = ids
         self._steps = description.create
         self._accounts = accounts
         self._taken: dict[Room, Values] = {}
@@ -32,7 +32,7 @@ class CreatedRooms:
             async with self._lock:
                 if room not in self._taken:
                     self._taken[room] = await self._create(canary, {**login, "room": room})
-        return {"room": await self._ids.find(canary, room), **self._taken.get(room, {})}
+        return {"room": await self.ids.find(canary, room), **self._taken.get(room, {})}
 
     def forget(self) -> None:
         """Create the rooms again for the next session, because a chat that has restarted may have lost them."""
