@@ -32,7 +32,7 @@ from canary.journal.polling import polling
 from canary.judge.batches import Deliveries, Successes
 from canary.outputs.functions import LatestProbes
 from canary.outputs.live import IGNORED, LiveState
-from canary.outputs.metrics.alerts import AlertMetrics
+from canary.outputs.metrics.alerts import alert_families
 from canary.outputs.metrics.definitions import Family
 from canary.outputs.metrics.endpoint import AgentHealth, health_page
 from canary.outputs.metrics.exposition import exposition
@@ -177,7 +177,6 @@ class _Measuring:
     _metrics: Metrics = field(init=False)
     _functions: FunctionMetrics = field(init=False)
     _nodes: NodeMetrics = field(init=False)
-    _alerts: AlertMetrics = field(init=False)
     _health: AgentHealth = field(init=False)
     _live: LiveState = field(init=False)
     _about: AgentFacts = field(init=False)
@@ -207,7 +206,6 @@ class _Measuring:
         )
         self._functions = FunctionMetrics(monitor.probes)
         self._nodes = NodeMetrics(monitor.longest_period_s)
-        self._alerts = AlertMetrics(monitor.runbook_link())
         self._about = AgentFacts(
             monitor.fleet,
             monitor.agent,
@@ -227,7 +225,7 @@ class _Measuring:
     def handlers(self) -> EventHandlers:
         handlers = EventHandlers(self._metrics.handlers)
         _add(handlers, self._health.events, self._health.observe)
-        for part in (self._functions, self._nodes, self._alerts):
+        for part in (self._functions, self._nodes):
             _add(handlers, part.handlers, part.handlers)
         if self.monitor.listen:
             _add(handlers, EVENT_NAMES.keys() - IGNORED, self._live.observe)
@@ -265,12 +263,12 @@ class _Measuring:
             cpu_s=time.process_time(),
             memory_bytes=_resident_bytes(),
         )
-        now = trio.current_time()
+        now, open_incidents = trio.current_time(), self._metrics.open_incidents
         return [
             *self._metrics.families(now, outside),
-            *self._functions.families(now),
+            *self._functions.families(now, open_incidents),
             *self._nodes.families(now),
-            *self._alerts.families(),
+            *alert_families(open_incidents, self.monitor.runbook_link()),
         ]
 
     def pages(self) -> dict[str, Page]:

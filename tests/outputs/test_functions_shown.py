@@ -91,11 +91,13 @@ def test_status_fleet_screen_and_metrics_agree_on_the_state(case):
     assert (fleet.state, fleet.rows[0].state) == (state, state)
     groups = [*map(group, FUNCTIONS)]
     screen, metrics = ScreenState("demo", WALL_OFFSET_S, probes=LatestProbes(groups)), FunctionMetrics(groups)
+    text = Metrics(CANARIES, ROUTES, 0.0, 0.0, "1")
     for event in with_counts(*events, *TEXT_WORKS):
         screen.observe(event)
+        text.observe(event)
         metrics.handlers(event)
     assert shown(render(screen, 100, 40)).split()[0] == state.upper()
-    states = dict(dict(metrics.families(screen.now))[FUNCTION_STATE])
+    states = dict(dict(metrics.families(screen.now, text.open_incidents))[FUNCTION_STATE])
     assert max(states.values()) == ["ok", "unknown", "suspect", "ticket", "page"].index(state)
 
 
@@ -136,8 +138,7 @@ def test_each_function_of_a_joined_incident_has_its_own_words(change, words):
     _, edit, typing = (line.plain.split() for line in function_lines(status.functions, 100))
     assert (edit[2:6], typing[2]) == (words, "TICKET")
     metrics = FunctionMetrics([*map(group, FUNCTIONS)])
-    metrics.handlers(joined)
-    found = {instrument: dict(points) for instrument, points in metrics.families(100.0)}
+    found = {instrument: dict(points) for instrument, points in metrics.families(100.0, [joined.incident])}
     assert [labels[1:] for labels, count in found[FUNCTION_INCIDENTS].items() if count] == [
         ("edit", "page"),
         ("typing", "ticket"),
@@ -151,7 +152,7 @@ def test_each_function_of_a_joined_incident_has_its_own_words(change, words):
 def test_the_metrics_of_text_ignore_functions_and_the_plan_bounds_the_others():
     text, functions = Metrics(CANARIES, ROUTES, 0.0, 0.0, "1"), FunctionMetrics([group("typing")])
     outside = Measurements({}, {}, {}, 0, 0.0, None)
-    before, planned = text.families(300.0, outside), dict(functions.families(300.0))
+    before, planned = text.families(300.0, outside), dict(functions.families(300.0, []))
     renamed = [
         replace(one, sender=replace(one.sender, node="new")) for one in all_nodes("typing", 100.0, BROKEN)
     ]
@@ -159,7 +160,9 @@ def test_the_metrics_of_text_ignore_functions_and_the_plan_bounds_the_others():
         text.observe(event)
         functions.handlers(event)
     assert text.families(300.0, outside) == before
-    found = {instrument: dict(points) for instrument, points in functions.families(300.0)}
+    found = {
+        instrument: dict(points) for instrument, points in functions.families(300.0, text.open_incidents)
+    }
     assert (
         [len(points) for points in found.values()]
         == [len(points) for points in planned.values()]
@@ -171,7 +174,7 @@ def test_the_metrics_of_text_ignore_functions_and_the_plan_bounds_the_others():
         ("us-east", "typing", "page"): 0,
         ("us-east", "typing", "ticket"): 1,
     }
-    assert FunctionMetrics([]).families(0.0) == []
+    assert FunctionMetrics([]).families(0.0, []) == []
 
 
 @pytest.fixture

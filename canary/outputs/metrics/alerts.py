@@ -1,6 +1,8 @@
 """Publishes what canary's own alerts state, so that the alerts of Prometheus can state the same."""
 
-from canary.events import KIND_TEXTS, Change, EventHandlers, Incident, IncidentChanged, IncidentId
+from collections.abc import Iterable
+
+from canary.events import KIND_TEXTS, Incident
 from canary.functions import TEXT
 from canary.outputs.blame import blame_of
 from canary.outputs.briefing.rows import incident_leading_row
@@ -8,29 +10,16 @@ from canary.outputs.briefing.wordings import names_text
 from canary.outputs.metrics.definitions import INCIDENT_SHARE, RUNBOOK, Family, LabelValues
 
 
-class AlertMetrics:
-    """Pass every event to `handlers`. `runbook_url` has `{kind}` in it, or is empty."""
-
-    def __init__(self, runbook_url: str) -> None:
-        self._runbook_url = runbook_url
-        self._open: dict[IncidentId, Incident] = {}
-        self.handlers = EventHandlers({IncidentChanged: self._incident})
-
-    def _incident(self, event: IncidentChanged) -> None:
-        if event.change is Change.RESOLVED:
-            self._open.pop(event.incident.id, None)
-        elif not event.incident.node_ticket:
-            self._open[event.incident.id] = event.incident
-
-    def families(self) -> list[Family]:
-        shares: dict[LabelValues, float] = {}
-        parts = [incident.only(part) for incident in self._open.values() for part in incident.open_parts]
-        for part in sorted(parts, key=_share):  # of two with the same labels, the higher share stays
-            shares |= {(shard, *_labels(part)): _share(part) for shard in part.shards}
-        return [
-            Family(INCIDENT_SHARE, list(shares.items())),
-            Family(RUNBOOK, [((self._runbook_url,), 1)] if self._runbook_url else []),
-        ]
+def alert_families(open_incidents: Iterable[Incident], runbook_url: str) -> list[Family]:
+    """`runbook_url` has `{kind}` in it, or is empty."""
+    shares: dict[LabelValues, float] = {}
+    parts = [one.only(part) for one in open_incidents if not one.node_ticket for part in one.open_parts]
+    for part in sorted(parts, key=_share):  # of two with the same labels, the higher share stays
+        shares |= {(shard, *_labels(part)): _share(part) for shard in part.shards}
+    return [
+        Family(INCIDENT_SHARE, list(shares.items())),
+        Family(RUNBOOK, [((runbook_url,), 1)] if runbook_url else []),
+    ]
 
 
 def _labels(part: Incident) -> LabelValues:

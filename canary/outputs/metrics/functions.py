@@ -5,12 +5,9 @@ from collections.abc import Sequence
 
 from canary.events import (
     UNKNOWN,
-    Change,
     EventHandlers,
     FailureRecord,
     Incident,
-    IncidentChanged,
-    IncidentId,
     Observation,
     Probed,
 )
@@ -45,8 +42,7 @@ class FunctionMetrics:
         self._results = Counter[LabelValues]()
         for group in groups:
             self._add_series(group)
-        self._open: dict[IncidentId, Incident] = {}
-        self.handlers = EventHandlers({Probed: self._probed, IncidentChanged: self._incident})
+        self.handlers = EventHandlers({Probed: self._probed})
 
     def _add_series(self, group: ProbeGroup) -> None:
         # Each series begins at 0, because Prometheus sees no increase in a counter whose first value is 1.
@@ -70,46 +66,36 @@ class FunctionMetrics:
             if result == WORKED and observation.latency_s is not None:
                 self._latencies[probed.shard, probed.function].observe(observation.latency_s)
 
-    def _incident(self, event: IncidentChanged) -> None:
-        if event.change is Change.RESOLVED:
-            self._open.pop(event.incident.id, None)
-        else:
-            self._open[event.incident.id] = event.incident
-
-    def families(self, now: float) -> list[Family]:
+    def families(self, now: float, open_incidents: Sequence[Incident]) -> list[Family]:
         """Return the metrics with their current values. `now` is on the agent's monotonic clock."""
         if not self._latencies:
             return []
         states = [
             ((status.shard, status.function), FUNCTION_STATES.index(status.state))
-            for status in self._latest.statuses(now, self._open.values())
+            for status in self._latest.statuses(now, open_incidents)
         ]
-        return [
-            Family(PROBES, list(self._results.items())),
-            Family(PROBE_LATENCY, list(self._latencies.items())),
-            Family(FUNCTION_STATE, states),
-            Family(FUNCTION_INCIDENTS, self._open_incidents()),
-            Family(FUNCTION_RECOVERING, self._recovering()),
-        ]
-
-    def _open_parts(self) -> defaultdict[LabelValues, list[FailureRecord]]:
-        parts = defaultdict[LabelValues, list[FailureRecord]](list)
-        for part in (part for incident in self._open.values() for part in incident.open_parts):
-            for shard in part.shards:
-                parts[shard, part.function].append(part)
-        return parts
-
-    def _open_incidents(self) -> list[tuple[LabelValues, int]]:
-        parts = self._open_parts()
-        return [
+        parts = _parts_by_labels(open_incidents)
+        incidents = [
             ((*labels, severity), sum(incident_state([part]) == severity for part in parts[labels]))
             for labels in self._latencies
             for severity in (PAGE, TICKET)
         ]
+        recovering = [(labels, int(all_recover(parts[labels]))) for labels in self._latencies]
+        return [
+            Family(PROBES, list(self._results.items())),
+            Family(PROBE_LATENCY, list(self._latencies.items())),
+            Family(FUNCTION_STATE, states),
+            Family(FUNCTION_INCIDENTS, incidents),
+            Family(FUNCTION_RECOVERING, recovering),
+        ]
 
-    def _recovering(self) -> list[tuple[LabelValues, int]]:
-        parts = self._open_parts()
-        return [(labels, int(all_recover(parts[labels]))) for labels in self._latencies]
+
+def _parts_by_labels(incidents: Sequence[Incident]) -> defaultdict[LabelValues, list[FailureRecord]]:
+    parts = defaultdict[LabelValues, list[FailureRecord]](list)
+    for part in (part for incident in incidents for part in incident.open_parts):
+        for shard in part.shards:
+            parts[shard, part.function].append(part)
+    return parts
 
 
 def _result_of(observation: Observation) -> str:

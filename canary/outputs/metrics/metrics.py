@@ -252,6 +252,11 @@ class Metrics:
     def observe(self, event: Event) -> None:
         self.handlers(event)
 
+    @property
+    def open_incidents(self) -> list[Incident]:
+        """All of them, also those about functions and nodes."""
+        return list(self._open.values())
+
     def _route_counts(self, route: Route) -> _RouteCounts:
         sender = self._remote_senders.get(route.sender) or self._canaries[route.sender]
         receiver = self._canaries[route.receiver]
@@ -386,9 +391,7 @@ class Metrics:
 
     def _incident(self, event: IncidentChanged) -> None:
         incident = event.incident
-        if incident.function != TEXT or incident.node_ticket:  # the rules page for these metrics
-            return
-        if event.change is Change.OPENED:
+        if event.change is Change.OPENED and _is_of_heartbeats(incident):
             self._counts[INCIDENTS][incident.kind] += 1
         if event.change is Change.RESOLVED:
             self._open.pop(incident.id, None)
@@ -466,7 +469,7 @@ class Metrics:
             ),
             TIER: (((shard,), list(Tier).index(self._tier(shard))) for shard in self._tiers),
             INCIDENTS: (((kind.value,), self._counts[INCIDENTS][kind]) for kind in Kind),
-            INCIDENTS_OPEN: self._open_incidents(),
+            INCIDENTS_OPEN: self._open_pages(),
             SLOW_TICKETS: (((shard,), self._tickets_on(shard)) for shard in self._tiers),
             RECOVERING: (((shard,), int(self._is_recovering(shard))) for shard in self._tiers),
             MAINTENANCE: (((shard,), int(self._maintenance.covers(shard))) for shard in self._tiers),
@@ -541,7 +544,7 @@ class Metrics:
         return self._tiers[shard]
 
     def _open_on(self, shard: str) -> list[Incident]:
-        return [incident for incident in self._open.values() if shard in incident.shards]
+        return [one for one in self._open.values() if shard in one.shards and _is_of_heartbeats(one)]
 
     def _tickets_on(self, shard: str) -> int:
         return sum(incident.is_ticket for incident in self._open_on(shard))
@@ -549,12 +552,17 @@ class Metrics:
     def _is_recovering(self, shard: str) -> bool:
         return all_recover(self._open_on(shard))
 
-    def _open_incidents(self) -> Iterator[tuple[LabelValues, float]]:
-        pages = (one for one in self._open.values() if not one.is_ticket)
+    def _open_pages(self) -> Iterator[tuple[LabelValues, float]]:
+        pages = (one for one in self._open.values() if _is_of_heartbeats(one) and not one.is_ticket)
         incidents = Counter((shard, one.kind) for one in pages for shard in one.shards)
         for shard in self._tiers:
             for kind in Kind:
                 yield (shard, kind.value), incidents[shard, kind]
+
+
+def _is_of_heartbeats(incident: Incident) -> bool:
+    # The rules page for the metrics of this module, so these must not count the other incidents.
+    return incident.function == TEXT and not incident.node_ticket
 
 
 def _shares(availability: RunningAvailability, now: float) -> Iterator[tuple[LabelValues, float]]:

@@ -37,7 +37,7 @@ from canary.events import (
 )
 from canary.judge.batches import Successes
 from canary.outputs.metrics import definitions as metrics
-from canary.outputs.metrics.alerts import AlertMetrics
+from canary.outputs.metrics.alerts import alert_families
 from canary.outputs.metrics.histogram import Exemplar, Histogram
 from canary.outputs.metrics.metrics import Measurements, Metrics
 from canary.outputs.metrics.nodes import NodeMetrics
@@ -63,7 +63,7 @@ CANARIES = [
 ]
 ROUTES = [Route(SENDER, SENDER), Route(SENDER, FAR)]
 NOTHING = Measurements({}, {}, {}, 0, 0.0, 0)
-WITH_NAMES = {family.instrument for family in (*NodeMetrics(1.0).families(0.0), *AlertMetrics("").families())}
+WITH_NAMES = {family.instrument for family in (*NodeMetrics(1.0).families(0.0), *alert_families([], ""))}
 """`test_nodes.py` tests their bounds."""
 
 AWAY = CanaryName("singapore-1-a")
