@@ -63,6 +63,8 @@ class ClusterEvent(msgspec.Struct):
     said: str = ""
     """Last line of the output of a deploy gate."""
     took_s: float = 0.0
+    code: int | None = None
+    """The exit code of a deploy gate."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,12 +16,21 @@ from canary.config import Config
 from canary.events import Event
 from canary.plan import Plan, make_plan
 from canary.rehearsal.agents import journal_of, play_with_agents, score_agents
-from canary.rehearsal.cluster_process import ClusterEvent, RunningCluster, cluster_running
+from canary.rehearsal.cluster_process import ClusterError, ClusterEvent, RunningCluster, cluster_running
 from canary.rehearsal.narration import event_text, step_text, wait_text
 from canary.rehearsal.on_call import on_call
 from canary.rehearsal.scenario import LINK_FAULTS, Scenario, Step
 from canary.rehearsal.score import Score, make_score
 from canary.rehearsal.truth import GroundTruth, read_truth
+
+GATE_DECISIONS = (0, 1, 3)
+"""The exit codes with which a gate promotes a build, rolls it back, or holds it. Its deploy has the same."""
+
+
+class GateError(ClusterError):
+    """The gate of a step ended without a decision, as with a wrong option or configuration."""
+
+    exit_code = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,9 +132,11 @@ async def _play(rehearsal: Rehearsal, cluster: RunningCluster, stop: trio.Event)
         if step.do == "end":
             break
         gate = () if step.gate is None else ("--gate", _gate_command(rehearsal, cluster, step))
-        # If the gate holds the rollout or rolls it back, that is a valid result and no error.
-        codes = (0, 1, 3) if gate else (0,)
-        await cluster.order(*order_of(step), *gate, codes=codes, observe=partial(tell_event, step.build))
+        codes = GATE_DECISIONS if gate else (0,)
+        observe = partial(tell_event, step.build)
+        for event in await cluster.order(*order_of(step), *gate, codes=codes, observe=observe):
+            if event.event == "gated" and event.code not in GATE_DECISIONS:
+                raise GateError(f"`canary gate {step.gate}` could not run: {event.said}")
     stop.set()
 
 

@@ -1,11 +1,13 @@
 """Tests gated rollouts on the real cluster: a faulty build is rolled back on its first node, a good one reaches every node."""
 
+import json
 from pathlib import Path
 
 import pytest
 
 from canary.rehearsal.truth import read_truth
-from tests.e2e.rehearsing import play
+from tests.e2e.rehearsing import REHEARSAL_WITHIN_S, play
+from tests.support.proving import ROOT, canary
 
 pytestmark = [pytest.mark.e2e, pytest.mark.quiet]
 
@@ -31,6 +33,15 @@ def test_a_gate_rolls_the_faulty_build_back_on_its_first_node_within_fifteen_sec
     print(f"exposed for {times['drain'] - times['ready']:.1f} s")
     assert times["drain"] - times["ready"] < 15
     assert "gate after us-east-1: ROLL BACK" in played.done.stdout
+
+
+@pytest.mark.long
+def test_a_gate_that_cannot_run_ends_the_rehearsal_with_its_error(tmp_path):
+    scenario, score = tmp_path / "mistyped.toml", tmp_path / "score.json"
+    scenario.write_text((ROOT / "scenarios/2020-12-09-gated.toml").read_text().replace("--timeout", "--time"))
+    done = canary("rehearse", scenario, "--net", GATED_NET, "--json", score, within_s=REHEARSAL_WITHIN_S)
+    assert done.code == 2, done
+    assert "No such option" in json.loads(score.read_text())["error"]
 
 
 @pytest.mark.long
