@@ -43,9 +43,11 @@ def completed(scope: Scope, cells: Cells, end: str = "sender", repeats: int = RE
     """Return `scope` if it names a place that has the failures of `cells`, and else the evident nodes."""
     failed = {labels: rate for labels, rate in cells.items() if rate.missed}
     shards = {labels.shard for labels in failed}
-    # All clients without a node's name may be on the faulty node, and then the others would look faulty.
-    has_unnamed = any(UNKNOWN in (one.sender.node, one.receiver.node) for one in failed)
-    if len(shards) != 1 or has_unnamed or _is_complete(scope, failed):
+    if len(shards) != 1:
+        return scope
+    if any(UNKNOWN in (one.sender.node, one.receiver.node) for one in failed):
+        return _without_doubtful_nodes(scope, cells, min(shards))
+    if _is_complete(scope, failed):
         return scope
     rates, elsewhere = defaultdict[Path, list[Rate]](list), set[str]()
     for labels, rate in cells.items():
@@ -64,6 +66,25 @@ def completed(scope: Scope, cells: Cells, end: str = "sender", repeats: int = RE
     )
     evident = rated(replace(evident, rules=tuple(rules)), cells)
     return scope if fit(rated(scope, cells)) > fit(evident) + BETTER else evident
+
+
+def _without_doubtful_nodes(scope: Scope, cells: Cells, shard: str) -> Scope:
+    """Return the whole shard in place of nodes, if several nodes fail and only one works.
+
+    That one may be cut off, and have all the clients whose node has no name.
+    """
+    rates = defaultdict[str, list[Rate]](list)
+    for labels in (one for one in cells if one.shard == shard):
+        ends = {labels.sender.node, labels.receiver.node}
+        if UNKNOWN not in ends:
+            return scope
+        for node in ends - {UNKNOWN}:
+            rates[node].append(cells[labels])
+    working = [node for node, each in rates.items() if Rate.sum_of(each).share <= 1 / 2]
+    if len(working) != 1 or len(rates) < 3 or not nodes_in(scope):
+        return scope
+    whole = (("shard", shard),) if any(labels.shard != shard for labels in cells) else ()
+    return rated(Scope((Rule((whole,), Rate(0, 0)),), Rate(0, 0)), cells)
 
 
 def _with_build(place: Conjunction, cells: Cells) -> tuple[Conjunction, ...]:

@@ -286,11 +286,9 @@ async def test_a_heartbeat_that_is_stored_twice_is_a_duplicate(autojump_clock):
     }
 
 
-@CLUSTERED
-@pytest.mark.parametrize("fault", ["cut_off", "local_fanout"])
-@pytest.mark.parametrize("address", [LISTED, ONE_ADDRESS], ids=["listed", "one-address"])
-def test_a_faulty_node_causes_one_page_that_names_it(name, address, fault):
-    chat, events = STAND_INS[name](), []
+def incidents_of_fault(chat, config, fault: str, seed: int):
+    """Return each state of the incidents while the node n2 has a fault."""
+    events = []
 
     async def break_node():
         await trio.sleep(20)
@@ -298,12 +296,29 @@ def test_a_faulty_node_causes_one_page_that_names_it(name, address, fault):
         await trio.sleep(50)
 
     async def watch():
-        # Each request at the start changes the balancer's later choices, on which the first alert depends.
-        config = recipe(name, "room_list = false\nmembers = false", address)
-        events.extend((await play(chat, config, break_node, seed=3))[0])
+        events.extend((await play(chat, config, break_node, seed=seed))[0])
 
-    run_seeded(3, MockClock(autojump_threshold=0), watch)
-    incidents = [event.incident for event in events if isinstance(event, IncidentChanged)]
+    run_seeded(seed, MockClock(autojump_threshold=0), watch)
+    return [event.incident for event in events if isinstance(event, IncidentChanged)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [1, 2])
+def test_no_healthy_node_is_named_if_all_receivers_are_on_the_one_that_is_cut_off(seed):
+    class Crowded(RocketChat):
+        def greet(self, client):
+            client.socket_id = "n2"
+
+    incidents = incidents_of_fault(Crowded(), recipe("rocketchat", address=ONE_ADDRESS), "cut_off", seed)
+    assert len({incident.id for incident in incidents}) == 1
+    assert {node for one in incidents for node in incident_place(one).nodes} <= {"n2"}
+
+
+@CLUSTERED
+@pytest.mark.parametrize("fault", ["cut_off", "local_fanout"])
+@pytest.mark.parametrize("address", [LISTED, ONE_ADDRESS], ids=["listed", "one-address"])
+def test_a_faulty_node_causes_one_page_that_names_it(name, address, fault):
+    incidents = incidents_of_fault(STAND_INS[name](), recipe(name, address=address), fault, seed=3)
     assert len({incident.id for incident in incidents}) == 1
     assert {incident_place(one).nodes for one in incidents if one.is_failing} == {("n2",)}
     assert ("All other paths work" in briefing(incidents[0]).text) == (address == LISTED)
