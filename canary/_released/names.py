@@ -82,6 +82,7 @@ MODULES: dict[str, tuple[str, ...]] = {
     "canary.judge.incident.joining.same_cause": ("canary.judge.incident.cause",),
     "canary.judge.maintenance": ("canary.judge.incident.maintenance",),
     "canary.judge.merging": ("canary.judge.incident.merging", "canary.judge.incident.merged_fields"),
+    "canary.judge.probes.lateness": ("canary.judge.incident.measuring.meter",),
     "canary.judge.promise": ("canary.judge.detector.promise",),
     "canary.judge.remote": ("canary.judge.ledger.remote",),
     "canary.judge.restart": ("canary.judge.incident.restart",),

@@ -4,6 +4,7 @@ The judge of the heartbeats has one `Pager`, and so has the judge of each functi
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from math import inf
 
 from msgspec.structs import replace
@@ -22,11 +23,8 @@ from canary.events import (
     Finding,
     IncidentChanged,
     Kind,
-    Looked,
     Outcome,
     Route,
-    Settled,
-    Skipped,
     Stalled,
     Tier,
     Topology,
@@ -38,13 +36,11 @@ from canary.judge.batches import Batch, Completed, Deliveries, Expected, Success
 from canary.judge.bugs import Guard
 from canary.judge.detector import Detector
 from canary.judge.detector.budget import WEIGHTS
-from canary.judge.incident.by_shard import ShardDiagnoses
+from canary.judge.incident.by_shard import MakeDiagnosis, ShardDiagnoses
 from canary.judge.incident.incidents import EVALUATE_S, FailureChanged, Incidents
-from canary.judge.incident.measuring.meter import Measuring
 from canary.judge.incident.open_incident import alarm_kind_of
 from canary.judge.incident.owner import Owner
 from canary.judge.incident.plain import PlainFailures
-from canary.judge.incident_ids import NewId
 from canary.judge.timeline import Timeline
 
 
@@ -57,12 +53,9 @@ class Pager:
         routes: the routes of each shard.
         report: gets a failure and its news, for `owner.report`.
         carried: the open failures to continue.
-        region_of: maps each remote shard to the region from which this agent connects to it.
+        make_diagnosis: has the arguments of `Incidents` in which heartbeats and probes differ.
         weights: each kind's share of the budget of false alarms.
-        kept: the number of recent trials that are kept, if not the default of `TrialHistory`.
         topologies: that of each shard, for its incidents.
-        has_extra_trials: returns whether there are more than the regular trials during an incident.
-        min_nodes: that key of each shard.
         separates_shards: True if each failure is to have `by_shard`.
     """
 
@@ -76,35 +69,11 @@ class Pager:
         owner: Owner,
         report: Callable[[FailureRecord, str], None],
         carried: Sequence[FailureRecord],
-        region_of: Mapping[str, str] | None = None,
+        make_diagnosis: MakeDiagnosis,
         weights: Mapping[Kind, float] = WEIGHTS,
-        kept: int | None = None,
         topologies: Mapping[str, Topology] = {},
-        has_extra_trials: Callable[[], bool] = lambda: True,
-        min_nodes: Mapping[str, int] = {},
         separates_shards: bool = False,
-        measuring: Measuring,
     ) -> None:
-        def diagnosis(
-            tested: Sequence[Canary], new_id: NewId, continued: Sequence[FailureRecord]
-        ) -> Incidents:
-            return Incidents(
-                heartbeats,
-                detection,
-                owner.wall_offset_s,
-                new_id,
-                continued,
-                region_of,
-                tested,
-                kept,
-                has_extra_trials,
-                owner.memory.retests,
-                owner.memory.trails,
-                min_nodes,
-                paths=owner.paths,
-                timeline=self.timeline,
-                measuring=measuring,
-            )
 
         def on_bug(part: str, error: Exception) -> None:
             owner.on_bug(part, error)
@@ -112,6 +81,16 @@ class Pager:
                 self._plain.adopt(self._diagnosed.popitem()[1], self.paging)
 
         self.timeline = Timeline(canaries, detection.session_down_s, owner.wall_offset_s)
+        diagnosis = partial(
+            make_diagnosis,
+            heartbeats,
+            detection,
+            owner.wall_offset_s,
+            canaries=canaries,
+            memory=owner.memory,
+            paths=owner.paths,
+            timeline=self.timeline,
+        )
         self.paging: dict[str, set[Kind]] = {}
         """For each shard, the kinds of failure that have raised an alarm and are not over yet."""
         for failure in carried:
@@ -124,7 +103,7 @@ class Pager:
         """The open failures of the diagnosis as they were reported last."""
         self._plain = PlainFailures(detection, owner.wall_offset_s, owner.new_id)
         self._diagnosis = Guard(
-            "incidents", lambda: diagnosis(canaries, owner.new_id, list(self._diagnosed.values())), on_bug
+            "incidents", lambda: diagnosis(owner.new_id, list(self._diagnosed.values())), on_bug
         )
         self.detector = Detector(heartbeats, detection, routes, self.paging, weights)
         self._report, self._topologies = report, topologies
@@ -132,21 +111,15 @@ class Pager:
         self._advanced_at = -inf
         self._rows_beside = {one.id: one.measured for one in owner.failures}
         """The last rows of each open incident that `with_rows` measures."""
-        self._shard_of = {canary.name: canary.shard for canary in canaries}
 
     def observe(self, fact: Fact) -> None:
         """Process a lookup, a renewal, a change of a session, or a delay of the agent. Other facts are ignored."""
         self._by_shard.observe(fact)
-        if isinstance(fact, Looked | Skipped):
-            self._diagnosis.call(Incidents.observe, fact)
-        elif isinstance(fact, Attached | Detached | Withdrawn):
+        self._diagnosis.call(Incidents.observe, fact)
+        if isinstance(fact, Attached | Detached | Withdrawn):
             self._observe_session(fact)
         elif isinstance(fact, Stalled | Delayed):
             self.detector.delay(fact.at, fact.lasted_s)
-            if isinstance(fact, Stalled):
-                self._diagnosis.call(Incidents.observe_stall, fact)
-        elif isinstance(fact, Tried) and fact.canary in self._shard_of:
-            self._diagnosis.call(Incidents.observe, fact)
 
     def _observe_session(self, fact: Attached | Detached | Withdrawn) -> None:
         """Update the timeline. For a canary without a session, its attempt to get one is its test."""
@@ -180,20 +153,15 @@ class Pager:
                 continue
             if isinstance(finding, Deliveries):
                 findings += detector.deliver(finding)
-                call(Incidents.observe_all, finding)
             elif isinstance(finding, Successes):
                 detector.count_successes(finding)
-                call(Incidents.observe_all, finding)
             elif isinstance(finding, Expected):
                 detector.expect(finding)
-                call(Incidents.observe_all, finding)
             elif isinstance(finding, (Outcome, Trial)):
                 findings += detector.observe(finding)
-                call(Incidents.observe, finding)
-            elif isinstance(finding, Settled):
-                call(Incidents.observe, finding)
-        for finding in findings if self._by_shard.guards else ():
-            self._by_shard.follow(finding)
+            call(Incidents.observe, finding)
+            if self._by_shard.guards:
+                self._by_shard.observe(finding)
         for event in flat(findings) if self._plain.symptoms else ():
             if isinstance(event, Outcome | Trial):
                 self._plain.observe(event)
@@ -207,7 +175,7 @@ class Pager:
         for alarm in [alarm for alarm in alarms if alarm.tier is Tier.PAGE]:
             is_plain = self._plain.failure_for(alarm) is not None
             changes = None if is_plain else self._diagnosis.call(Incidents.observe, alarm)
-            self._by_shard.page(alarm)
+            self._by_shard.observe(alarm)
             self._pass_on(self._keep(changes) or [self._plain.page(alarm)], now)
         self._by_shard.advance(now)
         alarms += self._pass_on(self._keep(self._diagnosis.call(Incidents.advance, now)), now)
@@ -256,20 +224,13 @@ class Pager:
         return replace(
             failure,
             topology=topologies.pop() if len(topologies) == 1 else Topology(),
-            is_ticket=not self._slow_pages and self._has_only_been_slow(failure),
+            is_ticket=failure.is_ticket and not self._slow_pages,
             by_shard=tuple(map(self._completed, failure.by_shard)),
         )
 
     def _marked(self, alarm: Alarm) -> Alarm:
         is_slowdown = alarm.tier is Tier.PAGE and alarm.kind is Kind.LATE
         return replace(alarm, is_ticket=is_slowdown and not self._slow_pages)
-
-    def _has_only_been_slow(self, failure: FailureRecord) -> bool:
-        # Arrivals after the deadline have the kind `late` too, but their alarm is that of missing heartbeats.
-        alarms = self._diagnosis.call(Incidents.alarms_of, failure.id) or {alarm_kind_of(failure)}
-        reported = (one for whole in self._owner.failures for one in (whole, *whole.by_shard))
-        has_paged = any(one.id == failure.id and not one.is_ticket for one in reported)
-        return failure.kinds | alarms == {Kind.LATE} and not has_paged
 
     def _update_paging(self) -> None:
         self.paging = self._diagnosis.call(lambda part: part.paging) or {}

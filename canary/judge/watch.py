@@ -8,6 +8,7 @@ findings of one part to the next.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -52,6 +53,7 @@ from canary.judge.batches import Batch, flat
 from canary.judge.bugs import OnBug, raise_bug
 from canary.judge.crashes import Crashes
 from canary.judge.detector.baseline import Baseline
+from canary.judge.incident.incidents import Incidents
 from canary.judge.incident.measuring.meter import Measuring
 from canary.judge.incident.owner import Owner
 from canary.judge.incident.paths import Paths
@@ -126,6 +128,12 @@ class Watch:
         self._listed = ListedNodes(owner)
         self._cross_checks = CrossChecks(planned)
         self._too_few = TooFewNodes(owner)
+        make_diagnosis = partial(
+            Incidents,
+            region_of=_regions_of_remote_shards(config, canaries, remote_senders),
+            min_nodes={shard.name: shard.min_nodes for shard in config.shards},
+            measuring=Measuring(self._slow_from_s, {one.name for one in config.shards if one.driver.oracles}),
+        )
         self._pager = Pager(
             config.heartbeat,
             detection,
@@ -134,11 +142,9 @@ class Watch:
             owner=owner,
             report=self._report,
             carried=list(filter(_is_of_heartbeats, owner.failures)),
-            region_of=_regions_of_remote_shards(config, canaries, remote_senders),
+            make_diagnosis=make_diagnosis,
             topologies=_topologies(config, canaries),
-            min_nodes={shard.name: shard.min_nodes for shard in config.shards},
             separates_shards=_has_reader_of_some(config, self._shards),
-            measuring=Measuring(self._slow_from_s, {one.name for one in config.shards if one.driver.oracles}),
         )
         self._crashes = Crashes(self._pager.timeline)
         self._detector = self._pager.detector
@@ -251,7 +257,7 @@ class Watch:
             self._listed.observe(fact)
         elif isinstance(fact, PathMeasured):
             self._detector.observe_path(fact)
-            self._owner.observe_path(fact)
+            self._owner.paths.observe(fact)
         elif isinstance(fact, MaintenanceChanged):
             self._owner.observe(fact)
         return [*self._count(findings), *self._probes.observe(fact, findings)]

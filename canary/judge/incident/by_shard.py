@@ -9,7 +9,6 @@ that is made from a record gets an end. Another failure of the same shard has an
 it has none of its own. So the readers of that shard get each record from one incident only.
 """
 
-from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from itertools import product
@@ -21,6 +20,7 @@ from canary.events import (
     Canary,
     Fact,
     FailureRecord,
+    Finding,
     IncidentId,
     Looked,
     Outcome,
@@ -30,25 +30,23 @@ from canary.events import (
     Trial,
     Tried,
 )
-from canary.judge.batches import Deliveries, Expected, Successes
+from canary.judge.batches import Batch, Deliveries, Expected, Successes
 from canary.judge.bugs import Guard
 from canary.judge.incident.cause import have_one_cause
 from canary.judge.incident.course import RECOUNTED
 from canary.judge.incident.incidents import FailureChanged, Incidents
 from canary.judge.incident.limited import without_other_shards
 from canary.judge.incident.owner import Owner
-from canary.judge.incident.paths import is_same_network_fault
 from canary.judge.incident.phases import Ended, after_finding
 from canary.judge.incident.recorded import fault_of
-from canary.judge.incident_ids import NewId
 
 PART = "incidents of single shards"
 
 ENDED_MAX = 5
 """How many ended records of each shard a failure keeps."""
 
-MakeDiagnosis = Callable[[Sequence[Canary], NewId, Sequence[FailureRecord]], Incidents]
-"""Returns the diagnosis of some canaries, which continues the given failures."""
+MakeDiagnosis = Callable[..., Incidents]
+"""`Incidents`, with some of its arguments given."""
 
 Report = tuple[FailureRecord, str]
 """A failure and its news."""
@@ -66,7 +64,6 @@ class ShardDiagnoses:
         self._records: dict[IncidentId, dict[IncidentId, FailureRecord]] = {}
         """By the id of their home, and by their own."""
         self._changed: list[FailureChanged] = []
-        self._ignored_escalations = Counter[IncidentId]()
         self._canaries = canaries
         self._shard_of = {canary.name: canary.shard for canary in canaries}
         shards = dict.fromkeys(self._shard_of.values())
@@ -81,7 +78,7 @@ class ShardDiagnoses:
     def _diagnosis(self, shard: str) -> Incidents:
         continued = [record for _, record in self._open() if shard in record.shards]
         canaries = [canary for canary in self._canaries if canary.shard == shard]
-        return self._make(canaries, lambda wall: IncidentId(f"{shard}/{wall:.0f}"), continued)
+        return self._make(lambda wall: IncidentId(f"{shard}/{wall:.0f}"), continued, canaries=canaries)
 
     def _on_bug(self, shard: str, part: str, error: Exception) -> None:
         # Without records, the readers of this shard get the state of the whole failure.
@@ -101,31 +98,23 @@ class ShardDiagnoses:
             if record.resolved_wall is None
         ]
 
-    def follow(self, finding: object) -> None:
-        """Pass a finding of the ledger to the diagnosis of its shard."""
-        if isinstance(finding, Outcome | Trial | Settled):
-            if guard := self.guards.get(finding.labels.shard):
-                guard.call(Incidents.observe, finding)
-        elif isinstance(finding, Deliveries | Expected | Successes):
-            labels = finding.arrivals.labels if isinstance(finding, Deliveries) else finding.labels
-            if labels and (guard := self.guards.get(labels[0].shard)):
-                guard.call(Incidents.observe_all, finding)
+    def observe(self, event: Fact | Finding | Batch) -> None:
+        """Pass an event to the diagnosis of its shard. A stall concerns all."""
+        for shard in self.guards if isinstance(event, Stalled) else [self._shard_in(event)]:
+            if guard := self.guards.get(shard):
+                self._changed += guard.call(Incidents.observe, event) or ()
 
-    def observe(self, fact: Fact) -> None:
-        """Pass a fact to the diagnosis of its shard, as `Pager.observe` does."""
-        if isinstance(fact, Stalled):
-            for each in self.guards.values():
-                each.call(Incidents.observe_stall, fact)
-        elif isinstance(fact, Skipped) and (own := self.guards.get(self._shard_of.get(fact.sender, ""))):
-            own.call(Incidents.observe, fact)
-        elif isinstance(fact, Tried | Looked):
-            canary = fact.asker if isinstance(fact, Looked) else fact.canary
-            if guard := self.guards.get(self._shard_of.get(canary, "")):
-                guard.call(Incidents.observe, fact)
-
-    def page(self, alarm: Alarm) -> None:
-        if guard := self.guards.get(alarm.shard):
-            self._changed += guard.call(Incidents.observe, alarm) or ()
+    def _shard_in(self, event: Fact | Finding | Batch) -> str:
+        match event:
+            case Outcome(labels=labels) | Trial(labels=labels) | Settled(labels=labels):
+                return labels.shard
+            case Successes(labels=(labels, *_)) | Expected(labels=(labels, *_)):
+                return labels.shard
+            case Deliveries():
+                return event.arrivals.heartbeat.shard
+            case Skipped(sender=canary) | Looked(asker=canary) | Tried(canary=canary):
+                return self._shard_of.get(canary, "")
+        return event.shard if isinstance(event, Alarm) else ""
 
     def advance(self, now: float) -> None:
         for guard in self.guards.values():
@@ -153,16 +142,12 @@ class ShardDiagnoses:
 
     def _take_changes(self, wall: float) -> dict[IncidentId, str]:
         """Store each changed record in its home, and return the news of these homes."""
-        changed, self._changed = self._changed, []
         news_of: dict[IncidentId, str] = {}
         homes = {record.id: home for home, record in self._open()}
         latest = {record.id: record for _, record in self._open()}
-        reasons: dict[IncidentId, str] = {}
-        for change in changed:
-            record, before = change.failure, latest.get(change.failure.id)
-            latest[record.id] = self._with_path(record, before)
-            if change.reason != RECOUNTED or record.id not in reasons:
-                reasons[record.id] = change.reason
+        latest |= {one.failure.id: one.failure for one in self._changed}
+        reasons = {one.failure.id: one.reason for one in self._changed}
+        self._changed.clear()
         for name, record in latest.items():
             left, home = homes.get(name), self._home_of(record, homes.get(name))
             if home is None or record.resolved_wall is not None:
@@ -172,17 +157,8 @@ class ShardDiagnoses:
                 news_of[left] = RECOUNTED
             if home is not None and (name in reasons or left != home):
                 self._store(home, record)
-                if (reason := reasons.get(name, RECOUNTED)) != RECOUNTED:
-                    news_of[home] = f"on {record.shards[0]}: {reason}"
-                news_of.setdefault(home, RECOUNTED)
+                news_of[home] = f"on {record.shards[0]}: {reasons.get(name, RECOUNTED)}"
         return news_of
-
-    def _with_path(self, record: FailureRecord, before: FailureRecord | None) -> FailureRecord:
-        """Apply the evidence about the network, as the owner does for an incident."""
-        record = replace(record, path=self._owner.paths.evidence(record, before.path if before else None))
-        if before and is_same_network_fault(before, record):
-            self._ignored_escalations[record.id] = record.escalations - before.escalations
-        return replace(record, escalations=record.escalations - self._ignored_escalations[record.id])
 
     def _home_of(self, record: FailureRecord, present: IncidentId | None) -> IncidentId | None:
         (shard,) = record.shards
@@ -225,7 +201,6 @@ class ShardDiagnoses:
     def _drop(self, record: FailureRecord, now: float) -> None:
         self.guards[record.shards[0]].call(Incidents.drop, record.id, now)
         self._owner.memory.trails.pop(record.id, None)
-        del self._ignored_escalations[record.id]
 
     def drop(self, failure: IncidentId, now: float) -> None:
         """Stop following a failure and its records."""

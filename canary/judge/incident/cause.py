@@ -254,10 +254,10 @@ def _is_at(fault: Fault, canaries: Set[str]) -> bool:
 def read_alike(one: str, other: str) -> bool:
     """Return True if two error texts differ only in numbers and network addresses, or if one of them is not known yet (empty)."""
     # Numbers and addresses differ between two nodes that fail in the same way.
-    return not one or not other or _plain_words(one) == _plain_words(other)
+    return not one or not other or plain_words(one) == plain_words(other)
 
 
-def _plain_words(text: str) -> list[str]:
+def plain_words(text: str) -> list[str]:
     return [word for word in text.split() if word.strip(".,:;()").isalpha()]
 
 
@@ -309,7 +309,7 @@ def usual_reason(kind: Kind, trials: Iterable[TrialRecord]) -> str:
     texts = Counter(text for trial in trials if trial.failed and (text := trial.failed.get(kind)))
     alike = defaultdict[tuple[str, ...], Counter[str]](Counter)
     for text, times in texts.items():
-        alike[tuple(_plain_words(text))][text] = times
+        alike[tuple(plain_words(text))][text] = times
     usual = max(reversed(alike.values()), key=Counter.total, default=None)
     return usual.most_common(1)[0][0] if usual else ""
 

@@ -16,8 +16,8 @@ from canary.judge.incident.phases import (
 )
 from canary.judge.incident.recovery import SPARSE_WAIT_S, STOPPED_S, Recovery
 
-RECOVERING, RELAPSE = "the failure has stopped", "the failure has returned"
-"""The reasons of the updates with which the state `recovering` begins or is revised, and with which it ends."""
+RELAPSE = "phase: failing"
+"""The reason of an update with which a pause or a recovery ends."""
 
 RECOUNTED = "counted again"
 """The reason of an update in which only the evidence has changed. It is no news for people."""
@@ -126,7 +126,7 @@ class Course:
         failure = replace(failure, cleared_builds=cleared, withdrawn_builds=withdrawn)
         is_rolled_back = self.schedule.period_s > RARE_S and bool(withdrawn)
         for ending in endings:
-            ending.recovery.note_time(now)
+            ending.recovery.note_time(now, is_regular=not self.schedule.has_extra_trials())
             ending.recovery.is_rolled_back = is_rolled_back
 
         latest = [one.recovery for one in endings if one.last_failure_at >= last_at - END_TOGETHER_S]
@@ -157,12 +157,11 @@ class Course:
         return max(last_at + self._wall_offset_s, self._earlier_wall, failure.onset_wall)
 
     def _over_at(self, recovery: Recovery, now: float, hold_s: float) -> float:
-        if self.schedule.period_s <= SPARSE_WAIT_S:
-            return recovery.over_at(now, hold_s)
-        if not self.schedule.has_extra_trials():
-            return recovery.regular_over_at(now, hold_s, self.schedule.period_s)
+        over_at = recovery.over_at(now, hold_s, self.schedule.period_s)
+        if self.schedule.period_s <= SPARSE_WAIT_S or not self.schedule.has_extra_trials():
+            return over_at
         # Its first clean trials are quick ones, whose pace does not last.
-        return max(recovery.over_at(now, hold_s), min(recovery.failed_at, now) + hold_s + SPARSE_WAIT_S)
+        return max(over_at, min(recovery.failed_at, now) + hold_s + SPARSE_WAIT_S)
 
     def _wait_s(self) -> float:
         # One relapse may be a fix that did not hold. After two, the failure comes and goes, and its usual pause means nothing.

@@ -1,10 +1,10 @@
-"""Writes the symptoms of an open incident into its record, and lists what that has changed.
+"""Writes the symptoms of an open incident into its record.
 
 A record has one kind and one scope, so one symptom *leads*, and the kinds of the others are only listed.
 While the incident fails, the record has the present symptoms. Afterwards it has those of the whole time.
 """
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from msgspec.structs import replace
 
@@ -21,14 +21,13 @@ from canary.events import (
     severity_of,
 )
 from canary.judge.incident.attribution import Attribution
-from canary.judge.incident.cause import BETWEEN_NODES, read_alike
+from canary.judge.incident.cause import BETWEEN_NODES
 from canary.judge.incident.diagnosis import DiagnosedSymptom
 from canary.judge.incident.episodes import is_brief
 from canary.judge.incident.escalation import is_total
 from canary.judge.incident.outages import STEADY_S, Outages
-from canary.judge.incident.scope import RuleSet, add_region, covers, rule_set, spell
+from canary.judge.incident.scope import add_region, covers
 from canary.judge.incident.summary import Summary
-from canary.judge.incident.symptom import Symptom
 from canary.judge.incident.symptom_set import SymptomSet
 from canary.judge.incident.symptom_times import SymptomTimes
 from canary.judge.place.evident import nodes_in
@@ -49,10 +48,8 @@ class Description:
         self.overall_leader: DiagnosedSymptom | None = None
         """The symptom that leads the whole time of the incident. Another one may lead the present."""
 
-    def update(
-        self, before: FailureRecord, symptoms: SymptomSet, outages: Outages
-    ) -> tuple[FailureRecord, list[str]]:
-        """Return `before` with the latest findings about its symptoms, and a sentence for each change."""
+    def update(self, before: FailureRecord, symptoms: SymptomSet, outages: Outages) -> FailureRecord:
+        """Return `before` with the latest findings about its symptoms."""
         every = symptoms.describable(list(symptoms.by_alarm.values()))
         self.overall_leader = leader = self._overall_leader(self._own(every), before)
         if before.is_failing:
@@ -71,7 +68,7 @@ class Description:
         kinds = past_kinds | {one.kind for one in shown.values()}
         region_of = self._region_of if ASPECTS[leading.kind] is Aspect.SESSION else {}
         scope = _by_shared_node(leading.scope, [one.scope for one in shown.values() if one is not leading])
-        after = replace(
+        return replace(
             before,
             kind=leading.kind,
             also=tuple(sorted(kinds - {leading.kind}, key=GRAVITY.index)),
@@ -88,8 +85,6 @@ class Description:
             outages=down,
             episodes=self._times.follow_episodes(before, down, outages.down_since_at),
         )
-        missing = symptoms.by_alarm[Kind.UNDELIVERED] if Kind.UNDELIVERED in shown else None
-        return after, list(_changes(before, after, leader, missing))
 
     def _own(self, symptoms: list[DiagnosedSymptom]) -> list[DiagnosedSymptom]:
         # A symptom that seems to have another cause is only listed.
@@ -168,46 +163,3 @@ def _rank(symptom: DiagnosedSymptom) -> tuple[int, int, bool, bool]:
 
 def _stops_all_sends(failure: Summary) -> bool:
     return ASPECTS[failure.kind] is Aspect.SEND and any(map(is_total, failure.scope.rules))
-
-
-def _changes(
-    before: FailureRecord, after: FailureRecord, leader: Symptom, missing: Symptom | None
-) -> Iterator[str]:
-    """Yield a sentence for each change. `missing` is the symptom of missing heartbeats, if it is shown."""
-    has_moved = _places(before) != _places(after) or before.earlier != after.earlier
-    if has_moved and after.scope.rules:
-        yield "the failure is " + ", and ".join(map(spell, after.scope.places))
-    if after.pattern != before.pattern:
-        yield f"the pattern is {after.pattern.form.value}" if after.pattern else "no pattern fits"
-    if before.kind != after.kind:
-        yield f"{after.kind.value}, so far {before.kind.value}: {leader.evidence()}"
-    elif missing and has_lookups(after) and not (has_lookups(before) and _kinds(before) <= _kinds(after)):
-        yield f"{missing.kind.value}: {missing.evidence()}"
-    if also := _kinds(after) - _kinds(before) - {after.kind}:
-        yield "also " + ", ".join(kind.value for kind in after.also if kind in also)
-    if ended := [kind.value for kind in before.also if kind not in _kinds(after)]:
-        yield "no longer " + ", ".join(ended)
-    if after.reason and not (before.reason and read_alike(before.reason, after.reason)):
-        yield after.reason
-    if after.outages != before.outages:
-        down = ", ".join(one.shard if one.is_total else ", ".join(one.down) for one in after.outages)
-        yield f"no session on {down}" if down else "all nodes have sessions"
-
-
-def _places(failure: FailureRecord) -> tuple[RuleSet, set[tuple[str, ...]]]:
-    # A rule about a build stays the same while the build moves to other nodes.
-    nodes = {
-        rule.sender_nodes if name == "sender.build" else rule.receiver_nodes
-        for rule in failure.scope.rules
-        for name, _ in rule.conjunctions[0]
-        if name.endswith(".build")
-    }
-    return rule_set(failure.scope), nodes
-
-
-def _kinds(failure: FailureRecord) -> set[Kind]:
-    return {failure.kind, *failure.also}
-
-
-def has_lookups(failure: FailureRecord) -> bool:
-    return failure.stored.total + failure.replayed.total > 0

@@ -14,7 +14,9 @@ from canary.events import (
     Aspect,
     Canary,
     Change,
+    Fact,
     FailureRecord,
+    Finding,
     IncidentId,
     Kind,
     Live,
@@ -29,10 +31,11 @@ from canary.events import (
     Trial,
     Tried,
 )
-from canary.events.fleet_memory import Retest, Trail
-from canary.judge.batches import Deliveries, Expected, Successes
+from canary.events.fleet_memory import FleetMemory
+from canary.judge.batches import Batch, Deliveries, Expected, Successes
 from canary.judge.failed_calls import FailedCalls
 from canary.judge.incident.cause import Fault, find_faults
+from canary.judge.incident.changes import changes_between
 from canary.judge.incident.course import RECOUNTED, Schedule
 from canary.judge.incident.history import TrialHistory, source_of
 from canary.judge.incident.lookups import LookupResults
@@ -50,16 +53,12 @@ from canary.judge.incident.symptom import OVERTAKEN_S
 from canary.judge.incident.witnesses import Witnesses
 from canary.judge.incident_ids import DistinctIds, NewId
 from canary.judge.ledger.calls import CALL_RULES
-from canary.judge.results.leading import leading_row
-from canary.judge.results.rows import summed
 from canary.judge.timeline import Timeline, restarts
 from canary.judge.timeline.deploys import deploys_of, gone_builds, were_just_reached
 
 EVALUATE_S = 1.0
 """An open incident is evaluated this often at most. People read no faster, and an evaluation takes some milliseconds."""
 
-SHARE_STEP = 0.1
-"""A change of the share that fails now is reported at once from this size on. Smaller ones come with the reason `RECOUNTED`."""
 
 HANGING_S = 10.0
 """The onset of lost sessions is searched this far before their end, among the heartbeats that they have missed."""
@@ -110,8 +109,7 @@ class Incidents:
         canaries: Collection[Canary] = (),
         kept: int | None = None,
         has_extra_trials: Callable[[], bool] = lambda: True,
-        retests: Mapping[IncidentId, Retest] = {},
-        trails: dict[IncidentId, list[Trail]] | None = None,
+        memory: FleetMemory | None = None,
         min_nodes: Mapping[str, int] = {},
         paths: Paths | None = None,
         timeline: Timeline | None = None,
@@ -126,11 +124,13 @@ class Incidents:
             canaries: those whose trials it gets.
             kept: as for `TrialHistory`.
             has_extra_trials: as in `Schedule`.
-            retests: what it takes to end each of `carried`, if more than usual.
-            trails, min_nodes: as for `Witnesses`.
+            memory: has the `retests` and `trails` of `carried`, and gets those of new incidents.
+            min_nodes: as for `Witnesses`.
+            paths: the measurements of the network. The caller keeps them up to date.
             timeline: has the sessions of `canaries`. The caller keeps it up to date.
         """
-        self._retests = Retests(retests, wall_offset_s)
+        memory = memory or FleetMemory()
+        self._retests = Retests(memory.retests, wall_offset_s)
         self._heartbeats, self._has_extra_trials = heartbeats, has_extra_trials
         self._detection, self._paths = detection, paths or Paths()
         self.timeline = timeline or Timeline(canaries, detection.session_down_s, wall_offset_s)
@@ -138,13 +138,12 @@ class Incidents:
         self._wall_offset_s = wall_offset_s
         self._new_id = DistinctIds(new_id, carried)
         self._history = TrialHistory(kept)
-        trails = {} if trails is None else trails
-        self._witnesses = Witnesses(self.timeline, heartbeats, self._history, trails, min_nodes)
+        self._witnesses = Witnesses(self.timeline, heartbeats, self._history, memory.trails, min_nodes)
         self._lookups = LookupResults()
         self._failed_calls = FailedCalls(self._history.calls, self.timeline, self._unjudged_s(shards))
         self._measuring = measuring or Measuring()
         self._meter = Meter(self._history, self.timeline, heartbeats, detection, self._measuring, carried)
-        self._patterns = Patterns(self.timeline)
+        self._patterns = Patterns(self.timeline, self._history)
         self._shard_of = {canary.name: canary.shard for canary in canaries}
         self._outsiders = {canary.name for canary in canaries if not canary.member}
         self._resolved: dict[tuple[str, Kind], tuple[float, int]] = {}
@@ -153,25 +152,15 @@ class Incidents:
         self._kept_s = max(KEPT_S, KEPT_PERIODS * self._period_s(shards))
         self._forget_at = -inf
         self._region_of = region_of or {}
-        self._open = [
-            OpenIncident(
-                failure,
-                detection,
-                self._region_of,
-                wall_offset_s,
-                self._schedule(failure.shards),
-                carried=True,
-            )
-            for failure in carried
-        ]
+        self._open = [self._incident_of(failure, failure.shards, carried=True) for failure in carried]
         """The open incidents, oldest first."""
         self._share_out()
 
-    def observe(
-        self, event: Outcome | Trial | Looked | Settled | Tried | Skipped | Alarm
-    ) -> list[FailureChanged]:
+    def observe(self, event: Fact | Finding | Batch) -> list[FailureChanged]:
         """Process one event, and return the changes of incidents. Only an alarm in the state PAGE opens or extends one."""
-        if isinstance(event, (Outcome, Trial)):
+        if isinstance(event, (Expected, Deliveries, Successes)):
+            self.observe_all(event)
+        elif isinstance(event, (Outcome, Trial)):
             if isinstance(event, Trial) and self._proves_nothing(event):
                 return []
             if self._open:
@@ -185,9 +174,11 @@ class Incidents:
             self._history.skipped.append(event)
         elif isinstance(event, Looked):
             self._lookups.observe(event)
-        elif isinstance(event, Tried):
+        elif isinstance(event, Stalled):
+            self._history.stalls.append(event)
+        elif isinstance(event, Tried) and event.canary in self._shard_of:
             self._note_call(event)
-        elif event.tier is Tier.PAGE:
+        elif isinstance(event, Alarm) and event.tier is Tier.PAGE:
             return [self._page(event)]
         return []
 
@@ -201,19 +192,14 @@ class Incidents:
 
     def _note_call(self, call: Tried) -> None:
         if not call.is_for_alert:
-            self._patterns.observe(call)
             self._witnesses.note_call(call)
         if self.timeline.opened_at(call.canary) == inf:  # the trials of its session judge this time
             call = replace(call, is_for_alert=True)
-        self._history.add_call(self._shard_of.get(call.canary, ""), call)
+        self._history.add_call(self._shard_of[call.canary], call)
 
     def rows_beside(self, failure: FailureRecord, now: float) -> tuple[ShardResults, ...]:
         """Return the next `measured` of a failure that another judge follows, such as that of a function."""
         return self._meter.rows(failure, [one.failure for one in self._open], -inf, now)
-
-    def observe_stall(self, fact: Stalled) -> None:
-        self._history.stalls.append(fact)
-        self._witnesses.note_stall(fact.at)
 
     def observe_all(self, event: Expected | Deliveries | Successes) -> None:
         """Process a batch, as `observe` does for each of its events."""
@@ -240,7 +226,7 @@ class Incidents:
         While the run `is_ending`, each further failure outdates it. The next run has only the reports.
         """
         return [
-            self._report(current, Change.UPDATED, RECOUNTED, now)
+            self._report(current, Change.UPDATED, now, RECOUNTED)
             for current in self._open
             if current.is_outdated(now + self._wall_offset_s, self._retests.is_under_way(current, now))
             or (is_ending and current.failure.last_failure_wall != current.reported.last_failure_wall)
@@ -259,10 +245,6 @@ class Incidents:
                 for shard in symptom.shards:
                     paging.setdefault(shard, set()).add(kind)
         return paging
-
-    def alarms_of(self, name: IncidentId) -> set[Kind]:
-        """Return the kinds of the alarms that an open incident has had in this run."""
-        return {kind for current in self._open if current.failure.id == name for kind in current.symptoms}
 
     def drop(self, name: IncidentId, now: float) -> None:
         """Stop following an open incident, without an event."""
@@ -309,17 +291,17 @@ class Incidents:
             current.note(step)
         self._witnesses.note(step)
 
-    def _report(self, current: OpenIncident, change: Change, reason: str, now: float) -> FailureChanged:
+    def _report(self, current: OpenIncident, change: Change, now: float, *reasons: str) -> FailureChanged:
+        reason = "; ".join([*reasons, *changes_between(current.reported, current.failure)])
         current.reported = current.failure
         return FailureChanged(current.failure, change, reason, now)
 
-    def _update(self, current: OpenIncident, now: float) -> list[str]:
+    def _update(self, current: OpenIncident, now: float) -> None:
         current.set_schedule(self._schedule(current.failure.shards))
-        current.evaluate(self._history, self._lookups, now + self._wall_offset_s)
-        current.follow_patterns(self._patterns, self._lookups)
-        return self._follow(current, now)
+        current.evaluate(self._history, self._lookups, self._patterns, now + self._wall_offset_s)
+        self._follow(current, now)
 
-    def _follow(self, current: OpenIncident, now: float) -> list[str]:
+    def _follow(self, current: OpenIncident, now: float) -> None:
         shards = current.failure.shards
         current.add_failed_calls(self._failed_calls)
         gone = gone_builds(self.timeline, current.with_all_places)
@@ -344,24 +326,18 @@ class Incidents:
             or self._may_still_fail(current.failure, beside, now)
         )
         self._retests.add_up(current, now)
-        of_course = current.follow_course(now, gone, is_doubtful, is_unseen, self._retests.ends_at(current))
+        current.follow_course(now, gone, is_doubtful, is_unseen, self._retests.ends_at(current))
         current.note_outages(outages, self._last_detached_at(shards), now)
-        reasons = current.describe() + of_course
-        if current.failure.unobserved and not current.reported.unobserved:
-            reasons.append("it is no longer observed")
+        current.describe()
 
         deploys = deploys_of(self.timeline, current.with_all_places)
-        if builds := {one.build for one in deploys} - {one.build for one in current.failure.deploys}:
-            reasons.append(f"{', '.join(sorted(builds))} was deployed")
         current.failure = replace(current.failure, deploys=deploys)
         current.failure = self._with_hidden_times(current.failure)
         current.failure = self._meter.measure(current.failure, beside, current.changed_at, now)
-        share, reported = _present_rate(current.failure), _present_rate(current.reported)
-        is_reported = current.reported.counted_wall > 0
-        if share.total and is_reported and abs(share.share - reported.share) >= SHARE_STEP:
-            reasons.append(f"{share.share:.0%} fail now")
+        path = self._paths.evidence(current.failure, current.reported.path)
+        current.failure = replace(current.failure, path=path)
         has_own_share = not beside and outages == current.failure.outages and not self._measuring.is_of_probes
-        return reasons + current.escalate(has_own_share, now)
+        current.escalate(has_own_share, now)
 
     def _with_hidden_times(self, failure: FailureRecord) -> FailureRecord:
         """Note whether it may have begun earlier or ended later. A finding stays: old stalls are dropped."""
@@ -436,13 +412,14 @@ class Incidents:
             yield self._shard_of.get(canary, ""), CALL_RULES[aspect].kind
 
     def _evaluate(self, current: OpenIncident, now: float) -> Iterator[FailureChanged]:
+        reasons, faults = list[str](), list[Fault]()
         if current.needs_evaluation(now + self._wall_offset_s):
-            reasons = self._update(current, now)
+            self._update(current, now)
             # A further fault needs the evidence of a page.
             proof = log(self._detection.page_budget_s / self._period_s(current.failure.shards))
             faults = current.other_faults(self._history, now, proof)
         else:
-            reasons, faults = self._follow(current, now), []
+            self._follow(current, now)
         for fault in filterfalse(self._paths.is_by_network, faults):
             # An earlier fault of this list may have taken this kind on these shards with it. Its incident then follows this one too.
             if not current.paging_shards_of(fault):
@@ -454,9 +431,10 @@ class Incidents:
         for symptom in current.unexplained():
             if owner := better_owner(symptom, current, self._open):
                 owner.symptoms[symptom.alarm] = current.release(symptom.alarm)
-                moved = f"{symptom.alarm.value} has the cause of {owner.failure.id}"
-                yield self._report(owner, Change.UPDATED, "; ".join([moved, *self._update(owner, now)]), now)
-                reasons += [moved, *self._update(current, now)]
+                reasons.append(f"{symptom.alarm.value} has the cause of {owner.failure.id}")
+                self._update(owner, now)
+                yield self._report(owner, Change.UPDATED, now, reasons[-1])
+                self._update(current, now)
         is_tested = self._retests.is_under_way(current, now) or self._witnesses.is_searching(
             current.failure.id
         )
@@ -467,9 +445,9 @@ class Incidents:
                 self._resolved[shard, kind] = now, current.doublings
             current.resolve(now + self._wall_offset_s)
             current.failure = self._meter.with_retested_nodes(current.failure)
-            yield self._report(current, Change.RESOLVED, recovered, now)
-        elif reasons:
-            yield self._report(current, Change.UPDATED, "; ".join(reasons), now)
+            yield self._report(current, Change.RESOLVED, now, recovered)
+        elif reasons or changes_between(current.reported, current.failure):
+            yield self._report(current, Change.UPDATED, now, *reasons)
 
     def _page(self, alarm: Alarm) -> FailureChanged:
         self._evaluated_at = alarm.at
@@ -477,8 +455,9 @@ class Incidents:
         change = Change.UPDATED if current else Change.OPENED
         current = current or self._opened(alarm)
         self._join(current, alarm)
-        reasons = self._update(current, alarm.at)
-        return self._report(current, change, "; ".join([alarm_text(alarm), *reasons]), alarm.at)
+        self._update(current, alarm.at)
+        evidence = current.symptoms[alarm.kind].evidence()
+        return self._report(current, change, alarm.at, alarm_text(alarm), evidence)
 
     def _incident_for(self, alarm: Alarm) -> OpenIncident | None:
         if not self._open:
@@ -495,10 +474,7 @@ class Incidents:
         past = self._history.of(source_of(ASPECTS[alarm.kind]))
         current.join(alarm, self._before_onset(alarm), list(past), self._open)
         if alarm.kind is Kind.DETACHED:
-            silent_wall = self._silent_since(alarm) + self._wall_offset_s
-            current.failure = replace(
-                current.failure, onset_wall=min(current.failure.onset_wall, silent_wall)
-            )
+            current.extend_to(self._silent_since(alarm))
 
     def _silent_since(self, alarm: Alarm) -> float:
         # A session that hangs is ended only after some seconds. The heartbeats that it missed meanwhile are excused, and show the onset.
@@ -530,7 +506,7 @@ class Incidents:
         self._update(current, now)
         current.take_back_relapse(fault)
         reason = f"another cause than that of {current.failure.id}: {spell(fault.rule.conjunctions[0])}"
-        return self._report(owner, Change.UPDATED if others else Change.OPENED, reason, now)
+        return self._report(owner, Change.UPDATED if others else Change.OPENED, now, reason)
 
     def _share_out(self) -> None:
         # Each failure is counted in one incident. Where two places overlap, that is the older one.
@@ -543,19 +519,14 @@ class Incidents:
         resolved_at, doublings = self._resolved.get((alarm.shard, alarm.kind), (-inf, 0))
         refired = alarm.at <= resolved_at + REFIRE_S
         failure = blank_failure(self._new_id(wall), alarm.kind, wall)
-        schedule = self._schedule([alarm.shard])
-        opened = OpenIncident(failure, self._detection, self._region_of, self._wall_offset_s, schedule)
+        opened = self._incident_of(failure, [alarm.shard], carried=False)
         opened.doublings = min(doublings + 1, HOLD_DOUBLINGS_MAX) if refired else 0
         self._open.append(opened)
         return opened
 
-
-def _present_rate(failure: FailureRecord) -> Rate:
-    """Return the deliveries that fail now, or else the new connections or reads."""
-    if failure.current.total or failure.has_stopped or ASPECTS[failure.kind] not in CALL_RULES:
-        return failure.current
-    row = leading_row(summed(one.recent for one in failure.measured))
-    return Rate(row.affected, row.tests) if row else failure.current
+    def _incident_of(self, failure: FailureRecord, shards: Collection[str], carried: bool) -> OpenIncident:
+        schedule = self._schedule(shards)
+        return OpenIncident(failure, self._detection, self._region_of, self._wall_offset_s, schedule, carried)
 
 
 def _alarm_of(fault: Fault, shard: str, now: float) -> Alarm:

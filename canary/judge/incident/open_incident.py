@@ -14,7 +14,7 @@ result is `failure`, a `FailureRecord` that each stage replaces. Each part has o
 
 `join` adds an alarm, and `note` a trial. They only count. Then come these stages, in this order:
 
-    1. evaluate, follow_patterns  locate and name each symptom; find the cause among them
+    1. evaluate                   locate and name each symptom; find the cause among them
     2. add_failed_calls           extend the times to calls that failed before or after the trials
     3. follow_course              take the `Ending` of each symptom, and set the phase from all of them
     4. note_outages               needs the endings: a node that is down counts only beside lost sessions
@@ -23,9 +23,8 @@ result is `failure`, a `FailureRecord` that each stage replaces. Each part has o
     7. other_faults, give_up      move a fault with another cause to another incident, and repeat 1 to 6
     8. recovery, resolve          end the incident if each symptom is over
 
-Stages 1 and 7 take most of the time, so they run only if `needs_evaluation`. Stages 3, 5 and 6 return a
-sentence for each change. If there is one, `Incidents` reports the record. `canary/outputs/news/` decides
-whether that is worth a message.
+Stages 1 and 7 take most of the time, so they run only if `needs_evaluation`. `Incidents` reports the
+record if `changes.py` finds a change in it.
 
 An example, with a heartbeat each second from each of three nodes:
 
@@ -54,19 +53,20 @@ from canary.events import (
     Kind,
     Outage,
     Rate,
-    severity_of,
 )
 from canary.judge.failed_calls import FailedCalls
 from canary.judge.incident.attribution import Attribution
 from canary.judge.incident.cause import BY_ORACLES, Fault, onset_of
-from canary.judge.incident.course import RECOVERING, RELAPSE, Course, Schedule, recount_s
-from canary.judge.incident.description import Description, has_lookups
+from canary.judge.incident.changes import has_lookups
+from canary.judge.incident.course import Course, Schedule, recount_s
+from canary.judge.incident.description import Description
 from canary.judge.incident.diagnosis import DiagnosedSymptom
 from canary.judge.incident.episodes import Episodes
-from canary.judge.incident.escalation import FIRST_PAGE_S, Escalation, HarmMeter
+from canary.judge.incident.escalation import FIRST_PAGE_S, HarmMeter
 from canary.judge.incident.history import ARRIVED, TrialChange, TrialHistory, TrialRecord
 from canary.judge.incident.lookups import LASTING_S, LookupResults
 from canary.judge.incident.outages import STEADY_S, Outages, down_nodes
+from canary.judge.incident.paths import is_same_network_fault
 from canary.judge.incident.patterns import Patterns
 from canary.judge.incident.phases import Ended, Unseen, after_finding
 from canary.judge.incident.plain import with_alarm
@@ -103,24 +103,20 @@ class OpenIncident:
         """The shortest time without a failure before it is resolved."""
         self._detection, self._wall_offset_s = detection, wall_offset_s
         self._symptoms = SymptomSet(schedule.period_s, failure.pattern)
+        self.symptoms = self._symptoms.by_alarm
         if carried:
             # Only the leading symptom continues, because the scopes of the others were not stored. Their
             # kinds stay listed in the incident, and they are followed again if they page again.
             alarm, record = alarm_kind_of(failure), _without_regions(failure, region_of)
             self.symptoms[alarm] = DiagnosedSymptom(alarm, detection, -inf, record)
         self._outages = Outages(failure.outages, carried and failure.is_failing, detection.session_down_s)
-        self._attribution = Attribution(self._symptoms, self._outages, failure)
+        self.attribution = Attribution(self._symptoms, self._outages, failure)
         self._silence = Silence()
         self._course = Course(wall_offset_s, failure if carried else None, schedule)
         episodes = Episodes(failure.episodes, {failure.kind: alarm_kind_of(failure)})
         self._times = SymptomTimes(self._symptoms, self._course, episodes, wall_offset_s)
-        self._description = Description(self._times, self._attribution, failure, region_of)
+        self._description = Description(self._times, self.attribution, failure, region_of)
         self._harm = HarmMeter(failure, failure.opened_wall - wall_offset_s, self._silence.delivered_at)
-
-    @property
-    def symptoms(self) -> dict[Kind, DiagnosedSymptom]:
-        """By the kinds of their alarms."""
-        return self._symptoms.by_alarm
 
     @property
     def with_all_places(self) -> FailureRecord:
@@ -153,7 +149,7 @@ class OpenIncident:
     def _last_seen_at(self, now: float) -> float:
         return max(one.ending(now).last_failure_at for one in self.symptoms.values())
 
-    def is_outdated(self, wall: float, is_retested: bool = False) -> bool:
+    def is_outdated(self, wall: float, is_retested: bool) -> bool:
         """Return True if the evidence has changed since the last event, and this event is old enough for another one."""
         now, last = self.failure, self.reported
         if wall - last.counted_wall < recount_s(now, wall, is_retested):
@@ -170,7 +166,7 @@ class OpenIncident:
         if symptom is None:
             symptom = self.symptoms[alarm.kind] = DiagnosedSymptom(alarm.kind, self._detection, since, None)
             for other in failures:
-                if other is not self and (places := other._attribution.places(alarm.kind)):
+                if other is not self and (places := other.attribution.places(alarm.kind)):
                     symptom.exclude(other.failure.id, Exclusion(places), ())
             symptom.recall(past)
         symptom.join(alarm, since, past)
@@ -194,28 +190,33 @@ class OpenIncident:
         """Return True if `evaluate` and `other_faults` are due at the Unix time `wall`."""
         symptoms = self.symptoms.values()
         is_settled = all(one.is_settled for one in symptoms)
-        if self.failure.recovering or self._attribution.has_unconfirmed_faults or not is_settled:
+        if self.failure.recovering or self.attribution.has_unconfirmed_faults or not is_settled:
             return True
         pause_s = min(sum(one.cells for one in symptoms) // CELLS_PER_S, PAUSE_MAX_S)
         return pause_s <= 1 or wall - self.failure.counted_wall >= pause_s
 
-    def evaluate(self, history: TrialHistory, lookups: LookupResults, wall: float) -> None:
+    def evaluate(
+        self, history: TrialHistory, lookups: LookupResults, patterns: Patterns, wall: float
+    ) -> None:
         """Locate and name each symptom from the trials so far. `wall` is the present Unix time."""
         self._silence.update(self.symptoms.values(), self._symptoms.period_s)
         for symptom in self.symptoms.values():
             symptom.evaluate(lookups)
             symptom.diagnose(history, lookups, max(self._course.recovered_at, self._silence.began_at))
-        self._attribution.find_cause(self.failure)
-        self.failure = replace(self.failure, counted_wall=wall)
-
-    def follow_patterns(self, patterns: Patterns, lookups: LookupResults) -> None:
+        self.attribution.find_cause(self.failure)
         self._symptoms.follow_patterns(patterns, lookups)
+        self.failure = replace(self.failure, counted_wall=wall)
 
     def add_failed_calls(self, calls: FailedCalls) -> None:
         """Extend the incident to the first and the last of the failed calls that belong to it."""
-        first_wall = self._times.add_failed_calls(calls, is_recovering=bool(self.failure.recovering))
-        if first_wall < self.failure.onset_wall:
-            self.failure = replace(self.failure, onset_wall=first_wall)
+        for symptom in self.symptoms.values():
+            symptom.add_failed_calls(calls, is_recovering=bool(self.failure.recovering))
+            self.extend_to(symptom.first_call_at)
+
+    def extend_to(self, failed_at: float) -> None:
+        """Move the onset back to this time, if that is earlier."""
+        onset_wall = min(self.failure.onset_wall, failed_at + self._wall_offset_s)
+        self.failure = replace(self.failure, onset_wall=onset_wall)
 
     def forget_successes(self) -> None:
         """Let the recovery begin again, because the trials so far were not made where it has failed."""
@@ -234,17 +235,15 @@ class OpenIncident:
         gone_builds: tuple[str, ...],
         is_doubtful: bool,
         is_unseen: bool,
-        not_before_at: float = -inf,
-    ) -> list[str]:
-        """Update the last failure and the state `recovering`. Return a sentence if the state or its announcement has changed.
+        not_before_at: float,
+    ) -> None:
+        """Update the last failure and the phase.
 
         `is_doubtful` is True while something fails on its shards that has not paged yet.
         The last two arguments are those of `Course.follow`.
         """
         # A rollback explains the end of a failure, so it need not stay away for longer than usual.
         self._hold_s = self._detection.resolve_hold_s * 2.0 ** (0 if gone_builds else self.doublings)
-        before, cleared = self.failure.recovering, self.failure.cleared_builds
-        withdrawn, had_paused = self.failure.withdrawn_builds, self.failure.has_paused
         self._symptoms.update_endings(now)
         is_unseen = is_unseen or self._outages.have_ended(now, self._tested_at)
         endings = [
@@ -253,16 +252,6 @@ class OpenIncident:
         self.failure = self._course.follow(
             self.failure, endings, now, self._hold_s, gone_builds, is_unseen, not_before_at
         )
-        after = self.failure.recovering
-        reasons = [
-            f"it fails without {build}" for build in self.failure.cleared_builds if build not in cleared
-        ]
-        reasons += [f"{build} is gone" for build in self.failure.withdrawn_builds if build not in withdrawn]
-        if after != before:
-            reasons.append(RELAPSE if after is None else RECOVERING)
-        elif self.failure.has_paused != had_paused:
-            reasons.append("it fails again" if had_paused else "it may have stopped")
-        return reasons
 
     def note_outages(self, outages: tuple[Outage, ...], down_since_at: float, now: float) -> None:
         """Record which nodes of its shards are down now, and when the last session there was lost.
@@ -279,43 +268,31 @@ class OpenIncident:
         """The start of the period in which the last failure was due."""
         return self._symptoms.newest_at - self._symptoms.period_s
 
-    def describe(self) -> list[str]:
-        """Let `failure` describe the present failures, or all once they have stopped. Return the changes."""
-        self.failure, changes = self._description.update(self.failure, self._symptoms, self._outages)
-        # The change from the present to the past is no news beside the recovery.
-        return changes if self.failure.is_failing or not self.reported.is_failing else []
+    def describe(self) -> None:
+        """Let `failure` describe the present failures, or all once they have stopped."""
+        self.failure = self._description.update(self.failure, self._symptoms, self._outages)
 
-    def escalate(self, has_own_share: bool, now: float) -> list[str]:
-        """Count an escalation if there is one, and return a sentence about it.
+    def escalate(self, has_own_share: bool, now: float) -> None:
+        """Count an escalation if there is one.
 
         `has_own_share` is False if `current` may count other failures too.
         """
-        failure, kinds = self.failure, list[Kind]()
+        failure = self.failure
         if not failure.is_failing:
-            return []
+            return
         if now >= self._outages.down_since_at + STEADY_S:
             self._harm.note_down(failure.down_shards, now)
         for symptom in self._times.present(failure):
             origin = self.symptoms[Kind.UNDELIVERED] if self._symptoms.is_by_split_store(symptom) else symptom
             after_onset_s = self._times.begin_wall(origin, failure) - failure.onset_wall
             # A failure that seems to have another cause gets the time to become an incident, with a page of its own.
-            wait_s = STEADY_S if self._attribution.owns(symptom) else LASTING_S
+            wait_s = STEADY_S if self.attribution.owns(symptom) else LASTING_S
             if after_onset_s < FIRST_PAGE_S or self._times.lasted_s(symptom, failure) >= wait_s:
                 self._harm.note_kind(symptom.present.kind, after_onset_s)
-                kinds.append(symptom.present.kind)
         if has_own_share:
             self._harm.note_share(failure, now)
-        match self._harm.take_escalation(now):
-            case None:
-                return []
-            case Escalation.DOWN:
-                reason = "no client can connect"
-            case Escalation.GRAVER:
-                reason = max(kinds, key=severity_of).value
-            case Escalation.TOTAL | Escalation.FAR_MORE:
-                reason = f"{failure.current.share:.0%} fail"
-        self.failure = replace(failure, escalations=failure.escalations + 1)
-        return [f"much graver than before: {reason}"]
+        if self._harm.take_escalation(now) and not is_same_network_fault(self.reported, failure):
+            self.failure = replace(failure, escalations=failure.escalations + 1)
 
     def other_faults(self, history: TrialHistory, now: float, proof: float) -> list[Fault]:
         """Return the faults in `history` that were counted in this incident, but certainly have another cause.
@@ -325,14 +302,14 @@ class OpenIncident:
         if self.failure.escalations and self._harm.is_total(self.failure):
             return []  # it has paged for this already
         recovered_at = self._course.recovered_at
-        return list(self._attribution.other_faults(self.failure, history, now, proof, recovered_at))
+        return list(self.attribution.other_faults(self.failure, history, now, proof, recovered_at))
 
     def give_up(self, fault: Fault, owner: "OpenIncident", past: Sequence[TrialRecord]) -> None:
         """Move one fault from this incident to `owner`, and compute the failure rates again from `past`, oldest trial first."""
         symptom = self.symptoms[fault.kind]
-        owner._attribution.take_over(fault)
-        own_places = self._attribution.places(fault.kind)
-        symptom.exclude(owner.failure.id, Exclusion(owner._attribution.places(fault.kind), own_places), past)
+        owner.attribution.take_over(fault)
+        own_places = self.attribution.places(fault.kind)
+        symptom.exclude(owner.failure.id, Exclusion(owner.attribution.places(fault.kind), own_places), past)
         # What is left of a kind without a place here, such as a session that a restart ended, is followed by the other incident.
         given_up = {shard for shard in fault.shards if not own_places or not symptom.fails_in(shard)}
         # If nothing would be left, the symptom stays as it is: an incident needs one, whose recovery resolves it.
@@ -345,8 +322,8 @@ class OpenIncident:
             self.failure, shards=tuple(shard for shard in self.failure.shards if shard in shards)
         )
         symptom.located = symptom.scope
-        self._attribution.find_cause(self.failure)
-        cause = self._attribution.cause
+        self.attribution.find_cause(self.failure)
+        cause = self.attribution.cause
         if cause and cause.kind is fault.kind and past and past[0].due_at < fault.onset_at <= cause.onset_at:
             # So far the onset was that of the fault that began first.
             own = [trial for trial in past if covers(cause.rule, trial.labels)]
@@ -366,20 +343,15 @@ class OpenIncident:
     # --- other incidents
 
     @property
-    def cause(self) -> Fault | None:
-        return self._attribution.cause
-
-    @property
     def is_ticket(self) -> bool:
         return not self._detection.slow_pages and self.symptoms.keys() == {Kind.LATE}
 
     def unexplained(self) -> list[DiagnosedSymptom]:
         """Return the symptoms that are not at the place of its cause, or have no place."""
-        others = (one for one in self.symptoms.values() if self.cause and one.alarm is not self.cause.kind)
+        cause = self.attribution.cause
+        others = (one for one in self.symptoms.values() if cause and one.alarm is not cause.kind)
         return [
-            one
-            for one in others
-            if not (self._attribution.owns(one) or self._symptoms.is_by_split_store(one))
+            one for one in others if not (self.attribution.owns(one) or self._symptoms.is_by_split_store(one))
         ]
 
     def release(self, kind: Kind) -> DiagnosedSymptom:
@@ -391,7 +363,7 @@ class OpenIncident:
 
     def has_cause_of(self, fault: Fault) -> bool:
         """Return True if `fault` probably has the cause of this incident, such as the same broken node."""
-        return self._attribution.has_cause_of(fault, self.failure)
+        return self.attribution.has_cause_of(fault, self.failure)
 
     def take_back_relapse(self, fault: Fault) -> None:
         """Pause if `fault`, which it has given up, is all that has failed since its last recovery."""
@@ -413,8 +385,8 @@ class OpenIncident:
         count here.
         """
         for kind, symptom in self.symptoms.items():
-            if kind in other.symptoms and (places := other._attribution.places(kind)):
-                exclusion = Exclusion(places, self._attribution.places(kind) if keeps else ())
+            if kind in other.symptoms and (places := other.attribution.places(kind)):
+                exclusion = Exclusion(places, self.attribution.places(kind) if keeps else ())
                 symptom.exclude(other.failure.id, exclusion, history.of(symptom.source))
 
     def stop_excluding(self, other: IncidentId, at: float) -> None:

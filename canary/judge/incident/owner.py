@@ -18,8 +18,6 @@ from canary.events import (
     IncidentId,
     Kind,
     MaintenanceChanged,
-    PathEvidence,
-    PathMeasured,
     Rate,
 )
 from canary.events.fleet_memory import FleetMemory
@@ -165,22 +163,6 @@ class Owner:
     def observe(self, changed: MaintenanceChanged) -> None:
         self._hold.observe(changed)
 
-    def observe_path(self, measured: PathMeasured) -> None:
-        self.paths.observe(measured)
-        for group in self._open:
-            if (reported := group.reported) and measured.shard in reported.shards:
-                path = self._path_of(group.incident(measured.at + self.wall_offset_s), group)
-                if (path and path.finding) != (reported.path and reported.path.finding):
-                    group.news.append(f"the path is {path.finding.value if path else 'no longer suspected'}")
-                    group.due_at = -inf
-
-    def _path_of(self, incident: Incident, group: _Group) -> PathEvidence | None:
-        try:
-            return self.paths.evidence(incident, group.reported.path if group.reported else None)
-        except Exception as error:  # noqa: BLE001 - the failure must still page
-            self.on_bug(PART, error)
-            return None
-
     def report(self, failure: FailureRecord, news: str, opens_at: float = -inf) -> None:
         """Record the present state of a failure.
 
@@ -259,6 +241,8 @@ class Owner:
     def _has_escalated(self, failure: FailureRecord, group: _Group) -> bool:
         if group.failures.keys() == {failure.id} and not failure.users:  # its judge has measured all the harm
             return failure.escalations > group.failures[failure.id].escalations
+        if group.reported and is_same_network_fault(group.reported, failure):
+            return False
         return escalation_between(group.paged, self._added_harm(failure, group)) is not None
 
     def _added_harm(self, failure: FailureRecord, group: _Group) -> Harm:
@@ -288,11 +272,6 @@ class Owner:
         wall = now + self.wall_offset_s
         outlasting = group.take_outlasting()
         incident, reason = group.incident(wall), "; ".join(dict.fromkeys(group.news)) or RECOUNTED
-        incident = replace(incident, path=self._path_of(incident, group))
-        if group.reported and is_same_network_fault(group.reported, incident):
-            # Chance decides whether a lost packet delays a message or ends a session.
-            group.escalations = group.reported.escalations
-            incident = replace(incident, escalations=group.escalations)
         is_retested = any(wall < retest.ends_wall for retest in self.memory.retests.values())
         group.news, group.due_at, group.recount_at = [], inf, now + recount_s(incident, wall, is_retested)
         change = Change.UPDATED if group.reported else Change.OPENED

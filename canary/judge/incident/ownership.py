@@ -56,7 +56,7 @@ def _at_place_of(faults: Sequence[Fault], incidents: Sequence[OpenIncident]) -> 
 
 def _likelihood(incident: OpenIncident, failed_at: float) -> tuple[bool, bool]:
     """Return a key that is higher if the incident's cause lasted until a failure, and is an outage."""
-    cause = incident.cause
+    cause = incident.attribution.cause
     if cause is None or cause.kind not in incident.symptoms:
         return incident.failure.is_failing, False
     last_at = max(incident.symptoms[cause.kind].failure_times(), default=-inf)
@@ -75,7 +75,7 @@ def _is_apart(fault: Fault, incident: OpenIncident) -> bool:
     is_later = fault.onset_at > min(one.onset_at for one in incident.symptoms.values()) + FIRST_PAGE_S
     if not (is_located and is_later) or fault.kind in (*incident.symptoms, *incident.failure.kinds):
         return False
-    cause = incident.cause
+    cause = incident.attribution.cause
     if cause and (not cause.place.has_unnamed or is_total(cause.rule)):
         return not incident.has_cause_of(fault)
     # Some failed calls without a node do not explain that a node loses heartbeats much later.

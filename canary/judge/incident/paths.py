@@ -223,7 +223,10 @@ class Paths:
 
 
 def is_same_network_fault(before: FailureRecord, now: FailureRecord) -> bool:
-    """Return True if a bad network explains both states, and has not failed completely in between."""
+    """Return True if a bad network explains both states, and has not failed completely in between.
+
+    That is no escalation: chance decides whether a lost packet delays a message or ends a session.
+    """
     if not (before.network_cause and now.network_cause):
         return False
     return (

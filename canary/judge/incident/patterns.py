@@ -19,7 +19,6 @@ from canary.events import (
     Labels,
     Pattern,
     Route,
-    Tried,
 )
 from canary.judge.failed_calls import GAP_MAX_S
 from canary.judge.incident.diagnosis import DiagnosedSymptom
@@ -31,7 +30,7 @@ from canary.judge.incident.groups import (
     find_split,
     still_fits,
 )
-from canary.judge.incident.history import TrialRecord
+from canary.judge.incident.history import TrialHistory, TrialRecord
 from canary.judge.incident.scope import fit
 from canary.judge.renewals import BY_A_FULL_PROXY
 from canary.judge.timeline import Timeline
@@ -56,16 +55,10 @@ RENEWALS_MIN, RENEWALS = 2, 4
 
 
 class Patterns:
-    """Pass each call to `observe`, and each diagnosed symptom to `follow`."""
+    """Pass each diagnosed symptom to `follow`."""
 
-    def __init__(self, timeline: Timeline) -> None:
-        self._timeline = timeline
-        self._renewals: dict[CanaryName, Tried] = {}
-        """The last renewal of each canary."""
-
-    def observe(self, call: Tried) -> None:
-        if call.aspect is Aspect.CONNECT and not call.excused:
-            self._renewals[call.canary] = call
+    def __init__(self, timeline: Timeline, history: TrialHistory) -> None:
+        self._timeline, self._history = timeline, history
 
     def are_balanced(self, shards: Iterable[str]) -> bool:
         return self._timeline.balanced.issuperset(shards)
@@ -95,7 +88,9 @@ class Patterns:
 
     def _of_renewals(self, shard: str, from_at: float) -> Pattern | None:
         opened_at = {one.canary: one.at for one in self._timeline.open_sessions(shard)}
-        calls = [one for one in self._renewals.values() if one.at >= opened_at.get(one.canary, inf)]
+        attempts = self._history.calls[shard, Aspect.CONNECT]
+        renewals = {one.canary: one for one in attempts if not (one.excused or one.is_for_alert)}
+        calls = [one for one in renewals.values() if one.at >= opened_at.get(one.canary, inf)]
         latest = sorted((one for one in calls if one.at >= from_at), key=attrgetter("began_at"))[-RENEWALS:]
         have_failed = len(latest) >= RENEWALS_MIN and all(one.error for one in latest)
         return Pattern(Form.NEW_REFUSED) if have_failed else None

@@ -56,11 +56,16 @@ def blank_failure(name: IncidentId, kind: Kind, opened_wall: float) -> FailureRe
 
 
 def with_alarm(failure: FailureRecord, alarm: Alarm, wall_offset_s: float) -> FailureRecord:
-    """Return a copy of `failure` whose shards and onset include those of `alarm`."""
+    """Return a copy of `failure` whose shards and onset include those of `alarm`.
+
+    It is a ticket while each of its alarms was for slow arrivals, unless the caller lets those page. Arrivals
+    after the deadline have the kind `late` too, but their alarm is that of missing heartbeats.
+    """
     return replace(
         failure,
         shards=tuple(dict.fromkeys([*failure.shards, alarm.shard])),
         onset_wall=min(failure.onset_wall, alarm.onset_at + wall_offset_s),
+        is_ticket=alarm.kind is Kind.LATE and (failure.is_ticket or not failure.shards),
     )
 
 

@@ -27,8 +27,6 @@ ALARM_TRIALS = 2
 ROUND_S, ROUNDS_KEPT = 20.0, 7
 """Regular probes whose results come within this time are one round. So many rounds give their pace."""
 
-UNKNOWN_PACE_S = 1.0
-"""The least time between two clean trials that an estimate assumes before it has measured one."""
 
 LATE_TOLERATED = 0.02
 """Share of late arrivals in health: 1 % exceed the learned q99 by definition, and normal latency may drift to twice that."""
@@ -50,16 +48,16 @@ class _Count(NamedTuple):
 
 
 class _Rounds:
-    """The rhythm of regular probes. Those of several nodes may come together, and then none comes for minutes."""
+    """The pace of trials. The probes of several nodes may come together, minutes after the last."""
 
-    def __init__(self) -> None:
+    def __init__(self, trials: int = 0) -> None:
         self._rounds = deque[_Count](maxlen=ROUNDS_KEPT)
         """The number of trials before each round, and when it began."""
-        self._trials = 0
+        self._trials = trials
 
-    def note(self, trials: int, at: float) -> None:
+    def note(self, trials: int, at: float, round_s: float) -> None:
         """Record the number of all trials so far, and when the last one was made."""
-        if trials > self._trials and (not self._rounds or at > self._rounds[-1].at + ROUND_S):
+        if trials > self._trials and (not self._rounds or at > self._rounds[-1].at + round_s):
             self._rounds.append(_Count(self._trials, at))
         self._trials = trials
 
@@ -94,10 +92,6 @@ class Recovery:
         self._odds = 1.0
         self.failed_at = inf
         """When the time without a failure began. Infinite until that is known."""
-        self._first_clean = _Count(0, -inf)
-        """The length of the present row of clean trials when it was first noted, and that time."""
-        self._last_clean = _Count(0, -inf)
-        """The length of that row, and when it last grew."""
         self._assumed_loss = loss
         """The failure rate as far as it is known without the results of `bet`."""
         self._failures = 0
@@ -189,34 +183,18 @@ class Recovery:
         is_over = any(quiet_s >= wait_s and not lacking for wait_s, lacking in self._proofs(hold_s))
         return quiet_s if is_over else None
 
-    def note_time(self, now: float) -> None:
-        """Call this about once a second, so that `over_at` knows the pace of the clean trials."""
-        if not self._first_clean.trials or self.clean < self._last_clean.trials:
-            self._first_clean = _Count(self.clean, now)
-        if self.clean != self._last_clean.trials:
-            self._last_clean = _Count(self.clean, now)
+    def note_time(self, now: float, is_regular: bool = False) -> None:
+        """Call this about once a second, for `over_at`. Regular trials keep their pace after the failure."""
+        if not (self.clean or is_regular):
+            self._rounds = _Rounds(self._trials)
+            return
+        round_s = ROUND_S if is_regular else 0.0
         # A failure is known only at its deadline, which must not shift its round.
-        self._rounds.note(self._trials + self.clean, now if self.clean else min(self.failed_at, now))
+        self._rounds.note(self._trials + self.clean, now if self.clean else min(self.failed_at, now), round_s)
 
-    def over_at(self, now: float, hold_s: float) -> float:
-        """Estimate when the failure will be over, if clean trials keep coming at their pace so far."""
-        first = self._first_clean
-        if not self.clean or not first.trials:
-            return now + hold_s
-        # The estimate stays the same between two trials, unless the next one is overdue.
-        gaps, counted_at = max(self.clean - first.trials, 1), self._last_clean.at
-        if now - counted_at > (counted_at - first.at) / gaps:
-            counted_at = now
-        quiet_at = min(self.failed_at, now)
-        trial_s = (counted_at - first.at) / gaps
-        if self.clean == first.trials:  # all came at once, which shows no pace
-            trial_s = max(trial_s, UNKNOWN_PACE_S)
-        proofs = self._proofs(hold_s)
-        return min(max(now, quiet_at + wait_s, counted_at + lacking * trial_s) for wait_s, lacking in proofs)
-
-    def regular_over_at(self, now: float, hold_s: float, period_s: float) -> float:
-        """Do the same as `over_at` for trials that keep the pace which they had during the failure."""
-        quiet_at = min(self.failed_at, now)
+    def over_at(self, now: float, hold_s: float, period_s: float) -> float:
+        """Estimate when the failure will be over, if the trials keep the pace of their latest rounds."""
+        quiet_at = min(self.failed_at, now) if self.clean else now
         return min(
             max(quiet_at + wait_s, self._rounds.done_at(lacking, period_s, now))
             for wait_s, lacking in self._proofs(hold_s)

@@ -1,6 +1,7 @@
 """What is known about one symptom."""
 
-from msgspec import Struct
+from msgspec import Struct, convert
+from msgspec.structs import replace
 
 from canary.events import FailureRecord, HeartbeatId, Kind, Rate, Route, Scope
 
@@ -24,14 +25,5 @@ class Summary(Struct, frozen=True, gc=False):
     @staticmethod
     def carried_in(failure: FailureRecord) -> "Summary":
         """Return the leading symptom of an incident that an earlier run has left open."""
-        return Summary(
-            kind=failure.kind,
-            scope=failure.scope,
-            reason=failure.reason,
-            examples=failure.examples,
-            stored=failure.stored,
-            replayed=failure.replayed,
-            unfound=0,  # their lookups have ended with that run
-            stranded=failure.stranded,
-            routes=failure.routes,
-        )
+        summary = convert(failure, Summary, from_attributes=True)
+        return replace(summary, unfound=0)  # their lookups have ended with that run

@@ -149,6 +149,8 @@ class Symptom:
         """Share of trials, 0 to 1, that fail on a healthy shard."""
         self.onset_at = -inf if since == -inf else inf
         """When the failure began; -inf if that was in an earlier run."""
+        self.first_call_at = inf
+        """Since when its calls have failed in a row."""
         self.has_news = False
         """Something failed between the last two evaluations."""
         self._exclusions: dict[IncidentId, Exclusion] = {}
@@ -231,21 +233,21 @@ class Symptom:
         if self.source is Aspect.LOOK and Kind.STALE in trial.failed:
             self._unsettled.append(trial)
 
-    def add_failed_calls(self, calls: FailedCalls, is_recovering: bool) -> float:
-        """Count the failed calls that belong to it for the duration. Return the time of the first, or inf.
+    def add_failed_calls(self, calls: FailedCalls, is_recovering: bool) -> None:
+        """Count the failed calls that belong to it for the duration.
 
         These have failed in a row with its trials. Until the incident recovers, those soon after count too:
         a call becomes a trial only after half a minute, and the failure would seem to pause meanwhile.
         """
         if self.source not in (Aspect.SESSION, Aspect.CONNECT, Aspect.READ):
-            return inf
+            return
         canaries = {route.receiver for route in self.affected}
         later_s = 0.0 if is_recovering or self.source is Aspect.SESSION else GAP_MAX_S
         rows = calls.overlapping(self.source, canaries, self.onset_at, self._last_failure_at(inf) + later_s)
         for row in rows:
             self._cut_short_at = max(self._cut_short_at, row.last_at)
             self._recovery.fail(row.last_at)
-        return min((row.first_at for row in rows), default=inf)
+        self.first_call_at = min((row.first_at for row in rows), default=inf)
 
     def exclude(self, other: IncidentId, exclusion: Exclusion, past: Iterable[TrialRecord]) -> None:
         """Stop counting the trials of the incident `other`, and count those in `past` again."""

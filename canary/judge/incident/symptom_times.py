@@ -4,7 +4,6 @@ from collections.abc import Sequence
 from math import inf
 
 from canary.events import Aspect, Episode, FailureRecord, Kind, Outage
-from canary.judge.failed_calls import FailedCalls
 from canary.judge.incident.course import Course
 from canary.judge.incident.diagnosis import DiagnosedSymptom
 from canary.judge.incident.episodes import Episodes
@@ -20,14 +19,6 @@ class SymptomTimes:
     ) -> None:
         self.episodes = episodes
         self._symptoms, self._course, self._wall_offset_s = symptoms, course, wall_offset_s
-        self._first_call_at: dict[Kind, float] = {}
-        """For each symptom, since when its calls have failed in a row; infinity if it has none."""
-
-    def add_failed_calls(self, calls: FailedCalls, is_recovering: bool) -> float:
-        """Count the failed calls for the symptoms. Return the Unix time of the first, or infinity."""
-        symptoms = self._symptoms.by_alarm.items()
-        self._first_call_at = {kind: one.add_failed_calls(calls, is_recovering) for kind, one in symptoms}
-        return min(self._first_call_at.values()) + self._wall_offset_s
 
     def present(self, failure: FailureRecord) -> list[DiagnosedSymptom]:
         """Return the symptoms that go on. A recovering incident has none."""
@@ -38,9 +29,9 @@ class SymptomTimes:
 
     def begin_wall(self, symptom: Symptom, failure: FailureRecord) -> float:
         """Return when a present symptom began, or when it returned."""
-        first_call_at = self._first_call_at.get(symptom.alarm, inf)
-        if symptom.source is Aspect.CONNECT and first_call_at < inf:  # a pause between renewals is no end
-            return first_call_at + self._wall_offset_s
+        # A pause between renewals is no end.
+        if symptom.source is Aspect.CONNECT and symptom.first_call_at < inf:
+            return symptom.first_call_at + self._wall_offset_s
         if symptom.alarm not in self.episodes.ended_wall and symptom.onset_at > -inf:
             return symptom.onset_at + self._wall_offset_s
         ended_wall = self.episodes.ended_wall.get(symptom.alarm, -inf)

@@ -15,7 +15,6 @@ To the judge of a function, a probe is a heartbeat. So it uses the same ledger a
 | `health`        | what the heartbeats show about failures of text and about restarts                 |
 | `excuses`       | removes the failures that a restart or a failure of text explains, before they page |
 | `pace`          | asks for extra probes after a failure                                              |
-| `lateness`      | tells late results from missing ones                                               |
 | `accounts`      | reports the users of the probes that fail as accounts                              |
 | `delays`        | how soon a function that stops raises its alert, for `canary config`               |
 | `budget`        | shares the budgets of false alarms                                                 |

@@ -2,6 +2,7 @@
 
 import dataclasses
 from collections.abc import Iterable, Sequence
+from functools import partial
 from math import inf
 
 from msgspec.structs import replace
@@ -36,6 +37,7 @@ from canary.events import (
     Unanswered,
 )
 from canary.judge.batches import Batch, flat
+from canary.judge.incident.incidents import Incidents
 from canary.judge.incident.measuring.meter import Measuring
 from canary.judge.incident.owner import Owner
 from canary.judge.ledger import Ledger
@@ -44,7 +46,6 @@ from canary.judge.probe_results import UNACCEPTED
 from canary.judge.probes.budget import PROBE_WEIGHTS, detection_of_function
 from canary.judge.probes.excuses import Excuses
 from canary.judge.probes.health import TextHealth
-from canary.judge.probes.lateness import Lateness
 from canary.judge.probes.pace import REFUSED_S, Pace, ProbeState
 from canary.judge.probes.results import Results, probe_of, route_of
 from canary.probe_plan import ProbeGroup
@@ -111,9 +112,6 @@ class FunctionWatch:
         self._pace = Pace(group, is_brief, self._results.open)
         self._interrupted: set[HeartbeatId] = set()
         """The open probes whose receiver has lost its session while their result was overdue."""
-        self._lateness = Lateness()
-        self._late_s = {failure.id: failure.late_s for failure in carried}
-        """The lateness with which each open incident was last reported."""
         self._is_rate_limited = any(failure.is_rate_limited for failure in carried)
         """Whether the last call that failed was refused by a rate limit."""
         self._error = next((failure.reason for failure in carried), "")
@@ -129,10 +127,13 @@ class FunctionWatch:
             # To the pager, a late result is one that has missed its deadline.
             carried=[_missed_as(Kind.UNDELIVERED, one) if one.kind is Kind.LATE else one for one in carried],
             weights=PROBE_WEIGHTS,
-            kept=KEPT,
-            has_extra_trials=self._pace.can_prove,
-            min_nodes={group.shard: config.shard(group.shard).min_nodes},
-            measuring=Measuring(is_of_probes=True),
+            make_diagnosis=partial(
+                Incidents,
+                kept=KEPT,
+                has_extra_trials=self._pace.can_prove,
+                min_nodes={group.shard: config.shard(group.shard).min_nodes},
+                measuring=Measuring(is_of_probes=True),
+            ),
         )
         self._pager.detector.divide_sends(min(REFUSED_S, function.period_s))
         self._advanced_at = -inf
@@ -299,10 +300,9 @@ class FunctionWatch:
         # The results get the findings first: they show a failure also if it is excused and does not page.
         # Only `Pager.advance` changes incidents, so nothing that `follow` returns is needed.
         addressed, uncounted = self._results.observe(flat(findings)), self._pace.short_form.uncounted
-        counted = [*self._excuses.filter(one for one in addressed if probe_of(one) not in uncounted)]
-        for finding in counted:
-            self._lateness.observe(finding)
-        self._pager.follow([*counted])
+        self._pager.follow(
+            [*self._excuses.filter(one for one in addressed if probe_of(one) not in uncounted)]
+        )
 
     def _report(self, failure: FailureRecord, news: str) -> None:
         function = self._group.function
@@ -313,18 +313,9 @@ class FunctionWatch:
             is_rate_limited=self._is_rate_limited and failure.kind is Kind.REJECTED,
             reason=self._error if failure.kind is Kind.UNDELIVERED else failure.reason,
         )
-        self._owner.report(self._with_lateness(failure), news, self._advanced_at + self._gather_s)
-
-    def _with_lateness(self, failure: FailureRecord) -> FailureRecord:
-        known_s = self._late_s.pop(failure.id, None)
-        if failure.kind not in MISSED:
-            return failure
-        onset_at = failure.onset_wall - self._owner.wall_offset_s
-        late_s = self._lateness.late_s(onset_at - PAUSE_S, self._advanced_at, known_s)
-        if failure.resolved_wall is None:
-            self._late_s[failure.id] = late_s
-        kind = Kind.UNDELIVERED if late_s is None else Kind.LATE
-        return replace(_missed_as(kind, failure), late_s=late_s)
+        if failure.kind in MISSED:
+            failure = _missed_as(Kind.LATE if failure.late_s else Kind.UNDELIVERED, failure)
+        self._owner.report(failure, news, self._advanced_at + self._gather_s)
 
 
 def _missed_as(kind: Kind, failure: FailureRecord) -> FailureRecord:

@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from canary.events import (
     AddressPath,
+    Aspect,
     Change,
     Kind,
     Outage,
@@ -17,13 +18,12 @@ from canary.events import (
     Rule,
     Scope,
 )
-from canary.judge.bugs import raise_bug
 from canary.judge.incident.cause import Fault, Place
 from canary.judge.incident.merged_fields import combined
-from canary.judge.incident.owner import Owner
 from canary.judge.incident.paths import Paths
 from canary.outputs.briefing import briefing, is_down
 from canary.outputs.briefing.next_step import Action
+from tests.judge.incident.stories import OFFSET_S, Story
 from tests.outputs.page.states import CANARIES
 from tests.outputs.records import WALL_OFFSET_S, incident
 from tests.support.golden import assert_golden
@@ -113,16 +113,29 @@ def test_a_chat_that_cannot_be_reached_is_not_called_down_also_after_the_repair(
     assert paths.evidence(outlasting, cut.path) is None
 
 
+def paged_over(address: AddressPath, aspect: Aspect, kind: Kind) -> Story:
+    """Return a story in which all tests of one aspect have failed for 40 s, over a path like this."""
+    story = Story(paths=Paths((), OFFSET_S))
+    story.tries[aspect] = lambda labels: kind
+    play_over(story, address, 5)
+    story.page("us", onset_at=0, kind=kind)
+    play_over(story, address, 35)
+    return story
+
+
+def play_over(story: Story, address: AddressPath, seconds: int) -> None:
+    for _ in range(seconds):
+        story.paths.observe(replace(measured(story.now, address), shard="us"))
+        story.play(1)
+
+
 def test_a_new_finding_is_reported_at_once_and_only_once():
-    owner = Owner([], [], WALL_OFFSET_S, str, raise_bug, paths=Paths(CANARIES, WALL_OFFSET_S))
-    owner.report(failure(), "page")
-    changes = owner.advance(104)
-    for at in (105, 106):
-        owner.observe_path(measured(at, DEAD))
-        changes += owner.advance(at)
-    assert [(one.change, bool(one.incident.path)) for one in changes] == [
-        (Change.OPENED, False),
-        (Change.UPDATED, True),
+    story = paged_over(CLEAN, Aspect.SEND, Kind.UNACKED)
+    assert story.incident.path is None
+    story.changes.clear()
+    play_over(story, DEAD, 5)
+    assert [(one.change, one.at, one.incident.path.finding) for one in story.changes] == [
+        (Change.UPDATED, 41, PathFinding.UNREACHABLE)
     ]
 
 
@@ -137,13 +150,13 @@ def test_the_network_is_no_explanation_if_the_chat_fails_for_a_region_with_a_cle
 
 @pytest.mark.parametrize(("later", "escalations"), [(HEAVY, 0), (DEAD, 1), (MUTE, 1)])
 def test_a_lossy_path_pages_again_only_if_it_is_cut_or_the_chat_fails(later, escalations):
-    owner = Owner([], [], WALL_OFFSET_S, str, raise_bug, paths=paths_with(HEAVY))
-    owner.report(failure(Kind.LATE, 20), "page")
-    owner.advance(108)
-    for at in range(109, 113):
-        owner.observe_path(measured(at, later))
-    owner.report(replace(failure(Kind.DETACHED, 20), escalations=1), "graver")
-    assert owner.advance(113)[0].incident.escalations == escalations
+    story = paged_over(HEAVY, Aspect.ARRIVAL, Kind.LATE)
+    story.tries[Aspect.SESSION] = lambda labels: Kind.DETACHED if story.now % 2 else None
+    play_over(story, HEAVY, 10)
+    for _ in range(12):
+        story.paths.observe(replace(measured(story.now, later), shard="us"))
+    story.page("us", onset_at=40, kind=Kind.DETACHED)
+    assert story.incident.escalations == escalations
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from canary.events import UNKNOWN, Attached, End, Kind, Labels, Live, Route
-from canary.judge.incident.history import TrialRecord
+from canary.judge.incident.history import TrialHistory, TrialRecord
 from canary.judge.incident.patterns import Patterns
 from canary.judge.incident.summary import Summary
 from canary.judge.timeline import Timeline
@@ -35,5 +35,5 @@ def test_a_cut_off_node_shows_in_the_first_two_rounds_of_a_canary_on_it(renews, 
     trials = [trial(*each) for each in product((10.5, 11.5), ends, ends)]
     symptom.preceding = [one for one in trials if is_early and one.labels.sender == c]
     symptom.latest = [one for one in trials if one not in symptom.preceding]
-    Patterns(timeline).follow(symptom, 1.0)
+    Patterns(timeline, TrialHistory()).follow(symptom, 1.0)
     assert symptom.pattern.groups == (("c",), ("a", "b"))

@@ -259,7 +259,7 @@ def test_the_first_clean_trials_already_predict_the_end(trials_per_s):
         for _ in range(trials_per_s):
             one.bet(failed=False)
         one.note_time(now := now + 1)
-        estimates.append(one.over_at(now, hold_s=10))
+        estimates.append(one.over_at(now, hold_s=10, period_s=1))
     assert estimates[1] == pytest.approx(now, abs=1)
 
 
@@ -270,4 +270,4 @@ def test_a_burst_of_clean_trials_does_not_predict_that_the_others_come_at_once()
     for _ in range(2):
         one.bet(failed=False)
     one.note_time(60)
-    assert 61 < one.over_at(60, hold_s=10) < 90
+    assert 61 < one.over_at(60, hold_s=10, period_s=1) < 90

@@ -5,6 +5,7 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from math import inf
+from statistics import median
 
 from msgspec.structs import replace
 
@@ -15,6 +16,7 @@ from canary.events import (
     FailureRecord,
     IncidentId,
     Kind,
+    Live,
     Rate,
     ResultRow,
     ShardResults,
@@ -24,6 +26,7 @@ from canary.judge.incident.measuring.calls import slow_read_s
 from canary.judge.incident.measuring.deliveries import due_deliveries, probe_results
 from canary.judge.incident.measuring.heartbeats import HeartbeatTests, SlowBound
 from canary.judge.incident.measuring.reading import NO_ROW, Due, Reading
+from canary.judge.incident.measuring.window import LATE_MARGIN
 from canary.judge.results.rows import (
     Alarms,
     alarmed_kinds,
@@ -84,10 +87,23 @@ class Meter:
             current=current if current.missed and not failure.has_stopped else Rate(0, 0),
             worst=max(worst, carried_worst, mean, key=lambda rate: rate.share),
             deliveries=mean,
-            late_s=self._read_s(failure) if failure.kind is Kind.UNREADABLE else None,
+            late_s=self._late_result_s(failure, now) if is_of_probes else self._read_s(failure),
         )
 
+    def _late_result_s(self, failure: FailureRecord, now: float) -> float | None:
+        """Return the usual time of late results. None if most are missing, and too old to still arrive."""
+        from_at = failure.onset_wall - self._timeline.wall_offset_s - PROBE_ROUND_S
+        missed = [one for one in self._history.since(Aspect.LIVE, from_at) if one.live is Live.MISSED]
+        late_s = [one.latency_s for one in missed if one.latency_s is not None]
+        usual_s = median(late_s) if late_s else failure.late_s
+        if usual_s is None or failure.kind not in (Kind.UNDELIVERED, Kind.LATE):
+            return None
+        missing = sum(one.latency_s is None and one.due_at < now - LATE_MARGIN * usual_s for one in missed)
+        return usual_s if len(late_s) >= missing else None
+
     def _read_s(self, failure: FailureRecord) -> float | None:
+        if failure.kind is not Kind.UNREADABLE:
+            return None
         onset_at = failure.onset_wall - self._timeline.wall_offset_s
         reads = (one for shard in failure.shards for one in self._history.calls[shard, Aspect.READ])
         failed = [one for one in reads if one.error and one.at >= onset_at]

@@ -42,7 +42,7 @@ class Proof:
         self._crossings = Crossings()
         self._lost_at = self._clean_at = self._failed_at = -inf
         self.unclear_until = -inf
-        """Until then, successes show no pause: a stall excused the failures, or new sessions failed."""
+        """Until then, successes show no pause, because new sessions have failed."""
         self._first_at = self._advanced_at = inf
         self._measure()
         # The sessions of an earlier run have ended with it.
@@ -77,9 +77,6 @@ class Proof:
         if any(one.name == canary for one in self._canaries):
             self._search.note_failed_attempt()
             self.unclear_until = max(self.unclear_until, at + ATTEMPT_GAP_S)
-
-    def note_stall(self, at: float) -> None:
-        self.unclear_until = max(self.unclear_until, at)
 
     def _lost_like(self, nodes: NodePair) -> list[NodePair]:
         """Return the lost pairs that a trial repeats. If one node is in all, any other can be its partner."""

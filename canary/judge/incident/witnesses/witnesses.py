@@ -47,10 +47,6 @@ class Witnesses:
         for proof in self._all_proofs():
             proof.note_failed_attempt(call.canary, call.at)
 
-    def note_stall(self, at: float) -> None:
-        for proof in self._all_proofs():
-            proof.note_stall(at)
-
     def follow(self, current: OpenIncident, now: float, may_move: bool, is_rolled_back: bool) -> bool:
         """Update `unobserved` of an incident, and return True if successes do not show its recovery.
 
@@ -74,7 +70,8 @@ class Witnesses:
         doubted = [proof for proof in proofs if proof.doubt]
         quiet_from_at = current.last_failure_at(now)
         if not current.failure.unobserved:
-            quiet_from_at = max([quiet_from_at, *(one.unclear_until for one in doubted)])
+            stalls_at = (one.at for one in self._history.stalls)  # a stall excuses the failures
+            quiet_from_at = max([quiet_from_at, *stalls_at, *(one.unclear_until for one in doubted)])
         is_quiet = all(may_move and one.is_quiet_since(quiet_from_at) for one in doubted)
         are_back = bool(doubted) and all(one.is_back for one in doubted)
         if is_quiet and not are_back:

@@ -1,0 +1,64 @@
+"""Decides which changes of an open failure are reported at once. Other changes wait for the next count.
+
+The text becomes the `reason` of the event. `canary/outputs/news/` decides whether people get a message.
+"""
+
+from canary.events import ASPECTS, FailureRecord, Rate, Scope
+from canary.judge.incident.cause import plain_words
+from canary.judge.incident.phases import phase_of
+from canary.judge.incident.scope import spell
+from canary.judge.ledger.calls import CALL_RULES
+from canary.judge.place.suspects import scope_nodes
+from canary.judge.results.leading import leading_row
+from canary.judge.results.rows import summed
+
+SHARE_STEP = 0.1
+"""A change of the share that fails now is reported at once from this size on."""
+
+
+def changes_between(reported: FailureRecord, failure: FailureRecord) -> list[str]:
+    """Return a text for each change, such as `phase: paused`."""
+    before, after = _findings(reported), _findings(failure)
+    changes = [f"{name}: {value or 'none'}" for name, value in after.items() if value != before[name]]
+    if plain_words(failure.reason) != plain_words(reported.reason):
+        changes.append(f"error: {failure.reason}")
+    rate = _present_rate(failure)
+    if rate.total and abs(rate.share - _present_rate(reported).share) >= SHARE_STEP:
+        changes.append(f"{rate.share:.0%} fail now")
+    return changes
+
+
+def _findings(failure: FailureRecord) -> dict[str, object]:
+    return {
+        "kinds": ", ".join(kind.value for kind in (failure.kind, *failure.also)),
+        "scope": _scope_text(failure.scope),
+        "earlier scope": failure.earlier and _scope_text(failure.earlier[-1]),
+        "nodes": ", ".join(scope_nodes(failure.scope)),
+        "down": ", ".join([*failure.down_shards, *failure.down_nodes]),
+        "pattern": failure.pattern,
+        "looked up": has_lookups(failure),
+        "deployed": ", ".join(sorted({deploy.build for deploy in failure.deploys})),
+        "gone": ", ".join(failure.withdrawn_builds),
+        "fails without": ", ".join(failure.cleared_builds),
+        "network": failure.path and failure.path.finding.value,
+        "phase": phase_of(failure).value,
+        "unobserved": bool(failure.unobserved),
+        "resolves at": failure.recovering and failure.recovering.resolves_wall,
+        "escalations": failure.escalations,
+    }
+
+
+def _scope_text(scope: Scope) -> str:
+    return ", and ".join(" or ".join(map(spell, rule.conjunctions)) for rule in scope.rules)
+
+
+def has_lookups(failure: FailureRecord) -> bool:
+    return failure.stored.total + failure.replayed.total > 0
+
+
+def _present_rate(failure: FailureRecord) -> Rate:
+    """Return the deliveries that fail now, or else the new connections or reads."""
+    if failure.current.total or failure.has_stopped or ASPECTS[failure.kind] not in CALL_RULES:
+        return failure.current
+    row = leading_row(summed(one.recent for one in failure.measured))
+    return Rate(row.affected, row.tests) if row else failure.current
