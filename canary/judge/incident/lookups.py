@@ -112,15 +112,16 @@ class LookupResults:
         """Return the kind of first lookups that found nothing. They are stale while most of their heartbeats appear late, or still may."""
         missing = {trial.heartbeat for trial in trials if trial.heartbeat}
         unstored = missing & self.unfound.keys()
-        # If the store had them all at the first lookup, it was the replay that lacked them.
-        absent, oracle = (unstored, Oracle.STORED) if unstored else (missing, Oracle.REPLAYED)
+        # If the store had most of them at the first lookup, it was the replay that lacked them.
+        is_of_store = 2 * len(unstored) >= len(missing)
+        absent, oracle = (unstored, Oracle.STORED) if is_of_store else (missing, Oracle.REPLAYED)
         appeared = sum(bool(self.answers.get((one, oracle))) for one in absent)
         # A trial gets a further kind, `lost` or `unreplayed`, if its last lookup finds nothing either.
         stayed_absent = sum(trial.failed.keys() != {Kind.STALE} for trial in trials)
         # The majority decides, because a repair may bring back the last few of many that are gone.
         if appeared > stayed_absent:
             return Kind.STALE
-        if not unstored and any(self.answers.get((one, Oracle.STORED)) for one in missing):
+        if not is_of_store and any(self.answers.get((one, Oracle.STORED)) for one in missing):
             return Kind.UNREPLAYED  # a client that reconnects now misses them, and the history has them
         return Kind.LOST if any(Kind.LOST in trial.failed for trial in trials) else Kind.STALE
 
