@@ -1,5 +1,7 @@
 """The recent test results that an incident carries. `judge/incident/measuring/` measures them."""
 
+from math import sqrt
+
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -87,6 +89,8 @@ class ResultRow(Struct, frozen=True, gc=False):
     0 to 1. None if other agents have sent them."""
     node_pairs: tuple[tuple[str, str], ...] = ()
     """The named nodes of sender and receiver between which tests keep failing or being slow; at most 32."""
+    is_exact: bool = False
+    """True if chance has no part in its share: in several whole rounds, the same routes were affected."""
 
     @property
     def kind(self) -> Kind | None:
@@ -106,6 +110,10 @@ class ResultRow(Struct, frozen=True, gc=False):
     def share(self) -> float:
         """`affected` as a share of the tests, from 0 to 1."""
         return self.affected / self.tests if self.tests else 0.0
+
+    def standard_error(self, true_share: float) -> float:
+        """Return how far `share` would usually be from this one by chance."""
+        return 0.0 if self.is_exact else sqrt(true_share * (1 - true_share) / max(self.tests, 1))
 
     def shifted(self, step_s: float) -> "ResultRow":
         return replace(self, from_wall=self.from_wall + step_s, until_wall=self.until_wall + step_s)

@@ -117,15 +117,18 @@ class HarmMeter:
         if after_onset_s < FIRST_PAGE_S:
             self._paged = replace(self._paged, severity=max(self._paged.severity, severity_of(kind)))
 
-    def note_share(self, failure: FailureRecord, now: float) -> None:
+    def note_share(self, failure: FailureRecord, is_own: bool, now: float) -> None:
+        """Note the present share. Unless it `is_own`, it shows only what the last page has stated."""
+        share = 1.0 if failure.down_shards else failure.current.share
         if failure.down_shards:
-            self._share = 1.0
-            self._cover_share(1.0)
-        if failure.down_shards or not failure.current.total:
+            self._cover_share(share)
+        elif not failure.current.total:
             return
-        share = self._share = failure.current.share
         if not self._has_paged_share:  # if none has followed the page soon, no delivery was failing then
             self._cover_share(share if now <= self._paged_at + FIRST_PAGE_S else 0.0)
+        self._share = share
+        if failure.down_shards or not is_own:
+            return
         lasting = self._lasting_share(share, now)
         if self._has_delivered(self._delivered_at):
             # A few messages may all be of the kind that fails.

@@ -289,8 +289,7 @@ class OpenIncident:
             wait_s = STEADY_S if self.attribution.owns(symptom) else LASTING_S
             if after_onset_s < FIRST_PAGE_S or self._times.lasted_s(symptom, failure) >= wait_s:
                 self._harm.note_kind(symptom.present.kind, after_onset_s)
-        if has_own_share:
-            self._harm.note_share(failure, now)
+        self._harm.note_share(failure, has_own_share, now)
         if self._harm.take_escalation(now) and not is_same_network_fault(self.reported, failure):
             self.failure = replace(failure, escalations=failure.escalations + 1)
 

@@ -1,7 +1,6 @@
 """Chooses the row that hurts most, which becomes the headline, and the worst time of each row."""
 
 from collections.abc import Iterable, Sequence
-from math import sqrt
 from typing import NamedTuple
 
 from canary.events import Activity, Kind, ResultRow, RowAlarm, RowState
@@ -45,8 +44,7 @@ def is_chance_peak(row: ResultRow, other: ResultRow) -> bool:
         return False
     if row.share == 1 and not _is_sample(row):  # a total failure, which `other` has only after its repair
         return False
-    standard_error = sqrt(other.share * (1 - other.share) / row.tests)
-    return row.share <= other.share + CHANCE_ERRORS * standard_error
+    return row.share <= other.share + CHANCE_ERRORS * row.standard_error(other.share)
 
 
 def _is_sample(row: ResultRow) -> bool:

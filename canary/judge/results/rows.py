@@ -31,6 +31,8 @@ NOTABLE_SHARE = 0.1
 
 NODE_PAIRS_MAX = 32
 
+EXACT_ROUNDS = 4
+
 _KINDS = {
     Activity.CONNECT: (Kind.DETACHED, Kind.UNCONNECTABLE),
     Activity.SEND: (Kind.REJECTED, Kind.UNACKED),
@@ -93,8 +95,13 @@ def alarmed_kinds(incident: FailureRecord) -> set[Kind]:
     return kinds | {Kind.UNDELIVERED} if has_missing else kinds
 
 
-def row_of(activity: Activity, results: Sequence[Result], alarms: Alarms) -> ResultRow:
-    """Return the row of these tests, which are in the order of time. It has no times and no usual latency."""
+def row_of(
+    activity: Activity, results: Sequence[Result], alarms: Alarms, locating: Sequence[Result] = ()
+) -> ResultRow:
+    """Return the row of these tests, which are in the order of time. It has no times and no usual latency.
+
+    `locating` are the tests that show its nodes, if there are more of these than it counts.
+    """
     if not results:
         return ResultRow(activity, RowState.UNTESTED)
     failed = [one for one in results if one.failed]
@@ -103,12 +110,20 @@ def row_of(activity: Activity, results: Sequence[Result], alarms: Alarms) -> Res
     code, reason = _main_error(failed)
     row = ResultRow(activity, RowState.OK, len(results), len(failed), len(slow), kinds, code, reason)
     row = max([row, *_hurting_forms(row, alarms)], key=_priority)
+    row = replace(row, is_exact=is_exact(results))
     late = [one for one in failed if one.failed is Kind.LATE and row.hurts]
     timed = slow if row.state is RowState.SLOW else late or [one for one in results if not one.failed]
     latencies_s = [one.latency_s for one in timed if one.latency_s is not None]
     latency_s = median(latencies_s) if latencies_s else None
-    rates = path_rates(row, results)
+    rates = path_rates(row, locating or results)
     return replace(row, latency_s=latency_s, node=common_node(rates), node_pairs=_node_pairs(rates))
+
+
+def is_exact(results: Iterable[Result]) -> bool:
+    """Return `ResultRow.is_exact` for these tests."""
+    counts = Counter((one.sender, one.canary, one.is_affected) for one in results)
+    routes, rounds = {key[:2] for key in counts}, set(counts.values())
+    return len(routes) == len(counts) and len(rounds) == 1 and min(rounds) >= EXACT_ROUNDS
 
 
 def _in_order(counts: Counter[Kind], tests: int, alarmed: Set[Kind]) -> tuple[tuple[Kind, int], ...]:
@@ -206,6 +221,7 @@ def _sum(rows: Sequence[ResultRow]) -> ResultRow:
         failed=sum(row.failed for row in alike),
         slow=sum(row.slow for row in alike),
         node=node,
+        is_exact=all(row.is_exact for row in alike),
         node_pairs=tuple(sorted(pairs))[:NODE_PAIRS_MAX],
         send_share=next((row.send_share for row in (main, *alike) if row.send_share is not None), None),
         from_wall=min(row.from_wall for row in alike),

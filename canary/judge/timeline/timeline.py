@@ -3,7 +3,9 @@
 from collections import defaultdict, deque
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
+from itertools import pairwise
 from math import inf
+from typing import NamedTuple
 
 from canary.bounded import put_bounded
 from canary.events import (
@@ -22,6 +24,7 @@ from canary.judge.roster import stretch_of
 NODES_KEPT = DEPLOYS_KEPT = 1000
 """A shard may report new node names without end."""
 GAPS_KEPT, SESSIONS_KEPT, ATTEMPTS_KEPT, BUILDS_KEPT = 200, 16, 50, 20
+PLACEMENTS_KEPT = 64
 
 UNWATCHED_S = 10.0
 """If a node has had no canary for longer, its failure may be much older than the first test that shows it."""
@@ -78,6 +81,13 @@ class Node:
     """When a member last left it."""
 
 
+class Placement(NamedTuple):
+    """The named nodes on which a load balancer has put the members, from one time on."""
+
+    from_at: float
+    node_of: dict[CanaryName, str]
+
+
 class Timeline:
     """Pass each fact about a session to `observe`. `restart_s` is the time that a restart may take."""
 
@@ -94,6 +104,10 @@ class Timeline:
         """When each canary opened the sessions that may be on another node than the one before."""
         self.nodes = defaultdict[str, dict[str, Node]](dict)
         """By shard and name. All nodes without a name count as one."""
+        self.placements = defaultdict[str, deque[Placement]](
+            lambda: deque([Placement(-inf, {})], maxlen=PLACEMENTS_KEPT)
+        )
+        """By shard, oldest first."""
         self.deploys = deque[Deploy](maxlen=DEPLOYS_KEPT)
         self.left_builds = deque[str](maxlen=BUILDS_KEPT)
         """The builds from which a canary has moved to another one."""
@@ -153,6 +167,13 @@ class Timeline:
         builds = {one.node: one.build for one in sorted(self.open_sessions(shard), key=lambda one: one.at)}
         return [ConnectedNode(node, builds[node]) for node in sorted(builds.keys() - {UNKNOWN})]
 
+    def nodes_changed_at(self, shard: str, by_at: float) -> float:
+        """Return when members last reached a further node behind a load balancer, or left one."""
+        for after, before in pairwise(reversed(self.placements[shard])):
+            if after.from_at <= by_at and {*after.node_of.values()} != {*before.node_of.values()}:
+                return after.from_at
+        return -inf
+
     def running_builds(self, shard: str, seen_from_at: float = -inf) -> set[str]:
         """Return the build that each canary has met last, or UNKNOWN for one that has met none.
 
@@ -186,6 +207,8 @@ class Timeline:
         else:
             del self._sessions[canary.name]
             self._node_of[canary.name] = UNKNOWN
+        if canary.is_balanced and canary.member:
+            self._place(canary, fact.at)
 
     def observe_build(self, fact: Attached) -> None:
         """Take only the build from `fact`. The session of its canary has not changed."""
@@ -235,6 +258,15 @@ class Timeline:
         if not (has_stayed and gap and gap.last.is_silent and sessions[-1].connection == fact.connection):
             sessions.append(fact)
         self._open[canary.name], self._node_of[canary.name] = sessions[-1], fact.node
+
+    def _place(self, member: Canary, at: float) -> None:
+        placements, node = self.placements[member.shard], self._node_of[member.name]
+        node_of = dict(placements[-1].node_of)
+        if node_of.pop(member.name, UNKNOWN) == node:
+            return
+        if node != UNKNOWN:
+            node_of[member.name] = node
+        placements.append(Placement(at, node_of))
 
     def _detach(self, canary: Canary, fact: Detached, ended: Attached | None, gap: Gap | None) -> None:
         if fact.node and not canary.is_balanced:

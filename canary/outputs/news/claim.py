@@ -5,11 +5,9 @@ agents, pass their combined record: `canary/judge/incident/merged_fields.py` has
 place follows from the combined evidence, so it cannot be merged afterwards.
 """
 
-from math import sqrt
-
 from msgspec import Struct
 
-from canary.events import Activity, Incident, Kind, Phase, Rate, ResultRow, RowState
+from canary.events import Activity, Incident, Kind, Phase, ResultRow, RowState
 from canary.judge.incident.phases import phase_of
 from canary.judge.place.suspects import is_down
 from canary.outputs.briefing.briefing import findings_of
@@ -24,8 +22,8 @@ class Claim(Struct, frozen=True, kw_only=True):
     phase: Phase
     leading: tuple[Activity, RowState, bool] | None
     """The row in the headline, and whether its messages arrive late. None if it has no figures."""
-    rate: Rate
-    """The share in the headline."""
+    counted: ResultRow
+    """The tests of the share in the headline."""
     in_rows: frozenset[Kind]
     """The kinds that its failing rows show, with or without an alarm."""
     nodes: frozenset[str]
@@ -51,13 +49,6 @@ class Claim(Struct, frozen=True, kw_only=True):
     @property
     def accounts(self) -> set[str]:
         return set(self.incident.users.names if self.incident.users else ())
-
-    @property
-    def standard_error(self) -> float:
-        """Of the share. Failing accounts are no sample, because each is confirmed."""
-        if self.accounts or not self.rate.total:
-            return 0.0
-        return sqrt(self.rate.share * (1 - self.rate.share) / self.rate.total)
 
     @property
     def places(self) -> frozenset[str]:
@@ -87,7 +78,7 @@ def claim_of(incident: Incident) -> Claim:
         incident=incident,
         phase=phase_of(incident),
         leading=(row.activity, row.state, row.kind is Kind.LATE) if row else None,
-        rate=_rate(incident, row),
+        counted=_counted(incident, row),
         in_rows=frozenset(one.kind for one in rows if one.kind and one.state is RowState.FAILING),
         nodes=frozenset(findings.place.nodes),
         suspects=findings.suspects,
@@ -97,10 +88,9 @@ def claim_of(incident: Incident) -> Claim:
     )
 
 
-def _rate(incident: Incident, leading: ResultRow | None) -> Rate:
-    if incident.users:
-        return Rate(len(incident.users.names), incident.users.total)
-    if leading:
-        return Rate(leading.affected, leading.tests)
+def _counted(incident: Incident, leading: ResultRow | None) -> ResultRow:
+    if users := incident.users:  # they are no sample, because each is confirmed
+        return ResultRow(Activity.RECEIVE, RowState.FAILING, users.total, len(users.names), is_exact=True)
     # Functions have no leading row, and agents of early versions report only the mean.
-    return incident.current if incident.current.total else incident.deliveries
+    rate = incident.current if incident.current.total else incident.deliveries
+    return leading or ResultRow(Activity.RECEIVE, RowState.FAILING, rate.total, rate.missed)

@@ -8,7 +8,7 @@ from collections.abc import Callable, Set
 from enum import Enum
 from typing import NamedTuple
 
-from canary.events import Episode, Form, Kind, Outage, Pattern, Phase, Rate
+from canary.events import Episode, Form, Kind, Outage, Pattern, Phase, ResultRow
 from canary.judge.results.leading import TESTS_MIN
 from canary.outputs.news.claim import Claim
 
@@ -95,7 +95,7 @@ DIFFERENCES = (
     Difference(
         f"the share has grown {GROWN_FACTOR} times, by {100 * GROWN_SHARE:.0f} points, and beyond chance",
         {News.WORSE},
-        lambda sent, now: _has_grown(sent.rate, now.rate, now.standard_error),
+        lambda sent, now: _has_grown(sent.counted, now.counted),
         {Phase.FAILING},
     ),
     Difference(
@@ -113,7 +113,7 @@ DIFFERENCES = (
     Difference(
         f"the share differs by {100 * OTHER_SHARE:.0f} points",
         {News.CHANGED},
-        lambda sent, now: _is_far_from(sent.rate, now.rate),
+        lambda sent, now: _is_far_from(sent.counted, now.counted),
         {Phase.FAILING},
     ),
     Difference(
@@ -168,15 +168,16 @@ def _place(claim: Claim) -> tuple[object, ...]:
     return pattern or claim.places, claim.is_down, bool(claim.incident.network_cause), claim.suspects.running
 
 
-def _has_grown(sent: Rate, now: Rate, standard_error: float) -> bool:
-    if not sent.total or now.total < TESTS_MIN:
+def _has_grown(sent: ResultRow, now: ResultRow) -> bool:
+    if not sent.tests or now.tests < TESTS_MIN:
         return False
-    return now.share >= max(GROWN_FACTOR * sent.share, sent.share + max(GROWN_SHARE, 2 * standard_error))
+    by_chance = 2 * now.standard_error(now.share)
+    return now.share >= max(GROWN_FACTOR * sent.share, sent.share + max(GROWN_SHARE, by_chance))
 
 
-def _is_far_from(sent: Rate, now: Rate) -> bool:
+def _is_far_from(sent: ResultRow, now: ResultRow) -> bool:
     # At a share of zero, the recovery will be the news.
-    is_known = sent.total > 0 and now.total >= TESTS_MIN and now.missed > 0
+    is_known = sent.tests > 0 and now.tests >= TESTS_MIN and now.affected > 0
     return is_known and abs(now.share - sent.share) >= OTHER_SHARE
 
 

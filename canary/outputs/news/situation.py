@@ -182,5 +182,5 @@ class Situation:
             return False
         lacks_place = sent.has_place and not claim.has_place
         is_same_row = claim.leading is not None and claim.leading == sent.leading
-        lacks_share = is_same_row and claim.rate.total < TESTS_MIN <= sent.rate.total
+        lacks_share = is_same_row and claim.counted.tests < TESTS_MIN <= sent.counted.tests
         return (lacks_place or lacks_share) and 0 <= self.wall - claim.incident.since_wall < LOCATING_S

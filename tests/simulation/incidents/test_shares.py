@@ -21,3 +21,19 @@ pytestmark = pytest.mark.slow
 def test_a_fault_of_one_node_has_its_share_and_its_place(activity, how, course):
     script = Script(activity, how, "one", course, 3, "fixed", "in place")
     assert list(findings(play(script, seed=10))) == []
+
+
+@pytest.mark.parametrize(
+    ("script", "seed"),
+    [
+        (Script("receive", "late", "new", "beside", 3, "fixed", "removal"), 691212),
+        (Script("connect", "refused", "one", "beside", 3, "new", "removal"), 691195),
+    ],
+)
+def test_the_removal_of_one_faulty_node_raises_the_share_of_the_other_without_a_page(script, seed):
+    assert list(findings(play(script, seed))) == []
+
+
+def test_the_page_for_a_total_lateness_counts_the_messages_that_are_only_overdue():
+    script = Script("receive", "late", "one", "growing", 3, "new", "in place")
+    assert list(findings(play(script, seed=691180))) == []

@@ -6,6 +6,7 @@ latest whole rounds of the last stretch, the *worst* is the highest value of now
 meter.py       `Meter`, which sets the rows and the shares of a failure at each evaluation
 reading.py     one shard at one moment
 window.py      which tests count as now
+weights.py     which of them count if some nodes have more clients than others
 heartbeats.py  the tests of the rows send and receive: what went over the wire
 calls.py       the tests of the rows connect and history
 deliveries.py  the deliveries that were due, also those that a failed send or a lost session has prevented

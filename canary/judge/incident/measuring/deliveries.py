@@ -3,9 +3,8 @@
 While sends and sessions work, they are the tests of the row receive.
 """
 
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Sequence
-from dataclasses import dataclass
 from math import floor, inf
 from statistics import fmean
 
@@ -14,6 +13,9 @@ from canary.judge.incident.measuring.heartbeats import HeartbeatTests, result_of
 from canary.judge.results.rows import Result
 
 OF_SENDS = frozenset({Kind.REJECTED, Kind.UNACKED})
+
+SUMS_KEPT = 120
+"""One for each evaluation. A failure with another cause is found and taken back sooner."""
 
 
 def due_deliveries(tests: HeartbeatTests, failure: FailureRecord, from_at: float) -> list[Result]:
@@ -55,13 +57,23 @@ def probe_results(tests: HeartbeatTests, failure: FailureRecord, from_at: float)
     return tests.in_order(results)
 
 
-@dataclass(slots=True)
 class Mean:
     """The deliveries of one shard from the onset on. It sums up old rounds, which the record will drop."""
 
-    rate: Rate = Rate(0, 0)  # noqa: RUF009 - frozen
-    summed: Rate = Rate(0, 0)  # noqa: RUF009
-    summed_at: float = -inf
+    def __init__(self) -> None:
+        self.rate = Rate(0, 0)
+        self._sums = deque([(-inf, self.rate)], maxlen=SUMS_KEPT)
+        """Each has all rounds up to its time."""
+
+    @property
+    def summed_at(self) -> float:
+        return self._sums[-1][0]
+
+    def take_back(self, after_at: float) -> None:
+        """Drop the rounds after this time. What seemed to be a relapse may have been another incident."""
+        while len(self._sums) > 1 and self.summed_at > after_at:
+            self._sums.pop()
+            _, self.rate = self._sums[-1]
 
     def count(
         self, results: Sequence[Result], from_at: float, until_at: float, final_at: float, round_s: float
@@ -70,14 +82,15 @@ class Mean:
 
         A route counts once in a round, because extra heartbeats would give the first seconds more weight.
         """
+        _, summed = self._sums[-1]
         cells = defaultdict[tuple[int, str, str], list[bool]](list)
         for one in results:
             cells[floor((one.due_at - from_at) / round_s), one.sender, one.canary].append(bool(one.failed))
 
         def with_rounds(rounds: int) -> Rate:
             shares = [fmean(failed) for (number, _, _), failed in cells.items() if 0 <= number < rounds]
-            return Rate.sum_of([self.summed, Rate(round(sum(shares)), len(shares))])
+            return Rate.sum_of([summed, Rate(round(sum(shares)), len(shares))])
 
         self.rate = with_rounds(floor((until_at - from_at) / round_s))
         if (final := floor((min(until_at, final_at) - from_at) / round_s)) > 0:
-            self.summed, self.summed_at = with_rounds(final), from_at + final * round_s
+            self._sums.append((from_at + final * round_s, with_rounds(final)))

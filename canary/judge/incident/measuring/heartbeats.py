@@ -40,11 +40,14 @@ class HeartbeatTests:
     def sends(self, from_at: float) -> list[Result]:
         return self.in_order(self._timed(one, one.fault) for one in self.records(Aspect.SEND, from_at))
 
-    def deliveries(self, from_at: float, is_overdue_slow: bool = False) -> list[Result]:
-        """One that is overdue may still arrive in time. It counts as missing, unless `is_overdue_slow`."""
+    def deliveries(self, from_at: float, is_slowdown: bool = False) -> list[Result]:
+        """One that is overdue may still arrive in time. It counts as missing.
+
+        In a slowdown it counts as slow, unless another has meanwhile arrived after its deadline.
+        """
         results = [result_of(one, one.fault) for one in self.records(Aspect.LEAK, from_at) if one.failed]
         for record in self.records(Aspect.LIVE, from_at):
-            if record.live is Live.OVERDUE and is_overdue_slow:
+            if record.live is Live.OVERDUE and is_slowdown and record.due_at > self.history.corrected_at:
                 results.append(result_of(record, None, is_slow=True))
             elif (kind := self.missed_as(record) or record.fault) or record.live is Live.ARRIVED:
                 results.append(self._timed(record, kind))

@@ -26,7 +26,7 @@ from canary.judge.incident.measuring.calls import slow_read_s
 from canary.judge.incident.measuring.deliveries import due_deliveries, probe_results
 from canary.judge.incident.measuring.heartbeats import HeartbeatTests, SlowBound
 from canary.judge.incident.measuring.reading import NO_ROW, Due, Reading
-from canary.judge.incident.measuring.window import LATE_MARGIN
+from canary.judge.incident.measuring.window import LATE_MARGIN, ROUNDING_S
 from canary.judge.results.rows import (
     Alarms,
     alarmed_kinds,
@@ -162,8 +162,11 @@ class Meter:
         changed_at: float,
         now: float,
     ) -> Reading:
-        beside = {kind for one in others if shard in one.shards for kind in _alarms_of(one)}
-        alarms = Alarms(_alarms_of(failure), beside)
+        beside = [one for one in others if shard in one.shards]
+        alarms = Alarms(_alarms_of(failure), set[Kind]().union(*map(_alarms_of, beside)))
+        # The last failed tests of another incident would otherwise seem to belong to this one.
+        stopped_wall = max((one.last_failure_wall or -inf for one in beside if one.has_stopped), default=-inf)
+        changed_at = max(changed_at, stopped_wall - self._timeline.wall_offset_s + 2 * ROUNDING_S)
         return Reading(self._tests(shard), failure, alarms, self._tolerated_s, changed_at, now)
 
 

@@ -23,9 +23,11 @@ from canary.events import (
 from canary.judge.incident.measuring.calls import CALLS_S, call_tests, session_tests
 from canary.judge.incident.measuring.deliveries import Mean
 from canary.judge.incident.measuring.heartbeats import HeartbeatTests
+from canary.judge.incident.measuring.weights import evenly
 from canary.judge.incident.measuring.window import (
     LONGEST_S,
     ROUNDING_S,
+    SHORTEST_S,
     USUAL_LONGEST_S,
     Window,
     decided_at,
@@ -34,7 +36,7 @@ from canary.judge.incident.measuring.window import (
     senders,
 )
 from canary.judge.results.leading import Stretch, is_worse, row_of_alarm, worst_rows
-from canary.judge.results.rows import ACTIVITIES, NODE_PAIRS_MAX, Alarms, Result, row_of, send_share
+from canary.judge.results.rows import ACTIVITIES, NODE_PAIRS_MAX, Alarms, Result, is_exact, row_of, send_share
 from canary.judge.timeline import restarts
 
 USUAL_S = 60.0
@@ -87,6 +89,7 @@ class Reading:
         self._changed_at = max(changed_at, self._since_at)
         self._stretch = Stretch(self._changed_at + self._offset_s, tests.round_s)
         self._kinds = alarms.own | alarms.other
+        self._evenly = partial(evenly, placements=tests.timeline.placements[tests.shard])
 
     def results(self, before: ShardResults, has_history: bool) -> ShardResults:
         earlier = {row.activity: row for row in before.recent}
@@ -115,7 +118,7 @@ class Reading:
         if not has_news or self._now > until_at + LONGEST_S or Kind.UNDELIVERED not in dict(row.kinds):
             return row
         results = [one for one in self.tests.deliveries(from_at) if one.due_at <= until_at]
-        again = row_of(row.activity, results, Alarms({Kind.UNDELIVERED}))
+        again = row_of(row.activity, self._evenly(results), Alarms({Kind.UNDELIVERED}))
         return (
             replace(row, kinds=again.kinds, latency_s=again.latency_s) if again.failed == row.failed else row
         )
@@ -123,8 +126,9 @@ class Reading:
     def count_due(self, due: Due, read: Callable[[float], list[Result]], period_s: float) -> None:
         """Update `due`. `read` returns the deliveries that were due from a time on."""
         deadline_s = self.tests.deadline_s
-        mean_from_at = max(self._onset_at - ROUNDING_S, due.mean.summed_at)
         last_at = (self._failure.last_failure_wall or inf) - self._offset_s
+        due.mean.take_back(last_at + self._round_s)
+        mean_from_at = max(self._onset_at - ROUNDING_S, due.mean.summed_at)
         if self._failure.has_stopped:
             due.now = replace(NO_ROW, from_wall=due.now.from_wall)
             if last_at < mean_from_at:
@@ -134,12 +138,13 @@ class Reading:
         final_at = max(
             self._now - deadline_s - FINAL_S, (self.tests.history.complete_from_at + self._now) / 2
         )
-        due.mean.count(results, mean_from_at, until_at, final_at, self._round_s)
+        due.mean.count(self._evenly(results), mean_from_at, until_at, final_at, self._round_s)
         has_failed = any(one.failed for one in results)
         if self._failure.has_stopped or (window := self._window(results, due.now, has_failed)) is None:
             return
-        failed = sum(bool(one.failed) for one in window.results)
-        row = ResultRow(Activity.RECEIVE, RowState.FAILING, len(window.results), failed)
+        counted = self._evenly(window.results)
+        failed = sum(bool(one.failed) for one in counted)
+        row = ResultRow(Activity.RECEIVE, RowState.FAILING, len(counted), failed, is_exact=is_exact(counted))
         row = self._dated(replace(row, alarm=RowAlarm.OWN if failed else RowAlarm.NONE), window)
         # An old share would lower that of the agents which can still measure.
         if window.is_partial or window.until_at < self._now - 2 * (deadline_s + period_s):
@@ -193,8 +198,8 @@ class Reading:
 
     def _heartbeat_row(self, activity: Activity, before: ResultRow | None) -> ResultRow:
         has_alarm = self._has_alarm(activity)
-        is_overdue_slow = Kind.LATE in self._kinds and Kind.UNDELIVERED not in self._kinds
-        deliveries = partial(self.tests.deliveries, is_overdue_slow=is_overdue_slow)
+        is_slowdown = Kind.LATE in self._kinds and Kind.UNDELIVERED not in self._kinds
+        deliveries = partial(self.tests.deliveries, is_slowdown=is_slowdown)
         read = self.tests.sends if activity is Activity.SEND else deliveries
         usual_s = before.usual_s if before else self._usual_s(read)
         is_new_alarm = has_alarm and before is not None and before.alarm is RowAlarm.NONE
@@ -207,7 +212,9 @@ class Reading:
         freezes = sum(one.until_at >= recent_at for one in self.tests.silences)
         if (window := self._window(results, before or NO_ROW, has_alarm or freezes > 1)) is None:
             return before or NO_ROW
-        row = self._dated(row_of(activity, window.results, self._alarms), window)
+        row = self._dated(
+            row_of(activity, self._evenly(window.results), self._alarms, window.results), window
+        )
         if activity is Activity.RECEIVE and row.state is RowState.SLOW:
             row = replace(row, send_share=send_share(window.results, self.tests.sends(window.from_at)))
         return replace(row, usual_s=usual_s)
@@ -225,8 +232,11 @@ class Reading:
 
     def _window(self, results: Sequence[Result], before: ResultRow, has_alarm: bool) -> Window | None:
         """Return the tests that count as now. None if an alarm keeps its row, as its stretch is too new."""
-        between = partial(recent_window, results, round_s=self._round_s, has_alarm=has_alarm)
         until_at = decided_at(results, self._now, self.tests.deadline_s)
+        scaled_at = self._timeline.nodes_changed_at(self._shard, until_at - max(SHORTEST_S, self._round_s))
+        between = partial(
+            recent_window, results, round_s=self._round_s, has_alarm=has_alarm, scaled_at=scaled_at
+        )
         window = between(self._changed_at, until_at)
         is_partial = until_at < self._changed_at + self._round_s and senders(window.results) != senders(
             results

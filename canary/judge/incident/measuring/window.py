@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from itertools import groupby
+from math import inf
 from typing import NamedTuple
 
 from canary.events import Kind
@@ -43,17 +44,24 @@ def decided_at(results: Sequence[Result], now: float, deadline_s: float) -> floa
 
 
 def recent_window(
-    results: Sequence[Result], since_at: float, until_at: float, round_s: float, has_alarm: bool
+    results: Sequence[Result],
+    since_at: float,
+    until_at: float,
+    round_s: float,
+    has_alarm: bool,
+    scaled_at: float = -inf,
 ) -> Window:
     """Return the latest tests between the two times. `results` are sorted by their due times.
 
-    The window has whole rounds if it can, so that each sender has the same weight.
+    The window has whole rounds if it can, so that each sender has the same weight. `scaled_at` is when a
+    node last came or went, which changes the share of each other one.
     """
     due = [one for one in results if since_at - ROUNDING_S <= one.due_at <= until_at + ROUNDING_S]
     rounds, failures = list[list[Result]](), 0
     for tests in _latest_rounds(due):
         length_s = until_at - tests[0].due_at
-        needed = FEWEST_FAILURES if length_s >= USUAL_LONGEST_S else ENOUGH_FAILURES
+        is_old = length_s >= USUAL_LONGEST_S or tests[-1].due_at < scaled_at
+        needed = FEWEST_FAILURES if is_old else ENOUGH_FAILURES
         if length_s >= max(SHORTEST_S, round_s) and (failures >= needed or not has_alarm):
             break
         rounds.append(tests)
