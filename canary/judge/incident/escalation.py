@@ -90,7 +90,9 @@ class HarmMeter:
         self._paged = self._present = Harm(failure.severity, down)
         self._has_paged_share = False
         """A page can come before its share is known."""
-        if failure.worst.total:
+        self._is_carried = failure.worst.total > 0
+        """True if an earlier run has measured the share of the last page."""
+        if self._is_carried:
             self._cover_share(failure.worst.share)
         self._share: float | None = None
         """That of this evaluation."""
@@ -130,10 +132,12 @@ class HarmMeter:
         if failure.down_shards or not is_own:
             return
         lasting = self._lasting_share(share, now)
-        if self._has_delivered(self._delivered_at):
+        if self._is_carried or self._has_delivered(self._delivered_at):
             # A few messages may all be of the kind that fails.
             is_total = (share if failure.current.total >= TOTAL_MIN else lasting) >= NEARLY_ALL
             self._present = replace(self._present, share=lasting, is_total=is_total)
+        else:
+            self._cover_share(max(share, self._paged.share))
 
     def take_escalation(self, now: float) -> Escalation | None:
         """End the evaluation. If it returns an escalation, the present harm counts as paged from now on."""
@@ -142,6 +146,7 @@ class HarmMeter:
         if escalation:
             self._paged, self._paged_at, self._has_paged_share = self._present, now, False
             self._shares.clear()
+            self._is_carried = False
             if self._share is not None:
                 self._cover_share(self._share)
         self._share = None
