@@ -44,13 +44,15 @@ class HeartbeatTests:
         """One that is overdue may still arrive in time. It counts as missing.
 
         In a slowdown it counts as slow, unless another has meanwhile arrived after its deadline.
+        So does a slow one that the next has overtaken.
         """
         results = [result_of(one, one.fault) for one in self.records(Aspect.LEAK, from_at) if one.failed]
         for record in self.records(Aspect.LIVE, from_at):
             if record.live is Live.OVERDUE and is_slowdown and record.due_at > self.history.corrected_at:
                 results.append(result_of(record, None, is_slow=True))
             elif (kind := self.missed_as(record) or record.fault) or record.live is Live.ARRIVED:
-                results.append(self._timed(record, kind))
+                is_overtaken = is_slowdown and kind is Kind.REORDERED and self._timed(record, None).is_slow
+                results.append(self._timed(record, None if is_overtaken else kind))
         return self.in_order(results)
 
     def missed_as(self, record: TrialRecord) -> Kind | None:
