@@ -9,7 +9,7 @@ from canary.events import UNKNOWN, Aspect, End, Kind, Labels, Live, Rate, Route,
 from canary.judge.incident.history import TrialRecord, cells_of
 from canary.judge.incident.scope import explain
 from canary.judge.incident.shown import ShownPlaces
-from canary.judge.place.evident import completed, nodes_in
+from canary.judge.place.evident import common_node, completed, nodes_in
 from canary.judge.place.place import scope_place
 
 
@@ -91,3 +91,12 @@ def test_a_slowdown_is_limited_to_a_kind_of_message_only_if_the_others_are_fast(
     trials = [trial(*each) for each in product(range(40), ("small", "large"))]
     small, shown = scope_of(("size", "small")), ShownPlaces(Kind.LATE, 0.01, scope_of())
     assert (shown.with_shown_properties(small, cells_of(Kind.LATE, trials), trials) is small) is is_named
+
+
+def test_a_few_scattered_failures_that_all_touch_one_node_do_not_name_it():
+    def rates(rounds):
+        paths = product("abc", repeat=2)
+        return {path: Rate(rounds * ("a" in path), 4 * rounds) for path in paths}
+
+    assert common_node(rates(1)) is None
+    assert common_node(rates(2)).name == "a"

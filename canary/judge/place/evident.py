@@ -6,6 +6,7 @@ first page have too few tests for that. This module compares only nodes.
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from math import prod
 
 from msgspec.structs import replace
 
@@ -14,6 +15,10 @@ from canary.judge.incident.scope import ATTRIBUTES, RULES_MAX, Cells, fit, match
 
 NODE_TESTS_MIN = 4
 """A node is common to a failure if so many tests have failed with it, and so many have worked without it."""
+
+CHANCE_MAX = 0.015
+"""A fault of all nodes may hit only the tests of one with this chance, as for four against four.
+A node that also has successes, or that most paths use, therefore needs more failures."""
 
 NODE_SHARE = 0.95
 """A place must have this share of the failed tests. A healthy chat loses or delays a few messages too."""
@@ -139,6 +144,11 @@ def common_node(rates: Mapping[Path, Rate]) -> CommonNode | None:
         return None
     crossing = [(sender, receiver) for sender, receiver in failed if sender != receiver]
     is_sender = any(sender == node for sender, _ in crossing)
+    roles = {(sender == node, receiver == node) for sender, receiver in failed} - {(False, False)}
+    inside = Rate.sum_of(rate for path, rate in rates.items() if (path[0] == node, path[1] == node) in roles)
+    tests = Rate.sum_of(rates.values()).total
+    if prod((inside.total - drawn) / (tests - drawn) for drawn in range(inside.missed)) > CHANCE_MAX:
+        return None
     return CommonNode(node, is_sender, any(receiver == node for _, receiver in crossing))
 
 
