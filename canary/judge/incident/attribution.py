@@ -71,7 +71,7 @@ class Attribution:
         """The faults to which the cause has spread, by their nodes."""
         self._taken_over: dict[Kind, deque[Conjunction]] = {}
         """The places of faults that other incidents gave up, the latest `PLACES_MAX`."""
-        self._unconfirmed: dict[tuple[Kind, frozenset[str]], _Sightings] = {}
+        self._unconfirmed: dict[Kind, dict[frozenset[str], _Sightings]] = {}
         """The faults that seem to have another cause, by their kind and nodes."""
 
     @property
@@ -132,11 +132,11 @@ class Attribution:
         """
         for kind, symptom in self._symptoms.by_alarm.items():
             if symptom.pattern or self._symptoms.is_by_split_store(symptom):  # these explain all its places
-                self._take_unconfirmed(kind)
+                self._unconfirmed.pop(kind, {})
                 continue
             if self.cause is None or not symptom.has_news:
                 continue
-            before = self._take_unconfirmed(kind)
+            before = self._unconfirmed.pop(kind, {})
             for fault in self._faults_elsewhere(symptom, history, now):
                 is_strong = fault.evidence >= proof and fault.distinctness >= DISTINCT
                 is_current = fault.last_at >= recovered_at
@@ -148,12 +148,8 @@ class Attribution:
                     if times >= CONFIRMED:
                         yield fault
                     else:
-                        self._unconfirmed[kind, fault.place.nodes] = _Sightings(times, fault.last_at)
-
-    def _take_unconfirmed(self, kind: Kind) -> dict[frozenset[str], _Sightings]:
-        """Remove the unconfirmed faults of a kind, and return them by their nodes."""
-        keys = [key for key in self._unconfirmed if key[0] is kind]
-        return {key[1]: self._unconfirmed.pop(key) for key in keys}
+                        unconfirmed = self._unconfirmed.setdefault(kind, {})
+                        unconfirmed[fault.place.nodes] = _Sightings(times, fault.last_at)
 
     def _note_spread(self, cause: Fault, fault: Fault) -> None:
         # While one of the error texts is not known, the two may still turn out to differ.
@@ -200,7 +196,12 @@ class Attribution:
             self.cause = replace(self.cause, reason=usual_reason(kind, inside))
         results = [result for trial in inside if (result := trial.shows(kind)) is not None]
         known = Rate(sum(results), len(results))
-        return find_faults(kind, elsewhere, symptom.labels(), symptom.tolerated, known)
+        faults = find_faults(kind, elsewhere, symptom.labels(), symptom.tolerated, known)
+        # A fault of a whole shard includes the own places there. It is the same failure, which has spread or
+        # is being repaired node by node. Without its trials, this incident would end while its nodes fail.
+        whole = {shard for one in faults if one.is_everywhere for shard in one.shards}
+        whole &= {trial.labels.shard for trial in inside}
+        return [one for one in faults if whole.isdisjoint(one.shards)]
 
 
 def faults_of(symptom: DiagnosedSymptom) -> Iterator[Fault]:

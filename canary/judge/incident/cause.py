@@ -110,6 +110,11 @@ class Fault:
     paths: frozenset[tuple[str, str]] = frozenset()
     """The nodes of sender and receiver of its failed trials."""
 
+    @property
+    def is_everywhere(self) -> bool:
+        """True if it has whole shards. A rolling restart makes it seem to spare new sessions."""
+        return dict(self.rule.conjunctions[0]).keys() <= {"shard", "session"}
+
 
 def place_of(rule: Rule, labels: Collection[Labels]) -> Place:
     """Return the place of those `labels` that meet `rule`. They are the labels of all recent trials."""

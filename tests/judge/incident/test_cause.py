@@ -360,6 +360,18 @@ def test_a_rollout_in_a_shard_that_names_no_build_is_one_incident() -> None:
     assert opened(story) == 1
 
 
+@pytest.mark.parametrize("after_s", [40, int(TOGETHER_S) + 40])
+def test_a_slowdown_that_spreads_from_one_node_to_all_is_one_incident(after_s: int) -> None:
+    story = Story([one for one in own_region_per_node() if one.shard == "us"], detection=SHORT)
+    story.tries[Aspect.ARRIVAL] = lambda labels: Kind.LATE if labels.sender.node == "us-0" else None
+    story.play(10)
+    story.page("us", onset_at=0, kind=Kind.LATE)
+    story.play(after_s, evaluate_every=10)
+    story.tries[Aspect.ARRIVAL] = lambda labels: Kind.LATE
+    story.play(40, evaluate_every=2)
+    assert [(one.has_stopped, one.scope.places) for one in latest(story)] == [(False, ((),))]
+
+
 def test_a_dead_node_is_one_incident_with_any_kinds_of_failure() -> None:
     dead = "us-0"
     story = Story(

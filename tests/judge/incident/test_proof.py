@@ -63,6 +63,17 @@ def test_a_node_with_a_session_needs_the_test_that_its_build_has_failed(sender, 
     assert proof.is_searching is is_searching
 
 
+@pytest.mark.parametrize(("failing_within", "left"), [("", 3), ("a", 1), ("abc", 0)])
+def test_nodes_that_have_failed_by_themselves_need_not_meet_their_partners_again(failing_within, left):
+    proof = proof_of(Kind.LATE)
+    proof.trail.lost, proof.trail.failing_within = {("a", "b"), ("b", "c"), ("c", "a")}, set(failing_within)
+    for second in range(20, 300):
+        for node in CANARY_ON:
+            proof.note(trial(node, node, second, Live.ARRIVED), has_failed=False)
+    proof.advance(300.0, may_hide=True, is_failing=True, may_move=True)
+    assert len(proof.trail.lost) == left
+
+
 def test_a_node_that_fails_again_was_tested_again():
     proof = proof_of(Kind.UNDELIVERED)
     proof.trail.missed_nodes = {"a"}

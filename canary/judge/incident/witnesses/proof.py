@@ -79,11 +79,17 @@ class Proof:
             self.unclear_until = max(self.unclear_until, at + ATTEMPT_GAP_S)
 
     def _lost_like(self, nodes: NodePair) -> list[NodePair]:
-        """Return the lost pairs that a trial repeats. If one node is in all, any other can be its partner."""
-        if len(common := self._common_nodes()) != 1:
-            return [nodes] if nodes in self.trail.lost else []
-        ends = [node in common for node in nodes]
-        return [lost for lost in self.trail.lost if [node in common for node in lost] == ends]
+        """Return the lost pairs that a trial repeats.
+
+        If one node is in all, any other can be its partner. A node that has failed by itself needs none.
+        """
+        if len(common := self._common_nodes()) == 1:
+            ends = [node in common for node in nodes]
+            return [lost for lost in self.trail.lost if [node in common for node in lost] == ends]
+        sender, receiver = nodes
+        if sender == receiver and sender in self.trail.failing_within:
+            return [lost for lost in self.trail.lost if sender in lost]
+        return list(self.trail.lost & {nodes})
 
     def explains(self, other: "Proof") -> bool:
         """Return True if this failure has hit all routes, and the other has shown only during it.
