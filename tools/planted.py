@@ -266,8 +266,8 @@ BUGS = (
     Bug(
         "phase: a failure that goes on is called paused",
         "judge/incident/course",
-        "if is_unseen or is_quiet else",
-        "if is_unseen or not is_quiet else",
+        "if doubts.is_unseen or is_quiet else",
+        "if doubts.is_unseen or not is_quiet else",
         play="bad_deploy",
     ),
     Bug(

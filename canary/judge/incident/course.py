@@ -63,6 +63,17 @@ class Schedule(NamedTuple):
     """Returns whether further ones are made during an incident."""
 
 
+class Doubts(NamedTuple):
+    """Why clean trials may not show the end of a failure."""
+
+    may_fail: bool
+    """True while they are made elsewhere, or something fails on its shards that has not paged yet."""
+    is_unseen: bool
+    """True if the canaries no longer meet the failure, although no trials have shown its end."""
+    not_before_at: float
+    """The earliest time of its resolution."""
+
+
 class Course:
     """Decides whether one open incident is failing or recovering. Call `follow` at each evaluation."""
 
@@ -106,13 +117,11 @@ class Course:
         now: float,
         hold_s: float,
         gone: tuple[str, ...],
-        is_unseen: bool,
-        not_before_at: float = -inf,
+        doubts: Doubts,
     ) -> FailureRecord:
         """Return `failure` with its present phase, `last_failure_wall` and builds.
 
-        `gone` are the suspected builds that no node runs. `is_unseen` is True if the canaries no longer meet the failure, although
-        no trials have shown its end. `not_before_at` is the earliest time of its resolution.
+        `gone` are the suspected builds that no node runs.
         """
         last_at = max(ending.last_failure_at for ending in endings)
         last_wall, has_failed = self._last_wall(failure, last_at), self.is_new_failure(failure, last_at)
@@ -133,16 +142,16 @@ class Course:
         quiet_s = now - max(self._seen_at, *(one.given_up_at for one in endings))
         has_waited = quiet_s >= self._wait_s()
         has_stopped = has_waited and any(one.clean if is_rolled_back else one.has_stopped for one in latest)
-        is_certain = has_stopped and not any(one.is_awaited for one in endings)
+        is_certain = has_stopped and not doubts.may_fail and not any(one.is_awaited for one in endings)
         failure = replace(failure, last_failure_wall=last_wall)
         if has_failed:
             failure = after_finding(failure, Failed())
         if has_failed or not (is_certain or failure.recovering):
             is_quiet = quiet_s >= STOPPED_S and any(one.has_paused for one in latest)
-            return after_finding(failure, Unseen()) if is_unseen or is_quiet else failure
+            return after_finding(failure, Unseen()) if doubts.is_unseen or is_quiet else failure
         if not failure.recovering:
             self.recovered_at = now - STOPPED_S
-        over_at = max(not_before_at, *(self._over_at(one.recovery, now, hold_s) for one in endings))
+        over_at = max(doubts.not_before_at, *(self._over_at(one.recovery, now, hold_s) for one in endings))
         recovering = Recovering(last_wall, self._announced_wall(failure.recovering, over_at, now), gone)
         return after_finding(failure, Stopped(recovering))
 

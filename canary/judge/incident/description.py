@@ -24,10 +24,8 @@ from canary.judge.incident.attribution import Attribution
 from canary.judge.incident.cause import BETWEEN_NODES
 from canary.judge.incident.diagnosis import DiagnosedSymptom
 from canary.judge.incident.episodes import is_brief
-from canary.judge.incident.escalation import is_total
 from canary.judge.incident.outages import STEADY_S, Outages
 from canary.judge.incident.scope import add_region, covers
-from canary.judge.incident.summary import Summary
 from canary.judge.incident.symptom_set import SymptomSet
 from canary.judge.incident.symptom_times import SymptomTimes
 from canary.judge.place.evident import nodes_in
@@ -95,7 +93,7 @@ class Description:
     ) -> DiagnosedSymptom:
         if any(outage.is_total for outage in outages):
             return next(one for one in present if one.alarm is Kind.DETACHED)
-        own = [one for one in present if _stops_all_sends(one.present)] or self._own(present)
+        own = self._own(present)
         steady = [one for one in own if self._times.lasted_s(one, failure) >= STEADY_S]
         return min(steady or own, key=_rank)
 
@@ -159,7 +157,3 @@ def _rank(symptom: DiagnosedSymptom) -> tuple[int, int, bool, bool]:
     # more than first ones.
     kind = symptom.present.kind
     return -severity_of(kind), GRAVITY.index(kind), symptom.source is Aspect.LOOK, symptom.alarm is Kind.STALE
-
-
-def _stops_all_sends(failure: Summary) -> bool:
-    return ASPECTS[failure.kind] is Aspect.SEND and any(map(is_total, failure.scope.rules))

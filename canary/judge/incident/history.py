@@ -33,6 +33,7 @@ from canary.events import (
     Verdict,
 )
 from canary.judge.batches import Deliveries, Expected, Successes
+from canary.judge.incident.scope import rates_of
 
 RECENT_MAX = 20_000
 """Records that are kept for each aspect. For outcomes, these are nine minutes of 36 routes at 1 Hz.
@@ -105,18 +106,21 @@ class TrialRecord(Struct, frozen=True, gc=False):
 
 def cells_of(kind: Kind, trials: Iterable[TrialRecord]) -> dict[Labels, Rate]:
     """Return the rate of one kind of failure for each combination of labels."""
-    results: defaultdict[Labels, list[bool]] = defaultdict(list)
-    for trial in trials:
-        if (failed := trial.shows(kind)) is not None:
-            results[trial.labels].append(failed)
-    return {labels: Rate(sum(each), len(each)) for labels, each in results.items()}
+    return rates_of((trial.labels, failed) for trial in trials if (failed := trial.shows(kind)) is not None)
 
 
 TrialChange = tuple[Aspect, TrialRecord | None, TrialRecord]
 """The aspect of a trial, its record before an event (None if it is new), and its record after it."""
 
+Results = Outcome | Trial | Expected | Deliveries | Successes
 _Key = tuple[object, object]
 _Memory = OrderedDict[_Key, TrialRecord]
+
+
+def single_results(event: Results) -> Iterable[Outcome | Trial]:
+    if isinstance(event, Outcome | Trial):
+        return (event,)
+    return event.events() if isinstance(event, Successes) else event.outcomes()
 
 
 class _Postponed:
@@ -126,13 +130,13 @@ class _Postponed:
 
     def __init__(self, kept: int) -> None:
         self._kept = kept
-        self._events: deque[Outcome | Trial | Deliveries | Successes] = deque()
+        self._events: deque[Results] = deque()
         self._sizes: deque[int] = deque()
         """The number of results in each event. A pair of event and number would take more memory than most events."""
         self.size = 0
         """Number of results in them."""
 
-    def add(self, event: Outcome | Trial | Deliveries | Successes, size: int) -> None:
+    def add(self, event: Results, size: int) -> None:
         self._events.append(event)
         self._sizes.append(size)
         self.size += size
@@ -147,14 +151,7 @@ class _Postponed:
 
     def take(self) -> list[Outcome | Trial]:
         """Remove all events and return them, with a separate event for each result."""
-        taken = list[Outcome | Trial]()
-        for event in self._events:
-            if isinstance(event, Deliveries):
-                taken += event.outcomes()
-            elif isinstance(event, Successes):
-                taken += event.events()
-            else:
-                taken.append(event)
+        taken = [one for event in self._events for one in single_results(event)]
         self._events.clear()
         self._sizes.clear()
         self.size = 0
@@ -202,19 +199,18 @@ class TrialHistory:
         memory = self._memory(LIVE)
         return next(iter(memory.values())).due_at if len(memory) >= self._kept else -inf
 
-    def postpone(self, event: Outcome | Trial) -> None:
-        """Store a trial, and process it only when the trials are read. Use this while no shard fails."""
-        if isinstance(event, Trial):
-            self._postponed[event.aspect].add(event, 1)
-        elif event.live is not EXPECTED:  # what is only expected shows nothing
-            self._postponed[LIVE].add(event, 1)
-
-    def postpone_all(self, event: Expected | Deliveries | Successes) -> None:
-        """Store several trials, as `postpone` does."""
+    def postpone(self, event: Results) -> None:
+        """Store trials, and process them only when the trials are read. Use this while no shard fails."""
         if isinstance(event, Deliveries):
             self._postponed[LIVE].add(event, len(event.places))
         elif isinstance(event, Successes):
             self._postponed[event.aspect].add(event, len(event.routes))
+        elif isinstance(event, Trial):
+            self._postponed[event.aspect].add(event, 1)
+        elif isinstance(event, Outcome) and event.live is not EXPECTED:  # what is only expected shows nothing
+            self._postponed[LIVE].add(event, 1)
+
+    postpone_all = postpone  # its name for batches in released versions
 
     def forget(self, before_at: float) -> None:
         """Drop the trials from before this time."""

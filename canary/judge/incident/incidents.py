@@ -13,6 +13,7 @@ from canary.events import (
     Alarm,
     Aspect,
     Canary,
+    CanaryName,
     Change,
     Fact,
     FailureRecord,
@@ -21,7 +22,6 @@ from canary.events import (
     Kind,
     Live,
     Looked,
-    Outcome,
     Rate,
     Settled,
     ShardResults,
@@ -32,12 +32,12 @@ from canary.events import (
     Tried,
 )
 from canary.events.fleet_memory import FleetMemory
-from canary.judge.batches import Batch, Deliveries, Expected, Successes
+from canary.judge.batches import Batch
 from canary.judge.failed_calls import FailedCalls
 from canary.judge.incident.cause import Fault, find_faults
 from canary.judge.incident.changes import changes_between
-from canary.judge.incident.course import RECOUNTED, Schedule
-from canary.judge.incident.history import TrialHistory, source_of
+from canary.judge.incident.course import RECOUNTED, Doubts, Schedule
+from canary.judge.incident.history import Results, TrialHistory, single_results, source_of
 from canary.judge.incident.lookups import LookupResults
 from canary.judge.incident.measuring.meter import Measuring, Meter
 from canary.judge.incident.open_incident import OpenIncident
@@ -158,15 +158,8 @@ class Incidents:
 
     def observe(self, event: Fact | Finding | Batch) -> list[FailureChanged]:
         """Process one event, and return the changes of incidents. Only an alarm in the state PAGE opens or extends one."""
-        if isinstance(event, (Expected, Deliveries, Successes)):
+        if isinstance(event, Results):
             self.observe_all(event)
-        elif isinstance(event, (Outcome, Trial)):
-            if isinstance(event, Trial) and self._proves_nothing(event):
-                return []
-            if self._open:
-                self._note(event)
-            else:
-                self._history.postpone(event)
         elif isinstance(event, Settled):
             self._lookups.settle(event)
             self._history.correct(event)
@@ -201,13 +194,17 @@ class Incidents:
         """Return the next `measured` of a failure that another judge follows, such as that of a function."""
         return self._meter.rows(failure, [one.failure for one in self._open], -inf, now)
 
-    def observe_all(self, event: Expected | Deliveries | Successes) -> None:
-        """Process a batch, as `observe` does for each of its events."""
+    def observe_all(self, event: Results) -> None:
+        """Add the result of a trial, or a batch of them, to the record."""
+        if isinstance(event, Trial) and self._proves_nothing(event):
+            return
         if not self._open:
-            self._history.postpone_all(event)
-        else:
-            for one in event.events() if isinstance(event, Successes) else event.outcomes():
-                self._note(one)
+            self._history.postpone(event)
+            return
+        for step in map(self._history.add, single_results(event)):
+            for current in self._open:
+                current.note(step)
+            self._witnesses.note(step)
 
     def advance(self, now: float) -> list[FailureChanged]:
         """Return an event for each incident that opens, changes or ends. Before `next_deadline` there is none."""
@@ -285,12 +282,6 @@ class Incidents:
         if not self._open:  # an open incident counts the lookups of all its heartbeats
             self._lookups.forget(before_at)
 
-    def _note(self, event: Outcome | Trial) -> None:
-        step = self._history.add(event)
-        for current in self._open:
-            current.note(step)
-        self._witnesses.note(step)
-
     def _report(self, current: OpenIncident, change: Change, now: float, *reasons: str) -> FailureChanged:
         reason = "; ".join([*reasons, *changes_between(current.reported, current.failure)])
         current.reported = current.failure
@@ -303,21 +294,19 @@ class Incidents:
 
     def _follow(self, current: OpenIncident, now: float) -> None:
         shards = current.failure.shards
-        current.add_failed_calls(self._failed_calls)
         gone = gone_builds(self.timeline, current.with_all_places)
         outages = restarts.outages(self.timeline, shards, now)
         others = [one.failure for one in self._open if one is not current]
         beside = [one for one in others if set(shards) & set(one.shards)]
         is_too_early = self._retests.has_young_sessions(current, now)
-        if not self._measuring.is_of_probes:  # probes do not test every pair of pods
+        absent = set[CanaryName]()
+        if not self._measuring.is_of_probes:  # probes keep no sessions, and do not test every pair of pods
+            absent = restarts.returning(self.timeline, shards, now - self._unjudged_s(shards))
             for symptom in current.symptoms.values():
                 symptom.follow_pods(self.timeline)
+        current.update_times(self._failed_calls, now)
         lacks_witness = self._witnesses.follow(current, now, not is_too_early, bool(gone))
         is_unseen = bool(current.failure.unobserved) or self._is_unseen(current.failure, beside, now)
-        unjudged_at = now - self._unjudged_s(shards)
-        absent = (
-            () if self._measuring.is_of_probes else restarts.returning(self.timeline, shards, unjudged_at)
-        )
         current.await_sessions(absent)
         is_doubtful = (
             is_too_early
@@ -326,7 +315,7 @@ class Incidents:
             or self._may_still_fail(current.failure, beside, now)
         )
         self._retests.add_up(current, now)
-        current.follow_course(now, gone, is_doubtful, is_unseen, self._retests.ends_at(current))
+        current.follow_course(now, gone, Doubts(is_doubtful, is_unseen, self._retests.ends_at(current)))
         current.note_outages(outages, self._last_detached_at(shards), now)
         current.describe()
 

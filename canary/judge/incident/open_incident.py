@@ -15,8 +15,8 @@ result is `failure`, a `FailureRecord` that each stage replaces. Each part has o
 `join` adds an alarm, and `note` a trial. They only count. Then come these stages, in this order:
 
     1. evaluate                   locate and name each symptom; find the cause among them
-    2. add_failed_calls           extend the times to calls that failed before or after the trials
-    3. follow_course              take the `Ending` of each symptom, and set the phase from all of them
+    2. update_times               add the calls that failed before or after the trials; take each `Ending`
+    3. follow_course              set the phase from all endings
     4. note_outages               needs the endings: a node that is down counts only beside lost sessions
     5. describe                   needs the phase: it writes the present symptoms, or else the past ones
     6. escalate                   needs the description, and the share of deliveries that fail now
@@ -58,7 +58,7 @@ from canary.judge.failed_calls import FailedCalls
 from canary.judge.incident.attribution import Attribution
 from canary.judge.incident.cause import BY_ORACLES, Fault, onset_of
 from canary.judge.incident.changes import has_lookups
-from canary.judge.incident.course import Course, Schedule, recount_s
+from canary.judge.incident.course import Course, Doubts, Schedule, recount_s
 from canary.judge.incident.description import Description
 from canary.judge.incident.diagnosis import DiagnosedSymptom
 from canary.judge.incident.episodes import Episodes
@@ -137,17 +137,14 @@ class OpenIncident:
             self._times.episodes.changed_wall - self._wall_offset_s,
         )
 
-    def last_failure_at(self, now: float) -> float:
-        """Return when the last failure was due, also if that was in an earlier run, or came after `follow_course`."""
+    def last_failure_at(self) -> float:
+        """Return when the last failure was due, also if that was in an earlier run."""
         known_at = (self.failure.last_failure_wall or -inf) - self._wall_offset_s
-        return max(known_at, self._last_seen_at(now))
+        return max(known_at, self._symptoms.newest_at)
 
-    def is_failing(self, now: float) -> bool:
+    def is_failing(self) -> bool:
         """Return True unless it is recovering. A relapse counts before `follow_course` has recorded it."""
-        return self.failure.is_failing or self._course.is_new_failure(self.failure, self._last_seen_at(now))
-
-    def _last_seen_at(self, now: float) -> float:
-        return max(one.ending(now).last_failure_at for one in self.symptoms.values())
+        return self.failure.is_failing or self._course.is_new_failure(self.failure, self._symptoms.newest_at)
 
     def is_outdated(self, wall: float, is_retested: bool) -> bool:
         """Return True if the evidence has changed since the last event, and this event is old enough for another one."""
@@ -207,11 +204,12 @@ class OpenIncident:
         self._symptoms.follow_patterns(patterns, lookups)
         self.failure = replace(self.failure, counted_wall=wall)
 
-    def add_failed_calls(self, calls: FailedCalls) -> None:
-        """Extend the incident to the first and the last of the failed calls that belong to it."""
+    def update_times(self, calls: FailedCalls, now: float) -> None:
+        """Extend the incident to the failed calls that belong to it, and take the ending of each symptom."""
         for symptom in self.symptoms.values():
             symptom.add_failed_calls(calls, is_recovering=bool(self.failure.recovering))
             self.extend_to(symptom.first_call_at)
+        self._symptoms.update_endings(now)
 
     def extend_to(self, failed_at: float) -> None:
         """Move the onset back to this time, if that is earlier."""
@@ -225,32 +223,18 @@ class OpenIncident:
 
     def await_sessions(self, absent: Collection[CanaryName]) -> None:
         """Let the recovery of lost sessions begin again while a canary that has failed is `absent`. The others prove nothing for it."""
-        symptom, ending = self.symptoms.get(Kind.DETACHED), self._symptoms.endings.get(Kind.DETACHED)
-        if symptom and ending and any(route.receiver in absent for route in symptom.affected):
-            ending.recovery.restart()
+        symptom = self.symptoms.get(Kind.DETACHED)
+        if symptom and any(route.receiver in absent for route in symptom.affected):
+            self._symptoms.endings[Kind.DETACHED].recovery.restart()
 
-    def follow_course(
-        self,
-        now: float,
-        gone_builds: tuple[str, ...],
-        is_doubtful: bool,
-        is_unseen: bool,
-        not_before_at: float,
-    ) -> None:
-        """Update the last failure and the phase.
-
-        `is_doubtful` is True while something fails on its shards that has not paged yet.
-        The last two arguments are those of `Course.follow`.
-        """
+    def follow_course(self, now: float, gone_builds: tuple[str, ...], doubts: Doubts) -> None:
+        """Update the last failure and the phase."""
         # A rollback explains the end of a failure, so it need not stay away for longer than usual.
         self._hold_s = self._detection.resolve_hold_s * 2.0 ** (0 if gone_builds else self.doublings)
-        self._symptoms.update_endings(now)
-        is_unseen = is_unseen or self._outages.have_ended(now, self._tested_at)
-        endings = [
-            one._replace(is_awaited=one.is_awaited or is_doubtful) for one in self._symptoms.endings.values()
-        ]
+        is_unseen = doubts.is_unseen or self._outages.have_ended(now, self._tested_at)
+        endings = list(self._symptoms.endings.values())
         self.failure = self._course.follow(
-            self.failure, endings, now, self._hold_s, gone_builds, is_unseen, not_before_at
+            self.failure, endings, now, self._hold_s, gone_builds, doubts._replace(is_unseen=is_unseen)
         )
 
     def note_outages(self, outages: tuple[Outage, ...], down_since_at: float, now: float) -> None:

@@ -1,10 +1,12 @@
 """Reads the record of an incident as a `Fault`, so that the rule of `cause.py` also compares functions and agents."""
 
 from collections.abc import Mapping
+from itertools import product
 
 from canary.events import UNKNOWN, Conjunction, FailureRecord, Kind, Rate, Rule
 from canary.functions import FUNCTIONS, Function
 from canary.judge.incident.cause import BY_ORACLES, Fault, Place
+from canary.judge.place.suspects import ENDS, end_nodes
 
 
 def fault_of(part: FailureRecord, functions: Mapping[str, Function] = FUNCTIONS) -> Fault:
@@ -47,10 +49,8 @@ def _nodes(part: FailureRecord) -> frozenset[str]:
     """Return the nodes to which any explanation limits the failure; none if it is not limited to nodes."""
     nodes = {value for words in places_of(part) for name, value in words if name.endswith(".node")}
     for rule in part.scope.rules:
-        keys = {key for words in rule.conjunctions for key, _ in words}
-        for end, names in (("sender", rule.sender_nodes), ("receiver", rule.receiver_nodes)):
-            if keys & {end, f"{end}.node", f"{end}.build"}:
-                nodes.update(names)
+        for words, end in product(rule.conjunctions, ENDS):
+            nodes.update(end_nodes(rule, words, end))
     return frozenset(nodes - {UNKNOWN})
 
 

@@ -1,6 +1,6 @@
 """Decides what happens at a restart to the incidents that the earlier run of the agent left open."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Sequence
 
 from canary.events import Canary, FailureRecord, Incident, Route
 from canary.functions import TEXT
@@ -32,7 +32,7 @@ def can_continue(incident: Incident, plan: Plan) -> bool:
     if incident.function == TEXT:
         canaries = [*plan.canaries, *(one for one in plan.reserve if one.shard in incident.shards)]
         routes = routes_between([*canaries, *plan.remote_senders], canaries)
-        return _is_measured(incident, canaries, routes, plan.remote_senders)
+        return _is_measured(incident, canaries, routes)
     return bool(continued_parts(incident, plan.probes))
 
 
@@ -46,20 +46,11 @@ def _tests(group: ProbeGroup, part: FailureRecord) -> bool:
     return is_own and _is_measured(part, group.canaries, group.routes)
 
 
-def _is_measured(
-    failure: FailureRecord,
-    canaries: Sequence[Canary],
-    routes: Iterable[Route],
-    remote_senders: Sequence[Canary] = (),
-) -> bool:
+def _is_measured(failure: FailureRecord, canaries: Sequence[Canary], routes: Collection[Route]) -> bool:
     if not failure.routes:
         return not {canary.shard for canary in canaries}.isdisjoint(failure.shards)
     # Sends and sessions are measured on the route from a canary to itself.
     own = {Route(canary.name, canary.name) for canary in canaries}
-    leaks = {
-        Route(sender.name, outsider.name)
-        for sender in (*canaries, *remote_senders)
-        for outsider in canaries
-        if sender.sends and not outsider.member and sender.shard == outsider.shard
-    }
+    senders = {route.sender for route in routes}
+    leaks = {Route(sender, one.name) for one in canaries if not one.member for sender in senders}
     return not {*routes, *own, *leaks}.isdisjoint(failure.routes)

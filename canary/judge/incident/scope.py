@@ -19,11 +19,13 @@ from heapq import nlargest
 from itertools import combinations
 from math import comb, inf, log
 from operator import and_, attrgetter, or_
+from typing import TypeVar
 
 from msgspec.structs import replace
 
 from canary.events import UNKNOWN, Aspect, Conjunction, Labels, Literal, Rate, Rule, Scope
 
+Key = TypeVar("Key")
 Cells = Mapping[Labels, Rate]
 
 RuleSet = tuple[frozenset[Conjunction], ...]
@@ -290,11 +292,8 @@ def _heartbeats_by_channel(cells: Cells) -> dict[str, Rate]:
 
 def _broken_channels(rates: Mapping[str, Rate]) -> set[str]:
     # Returns the worst channels if they fail more often than the others. The price is the number of sets of this size, one of which
-    # chance would make look bad. In a spot check a channel has only one or two heartbeats. There it is enough that a few channels have
-    # nothing but failures and the others have none: any other label would fit worse.
-    whole, failing = Rate.sum_of(rates.values()), {name for name, rate in rates.items() if rate.missed}
-    if len(failing) <= RULES_MAX and all(rates[name].missed == rates[name].total for name in failing):
-        return failing
+    # chance would make look bad.
+    whole = Rate.sum_of(rates.values())
     worst = sorted((name for name in rates if rates[name].missed > 1), key=lambda name: -rates[name].share)
     best, best_score = set[str](), CHANNELS_MARGIN
     for size in range(1, len(worst) + 1):
@@ -341,6 +340,12 @@ def fit(scope: Scope) -> float:
     """Return the log-likelihood of a scope's trials. It is 0 if the rules separate failures from successes exactly."""
     rates = [scope.outside, *(rule.inside for rule in scope.rules)]
     return sum(_log_likelihood(rate, rate.share) for rate in rates)
+
+
+def rates_of(results: Iterable[tuple[Key, bool]]) -> dict[Key, Rate]:
+    """Count single tests, each with True if it has failed."""
+    counts = Counter(results)
+    return {key: Rate(counts[key, True], counts[key, True] + counts[key, False]) for key, _ in counts}
 
 
 def rated(scope: Scope, cells: Cells) -> Scope:

@@ -472,8 +472,6 @@ class Symptom:
         self._has_new_failure = False
         cells = self.rates_by_labels()
         found = explain(cells, self.tolerated, ASPECTS[self.alarm])
-        if len(self._missing) == 1 and found.rules and not found.rules[0].conjunctions[0]:
-            found = Scope((), found.outside)  # one heartbeat does not show that all nodes are affected
         before, candidate = self._candidate, rule_set(found)
         self._candidate = candidate
         if not self.scope.rules or candidate == rule_set(self.scope):

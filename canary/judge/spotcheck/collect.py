@@ -1,6 +1,5 @@
 """Collects the result of a spot check from its events."""
 
-from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from math import inf
 
@@ -27,7 +26,7 @@ from canary.events import (
     Tried,
 )
 from canary.judge.availability import counts_of_run, total
-from canary.judge.incident.scope import FEW_CHANNELS, Cells, explain, rated
+from canary.judge.incident.scope import FEW_CHANNELS, Cells, explain, rated, rates_of
 from canary.judge.place.evident import completed
 from canary.judge.spotcheck.functions import check_functions
 from canary.judge.spotcheck.latency import LatencyLimit
@@ -50,7 +49,10 @@ def judge_spot_check(
     last_detached = {event.canary: event for event in events if isinstance(event, Detached)}
     # A heartbeat is closed again when a late fact changes a verdict; the last one counts.
     closed = {event.heartbeat.id: event for event in events if isinstance(event, Closed)}
-    known_troubles = troubles if troubles is not None else _troubles_so_far(events)
+    # Canaries that have not tried to connect yet are left out, because nothing is known about them.
+    latest = {event.canary: event for event in events if isinstance(event, Attached | Detached)}
+    absent = {name: event.reason for name, event in latest.items() if isinstance(event, Detached)}
+    known_troubles = absent if troubles is None else troubles
     stalls = [event for event in events if isinstance(event, Stalled)]
     calls = [event for event in events if isinstance(event, Tried) and event.error and not event.excused]
     refusals, endings = _interruptions(events)
@@ -120,18 +122,6 @@ def _unready(events: Iterable[Event]) -> list[CanaryName]:
     return sorted(unready)
 
 
-def _troubles_so_far(events: Iterable[Event]) -> dict[CanaryName, str]:
-    # Canaries that have not tried to connect yet are left out, because nothing is known about them.
-    troubles: dict[CanaryName, str] = {}
-    for event in events:
-        match event:
-            case Attached():
-                troubles.pop(event.canary, None)
-            case Detached():
-                troubles[event.canary] = event.reason
-    return troubles
-
-
 def locate_losses(events: Iterable[Event], tolerated_loss: float) -> Scope:
     """Return what the missing heartbeats of a spot check have in common, such as the node that accepted them.
 
@@ -139,9 +129,7 @@ def locate_losses(events: Iterable[Event], tolerated_loss: float) -> Scope:
     the share, 0 to 1, that a healthy shard may lose.
     """
     judged = [settled for settled in _last_verdicts(events) if settled.verdict in JUDGED]
-    failed = [settled for settled in judged if settled.verdict in FAILED]
-    missed, numbers = (Counter(settled.labels for settled in group) for group in (failed, judged))
-    rates = {labels: Rate(missed[labels], number) for labels, number in numbers.items()}
+    rates = rates_of((settled.labels, settled.verdict in FAILED) for settled in judged)
     return _broken_channels(rates) or completed(explain(rates, tolerated_loss), rates, repeats=1)
 
 

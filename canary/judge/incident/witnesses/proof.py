@@ -12,6 +12,8 @@ from canary.judge.incident.symptom import Symptom
 from canary.judge.incident.witnesses.search import NODES_MAX, SETTLE_S, Search
 from canary.judge.incident.witnesses.sightings import EVERYWHERE_MIN, Sightings, nodes_of
 from canary.judge.ledger.sessions import OLD_S
+from canary.judge.place.evident import nodes_in
+from canary.judge.place.suspects import ENDS, end_nodes
 from canary.judge.timeline import Timeline
 
 SEARCH_MIN_S, SEARCH_MAX_S, SEARCH_PERIODS = 600.0, 1800.0, 60
@@ -101,7 +103,7 @@ class Proof:
             other.symptom.onset_at >= self.symptom.onset_at - margin_s
             and other._sightings.last_at <= self._sightings.last_at + margin_s
         )
-        is_alike = other.trail.shard == self.trail.shard and not other.failed_ways
+        is_alike = other.trail.shard == self.trail.shard and not other.named_nodes
         return other is not self and is_during and is_alike and self._sightings.check_everywhere()
 
     def advance(self, now: float, may_hide: bool, is_failing: bool, may_move: bool) -> None:
@@ -143,12 +145,14 @@ class Proof:
         if failed_at > self._failed_at:
             trail.working_nodes.clear()
         self._failed_at = failed_at
-        trail.working_nodes.update(filter(self._is_tested, {*self.failed_ways, *trail.missed_nodes}))
+        trail.working_nodes.update(filter(self._is_tested, {*self.named_nodes, *trail.missed_nodes}))
         trail.missed_nodes -= trail.working_nodes
 
     def _is_tested(self, node: str) -> bool:
         """Return True if a test has succeeded at this node since the last failure, in the same direction."""
-        if ways := self.failed_ways.get(node) or self._ways_of_builds(node):
+        rules = self.symptom.scope.rules
+        ends = (end for end in ENDS for one in rules if node in end_nodes(one, one.conjunctions[0], end))
+        if ways := [Way(f"{end}.node") for end in ends]:
             return self._crossings.is_tested(node, self._failed_at, ways)
         # Outside the scope, it is not known in which direction the node has failed.
         return any(self._crossings.is_tested(node, self._failed_at, [way]) for way in Way)
@@ -160,25 +164,8 @@ class Proof:
         return not all(map(self._is_tested, doubted))
 
     @property
-    def failed_ways(self) -> dict[str, list[Way]]:
-        """The nodes that the scope names, each with the directions in which it has failed."""
-        ways: dict[str, list[Way]] = {}
-        for key, node in (label for place in self.symptom.scope.places for label in place):
-            if key.endswith(".node"):
-                ways.setdefault(node, []).append(Way(key))
-        return ways
-
-    def _ways_of_builds(self, node: str) -> list[Way]:
-        """Return the directions in which the scope names a build that this node has run."""
-        return [
-            way
-            for rule in self.symptom.scope.rules
-            for way, key, nodes in (
-                (Way.FROM, "sender.build", rule.sender_nodes),
-                (Way.TO, "receiver.build", rule.receiver_nodes),
-            )
-            if node in nodes and key in dict(rule.conjunctions[0])
-        ]
+    def named_nodes(self) -> set[str]:
+        return nodes_in(self.symptom.scope)
 
     def _note_losses(self) -> None:
         for sighting in self._sightings.take_lost(self._clean_at - self._limit_s):

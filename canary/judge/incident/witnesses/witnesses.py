@@ -64,11 +64,11 @@ class Witnesses:
             if is_rolled_back:  # the deploy has ended the sessions of all users
                 proof.trail.is_abandoned = False
             may_hide = not any(other.explains(proof) for other in proofs)
-            proof.advance(now, may_hide, current.is_failing(now), may_move)
+            proof.advance(now, may_hide, current.is_failing(), may_move)
         if self.is_searching(name) or any(proof.awaits_turn for proof in proofs):
             current.forget_successes()
         doubted = [proof for proof in proofs if proof.doubt]
-        quiet_from_at = current.last_failure_at(now)
+        quiet_from_at = current.last_failure_at()
         if not current.failure.unobserved:
             stalls_at = (one.at for one in self._history.stalls)  # a stall excuses the failures
             quiet_from_at = max([quiet_from_at, *stalls_at, *(one.unclear_until for one in doubted)])
@@ -122,7 +122,7 @@ def _nodes_without_success(proofs: Sequence[Proof], is_recovering: bool) -> set[
     untested = {node for proof in proofs for node in proof.trail.missed_nodes}
     for proof in proofs if is_recovering else ():
         on_all_shards = (one.trail.working_nodes for one in proofs if one.symptom is proof.symptom)
-        untested |= set(proof.failed_ways).difference(*on_all_shards)
+        untested |= proof.named_nodes.difference(*on_all_shards)
     return untested - {UNKNOWN}
 
 
