@@ -4,11 +4,9 @@ import re
 from collections.abc import Set
 from enum import Enum
 from pathlib import Path
-from typing import get_args
 
 from canary.events import Phase
 from canary.judge.incident.escalation import ESCALATIONS
-from canary.judge.incident.phases import TRANSITIONS, Finding
 from canary.outputs.briefing.next_step import STEPS, WORDS, Action
 from canary.outputs.news.differences import DIFFERENCES, News
 from canary.outputs.news.due import RULES, MessageRule
@@ -22,17 +20,6 @@ Rows = list[tuple[str, ...]]
 
 def _listed(members: Set[Enum], among: type[Enum]) -> str:
     return "any" if len(members) == len(among) else ", ".join(one.value for one in among if one in members)
-
-
-def _transitions() -> Rows:
-    phases = dict.fromkeys(phase for phase, _ in TRANSITIONS)
-    return [
-        ("finding", *(f"{phase.value} becomes" for phase in phases)),
-        *(
-            (finding.__doc__, *(TRANSITIONS[phase, finding].value for phase in phases))
-            for finding in get_args(Finding)
-        ),
-    ]
 
 
 def _condition(rule: MessageRule) -> str:
@@ -79,7 +66,6 @@ def _steps() -> Rows:
 
 TABLES = {
     "STEPS": _steps,
-    "TRANSITIONS": _transitions,
     "RULES": _rules,
     "DIFFERENCES": _differences,
     "ESCALATIONS": _escalations,

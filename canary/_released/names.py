@@ -56,7 +56,7 @@ MODULES: dict[str, tuple[str, ...]] = {
     "canary.incident": ("canary.judge.incident",),
     "canary.journal.probes": ("canary.journal.rows",),
     "canary.judge.incident.nodes": ("canary.judge.timeline.deploys",),
-    "canary.judge.incident.timeline": ("canary.judge.incident.symptom_times",),
+    "canary.judge.incident.timeline": ("canary.judge.incident.episodes",),
     "canary.judge.incident.witnesses.sessions": ("canary.judge.timeline",),
     "canary.judge.blind": ("canary.judge.own_health.blind",),
     "canary.judge.budget": ("canary.judge.detector.budget",),

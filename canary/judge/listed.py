@@ -9,10 +9,7 @@ from msgspec.structs import replace
 from canary.events import FailureRecord, Kind, NodesListed
 from canary.judge.crashes import QUIET_S, RETURNS, CrashLoop
 from canary.judge.incident.owner import Owner
-from canary.judge.incident.phases import (
-    Ended,
-    after_finding,
-)
+from canary.judge.incident.phases import as_resolved
 from canary.judge.incident.plain import blank_failure
 from canary.judge.place.suspects import scope_nodes
 
@@ -42,7 +39,7 @@ class ListedNodes:
     def advance(self, now: float) -> None:
         wall = now + self._owner.wall_offset_s
         for shard in [shard for shard, one in self._tickets.items() if wall >= one.counted_wall + QUIET_S]:
-            ended = self.with_left_nodes(after_finding(self._tickets.pop(shard), Ended(wall)))
+            ended = self.with_left_nodes(as_resolved(self._tickets.pop(shard), wall))
             self._owner.report(ended, f"no node has dropped out and returned for {QUIET_S:.0f} s")
 
     def with_left_nodes(self, failure: FailureRecord) -> FailureRecord:

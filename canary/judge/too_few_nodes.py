@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from canary.events import Kind, NodeCoverage, NodesReached
 from canary.events.fleet_memory import Shortage
 from canary.judge.incident.owner import Owner
-from canary.judge.incident.phases import Ended, after_finding
+from canary.judge.incident.phases import as_resolved
 from canary.judge.incident.plain import blank_failure
 
 WAIT_S = 120.0
@@ -38,7 +38,7 @@ class TooFewNodes:
             self._shortages.pop(fact.shard, None)
             if ticket := self._tickets.pop(fact.shard, None):
                 ticket = replace(ticket, counted_wall=wall, last_failure_wall=wall)
-                self._owner.report(after_finding(ticket, Ended(wall)), _news(fact.nodes, fact.min_nodes))
+                self._owner.report(as_resolved(ticket, wall), _news(fact.nodes, fact.min_nodes))
 
     def advance(self, now: float) -> None:
         wall = now + self._owner.wall_offset_s

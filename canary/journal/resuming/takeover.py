@@ -41,10 +41,7 @@ from canary.journal.writer import Journal
 from canary.judge.availability import DeliveryPlan
 from canary.judge.detector.baseline import Baseline
 from canary.judge.incident.maintenance import AlertHold
-from canary.judge.incident.phases import (
-    Ended,
-    after_finding,
-)
+from canary.judge.incident.phases import as_resolved
 from canary.judge.incident.restart import NOT_PLANNED, can_continue
 from canary.judge.watch import watch_of
 from canary.plan import Plan
@@ -253,7 +250,7 @@ class _TakeoverReader:
         )
 
     def _resolve(self, incident: Incident, reason: str) -> None:
-        resolved = after_finding(incident, Ended(self._now_wall))
+        resolved = as_resolved(incident, self._now_wall)
         changed = IncidentChanged(resolved, Change.RESOLVED, reason, self._now, Occasion.UNPLANNED)
         # The hold lets the end of an alerted incident be sent, also if maintenance held back the last change.
         hold = AlertHold([incident], self._offset_s)

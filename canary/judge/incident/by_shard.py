@@ -37,7 +37,7 @@ from canary.judge.incident.course import RECOUNTED
 from canary.judge.incident.incidents import FailureChanged, Incidents
 from canary.judge.incident.limited import without_other_shards
 from canary.judge.incident.owner import Owner
-from canary.judge.incident.phases import Ended, after_finding
+from canary.judge.incident.phases import as_resolved
 from canary.judge.incident.recorded import fault_of
 
 PART = "incidents of single shards"
@@ -153,7 +153,7 @@ class ShardDiagnoses:
             if home is None or record.resolved_wall is not None:
                 self._drop(record, wall - self._owner.wall_offset_s)
             if left is not None and left != home:  # the readers of that failure need an end
-                self._store(left, _ended(record, wall))
+                self._store(left, as_resolved(record, wall))
                 news_of[left] = RECOUNTED
             if home is not None and (name in reasons or left != home):
                 self._store(home, record)
@@ -189,7 +189,7 @@ class ShardDiagnoses:
             if failure.id != home and any(one.resolved_wall is None for one in same):
                 records.pop(record.id, None)
             elif not same and record.shards[0] in failure.shards:
-                records[record.id] = _ended(record, wall)
+                records[record.id] = as_resolved(record, wall)
 
     def _store(self, home: IncidentId, record: FailureRecord) -> None:
         records = self._records.setdefault(home, {})
@@ -220,13 +220,11 @@ class ShardDiagnoses:
 
 def _carried_records(failure: FailureRecord, shards: Collection[str]) -> list[FailureRecord]:
     # No test can end the record of a shard that is no longer watched.
-    records = [one if one.shards[0] in shards else _ended(one, one.counted_wall) for one in failure.by_shard]
+    records = [
+        one if one.shards[0] in shards else as_resolved(one, one.counted_wall) for one in failure.by_shard
+    ]
     for shard in failure.shards:  # the earlier run may have made no records
         if shard in shards and not any(shard in one.shards for one in records):
             name = IncidentId(f"{shard}/{failure.id}")
             records.append(replace(without_other_shards(failure, [shard]), id=name))
     return [replace(one, spans_runs=one.spans_runs or failure.spans_runs) for one in records]
-
-
-def _ended(record: FailureRecord, wall: float) -> FailureRecord:
-    return record if record.resolved_wall is not None else after_finding(record, Ended(wall))

@@ -7,13 +7,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from canary.events import AnyRecord, FailureRecord, Recovering
-from canary.judge.incident.phases import (
-    Failed,
-    Stopped,
-    Unseen,
-    after_finding,
-    in_joint_phase,
-)
+from canary.judge.incident.phases import as_failing, as_paused, as_recovering, in_joint_phase
 from canary.judge.incident.recovery import SPARSE_WAIT_S, STOPPED_S, Recovery
 
 RELAPSE = "phase: failing"
@@ -145,15 +139,15 @@ class Course:
         is_certain = has_stopped and not doubts.may_fail and not any(one.is_awaited for one in endings)
         failure = replace(failure, last_failure_wall=last_wall)
         if has_failed:
-            failure = after_finding(failure, Failed())
+            failure = as_failing(failure)
         if has_failed or not (is_certain or failure.recovering):
             is_quiet = quiet_s >= STOPPED_S and any(one.has_paused for one in latest)
-            return after_finding(failure, Unseen()) if doubts.is_unseen or is_quiet else failure
+            return as_paused(failure) if doubts.is_unseen or is_quiet else failure
         if not failure.recovering:
             self.recovered_at = now - STOPPED_S
         over_at = max(doubts.not_before_at, *(self._over_at(one.recovery, now, hold_s) for one in endings))
         recovering = Recovering(last_wall, self._announced_wall(failure.recovering, over_at, now), gone)
-        return after_finding(failure, Stopped(recovering))
+        return as_recovering(failure, recovering)
 
     def is_new_failure(self, failure: FailureRecord, due_at: float) -> bool:
         """Return True if a failure that was due at this time continues the incident, or ends its recovery."""

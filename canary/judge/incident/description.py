@@ -23,11 +23,10 @@ from canary.events import (
 from canary.judge.incident.attribution import Attribution
 from canary.judge.incident.cause import BETWEEN_NODES
 from canary.judge.incident.diagnosis import DiagnosedSymptom
-from canary.judge.incident.episodes import is_brief
+from canary.judge.incident.episodes import Episodes, is_brief
 from canary.judge.incident.outages import STEADY_S, Outages
 from canary.judge.incident.scope import add_region, covers
 from canary.judge.incident.symptom_set import SymptomSet
-from canary.judge.incident.symptom_times import SymptomTimes
 from canary.judge.place.evident import nodes_in
 
 
@@ -36,12 +35,12 @@ class Description:
 
     def __init__(
         self,
-        times: SymptomTimes,
+        episodes: Episodes,
         attribution: Attribution,
         first: FailureRecord,
         region_of: Mapping[str, str],
     ) -> None:
-        self._times, self._attribution, self._region_of = times, attribution, region_of
+        self._episodes, self._attribution, self._region_of = episodes, attribution, region_of
         self._carried_kinds = first.kinds - {first.kind}
         self.overall_leader: DiagnosedSymptom | None = None
         """The symptom that leads the whole time of the incident. Another one may lead the present."""
@@ -51,7 +50,7 @@ class Description:
         every = symptoms.describable(list(symptoms.by_alarm.values()))
         self.overall_leader = leader = self._overall_leader(self._own(every), before)
         if before.is_failing:
-            present = self._times.present(before)
+            present = self._episodes.present(before)
             down = outages.present if any(one.alarm is Kind.DETACHED for one in present) else ()
             leader = self._present_leader(present, down, before)
             shown, past_kinds = {one.alarm: one.present for one in present}, set[Kind]()
@@ -81,7 +80,7 @@ class Description:
             examples=leading.examples,
             reason=leading.reason,
             outages=down,
-            episodes=self._times.follow_episodes(before, down, outages.down_since_at),
+            episodes=self._episodes.follow(before, down, outages.down_since_at),
         )
 
     def _own(self, symptoms: list[DiagnosedSymptom]) -> list[DiagnosedSymptom]:
@@ -94,7 +93,7 @@ class Description:
         if any(outage.is_total for outage in outages):
             return next(one for one in present if one.alarm is Kind.DETACHED)
         own = self._own(present)
-        steady = [one for one in own if self._times.lasted_s(one, failure) >= STEADY_S]
+        steady = [one for one in own if self._episodes.lasted_s(one, failure) >= STEADY_S]
         return min(steady or own, key=_rank)
 
     def _overall_leader(

@@ -1,12 +1,16 @@
-"""Records which failures an incident has had, in the order of time."""
+"""Decides which symptoms of an open incident are present, and records from when to when each has lasted."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from math import inf
 
 from msgspec.structs import replace
 
-from canary.events import Episode, Kind
+from canary.events import Aspect, Episode, FailureRecord, Kind, Outage
+from canary.judge.incident.course import Course
+from canary.judge.incident.diagnosis import DiagnosedSymptom
 from canary.judge.incident.lookups import LASTING_S
+from canary.judge.incident.symptom import Symptom
+from canary.judge.incident.symptom_set import SymptomSet
 
 ENDED_MAX = 6
 """Ended episodes that are kept: the first and the latest ones."""
@@ -16,33 +20,75 @@ RENAMED_S = 25.0
 
 
 class Episodes:
-    """The episodes of one incident. Of those that an earlier run has recorded, the present one of the `continued` alarm goes on."""
+    """The times of the symptoms, as of their last `update_endings`. `failure` is the latest record.
 
-    def __init__(self, carried: Sequence[Episode], continued: Mapping[Kind, Kind]) -> None:
-        # `continued` maps the kind of an episode to that of its alarm.
-        self._present = {
-            continued[one.kind]: one for one in carried if one.is_present and one.kind in continued
-        }
+    Of the episodes that an earlier run has `carried` over, the present one of the continued symptom goes on.
+    """
+
+    def __init__(
+        self, symptoms: SymptomSet, course: Course, carried: Sequence[Episode], wall_offset_s: float
+    ) -> None:
+        self._symptoms, self._course, self._wall_offset_s = symptoms, course, wall_offset_s
+        alarms = {one.kind: one.alarm for one in symptoms.by_alarm.values()}
+        self._present = {alarms[one.kind]: one for one in carried if one.is_present and one.kind in alarms}
         self._ended = [replace(one, is_present=False) for one in carried if one not in self._present.values()]
-        self.ended_wall: dict[Kind, float] = {}
+        self._ended_wall: dict[Kind, float] = {}
         """For each kind of alarm, the last failure of its last episode that has ended."""
         self.changed_wall = -inf
         """When a failure last ended, returned or joined the others."""
 
-    def follow(self, present: Mapping[Kind, Episode]) -> tuple[Episode, ...]:
-        """Continue or begin the `present` episodes, by the kinds of their alarms. End all others, and return the whole list."""
+    def present(self, failure: FailureRecord) -> list[DiagnosedSymptom]:
+        """Return the symptoms that go on. A recovering incident has none."""
+        symptoms = self._symptoms
+        endings = symptoms.endings.items() if failure.is_failing else ()
+        kinds = [kind for kind, one in endings if self._course.is_present(one, symptoms.newest_at)]
+        return symptoms.describable([symptoms.by_alarm[kind] for kind in kinds])
+
+    def begin_wall(self, symptom: Symptom, failure: FailureRecord) -> float:
+        """Return when a present symptom began, or when it returned."""
+        # A pause between renewals is no end.
+        if symptom.source is Aspect.CONNECT and symptom.first_call_at < inf:
+            return symptom.first_call_at + self._wall_offset_s
+        if symptom.alarm not in self._ended_wall and symptom.onset_at > -inf:
+            return symptom.onset_at + self._wall_offset_s
+        ended_wall = self._ended_wall.get(symptom.alarm, -inf)
+        walls = (
+            at + self._wall_offset_s for at in symptom.failure_times() if at >= self._course.recovered_at
+        )
+        return next((wall for wall in walls if wall > ended_wall), self._last_wall(symptom, failure))
+
+    def lasted_s(self, symptom: Symptom, failure: FailureRecord) -> float:
+        """Return the time from the first failure of a symptom to its last one."""
+        onset_wall = max(symptom.onset_at + self._wall_offset_s, failure.onset_wall)
+        return self._last_wall(symptom, failure) - onset_wall
+
+    def follow(
+        self, failure: FailureRecord, outages: Sequence[Outage], down_since_at: float
+    ) -> tuple[Episode, ...]:
+        """Continue or begin the episodes of the present symptoms, end the others, and return all."""
+        present = {symptom.alarm: symptom for symptom in self.present(failure)}
         for alarm in [alarm for alarm in self._present if alarm not in present]:
             self.changed_wall = max(self.changed_wall, self._present[alarm].last_wall)
             self._end(alarm)
-        for alarm, episode in present.items():
-            self._present[alarm] = replace(episode, begin_wall=self._begin_wall(alarm, episode))
+        for alarm, symptom in present.items():
+            down = tuple(one.shard for one in outages if one.is_total and alarm is Kind.DETACHED)
+            begin_wall = down_since_at + self._wall_offset_s if down else self.begin_wall(symptom, failure)
+            begin_wall = max(begin_wall, failure.onset_wall)
+            last_wall, now = max(self._last_wall(symptom, failure), begin_wall), symptom.present
+            episode = Episode(now.kind, begin_wall, last_wall, True, now.scope.places, now.reason, down)
+            self._present[alarm] = replace(episode, begin_wall=self._continued_from(alarm, episode))
         return _joined([*self._ended, *self._present.values()])
 
     def discard(self, alarm: Kind) -> None:
         """Forget a present episode, because it belongs to another incident."""
         self._present.pop(alarm, None)
 
-    def _begin_wall(self, alarm: Kind, episode: Episode) -> float:
+    def _last_wall(self, symptom: Symptom, failure: FailureRecord) -> float:
+        last_at = self._symptoms.endings[symptom.alarm].last_failure_at
+        return last_at + self._wall_offset_s if last_at > -inf else failure.last_failure_wall or 0.0
+
+    def _continued_from(self, alarm: Kind, episode: Episode) -> float:
+        """Return the begin of `episode`. End the present one of this alarm if it is not the same."""
         before = self._present.get(alarm)
         if before is None:
             if self._ended or self._present:
@@ -56,7 +102,7 @@ class Episodes:
 
     def _end(self, alarm: Kind) -> None:
         episode = self._present.pop(alarm)
-        self.ended_wall[alarm] = episode.last_wall
+        self._ended_wall[alarm] = episode.last_wall
         self._ended.append(replace(episode, is_present=False))
         del self._ended[1 : 1 - ENDED_MAX]
 

@@ -47,7 +47,7 @@ from canary.judge.incident.patterns import Patterns
 from canary.judge.incident.plain import alarm_text, blank_failure
 from canary.judge.incident.recovery import tolerated_share
 from canary.judge.incident.retests import Retests
-from canary.judge.incident.scope import spell
+from canary.judge.incident.scope import conditions, spell
 from canary.judge.incident.stalls import hide_end, hide_onset
 from canary.judge.incident.symptom import OVERTAKEN_S
 from canary.judge.incident.witnesses import Witnesses
@@ -358,7 +358,7 @@ class Incidents:
         if not failure.is_failing or failure.last_failure_wall is None or self._measuring.is_of_probes:
             return False
         last_at, paging = failure.last_failure_wall - self._wall_offset_s, self.paging
-        named = {name for place in failure.scope.places for name, _ in place}
+        named = dict(conditions(failure.scope)).keys()
         has_calls = any(ASPECTS[kind] in CALL_RULES for kind in failure.kinds)
         is_balanced = not self.timeline.balanced.isdisjoint(failure.shards)
         may_miss_node = bool(named & {"sender", "receiver"}) or (has_calls and is_balanced)

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from canary.events import AnyRecord, Incident, Rate, Rule
 from canary.judge.incident.merged_fields import combined
-from canary.judge.incident.phases import Ended, after_finding
+from canary.judge.incident.phases import as_resolved
 
 
 def limited_to(incident: Incident, shards: Collection[str]) -> Incident | None:
@@ -24,8 +24,8 @@ def limited_to(incident: Incident, shards: Collection[str]) -> Incident | None:
     if not records:
         return None
     limited = _as_one(records) if len(records) > 1 else records[0]
-    if incident.resolved_wall is not None and limited.resolved_wall is None:
-        limited = replace(after_finding(limited, Ended(incident.resolved_wall)), current=Rate(0, 0))
+    if incident.resolved_wall is not None:
+        limited = replace(as_resolved(limited, incident.resolved_wall), current=Rate(0, 0))
     if incident.resolved_wall is not None and incident.unobserved and lists_no_other:
         limited = replace(limited, unobserved=incident.unobserved, unreached_nodes=incident.unreached_nodes)
     alerted_wall = incident.alerted_wall

@@ -8,7 +8,7 @@ result is `failure`, a `FailureRecord` that each stage replaces. Each part has o
     Outages      Which nodes are down?
     Silence      Since when does a shard deliver nothing?
     Course       Does it fail, has it paused, or is it recovering?
-    SymptomTimes Which symptoms are present, and since when?
+    Episodes     Which symptoms are present, and since when?
     Description  Which symptom leads, and what does the record state?
     HarmMeter    Is it so much worse that it must page again?
 
@@ -68,13 +68,12 @@ from canary.judge.incident.lookups import LASTING_S, LookupResults
 from canary.judge.incident.outages import STEADY_S, Outages, down_nodes
 from canary.judge.incident.paths import is_same_network_fault
 from canary.judge.incident.patterns import Patterns
-from canary.judge.incident.phases import Ended, Unseen, after_finding
+from canary.judge.incident.phases import as_paused, as_resolved
 from canary.judge.incident.plain import with_alarm
 from canary.judge.incident.scope import covers, remove_region
 from canary.judge.incident.silence import Silence
 from canary.judge.incident.symptom import Exclusion
 from canary.judge.incident.symptom_set import SymptomSet
-from canary.judge.incident.symptom_times import SymptomTimes
 
 CELLS_PER_S = 500
 PAUSE_MAX_S = 5.0
@@ -113,9 +112,8 @@ class OpenIncident:
         self.attribution = Attribution(self._symptoms, self._outages, failure)
         self._silence = Silence()
         self._course = Course(wall_offset_s, failure if carried else None, schedule)
-        episodes = Episodes(failure.episodes, {failure.kind: alarm_kind_of(failure)})
-        self._times = SymptomTimes(self._symptoms, self._course, episodes, wall_offset_s)
-        self._description = Description(self._times, self.attribution, failure, region_of)
+        self._episodes = Episodes(self._symptoms, self._course, failure.episodes, wall_offset_s)
+        self._description = Description(self._episodes, self.attribution, failure, region_of)
         self._harm = HarmMeter(failure, failure.opened_wall - wall_offset_s, self._silence.delivered_at)
 
     @property
@@ -134,7 +132,7 @@ class OpenIncident:
             self._silence.began_at,
             self._outages.changed_at,
             self._course.rolled_back_at,
-            self._times.episodes.changed_wall - self._wall_offset_s,
+            self._episodes.changed_wall - self._wall_offset_s,
         )
 
     def last_failure_at(self) -> float:
@@ -266,12 +264,12 @@ class OpenIncident:
             return
         if now >= self._outages.down_since_at + STEADY_S:
             self._harm.note_down(failure.down_shards, now)
-        for symptom in self._times.present(failure):
+        for symptom in self._episodes.present(failure):
             origin = self.symptoms[Kind.UNDELIVERED] if self._symptoms.is_by_split_store(symptom) else symptom
-            after_onset_s = self._times.begin_wall(origin, failure) - failure.onset_wall
+            after_onset_s = self._episodes.begin_wall(origin, failure) - failure.onset_wall
             # A failure that seems to have another cause gets the time to become an incident, with a page of its own.
             wait_s = STEADY_S if self.attribution.owns(symptom) else LASTING_S
-            if after_onset_s < FIRST_PAGE_S or self._times.lasted_s(symptom, failure) >= wait_s:
+            if after_onset_s < FIRST_PAGE_S or self._episodes.lasted_s(symptom, failure) >= wait_s:
                 self._harm.note_kind(symptom.present.kind, after_onset_s)
         self._harm.note_share(failure, has_own_share, now)
         if self._harm.take_escalation(now) and not is_same_network_fault(self.reported, failure):
@@ -320,7 +318,7 @@ class OpenIncident:
         return None if None in reasons else "; ".join(reason for reason in reasons if reason)
 
     def resolve(self, wall: float) -> None:
-        self.failure = replace(after_finding(self.failure, Ended(wall)), current=Rate(0, 0))
+        self.failure = replace(as_resolved(self.failure, wall), current=Rate(0, 0))
         self.describe()
 
     # --- other incidents
@@ -339,7 +337,7 @@ class OpenIncident:
 
     def release(self, kind: Kind) -> DiagnosedSymptom:
         """Remove and return a symptom that another incident follows from now on."""
-        self._times.episodes.discard(kind)
+        self._episodes.discard(kind)
         if kind is Kind.DETACHED:
             self._outages.clear()
         return self.symptoms.pop(kind)
@@ -353,8 +351,8 @@ class OpenIncident:
         last_at = (self.failure.last_failure_wall or inf) - self._wall_offset_s
         # The first failed trials of the fault may lack its labels, such as a new build, and so stay here.
         was_all = -inf < self._course.recovered_at <= fault.onset_at and last_at <= fault.onset_at
-        if was_all and self.failure.is_failing:
-            self.failure = after_finding(self.failure, Unseen())
+        if was_all:
+            self.failure = as_paused(self.failure)
 
     def paging_shards_of(self, fault: Fault) -> list[str]:
         """Return the shards of `fault` on which its kind of failure pages in this incident."""

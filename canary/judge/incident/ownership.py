@@ -5,7 +5,6 @@ go to the incident that most likely causes them, and move if another one becomes
 """
 
 from collections.abc import Sequence
-from math import inf
 
 from canary.events import ASPECTS, Alarm, Aspect, Kind
 from canary.judge.incident.attribution import faults_of
@@ -45,8 +44,7 @@ def better_owner(
     if faults := [one for one in faults_of(symptom) if _is_at_nodes(one)]:
         owner = _at_place_of(faults, [present, *others])
     else:
-        last_at = max(symptom.failure_times(), default=-inf)
-        owner = max([present, *others], key=lambda one: _likelihood(one, last_at))
+        owner = max([present, *others], key=lambda one: _likelihood(one, symptom.newest_at))
     return None if owner is present else owner
 
 
@@ -59,7 +57,7 @@ def _likelihood(incident: OpenIncident, failed_at: float) -> tuple[bool, bool]:
     cause = incident.attribution.cause
     if cause is None or cause.kind not in incident.symptoms:
         return incident.failure.is_failing, False
-    last_at = max(incident.symptoms[cause.kind].failure_times(), default=-inf)
+    last_at = incident.symptoms[cause.kind].newest_at
     return failed_at <= last_at + END_TOGETHER_S, cause.kind in OUTAGES
 
 

@@ -20,6 +20,7 @@ from canary.events import (
     Rate,
 )
 from canary.judge.incident.cause import Fault
+from canary.judge.incident.scope import conditions
 
 BY_A_NETWORK = frozenset(
     {
@@ -123,14 +124,13 @@ class _Window:
         return sum(one.name == name and one.state in states for one in addresses) >= len(self._measured) / 2
 
     def _points_to_chat(self) -> bool:
-        is_between_nodes = any(("same_node", "no") in place for place in self._incident.scope.places)
+        is_between_nodes = ("same_node", "no") in conditions(self._incident.scope)
         is_frozen = self._states[PathState.MUTE] >= len(self._measured) / 3
         has_groups = bool(self._incident.pattern and self._incident.pattern.groups)
         return is_between_nodes or has_groups or is_frozen
 
     def _names_a_node(self) -> bool:
-        keys = (key for place in self._incident.scope.places for key, _ in place)
-        return any(key.endswith((".node", ".build")) for key in keys)
+        return any(key.endswith((".node", ".build")) for key, _ in conditions(self._incident.scope))
 
     def _failed_share(self) -> float:
         failure = self._incident
@@ -163,12 +163,7 @@ class Paths:
     def __init__(self, canaries: Iterable[Canary] = (), wall_offset_s: float = 0.0) -> None:
         self._wall_offset_s = wall_offset_s
         self._measured = defaultdict[str, deque[PathMeasured]](lambda: deque(maxlen=KEPT))
-        self._regions = defaultdict[str, set[str]](set)
-        self._balanced = set[str]()
-        for canary in canaries:
-            self._regions[canary.shard].add(canary.region)
-            if canary.is_balanced:
-                self._balanced.add(canary.shard)
+        self._canaries = tuple(canaries)
 
     def observe(self, event: PathMeasured) -> None:
         if event.addresses:
@@ -213,10 +208,11 @@ class Paths:
             return earlier
         before = [one for one in kept if one.at < onset_at]
         usual_s = (earlier and earlier.usual_round_trip_s) or _median_round_trip_s(before)
-        window = _Window(failure, measured, usual_s, shard in self._balanced)
+        canaries = [one for one in self._canaries if one.shard == shard]
+        window = _Window(failure, measured, usual_s, any(one.is_balanced for one in canaries))
         if (finding := next((one for one, fits in FINDINGS.items() if fits(window)), None)) is None:
             return None
-        regions = tuple(sorted(self._regions[shard]))
+        regions = tuple(sorted({one.region for one in canaries}))
         return PathEvidence(
             finding, regions, window.unanswered, window.resent_share, window.round_trip_s, usual_s
         )

@@ -79,8 +79,10 @@ class Patterns:
         elif symptom.alarm is not Kind.UNDELIVERED or symptom.present.kind is Kind.LATE:
             symptom.pattern = None
         else:
-            found = self._of_deliveries(symptom, shard, period_s)
-            if self._still_fits(symptom, shard, last_at - FITTING_ROUNDS * period_s):
+            latest = [trial for trial in symptom.latest if trial.labels.shard == shard]
+            found = self._of_deliveries(symptom, latest, period_s)
+            recent = (trial for trial in latest if trial.due_at > last_at - FITTING_ROUNDS * period_s)
+            if symptom.pattern and still_fits(symptom.pattern, self._by_heartbeat(recent)):
                 symptom.pattern_at = last_at
             is_outdated = last_at > symptom.pattern_at + SETTLING_S + (RESULTS + 1) * period_s
             if is_outdated or _extent(found) >= _extent(symptom.pattern):
@@ -95,13 +97,14 @@ class Patterns:
         have_failed = len(latest) >= RENEWALS_MIN and all(one.error for one in latest)
         return Pattern(Form.NEW_REFUSED) if have_failed else None
 
-    def _of_deliveries(self, symptom: DiagnosedSymptom, shard: str, period_s: float) -> Pattern | None:
+    def _of_deliveries(
+        self, symptom: DiagnosedSymptom, latest: list[TrialRecord], period_s: float
+    ) -> Pattern | None:
         by_route = defaultdict[Route, deque[TrialRecord]](lambda: deque(maxlen=RESULTS))
-        latest = [trial for trial in symptom.latest if trial.labels.shard == shard]
         for trial in filter(self._is_of_present_nodes, latest):
             by_route[trial.route].append(trial)
         trials = [trial for of_route in by_route.values() for trial in of_route]
-        early = (one for one in symptom.preceding if one.labels.shard == shard)
+        early = (one for one in symptom.preceding if one.labels.shard in symptom.shards)
         with_early = [*filter(self._is_of_present_nodes, early), *trials]
         heartbeats, scope = self._by_heartbeat(latest), symptom.present.scope
         # Nodes that all drop large messages, for example, leave these to the clients of the healthy one.
@@ -113,10 +116,6 @@ class Patterns:
             or (None if is_explained else find_confinement(heartbeats))
             or self._of_ages(list(filter(self._is_settled, trials)), symptom, period_s)
         )
-
-    def _still_fits(self, symptom: DiagnosedSymptom, shard: str, from_at: float) -> bool:
-        recent = (one for one in symptom.latest if one.labels.shard == shard and one.due_at > from_at)
-        return symptom.pattern is not None and still_fits(symptom.pattern, self._by_heartbeat(recent))
 
     def _by_heartbeat(self, trials: Iterable[TrialRecord]) -> list[HeartbeatDeliveries]:
         """Return the deliveries whose receivers can be compared, for each heartbeat in the order of time."""

@@ -1,8 +1,6 @@
 """The transitions between the phases of an incident, and the only code that writes a phase.
 
-A judge passes what it has found, and `TRANSITIONS` decides what follows:
-
-    incident = after_finding(incident, Unseen())    # a failing one is now paused; a recovering one stays so
+An incident begins as failing. Nothing follows its resolution: a further failure is a new incident.
 
 Journals, JSON and the peers of released versions store a phase in three fields: `has_paused`, `recovering`
 and `resolved_wall`. `phase_of` reads them, and `_in_phase` always writes all three.
@@ -10,49 +8,9 @@ and `resolved_wall`. `phase_of` reads them, and `_in_phase` always writes all th
 
 from collections.abc import Sequence
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from canary.events import AnyRecord, FailureRecord, Phase, Recovering
-
-
-class Failed(Struct, frozen=True):
-    """A further test has failed. A late verdict about the time before a recovery does not count."""
-
-
-class Unseen(Struct, frozen=True):
-    """No test fails any more, but too few were made where it has failed, or something else may be failing."""
-
-
-class Stopped(Struct, frozen=True):
-    """Tests succeed where they failed last, and nothing else on the shard may be failing."""
-
-    recovering: Recovering
-
-
-class Ended(Struct, frozen=True):
-    """The failure has stayed away long enough, or a restarted agent cannot continue the incident."""
-
-    wall: float
-
-
-Finding = Failed | Unseen | Stopped | Ended
-
-TRANSITIONS: dict[tuple[Phase, type[Finding]], Phase] = {
-    (Phase.FAILING, Failed): Phase.FAILING,
-    (Phase.FAILING, Unseen): Phase.PAUSED,
-    (Phase.FAILING, Stopped): Phase.RECOVERING,
-    (Phase.FAILING, Ended): Phase.RESOLVED,
-    (Phase.PAUSED, Failed): Phase.FAILING,
-    (Phase.PAUSED, Unseen): Phase.PAUSED,
-    (Phase.PAUSED, Stopped): Phase.RECOVERING,
-    (Phase.PAUSED, Ended): Phase.RESOLVED,
-    (Phase.RECOVERING, Failed): Phase.FAILING,
-    (Phase.RECOVERING, Unseen): Phase.RECOVERING,
-    (Phase.RECOVERING, Stopped): Phase.RECOVERING,
-    (Phase.RECOVERING, Ended): Phase.RESOLVED,
-}
-"""An incident begins as failing. Nothing follows its resolution: a further failure is a new incident."""
 
 
 def phase_of(failure: FailureRecord) -> Phase:
@@ -63,11 +21,26 @@ def phase_of(failure: FailureRecord) -> Phase:
     return Phase.PAUSED if failure.has_paused else Phase.FAILING
 
 
-def after_finding(failure: AnyRecord, finding: Finding) -> AnyRecord:
-    """Return `failure` in the phase that follows. Raises KeyError if `TRANSITIONS` has no such row."""
-    phase = TRANSITIONS[phase_of(failure), type(finding)]
-    recovering = finding.recovering if isinstance(finding, Stopped) else failure.recovering
-    return _in_phase(failure, phase, recovering, finding.wall if isinstance(finding, Ended) else None)
+def as_failing(failure: AnyRecord) -> AnyRecord:
+    """Record that a further test has failed. A late verdict from before a recovery does not count."""
+    assert failure.resolved_wall is None
+    return _in_phase(failure, Phase.FAILING)
+
+
+def as_paused(failure: AnyRecord) -> AnyRecord:
+    """Record that no test fails any more, although that shows no repair. A recovering one stays so."""
+    return _in_phase(failure, Phase.PAUSED) if failure.is_failing else failure
+
+
+def as_recovering(failure: AnyRecord, recovering: Recovering) -> AnyRecord:
+    """Record that tests succeed where they failed last, and nothing else on the shard may be failing."""
+    assert failure.resolved_wall is None
+    return _in_phase(failure, Phase.RECOVERING, recovering)
+
+
+def as_resolved(failure: AnyRecord, wall: float) -> AnyRecord:
+    """Record that it has stayed away long enough, or cannot be continued. An earlier resolution stays."""
+    return _in_phase(failure, Phase.RESOLVED, resolved_wall=failure.resolved_wall or wall)
 
 
 def in_joint_phase(failure: AnyRecord, records: Sequence[FailureRecord]) -> AnyRecord:
@@ -93,7 +66,7 @@ def _joint_recovery(records: Sequence[FailureRecord]) -> Recovering | None:
 
 
 def _in_phase(
-    failure: AnyRecord, phase: Phase, recovering: Recovering | None, resolved_wall: float | None
+    failure: AnyRecord, phase: Phase, recovering: Recovering | None = None, resolved_wall: float | None = None
 ) -> AnyRecord:
     return replace(
         failure,

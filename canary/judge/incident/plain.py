@@ -26,11 +26,7 @@ from canary.events import (
 )
 from canary.judge.incident.cause import may_belong
 from canary.judge.incident.course import RELAPSE
-from canary.judge.incident.phases import (
-    Ended,
-    Failed,
-    after_finding,
-)
+from canary.judge.incident.phases import as_failing, as_resolved
 from canary.judge.incident.recovery import Recovery, tolerated_share
 from canary.judge.incident.scope import carried_loss
 from canary.judge.incident_ids import NewId
@@ -124,7 +120,7 @@ def _shows(event: Outcome | Trial, kind: Kind) -> bool | None:
 
 def _failing_again(failure: FailureRecord) -> FailureRecord:
     # These nodes explained why no test was failing. Without a diagnosis, nothing else would remove them.
-    return replace(after_finding(failure, Failed()), unobserved=None, unreached_nodes=(), left_nodes=())
+    return replace(as_failing(failure), unobserved=None, unreached_nodes=(), left_nodes=())
 
 
 class PlainFailures:
@@ -179,7 +175,7 @@ class PlainFailures:
             present = replace(failure, last_failure_wall=last_wall)
             if None not in [one.recovery.quiet_s(now, hold_s) for one in symptoms]:
                 yield (
-                    after_finding(present, Ended(now + self._wall_offset_s)),
+                    as_resolved(present, now + self._wall_offset_s),
                     f"nothing failed for {hold_s:.0f} s",
                 )
             elif failure.has_stopped and last_wall > seen_wall:

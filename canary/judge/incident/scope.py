@@ -386,6 +386,11 @@ def outside(places: Sequence[Conjunction], labels: Set[Labels]) -> set[Labels]:
     return {one for one in labels if not any(matches(place, one) for place in places)}
 
 
+def conditions(scope: Scope) -> set[Literal]:
+    """Return all conditions in the best explanations of a scope."""
+    return set().union(*scope.places)
+
+
 def rule_set(scope: Scope) -> RuleSet:
     """Return the equivalent conjunctions of each rule without the failure rates, to compare two scopes."""
     return tuple(frozenset(rule.conjunctions) for rule in scope.rules)

@@ -32,8 +32,8 @@ class Silence:
         self._gap_s = max(self._gap_s, trial.due_at - last_at)
 
     def update(self, symptoms: Iterable[Symptom], period_s: float) -> None:
-        of_delivery = [one for one in symptoms if ASPECTS[one.alarm] in DELIVERY_ASPECTS]
-        failed_at = max((at for one in of_delivery for at in one.failure_times()[-1:]), default=-inf)
+        of_delivery = [one.newest_at for one in symptoms if ASPECTS[one.alarm] in DELIVERY_ASPECTS]
+        failed_at = max(of_delivery, default=-inf)
         for at in self.delivered_at.values():
             if failed_at > at + max(period_s, 2 * self._gap_s) + SAME_TIME_S:
                 self.began_at = max(self.began_at, at + SAME_TIME_S)

@@ -45,7 +45,16 @@ from canary.judge.incident.history import (
 from canary.judge.incident.lookups import MISSING_MAX, LookupResults
 from canary.judge.incident.pod_paths import PodPath, pod_paths
 from canary.judge.incident.recovery import ODDS_TO_RESOLVE, Recovery, tolerated_share
-from canary.judge.incident.scope import RuleSet, carried_loss, explain, loss_of, matches, rated, rule_set
+from canary.judge.incident.scope import (
+    RuleSet,
+    carried_loss,
+    conditions,
+    explain,
+    loss_of,
+    matches,
+    rated,
+    rule_set,
+)
 from canary.judge.incident.summary import Summary
 from canary.judge.timeline import Timeline
 
@@ -323,6 +332,11 @@ class Symptom:
         """Return the different due times of the latest failed trials, oldest first."""
         return sorted({due_at for _, due_at in self._failures})
 
+    @property
+    def newest_at(self) -> float:
+        """When the last failed trial was due, on any route. -inf if there is none."""
+        return max(self.failure_times(), default=-inf)
+
     def _count_missing(self, heartbeat: HeartbeatId, sign: int) -> None:
         left = self._missing.get(heartbeat, 0) + sign
         if left > 0:
@@ -447,7 +461,7 @@ class Symptom:
         before = rule_set(self.scope)
         self.scope, self.earlier = self._scope()
         if rule_set(self.scope) != before:
-            self._rescoped_at = max((one.due_at for one in self._failures.values()), default=-inf)
+            self._rescoped_at = self.newest_at
         places = self.scope.places or [()]
         for (route, labels), (failed, _) in self._counts.items():
             if failed and route not in self.affected and any(matches(one, labels) for one in places):
@@ -499,7 +513,7 @@ class Symptom:
     def _ends(self) -> tuple[set[CanaryName], set[CanaryName]]:
         # Only a sample of heartbeats is looked up. If the scope names only one end of a route, it was chance which canary was at the other
         # end, so all routes of the named canaries count for the recovery.
-        names = " ".join(name for place in self.scope.places for name, _ in place)
+        names = " ".join(dict(conditions(self.scope)))
         if "same_" in names or ("sender" in names and "receiver" in names):
             return set(), set()
         if "receiver" in names:
@@ -517,7 +531,7 @@ class Symptom:
 
     def reason(self) -> str:
         """Return the usual error text of the latest failures before a possible repair, or an empty string."""
-        until_at = max(self._paged_at, max(self.failure_times(), default=-inf) - REPAIR_S)
+        until_at = max(self._paged_at, self.newest_at - REPAIR_S)
         failures = (one for one in self._failures.values() if one.due_at <= until_at)
         return usual_reason(self.alarm, failures) or self._carried.reason
 
@@ -530,9 +544,8 @@ class Symptom:
         found = [f"{one.missed} of {one.total} not in the {name}" for name, one in rates.items() if one.total]
         if self.alarm is Kind.UNDELIVERED and found:
             return ", ".join(found)
-        failed = sum(cell[0] for cell in self._counts.values())
-        total = sum(cell[1] for cell in self._counts.values())
-        return f"{failed} of {total} {NOUNS[ASPECTS[self.alarm]]}"
+        rate = Rate.sum_of(self.rates_by_labels().values())
+        return f"{rate.missed} of {rate.total} {NOUNS[ASPECTS[self.alarm]]}"
 
 
 @dataclass(slots=True, eq=False)

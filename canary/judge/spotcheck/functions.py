@@ -8,15 +8,11 @@ from typing import NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from canary.events import UNKNOWN, End, Excuse, Kind, Observation, Probed, Scope
+from canary.events import UNKNOWN, End, Excuse, Kind, Observation, Probed, Rate, Rule, Scope
 from canary.judge.place.evident import evident_scope, nodes_in, rates_by_path
 from canary.judge.probe_results import KIND_REASONS, UNACCEPTED, FunctionState, first_error
 from canary.judge.spotcheck.latency import median_ms
-from canary.lists import first_names_text
 from canary.probe_plan import ProbeGroup
-
-NODES_NAMED = 4
-"""The most nodes that `CheckedFunction.where` names. The others are counted."""
 
 
 class CheckedFunction(Struct, frozen=True):
@@ -37,7 +33,7 @@ class CheckedFunction(Struct, frozen=True):
     kind: Kind | None = None
     """The most frequent kind of failure."""
     where: str = ""
-    """What the failures have in common, such as `for clients of n2`. Empty if the chat does not name its nodes."""
+    """`scope` in words, such as `edits to clients of n2`. Only the summary of a check has it."""
     probe: str = ""
     """The id of a probe that failed."""
     step: str = ""
@@ -46,6 +42,8 @@ class CheckedFunction(Struct, frozen=True):
     """Why it failed, why the function was not judged, or what its success does not show."""
     remedy: str = ""
     """What the operator must change, if the chat has answered that the function is switched off."""
+    scope: Scope = Scope((), Rate(0, 0))
+    """What the failures have in common. It has no rule if the chat does not name its nodes."""
 
 
 class _Result(NamedTuple):
@@ -61,10 +59,6 @@ class _Result(NamedTuple):
     @property
     def nodes(self) -> set[str]:
         return {self.sender, self.receiver}
-
-    @property
-    def is_between_nodes(self) -> bool:
-        return self.sender != self.receiver
 
     @property
     def path(self) -> tuple[str, str]:
@@ -184,7 +178,7 @@ def _with_failure(
         checked,
         state=FunctionState.FAILED,
         kind=kind,
-        where=_where(failed, worked),
+        scope=_scope_of(failed, worked),
         probe=example.probed.id,
         remedy=example.probed.remedy,
     )
@@ -202,36 +196,11 @@ def _nodes_of(results: Iterable[_Result]) -> set[str]:
 
 
 def _scope_of(bad: Sequence[_Result], good: Sequence[_Result]) -> Scope:
+    if not good and _nodes_of(bad) - {UNKNOWN}:
+        return Scope((Rule(((),), Rate(len(bad), len(bad))),), Rate(0, 0))
     results = ((one.path, group is bad) for group in (bad, good) for one in group)
     return evident_scope(rates_by_path(results))
 
 
 def _blamed_nodes(bad: Sequence[_Result], good: Sequence[_Result]) -> set[str]:
     return nodes_in(_scope_of(bad, good)) or _nodes_of(bad)
-
-
-def _where(failed: Sequence[_Result], worked: Sequence[_Result]) -> str:
-    """Return the place of the failures in words."""
-    if not (nodes := _blamed_nodes(failed, worked) - {UNKNOWN}):
-        return ""
-    if not worked and len(nodes) > 1:
-        return "on every node"
-    places = _scope_of(failed, worked).places
-    keys = {key for place in places for key, _ in place}
-    between = ", only between nodes" if "same_node" in keys else ""
-    has_direction = any(one.is_between_nodes or one.observation.failed in UNACCEPTED for one in failed)
-    match sorted(keys - {"same_node"}):
-        case [] if between:
-            return "between nodes, and not within a node"
-        case ["sender.node"] if has_direction:
-            return f"when done through {nodes_text(nodes)}{between}"
-        case ["receiver.node"]:
-            return f"for clients of {nodes_text(nodes)}{between}"
-        case _ if has_direction and len(nodes) > 1:
-            return nodes_text({f"from {one.sender} to {one.receiver}" for one in failed})
-    return f"on {nodes_text(nodes)}{between}"
-
-
-def nodes_text(names: Iterable[str]) -> str:
-    """Return the first `NODES_NAMED` names in alphabetical order, and the number of the others."""
-    return first_names_text(sorted(names), NODES_NAMED)

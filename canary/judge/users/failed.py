@@ -18,13 +18,7 @@ from canary.events import (
     Visited,
 )
 from canary.judge.incident.owner import Owner
-from canary.judge.incident.phases import (
-    Ended,
-    Failed,
-    Stopped,
-    after_finding,
-    phase_of,
-)
+from canary.judge.incident.phases import as_failing, as_recovering, as_resolved, phase_of
 from canary.judge.incident.plain import blank_failure
 
 TOGETHER_S = 15.0
@@ -124,7 +118,7 @@ class FailedUsers:
         if (after.users, phase_of(after)) != (before.users, phase_of(before)):
             news = FAILING if after.is_failing else "no test client fails any more"
         if after.recovering and now >= self._resolves_at():
-            after = after_finding(after, Ended(wall))
+            after = as_resolved(after, wall)
             self._failure, self.users, news = None, {}, f"no test client has failed for {self._hold_s:.0f} s"
         self._owner.report(after, news, opens_at)
 
@@ -152,7 +146,7 @@ class FailedUsers:
         last_wall = max(user.failed_at for user in users) + self._wall_offset_s
         recovering = Recovering(last_wall, self._resolves_at() + self._wall_offset_s)
         return replace(
-            after_finding(failure, Failed() if still_failing else Stopped(recovering)),
+            as_failing(failure) if still_failing else as_recovering(failure, recovering),
             shards=(self._shard,),
             kind=Kind.REJECTED if failing.can_receive else Kind.UNDELIVERED,
             scope=Scope((rule,), Rate(0, total - len(names))),

@@ -46,7 +46,7 @@ def place_text(place: Place, is_over: bool, with_builds: bool = True) -> str:
         _users_text(place.users, is_over) if place.users else "",
         _nodes_text(place, is_over),
     )
-    paths = "; ".join(_paths_text(one, with_builds) for one in place.paths[:PATHS_MAX])
+    paths = "; ".join(paths_text(one, with_builds) for one in place.paths[:PATHS_MAX])
     if further := len(place.paths[PATHS_MAX:]):
         paths += f"; and {further} more"
     if paths:
@@ -62,7 +62,7 @@ def place_text(place: Place, is_over: bool, with_builds: bool = True) -> str:
     return one_line(f"Where: {text}") if text else ""
 
 
-def _paths_text(paths: FailingPaths, with_build: bool) -> str:
+def paths_text(paths: FailingPaths, with_build: bool = True) -> str:
     nouns = [function_wording(function).noun for function in paths.functions]
     noun = short_list_text(nouns, NAMES_MAX)
     if paths.is_everywhere:

@@ -6,13 +6,15 @@ from msgspec.structs import replace
 from rich.console import Console, ConsoleOptions, RenderableType
 from rich.text import Text
 
-from canary.events import UNKNOWN, Kind, RowState
-from canary.judge.place.place import FailingPaths, Place
+from canary.events import UNKNOWN, Kind, RowState, Topology
+from canary.judge.place.place import FailingPaths, Place, scope_place
 from canary.judge.probe_results import FunctionState
-from canary.judge.spotcheck.functions import CheckedFunction, nodes_text
+from canary.judge.spotcheck.functions import CheckedFunction
 from canary.outputs.briefing import Briefing, symptom_text
 from canary.outputs.briefing.next_step import Findings, advice_for, advice_text
+from canary.outputs.briefing.place_words import paths_text, place_text
 from canary.outputs.briefing.rows import BriefingRow
+from canary.outputs.briefing.wordings import names_text
 from canary.outputs.console.terminal import WrappedText, aligned
 from canary.outputs.functions import CELL_WORDS, OK, PAGE, UNKNOWN_STATE, switched_off_text
 from canary.outputs.junit import Case, CaseOutcome
@@ -81,9 +83,17 @@ def function_briefing(checked: CheckedFunction) -> Briefing:
     return Briefing(
         headline=f"{checked.shard}: {symptom_text(kind, function=checked.function)}",
         rows=(row,),
-        where=one_line(f"Where: {checked.where}.") if checked.where else "",
+        where=place_text(_place_of(checked), is_over=False),
         next_step=advice_text(advice_for(findings), findings),
     )
+
+
+def with_where(checked: CheckedFunction) -> CheckedFunction:
+    return replace(checked, where="; ".join(map(paths_text, _place_of(checked).paths)))
+
+
+def _place_of(checked: CheckedFunction) -> Place:
+    return scope_place(checked.scope, checked.kind or Kind.UNDELIVERED, Topology(), function=checked.function)
 
 
 def function_error_text(checked: CheckedFunction) -> str:
@@ -173,7 +183,7 @@ def _nodes_by_state(checked: CheckedFunction) -> Text:
         elif state is FunctionState.OK:
             which = f"{len(nodes)} others"
         else:
-            which = same_line(nodes_text(nodes))
+            which = same_line(names_text(sorted(nodes)))
         word, style = CELLS[state]
         if state is FunctionState.UNJUDGED:
             word = "not judged"  # a question mark is clear only in a column

@@ -52,6 +52,7 @@ from canary.outputs.console.functions import (
     function_names_text,
     function_text,
     having,
+    with_where,
 )
 from canary.outputs.console.grid import GridCell, grid_lines
 from canary.outputs.console.terminal import WrappedText
@@ -168,7 +169,7 @@ def summarise(
         warnings=[
             same_line(text) for text in (*_advice(result, evidence.shards), *_warnings(result, diagnosis.gap))
         ],
-        functions=list(result.functions),
+        functions=list(map(with_where, result.functions)),
         diagnosed_function=result.functions.index(diagnosis.function) if diagnosis.function else None,
         diagnosed_latencies=[result.latencies.index(latency) for latency in diagnosis.latencies],
     )

@@ -9,6 +9,7 @@ from msgspec import Struct
 
 from canary.events import Activity, Incident, Kind, Phase, ResultRow, RowState
 from canary.judge.incident.phases import phase_of
+from canary.judge.incident.scope import conditions
 from canary.judge.place.suspects import is_down
 from canary.outputs.briefing.briefing import findings_of
 from canary.outputs.briefing.changes import Suspects
@@ -53,7 +54,7 @@ class Claim(Struct, frozen=True, kw_only=True):
     @property
     def places(self) -> frozenset[str]:
         """The nodes to which the failure is limited, or else the regions and channels."""
-        labels = (label for place in self.incident.scope.places for label in place)
+        labels = conditions(self.incident.scope)
         wider = frozenset(value for name, value in labels if name.endswith((".region", "channel")))
         return self.nodes or wider
 

@@ -13,11 +13,10 @@ from canary.config import Detection
 from canary.events import Alarm, Incident, IncidentId, Kind, Phase, Recovering, Tier
 from canary.judge.incident.course import RELAPSE
 from canary.judge.incident.phases import (
-    Ended,
-    Failed,
-    Stopped,
-    Unseen,
-    after_finding,
+    as_failing,
+    as_paused,
+    as_recovering,
+    as_resolved,
     in_joint_phase,
     phase_of,
 )
@@ -40,15 +39,15 @@ IN_ORDER = FAILING, PAUSED, RECOVERING, RESOLVED
 
 @pytest.mark.parametrize("before", [FAILING, PAUSED, RECOVERING], ids=phase_of)
 def test_a_transition_leaves_nothing_of_the_phase_before(before):
-    assert after_finding(before, Failed()) == FAILING
-    assert after_finding(before, Unseen()) == (RECOVERING if before is RECOVERING else PAUSED)
-    assert after_finding(before, Stopped(RECOVERY)) == RECOVERING
-    assert after_finding(before, Ended(170.0)) == RESOLVED
+    assert as_failing(before) == FAILING
+    assert as_paused(before) == (RECOVERING if before is RECOVERING else PAUSED)
+    assert as_recovering(before, RECOVERY) == RECOVERING
+    assert as_resolved(before, 170.0) == RESOLVED
 
 
 def test_a_resolved_incident_cannot_open_again():
-    with pytest.raises(KeyError):
-        after_finding(RESOLVED, Failed())
+    with pytest.raises(AssertionError):
+        as_failing(RESOLVED)
 
 
 def test_several_records_have_the_earliest_of_their_phases():

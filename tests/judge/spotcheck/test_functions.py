@@ -9,6 +9,7 @@ from canary.events import UNKNOWN, Excuse, Kind, Shape
 from canary.judge.probe_results import FunctionState
 from canary.judge.spotcheck import Health, judge_spot_check, locate_losses
 from canary.judge.spotcheck.functions import check_functions
+from canary.outputs.console.functions import with_where
 from tests.outputs.records import closed, failed, heartbeat
 from tests.support.golden import assert_golden
 from tests.support.probed import group, round_of, switched_off
@@ -35,7 +36,7 @@ def test_only_the_nodes_that_explain_the_failures_are_marked(case, fails, nodes)
         node: FunctionState.FAILED if node in nodes else FunctionState.OK for node in ALL
     }
     assert (checked.state, checked.step, checked.reason) == (FunctionState.FAILED, "wait", "no event")
-    assert_golden("judge", f"function fails: {case}", checked.where)
+    assert_golden("judge", f"function fails: {case}", with_where(checked).where)
 
 
 @pytest.mark.parametrize(("kind", "nodes"), [(Kind.UNDELIVERED, ["n1", "n2"]), (Kind.REJECTED, ["n1"])])

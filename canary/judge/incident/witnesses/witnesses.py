@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
-from math import inf
 
 from msgspec.structs import replace
 
@@ -108,7 +107,7 @@ class Witnesses:
         trail = next(stored, Trail(shard, symptom.alarm))
         timing = self._timing.of(shard)
         proof = Proof(trail, symptom, self.sessions, timing, self._min_nodes.get(shard, 0))
-        from_at = max(symptom.failure_times(), default=-inf) - RECALLED_PERIODS * timing.period_s
+        from_at = symptom.newest_at - RECALLED_PERIODS * timing.period_s
         for trial in self._history.since(symptom.source, from_at):
             _pass_on((symptom.source, None, trial), proof)
         return proof
