@@ -292,8 +292,11 @@ def _heartbeats_by_channel(cells: Cells) -> dict[str, Rate]:
 
 def _broken_channels(rates: Mapping[str, Rate]) -> set[str]:
     # Returns the worst channels if they fail more often than the others. The price is the number of sets of this size, one of which
-    # chance would make look bad.
-    whole = Rate.sum_of(rates.values())
+    # chance would make look bad. In a spot check a channel has only one or two heartbeats. There it is enough that a few channels have
+    # nothing but failures and the others have none: any other label would fit worse.
+    whole, failing = Rate.sum_of(rates.values()), {name for name, rate in rates.items() if rate.missed}
+    if len(failing) <= RULES_MAX and all(rates[name].missed == rates[name].total for name in failing):
+        return failing
     worst = sorted((name for name in rates if rates[name].missed > 1), key=lambda name: -rates[name].share)
     best, best_score = set[str](), CHANNELS_MARGIN
     for size in range(1, len(worst) + 1):
