@@ -49,7 +49,7 @@ def _differences() -> Rows:
 
 
 def _escalations() -> Rows:
-    return [("compared with the last page",), *((escalation.value,) for escalation in ESCALATIONS)]
+    return [("compared with the last page",), *((escalation,) for escalation in ESCALATIONS)]
 
 
 def _steps() -> Rows:

@@ -10,7 +10,7 @@ from canary.events import FailureRecord, Kind, NodesListed
 from canary.judge.crashes import QUIET_S, RETURNS, CrashLoop
 from canary.judge.incident.owner import Owner
 from canary.judge.incident.phases import as_resolved
-from canary.judge.incident.plain import blank_failure
+from canary.judge.incident.plain import new_ticket
 from canary.judge.place.suspects import scope_nodes
 
 
@@ -60,13 +60,8 @@ class ListedNodes:
 
     def _report(self, shard: str, node: str, onset_wall: float, wall: float) -> None:
         before = self._tickets.get(shard)
-        is_known = before is not None and node in before.restarting
-        ticket = before or replace(
-            blank_failure(self._owner.new_id(wall), Kind.DETACHED, wall),
-            shards=(shard,),
-            onset_wall=onset_wall,
-            is_ticket=True,
-        )
+        ticket = before or new_ticket(self._owner.new_id, Kind.DETACHED, shard, onset_wall, wall)
+        is_known = node in ticket.restarting
         nodes = tuple(sorted({*ticket.restarting, node}))
         ticket = self._tickets[shard] = replace(
             ticket, restarting=nodes, counted_wall=wall, last_failure_wall=wall

@@ -6,7 +6,7 @@ from canary.events import Kind, NodeCoverage, NodesReached
 from canary.events.fleet_memory import Shortage
 from canary.judge.incident.owner import Owner
 from canary.judge.incident.phases import as_resolved
-from canary.judge.incident.plain import blank_failure
+from canary.judge.incident.plain import new_ticket
 
 WAIT_S = 120.0
 """A shortage must last this long. Each node that appears begins the wait again, as in a rolling restart."""
@@ -49,12 +49,9 @@ class TooFewNodes:
 
     def _report(self, coverage: NodeCoverage, wall: float) -> None:
         # Peers of earlier versions must be able to read the kind, so the ticket has none of its own.
-        before = self._tickets.get(coverage.shard) or replace(
-            blank_failure(self._owner.new_id(wall), Kind.UNCONNECTABLE, wall),
-            shards=(coverage.shard,),
-            onset_wall=self._shortages[coverage.shard].since_wall,
-            is_ticket=True,
-        )
+        shard, onset_wall = coverage.shard, self._shortages[coverage.shard].since_wall
+        before = self._tickets.get(shard)
+        before = before or new_ticket(self._owner.new_id, Kind.UNCONNECTABLE, shard, onset_wall, wall)
         ticket = replace(before, coverage=coverage, counted_wall=wall, last_failure_wall=wall)
         self._tickets[coverage.shard] = ticket
         news = "" if coverage == before.coverage else _news(coverage.nodes, coverage.min_nodes)

@@ -23,7 +23,7 @@ from canary.judge.incident.cause import (
 )
 from canary.judge.incident.diagnosis import DiagnosedSymptom
 from canary.judge.incident.escalation import is_total
-from canary.judge.incident.history import ARRIVED, TrialHistory, TrialRecord
+from canary.judge.incident.history import ARRIVED, TrialHistory, TrialRecord, cells_of
 from canary.judge.incident.outages import Outages
 from canary.judge.incident.scope import outside
 from canary.judge.incident.symptom import OVERTAKEN_S, Symptom
@@ -194,8 +194,7 @@ class Attribution:
         if self.cause and self.cause.kind is kind:
             # So far the error texts of all faults were counted together.
             self.cause = replace(self.cause, reason=usual_reason(kind, inside))
-        results = [result for trial in inside if (result := trial.shows(kind)) is not None]
-        known = Rate(sum(results), len(results))
+        known = Rate.sum_of(cells_of(kind, inside).values())
         faults = find_faults(kind, elsewhere, symptom.labels(), symptom.tolerated, known)
         # A fault of a whole shard includes the own places there. It is the same failure, which has spread or
         # is being repaired node by node. Without its trials, this incident would end while its nodes fail.

@@ -76,7 +76,7 @@ class Description:
             unfound=looked_up.unfound,
             stranded=looked_up.stranded,
             routes=tuple(sorted(leader.affected, key=lambda route: (route.sender, route.receiver))),
-            pattern=symptoms.pattern_of(leader),
+            pattern=leader.pattern,
             examples=leading.examples,
             reason=leading.reason,
             outages=down,

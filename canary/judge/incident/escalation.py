@@ -6,7 +6,6 @@ is evidence for `canary.outputs.news`, which decides on messages.
 
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from enum import Enum
 from math import inf
 
 from msgspec import Struct
@@ -49,29 +48,21 @@ class Harm(Struct, frozen=True):
     """True if nearly all deliveries fail, however briefly."""
 
 
-class Escalation(Enum):
-    DOWN = "no client can connect to a further shard"
-    GRAVER = "something stops working that was only slow, repeated or out of order; or data is lost or leaked"
-    TOTAL = "nearly all deliveries fail"
-    FAR_MORE = (
-        f"{FAR_MORE_FACTOR:.0f} times as many accounts or deliveries fail, "
-        f"and {100 * FAR_MORE_SHARE:.0f} % of all more"
-    )
-
-
-ESCALATIONS: dict[Escalation, Callable[[Harm, Harm], bool]] = {
-    Escalation.DOWN: lambda paged, harm: not harm.down_shards <= paged.down_shards,
-    Escalation.GRAVER: lambda paged, harm: harm.severity > paged.severity,
-    Escalation.TOTAL: lambda paged, harm: harm.is_total and not paged.is_total,
-    Escalation.FAR_MORE: lambda paged, harm: (
-        harm.share >= max(FAR_MORE_FACTOR * paged.share, paged.share + FAR_MORE_SHARE)
+ESCALATIONS: dict[str, Callable[[Harm, Harm], bool]] = {
+    "no client can connect to a further shard": lambda paged, harm: not harm.down_shards <= paged.down_shards,
+    "something stops working that was only slow, repeated or out of order; or data is lost or leaked": (
+        lambda paged, harm: harm.severity > paged.severity
+    ),
+    "nearly all deliveries fail": lambda paged, harm: harm.is_total and not paged.is_total,
+    f"{FAR_MORE_FACTOR:g} times as many accounts or deliveries fail, and {FAR_MORE_SHARE:.0%} of all more": (
+        lambda paged, harm: harm.share >= max(FAR_MORE_FACTOR * paged.share, paged.share + FAR_MORE_SHARE)
     ),
 }
 
 
-def escalation_between(paged: Harm, harm: Harm) -> Escalation | None:
-    """Return the first way in which `harm` far exceeds that of the last page, or None."""
-    return next((escalation for escalation, applies in ESCALATIONS.items() if applies(paged, harm)), None)
+def is_escalation(paged: Harm, harm: Harm) -> bool:
+    """Return True if `harm` far exceeds that of the last page."""
+    return any(applies(paged, harm) for applies in ESCALATIONS.values())
 
 
 class HarmMeter:
@@ -139,18 +130,18 @@ class HarmMeter:
         else:
             self._cover_share(max(share, self._paged.share))
 
-    def take_escalation(self, now: float) -> Escalation | None:
-        """End the evaluation. If it returns an escalation, the present harm counts as paged from now on."""
-        escalation = escalation_between(self._paged, self._present)
+    def take_escalation(self, now: float) -> bool:
+        """End the evaluation. If it returns True, the present harm counts as paged from now on."""
+        has_escalated = is_escalation(self._paged, self._present)
         self._present = Harm(self._present.severity, self._present.down_shards)
-        if escalation:
+        if has_escalated:
             self._paged, self._paged_at, self._has_paged_share = self._present, now, False
             self._shares.clear()
             self._is_carried = False
             if self._share is not None:
                 self._cover_share(self._share)
         self._share = None
-        return escalation
+        return has_escalated
 
     def _cover_share(self, share: float) -> None:
         self._paged = replace(self._paged, share=share, is_total=share >= NEARLY_ALL)

@@ -265,28 +265,16 @@ class TrialHistory:
         if isinstance(event, Trial) and source is not LIVE:
             key = _lookup_key(event, memory) if source is Aspect.LOOK else (None, next(self._numbers))
         before = memory.get(key)
-        failed = before.failed if before else _NOTHING
-        live = before.live if before else ARRIVED if source is LIVE else None
-        at = before.at if before and live is not EXPECTED else event.at
-        latency_s = before.latency_s if before and event.latency_s is None else event.latency_s
-        code, excuse = None, before.excuse if before else None
-        if isinstance(event, Outcome):
-            live, excuse = event.live, event.excuse
-        elif event.failed:
-            failed, code = {event.failed: event.reason, **failed}, event.code
+        live = ARRIVED if source is LIVE else None
+        known = before or TrialRecord(event.heartbeat, event.route, event.due_at, event.labels, live)
+        at = known.at if before and known.live is not EXPECTED else event.at
+        latency_s = known.latency_s if event.latency_s is None else event.latency_s
         # The latest event has the right labels: a fault names the session on which its heartbeat arrived.
-        after = TrialRecord(
-            event.heartbeat,
-            event.route,
-            event.due_at,
-            event.labels,
-            live,
-            failed,
-            at,
-            latency_s,
-            code,
-            excuse,
-        )
+        after = replace(known, route=event.route, labels=event.labels, at=at, latency_s=latency_s)
+        if isinstance(event, Outcome):
+            after = replace(after, live=event.live, excuse=event.excuse)
+        elif event.failed:
+            after = replace(after, failed={event.failed: event.reason, **known.failed}, code=event.code)
         memory[key] = after
         while len(memory) > self._kept and next(iter(memory.values())).over:
             memory.popitem(last=False)

@@ -249,7 +249,8 @@ class Incidents:
         self._witnesses.drop(name)
         self._meter.drop(name)
         for other in self._open:
-            other.stop_excluding(name, now)
+            for symptom in other.symptoms.values():
+                symptom.stop_excluding(name, now)
 
     def _period_s(self, shards: Collection[str]) -> float:
         """Return the period by which an incident of these shards is judged: the longest."""

@@ -82,8 +82,8 @@ class AlertHold:
         self._open: dict[IncidentId, Incident] = {incident.id: incident for incident in carried}
         """The open incidents, as they were marked last."""
         self._wall_offset_s = wall_offset_s
-        self._check_at: float | None = -inf if self._carried else None
-        """When to check whether an alert need not wait any longer. None: not before a window ends."""
+        self._check_at = -inf if self._carried else inf
+        """When to check whether an alert need not wait any longer. inf: not before a window ends."""
 
     def observe(self, changed: MaintenanceChanged) -> None:
         self._windows.observe(changed)
@@ -103,7 +103,7 @@ class AlertHold:
             settled_at = end.at + (SETTLE_TEXT_S if incident.function == TEXT else SETTLE_FUNCTION_S)
             if failed_at <= end.at + RECONNECT_S and now < settled_at:
                 windows[end.window.id] = end.window
-                self._check_at = settled_at if self._check_at is None else min(self._check_at, settled_at)
+                self._check_at = min(self._check_at, settled_at)
         if before and before.alerted_wall is None and incident.has_stopped:
             return before.maintenance
         return windows.reason(incident.shards)
@@ -127,12 +127,12 @@ class AlertHold:
 
     def advance(self, now: float) -> list[IncidentChanged]:
         """Return an event for each open incident whose alert is now due, because its maintenance has ended."""
-        if self._check_at is None or now < self._check_at:
+        if now < self._check_at:
             return []
-        self._check_at = None
+        self._check_at = inf
         due = [one for one in self._open.values() if one.maintenance and not self._reason(one, one, now)]
         return [self.mark(IncidentChanged(incident, Change.UPDATED, ENDED, now)) for incident in due]
 
     def next_deadline(self) -> float | None:
         """Return when to call `advance` next, or None if no call is needed."""
-        return self._check_at
+        return self._check_at if self._check_at < inf else None

@@ -25,7 +25,7 @@ from canary.events import (
     Scope,
 )
 from canary.judge.incident.course import with_course
-from canary.judge.incident.escalation import Harm, escalation_between
+from canary.judge.incident.escalation import Harm, is_escalation
 from canary.judge.incident.paths import common_evidence
 from canary.judge.incident.scope import PROPERTIES, node_names
 from canary.judge.results.rows import combined_results
@@ -72,7 +72,7 @@ FIELDS: dict[str, Callable[[_Records], object]] = {
         key=lambda coverage: (len(coverage.nodes), coverage.nodes),
         default=None,
     ),
-    "deploys": lambda records: _first_deploys(records.all),
+    "deploys": lambda records: first_deploys(records.all),
     "cleared_builds": lambda records: _union(one.cleared_builds for one in records.all),
     "withdrawn_builds": lambda records: _union(one.withdrawn_builds for one in records.all),
     # How much
@@ -112,6 +112,7 @@ def combined(records: Sequence[Incident]) -> Incident:
         by_function.setdefault(part.function, []).append(part)
     parts = [_of_one_function(same) for same in by_function.values()]
     parts.sort(key=lambda part: (part.is_ticket, part.resolved_wall is not None))
+    traced = max(incidents, key=lambda one: bool(one.trace_region))
     alerted = [wall for incident in incidents if (wall := incident.alerted_wall) is not None]
     return replace(
         with_course(Incident.of(parts[0]), incidents),
@@ -120,10 +121,10 @@ def combined(records: Sequence[Incident]) -> Incident:
         shards=_union(one.shards for one in incidents),
         maintenance="" if alerted else incidents[0].maintenance,
         paged_wall=min(alerted, default=None),
-        deploys=_first_deploys(incidents),
+        deploys=first_deploys(incidents),
         escalations=_escalations(incidents),
-        trace_region=next((one.trace_region for one in incidents if one.trace_region), ""),
-        traced_as=next((one.traced_as for one in incidents if one.trace_region), ""),
+        trace_region=traced.trace_region,
+        traced_as=traced.trace_region and traced.traced_as,
         compared=next((one.compared for one in incidents if one.compared), ()),
         by_shard=tuple(record for one in incidents for record in one.by_shard),
         measured=combined_results(one.measured for one in _present(incidents)),
@@ -147,7 +148,7 @@ def _escalations(records: Sequence[FailureRecord]) -> int:
     first = min(records, key=lambda record: record.onset_wall)
     later = [one for one in records if one.onset_wall > first.onset_wall + SAME_PAGE_S and not one.is_ticket]
     harm = Harm(max((one.severity for one in later), default=0))
-    has_escalated = not first.is_ticket and escalation_between(Harm(first.severity), harm) is not None
+    has_escalated = not first.is_ticket and is_escalation(Harm(first.severity), harm)
     return max(first.escalations + has_escalated, *(record.escalations for record in records))
 
 
@@ -192,8 +193,8 @@ def _largest_sample(rates: Iterable[Rate]) -> Rate:
     return max(rates, key=lambda rate: rate.total)
 
 
-def _first_deploys(incidents: Sequence[FailureRecord]) -> tuple[Deploy, ...]:
-    # Each agent sees a deploy at a time of its own.
+def first_deploys(incidents: Sequence[FailureRecord]) -> tuple[Deploy, ...]:
+    # Each agent and each function sees a deploy at a time of its own.
     first: dict[tuple[str, str, str], Deploy] = {}
     for deploy in sorted(_union(one.deploys for one in incidents), key=lambda one: one.wall):
         first.setdefault((deploy.shard, deploy.node, deploy.build), deploy)

@@ -49,7 +49,6 @@ from canary.events import (
     Alarm,
     CanaryName,
     FailureRecord,
-    IncidentId,
     Kind,
     Outage,
     Rate,
@@ -369,11 +368,6 @@ class OpenIncident:
             if kind in other.symptoms and (places := other.attribution.places(kind)):
                 exclusion = Exclusion(places, self.attribution.places(kind) if keeps else ())
                 symptom.exclude(other.failure.id, exclusion, history.of(symptom.source))
-
-    def stop_excluding(self, other: IncidentId, at: float) -> None:
-        """Count the trials of the ended incident `other` here too, if they were due at `at` or later."""
-        for symptom in self.symptoms.values():
-            symptom.stop_excluding(other, at)
 
 
 def _without_regions(failure: FailureRecord, region_of: Mapping[str, str]) -> FailureRecord:

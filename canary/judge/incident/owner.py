@@ -25,8 +25,9 @@ from canary.functions import TEXT, Function
 from canary.judge.bugs import OnBug
 from canary.judge.incident.cause import begin_together, follows_accounts, have_one_cause
 from canary.judge.incident.course import RECOUNTED, recount_s, with_course
-from canary.judge.incident.escalation import Harm, escalation_between
+from canary.judge.incident.escalation import Harm, is_escalation
 from canary.judge.incident.maintenance import AlertHold
+from canary.judge.incident.merged_fields import first_deploys
 from canary.judge.incident.paths import Paths, is_same_network_fault
 from canary.judge.incident.recorded import fault_of
 from canary.judge.incident.restart import continued_parts
@@ -83,11 +84,9 @@ class _Group:
         incident = Incident.of(leader)
         if len(self.failures) > 1:
             parts = (leader, *(one for one in self.failures.values() if one is not leader))
-            deploys = {(one.node, one.build): one for part in reversed(parts) for one in part.deploys}
+            incident = with_course(incident, parts)
             incident = replace(
-                with_course(incident, parts),
-                parts=tuple(map(FunctionPart.of, parts)),
-                deploys=tuple(sorted(deploys.values(), key=lambda deploy: deploy.wall)),
+                incident, parts=tuple(map(FunctionPart.of, parts)), deploys=first_deploys(parts)
             )
         if self.replaced:
             incident = replace(incident, earlier=(self.replaced.scope,), deploys=self.replaced.deploys)
@@ -243,7 +242,7 @@ class Owner:
             return failure.escalations > group.failures[failure.id].escalations
         if group.reported and is_same_network_fault(group.reported, failure):
             return False
-        return escalation_between(group.paged, self._added_harm(failure, group)) is not None
+        return is_escalation(group.paged, self._added_harm(failure, group))
 
     def _added_harm(self, failure: FailureRecord, group: _Group) -> Harm:
         """Return the harm of `failure`, as far as it has come after the page of its incident."""

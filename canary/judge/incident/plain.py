@@ -51,6 +51,12 @@ def blank_failure(name: IncidentId, kind: Kind, opened_wall: float) -> FailureRe
     )
 
 
+def new_ticket(new_id: NewId, kind: Kind, shard: str, onset_wall: float, wall: float) -> FailureRecord:
+    """Return a ticket about the nodes of a shard, which opens at `wall`."""
+    blank = blank_failure(new_id(wall), kind, wall)
+    return replace(blank, shards=(shard,), onset_wall=onset_wall, is_ticket=True)
+
+
 def with_alarm(failure: FailureRecord, alarm: Alarm, wall_offset_s: float) -> FailureRecord:
     """Return a copy of `failure` whose shards and onset include those of `alarm`.
 

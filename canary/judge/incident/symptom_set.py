@@ -45,7 +45,9 @@ class SymptomSet:
         if missing and not self._has_split_store and patterns.are_balanced(missing.shards):
             first = (one for one in missing.latest if one.due_at < missing.onset_at + LOOKUP_DELAY_S)
             self._has_split_store = any(one.heartbeat in lookups.unfound for one in first)
-        if missing and missing.is_split and self._has_split_store:  # another group's store may have them
+        if missing and missing.pattern and missing.is_split and self._has_split_store:
+            missing.pattern = replace(missing.pattern, is_history_incomplete=True)
+            # Another group's store may have them.
             missing.present = replace(missing.present, kind=Kind.UNDELIVERED)
             missing.past = replace(missing.past, kind=Kind.UNDELIVERED)
 
@@ -63,8 +65,3 @@ class SymptomSet:
         """Return `symptoms` without the lookups that fail by a split. The pattern reports those."""
         is_split = any(one.is_split for one in symptoms)
         return [one for one in symptoms if not (is_split and self.is_by_split_store(one))]
-
-    def pattern_of(self, symptom: DiagnosedSymptom) -> Pattern | None:
-        if symptom.pattern and symptom.is_split:
-            return replace(symptom.pattern, is_history_incomplete=self._has_split_store)
-        return symptom.pattern

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 from math import inf
+from typing import TypeVar
 
 from canary.events import (
     FAILED,
@@ -33,6 +34,12 @@ from canary.judge.spotcheck.latency import LatencyLimit
 from canary.judge.spotcheck.result import JUDGED, SpotCheckResult
 from canary.probe_plan import ProbeGroup
 
+E = TypeVar("E")
+
+
+def of_type(events: Iterable[Event], kind: type[E]) -> list[E]:
+    return [event for event in events if isinstance(event, kind)]
+
 
 def judge_spot_check(
     events: Iterable[Event],
@@ -46,24 +53,23 @@ def judge_spot_check(
     `troubles` has the error text of each canary that could not connect, or is None if the check was interrupted. `probes` are those of the plan.
     """
     events = list(events)
-    last_detached = {event.canary: event for event in events if isinstance(event, Detached)}
     # A heartbeat is closed again when a late fact changes a verdict; the last one counts.
-    closed = {event.heartbeat.id: event for event in events if isinstance(event, Closed)}
+    closed = {event.heartbeat.id: event for event in of_type(events, Closed)}
     # Canaries that have not tried to connect yet are left out, because nothing is known about them.
     latest = {event.canary: event for event in events if isinstance(event, Attached | Detached)}
-    absent = {name: event.reason for name, event in latest.items() if isinstance(event, Detached)}
-    known_troubles = absent if troubles is None else troubles
-    stalls = [event for event in events if isinstance(event, Stalled)]
-    calls = [event for event in events if isinstance(event, Tried) and event.error and not event.excused]
+    absent = of_type(latest.values(), Detached)
+    known_troubles = {one.canary: one.reason for one in absent} if troubles is None else troubles
+    stalls = of_type(events, Stalled)
+    calls = [event for event in of_type(events, Tried) if event.error and not event.excused]
     refusals, endings = _interruptions(events)
-    last_sent_at = max((event.at for event in events if isinstance(event, Sent)), default=-inf)
+    last_sent_at = max((event.at for event in of_type(events, Sent)), default=-inf)
     return SpotCheckResult(
         closed=list(closed.values()),
-        skipped=any(isinstance(event, Skipped) for event in events),
-        violations=[event for event in events if isinstance(event, Detached) and event.violation],
+        skipped=bool(of_type(events, Skipped)),
+        violations=[event for event in of_type(events, Detached) if event.violation],
         stalls=stalls,
         troubles=known_troubles,
-        disabled={name for name in known_troubles if name in last_detached and last_detached[name].bug},
+        disabled={one.canary for one in absent if one.bug} & known_troubles.keys(),
         limits=limits,
         is_interrupted=troubles is None,
         unfinished=[settled for settled in _last_verdicts(events) if settled.heartbeat not in closed],
@@ -73,17 +79,17 @@ def judge_spot_check(
         endings=endings,
         has_contact=not stalls and any(_is_contact(event, last_sent_at) for event in events),
         availability=total(counts_of_run(events)),
-        functions=check_functions(probes, (event for event in events if isinstance(event, Probed))),
-        remarks=[event.remark for event in events if isinstance(event, Acked) and event.remark],
+        functions=check_functions(probes, of_type(events, Probed)),
+        remarks=[event.remark for event in of_type(events, Acked) if event.remark],
         min_nodes=min_nodes,
-        reached={event.shard: event for event in events if isinstance(event, NodesReached)},
+        reached={event.shard: event for event in of_type(events, NodesReached)},
         unready=_unready(events),
     )
 
 
 def _last_verdicts(events: Iterable[Event]) -> list[Settled]:
     # A late fact may replace a verdict.
-    last = {(event.heartbeat, event.route): event for event in events if isinstance(event, Settled)}
+    last = {(event.heartbeat, event.route): event for event in of_type(events, Settled)}
     return list(last.values())
 
 

@@ -29,6 +29,7 @@ from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.place.evident import REPEATS, evident_scope
 from canary.judge.results.leading import leading_row
 from canary.judge.results.rows import ACTIVITIES, Alarms, Result, path_rates, row_of
+from canary.judge.spotcheck.collect import of_type
 from canary.judge.spotcheck.result import ARRIVED, JUDGED, Health, SpotCheckResult
 from canary.judge.spotcheck.slowdowns import Slowdown
 
@@ -79,8 +80,8 @@ def _test(canary: str, failed: Kind | None = None, reason: str = "", code: Error
 
 def _sessions(result: SpotCheckResult, events: Sequence[Event]) -> list[Result]:
     """Return one test for each canary that has tried to connect."""
-    attached = {event.canary for event in events if isinstance(event, Attached)}
-    codes = {event.canary: event.code for event in events if isinstance(event, Detached)}
+    attached = {event.canary for event in of_type(events, Attached)}
+    codes = {event.canary: event.code for event in of_type(events, Detached)}
     tests: dict[CanaryName, Result] = {name: _test(name) for name in attached}
     # A restart ends sessions too. That counts only if the check has failed for no other reason.
     endings = result.endings if result.text_health is Health.FAILING and not result.kinds else ()
@@ -134,7 +135,7 @@ def _lookups(
     heartbeats: Iterable[Closed], events: Sequence[Event], slowdowns: Sequence[Slowdown]
 ) -> Iterator[Result]:
     """Yield one test for each heartbeat that was looked up, with the latency of its last lookup."""
-    lookups_s = {one.heartbeat: one.at - one.began_at for one in events if isinstance(one, Looked)}
+    lookups_s = {one.heartbeat: one.at - one.began_at for one in of_type(events, Looked)}
     bounds_s = {one.shard: one.bound_s for one in slowdowns}
     for closed in heartbeats:
         heartbeat, took_s = closed.heartbeat, lookups_s.get(closed.heartbeat.id)

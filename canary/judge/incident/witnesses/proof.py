@@ -8,6 +8,7 @@ from canary.events import UNKNOWN, Aspect, CanaryName, Kind, Route, Unobserved
 from canary.events.fleet_memory import NodePair, Trail
 from canary.judge.crossings import Crossings, Way
 from canary.judge.incident.history import TrialRecord
+from canary.judge.incident.scope import conditions
 from canary.judge.incident.symptom import Symptom
 from canary.judge.incident.witnesses.search import NODES_MAX, SETTLE_S, Search
 from canary.judge.incident.witnesses.sightings import EVERYWHERE_MIN, Sightings, nodes_of
@@ -34,8 +35,7 @@ class Proof:
     ) -> None:
         self.trail, self.symptom = trail, symptom
         self._sessions, self._timing = sessions, timing
-        self._canaries = [one for one in sessions.canaries.values() if one.shard == trail.shard]
-        self._is_balanced = any(one.is_balanced for one in self._canaries)
+        self._is_balanced = trail.shard in sessions.balanced
         self._sightings = Sightings(sessions, ends_sessions=trail.kind is Kind.DETACHED)
         self._search = Search(trail, sessions, timing.deadline_s, min_nodes)
         self._limit_s = min(max(SEARCH_PERIODS * timing.period_s, SEARCH_MIN_S), SEARCH_MAX_S)
@@ -54,7 +54,7 @@ class Proof:
     def _measure(self) -> None:
         self._pair_needs = self.symptom.clean_needed(PAIR_CHANCE)
         self._session_needs = self.symptom.clean_needed(SESSION_CHANCE)
-        self._age_s = OLD_S if any(("session", "old") in one for one in self.symptom.scope.places) else 0.0
+        self._age_s = OLD_S if ("session", "old") in conditions(self.symptom.scope) else 0.0
 
     def note(self, trial: TrialRecord, has_failed: bool) -> None:
         self._first_at, nodes = min(self._first_at, trial.due_at), nodes_of(trial.labels)
@@ -76,7 +76,7 @@ class Proof:
                 self._clean.update(self._lost_like(nodes))
 
     def note_failed_attempt(self, canary: CanaryName, at: float) -> None:
-        if any(one.name == canary for one in self._canaries):
+        if self._sessions.canaries[canary].shard == self.trail.shard:
             self._search.note_failed_attempt()
             self.unclear_until = max(self.unclear_until, at + ATTEMPT_GAP_S)
 
@@ -159,7 +159,7 @@ class Proof:
 
     def _has_untested_suspect(self) -> bool:
         """Return True if a suspected node has a session, and so is not gone, but lacks the failed test."""
-        occupied = {self._sessions.node_of(canary.name) for canary in self._canaries} - {UNKNOWN}
+        occupied = {session.node for session in self._sessions.open_sessions(self.trail.shard)} - {UNKNOWN}
         doubted = (self._suspected_nodes() & occupied) - self.trail.working_nodes
         return not all(map(self._is_tested, doubted))
 
