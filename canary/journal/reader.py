@@ -22,6 +22,7 @@ from canary.events import (
 )
 from canary.journal.clock.history import CLOCK_NOTE, PAUSE_MAX_S, ClockHistory
 from canary.journal.database import CHECK_EVERY_S, Database, FollowedDatabase
+from canary.journal.old_places import decode_incident
 from canary.journal.resuming.unwritten import UnwrittenEvents
 from canary.journal.rows import (
     FOLLOWED,
@@ -399,7 +400,7 @@ class Follower:
                 "SELECT body FROM incidents WHERE resolved_wall IS NULL OR (NOT :open_only AND resolved_wall >= :since)"
                 " ORDER BY opened_wall, id",
                 {"open_only": open_only, "since": since_wall if since_wall is not None else 0.0},
-                msgspec.json.Decoder(Incident).decode,
+                decode_incident,
             )
         )
         history = self.clock_history() if len(incidents) > 1 else None

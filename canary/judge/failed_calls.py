@@ -6,6 +6,7 @@ last half minute of the failure. That is right for a page, but an incident lasts
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from math import inf
 
 from canary.events import Aspect, CanaryName, Oracle, Tried
@@ -19,6 +20,8 @@ GAP_MAX_S = 90.0
 class FailedRow:
     """Calls of one kind that have failed in a row for one canary, during one session or between two."""
 
+    canary: CanaryName
+    aspect: Aspect
     first_at: float
     last_at: float
     began_at: float
@@ -36,31 +39,30 @@ class FailedCalls:
         self._unjudged_s = unjudged_s
         """How long after the end of a session failed attempts to connect are kept. The ledger judges a longer absence itself."""
 
-    def _rows(self) -> dict[tuple[CanaryName, Aspect, Oracle | None], FailedRow]:
+    def _rows(self) -> Collection[FailedRow]:
         rows: dict[tuple[CanaryName, Aspect, Oracle | None], FailedRow] = {}
         failing = (calls for calls in self._calls.values() if any(one.error for one in calls))
-        judged = (one for calls in failing for one in calls if not (one.excused or one.is_for_alert))
-        for call in judged:
+        for call in chain.from_iterable(failing):
+            if call.excused or call.is_for_alert:
+                continue
             key = call.canary, call.aspect, call.oracle
             row = rows.get(key)
             if row and not call.error:
                 row.has_ended = True
-            elif (
-                row and not self._has_ended(call.canary, row, call.at) and call.at <= row.last_at + GAP_MAX_S
-            ):
+            elif row and not self._has_ended(row, call.at) and call.at <= row.last_at + GAP_MAX_S:
                 row.last_at, row.began_at = call.at, call.began_at
             elif call.error:
-                rows[key] = FailedRow(call.at, call.at, call.began_at)
-        return rows
+                rows[key] = FailedRow(call.canary, call.aspect, call.at, call.at, call.began_at)
+        return rows.values()
 
-    def _has_ended(self, canary: CanaryName, row: FailedRow, by_at: float = inf) -> bool:
-        gap = self._timeline.last_gaps.get(canary)
+    def _has_ended(self, row: FailedRow, by_at: float = inf) -> bool:
+        gap = self._timeline.last_gaps.get(row.canary)
         return row.has_ended or (gap is not None and row.last_at <= gap.first.at <= by_at)
 
     def _row_of(self, gap: Gap) -> FailedRow:
         first_at = gap.first.at
         last_at = max((at for at in gap.attempts_at if at <= first_at + self._unjudged_s), default=first_at)
-        return FailedRow(first_at, last_at, first_at)
+        return FailedRow(gap.canary.name, Aspect.SESSION, first_at, last_at, first_at)
 
     def since(self, began_at: float, ended_at: float) -> set[tuple[CanaryName, Aspect]]:
         """Return the canary and the aspect of the calls that failed after `ended_at`.
@@ -68,24 +70,20 @@ class FailedCalls:
         Those that began by `began_at` are left out once the next call has worked.
         """
         return {
-            (canary, aspect)
-            for (canary, aspect, _), row in self._rows().items()
-            if row.last_at > ended_at and (row.began_at > began_at or not self._has_ended(canary, row))
+            (row.canary, row.aspect)
+            for row in self._rows()
+            if row.last_at > ended_at and (row.began_at > began_at or not self._has_ended(row))
         }
 
     def have_stopped(self, canaries: Collection[CanaryName], at: float) -> bool:
         """Return True if calls of these canaries have failed, and all such rows ended before this time."""
-        rows = [(canary, row) for (canary, _, _), row in self._rows().items() if canary in canaries]
-        return bool(rows) and all(self._has_ended(canary, row) and row.last_at < at for canary, row in rows)
+        rows = [row for row in self._rows() if row.canary in canaries]
+        return bool(rows) and all(self._has_ended(row) and row.last_at < at for row in rows)
 
     def overlapping(
         self, aspect: Aspect, canaries: Collection[CanaryName], first_at: float, last_at: float
     ) -> list[FailedRow]:
         """Return the rows of these canaries that overlap the time from `first_at` to `last_at`."""
-        if aspect is Aspect.SESSION:
-            rows = (self._row_of(gap) for name, gap in self._timeline.last_gaps.items() if name in canaries)
-        else:
-            rows = (
-                row for (canary, of, _), row in self._rows().items() if of is aspect and canary in canaries
-            )
+        gaps = map(self._row_of, self._timeline.last_gaps.values())
+        rows = (row for row in chain(gaps, self._rows()) if row.aspect is aspect and row.canary in canaries)
         return [row for row in rows if row.first_at <= last_at and first_at <= row.last_at]

@@ -157,7 +157,7 @@ class Pager:
                 detector.count_successes(finding)
             elif isinstance(finding, Expected):
                 detector.expect(finding)
-            elif isinstance(finding, (Outcome, Trial)):
+            elif isinstance(finding, (Outcome, Trial)) and not self._is_failed_return(finding):
                 findings += detector.observe(finding)
             call(Incidents.observe, finding)
             if self._by_shard.guards:
@@ -166,6 +166,18 @@ class Pager:
             if isinstance(event, Outcome | Trial):
                 self._plain.observe(event)
         return findings
+
+    def _is_failed_return(self, trial: Outcome | Trial) -> bool:
+        """Return True if a canary lacks its session because new connections fail, which has paged already.
+
+        Each restart behind a load balancer then causes that. It is another failure once no session is left.
+        """
+        shard, timeline = trial.labels.shard, self.timeline
+        if self.paging.get(shard) != {Kind.UNCONNECTABLE} or shard not in timeline.balanced:
+            return False
+        is_of_session = isinstance(trial, Trial) and trial.aspect is Aspect.SESSION
+        is_absent = is_of_session and not timeline.session(trial.route.receiver)
+        return is_absent and any(timeline.session(one.name) for one in timeline.members(shard))
 
     def advance(self, now: float) -> list[Alarm]:
         """Report the failures that have changed, and return the alarms that begin or end."""

@@ -25,7 +25,6 @@ from canary.events import (
     Tried,
 )
 from canary.functions import TEXT
-from canary.judge.ledger.reached import is_unavailable
 
 EVERY_S = 5.0
 """The time between two early renewals of a canary. The 24 successes that refute a total failure then take the default `resolve_hold`."""
@@ -38,8 +37,11 @@ Only a share of the attempts reaches that node, and they count without a wait if
 SEARCH_S = 60.0
 """After the first failure of a canary, all canaries of its shard renew for this long, to find out where else it fails."""
 
-FAILING_EVERY_S = 20.0
-"""The time between two attempts of a canary that still fails after the search. A chat that refuses sessions is often overloaded."""
+FAILING_EVERY_S, SAMPLE_EVERY_S = 20.0, 10.0
+"""The time between two attempts of a canary that still fails after the search.
+
+A chat that refuses sessions is often overloaded. The second time applies behind a load balancer, where a
+growth shows only after several attempts."""
 
 BY_A_FULL_PROXY = frozenset({Kind.UNREADABLE, Kind.UNACKED, Kind.REJECTED})
 """The kinds of failure that show first if a proxy accepts no connection, because their calls are frequent."""
@@ -94,7 +96,7 @@ class EarlyRenewals:
             self.observe(replace(attempt, excused=False))
 
     def _is_refused_by_node(self, call: Tried) -> bool:
-        return call.canary in self._balanced and call.node != UNKNOWN and not is_unavailable(call)
+        return call.canary in self._balanced and call.node != UNKNOWN
 
     def observe(self, call: Tried) -> None:
         if call.aspect is not Aspect.CONNECT or not call.error or call.excused:
@@ -108,8 +110,9 @@ class EarlyRenewals:
             put_bounded(doubt.refusing, call.node, None, NODES_MAX)
             doubt.quick_until = call.at + QUICK_S
         doubt.failed_at = call.at
+        pause_s = SAMPLE_EVERY_S if call.canary in self._balanced else FAILING_EVERY_S
         # Renewals are requested only every `EVERY_S`. Half of that is subtracted, so that the nearest request is not missed.
-        doubt.due_at[call.canary] = call.began_at + FAILING_EVERY_S - EVERY_S / 2
+        doubt.due_at[call.canary] = call.began_at + pause_s - EVERY_S / 2
 
     def advance(self, now: float) -> list[RenewalDue]:
         due = list[CanaryName]()

@@ -198,8 +198,9 @@ def test_reads_that_succeed_after_8_s_are_called_slow():
         network.paths, network.slow_s, network.broken = (HISTORY, REPLAY), 8.0, NODES
         await until(simulation.incidents, 120)
 
-    brief = briefing(simulate(timeline, network=Gateway).incidents()[0].incident)
-    assert "history reads are slow: 8.0 s" in brief.headline
+    incident = simulate(timeline, network=Gateway).incidents()[0].incident
+    assert "history reads are slow: 8.0 s" in briefing(incident).headline
+    assert incident.late_s == pytest.approx(8.0, abs=0.1)
 
 
 @pytest.mark.slow

@@ -44,6 +44,12 @@ def test_a_node_that_fails_both_ways_is_named_before_the_statistics_have_the_evi
     assert ([one.around for one in place.paths], place.others_work) == ([("c",)], True)
 
 
+def test_a_failed_call_without_an_answer_does_not_hide_the_nodes_of_the_others():
+    rates = {UNKNOWN: Rate(1, 1), "a": Rate(4, 4), "b": Rate(1, 1), "c": Rate(0, 9)}
+    calls = {Labels("eu", end(node), end(node)): rate for node, rate in rates.items()}
+    assert nodes_in(completed(scope_of(), calls, "receiver")) == {"a", "b"}
+
+
 def test_a_scope_that_has_all_failures_stays():
     found = scope_of(("sender", "at-c"))
     assert completed(found, deliveries(lambda sender, _: 2 * (sender == "c"))) is found

@@ -32,7 +32,7 @@ def test_a_canary_that_failed_goes_on_while_its_shard_is_suspected_and_waits_lon
     renewals.observe(failure(0.0))
     suspected.add("a")
     renewals.observe(failure(100.0))
-    assert requested(renewals, range(100, 150)) == {"a1": [*range(120, 150, 5)]}
+    assert requested(renewals, range(100, 150)) == {"a1": [*range(110, 150, 5)]}
     suspected.clear()
     assert requested(renewals, range(150, 200)) == {}
 

@@ -13,7 +13,7 @@ from operator import attrgetter
 from msgspec.structs import replace
 
 from canary.config import Detection
-from canary.events import ASPECTS, UNKNOWN, FailureRecord, Kind, Rate, Route, Rule, Scope
+from canary.events import ASPECTS, UNKNOWN, FailureRecord, Kind, Rate, Route, Rule, Scope, Tried
 from canary.judge.incident.cause import read_alike, usual_reason
 from canary.judge.incident.history import TrialHistory, TrialRecord, cells_of
 from canary.judge.incident.lookups import LookupResults
@@ -47,6 +47,9 @@ DIFFERENT = 5.5
 """Two rates or two scopes differ if that makes the trials this much likelier, as a logarithm.
 
 Four successes after four failures reach it. A route with a steady partial loss reaches it in about one evaluation of a hundred."""
+
+STRETCH_CALLS_MIN = 6
+"""Calls are samples, so those from before a change count until so many have followed it."""
 
 ALIKE = 2 / 3
 """A place no longer stands out if the rest fails at this part of its rate."""
@@ -148,6 +151,8 @@ class DiagnosedSymptom(Symptom):
         if not times:
             return []
         from_at = min(times[-WINDOW_FAILURES:][0], times[-1] - WINDOW_S)
+        stretches = filter(None, (last_stretch([*history.calls[one, self.source]]) for one in self.shards))
+        begin_at = max(begin_at, min((calls[0].at for calls in stretches), default=-inf))
         if from_at < begin_at <= times[-1]:
             from_at = times[bisect_left(times, begin_at)] - SAME_TIME_S
         from_at = max(from_at, resumed_at(times) - WINDOW_S)
@@ -298,6 +303,19 @@ def resumed_at(times: Sequence[float]) -> float:
         if pause_s > max(WINDOW_S, PAUSE_FACTOR * before_s):
             return times[after]
     return -inf
+
+
+def last_stretch(calls: Sequence[Tried]) -> Sequence[Tried]:
+    """Return the calls since their failure rate last changed. They give both the share and the place.
+
+    While the first failing node never works, it shows no change, however often chance selects it in a row.
+    """
+    failing = [one.node for one in calls if one.error]
+    broken = set(failing[:1]) - {UNKNOWN, *(one.node for one in calls if not one.error)}
+    others = [one for one in calls if one.node not in broken]
+    first, _ = last_change([bool(one.error) for one in others])
+    latest = calls[calls.index(others[first]) :] if first else calls
+    return latest if len(latest) >= STRETCH_CALLS_MIN else calls
 
 
 def last_change(failed: Sequence[bool]) -> tuple[int, float]:

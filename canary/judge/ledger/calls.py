@@ -35,7 +35,7 @@ from canary.events import (
     Tried,
 )
 from canary.judge.failed_calls import GAP_MAX_S
-from canary.judge.ledger.reached import ReachedNodes, is_unavailable
+from canary.judge.ledger.reached import ReachedNodes, answering_node
 from canary.judge.ledger.sessions import Presence
 
 
@@ -54,7 +54,7 @@ CALL_RULES = {
 }
 
 REFUSING = 1.5
-"""A multiple of `down_s`. A node that answers that it is unavailable gets the whole time of a drain."""
+"""A multiple of `down_s`."""
 
 STALL_MARGIN_S = 1.0
 """A stall also excuses the calls that failed this long before it. A fault of the machine is reported once a second."""
@@ -109,7 +109,7 @@ class CallJudge:
                     return []  # a replay that works does not show that the history works again
         held, key = _Held(call, self._end_of(call, presence)), (presence.canary.shard, call.aspect)
         series = self._series.setdefault(key, _Series()) if call.error else self._series.get(key)
-        if series and call.aspect is Aspect.CONNECT and presence.canary.is_balanced:
+        if series and presence.canary.is_balanced:
             series.reached.observe(call, held.end.node)
         if series and (call.error or series.held):
             series.held.append(held)
@@ -121,8 +121,7 @@ class CallJudge:
         if not presence.canary.is_balanced:
             return presence.here
         builds = self._builds(presence.canary.shard)
-        # A load balancer that has reached no node may put another word in the place of the name.
-        node = UNKNOWN if is_unavailable(call) and call.node not in builds else call.node
+        node = answering_node(call, builds)
         return End(presence.canary.region, node, builds.get(node, UNKNOWN), call.canary)
 
     def _builds(self, shard: str) -> dict[str, str]:
@@ -168,17 +167,11 @@ class CallJudge:
         return trials
 
     def _is_lasting(self, held: _Held, series: _Series) -> bool:
-        refused_s = series.reached.refused_s
-        if not held.call.error or held.end.node not in refused_s:
-            return False
-        if is_unavailable(held.call):
-            return refused_s[held.end.node] > CALL_RULES[Aspect.CONNECT].outlast * self._down_s
-        # A failure that spreads must not keep the place of its first node.
-        return max(refused_s.values()) > REFUSING * self._down_s
+        return bool(held.call.error) and series.reached.is_refusing(held.end.node, REFUSING * self._down_s)
 
     def _located(self, failure: _Held, shard: str, series: _Series) -> _Held:
         """Assign a failure that no node has answered to the node that no new connection reaches."""
-        if failure.end.node != UNKNOWN:
+        if failure.end.node != UNKNOWN or failure.call.aspect is Aspect.READ:  # reads reuse their connections
             return failure
         builds = self._builds(shard)
         node = series.reached.unreached(builds.keys())

@@ -1,30 +1,33 @@
-"""Finds the node behind a load balancer that refuses new connections."""
+"""Finds the node behind a load balancer that refuses new connections or reads."""
 
 from collections import Counter
-from collections.abc import Set
+from collections.abc import Container, Set
+from http import HTTPStatus
 
 from canary.bounded import put_bounded
 from canary.config.document import NODES_MAX
 from canary.events import UNKNOWN, Tried
 
-UNAVAILABLE = frozenset({502, 503, 504})
-"""The HTTP statuses of a node that shuts down, and of a load balancer that has reached no node."""
-
 CHANCE = 0.05
 """A node is unreached if a random load balancer would skip any node for so long with at most this chance."""
 
 
-def is_unavailable(call: Tried) -> bool:
-    return call.code is not None and call.code.status in UNAVAILABLE
+def answering_node(call: Tried, known: Container[str]) -> str:
+    """Return the node of a call through a load balancer, or UNKNOWN. `known` are the nodes of sessions.
+
+    If no node is left, HAProxy names `<NOSRV>`, and nginx answers HTTP 502 with the name of the whole group.
+    """
+    may_be_group = call.code and call.code.status == HTTPStatus.BAD_GATEWAY and call.node not in known
+    return UNKNOWN if may_be_group or call.node == "<NOSRV>" else call.node
 
 
 class ReachedNodes:
-    """Where the attempts to connect to one shard have ended, since the first that failed."""
+    """Where the calls of one kind to one shard have ended, since the first that failed."""
 
     def __init__(self) -> None:
         self._accepted = Counter[str]()
         self._refused: dict[str, tuple[float, float]] = {}
-        """The times of the first and the last refusal of each node, since it last accepted a connection."""
+        """The times of the first and the last refusal of each node, since it last accepted a call."""
 
     def observe(self, call: Tried, node: str) -> None:
         if node == UNKNOWN:
@@ -36,10 +39,13 @@ class ReachedNodes:
             put_bounded(self._accepted, node, self._accepted[node] + 1, NODES_MAX)
             self._refused.pop(node, None)
 
-    @property
-    def refused_s(self) -> dict[str, float]:
-        """The nodes whose last answer was a refusal, and for how long each has only refused."""
-        return {node: last_at - first_at for node, (first_at, last_at) in self._refused.items()}
+    def is_refusing(self, node: str, longer_than_s: float) -> bool:
+        """Return True if the last answer of this node was a refusal, and any node has refused for so long.
+
+        So a failure that spreads does not keep the place of its first node.
+        """
+        spans = self._refused.values()
+        return node in self._refused and any(last - first > longer_than_s for first, last in spans)
 
     def unreached(self, connected: Set[str]) -> str:
         """Return the only one of the `connected` nodes that no new connection reaches, or UNKNOWN."""

@@ -6,12 +6,13 @@ first page have too few tests for that. This module compares only nodes.
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from math import prod
 
 from msgspec.structs import replace
 
-from canary.events import UNKNOWN, CommonNode, Conjunction, Rate, Rule, Scope
-from canary.judge.incident.scope import ATTRIBUTES, RULES_MAX, Cells, fit, matches, node_names, rated
+from canary.events import UNKNOWN, CommonNode, Conjunction, End, Labels, Rate, Rule, Scope
+from canary.judge.incident.scope import ATTRIBUTES, RULES_MAX, Cells, fit, matches, rated
 
 NODE_TESTS_MIN = 4
 """A node is common to a failure if so many tests have failed with it, and so many have worked without it."""
@@ -24,7 +25,7 @@ NODE_SHARE = 0.95
 """A place must have this share of the failed tests. A healthy chat loses or delays a few messages too."""
 
 REPEATS = 2
-"""While an agent runs, a path fails always only if it has failed so many times."""
+"""While an agent runs, paths fail always only if they have failed so many times on average."""
 
 BETTER = 3.0
 """A scope stays if it makes the tests this much likelier than the nodes do, as a logarithm."""
@@ -46,7 +47,8 @@ def rates_by_path(results: Iterable[tuple[Path, bool]]) -> dict[Path, Rate]:
 
 def completed(scope: Scope, cells: Cells, end: str = "sender", repeats: int = REPEATS) -> Scope:
     """Return `scope` if it names a place that has the failures of `cells`, and else the evident nodes."""
-    failed = {labels: rate for labels, rate in cells.items() if rate.missed}
+    named = {one: rate for one, rate in cells.items() if {one.sender.node, one.receiver.node} != {UNKNOWN}}
+    failed = {labels: rate for labels, rate in named.items() if rate.missed}
     shards = {labels.shard for labels in failed}
     if len(shards) != 1:
         return scope
@@ -55,7 +57,7 @@ def completed(scope: Scope, cells: Cells, end: str = "sender", repeats: int = RE
     if _is_complete(scope, failed):
         return scope
     rates, elsewhere = defaultdict[Path, list[Rate]](list), set[str]()
-    for labels, rate in cells.items():
+    for labels, rate in named.items():
         if labels.shard in shards:
             rates[labels.sender.node, labels.receiver.node].append(rate)
         else:
@@ -116,11 +118,11 @@ def nodes_in(scope: Scope) -> set[str]:
 def evident_scope(rates: Mapping[Path, Rate], end: str = "sender", repeats: int = 1) -> Scope:
     """Return the simplest place at which all tests fail, while all others work. Else the `common_node`.
 
-    `end` is the one that names the node of a call. `repeats` is how often each path must have failed.
+    `end` is the one that names the node of a call. `repeats` is how often paths must fail on average.
     """
     failed = {path for path, rate in rates.items() if rate.missed}
     working = {path for path, rate in rates.items() if rate.missed < rate.total}
-    if failed and working and all(rates[path].missed >= repeats for path in failed):
+    if failed and working and Rate.sum_of(rates.values()).missed >= repeats * len(failed):
         for places in _candidates(sorted(failed), working, end):
             scope = _scope_of(places, rates)
             is_exact = not scope.outside.missed and all(one.inside.share == 1 for one in scope.rules)
@@ -186,15 +188,6 @@ def _do_both_ends_fit(failed: Sequence[Path], working: set[Path]) -> bool:
 
 
 def _scope_of(places: Iterable[Conjunction], rates: Mapping[Path, Rate]) -> Scope:
-    left, rules = dict(rates), []
-    for place in places:
-        inside = [path for path in left if _is_at(path, place)]
-        senders, receivers = (node_names(path[end] for path in inside if left[path].missed) for end in (0, 1))
-        rules.append(Rule((place,), Rate.sum_of(map(left.pop, inside)), senders, receivers))
-    return Scope(tuple(rules), Rate.sum_of(left.values()))
-
-
-def _is_at(path: Path, place: Conjunction) -> bool:
-    sender, receiver = path
-    same_node = "yes" if sender == receiver else "no"
-    return {("sender.node", sender), ("receiver.node", receiver), ("same_node", same_node)}.issuperset(place)
+    ends = {node: End(UNKNOWN, node, UNKNOWN, UNKNOWN) for node in chain(*rates)}
+    cells = {Labels("", ends[sender], ends[receiver]): rate for (sender, receiver), rate in rates.items()}
+    return rated(Scope(tuple(Rule((place,), Rate(0, 0)) for place in places), Rate(0, 0)), cells)

@@ -181,8 +181,9 @@ def _lost_nodes(incident: Incident, rows: Sequence[ResultRow]) -> tuple[LostNode
     if row.share >= NEARLY_ALL and row.tests >= TESTS_MIN:
         return ()
     lost = tuple(node for results in incident.measured for node in results.lost_nodes)
+    replaced_wall = incident.deploys[-1].wall if incident.deploys else 0.0
     are_all_lost = len(lost) > 1 and not any(results.connected_nodes for results in incident.measured)
-    return () if are_all_lost else lost
+    return () if are_all_lost else tuple(node for node in lost if node.wall > replaced_wall)
 
 
 def _working_nodes(incident: Incident, rows: Sequence[ResultRow], place: Place) -> tuple[str, ...]:

@@ -198,6 +198,23 @@ def test_failed_reads_name_a_known_node_if_reads_work_at_another(failing, workin
     assert (node and node.name) == named
 
 
+@pytest.mark.parametrize(("failing", "counts"), [(["n1"] * 9, (29, 69)), (["n2", "n3", "n1"] * 3, (9, 9))])
+def test_failed_reads_in_a_row_are_a_growth_only_if_further_nodes_fail(failing, counts):
+    rig = Rig(Kind.UNREADABLE, is_balanced=True)
+    for second, node in enumerate([*NODES * 20, *failing], 1):
+        rig.call("n1", second, "HTTP 500" if node == "n1" or second > 60 else "", node=node)
+    row = rig.measure(70).row(Activity.HISTORY)
+    assert (row.failed, row.tests) == counts
+
+
+@pytest.mark.parametrize(("answering", "lost"), [("n4", []), ("n2", ["n2"]), ("unknown", ["n2"])])
+def test_a_lost_node_is_not_blamed_for_the_refusals_of_another(answering, lost):
+    rig = Rig(Kind.UNCONNECTABLE, is_balanced=True)
+    rig.timeline.observe(Detached("n2", 1.0, "closed"))
+    rig.call("n1", 5, "HTTP 503", Aspect.CONNECT, node=answering, code=http_code(503))
+    assert [one.name for one in rig.measure(6).failure.measured[0].lost_nodes] == lost
+
+
 def test_a_client_counts_once_in_a_round_and_as_failed_if_one_of_its_calls_has():
     rig = Rig(Kind.UNREADABLE)
     for node in NODES:

@@ -121,9 +121,9 @@ def connect(rig: Rig, at: float, node: str, error: str = "", status: int = 0) ->
     return [trial for trial in rig.live_until(at + 0.1) if trial.failed]
 
 
-@pytest.mark.parametrize(("node", "status", "counted_at"), [("n4", 0, 17), ("n1", 503, 33)])
-def test_all_refusals_of_a_named_node_count_once_no_drain_explains_them(node, status, counted_at):
-    rig = Rig()
+@pytest.mark.parametrize(("node", "status"), [("n4", 0), ("n4", 503), ("n1", 502)])
+def test_all_refusals_of_a_named_node_count_once_no_drain_explains_them(node, status):
+    rig, counted_at = Rig(), 17
     early = [trial for at in range(1, counted_at, 2) for trial in connect(rig, at, node, "refused", status)]
     trials = early + connect(rig, counted_at, node, "refused", status)
     assert len(early) <= 1
@@ -135,9 +135,10 @@ def test_all_refusals_of_a_named_node_count_once_no_drain_explains_them(node, st
 @pytest.mark.parametrize(
     ("accepting", "named"), [(["n2"] * 8, "n1"), (["n2"] * 3, UNKNOWN), (["n1", "n2"] * 4, UNKNOWN)]
 )
-def test_an_unanswered_attempt_belongs_to_the_node_that_no_new_connection_reaches(accepting, named):
+@pytest.mark.parametrize(("word", "status"), [("<NOSRV>", 503), ("upstream-group", 502)])
+def test_an_unanswered_attempt_belongs_to_the_node_that_no_connection_reaches(word, status, accepting, named):
     rig = Rig()
-    connect(rig, 1.0, "<NOSRV>", "HTTP 503", 503)
+    connect(rig, 1.0, word, "no node", status)
     for at, node in enumerate(accepting, 2):
         connect(rig, at, node)
     assert [one.labels.receiver.node for one in rig.live_until(40.0) if one.failed] == [named]

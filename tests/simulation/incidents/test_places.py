@@ -14,6 +14,9 @@ pytestmark = pytest.mark.slow
     [
         Script("send", "refused", "new", "growing", 12, "new", "restart"),
         Script("history", "timed out", "one", "beside", 3, "fixed", "in place"),
+        Script("connect", "refused", "new", "alone", 3, "new", "restart"),
+        Script("history", "refused", "one", "growing", 3, "fixed", "in place"),
+        Script("login", "refused", "all", "growing", 12, "new", "restart"),
     ],
     ids=str,
 )

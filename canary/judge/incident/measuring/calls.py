@@ -2,10 +2,10 @@
 
 from collections.abc import Sequence
 
-from canary.events import UNKNOWN, Kind, Tried
-from canary.judge.failed_calls import GAP_MAX_S
+from canary.events import UNKNOWN, Kind, LostNode, Tried
+from canary.judge.incident.diagnosis import last_stretch
 from canary.judge.ledger.calls import CALL_RULES
-from canary.judge.ledger.reached import is_unavailable
+from canary.judge.ledger.reached import answering_node
 from canary.judge.results.rows import Result
 from canary.judge.timeline import Timeline, restarts
 
@@ -15,28 +15,22 @@ CALLS_S = (30.0, 60.0)
 ROUND_S = 10.0
 """During an alarm, a client counts as failed if one of its calls in a round of this length has."""
 
-SLOW_SHARE_MIN = 1 / 3
-"""Reads count as slow, and not as failing, if this share of the latest failed ones did get an answer.
-
-One is not enough, because a read that hangs gets its answer at the repair. Half is too much, because the
-first reads give up too early."""
-
 
 def call_tests(
-    calls: Sequence[Tried], timeline: Timeline, shard: str, since_at: float, recent_at: float, has_alarm: bool
+    calls: Sequence[Tried], timeline: Timeline, shard: str, since_at: float, has_alarm: bool, now: float
 ) -> list[Result]:
     """Return the tests among the new sessions or the reads of a shard, in the order of time.
 
-    Behind a load balancer each call is a sample of all nodes, so those from `recent_at` on count. Otherwise a
-    failing client calls far more often than the others, so the latest round of each counts.
+    Behind a load balancer each call is a sample of all nodes, so an alarm counts all of the last stretch.
+    Otherwise a failing client calls far more often than the others, so the latest round of each counts.
     An outsider opens no channel, so it may connect where no user can. Its calls are not counted.
     """
     calls = [one for one in calls if one.at >= since_at and timeline.canaries[one.canary].member]
     if shard in timeline.balanced:
-        calls = [one for one in calls if one.at >= recent_at]
+        calls = [one for one in calls if has_alarm or one.at >= now - CALLS_S[0]]
         failing = {one.oracle for one in calls if one.error}
         # A replay that works says nothing about a store that fails.
-        calls = [one for one in calls if not failing or one.oracle in failing]
+        calls = last_stretch([one for one in calls if not failing or one.oracle in failing])
     else:
         latest = {(one.canary, one.oracle): one for one in calls}
         last_round = [one for one in calls if has_alarm and one.at > calls[-1].at - ROUND_S]
@@ -60,18 +54,16 @@ def session_tests(
     return results
 
 
-def slow_read_s(failed: Sequence[Tried]) -> float | None:
-    """Return how long reads take, if the latest of these failed ones were only slow."""
-    last_at = max(one.at for one in failed)
-    latest = [one for one in failed if one.at >= last_at - GAP_MAX_S]
-    slow_s = [one.at - one.began_at for one in latest if one.is_slow]
-    return slow_s[-1] if len(slow_s) >= SLOW_SHARE_MIN * len(latest) else None
+def suspect_nodes(lost: Sequence[LostNode], calls: Sequence[Tried], since_at: float) -> tuple[LostNode, ...]:
+    """Return the `lost` nodes, unless other nodes have answered all failed attempts to connect."""
+    answering = {answering_node(one, ()) for one in calls if one.error and one.at >= since_at}
+    return tuple(one for one in lost if not answering or answering & {UNKNOWN, one.name})
 
 
 def _node_of(call: Tried, timeline: Timeline, shard: str) -> str:
     if shard not in timeline.balanced:
         return timeline.last_node_of(call.canary)
-    return UNKNOWN if is_unavailable(call) and call.node not in timeline.nodes[shard] else call.node
+    return answering_node(call, timeline.nodes[shard])
 
 
 def _result(call: Tried, node: str) -> Result:

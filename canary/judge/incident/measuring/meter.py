@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from canary.config import Detection, Heartbeats
 from canary.events import (
+    Activity,
     Aspect,
     FailingDelivery,
     FailureRecord,
@@ -19,10 +20,10 @@ from canary.events import (
     Live,
     Rate,
     ResultRow,
+    RowState,
     ShardResults,
 )
 from canary.judge.incident.history import TrialHistory
-from canary.judge.incident.measuring.calls import slow_read_s
 from canary.judge.incident.measuring.deliveries import due_deliveries, probe_results
 from canary.judge.incident.measuring.heartbeats import HeartbeatTests, SlowBound
 from canary.judge.incident.measuring.reading import NO_ROW, Due, Reading
@@ -81,13 +82,14 @@ class Meter:
         mean = Rate.sum_of([carried_mean, *(one.mean.rate for one in shards)])
         if current.missed and not mean.missed:  # no round is complete yet
             mean = current
+        measured = () if is_of_probes else self.rows(failure, others, changed_at, now)
         return replace(
             failure,
-            measured=() if is_of_probes else self.rows(failure, others, changed_at, now),
+            measured=measured,
             current=current if current.missed and not failure.has_stopped else Rate(0, 0),
             worst=max(worst, carried_worst, mean, key=lambda rate: rate.share),
             deliveries=mean,
-            late_s=self._late_result_s(failure, now) if is_of_probes else self._read_s(failure),
+            late_s=self._late_result_s(failure, now) if is_of_probes else _slow_read_s(failure, measured),
         )
 
     def _late_result_s(self, failure: FailureRecord, now: float) -> float | None:
@@ -100,14 +102,6 @@ class Meter:
             return None
         missing = sum(one.latency_s is None and one.due_at < now - LATE_MARGIN * usual_s for one in missed)
         return usual_s if len(late_s) >= missing else None
-
-    def _read_s(self, failure: FailureRecord) -> float | None:
-        if failure.kind is not Kind.UNREADABLE:
-            return None
-        onset_at = failure.onset_wall - self._timeline.wall_offset_s
-        reads = (one for shard in failure.shards for one in self._history.calls[shard, Aspect.READ])
-        failed = [one for one in reads if one.error and one.at >= onset_at]
-        return slow_read_s(failed) if failed else failure.late_s
 
     def rows(
         self, failure: FailureRecord, others: Sequence[FailureRecord], changed_at: float, now: float
@@ -168,6 +162,11 @@ class Meter:
         stopped_wall = max((one.last_failure_wall or -inf for one in beside if one.has_stopped), default=-inf)
         changed_at = max(changed_at, stopped_wall - self._timeline.wall_offset_s + 2 * ROUNDING_S)
         return Reading(self._tests(shard), failure, alarms, self._tolerated_s, changed_at, now)
+
+
+def _slow_read_s(failure: FailureRecord, measured: Iterable[ShardResults]) -> float | None:
+    latencies_s = {(row.activity, row.state): row.latency_s for one in measured for row in one.worst}
+    return latencies_s.get((Activity.HISTORY, RowState.SLOW)) if failure.kind is Kind.UNREADABLE else None
 
 
 def _alarms_of(failure: FailureRecord) -> set[Kind]:

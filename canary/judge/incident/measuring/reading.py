@@ -20,7 +20,7 @@ from canary.events import (
     RowState,
     ShardResults,
 )
-from canary.judge.incident.measuring.calls import CALLS_S, call_tests, session_tests
+from canary.judge.incident.measuring.calls import CALLS_S, call_tests, session_tests, suspect_nodes
 from canary.judge.incident.measuring.deliveries import Mean
 from canary.judge.incident.measuring.heartbeats import HeartbeatTests
 from canary.judge.incident.measuring.weights import evenly
@@ -48,9 +48,6 @@ FAR_ABOVE = 2.0
 LOST_S = (60.0, 10.0)
 """A node is lost with an incident if its sessions broke at most so long before and after the onset.
 Calls are seconds apart, so the first that fails may come long after the drop."""
-
-STRETCH_CALLS_MIN = 12
-"""Calls are samples, so those from before a change count until so many have followed it."""
 
 FINAL_S = 15.0
 """So long after its deadline, a delivery is final for the mean. Lost sessions have their alarm by then."""
@@ -107,9 +104,10 @@ class Reading:
         lost = restarts.lost_nodes(
             self._timeline, self._shard, self._since_at - before_s, self._since_at + after_s
         )
+        suspects = suspect_nodes(lost, self.tests.history.calls[self._shard, Aspect.CONNECT], self._since_at)
         worst = worst_rows(recent, before.worst, self._stretch)
         connected = self._timeline.connected_nodes(self._shard)
-        return ShardResults(self._shard, tuple(recent), worst, tuple(lost), tuple(connected))
+        return ShardResults(self._shard, tuple(recent), worst, suspects, tuple(connected))
 
     def with_late_arrivals(self, row: ResultRow) -> ResultRow:
         """Return an earlier row in which the messages that have arrived since are late, and not missing."""
@@ -170,10 +168,7 @@ class Reading:
     def _call_row(self, activity: Activity, aspect: Aspect, before: ResultRow | None) -> ResultRow:
         calls = self.tests.history.calls[self._shard, aspect]
         has_alarm, since_at = self._has_alarm(activity), self._since_at - self._round_s
-        recent_at = self._now - CALLS_S[has_alarm]
-        if has_alarm and sum(one.at >= self._changed_at for one in calls) >= STRETCH_CALLS_MIN:
-            recent_at = max(recent_at, self._changed_at)
-        results = call_tests(calls, self._timeline, self._shard, since_at, recent_at, has_alarm)
+        results = call_tests(calls, self._timeline, self._shard, since_at, has_alarm, self._now)
         healthy = (one for one in calls if one.at < self._onset_at and not one.error)
         usual_s = before.usual_s if before else _median(one.at - one.began_at or None for one in healthy)
         # Calls are too rare to show a mild slowdown by themselves. A slowdown reorders a few messages.
@@ -184,7 +179,7 @@ class Reading:
             one._replace(is_slow=True) if (one.latency_s or 0.0) > bound_s else one
             for one in self._without_restarts(activity, results)
         ]
-        window = Window(results, min((one.due_at for one in results), default=recent_at), self._now)
+        window = Window(results, min((one.due_at for one in results), default=self._now), self._now)
         return replace(self._row_of_clients(activity, window), usual_s=usual_s)
 
     def _row_of_clients(self, activity: Activity, window: Window) -> ResultRow:

@@ -1,0 +1,29 @@
+"""Reads stored incidents. One of version 0.5.0 may name its node only in a row, and not in its scope."""
+
+import msgspec
+from msgspec.structs import replace
+
+from canary.events import Incident, Rate, RowAlarm, Rule, Scope
+from canary.judge.place.place import incident_place
+from canary.judge.results.leading import leading_row
+from canary.judge.results.rows import summed
+
+
+def decode_incident(body: bytes) -> Incident:
+    incident = msgspec.json.decode(body, type=Incident)
+    if incident.resolved_wall is None:  # the next run locates it from its own tests
+        return incident
+    row = leading_row(summed(one.worst if incident.has_stopped else one.recent for one in incident.measured))
+    if row is None or row.node is None or row.alarm is not RowAlarm.OWN or _has_place(incident):
+        return incident
+    ends = ["sender"] * row.node.is_sender + ["receiver"] * row.node.is_receiver or ["receiver"]
+    places = [((f"{end}.node", row.node.name),) for end in ends]
+    rules = (Rule((place,), Rate(row.affected, row.tests)) for place in places)
+    return replace(incident, scope=Scope(tuple(rules), Rate(0, 0)))
+
+
+def _has_place(incident: Incident) -> bool:
+    place = incident_place(incident)
+    return bool(
+        place.nodes or place.pattern or any(one.properties or any(one.regions) for one in place.paths)
+    )
