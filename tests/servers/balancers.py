@@ -171,6 +171,9 @@ class HaProxy(Balancer):
         """Set a node to `ready`, `drain` or `maint`, without a reload."""
         assert not self._ask(f"set server chat/{node} state {state}").strip()
 
+    def limit_connections(self, most: int) -> None:
+        assert not self._ask(f"set maxconn frontend door {most}").strip()
+
     def connections(self, node: str) -> int:
         rows = csv.DictReader(self._ask("show stat").splitlines())
         return next(int(row["scur"]) for row in rows if row["svname"] == node)
