@@ -37,6 +37,7 @@ _CALENDAR_DAYS = {
 }
 """These units have no fixed length, so an error proposes days."""
 
+LONG_TIME = 'write a long time, such as "3650d"'
 ENDLESS = ("forever", "for ever", "always", "never", "infinite", "inf", "unlimited", "none", "off")
 """What people write in place of a duration that has no limit."""
 

@@ -17,6 +17,7 @@ from canary.config.hints import driver_suggestion, type_hint
 from canary.config.hints import suggestion as suggestion
 from canary.config.quantities import (
     ENDLESS,
+    LONG_TIME,
     MONTH_DAYS,
     SECONDS,
     months_warning,
@@ -323,7 +324,7 @@ class Table:
 
     def duration(self, key: str, default: float | None) -> float:
         """Return a duration, such as `"5s"`, in seconds. If `default` is None, the key is required."""
-        value_s = self._seconds(key, default, is_endless_by_default=default == inf)
+        value_s = self._seconds(key, default, "remove this key" if default == inf else LONG_TIME)
         if months := possible_months(str(self.values.get(key, ""))):
             self.warn(key, months_warning(months, "minutes"))
         return value_s
@@ -333,20 +334,21 @@ class Table:
 
         What may mean months, by `possible_months`, is read as months: a deletion cannot be undone.
         """
-        value_s = self._seconds(key, default, is_endless_by_default=default is None)
+        no_limit = "remove this key, or with a recipe write `false`" if default is None else LONG_TIME
+        value_s = self._seconds(key, default, no_limit)
         if months := possible_months(str(self.values.get(key, "")), lower_case_max):
             self.warn(key, months_warning(months, "months"))
             return months * MONTH_DAYS * SECONDS["d"]
         return value_s
 
-    def _seconds(self, key: str, default: float | None, is_endless_by_default: bool) -> float:
+    def _seconds(self, key: str, default: float | None, no_limit: str) -> float:
+        """`no_limit` is the remedy for a value such as "forever"."""
         self.note(key, "a duration", default)
         value = self.text(key, None if default is None else "", 'a duration such as "500ms", "5s" or "30d"')
         if not value:
             return default or 0.0  # the key is missing, or its problem is already recorded
         if value.strip().lower() in ENDLESS:
-            remedy = "remove this key" if is_endless_by_default else 'write a long time, such as "3650d"'
-            self.problem(key, f'"{value}" is not a duration; for no limit, {remedy}')
+            self.problem(key, f'"{value}" is not a duration; for no limit, {no_limit}')
             return default or 0.0
         try:
             value_s = seconds(value)
