@@ -1,6 +1,7 @@
 """Arranges the fleet's results by node: the matrix of a shard's text messages, and the table of its functions."""
 
 from collections.abc import Collection, Iterator
+from functools import lru_cache
 from typing import NamedTuple
 from urllib.parse import urlencode
 
@@ -101,13 +102,15 @@ def _size(cells: Collection[tuple[CellStatus, FleetAgent]]) -> int:
 
 
 def _pair(cell: CellStatus, build: str, agent: FleetAgent) -> NodePair:
-    fields = {
-        "shard": cell.shard,
-        "from": cell.sender_node,
-        "region": cell.receiver_region,
-        "to": cell.receiver_node,
-    }
-    href = f"{agent.page}heartbeats?{urlencode(fields, errors='replace')}"
+    href = agent.page + _heartbeats_path(
+        cell.shard, cell.sender_node, cell.receiver_region, cell.receiver_node
+    )
     return NodePair(
         cell.shard, cell.sender_node, build, cell.receiver_region, cell.receiver_node, cell.reading, href
     )
+
+
+@lru_cache(maxsize=4096)  # each update of the page needs the same ones
+def _heartbeats_path(shard: str, sender_node: str, region: str, receiver_node: str) -> str:
+    fields = {"shard": shard, "from": sender_node, "region": region, "to": receiver_node}
+    return f"heartbeats?{urlencode(fields, errors='replace')}"
