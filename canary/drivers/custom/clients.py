@@ -16,7 +16,6 @@ from weakref import WeakValueDictionary
 
 import trio
 from msgspec import structs
-from websockets.exceptions import ConnectionClosed
 
 from canary.config import Shard
 from canary.drivers import (
@@ -26,7 +25,6 @@ from canary.drivers import (
     LookImpossible,
     SendRefused,
     SendUnanswered,
-    SessionEnded,
     Unauthorized,
     Unreachable,
     WrongProtocol,
@@ -65,8 +63,6 @@ ATTACH_S = 25.0
 """The time for all steps of an attach together. Each has its own limit too, but a description may have any number of them."""
 SEND_S = 14.0
 """The same for all steps of a send."""
-EXPIRY_CHECK_S = 1.0
-"""The time for finding out whether a session ended because its login has expired. The report of its end waits for that."""
 TRIAL_S = HELLO_S + 2.0
 """The time for finding out whether a user may have a second session."""
 HANDOVER_S, HANDOVER_CHECK_S = 2.0, 0.02
@@ -102,7 +98,14 @@ class Clients:
             self._created,
             self.deliveries,
         )
-        self._remedy = Remedy(shard, self.accounts, self._sender, self._with_old_login, self._with_new_login)
+        self._remedy = Remedy(
+            shard,
+            self.accounts,
+            self._sender,
+            self._with_old_login,
+            self._with_new_login,
+            self._is_refused_now,
+        )
         self._lookups = LookupSessions[CustomSession]()
         self._lookup_turns = WeakValueDictionary[Hashable, trio.Lock]()
         """Concurrent lookups of a canary share one session. Their logins would wait for each other."""
@@ -214,7 +217,7 @@ class Clients:
             accounts.session_opened(user)
         if accounts.can_expire:
             session.logins = logins
-            session.has_login_expired = partial(self._has_login_expired, canary, logins[0])
+            session.has_login_expired = self._remedy.is_closed_for_expiry
         return session
 
     def _remember(self, session: CustomSession) -> None:
@@ -235,24 +238,15 @@ class Clients:
             "room": await self.room_ids.find(canary, room),
         }
 
-    async def _has_login_expired(self, canary: Canary, login: Values, ending: SessionEnded) -> bool:
-        """Return whether a session ended because its login has expired. If so, the next one has a new login."""
-        closed = ending.__cause__
-        code = closed.rcvd.code if isinstance(closed, ConnectionClosed) and closed.rcvd else None
-        if code in self._description.framing.login_refusals or await self._is_refused_now(canary, login):
-            return self.accounts.refused(canary, "connect", login, hides_failure=True)
-        return False
-
     async def _is_refused_now(self, canary: Canary, login: Values) -> bool:
         """Return whether the chat refuses a new connection with this login. It subscribes to no room."""
-        visitor = structs.replace(canary, member=False, sends=False)
+        if self.overlap is False:
+            await trio.sleep(LEAVING_S)
         try:
-            with trio.move_on_after(EXPIRY_CHECK_S):
-                async with self._attacher.open(visitor, login):
-                    pass
+            async with self._attacher.open(structs.replace(canary, member=False, sends=False), login):
+                return False
         except DriverError as error:
             return isinstance(error, Unauthorized | WrongProtocol)
-        return False
 
     @contextmanager
     def without_secrets(self) -> Iterator[None]:
@@ -308,9 +302,9 @@ class Clients:
         return attacher.open(refused.session.canary, *refused.session.logins)
 
     @asynccontextmanager
-    async def _with_new_login(self, canary: Canary, room: Room) -> AsyncIterator[CustomSession]:
+    async def _with_new_login(self, canary: Canary, rooms: Sequence[Room]) -> AsyncIterator[CustomSession]:
         async with AsyncExitStack() as stack:
-            yield await self._open(stack, canary, replace(self._attacher, rooms=[room]))
+            yield await self._open(stack, canary, replace(self._attacher, rooms=rooms))
 
     async def read_history(self, canary: Canary, room: Room) -> list[Any]:
         """Return the newest messages of a room. Raises DriverError."""

@@ -95,7 +95,7 @@ class CustomSession(LiveSession):
         self._pinged_at = trio.current_time()
         self.on_event: Callable[[Any, float], None] | None = None
         """Gets each message of the application that is no answer, with the time of its arrival."""
-        self.has_login_expired: Callable[[SessionEnded], Awaitable[bool]] | None = None
+        self.has_login_expired: Callable[[CustomSession, SessionEnded], Awaitable[bool]] | None = None
         """Asked once when the open session has ended."""
         self.logins: Sequence[Values] = ()
         """Those with which it was opened, if they can expire."""
@@ -119,7 +119,7 @@ class CustomSession(LiveSession):
             return
         async with self._asking:  # the reader and a send may both meet the end
             if self.has_login_expired is not None:
-                self._is_expired = await self.has_login_expired(ending)
+                self._is_expired = await self.has_login_expired(self, ending)
                 self.has_login_expired = None
         if self._is_expired:
             raise LoginExpired(f"the login has expired: {ending}") from ending

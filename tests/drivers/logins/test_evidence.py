@@ -1,4 +1,4 @@
-"""Behind a load balancer, a new login excuses a refused send only if the old one has expired."""
+"""Behind a load balancer, a new login excuses a refusal or a close only if the old one has expired."""
 
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from canary.config.records import NodeFrom
-from canary.drivers import SenderRefused, SendRefused
+from canary.drivers import LoginExpired, SenderRefused, SendRefused, SessionEnded
 from canary.drivers.custom import open_driver
 from canary.drivers.custom.remedy import ONLY_SESSION_KEPT_S
 from canary.drivers.logins.refusals import names_expiry
@@ -156,3 +156,36 @@ async def test_the_node_is_found_although_round_robin_leads_each_session_past_it
         chat.pool, chat.turns = ["n1", "n2"], count()
         chat.expire_logins()
         assert await sends(1) == ["excused"]
+
+
+class NodesWithTickets(Nodes):
+    """A login opens the two connections of one session, which then needs it no more."""
+
+    def refusal(self, client):
+        others = [one for one in self.clients if one is not client]
+        return 401 if sum(one.query["token"] == client.query["token"] for one in others) >= 2 else 0
+
+
+@pytest.mark.parametrize(
+    ("kind", "pool", "close", "is_excused"),
+    [
+        pytest.param(Nodes, ["n1", "n2", "n3"], (1000, ""), True, id="only a new login works there"),
+        pytest.param(Nodes, ["n2"], (1000, "token expired"), True, id="stated in a drain"),
+        pytest.param(Nodes, ["n2"], (1008, ""), False, id="works only elsewhere"),
+        pytest.param(Nodes, ["n1", "n2", "n3"], (1011, ""), False, id="failure of the server"),
+        pytest.param(NodesWithTickets, ["n1", "n2", "n3"], (1000, ""), False, id="one-time tickets"),
+    ],
+)
+async def test_a_close_is_not_excused_just_because_its_login_no_longer_connects(
+    on_n1, autojump_clock, kind, pool, close, is_excused
+):
+    chat = kind()
+    async with on_n1(chat, NAMED) as (session, _):
+        chat.pool = pool
+        chat.expire_logins()
+        for client in chat.clients:
+            client.protocol.send_close(*close)
+            client.flush()
+        with pytest.raises(SessionEnded) as ending:
+            await session.pass_receipts(lambda receipt: None)
+    assert isinstance(ending.value, LoginExpired) == is_excused
