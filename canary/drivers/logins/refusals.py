@@ -43,22 +43,23 @@ class RefusingNodes:
     """The nodes that have refused a request of one user, and have accepted none since.
 
     A load balancer may choose a node for each request. A new login then seems to cure each refusal of a
-    faulty node, because the next request reaches another one.
+    faulty node, because the next request reaches another one. `call` names a kind of request that a node
+    may refuse while it accepts others.
     """
 
     def __init__(self) -> None:
-        self._refused_at: dict[str, float] = {}
+        self._refused_at: dict[tuple[str, str], float] = {}
         self._accepted_at = -inf
 
-    def note_accepted(self, node: str) -> None:
-        self._refused_at.pop(node, None)
+    def note_accepted(self, node: str, call: str = "") -> None:
+        self._refused_at.pop((node, call), None)
         self._accepted_at = trio.current_time()
 
-    def blames(self, node: str, answer: str) -> bool:
+    def blames(self, node: str, answer: str, call: str = "") -> bool:
         """Record a refusal. Return True if the node has refused before, and only others have worked since."""
         if names_expiry(answer):
             return False
         now = trio.current_time()
-        first_at = self._refused_at.get(node, now)
-        put_bounded(self._refused_at, node, first_at, NODES_MAX)
+        first_at = self._refused_at.get((node, call), now)
+        put_bounded(self._refused_at, (node, call), first_at, NODES_MAX)
         return max(first_at, now - VALID_S) < self._accepted_at

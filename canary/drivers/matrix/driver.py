@@ -176,13 +176,13 @@ class MatrixDriver(MatrixProbes):
         token = account.token
         with default_span(heartbeat.traceparent), self._cleanup_pace.timing(self._period_s):
             response, at = await self._calls.send(account.canary, request)
-        if not response.is_success and (refused := await account.refused_sender(response, token)):
+        if not response.is_success and (refused := await account.refused_sender(response, token, "send")):
             raise refused
         event_id = self._accepted[heartbeat.id, room] = _accepted_event_id(response)
         if len(self._accepted) > self._accepted_max:
             del self._accepted[next(iter(self._accepted))]
         node = account.node_of(response)
-        account.refusing.note_accepted(node)
+        account.refusing.note_accepted(node, "send")
         return Accepted(at, node, build_of(response), message_id=clean_name(event_id))
 
     async def stored(self, asker: Canary, heartbeats: Sequence[Heartbeat]) -> Found:

@@ -132,11 +132,11 @@ class Account(MatrixLogin):
         node_from = self.shard.node_from or NodeFrom("header", self.shard.options["node_header"])
         return named_node(node_from, response.headers, response.content) or self.canary.node or UNKNOWN
 
-    def _needs_new_token(self, response: httpx.Response) -> bool:
+    def _needs_new_token(self, response: httpx.Response, call: str = "") -> bool:
         """Return True if an answer refuses the token, and its node is not known to be at fault."""
         if not is_token_refused(response):
             return False
-        return not self.refusing.blames(self.node_of(response), problem_of(response).text)
+        return not self.refusing.blames(self.node_of(response), problem_of(response).text, call)
 
     # --- rooms: raises AttachError or OwnFault -----------------------------------------------------------------------
 
@@ -410,15 +410,18 @@ class Account(MatrixLogin):
 
     # --- a refused heartbeat -----------------------------------------------------------------------------------------
 
-    async def refused_sender(self, response: httpx.Response, token: str) -> SenderRefused | None:
+    async def refused_sender(
+        self, response: httpx.Response, token: str, call: str = ""
+    ) -> SenderRefused | None:
         """Return a SenderRefused if `response` refuses a heartbeat because of a rate limit or an invalid token, else None.
 
         `token` is the one with which the heartbeat was sent. If it is invalid, a new one is fetched for the next heartbeat.
+        `call` is as in `RefusingNodes`.
         """
         problem = problem_of(response)
         if problem.is_rate_limit:
             return SenderRefused(problem.text, problem.again_s)
-        if not self._needs_new_token(response):
+        if not self._needs_new_token(response, call):
             return None
         expired = f"the access token of {self.name} was no longer valid ({problem.text})"
         try:

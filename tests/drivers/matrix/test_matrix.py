@@ -4,6 +4,7 @@ import errno
 import json
 from contextlib import aclosing
 from functools import partial
+from itertools import cycle
 
 import httpx
 import pytest
@@ -519,6 +520,31 @@ async def test_a_refused_heartbeat_names_the_reason_why_there_is_no_new_token(
         await driver.send(canaries[0], beat(canaries[0]))
     with pytest.raises(LookFailed, match="is no longer valid: this machine cannot connect"):
         await driver.stored(canaries[0], [beat(canaries[0])])
+
+
+@pytest.mark.parametrize("pool", [["n1"], ["n1", "n2", "n3"]], ids=["by user", "by request"])
+async def test_a_node_that_refuses_valid_tokens_only_in_sends_is_excused_once(
+    canaries, beat, autojump_clock, pool
+):
+    homeserver, nodes, sender, errors = Homeserver(), cycle(pool), canaries[0], []
+
+    def route(request: httpx.Request) -> httpx.Response | None:
+        is_send = "/send/" in request.url.path
+        node = homeserver.headers["x-node"] = next(nodes) if is_send else "n1"
+        return refused(401, "M_UNKNOWN_TOKEN") if is_send and node == "n1" else None
+
+    async with open_on(homeserver, node_header="x-node") as driver:
+        await driver.prepare(canaries)
+        homeserver.odd, logins = route, len(homeserver.asked("/login"))
+        for seq in range(12):
+            await trio.sleep(1)
+            async with driver.attach(sender):
+                try:
+                    await driver.send(sender, beat(sender, seq))
+                except SendRefused as error:
+                    errors.append(type(error))
+    assert errors == [SenderRefused] + [SendRefused] * (12 // len(pool) - 1)
+    assert len(homeserver.asked("/login")) == logins + 1
 
 
 async def test_concurrent_calls_with_a_rejected_token_need_one_login(
