@@ -217,10 +217,12 @@ class Detached(Struct, frozen=True, gc=False):
 
 
 class Withdrawn(Struct, frozen=True, gc=False):
-    """The event that a reserve canary is no longer needed. It still receives the heartbeats under way."""
+    """The event that a reserve canary is no longer needed."""
 
     canary: CanaryName
     at: float
+    is_closed: bool = False
+    """True if its session was closed at once. Otherwise it still receives the heartbeats under way."""
 
 
 class Alive(Struct, frozen=True, gc=False):

@@ -107,8 +107,8 @@ class Placer(Protocol):
         """Return True if a connection limit permits no further session now, however urgent."""
         ...
 
-    def observe(self, client: "Client", fact: Fact) -> None:
-        """Take a fact about a canary's sessions or failed sends, before the judge does."""
+    def observe(self, client: "Client", fact: Fact) -> Fact:
+        """Take a fact about a canary's sessions or failed sends, and return it as the judge must get it."""
         ...
 
     def accepts(self, client: "Client", node: str, is_forced: bool) -> bool:
@@ -218,7 +218,7 @@ class Client:
     async def _tell(self, fact: Fact) -> None:
         if self.placer is not None and type(fact) not in (Sent, Acked):
             with isolated(PART):
-                self.placer.observe(self, fact)
+                fact = self.placer.observe(self, fact)
         await self._tell_judge(fact)
 
     @cached_property
@@ -253,7 +253,12 @@ class Client:
     @property
     def has_two_sessions(self) -> bool:
         """Whether a second session is being opened, or a replaced one is still read."""
-        return self.attached and (self.is_connecting or self._replaced_count > 0)
+        return self.attached and (self.is_connecting or self.is_closing)
+
+    @property
+    def is_closing(self) -> bool:
+        """Whether a replaced or withdrawn session is still read."""
+        return self._replaced_count > 0
 
     @property
     def has_no_way_back(self) -> bool:

@@ -9,7 +9,7 @@ turns in sending what is due. So a heartbeat's id names a planned sender, and `H
 that has sent it. Other agents, of any version, see only the planned senders, whose node changes.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from math import inf
 from random import Random
 from typing import cast
@@ -18,7 +18,7 @@ import trio
 from msgspec.structs import replace
 
 from canary.drivers import DirectSession, DriverError, FurtherUsers, Unauthorized
-from canary.events import UNKNOWN, Canary, Tried, Withdrawn
+from canary.events import UNKNOWN, Canary, CanaryName, Tried, Withdrawn
 from canary.events.fleet_memory import FleetMemory
 from canary.fleet.client import Client
 from canary.fleet.sender import Sender
@@ -58,18 +58,18 @@ class ReserveClient(Client):
         """End its service, unless its session is changing. That closes after the heartbeats under way."""
         if self._current and self._sessions and self.attached and not self.has_two_sessions:
             self._phase_out(self._current, self._sessions)
-            await self._end_service()
+            await self._end_service(is_closed=False)
 
     async def dismiss(self) -> None:
-        """End its service, and close its session at once. The caller must void the heartbeats under way."""
+        """End its service, and close its session at once. That voids its heartbeats under way."""
         if self._current is not None:
             self._current.release()
-        await self._end_service()
+        await self._end_service(is_closed=True)
 
-    async def _end_service(self) -> None:
+    async def _end_service(self, is_closed: bool) -> None:
         self._current, self.trouble, self.is_serving = None, None, False
         self.reserve.note_withdrawn(self)
-        await self._tell(Withdrawn(self.canary.name, trio.current_time()))
+        await self._tell(Withdrawn(self.canary.name, trio.current_time(), is_closed))
 
     async def leave(self, ending: DriverError, attempt: Tried | None = None) -> None:
         if self.is_serving:
@@ -161,10 +161,12 @@ class Reserve:
         """Return True if this is a reserve canary, and `serving_max` others are in service."""
         return client.canary.is_reserve and self.serving - client.is_serving >= self.serving_max
 
-    async def give_back(self) -> None:
-        """Dismiss the latest canaries beyond `serving_max`. A failure that goes on recalls them."""
+    async def give_back(self, serving_max: int, kept: Collection[CanaryName]) -> None:
+        """Dismiss the latest canaries beyond `serving_max`, but none of `kept`. A failure recalls them."""
+        staying = [one for one in self.clients if one.is_serving and one.canary.name in kept]
+        self.serving_max = max(serving_max, len(staying))
         for client in reversed(self.clients):
-            if client.is_serving and self.is_over_limit(client):
+            if client.is_serving and client not in staying and self.is_over_limit(client):
                 await client.dismiss()
                 self._in_service.add(client.canary.name)
 

@@ -260,9 +260,8 @@ def _place(
             reserve,
             plan.config.heartbeat.of(shard).period_s,
             fleet.memory.connection_limits,
-            partial(needs.has_open_failure, shard),
+            needs,
             fleet.network.wall,
-            put,
             fleet.say,
             is_check,
         )

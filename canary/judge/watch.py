@@ -58,7 +58,7 @@ from canary.judge.incident.measuring.meter import Measuring
 from canary.judge.incident.owner import Owner
 from canary.judge.incident.paths import Paths
 from canary.judge.incident_ids import NewId
-from canary.judge.ledger import Ledger
+from canary.judge.ledger import UNKNOWN_ERROR_S, Ledger
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.ledger.remote import RemoteAcceptance, RemoteFinding, RemoteSenders
 from canary.judge.listed import ListedNodes
@@ -335,8 +335,9 @@ class Watch:
         findings: list[Finding | Batch] = []
         for finding in remote_findings:
             match finding:
-                case SentElsewhere():
-                    findings += [finding, *self._follow(self._ledger.expect_remote(finding))]
+                case SentElsewhere(heartbeat):
+                    routes = self._roster.former_routes(heartbeat.shard, heartbeat.due_at - UNKNOWN_ERROR_S)
+                    findings += [finding, *self._follow(self._ledger.expect_remote(finding, routes))]
                 case RemoteAcceptance():
                     self._ledger.date_acceptance(finding.heartbeat, finding.at)
                 case Acked() | Received():

@@ -69,10 +69,14 @@ class Needs:
 
     def is_in_doubt(self, shard: str) -> bool:
         """Return True if the shard is suspect, or has an open failure."""
-        return shard in self._alarmed or self.has_open_failure(shard)
+        return shard in self._alarmed or bool(self.open_kinds(shard))
 
-    def has_open_failure(self, shard: str) -> bool:
-        return any(trail.shard == shard for trail in self._all_trails())
+    def open_kinds(self, shard: str) -> set[Kind]:
+        return {trail.kind for trail in self._all_trails() if trail.shard == shard}
+
+    def witnesses(self) -> set[CanaryName]:
+        """Return the users on whose sessions an open failure shows."""
+        return {user for trail in self._all_trails() for user in trail.kept - trail.searching}
 
     def _all_trails(self) -> Iterator[Trail]:
         return (trail for trails in self._trails.values() for trail in trails)

@@ -7,6 +7,8 @@ from canary.events import CanaryName
 RETURNS_MIN, RETURNS_KEPT = 6, 24
 """Accounts are pinned after so many reconnects in a row without a move: at the start, and after a move."""
 
+REPEATS = 3
+
 
 class Pinning:
     """For one region on one shard."""
@@ -15,11 +17,13 @@ class Pinning:
         self.nodes: dict[CanaryName, str] = {}
         """The node that each canary has last reached, also with a declined session."""
         self._moves = deque[bool](maxlen=RETURNS_KEPT)
+        self._latest = deque[tuple[CanaryName, str]](maxlen=REPEATS)
 
     def note_session(self, canary: CanaryName, present_node: str, node: str) -> bool:
         """Record a new session on `node`, and return whether the canary was on another one before."""
         before = present_node or self.nodes.get(canary)
         self.nodes[canary] = node
+        self._latest.append((canary, node))
         if before is None:
             return False
         self._moves.append(before != node)
@@ -28,3 +32,8 @@ class Pinning:
     @property
     def is_pinned(self) -> bool:
         return len(self._moves) >= RETURNS_MIN and not any(self._moves)
+
+    @property
+    def is_repeating(self) -> bool:
+        """Whether one account keeps reaching one node. That does not show that the others are avoided."""
+        return len(self._latest) == REPEATS and len(set(self._latest)) == 1

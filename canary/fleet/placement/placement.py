@@ -4,6 +4,8 @@ from collections.abc import Callable, Collection
 from functools import partial
 from math import inf
 
+from msgspec.structs import replace
+
 from canary.events import Fact, Tried
 from canary.fleet.client import Client
 from canary.fleet.placement.headroom import Headroom
@@ -26,15 +28,18 @@ class Placement:
 
     def __init__(self, occupancy: Occupancy, headroom: Headroom | None) -> None:
         self.occupancy, self._headroom = occupancy, headroom
-        self._searches = Searches(occupancy, self._doubts_room)
+        self._searches = Searches(occupancy, self.doubts_room)
         self._candidate: Candidate | None = None
         self._paused_until = -inf
 
-    def observe(self, client: Client, fact: Fact) -> None:
+    def observe(self, client: Client, fact: Fact) -> Fact:
         if type(fact) is Tried and fact.error and not fact.excused:
             self.occupancy.drains.note_failed_attempt()
         if self._headroom is not None:
             self._headroom.observe(client, fact)
+            if type(fact) is Tried and fact.error and self._headroom.excuses_refusal:
+                return replace(fact, excused=True)
+        return fact
 
     # --- which new session is accepted ----------------------------------------------------------------------
 
@@ -128,7 +133,7 @@ class Placement:
     def hurry(self, now: float, goals: Collection[Goal]) -> bool:
         """Open a candidate for one of `goals` without pause or budget. Return False if none is left to do."""
         if not self._is_ready(now):
-            return self._candidate is not None or self._doubts_room()
+            return self._candidate is not None or self.doubts_room()
         wanted = (one for one in self._searches.candidates(now) if one.goal in goals)
         candidates = [one for one in wanted if self._searches.is_promising(one.goal)]
         if self.has_room():
@@ -139,16 +144,19 @@ class Placement:
         """Return False while a candidate opens, and for a while after one has failed."""
         if self._candidate is not None and not self._candidate.client.is_connecting:
             if not self._candidate.is_answered:
-                self._paused_until = now + self._pause_s(now)
+                self._paused_until = now + self._pause_s(self._candidate.client, now)
             self._candidate = None
         return self._candidate is None and now >= self._paused_until
 
-    def _pause_s(self, now: float) -> float:
+    def _pause_s(self, client: Client, now: float) -> float:
         """Return the pause after a candidate that has failed."""
+        if self.doubts_room():
+            return 0.0
         is_restart = self.occupancy.awaits_node(now) and now < self.occupancy.covered_at + UNNOTICED_S
-        return STEP_S if is_restart or self._doubts_room() else TURN_S
+        # The reserve has its own pause. Its attempts do not count, so they must not hold up the others.
+        return STEP_S if is_restart or not client.is_serving else TURN_S
 
-    def _doubts_room(self) -> bool:
+    def doubts_room(self) -> bool:
         return self._headroom is not None and self._headroom.needs_candidate
 
     def _open(self, candidate: Candidate, now: float, pay: Callable[[float], bool]) -> bool:

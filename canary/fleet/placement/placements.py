@@ -133,7 +133,9 @@ class Placements:
         self, nursery: trio.Nursery, budgets: Mapping[str, Budget], random: Random
     ) -> NoReturn:
         while True:
-            urgent = [one for one in self._balanced if _is_urgent(one.occupancy, budgets)]
+            urgent = [
+                one for one in self._balanced if one.doubts_room() or _is_urgent(one.occupancy, budgets)
+            ]
             rounds = [urgent] * (RESTART_TRIES - 1) if urgent else []
             rounds.append([*self._balanced])
             for placements in rounds:

@@ -159,12 +159,12 @@ class Ledger:
     def _senders_of(self, routes: Iterable[Route]) -> dict[CanaryName, SenderRoutes]:
         return senders_of(routes, self._presences, self._remote_senders)
 
-    def expect_remote(self, sent: SentElsewhere) -> list[Finding | Batch]:
-        """Begin to wait for a heartbeat that another agent has sent, and return that it is expected at each of its receivers."""
+    def expect_remote(self, sent: SentElsewhere, routes: tuple[Route, ...] = ()) -> list[Finding | Batch]:
+        """Begin to wait for another agent's heartbeat, on `routes` if they differ from the present ones."""
         # The heartbeat may have been sent seconds ago. What has happened to the receivers since then excuses them, as it
         # would have excused them if the heartbeat had been known.
         out = self._out = []
-        entry = self._open[sent.heartbeat.id] = self._new_entry(sent.heartbeat, sent.sent_at)
+        entry = self._open[sent.heartbeat.id] = self._new_entry(sent.heartbeat, sent.sent_at, routes)
         entry.latency_error_s = sent.error_s
         entry.is_send_tried = True  # the agent that sent it reports the answer
         earliest_at = sent.sent_at - (UNKNOWN_ERROR_S if sent.error_s is None else 2 * sent.error_s)
@@ -275,7 +275,10 @@ class Ledger:
             case Attached():
                 self._sessions.observe(fact)
             case Withdrawn():
-                self._sessions.withdraw(fact.canary)
+                ending = Detached(fact.canary, fact.at, "the agent closed this added test client", bug=True)
+                self._sessions.withdraw(ending)
+                if fact.is_closed:
+                    self._excuse_receiver(ending)
             case Detached():
                 self._sessions.observe(fact)
                 self._calls.excuse(fact)

@@ -15,7 +15,6 @@ from canary.events import (
     Aspect,
     Attached,
     Canary,
-    CanaryName,
     Detached,
     End,
     Kind,
@@ -184,11 +183,11 @@ class Sessions:
         self.changes[canary.shard] += 1
         self._attached.pop(canary.shard, None)
 
-    def withdraw(self, canary: CanaryName) -> None:
-        presence = self.presences[canary]
+    def withdraw(self, ending: Detached) -> None:
+        presence = self.presences[ending.canary]
         self._serving[presence.canary.shard].remove(presence)
         self._attached.pop(presence.canary.shard, None)
-        presence.session = presence.ended = None
+        presence.session, presence.ended, presence.detached = None, None, ending
 
     def _detach(self, presence: Presence, fact: Detached) -> None:
         canary, session, earlier = presence.canary, presence.session, presence.ended

@@ -13,7 +13,7 @@ from tests.simulation.whole.deployment import nodes_of
 from tests.simulation.whole.disruptions import close_sessions
 from tests.simulation.whole.play import Run
 
-DRAIN_MAX_S = 1200.0
+DRAIN_MAX_S = 600.0
 
 
 @contextmanager
@@ -80,12 +80,10 @@ async def drain(run: Run, node: Node, within_s: float = DRAIN_MAX_S) -> float:
     return trio.current_time() - began_at
 
 
-async def replace_in_turn(run: Run) -> list[float]:
-    """Replace each node by one with a new name, and stop it when it is empty. Return the times of `drain`."""
-    times_s = []
-    for node in run.site.stage.world.in_service("s0"):
-        add_node(run)
-        times_s.append(await drain(run, node))
-        del run.site.deployment.shards["s0"].nodes[node.name]
-        close_sessions(run.site, node)
-    return times_s
+async def replace_node(run: Run, node: Node) -> float:
+    """Replace a node by one with a new name, and stop it when it is empty. Return the time of `drain`."""
+    add_node(run)
+    drain_s = await drain(run, node)
+    del run.site.deployment.shards["s0"].nodes[node.name]
+    close_sessions(run.site, node)
+    return drain_s

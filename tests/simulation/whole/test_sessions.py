@@ -5,10 +5,10 @@ from dataclasses import replace
 import pytest
 import trio
 
-from canary.judge.turns import leave_s
+from tests.simulation.tolerances import LEAVE_S
 from tests.simulation.whole import promises
-from tests.simulation.whole.deployment import ChatShape
-from tests.simulation.whole.operations import add_node, cut_off, drain, replace_in_turn
+from tests.simulation.whole.deployment import ChatShape, Sending
+from tests.simulation.whole.operations import add_node, cut_off, drain, replace_node
 from tests.simulation.whole.play import Options, Run, simulated
 from tests.simulation.whole.scheduled import pages_of
 from tests.simulation.whole.scripts import options
@@ -21,18 +21,13 @@ def balanced(policy: str = "round robin", **changes: object) -> Options:
     return replace(options(agents=1, nodes=3, renew_s=180.0, poll_s=8.0, speedup=1, chat=chat), **changes)
 
 
-def stated_s(run: Run, nodes: int) -> float:
-    config = run.site.deployment.config()
-    return leave_s(config, config.shards[0], nodes)
-
-
 def covered(run: Run) -> int:
     nodes = run.site.stage.world.in_service("s0")
     return sum(any(one.canary.member for one in node.sessions) for node in nodes)
 
 
 def limit_lines(run: Run) -> list[str]:
-    return [line for _, line in run.hosts[0].said if "limit the connections" in line]
+    return [line for host in run.hosts for _, line in host.said if "limit the connections" in line]
 
 
 @pytest.mark.parametrize(
@@ -47,7 +42,8 @@ def limit_lines(run: Run) -> list[str]:
 )
 def test_a_deploy_that_waits_for_zero_connections_ends_in_the_stated_time(chosen):
     async def script(run: Run) -> None:
-        assert max(await replace_in_turn(run)) <= stated_s(run, 4)
+        for node in run.site.stage.world.in_service("s0"):
+            assert await replace_node(run, node) <= LEAVE_S[4]
         await trio.sleep(60)
         assert covered(run) == 3
 
@@ -60,7 +56,7 @@ def test_a_drained_node_is_left_only_after_its_repair():
         node = run.site.stage.world.nodes["s0-2"]
         async with trio.open_nursery() as together:
             together.start_soon(cut_off, run, node.name, 320)
-            assert 320 < await drain(run, node) < 320 + stated_s(run, 4)
+            assert 320 < await drain(run, node) < 320 + LEAVE_S[4]
 
     with simulated(balanced(nodes=4, period_s=10.0, evaluate_s=8.0), script) as run:
         assert len(pages_of(run)) == 1
@@ -77,7 +73,7 @@ def test_with_least_connections_an_old_node_pages_after_a_scale_up(added):
         world.balancers["s0"].connections.update(dict.fromkeys(world.in_service("s0"), 1000))
         for _ in range(added):
             add_node(run)
-        await trio.sleep(stated_s(run, 3 + added))
+        await trio.sleep(LEAVE_S[3 + added])
         assert covered(run) == 3 + added
         await cut_off(run, "s0-2", 60)
 
@@ -99,9 +95,7 @@ def test_further_accounts_cover_the_nodes_of_a_balancer_that_chooses_by_user():
 def test_a_connection_limit_is_reported_once_and_kept_through_a_reload(limit):
     async def script(run: Run) -> None:
         limiter = run.site.stage.world.limiters["s0"]
-        setattr(limiter, limit, 10)
-        for _ in range(7):
-            add_node(run)
+        reach_limit(run, limit, 10)
         await trio.sleep(180)
         run.hosts[0].reload()
         for _ in range(60):
@@ -111,6 +105,97 @@ def test_a_connection_limit_is_reported_once_and_kept_through_a_reload(limit):
     with simulated(balanced(period_s=2.0), script) as run:
         assert run.site.internet.alerts == []
         assert len(limit_lines(run)) == 1
+
+
+def reach_limit(run: Run, limit: str, connections: int) -> None:
+    setattr(run.site.stage.world.limiters["s0"], limit, connections)
+    for _ in range(7):
+        add_node(run)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("limit", ["address_max", "account_max"])
+def test_two_agents_that_reach_a_limit_together_page_not(limit):
+    async def script(run: Run) -> None:
+        reach_limit(run, limit, 16)
+        await trio.sleep(240)
+
+    with simulated(balanced(agents=2, period_s=2.0), script) as run:
+        assert run.site.internet.alerts == []
+        assert 1 <= len(limit_lines(run)) <= 2
+
+
+@pytest.mark.parametrize("limit", ["address_max", pytest.param("account_max", marks=pytest.mark.long)])
+def test_a_limit_that_is_reached_during_an_incident_costs_no_witness_and_ends_with_it(limit):
+    async def script(run: Run) -> None:
+        nodes = run.site.stage.world.in_service("s0")
+        (node,) = (node for node in nodes if any(one.canary.is_reserve for one in node.sessions))
+        async with trio.open_nursery() as together:
+            together.start_soon(cut_off, run, node.name, 150)
+            await trio.sleep(30)
+            reach_limit(run, limit, 11)
+
+    with simulated(balanced(nodes=4, period_s=2.0, evaluate_s=4.0), script) as run:
+        messages = [one for one in run.site.internet.alerts if one.incident]
+        assert len(pages_of(run)) == len(limit_lines(run)) == 1
+        assert all(one.incident.is_failing for one in messages if one.at < run.healed_at)
+        assert messages[-1].closes
+        assert messages[-1].at < run.healed_at + 180
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("limit", ["address_max", "account_max"])
+def test_the_page_ends_if_a_later_agent_fills_the_limit(limit):
+    async def script(run: Run) -> None:
+        setattr(run.site.stage.world.limiters["s0"], limit, 13)
+        for host in run.hosts:
+            run.site.nursery.start_soon(host.run)
+            await trio.sleep(100)
+        await trio.sleep(240)
+        assert not run.site.internet.open_alerts()
+
+    chosen = balanced(agents=2, nodes=8, period_s=2.0, evaluate_s=4.0, is_scheduled=True)
+    with simulated(chosen, script) as run:
+        assert limit_lines(run)
+
+
+@pytest.mark.long
+def test_a_chat_that_refuses_all_new_connections_pages_until_its_repair():
+    async def script(run: Run) -> None:
+        await trio.sleep(60)
+        nodes = run.site.stage.world.in_service("s0")
+        for node in nodes:
+            node.refused_calls.add("attach")
+        await trio.sleep(100)
+        assert covered(run) == 5
+        await trio.sleep(140)
+        assert all(one.incident.is_failing for one in run.site.internet.alerts if one.incident)
+        for node in nodes:
+            node.refused_calls.clear()
+        await trio.sleep(90)
+        assert covered(run) == 5
+
+    with simulated(balanced(nodes=5, evaluate_s=4.0), script) as run:
+        assert (len(pages_of(run)), limit_lines(run)) == (1, [])
+        assert not run.site.internet.open_alerts()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("all_regions", [False, True])
+def test_two_agents_stay_on_a_drained_node_that_refuses_sends(all_regions):
+    async def script(run: Run) -> None:
+        node = run.site.stage.world.nodes["s0-2"]
+        node.refused_calls.add("send")
+        assert await drain(run, node, 300) >= 300
+        assert all(one.incident.is_failing for one in run.site.internet.alerts if one.incident)
+        node.refused_calls.clear()
+        assert await drain(run, node) < LEAVE_S[4]
+
+    chosen = balanced(agents=2, nodes=4, evaluate_s=8.0, sending=Sending(all_regions))
+    with simulated(chosen, script) as run:
+        assert len(pages_of(run)) == 1
+        assert not run.site.internet.open_alerts()
+        assert not any(one.incident.unobserved for one in run.site.internet.alerts if one.incident)
 
 
 @pytest.mark.long

@@ -1,0 +1,89 @@
+"""Collects the failures of one shard that a limit on the connections of an address or account can cause."""
+
+from collections.abc import Collection, Sequence
+from enum import Enum, auto
+from math import inf
+from typing import NamedTuple
+
+from canary.drivers.codes import is_rate_limit
+from canary.events import UNKNOWN, Detached, Fact, Refused, Tried, Unanswered
+from canary.fleet.client import ORDERLY_MIN_S, Client
+
+FAILURES = 3
+"""So many failures suggest a limit, and so many more refute it. They are too few for a page."""
+
+REACTION_S = 1.0
+"""The time in which a limit reacts to a connection that opens or closes."""
+
+
+class Sign(Enum):
+    NO_SESSION = auto()
+    """An attempt to connect has failed."""
+    DISPLACED = auto()
+    """A session has ended at once, or as another one opened."""
+    DROPPED = auto()
+    """Any other end of a session. A restart is its likely cause."""
+    NOT_SENT = auto()
+
+
+class Failure(NamedTuple):
+    sign: Sign
+    at: float
+    node: str
+    build: str
+    reason: str
+
+
+class LimitSigns:
+    """Report each new session, and pass each fact of a canary to `failure_of`."""
+
+    def __init__(self, planned: Collection[Client]) -> None:
+        self._planned = planned
+        self._opened_at = self._dropped_at = -inf
+        self._places: dict[Client, tuple[str, str]] = {}
+        """The node and build of each canary's latest session."""
+
+    @property
+    def has_second_session(self) -> bool:
+        return any(client.has_two_sessions or client.is_closing for client in self._places)
+
+    def note_session(self, at: float) -> None:
+        self._opened_at = at
+
+    def failure_of(self, client: Client, fact: Fact) -> Failure | None:
+        if client.node:
+            self._places[client] = client.node, client.build
+        node, build = self._places.get(client, (UNKNOWN, UNKNOWN))
+        match fact:
+            case Detached(attempt=Tried() as attempt):
+                return self.failure_of(client, attempt)
+            case Tried(is_unsent=False) if fact.error and (not fact.excused or is_rate_limit(fact.code)):
+                return Failure(Sign.NO_SESSION, fact.at, fact.node, UNKNOWN, fact.error)
+            case Refused() if not fact.excused or is_rate_limit(fact.code):
+                return Failure(Sign.NOT_SENT, fact.at, node, build, fact.reason)
+            case Unanswered(bug=False):
+                return Failure(Sign.NOT_SENT, fact.at, node, build, fact.reason)
+            case Detached(bug=False):
+                return Failure(self._note_drop(client, fact), fact.at, node, build, fact.reason)
+        return None
+
+    def _note_drop(self, client: Client, drop: Detached) -> Sign:
+        # For each session too many, a limit closes one: the new one or an old one.
+        is_opening = any(one.is_connecting and one.trouble is None for one in self._places)
+        follows_opening = is_opening or drop.at < self._opened_at + REACTION_S
+        is_displaced = follows_opening and self._dropped_at < self._opened_at
+        is_new = drop.at < client.opened_at + ORDERLY_MIN_S
+        self._dropped_at = drop.at
+        return Sign.DISPLACED if (is_displaced or is_new) and not drop.is_silent else Sign.DROPPED
+
+    def are_confined(self, failures: Sequence[Failure]) -> bool:
+        """Return True if faulty nodes explain these failures, so that giving back could hide them."""
+        nodes, builds = {one.node for one in failures}, {one.build for one in failures}
+        places = {client: place for client, place in self._places.items() if client.is_serving}
+        other_builds = {build for _, build in places.values()} - builds
+        if len(builds) == 1 and UNKNOWN not in builds and other_builds:
+            return True
+        planned = {node for client, (node, _) in places.items() if client in self._planned}
+        if UNKNOWN in nodes or len(nodes) >= FAILURES:
+            return False
+        return len(nodes) == 1 or not nodes & planned

@@ -1,0 +1,50 @@
+"""Finds the times in which a shard keeps no new session, as at a limit that other clients have filled."""
+
+from collections import deque
+from collections.abc import Collection
+
+from canary.events import CanaryName
+from canary.fleet.client import Client
+from canary.fleet.placement.limit_signs import Failure, Sign
+
+IN_A_ROW = 12
+"""Fewer failures could be those of faulty nodes, or of a rolling deploy."""
+
+GAP_S = 30.0
+"""A longer pause between two failures ends a lockout."""
+
+REFUSED_S = 120.0
+"""Refusals must last this long. They look like an outage, in which a closed session could not be replaced."""
+
+
+class Lockout:
+    """A series of failures. `witnesses` are those from before it, because its own incident will have more."""
+
+    def __init__(self, began_at: float, witnesses: Collection[CanaryName]) -> None:
+        self._began_at = self._failed_at = began_at
+        self.witnesses = witnesses
+        self.failures = deque[Failure](maxlen=IN_A_ROW)
+        self.is_tested = False
+
+    @property
+    def is_refusing(self) -> bool:
+        return bool(self.failures) and self.failures[-1].sign is Sign.NO_SESSION
+
+    def is_over(self, now: float) -> bool:
+        return now > self._failed_at + GAP_S
+
+    def add(self, client: Client, failure: Failure) -> None:
+        """Record a failed attempt to connect, or the end of a session."""
+        self._failed_at = failure.at
+        if failure.sign is not Sign.NO_SESSION and client.opened_at < self._began_at:
+            self.failures.clear()  # a rolling deploy keeps ending older sessions
+        elif failure.sign is not Sign.DROPPED:
+            self.failures.append(failure)
+
+    def needs_test(self, planned: Collection[Client]) -> bool:
+        if self.is_tested or len(self.failures) < IN_A_ROW:
+            return False
+        if self.is_refusing:
+            return self._failed_at >= self._began_at + REFUSED_S
+        # If each session displaces the oldest one, all canaries lose theirs in turn.
+        return all(client.opened_at > self._began_at for client in planned)
