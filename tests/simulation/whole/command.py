@@ -16,6 +16,7 @@ from time import monotonic, process_time
 from canary.events import Change
 from tests.simulation.command import counted
 from tests.simulation.whole.blindness import blindness_true
+from tests.simulation.whole.deploys import draw_deploy
 from tests.simulation.whole.messages import messages_true
 from tests.simulation.whole.one_address import draw_one_address, one_address_failures, work_and_cut_off
 from tests.simulation.whole.play import Run, draw_with_chat, simulated, with_further_nodes
@@ -28,6 +29,8 @@ SCHEDULED_FROM = 1_000_001
 """The seeds from this one on play scheduled runs. `--seeds` adds one of them for every ten others."""
 CUT_OFF_FROM = 2_000_001
 """Those from this one on play `one_address.py`. `--seeds` adds one of them for every twenty others."""
+DEPLOYS_FROM = 3_000_001
+"""Those from this one on play `deploys.py`. `--seeds` adds one of them for every ten others."""
 
 
 @dataclass(frozen=True)
@@ -50,7 +53,11 @@ class Report:
 def play(seed: int, tells_story: bool = False) -> Report:
     gc.set_threshold(100_000, 50, 100)
     began_s = process_time()
-    if seed >= CUT_OFF_FROM:
+    if seed >= DEPLOYS_FROM:
+        deploy = draw_deploy(seed)
+        with simulated(deploy.options, deploy.play) as run:
+            failed = list(deploy.failures(run))
+    elif seed >= CUT_OFF_FROM:
         with simulated(draw_one_address(seed), work_and_cut_off) as run:
             failed = one_address_failures(run)
     elif seed >= SCHEDULED_FROM:
@@ -60,7 +67,7 @@ def play(seed: int, tells_story: bool = False) -> Report:
         with simulated(with_further_nodes(draw_with_chat(seed))) as run:
             failed = [*failures(run), *messages_true(run), *blindness_true(run), *script_true(run)]
     if tells_story:
-        print(run.options)
+        print(draw_deploy(seed) if seed >= DEPLOYS_FROM else run.options)
         for at, text in sorted(story(run), key=lambda entry: entry[0]):
             print(f"{at:7.1f} {text}")
     disruptions = Counter(disruption.kind for disruption in run.disruptions)
@@ -153,6 +160,7 @@ def main() -> int:
     if chosen.seeds is not None:
         scheduled = range(SCHEDULED_FROM, SCHEDULED_FROM + chosen.seeds // 10)
         cut_off = range(CUT_OFF_FROM, CUT_OFF_FROM + chosen.seeds // 20)
-        return print_reports(play_all([*cut_off, *scheduled, *range(1, chosen.seeds + 1)]))
+        deploys = range(DEPLOYS_FROM, DEPLOYS_FROM + chosen.seeds // 10)
+        return print_reports(play_all([*cut_off, *deploys, *scheduled, *range(1, chosen.seeds + 1)]))
     ends_at = monotonic() + chosen.seconds
     return print_reports(play_all(takewhile(lambda _: monotonic() < ends_at, count(1))))

@@ -3,13 +3,12 @@
 An entry must state why no client could do better, and hold only at the time and place of that reason.
 """
 
-from math import inf, sqrt
+from math import ceil, inf, log, sqrt
 
 from canary.events import Conjunction, Incident, Kind, Occasion, Rate, Rule
 from canary.functions import FUNCTIONS, TEXT, Trait
-from canary.judge.turns import search_s
 from tests.simulation.disruptions import Disruption
-from tests.simulation.tolerances import DRAIN_FACTORS
+from tests.simulation.tolerances import DRAIN_FACTORS, MISSED_SHARE, STAY_S, TURN_S
 from tests.simulation.whole.deployment import shard_in_chat
 from tests.simulation.whole.destinations import Alert
 from tests.simulation.whole.play import EVIDENCE_S, Run
@@ -95,7 +94,11 @@ def reach_s(run: Run, fault: Disruption) -> float:
     config = run.hosts[0].lives[0].plan.config
     if run.options.chat.policy == "by source" or fault.functions or run.options.is_scheduled:
         return inf
-    return search_s(config, config.shards[0], max(run.options.nodes, 2))
+    shard = config.shards[0]
+    timing, moving = config.heartbeat.of(shard.name), max(len(shard.entries) - 1, 1)
+    stay_s = max(STAY_S, 2 * timing.period_s + timing.deadline_s)
+    every_s = max(TURN_S, stay_s / moving) + 1 if shard.min_nodes > 1 else timing.renew_s / moving
+    return every_s * ceil(log(MISSED_SHARE) / log(1 - 1 / max(run.options.nodes, 2)))
 
 
 # --- one fault explains another -----------------------------------------------------------------------------

@@ -10,9 +10,9 @@ from random import Random
 
 import trio
 
-from canary.cli.actions.node_times import cut_off_times, nameless_warning
-from canary.judge.detector import promise
+from canary.cli.actions.node_times import nameless_warning
 from tests.simulation.disruptions import Disruption
+from tests.simulation.tolerances import CUT_OFF_PAGE_S
 from tests.simulation.whole import operations, promises
 from tests.simulation.whole.deployment import ChatShape
 from tests.simulation.whole.messages import messages_true
@@ -85,9 +85,9 @@ def paged_once_in_time(run: Run, cut: Disruption) -> Iterator[str]:
         if not _is_warned(run, cut.from_at):
             yield "no word before the cut that the nodes are not covered"
         return
-    stated_s = _stated_s(run)
+    stated_s = CUT_OFF_PAGE_S[run.options.nodes, run.options.chat.names_nodes]
     if len(delays_s) != 1 or not 0 < delays_s[0] <= stated_s + run.options.poll_s:
-        yield f"pages came {delays_s} s after the cut; `canary config` states {stated_s:.0f} s"
+        yield f"pages came {delays_s} s after the cut; the limit is {stated_s:.0f} s"
 
 
 def _is_warned(run: Run, at: float) -> bool:
@@ -95,16 +95,6 @@ def _is_warned(run: Run, at: float) -> bool:
     if not run.options.chat.names_nodes:
         return bool(nameless_warning(run.hosts[0].lives[0].plan))
     return any(one.incident and one.incident.coverage and one.at < at for one in run.site.internet.alerts)
-
-
-def _stated_s(run: Run) -> float:
-    plan = run.hosts[0].lives[0].plan
-    shards = tuple(replace(shard, min_nodes=run.options.nodes) for shard in plan.config.shards)
-    plan = replace(plan, config=replace(plan.config, shards=shards))
-    (stated,) = cut_off_times(plan, promise.promises(plan, Random(0)))
-    if run.options.chat.names_nodes:
-        return stated.occupied_s + run.options.period_s / 2  # the mean includes the other half
-    return stated.within_s
 
 
 def ended_after_repair(run: Run, cut: Disruption) -> Iterator[str]:

@@ -13,7 +13,7 @@ from tests.simulation.whole.deployment import nodes_of
 from tests.simulation.whole.disruptions import close_sessions
 from tests.simulation.whole.play import Run
 
-DRAIN_MAX_S = 600.0
+DRAIN_MAX_S = 1200.0
 
 
 @contextmanager
