@@ -257,7 +257,7 @@ class RenewalDue(Struct, frozen=True, gc=False):
     canary: CanaryName
     at: float
     is_cross_check: bool = False
-    """True if other calls fail, and this renewal shows whether connections do too. It needs no budget."""
+    """Obsolete, and always False. These attempts are now reported as `Tried` with `is_for_alert`."""
 
 
 class Settled(Struct, frozen=True, gc=False):

@@ -27,7 +27,6 @@ from canary.events import (
     Route,
     Stalled,
     Tier,
-    Topology,
     Trial,
     Tried,
     Withdrawn,
@@ -38,7 +37,6 @@ from canary.judge.detector import Detector
 from canary.judge.detector.budget import WEIGHTS
 from canary.judge.incident.by_shard import MakeDiagnosis, ShardDiagnoses
 from canary.judge.incident.incidents import EVALUATE_S, FailureChanged, Incidents
-from canary.judge.incident.open_incident import alarm_kind_of
 from canary.judge.incident.owner import Owner
 from canary.judge.incident.plain import PlainFailures
 from canary.judge.timeline import Timeline
@@ -55,7 +53,6 @@ class Pager:
         carried: the open failures to continue.
         make_diagnosis: has the arguments of `Incidents` in which heartbeats and probes differ.
         weights: each kind's share of the budget of false alarms.
-        topologies: that of each shard, for its incidents.
         separates_shards: True if each failure is to have `by_shard`.
     """
 
@@ -71,7 +68,6 @@ class Pager:
         carried: Sequence[FailureRecord],
         make_diagnosis: MakeDiagnosis,
         weights: Mapping[Kind, float] = WEIGHTS,
-        topologies: Mapping[str, Topology] = {},
         separates_shards: bool = False,
     ) -> None:
 
@@ -93,20 +89,16 @@ class Pager:
         )
         self.paging: dict[str, set[Kind]] = {}
         """For each shard, the kinds of failure that have raised an alarm and are not over yet."""
-        for failure in carried:
-            for shard in failure.shards:
-                self.paging.setdefault(shard, set()).add(alarm_kind_of(failure))
         self._by_shard = ShardDiagnoses(canaries if separates_shards else (), diagnosis, carried, owner)
-        for shard in self._by_shard.healed():
-            self.paging.pop(shard, None)
         self._diagnosed = {failure.id: failure for failure in carried}
         """The open failures of the diagnosis as they were reported last."""
         self._plain = PlainFailures(detection, owner.wall_offset_s, owner.new_id)
         self._diagnosis = Guard(
             "incidents", lambda: diagnosis(owner.new_id, list(self._diagnosed.values())), on_bug
         )
+        self._update_paging()
         self.detector = Detector(heartbeats, detection, routes, self.paging, weights)
-        self._report, self._topologies = report, topologies
+        self._report = report
         self._owner, self._slow_pages = owner, detection.slow_pages
         self._advanced_at = -inf
         self._rows_beside = {one.id: one.measured for one in owner.failures}
@@ -224,21 +216,12 @@ class Pager:
         for failure, news in self._by_shard.added_to(reports, now):
             paged = self.paging
             self._update_paging()
-            self._report(self._completed(failure), news)
+            self._report(failure, news)
             if failure.resolved_wall is not None:
                 ends += self.drop(failure, now)
             elif healed := self._by_shard.healed() & paged.keys():
                 ends += self.detector.end_alarms(sorted(healed), self.paging, now)
         return ends
-
-    def _completed(self, failure: FailureRecord) -> FailureRecord:
-        topologies = {self._topologies.get(shard, Topology()) for shard in failure.shards}
-        return replace(
-            failure,
-            topology=topologies.pop() if len(topologies) == 1 else Topology(),
-            is_ticket=failure.is_ticket and not self._slow_pages,
-            by_shard=tuple(map(self._completed, failure.by_shard)),
-        )
 
     def _marked(self, alarm: Alarm) -> Alarm:
         is_slowdown = alarm.tier is Tier.PAGE and alarm.kind is Kind.LATE

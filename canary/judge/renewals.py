@@ -5,7 +5,7 @@ after a failure the canary tries again every few seconds until the doubt is over
 shard.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from math import inf
 
@@ -19,12 +19,9 @@ from canary.events import (
     Canary,
     CanaryName,
     ErrorClass,
-    FailureRecord,
-    Kind,
     RenewalDue,
     Tried,
 )
-from canary.functions import TEXT
 
 EVERY_S = 5.0
 """The time between two early renewals of a canary. The 24 successes that refute a total failure then take the default `resolve_hold`."""
@@ -42,14 +39,6 @@ FAILING_EVERY_S, SAMPLE_EVERY_S = 20.0, 10.0
 
 A chat that refuses sessions is often overloaded. The second time applies behind a load balancer, where a
 growth shows only after several attempts."""
-
-BY_A_FULL_PROXY = frozenset({Kind.UNREADABLE, Kind.UNACKED, Kind.REJECTED})
-"""The kinds of failure that show first if a proxy accepts no connection, because their calls are frequent."""
-
-CROSS_CHECK_S, CROSS_CHECK_EVERY_S = 30.0, 300.0
-"""How long a canary has to make the renewal of a cross-check, and the time between two of them.
-
-After a failed renewal the next one follows after the first time, so that an alert about it stays current."""
 
 
 @dataclass(slots=True)
@@ -130,49 +119,3 @@ class EarlyRenewals:
 
     def _canaries_of(self, shard: str) -> list[CanaryName]:
         return [canary.name for canary in self._planned if canary.shard == shard]
-
-
-class CrossChecks:
-    """Requests one renewal of each canary behind a load balancer when reads or sends fail there.
-
-    Without it, a proxy that accepts no connection would look like a broken store until the next regular
-    renewal. Call `advance` at least once in each period.
-    """
-
-    def __init__(self, canaries: Iterable[Canary]) -> None:
-        self._shard_of = {canary.name: canary.shard for canary in canaries if canary.is_balanced}
-        self._next_at: dict[str, float] = {}
-        self._failed_reads: set[str] = set()
-        """The shards whose last read has failed."""
-        self._waiting: dict[CanaryName, float] = {}
-        """The canaries that have yet to renew, each with the end of its time."""
-
-    def observe(self, call: Tried) -> None:
-        if (shard := self._shard_of.get(call.canary)) is None:
-            return
-        if call.aspect is Aspect.CONNECT:
-            self._waiting.pop(call.canary, None)
-            if call.error:
-                self._next_at[shard] = call.at + CROSS_CHECK_S
-        elif not call.error:
-            self._failed_reads.discard(shard)
-        elif not (call.excused or call.remedy or call.is_slow):
-            if shard in self._failed_reads:
-                self._begin(shard, call.at)
-            self._failed_reads.add(shard)
-
-    def advance(self, failures: Iterable[FailureRecord], now: float) -> list[RenewalDue]:
-        """Return the renewals that are due. `failures` are the open ones."""
-        for failure in failures:
-            is_of_text = failure.function == TEXT and not failure.users
-            if is_of_text and failure.kind in BY_A_FULL_PROXY and not failure.has_stopped:
-                for shard in failure.shards:
-                    self._begin(shard, now)
-        self._waiting = {canary: until_at for canary, until_at in self._waiting.items() if now < until_at}
-        return [RenewalDue(canary, now, is_cross_check=True) for canary in self._waiting]
-
-    def _begin(self, shard: str, at: float) -> None:
-        if at >= self._next_at.get(shard, -inf):
-            self._next_at[shard] = at + CROSS_CHECK_EVERY_S
-            canaries = (canary for canary, its_shard in self._shard_of.items() if its_shard == shard)
-            self._waiting |= dict.fromkeys(canaries, at + CROSS_CHECK_S)

@@ -26,7 +26,6 @@ from canary.events import (
     Finding,
     HeartbeatId,
     Incident,
-    IncidentChanged,
     IncidentId,
     Kind,
     MaintenanceChanged,
@@ -66,7 +65,7 @@ from canary.judge.own_health.blind import Attempt, BlindDetector
 from canary.judge.pager import Pager, earliest
 from canary.judge.probes import ProbeWatch
 from canary.judge.probes.budget import detection_of_text
-from canary.judge.renewals import CrossChecks, EarlyRenewals
+from canary.judge.renewals import EarlyRenewals
 from canary.judge.roster import Roster
 from canary.judge.too_few_nodes import TooFewNodes
 from canary.judge.users import UserWatch
@@ -126,8 +125,8 @@ class Watch:
         self._owner = owner = Owner(carried, probes, wall_offset_s, new_id, on_bug, memory, paths)
         self._users = UserWatch(config, planned, spare_users, owner)
         self._listed = ListedNodes(owner)
-        self._cross_checks = CrossChecks(planned)
         self._too_few = TooFewNodes(owner)
+        self._topologies, self._slow_pages = _topologies(config, canaries), detection.slow_pages
         make_diagnosis = partial(
             Incidents,
             region_of=_regions_of_remote_shards(config, canaries, remote_senders),
@@ -140,10 +139,9 @@ class Watch:
             canaries,
             by_shard,
             owner=owner,
-            report=self._report,
+            report=lambda failure, news: owner.report(self._completed(failure), news),
             carried=list(filter(_is_of_heartbeats, owner.failures)),
             make_diagnosis=make_diagnosis,
-            topologies=_topologies(config, canaries),
             separates_shards=_has_reader_of_some(config, self._shards),
         )
         self._crashes = Crashes(self._pager.timeline)
@@ -250,7 +248,6 @@ class Watch:
             findings += self._blind.observe_attempt(fact)
         elif isinstance(fact, Tried):
             self._renewals.observe(fact)
-            self._cross_checks.observe(fact)
         elif isinstance(fact, NodesReached):
             self._too_few.observe(fact)
         elif isinstance(fact, NodesListed):
@@ -289,15 +286,13 @@ class Watch:
         findings += [alarm for alarm in alarms if alarm.tier is not Tier.OK]
         findings += map(self._pager.with_rows, self._owner.advance(now))
         findings += [alarm for alarm in alarms if alarm.tier is Tier.OK]
-        findings += self._cross_checks.advance(self._owner.failures, now)
         findings += self._renewals.advance(now)
         findings += self._blind.advance(now)
         self._count(findings)
         is_over = self._owner.is_ending and not self.unsettled
         findings += self._meter.finish(now) if is_over else self._meter.advance(now)
-        of_probes = self._probes.advance(now, findings)
-        findings += [one for one in of_probes if not isinstance(one, IncidentChanged)]
-        findings += [self._pager.with_rows(one) for one in of_probes if isinstance(one, IncidentChanged)]
+        findings += self._probes.advance(now, findings)
+        findings += map(self._pager.with_rows, self._owner.advance(now))  # the failures of functions
         return findings
 
     def next_deadline(self) -> float | None:
@@ -310,9 +305,14 @@ class Watch:
             self._probes.next_deadline(),
         )
 
-    def _report(self, failure: FailureRecord, news: str) -> None:
-        by_shard = tuple(map(self._listed.with_left_nodes, failure.by_shard))
-        self._owner.report(replace(self._listed.with_left_nodes(failure), by_shard=by_shard), news)
+    def _completed(self, failure: FailureRecord) -> FailureRecord:
+        topologies = {self._topologies.get(shard, Topology()) for shard in failure.shards}
+        return replace(
+            self._listed.with_left_nodes(failure),
+            topology=topologies.pop() if len(topologies) == 1 else Topology(),
+            is_ticket=failure.is_ticket and not self._slow_pages,
+            by_shard=tuple(map(self._completed, failure.by_shard)),
+        )
 
     def _follow(self, findings: list[Finding | Batch]) -> list[Finding | Batch]:
         return self._pager.follow(self._users.sift(findings))

@@ -55,7 +55,7 @@ def test_all_kinds_spend_one_budget_and_heartbeats_leave_a_reserve():
     assert spent(budget, Extra.RENEWAL, 150) == pytest.approx(0.5, abs=0.01)
 
 
-def test_a_cross_check_passes_the_pause_after_a_timeout_but_not_a_rate_limit():
+def test_a_test_for_an_alert_passes_the_pause_after_a_timeout_but_not_a_rate_limit():
     budget = Budget(plan_of(), SHARD)
     budget.back_off(0)
     assert budget.may_bypass_pause(1)

@@ -1,7 +1,7 @@
 """Which canaries renew their sessions early, and for how long."""
 
 from canary.events import Aspect, Canary, CanaryName, Tried
-from canary.judge.renewals import CrossChecks, EarlyRenewals
+from canary.judge.renewals import EarlyRenewals
 
 CANARIES = [Canary(CanaryName(name), "eu", name[0], "http://chat", True) for name in ("a1", "a2", "b1")]
 
@@ -40,16 +40,6 @@ def test_a_canary_that_failed_goes_on_while_its_shard_is_suspected_and_waits_lon
 def test_all_canaries_of_a_shard_with_an_incident_of_an_earlier_run_renew_early():
     renewals = EarlyRenewals(CANARIES, lambda shard: shard == "a", 30.0)
     assert requested(renewals, range(6)) == {"a1": [0, 5], "a2": [0, 5]}
-
-
-def test_failing_reads_cause_one_renewal_of_each_canary_in_five_minutes():
-    checks, renewed_at = CrossChecks(CANARIES), []
-    for second in range(400):
-        checks.observe(Tried(CanaryName("a1"), Aspect.READ, second, second, "no answer"))
-        for due in checks.advance((), second):
-            renewed_at.append(due.at)
-            checks.observe(Tried(due.canary, Aspect.CONNECT, second, second))
-    assert renewed_at == [1, 1, 301, 301]
 
 
 def test_the_first_refusal_of_each_named_node_is_followed_by_quick_rounds():

@@ -49,6 +49,8 @@ class _Shard:
     tested_at: dict[tuple[CanaryName, Aspect], float] = field(default_factory=dict)
     """When each canary last made a call. A regular one or a retry is its test in that round."""
     next_read_at: float = -inf
+    failing_since: float = inf
+    """When the first of the reads began that have failed in a row."""
     oracle: Oracle | None = None
     """That of the last read."""
     heartbeat: Heartbeat | None = None
@@ -103,6 +105,16 @@ class RowTests:
             if call.oracle:
                 shard.oracle = call.oracle
                 shard.next_read_at = call.at if call.at < call.began_at + QUICK_S else call.at + ROUND_S
+                self._note_read(shard, call)
+
+    def _note_read(self, shard: _Shard, read: Tried) -> None:
+        """Test connect from the second failed read on, or a full proxy would page as a broken store."""
+        if not read.error or read.is_slow or read.excused or read.remedy:
+            shard.failing_since = inf
+            return
+        if shard.failing_since < inf and not shard.alarm:
+            self._test_connect(shard, max(shard.failing_since, read.at - ROUND_S), read.at)
+        shard.failing_since = min(shard.failing_since, read.began_at)
 
     def _test_rows(self, event: Alarm | Measured) -> None:
         for shard in self._shards.values():

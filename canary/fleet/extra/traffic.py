@@ -115,10 +115,7 @@ class ExtraTraffic:
     def _renew(self, due: RenewalDue) -> None:
         client = self._clients[due.canary]
         budget = self.budgets[client.canary.shard]
-        if due.is_cross_check:
-            client.renew_early(budget.may_bypass_pause)
-        else:
-            client.renew_early(partial(budget.spend, Extra.RENEWAL))
+        client.renew_early(partial(budget.spend, Extra.RENEWAL))
 
     def _expect(self, expected: Expected) -> None:
         heartbeat = expected.heartbeat

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from canary.config import Detection
 from canary.events import ASPECTS, UNKNOWN, FailureRecord, Kind, Rate, Route, Rule, Scope, Tried
-from canary.judge.incident.cause import read_alike, usual_reason
+from canary.judge.incident.cause import usual_reason
 from canary.judge.incident.history import TrialHistory, TrialRecord, cells_of
 from canary.judge.incident.lookups import LookupResults
 from canary.judge.incident.scope import (
@@ -241,11 +241,7 @@ class DiagnosedSymptom(Symptom):
     def _present(self, scope: Scope, lookups: LookupResults) -> Summary:
         last_at = max((trial.due_at for trial in self._failed_now), default=inf)
         newest = [trial for trial in self._failed_now if trial.due_at >= last_at - ERROR_S]
-        reason, before = usual_reason(self.alarm, newest) or self.past.reason, self.present.reason
-        # A text that differs only in its numbers is no news, while the routes that had it still fail.
-        still_occurs = any(one.failed.get(self.alarm) == before for one in self._failed_now)
-        if before and read_alike(reason, before) and still_occurs:
-            reason = before
+        reason = usual_reason(self.alarm, newest) or self.past.reason
         present = replace(self.past, scope=scope, reason=reason)
         missing = dict.fromkeys(trial.heartbeat for trial in self._failed_now if trial.heartbeat)
         is_looked_up = any(trial.due_at <= last_at - LOOKED_UP_S for trial in self._failed_now)

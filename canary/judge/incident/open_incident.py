@@ -55,8 +55,7 @@ from canary.events import (
 )
 from canary.judge.failed_calls import FailedCalls
 from canary.judge.incident.attribution import Attribution
-from canary.judge.incident.cause import BY_ORACLES, Fault, onset_of
-from canary.judge.incident.changes import has_lookups
+from canary.judge.incident.cause import Fault, onset_of
 from canary.judge.incident.course import Course, Doubts, Schedule, recount_s
 from canary.judge.incident.description import Description
 from canary.judge.incident.diagnosis import DiagnosedSymptom
@@ -68,7 +67,7 @@ from canary.judge.incident.outages import STEADY_S, Outages, down_nodes
 from canary.judge.incident.paths import is_same_network_fault
 from canary.judge.incident.patterns import Patterns
 from canary.judge.incident.phases import as_paused, as_resolved
-from canary.judge.incident.plain import with_alarm
+from canary.judge.incident.plain import alarm_kind_of, with_alarm
 from canary.judge.incident.scope import covers, remove_region
 from canary.judge.incident.silence import Silence
 from canary.judge.incident.symptom import Exclusion
@@ -373,11 +372,3 @@ class OpenIncident:
 def _without_regions(failure: FailureRecord, region_of: Mapping[str, str]) -> FailureRecord:
     earlier = tuple(remove_region(scope, region_of) for scope in failure.earlier)
     return replace(failure, scope=remove_region(failure.scope, region_of), earlier=earlier)
-
-
-def alarm_kind_of(failure: FailureRecord) -> Kind:
-    """Return the kind of the alarm after which an incident is named."""
-    # An alarm about missing heartbeats is always `undelivered`. Their lookups may have renamed the incident since, such as to
-    # `lost`. Only such an incident has rates of lookups.
-    is_renamed = has_lookups(failure) and failure.kind in BY_ORACLES and Kind.UNDELIVERED not in failure.also
-    return Kind.UNDELIVERED if is_renamed else failure.kind

@@ -32,7 +32,6 @@ from canary.judge.incident.groups import (
 )
 from canary.judge.incident.history import TrialHistory, TrialRecord
 from canary.judge.incident.scope import fit
-from canary.judge.renewals import BY_A_FULL_PROXY
 from canary.judge.timeline import Timeline
 
 RESULTS = 5
@@ -49,6 +48,9 @@ SETTLING_S = 2.0
 OLDER_S = 10.0
 """A session is older than another only by this much. After a restart, chance decides which opens first."""
 
+
+BY_A_FULL_PROXY = frozenset({Kind.UNREADABLE, Kind.UNACKED, Kind.REJECTED})
+"""The kinds of failure that show first if a proxy accepts no connection, because their calls are frequent."""
 
 RENEWALS_MIN, RENEWALS = 2, 4
 """New connections fail if the latest renewals all have: at least the first number, and up to the second."""
@@ -91,7 +93,7 @@ class Patterns:
     def _of_renewals(self, shard: str, from_at: float) -> Pattern | None:
         opened_at = {one.canary: one.at for one in self._timeline.open_sessions(shard)}
         attempts = self._history.calls[shard, Aspect.CONNECT]
-        renewals = {one.canary: one for one in attempts if not (one.excused or one.is_for_alert)}
+        renewals = {one.canary: one for one in attempts if not one.excused}
         calls = [one for one in renewals.values() if one.at >= opened_at.get(one.canary, inf)]
         latest = sorted((one for one in calls if one.at >= from_at), key=attrgetter("began_at"))[-RENEWALS:]
         have_failed = len(latest) >= RENEWALS_MIN and all(one.error for one in latest)

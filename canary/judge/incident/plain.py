@@ -24,7 +24,8 @@ from canary.events import (
     Scope,
     Trial,
 )
-from canary.judge.incident.cause import may_belong
+from canary.judge.incident.cause import BY_ORACLES, may_belong
+from canary.judge.incident.changes import has_lookups
 from canary.judge.incident.course import RELAPSE
 from canary.judge.incident.phases import as_failing, as_resolved
 from canary.judge.incident.recovery import Recovery, tolerated_share
@@ -69,6 +70,14 @@ def with_alarm(failure: FailureRecord, alarm: Alarm, wall_offset_s: float) -> Fa
         onset_wall=min(failure.onset_wall, alarm.onset_at + wall_offset_s),
         is_ticket=alarm.kind is Kind.LATE and (failure.is_ticket or not failure.shards),
     )
+
+
+def alarm_kind_of(failure: FailureRecord) -> Kind:
+    """Return the kind of the alarm after which an incident is named."""
+    # An alarm about missing heartbeats is always `undelivered`. Their lookups may have renamed the incident since, such as to
+    # `lost`. Only such an incident has rates of lookups.
+    is_renamed = has_lookups(failure) and failure.kind in BY_ORACLES and Kind.UNDELIVERED not in failure.also
+    return Kind.UNDELIVERED if is_renamed else failure.kind
 
 
 def alarm_text(alarm: Alarm) -> str:
@@ -142,7 +151,7 @@ class PlainFailures:
         """Continue a failure that is reported already, until the alarms of its shards are over."""
         self._open[failure.id] = replace(failure, measured=())
         for shard in failure.shards:
-            for kind in paging.get(shard, [failure.kind]):
+            for kind in paging.get(shard, [alarm_kind_of(failure)]):
                 self.symptoms[shard, kind] = _PlainSymptom(
                     kind, (), carried_loss(failure.scope), self._detection
                 )

@@ -12,7 +12,7 @@ from math import prod
 from msgspec.structs import replace
 
 from canary.events import UNKNOWN, CommonNode, Conjunction, End, Labels, Rate, Rule, Scope
-from canary.judge.incident.scope import ATTRIBUTES, RULES_MAX, Cells, fit, matches, rated
+from canary.judge.incident.scope import ATTRIBUTES, RULES_MAX, Cells, conditions, fit, matches, rated
 
 NODE_TESTS_MIN = 4
 """A node is common to a failure if so many tests have failed with it, and so many have worked without it."""
@@ -37,12 +37,6 @@ _UNSPECIFIC = frozenset({"shard", "same_node", "same_build", "session"})
 
 Path = tuple[str, str]
 """The nodes of sender and receiver. A call has its node at both ends."""
-
-
-def rates_by_path(results: Iterable[tuple[Path, bool]]) -> dict[Path, Rate]:
-    """Count single tests, each with True if it has failed."""
-    counts = Counter(results)
-    return {path: Rate(counts[path, True], counts[path, True] + counts[path, False]) for path, _ in counts}
 
 
 def completed(scope: Scope, cells: Cells, end: str = "sender", repeats: int = REPEATS) -> Scope:
@@ -112,7 +106,7 @@ def _is_complete(scope: Scope, failed: Cells) -> bool:
 
 def nodes_in(scope: Scope) -> set[str]:
     """Return the nodes in the conditions of a scope."""
-    return {value for place in scope.places for key, value in place if key.endswith(".node")}
+    return {value for key, value in conditions(scope) if key.endswith(".node")}
 
 
 def evident_scope(rates: Mapping[Path, Rate], end: str = "sender", repeats: int = 1) -> Scope:

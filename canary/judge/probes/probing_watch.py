@@ -107,15 +107,15 @@ class ProbeWatch:
                 return self._renewals_on({shard}, fact.at)
         return []
 
-    def advance(self, now: float, findings: Iterable[Finding | Batch]) -> list[Finding]:
-        """Return the results, the requests for extra probes and the changes of incidents that are due."""
+    def advance(self, now: float, findings: Iterable[Finding | Batch]) -> Sequence[Finding]:
+        """Report the failures, and return the results and the requests for extra probes that are due."""
         self._follow_text(findings)
         if (due_at := self.next_deadline()) is None or now < due_at:
             return []
         self._accounts.advance(now)
         found = [one for judge in self._judges if judge.due_at <= now for one in judge.advance(now)]
         self._first_due_at = min(judge.due_at for judge in self._judges)
-        return [*found, *self._owner.advance(now)]
+        return found
 
     def next_deadline(self) -> float | None:
         while self._changed:

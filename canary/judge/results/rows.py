@@ -23,7 +23,8 @@ from canary.events import (
     RowState,
     ShardResults,
 )
-from canary.judge.place.evident import Path, common_node, rates_by_path
+from canary.judge.incident.scope import rates_of
+from canary.judge.place.evident import Path, common_node
 from canary.judge.results.leading import IRREVERSIBLE, harm_within_row
 
 NOTABLE_SHARE = 0.1
@@ -171,7 +172,7 @@ def _main_error(failed: Sequence[Result]) -> tuple[ErrorCode | None, str]:
 def path_rates(row: ResultRow, results: Iterable[Result]) -> dict[Path, Rate]:
     """Return for each path how many of a row's tests are affected. Empty if the row does not hurt."""
     is_slow = row.state is RowState.SLOW
-    return rates_by_path(
+    return rates_of(
         ((one.sender_node, one.receiver_node), one.is_slow if is_slow else bool(one.failed))
         for one in (results if row.hurts else ())
     )

@@ -9,7 +9,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from canary.events import UNKNOWN, End, Excuse, Kind, Observation, Probed, Rate, Rule, Scope
-from canary.judge.place.evident import evident_scope, nodes_in, rates_by_path
+from canary.judge.incident.scope import rates_of
+from canary.judge.place.evident import evident_scope, nodes_in
 from canary.judge.probe_results import KIND_REASONS, UNACCEPTED, FunctionState, first_error
 from canary.judge.spotcheck.latency import median_ms
 from canary.probe_plan import ProbeGroup
@@ -199,7 +200,7 @@ def _scope_of(bad: Sequence[_Result], good: Sequence[_Result]) -> Scope:
     if not good and _nodes_of(bad) - {UNKNOWN}:
         return Scope((Rule(((),), Rate(len(bad), len(bad))),), Rate(0, 0))
     results = ((one.path, group is bad) for group in (bad, good) for one in group)
-    return evident_scope(rates_by_path(results))
+    return evident_scope(rates_of(results))
 
 
 def _blamed_nodes(bad: Sequence[_Result], good: Sequence[_Result]) -> set[str]:

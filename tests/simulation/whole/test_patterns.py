@@ -114,6 +114,7 @@ def test_failing_reads_are_blamed_on_the_store_only_if_clients_can_connect(is_fu
     )
     assert pages(messages) == 1
     assert briefing(messages[0].incident).leading == ("connect" if is_full else "history")
+    assert (messages[0].incident.pattern == Pattern(Form.NEW_REFUSED)) is is_full
 
 
 @WITH_AND_WITHOUT_NAMES
