@@ -39,10 +39,10 @@ class FailedCalls:
         self._unjudged_s = unjudged_s
         """How long after the end of a session failed attempts to connect are kept. The ledger judges a longer absence itself."""
 
-    def _rows(self) -> Collection[FailedRow]:
+    def _rows(self, shards: Collection[str]) -> Collection[FailedRow]:
         rows: dict[tuple[CanaryName, Aspect, Oracle | None], FailedRow] = {}
-        failing = (calls for calls in self._calls.values() if any(one.error for one in calls))
-        for call in chain.from_iterable(failing):
+        lists = (calls for (shard, _), calls in self._calls.items() if shard in shards)
+        for call in chain.from_iterable(lists):
             if call.excused or call.is_for_alert:
                 continue
             key = call.canary, call.aspect, call.oracle
@@ -64,26 +64,23 @@ class FailedCalls:
         last_at = max((at for at in gap.attempts_at if at <= first_at + self._unjudged_s), default=first_at)
         return FailedRow(gap.canary.name, Aspect.SESSION, first_at, last_at, first_at)
 
-    def since(self, began_at: float, ended_at: float) -> set[tuple[CanaryName, Aspect]]:
-        """Return the canary and the aspect of the calls that failed after `ended_at`.
+    def since(self, shard: str, began_at: float, ended_at: float) -> set[Aspect]:
+        """Return the aspects of the calls that failed after `ended_at`.
 
         Those that began by `began_at` are left out once the next call has worked.
         """
-        return {
-            (row.canary, row.aspect)
-            for row in self._rows()
-            if row.last_at > ended_at and (row.began_at > began_at or not self._has_ended(row))
-        }
+        recent = (row for row in self._rows([shard]) if row.last_at > ended_at)
+        return {row.aspect for row in recent if row.began_at > began_at or not self._has_ended(row)}
 
-    def have_stopped(self, canaries: Collection[CanaryName], at: float) -> bool:
-        """Return True if calls of these canaries have failed, and all such rows ended before this time."""
-        rows = [row for row in self._rows() if row.canary in canaries]
+    def have_stopped(self, shards: Collection[str], at: float) -> bool:
+        """Return True if calls to these shards have failed, and all such rows ended before this time."""
+        rows = self._rows(shards)
         return bool(rows) and all(self._has_ended(row) and row.last_at < at for row in rows)
 
     def overlapping(
-        self, aspect: Aspect, canaries: Collection[CanaryName], first_at: float, last_at: float
+        self, aspect: Aspect, shards: Collection[str], first_at: float, last_at: float
     ) -> list[FailedRow]:
-        """Return the rows of these canaries that overlap the time from `first_at` to `last_at`."""
+        """Return the gaps, or the rows of these shards, that overlap the time between the two."""
         gaps = map(self._row_of, self._timeline.last_gaps.values())
-        rows = (row for row in chain(gaps, self._rows()) if row.aspect is aspect and row.canary in canaries)
+        rows = (row for row in chain(gaps, self._rows(shards)) if row.aspect is aspect)
         return [row for row in rows if row.first_at <= last_at and first_at <= row.last_at]

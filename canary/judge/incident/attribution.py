@@ -2,6 +2,8 @@
 
 The *cause* is the first fault that was located, wherever it spreads later. `cause.py` has the rule that
 compares two faults. This module keeps what one incident has found with that rule.
+
+It locates with `scope.explain`, but answers another question: which incident counts a failed test?
 """
 
 from collections import deque

@@ -7,6 +7,8 @@ alarms. Its failures are the *records* in `Incident.by_shard`, which `limited.py
 Each open record is in exactly one open failure, its *home*, and ends with that at the latest. So every alert
 that is made from a record gets an end. Another failure of the same shard has an ended copy of the record, if
 it has none of its own. So the readers of that shard get each record from one incident only.
+
+This is the same diagnosis for another question: what would canary report if only this shard existed?
 """
 
 from collections.abc import Callable, Collection, Sequence

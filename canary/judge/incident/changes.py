@@ -3,11 +3,10 @@
 The text becomes the `reason` of the event. `canary/outputs/news/` decides whether people get a message.
 """
 
-from canary.events import ASPECTS, FailureRecord, Rate, Scope
+from canary.events import FailureRecord, Rate, Scope
 from canary.judge.incident.cause import plain_words
 from canary.judge.incident.phases import phase_of
 from canary.judge.incident.scope import spell
-from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.place.suspects import scope_nodes
 from canary.judge.results.leading import leading_row
 from canary.judge.results.rows import summed
@@ -57,8 +56,6 @@ def has_lookups(failure: FailureRecord) -> bool:
 
 
 def _present_rate(failure: FailureRecord) -> Rate:
-    """Return the deliveries that fail now, or else the new connections or reads."""
-    if failure.current.total or failure.has_stopped or ASPECTS[failure.kind] not in CALL_RULES:
-        return failure.current
+    """Return the share of the leading row. A function has none."""
     row = leading_row(summed(one.recent for one in failure.measured))
     return Rate(row.affected, row.tests) if row else failure.current

@@ -144,8 +144,6 @@ class Incidents:
         self._measuring = measuring or Measuring()
         self._meter = Meter(self._history, self.timeline, heartbeats, detection, self._measuring, carried)
         self._patterns = Patterns(self.timeline, self._history)
-        self._shard_of = {canary.name: canary.shard for canary in canaries}
-        self._outsiders = {canary.name for canary in canaries if not canary.member}
         self._resolved: dict[tuple[str, Kind], tuple[float, int]] = {}
         """For each shard and kind of alarm, when its last incident was resolved, and how often the hold time had doubled."""
         self._evaluated_at = -inf
@@ -169,7 +167,7 @@ class Incidents:
             self._lookups.observe(event)
         elif isinstance(event, Stalled):
             self._history.stalls.append(event)
-        elif isinstance(event, Tried) and event.canary in self._shard_of:
+        elif isinstance(event, Tried) and event.canary in self.timeline.canaries:
             self._note_call(event)
         elif isinstance(event, Alarm) and event.tier is Tier.PAGE:
             return [self._page(event)]
@@ -178,7 +176,8 @@ class Incidents:
     def _proves_nothing(self, trial: Trial) -> bool:
         # An outsider opens no channel, so it may connect where no user can. Counted, it would make a failure of the whole shard look
         # like one of each member. Its success shows only that its own failure is over.
-        if trial.aspect is not Aspect.CONNECT or trial.failed or trial.route.receiver not in self._outsiders:
+        canary = self.timeline.canaries.get(trial.route.receiver)
+        if trial.aspect is not Aspect.CONNECT or trial.failed or canary is None or canary.member:
             return False
         symptoms = (current.symptoms.get(Kind.UNCONNECTABLE) for current in self._open)
         return not any(symptom and trial.route in symptom.affected for symptom in symptoms)
@@ -188,7 +187,7 @@ class Incidents:
             self._witnesses.note_call(call)
         if self.timeline.opened_at(call.canary) == inf:  # the trials of its session judge this time
             call = replace(call, is_for_alert=True)
-        self._history.add_call(self._shard_of[call.canary], call)
+        self._history.add_call(self.timeline.canaries[call.canary].shard, call)
 
     def rows_beside(self, failure: FailureRecord, now: float) -> tuple[ShardResults, ...]:
         """Return the next `measured` of a failure that another judge follows, such as that of a function."""
@@ -258,10 +257,6 @@ class Incidents:
 
     def _schedule(self, shards: Collection[str]) -> Schedule:
         return Schedule(self._period_s(shards), self._has_extra_trials)
-
-    def _doubt_s(self, shards: Collection[str]) -> float:
-        """Return the time within which each route of these shards has a new result."""
-        return self._period_s(shards) + self._heartbeats.slowest(shards).deadline_s
 
     def _unjudged_s(self, shards: Collection[str]) -> float:
         """Return how long a canary without a session may raise no alarm, as its node may be restarting."""
@@ -347,9 +342,8 @@ class Incidents:
             return True
         if any(outage.is_total for outage in restarts.outages(self.timeline, failure.shards, now)):
             return False  # the calls have stopped only because no canary has a session
-        canaries = {name for name, shard in self._shard_of.items() if shard in failure.shards}
         is_of_calls = all(ASPECTS[kind] in CALL_RULES for kind in (failure.kind, *failure.also))
-        return is_of_calls and self._failed_calls.have_stopped(canaries, now - CALLS_S)
+        return is_of_calls and self._failed_calls.have_stopped(failure.shards, now - CALLS_S)
 
     def _may_still_fail(self, failure: FailureRecord, beside: Sequence[FailureRecord], now: float) -> bool:
         """Return True if something has failed since the incident's last failure, in a way that has not paged yet.
@@ -358,7 +352,7 @@ class Incidents:
         """
         if not failure.is_failing or failure.last_failure_wall is None or self._measuring.is_of_probes:
             return False
-        last_at, paging = failure.last_failure_wall - self._wall_offset_s, self.paging
+        last_at = failure.last_failure_wall - self._wall_offset_s
         named = dict(conditions(failure.scope)).keys()
         has_calls = any(ASPECTS[kind] in CALL_RULES for kind in failure.kinds)
         is_balanced = not self.timeline.balanced.isdisjoint(failure.shards)
@@ -367,39 +361,34 @@ class Incidents:
         tested_s = inf if may_miss_node else 2 * self._period_s(failure.shards) + OVERTAKEN_S
         if now < last_at + min(tested_s, MOVED_S):
             return True
-        kinds = self._unjudged_calls(failure.shards, now) if is_balanced else set()
-        kinds.update(
-            kind
-            for shard, kind in self._failures_after(failure.shards, last_at, now)
-            if shard in failure.shards and kind not in paging.get(shard, ())
-        )
+        kinds = set[Kind]()
+        for shard in failure.shards:
+            kinds |= self._failures_after(shard, last_at, now).difference(self.paging.get(shard, ()))
+            if shard in self.timeline.balanced:
+                kinds.update(self._unjudged_calls(shard, now))
         # While another incident fails, its alert stands for the kinds that this one never had.
         return bool(kinds if all(one.has_stopped for one in beside) else kinds & failure.kinds)
 
-    def _unjudged_calls(self, shards: Collection[str], now: float) -> set[Kind]:
-        """Return the kinds of the failed calls that are no trials yet. Later ones may meet other nodes."""
-        return {
-            rule.kind
-            for aspect, rule in CALL_RULES.items()
-            for canary, of in self._failed_calls.since(
-                -inf, now - rule.outlast * self._detection.session_down_s - self._period_s(shards)
-            )
-            if of is aspect and self._shard_of.get(canary) in shards
-        }
+    def _unjudged_calls(self, shard: str, now: float) -> Iterator[Kind]:
+        """Yield the kinds of the failed calls that are no trials yet. Later ones may meet other nodes."""
+        for aspect, rule in CALL_RULES.items():
+            held_s = rule.outlast * self._detection.session_down_s + self._period_s([shard])
+            if aspect in self._failed_calls.since(shard, -inf, now - held_s):
+                yield rule.kind
 
-    def _failures_after(self, shards: Collection[str], at: float, now: float) -> Iterator[tuple[str, Kind]]:
-        """Yield the shard and the kind of each recent failure after `at`, also of those that are not certain yet."""
-        for source in (Aspect.LIVE, Aspect.SEND):
-            for trial in self._history.since(source, max(at, now - self._doubt_s(shards))):
-                # The arrival of another agent's heartbeat may be judged only with the report in its next one.
-                is_awaited = trial.live is Live.EXPECTED and trial.route.sender in self._shard_of
-                is_missing = trial.shows(Kind.UNDELIVERED) or (
-                    is_awaited and trial.due_at < now - OVERTAKEN_S
-                )
-                kinds = {Kind.UNDELIVERED} if is_missing else trial.failed.keys() - {Kind.LATE}
-                yield from ((trial.labels.shard, kind) for kind in kinds)
-        for canary, aspect in self._failed_calls.since(at + self._period_s(shards), now - CALLS_S):
-            yield self._shard_of.get(canary, ""), CALL_RULES[aspect].kind
+    def _failures_after(self, shard: str, at: float, now: float) -> set[Kind]:
+        """Return the kinds of the recent failures after `at`, also of those that are not certain yet."""
+        period_s = self._period_s([shard])
+        failed_calls = self._failed_calls.since(shard, at + period_s, now - CALLS_S)
+        kinds = {CALL_RULES[aspect].kind for aspect in failed_calls}
+        from_at = max(at, now - period_s - self._heartbeats.of(shard).deadline_s)  # each route has a result
+        trials = self._history.since(Aspect.LIVE, from_at) + self._history.since(Aspect.SEND, from_at)
+        for trial in (one for one in trials if one.labels.shard == shard):
+            # The arrival of another agent's heartbeat may be judged only with the report in its next one.
+            is_awaited = trial.live is Live.EXPECTED and trial.route.sender in self.timeline.canaries
+            is_missing = trial.shows(Kind.UNDELIVERED) or (is_awaited and trial.due_at < now - OVERTAKEN_S)
+            kinds.update([Kind.UNDELIVERED] if is_missing else trial.failed)
+        return kinds - {Kind.LATE}
 
     def _evaluate(self, current: OpenIncident, now: float) -> Iterator[FailureChanged]:
         reasons, faults = list[str](), list[Fault]()

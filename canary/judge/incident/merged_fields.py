@@ -25,7 +25,6 @@ from canary.events import (
     Scope,
 )
 from canary.judge.incident.course import with_course
-from canary.judge.incident.escalation import Harm, is_escalation
 from canary.judge.incident.paths import common_evidence
 from canary.judge.incident.scope import PROPERTIES, node_names
 from canary.judge.results.rows import combined_results
@@ -147,8 +146,7 @@ def _escalations(records: Sequence[FailureRecord]) -> int:
     # An agent that sees only the graver of two failures has no escalation in its own record.
     first = min(records, key=lambda record: record.onset_wall)
     later = [one for one in records if one.onset_wall > first.onset_wall + SAME_PAGE_S and not one.is_ticket]
-    harm = Harm(max((one.severity for one in later), default=0))
-    has_escalated = not first.is_ticket and is_escalation(Harm(first.severity), harm)
+    has_escalated = not first.is_ticket and any(one.severity > first.severity for one in later)
     return max(first.escalations + has_escalated, *(record.escalations for record in records))
 
 

@@ -1,6 +1,8 @@
 """Decides whether the network explains a failure. That changes the words and the advice, and never the alarm.
 
 A path may always lose some packets. So a loss counts only if it is large enough for the share that fails.
+
+It reads the counters of TCP, which no test has, and so names the network and never a node.
 """
 
 from collections import Counter, defaultdict, deque

@@ -1,6 +1,8 @@
 """Compares the canaries' connections during a failure behind a load balancer, and names the `Pattern`.
 
 A pattern must fit the latest results without exception. Otherwise the scope alone describes the failure.
+
+It names groups of connections, which no label of a test describes, and so no scope can.
 """
 
 from collections import defaultdict, deque
@@ -139,12 +141,7 @@ class Patterns:
         return trial.due_at > max(self._timeline.moves[trial.route.sender][-1], receiver_at)
 
     def _is_settled(self, trial: TrialRecord) -> bool:
-        route = trial.route
-        return trial.due_at > max(self._opened_at(route.sender), self._opened_at(route.receiver)) + SETTLING_S
-
-    def _opened_at(self, canary: CanaryName) -> float:
-        sessions = self._timeline.sessions(canary)
-        return sessions[-1].at if sessions else -inf
+        return trial.due_at > self._timeline.opened_at(trial.route.sender, trial.route.receiver) + SETTLING_S
 
     def _had_old_session(self, canary: str, at: float, period_s: float) -> bool:
         sessions = self._timeline.sessions(CanaryName(canary))

@@ -1,6 +1,9 @@
 """One kind of failure within an incident: where its trials fail, what it is called, and whether it is over.
 
 A `Symptom` counts trials by route and labels, from which `scope.py` finds the place. The lookups of missing heartbeats give the name.
+
+Its counts give no share to an alert; `measuring/` does. They show which labels stand out since the onset,
+which may be longer ago than the record reaches.
 """
 
 from collections import deque
@@ -252,7 +255,9 @@ class Symptom:
             return
         canaries = {route.receiver for route in self.affected}
         later_s = 0.0 if is_recovering or self.source is Aspect.SESSION else GAP_MAX_S
-        rows = calls.overlapping(self.source, canaries, self.onset_at, self._last_failure_at(inf) + later_s)
+        until_at = self._last_failure_at(inf) + later_s
+        rows = calls.overlapping(self.source, self.shards, self.onset_at, until_at)
+        rows = [row for row in rows if row.canary in canaries]
         for row in rows:
             self._cut_short_at = max(self._cut_short_at, row.last_at)
             self._recovery.fail(row.last_at)

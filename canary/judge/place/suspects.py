@@ -33,15 +33,14 @@ def is_on_a_link(scope: Scope) -> bool:
 
 def is_down(incident: Incident) -> bool:
     """Return True if no canary has a session on any shard of the incident, and a broken link cannot be the reason."""
-    if not incident.down_shards or is_on_a_link(incident.scope) or not was_down_throughout(incident):
-        return False
-    return set(incident.down_shards) >= set(incident.shards) and not incident.network_cause
+    return _has_no_session(incident) and not is_on_a_link(incident.scope) and not incident.network_cause
 
 
-def was_down_throughout(incident: Incident) -> bool:
-    """Return False if a total outage was only a part of an incident whose failure has stopped."""
+def _has_no_session(incident: Incident) -> bool:
+    """Return True if all its shards are down. Once it has stopped, they must have been down throughout."""
     outages_s = [one.last_wall - one.begin_wall for one in incident.episodes if one.down_shards]
-    return incident.is_failing or not outages_s or max(outages_s) >= incident.duration_s - APART_S
+    is_throughout = incident.is_failing or not outages_s or max(outages_s) >= incident.duration_s - APART_S
+    return is_throughout and bool(incident.shards) and set(incident.down_shards) >= set(incident.shards)
 
 
 def may_have_other_nodes(incident: Incident) -> bool:
@@ -53,8 +52,7 @@ def is_unreachable(incident: Incident) -> bool:
     """Return True if nothing works from some regions, and the network may be the reason."""
     if (path := incident.network_cause) is None:
         return False
-    has_no_session = set(incident.down_shards) >= set(incident.shards) and was_down_throughout(incident)
-    return has_no_session or path.finding is PathFinding.UNREACHABLE
+    return _has_no_session(incident) or path.finding is PathFinding.UNREACHABLE
 
 
 def explanations(rule: Rule) -> list[Conjunction]:

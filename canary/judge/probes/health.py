@@ -1,6 +1,9 @@
 """What the heartbeats and the sessions of the canaries show about a shard, as far as it can explain a failed probe.
 
 Nodes have the names of the configuration. Behind a load balancer all have the empty name, so that each failure concerns all routes.
+
+It keeps only when each pair of nodes last failed, because it must also work after a bug in the diagnosis has
+discarded the record. Sessions and restarts are those of the timeline.
 """
 
 from collections.abc import Collection, Iterable, Iterator

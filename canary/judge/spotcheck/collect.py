@@ -55,17 +55,19 @@ def judge_spot_check(
     events = list(events)
     # A heartbeat is closed again when a late fact changes a verdict; the last one counts.
     closed = {event.heartbeat.id: event for event in of_type(events, Closed)}
+    attempts = [event for event in events if isinstance(event, Attached | Detached)]
     # Canaries that have not tried to connect yet are left out, because nothing is known about them.
-    latest = {event.canary: event for event in events if isinstance(event, Attached | Detached)}
+    latest = {event.canary: event for event in attempts}
     absent = of_type(latest.values(), Detached)
     known_troubles = {one.canary: one.reason for one in absent} if troubles is None else troubles
     stalls = of_type(events, Stalled)
     calls = [event for event in of_type(events, Tried) if event.error and not event.excused]
     refusals, endings = _interruptions(events)
+    skipped, tried_at = of_type(events, Skipped), {event.canary: event.at for event in reversed(attempts)}
     last_sent_at = max((event.at for event in of_type(events, Sent)), default=-inf)
     return SpotCheckResult(
         closed=list(closed.values()),
-        skipped=bool(of_type(events, Skipped)),
+        skipped=bool(skipped),
         violations=[event for event in of_type(events, Detached) if event.violation],
         stalls=stalls,
         troubles=known_troubles,
@@ -83,7 +85,7 @@ def judge_spot_check(
         remarks=[event.remark for event in of_type(events, Acked) if event.remark],
         min_nodes=min_nodes,
         reached={event.shard: event for event in of_type(events, NodesReached)},
-        unready=_unready(events),
+        unready=sorted({one.sender for one in skipped if one.at < tried_at.get(one.sender, inf)}),
     )
 
 
@@ -116,16 +118,6 @@ def _interruptions(events: Iterable[Event]) -> tuple[list[Detached], list[Detach
                 has_session[event.canary] = False
                 endings.append(event)
     return [refusal for refusal in refusals if refusal.canary in has_session], endings
-
-
-def _unready(events: Iterable[Event]) -> list[CanaryName]:
-    tried, unready = set[CanaryName](), set[CanaryName]()
-    for event in events:
-        if isinstance(event, Attached | Detached):
-            tried.add(event.canary)
-        elif isinstance(event, Skipped) and event.sender not in tried:
-            unready.add(event.sender)
-    return sorted(unready)
 
 
 def locate_losses(events: Iterable[Event], tolerated_loss: float) -> Scope:

@@ -1,4 +1,7 @@
-"""Counts the tests of a spot check in the rows of an alert: connect, send, receive and history."""
+"""Counts the tests of a spot check in the rows of an alert: connect, send, receive and history.
+
+A check counts each final verdict, and so needs no window of the meter. Both make their rows with `row_of`.
+"""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from math import inf

@@ -1,4 +1,7 @@
-"""Finds the slow paths of a spot check. It has no usual latency, so it compares the paths with each other."""
+"""Finds the slow paths of a spot check. It has no usual latency, so it compares the paths with each other.
+
+That decides only which deliveries count as slow. `place/evident.py` names their node.
+"""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence

@@ -10,7 +10,8 @@ that time is over, it counts as one. The rules differ in what a mistake costs:
     Is the node down?                     `outages`             shorter than half of `session_down`
     Does the node keep crashing?          `crashes.py`          at most two in a row with one build
 
-These decide on single tests as they arrive, and so cannot read the timeline:
+These decide on single tests as they arrive. They also run without a timeline: the ledger as a library, and
+the availability on a journal.
 
     Can this failed call page?            `ledger/calls.py`     any end of the session during the drain
     Can this end of a session page?       `ledger/rollouts.py`  the first stop of a node and build

@@ -1,4 +1,8 @@
-"""Decides whether a failure follows an account, by trying the account through other nodes and other accounts through the same ones."""
+"""Decides whether a failure follows an account.
+
+It tries the account through other nodes, and other accounts through the same ones.
+No scope can show that, because each canary has one account and one node at a time.
+"""
 
 from collections import deque
 from dataclasses import dataclass, field
