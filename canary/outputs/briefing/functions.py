@@ -58,10 +58,14 @@ def _noun_and_verb(function: str, kind: Kind, late_s: float | None = None) -> tu
         case Kind.CORRUPTED:
             return wording.noun, wording.wrong
         case Kind.LATE if late_s and not _is_a_call(function):
-            return wording.noun, f"[arrive|arrived] {duration_text(late_s)} late"
+            return wording.noun, f"[arrive|arrived] {_late_text(late_s)} late"
         case Kind.LATE if late_s:
-            return wording.noun, f"[are|were] late and [take|took] {duration_text(late_s)}"
+            return wording.noun, f"[are|were] late and [take|took] {_late_text(late_s)}"
     return wording.noun, _SUFFERS.get(kind, "[fail|failed]")
+
+
+def _late_text(late_s: float) -> str:
+    return f"{late_s:.0f} s" if late_s < 120 else duration_text(late_s)
 
 
 def functions_symptom(incident: Incident) -> str:
