@@ -34,10 +34,8 @@ class Outages:
         `tested_at` is one period before the incident's last failure. That failure was tested after this time.
         """
         self._starting_until = min(self._starting_until, now + self._starting_s)
-        if not found and self._seen_at == -inf and now < self._starting_until:
-            return False
         if not found:
-            if tested_at > self._seen_at:
+            if tested_at > self._seen_at and now >= self._starting_until:
                 self.present = ()  # the nodes are back, so they do not explain what has failed since
             return False
         if self.present and found != self.present:
@@ -47,6 +45,7 @@ class Outages:
                 return False
             self.changed_at = now
         self.present, self._seen_at, self.down_since_at = found, now, down_since_at
+        self._starting_until = -inf
         self.worst = max(self.worst, found, key=Outage.extent_of)
         return True
 

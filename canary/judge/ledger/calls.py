@@ -174,7 +174,7 @@ class CallJudge:
         if failure.end.node != UNKNOWN or failure.call.aspect is Aspect.READ:  # reads reuse their connections
             return failure
         builds = self._builds(shard)
-        node = series.reached.unreached(builds.keys())
+        node = series.reached.unreached(builds.keys(), failure.call.began_at)
         return _Held(failure.call, replace(failure.end, node=node, build=builds.get(node, UNKNOWN)))
 
     def _counts(self, failure: Tried, series: _Series, is_lasting: bool) -> bool:

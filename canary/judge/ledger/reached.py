@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Container, Set
 from http import HTTPStatus
+from math import inf
 
 from canary.bounded import put_bounded
 from canary.config.document import NODES_MAX
@@ -26,6 +27,7 @@ class ReachedNodes:
 
     def __init__(self) -> None:
         self._accepted = Counter[str]()
+        self._accepted_at = -inf
         self._refused: dict[str, tuple[float, float]] = {}
         """The times of the first and the last refusal of each node, since it last accepted a call."""
 
@@ -38,6 +40,7 @@ class ReachedNodes:
         else:
             put_bounded(self._accepted, node, self._accepted[node] + 1, NODES_MAX)
             self._refused.pop(node, None)
+            self._accepted_at = call.at
 
     def is_refusing(self, node: str, longer_than_s: float) -> bool:
         """Return True if the last answer of this node was a refusal, and any node has refused for so long.
@@ -47,9 +50,12 @@ class ReachedNodes:
         spans = self._refused.values()
         return node in self._refused and any(last - first > longer_than_s for first, last in spans)
 
-    def unreached(self, connected: Set[str]) -> str:
-        """Return the only one of the `connected` nodes that no new connection reaches, or UNKNOWN."""
+    def unreached(self, connected: Set[str], failed_at: float) -> str:
+        """Return the only one of the `connected` nodes that no new connection reaches, or UNKNOWN.
+
+        If no node has accepted one since `failed_at`, the failure may have spread to all.
+        """
         unreached, nodes = connected - self._accepted.keys(), len(connected | self._accepted.keys())
         if len(unreached) != 1 or nodes * (1 - 1 / nodes) ** self._accepted.total() > CHANCE:
             return UNKNOWN
-        return min(unreached)
+        return min(unreached) if self._accepted_at > failed_at else UNKNOWN

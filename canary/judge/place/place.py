@@ -1,6 +1,7 @@
 """Reads the place of a failure from its record, as lists of names."""
 
 from collections.abc import Iterable, Sequence
+from operator import attrgetter
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -180,10 +181,10 @@ def _lost_nodes(incident: Incident, rows: Sequence[ResultRow]) -> tuple[LostNode
         return ()
     if row.share >= NEARLY_ALL and row.tests >= TESTS_MIN:
         return ()
-    lost = tuple(node for results in incident.measured for node in results.lost_nodes)
     replaced_wall = incident.deploys[-1].wall if incident.deploys else 0.0
+    lost = tuple(node for one in incident.measured for node in one.lost_nodes if node.wall > replaced_wall)
     are_all_lost = len(lost) > 1 and not any(results.connected_nodes for results in incident.measured)
-    return () if are_all_lost else tuple(node for node in lost if node.wall > replaced_wall)
+    return () if are_all_lost else lost
 
 
 def _working_nodes(incident: Incident, rows: Sequence[ResultRow], place: Place) -> tuple[str, ...]:
@@ -248,7 +249,7 @@ def _is_within(row: ResultRow, kind: Kind, place: Place) -> bool:
 
 
 def _is_between_nodes(rule: Rule) -> bool:
-    return any(("same_node", "no") in best or ("same_build", "no") in best for best in rule.conjunctions[:1])
+    return not {("same_node", "no"), ("same_build", "no")}.isdisjoint(rule.conjunctions[0])
 
 
 def _rule_paths(rule: Rule, kind: Kind, topology: Topology, function: str) -> FailingPaths | None:
@@ -297,7 +298,7 @@ def _joined(all_paths: Iterable[FailingPaths]) -> tuple[FailingPaths, ...]:
         order = dict.fromkeys if field == "functions" else lambda names: sorted(set(names))
         joined = [replace(rest, **{field: tuple(order(names))}) for (rest, _), names in alike.items()]
     match joined:
-        case [one, other] if one.nodes and one.nodes == other.nodes and _are_opposite(one, other):
+        case [one, other] if one.nodes == other.nodes and _are_opposite(one, other):
             is_between = one.is_between_nodes and other.is_between_nodes
             build = one.build or other.build
             both = replace(one, senders=(), receivers=(), around=one.nodes)
@@ -307,9 +308,5 @@ def _joined(all_paths: Iterable[FailingPaths]) -> tuple[FailingPaths, ...]:
 
 def _are_opposite(one: FailingPaths, other: FailingPaths) -> bool:
     is_reversed = (one.senders, one.receivers) == (other.receivers, other.senders)
-    is_alike = (one.properties, one.regions, one.functions) == (
-        other.properties,
-        other.regions,
-        other.functions,
-    )
-    return is_reversed and is_alike and bool(one.senders) != bool(one.receivers)
+    traits = attrgetter("properties", "regions", "functions")
+    return is_reversed and traits(one) == traits(other) and bool(one.senders) != bool(one.receivers)

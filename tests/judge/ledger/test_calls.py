@@ -144,6 +144,15 @@ def test_an_unanswered_attempt_belongs_to_the_node_that_no_connection_reaches(wo
     assert [one.labels.receiver.node for one in rig.live_until(40.0) if one.failed] == [named]
 
 
+def test_an_unanswered_attempt_has_no_node_once_no_other_node_accepts_connections():
+    rig = Rig()
+    connect(rig, 1.0, UNKNOWN, "timeout")
+    for at in range(2, 12):
+        connect(rig, at, "n2")
+    connect(rig, 20.0, UNKNOWN, "timeout")
+    assert [one.labels.receiver.node for one in rig.live_until(60.0) if one.failed] == ["n1", UNKNOWN]
+
+
 def test_a_failure_without_a_node_does_not_delay_the_refusals_of_a_named_one():
     rig = Rig()
     assert connect(rig, 1.0, UNKNOWN, "reset") == connect(rig, 2.0, "n4", "refused") == []
