@@ -226,7 +226,7 @@ class Reading:
         return max(before_at, self._since_at, self._now - LONGEST_S) - 2 * self._round_s
 
     def _window(self, results: Sequence[Result], before: ResultRow, has_alarm: bool) -> Window | None:
-        """Return the tests that count as now. None if an alarm keeps its row, as its stretch is too new."""
+        """Return the tests that count as now. None if an alarm keeps its row during a change."""
         until_at = decided_at(results, self._now, self.tests.deadline_s)
         scaled_at = self._timeline.nodes_changed_at(self._shard, until_at - max(SHORTEST_S, self._round_s))
         between = partial(
@@ -239,7 +239,7 @@ class Reading:
         if is_partial and (first := first_round(results, self._changed_at)):
             window, is_partial = first, False
         if has_alarm and before.alarm is RowAlarm.OWN and before.until_wall >= self._failure.since_wall:
-            return None if is_partial else window
+            return None if is_partial or window.may_span_repair else window
         if is_partial or (has_alarm and not window.has_failure):
             window = between(self._since_at, until_at)
         if has_alarm and not window.has_failure:

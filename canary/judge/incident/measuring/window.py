@@ -14,6 +14,8 @@ ENOUGH_FAILURES, FEWEST_FAILURES = 30, 5
 """With an alarm, a window grows until so many heartbeats have failed in it: the first number up to its usual
 longest time, and the second beyond. With the first, chance changes its share by less than a fifth."""
 
+STEADY_ROUNDS = 3
+
 LATE_MARGIN = 1.2
 """A missing message may still arrive until it is this many times as old as the latest late one was."""
 
@@ -33,6 +35,12 @@ class Window(NamedTuple):
     @property
     def has_failure(self) -> bool:
         return any(one.is_affected for one in self.results)
+
+    @property
+    def may_span_repair(self) -> bool:
+        """True if each round has had a failure, except the last ones. These would lower the share."""
+        failed = [any(one.is_affected for one in tests) for tests in _latest_rounds(self.results)]
+        return failed == sorted(failed) and STEADY_ROUNDS <= sum(failed) < len(failed)
 
 
 def decided_at(results: Sequence[Result], now: float, deadline_s: float) -> float:
