@@ -14,7 +14,7 @@ from math import inf, log
 from canary.events import ASPECTS, UNKNOWN, Alarm, End, Kind, Labels, Rate, Route, Rule
 from canary.functions import TEXT
 from canary.judge.incident.history import TrialRecord, cells_of
-from canary.judge.incident.scope import contrast, covers, explain, gain
+from canary.judge.incident.scope import PROPERTIES, contrast, covers, explain, gain
 from canary.judge.incident.shown import WORKING_SHARE
 
 TOGETHER_S = 300.0
@@ -224,15 +224,16 @@ def _look_alike(one: Fault, other: Fault) -> bool:
     return (
         not (here.builds or there.builds)
         and one.kind is other.kind
-        and not _forms_at_any_age(here).isdisjoint(_forms_at_any_age(there))
+        and not _forms_of_place(here).isdisjoint(_forms_of_place(there))
         and abs(one.onset_at - other.onset_at) <= TOGETHER_S
         and read_alike(one.reason, other.reason)
     )
 
 
-def _forms_at_any_age(place: Place) -> set[frozenset[str]]:
-    # A further fault is searched in trials from before its onset too, when the sessions had another age.
-    return {form - {"session"} or form for form in place.forms}
+def _forms_of_place(place: Place) -> set[frozenset[str]]:
+    # A further fault is searched in trials from before its onset too. The sessions had another age then,
+    # and a node that sends seldom had other kinds of messages.
+    return {form.difference(PROPERTIES) or form for form in place.forms}
 
 
 def _is_outage_around(one: Fault, other: Fault) -> bool:

@@ -547,6 +547,15 @@ def test_outages_at_several_nodes_together_explain_a_fault_at_all_of_them() -> N
     assert not is_within_outages(stale, [replace(one, kind=Kind.LATE) for one in outages])
 
 
+@pytest.mark.parametrize(("keys", "same"), [({"sender.node", "channel"}, True), ({"channel"}, False)])
+def test_the_kind_of_its_first_messages_does_not_make_a_further_node_another_cause(keys, same) -> None:
+    first, further = (
+        Fault(Kind.LATE, Rule((), NOBODY), Place(frozenset({node}), forms=frozenset({frozenset(form)})), 0.0)
+        for node, form in (("a", {"sender.node"}), ("b", keys))
+    )
+    assert have_one_cause(first, further) is same
+
+
 def test_a_place_without_servers_has_no_cause_in_common_with_any_other() -> None:
     known = fault(Kind.DETACHED, "receiver.node=us-1")
     assert not have_one_cause(known, replace_place(known, Place()))
