@@ -23,13 +23,12 @@ from canary.drivers import (
     SenderRefused,
     SendRefused,
     SendUnanswered,
-    SessionEnded,
     Unauthorized,
     WrongProtocol,
 )
 from canary.drivers.browser.deliveries import Deliveries, Sending
 from canary.drivers.browser.description import Description
-from canary.drivers.browser.failures import BrokenScript, Outdated, WrongStep, attach_error, failure_code
+from canary.drivers.browser.failures import Outdated, WrongStep, attach_error, failure_code
 from canary.drivers.browser.history import History
 from canary.drivers.browser.messages import (
     OUTDATED,
@@ -125,11 +124,6 @@ class BrowserDriver:
     async def attach(self, canary: Canary) -> AsyncIterator[PageSession]:
         try:
             session = self._prepared.pop(canary, None) or await self._open_page(canary)
-        except BrokenScript as error:
-            # As a user who reloads. A failed renewal alone is at first taken for a node that drains.
-            for old in self._deliveries.sessions_of(canary.name):
-                old.end(SessionEnded(str(error), code=error.code))
-            raise
         except Outdated as error:
             # The old page would go on, so no alert would report that new pages are no longer tested.
             self._outdated[canary.name] = error

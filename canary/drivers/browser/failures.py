@@ -48,10 +48,6 @@ STATUS = re.compile(r"(?:got HTTP|failed with) (\d{3})\b")
 """How the worker reports the status of a request, and of a websocket handshake."""
 
 
-class BrokenScript(AttachError):
-    """Raised when a new page does not work, and one of its scripts has failed."""
-
-
 class WrongStep(ClientFault):
     """Raised when a step cannot work on any page, so that the chat is not at fault."""
 
@@ -100,11 +96,9 @@ def _attach_error(failure: Failure) -> DriverError:
             return Unauthorized(failure.text, "the page asks for a password: check `user` and the secret")
         case Cause.LIMIT:
             return TooManyLogins(failure.text, code=failure_code(failure))
-        case Cause.SCRIPT:
-            return BrokenScript(failure.text)
         case Cause.NETWORK:
             return _network_error(failure.text)
-        case Cause.PAGE | Cause.BOX_GONE | Cause.PERMISSION:
+        case Cause.PAGE | Cause.SCRIPT | Cause.BOX_GONE | Cause.PERMISSION:
             return AttachError(failure.text)
 
 

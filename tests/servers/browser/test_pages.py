@@ -126,14 +126,13 @@ async def test_an_echo_from_the_server_acknowledges_unless_the_receivers_script_
 
 
 @pytest.mark.long
-async def test_a_broken_release_is_not_hidden_by_the_cache_or_the_old_page(chat):
+async def test_a_broken_release_is_not_hidden_by_the_cache_and_leaves_the_old_page_open(chat):
     async with browsing(chat.config()) as (driver, ann, _), driver.attach(ann) as old:
         chat.script = "start()"
         with pytest.raises(AttachError, match=r"login step 1 .*app.js, line 1: .*start is not defined"):
             async with driver.attach(ann):
                 pass
-        with pytest.raises(SessionEnded, match="start is not defined"):
-            await next_receipt(old)
+        assert old.ending is None
 
 
 @pytest.mark.long
