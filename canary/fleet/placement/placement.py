@@ -4,6 +4,7 @@ from collections.abc import Callable, Collection
 from functools import partial
 from math import inf
 
+import trio
 from msgspec.structs import replace
 
 from canary.events import Fact, Tried
@@ -18,6 +19,9 @@ from canary.judge.turns import STEP_S, TURN_S
 
 UNNOTICED_S = 10.0
 """A balancer may need this long to notice that a node has stopped. Until then, it refuses some sessions."""
+
+HURRIED_STEP_S = 0.05
+"""The pause between two candidates at the start, and in a spot check."""
 
 SECOND_SESSIONS_MAX = 2
 """While an agent spreads its canaries over the nodes, so many may have two sessions at the same time."""
@@ -54,7 +58,7 @@ class Placement:
             occupancy.note_candidate(client, node)
         step = occupancy.step(client, has_ended=is_forced)
         is_spread = client in occupancy.arrived_at
-        is_wanted = not is_spread or self._wants(client, node, step)
+        is_wanted = self._wants(client, node, step)
         match step:
             case Step.OPEN | Step.LEAVE:
                 is_accepted = True
@@ -80,8 +84,11 @@ class Placement:
             if is_wanted:
                 self._searches.note_met(candidate.goal)
             return is_wanted
+        if client not in occupancy.arrived_at:
+            return True
         if step is Step.SEARCH:
-            return occupancy.needs.is_searching(client.canary.shard) or occupancy.loses_nothing(client, node)
+            may_vacate = occupancy.needs.is_searching(client.canary.shard) and not occupancy.has_witness(node)
+            return may_vacate or occupancy.loses_nothing(client, node)
         if self._searches.takes_turns() and not occupancy.has_stayed(client):
             return False
         if occupancy.may_renew_on(client, node):
@@ -115,7 +122,7 @@ class Placement:
             elif step is Step.CLOSE and isinstance(client, ReserveClient):
                 await client.withdraw()
         if occupancy.is_spreading:
-            for client in occupancy.members:
+            for client in occupancy.clients:
                 client.prepare_renewal()
             occupancy.advance(now)
             self._searches.note_vacancies()
@@ -135,10 +142,18 @@ class Placement:
         if not self._is_ready(now):
             return self._candidate is not None or self.doubts_room()
         wanted = (one for one in self._searches.candidates(now) if one.goal in goals)
-        candidates = [one for one in wanted if self._searches.is_promising(one.goal)]
+        candidates = [one for one in wanted if self._searches.is_promising(one.goal, now)]
         if self.has_room():
             any(self._open(candidate, now, lambda _: True) for candidate in candidates)
         return bool(candidates)
+
+    async def try_spare_connections(self) -> None:
+        """Give the outsiders second sessions for a moment, so that these meet a limit before a send does."""
+        reserve = self.occupancy.reserve
+        for outsider in (one for one in self.occupancy.clients if not one.canary.member):
+            if reserve and reserve.serving and outsider.renew_early():
+                while outsider.is_connecting:  # noqa: ASYNC110 - a client has no event for that
+                    await trio.sleep(HURRIED_STEP_S)
 
     def _is_ready(self, now: float) -> bool:
         """Return False while a candidate opens, and for a while after one has failed."""

@@ -15,7 +15,7 @@ from canary.fleet.placement.headroom import Headroom
 from canary.fleet.placement.met import MetNodes
 from canary.fleet.placement.needs import Needs
 from canary.fleet.placement.occupancy import Occupancy
-from canary.fleet.placement.placement import Placement
+from canary.fleet.placement.placement import HURRIED_STEP_S, Placement
 from canary.fleet.placement.rules import Step, step_for
 from canary.fleet.placement.searches import Goal
 from canary.fleet.placement.sends import SendPlacement
@@ -27,9 +27,6 @@ from canary.supervision import isolated, keep_running
 
 PART = "placement"
 """The name under which the supervisor counts the bugs in this package."""
-
-HURRIED_STEP_S = 0.05
-"""The pause between two candidates at the start, and in a spot check."""
 
 AT_START = Goal.ROOM, Goal.ACCOUNT, Goal.SPREAD, Goal.EXPLORE
 
@@ -80,8 +77,8 @@ class Placements:
                 client.placer = placement
             if occupancy.members:
                 self._balanced[placement] = SendPlacement(group, turns, occupancy.step)
-            for client in occupancy.members:
-                client.prepare_renewal()
+                for client in group:
+                    client.prepare_renewal()
 
     def needs_new_session(self, user: Canary, session: Attached) -> bool:
         """Return whether a user of the probes must replace its session."""
@@ -96,6 +93,8 @@ class Placements:
             nursery.start_soon(keep_running, PART, headroom.run)
         with isolated(PART):
             await self._spread()
+            if self._is_check:
+                await self._try_spare_connections()
         for placement in self._balanced:
             placement.occupancy.begin(trio.current_time())
         if self._balanced and self._is_check:
@@ -118,6 +117,14 @@ class Placements:
             # A replaced session would receive the first heartbeats in place of the new one.
             # It polls, because each step also opens the next candidate.
             while self._hurry(*AT_START) or any(one.has_two_sessions for one in self._members()):  # noqa: ASYNC110
+                await trio.sleep(HURRIED_STEP_S)
+
+    async def _try_spare_connections(self) -> None:
+        clients = [client for one in self._spreading() for client in one.occupancy.clients]
+        with trio.move_on_after(SPREAD_S):
+            for placement in self._spreading():
+                await placement.try_spare_connections()
+            while any(one.has_two_sessions for one in clients):  # noqa: ASYNC110
                 await trio.sleep(HURRIED_STEP_S)
 
     async def _keep_visiting(self, nursery: trio.Nursery) -> NoReturn:

@@ -23,6 +23,10 @@ QUICK_TRIES = 4
 HURRIED_TRIES = 12
 """The same at the start and in a spot check, after which that search ends."""
 
+SHIFT_S = 4.0
+"""A spot check opens a candidate after so long without one. With round robin, its regular calls could
+otherwise lead all sends past the same nodes."""
+
 ACCOUNTS_PER_NODE = 5
 """Of accounts that are pinned to nodes, so many for each known node look for a further one."""
 
@@ -99,7 +103,7 @@ class Searches:
         is_quick = goal in (Goal.ROOM, Goal.ACCOUNT, Goal.RENEW) or self._tries[goal] < self._quick_tries
         return is_quick or self.seeks_stopped(goal, now) or now >= self._tried_at[goal] + TURN_S
 
-    def is_promising(self, goal: Goal) -> bool:
+    def is_promising(self, goal: Goal, now: float) -> bool:
         """Return whether a goal is worth another candidate at the start, or in a spot check."""
         occupancy = self._occupancy
         if not occupancy.occupied():
@@ -107,7 +111,7 @@ class Searches:
         if occupancy.census.has_enough is None or goal in (Goal.ROOM, Goal.ACCOUNT):
             return True
         if goal is Goal.EXPLORE:
-            return self._met.may_be_more
+            return self._met.may_be_more or now >= max(self._met.sampled_at, self._tried_at[goal]) + SHIFT_S
         return self._tries[goal] < HURRIED_TRIES * occupancy.node_count and bool(occupancy.vacant())
 
     def seeks_stopped(self, goal: Goal, now: float) -> bool:
@@ -124,6 +128,8 @@ class Searches:
         sharing = [one for one, step in steps.items() if occupied[one.node] > 1 and step is not Step.KEEP]
         if self._reserve and (idle := self._reserve.next_idle()) and self._reserve.is_recalled(idle):
             yield Candidate(Goal.SPREAD, idle, lambda _: True)
+        if (self._tries[Goal.SPREAD] + 1) % self._quick_tries == 0:  # the last try of each series
+            yield from self._making_way()
         spreading = self._changing_accounts if occupancy.pinning.is_pinned else self._spreading
         yield from spreading(sharing, now)
         if unrenewed := next((one for one in free if one in self._unrenewed), None):
@@ -150,6 +156,13 @@ class Searches:
         are_all_placed = not sharing and all(one.node for one in members)
         if (is_awaited or occupancy.vacant()) and are_all_placed and self._met.has_repeated_name:
             yield Candidate(Goal.SPREAD, idle, self._is_free)
+
+    def _making_way(self) -> Iterator[Candidate]:
+        """Move the outsiders off vacant nodes. With least connections, they keep the members away."""
+        vacant = self._occupancy.vacant()
+        for client in self._occupancy.clients:
+            if client.node in vacant:
+                yield Candidate(Goal.SPREAD, client, lambda node: node not in vacant)
 
     def _changing_accounts(self, sharing: Sequence[Client], now: float) -> Iterator[Candidate]:
         """Yield what replaces `_spreading` while each account is pinned to a node."""

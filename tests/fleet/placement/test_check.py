@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from canary.api.spot_check import SpotCheck, beats_for
-from canary.drivers import AttachError
+from canary.drivers import AttachError, SendRefused
 from canary.events import UNKNOWN
 from canary.fleet import Fleet, run_fleet
 from canary.judge.spotcheck import Health
@@ -49,9 +49,17 @@ class BalancedChat(Chat):
     async def close_user(self, user):
         await trio.lowlevel.checkpoint()
 
+    def free_connections(self):
+        return self.sessions_max - sum(map(len, self._world.session_nodes.values()))
+
+    async def send(self, canary, heartbeat):
+        if self.free_connections() < 2:  # a read may have the last one
+            raise SendRefused("HTTP 503")
+        return await super().send(canary, heartbeat)
+
     async def admit(self, canary):
         await trio.sleep(0.05)
-        if sum(map(len, self._world.session_nodes.values())) >= self.sessions_max:
+        if self.free_connections() < 1:
             raise AttachError("HTTP 503")
         return self._world.random.choice(self._world.backends)
 
@@ -67,8 +75,30 @@ class BalancedChat(Chat):
                 nodes.remove(node)
 
 
+class RoundRobinChat(BalancedChat):
+    """Sessions and sends share one rotation, and another call follows each send."""
+
+    turn = 0
+
+    def next_node(self, calls):
+        self.turn += calls
+        return self._world.backends[self.turn % len(self._world.backends)]
+
+    async def admit(self, canary):
+        await trio.sleep(0.05)
+        return self.next_node(1)
+
+    async def send(self, canary, heartbeat):
+        return replace(await super().send(canary, heartbeat), node=self.next_node(2).name)
+
+
 def check(
-    builds: list[Build], line: str, seed: int = 1, names_nodes: bool | None = True, sessions_max: float = inf
+    builds: list[Build],
+    line: str,
+    seed: int = 1,
+    names_nodes: bool | None = True,
+    sessions_max: float = inf,
+    kind: type[BalancedChat] = BalancedChat,
 ) -> Summary:
     config = one_address(line)
     plan = replace(make_plan(config, Random(seed)), probe_rounds=1)  # as `SpotCheck` runs it
@@ -77,7 +107,7 @@ def check(
 
     async def main() -> None:
         world = BalancedWorld(config, Random(seed), clock, builds)
-        chat = world.chats["chat"] = BalancedChat(world, config.shards[0])
+        chat = world.chats["chat"] = kind(world, config.shards[0])
         chat.sessions_max = sessions_max
         chat.names_nodes, offset_s = names_nodes, world.wall() - trio.current_time()
         watch, outputs = watch_of(plan, offset_s, str), [events.append]
@@ -119,6 +149,10 @@ def test_the_verdict_begins_with_what_is_not_covered(nodes, line, names_nodes, h
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("sessions_max", [10, 11, 12])
+@pytest.mark.parametrize("sessions_max", [10, 11, 12, 14])
 def test_a_check_does_not_fail_at_a_limit_that_its_added_canaries_reach(sessions_max):
     assert check([GOOD] * 8, "min_nodes = 3", sessions_max=sessions_max).health is Health.HEALTHY
+
+
+def test_a_check_sends_through_each_node_although_its_calls_are_in_step_with_round_robin():
+    assert check([GOOD] * 4, "min_nodes = 3", kind=RoundRobinChat).health is Health.HEALTHY

@@ -83,6 +83,17 @@ def test_with_least_connections_an_old_node_pages_after_a_scale_up(added):
         assert "s0-2" in next(one.text for one in run.site.internet.alerts if one.incident)
 
 
+@pytest.mark.parametrize("nodes", [4, 5, 8])
+def test_with_least_connections_an_agent_alone_reaches_each_node(nodes):
+    async def script(run: Run) -> None:
+        assert covered(run) == nodes
+
+    chat = ChatShape("balancer", policy="least connections", keys=(f"min_nodes = {nodes}",))
+    for seed in range(3):
+        with simulated(balanced(seed=seed, nodes=nodes, chat=chat), script) as run:
+            assert run.site.internet.alerts == []
+
+
 def test_further_accounts_cover_the_nodes_of_a_balancer_that_chooses_by_user():
     async def script(run: Run) -> None:
         assert covered(run) == 5
