@@ -61,6 +61,8 @@ def false_figures(run: Run, uses: list[Use]) -> Iterator[str]:
                     tests = len(calls) + _unprepared(row.activity, machine, uses, from_at, at)
                     count = Count(tests, sum(not use.kinds for use in calls), 0)
                     read_at = max(until_at - ROUNDING_S, at - ROW_AGE * run.options.evaluate_s)
+                    if row.failed and not any(use.kinds and until_at < use.at < read_at for use in calls):
+                        read_at = until_at - ROUNDING_S  # an open alarm keeps its last failing row
                     least = certain.count_calls(row, shard, calls, from_at, min(known_at, read_at))
                 else:
                     may_be_remote = row.activity is Activity.RECEIVE and len(run.hosts) > 1
