@@ -104,6 +104,11 @@ class Headroom:
         return (has_grown or self._sessions_wanted > 0) and len(self._failures) < FAILURES
 
     @property
+    def pause_s(self) -> float:
+        """The pause after such a candidate has failed. In a test, the closed sessions may still count."""
+        return REACTION_S if self._test else 0.0
+
+    @property
     def excuses_refusal(self) -> bool:
         """Whether the session that was just refused begins a test, whose sessions count in its place."""
         return self._is_check and self._test is None and self._suggests_limit()
@@ -171,6 +176,7 @@ class Headroom:
                 self._apply_limit()
 
     def _ends_doubt_early(self, now: float) -> bool:
+        """Return True if an incident is open, and the latest canary was added `INCIDENT_DOUBT_S` ago."""
         has_waited = self._added > self._harmless and now >= self._grown_at + INCIDENT_DOUBT_S
         return has_waited and bool(self._needs.open_kinds(self._reserve.shard))
 

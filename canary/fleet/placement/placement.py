@@ -165,8 +165,8 @@ class Placement:
 
     def _pause_s(self, client: Client, now: float) -> float:
         """Return the pause after a candidate that has failed."""
-        if self.doubts_room():
-            return 0.0
+        if self._headroom is not None and self._headroom.needs_candidate:
+            return self._headroom.pause_s
         is_restart = self.occupancy.awaits_node(now) and now < self.occupancy.covered_at + UNNOTICED_S
         # The reserve has its own pause. Its attempts do not count, so they must not hold up the others.
         return STEP_S if is_restart or not client.is_serving else TURN_S
