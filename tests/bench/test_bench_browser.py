@@ -10,6 +10,7 @@ from statistics import mean, median
 import pytest
 
 from tests.bench.figures import show
+from tests.bench.measured_agent import cpu_s as own_cpu_s
 from tests.bench.peer import FULL
 from tests.servers.custom.stacks import SocketIo
 from tests.servers.fleet import Fleet, fleet_on
@@ -46,13 +47,16 @@ def test_two_pages(tmp_path):
             time.sleep(WARM_UP_S)
             agent, megabytes = pages.running.process.pid, []
             began_at, began_cpu_s = time.monotonic(), cpu_s(agent)
+            began_own_s = own_cpu_s(agent)
             while time.monotonic() < began_at + 60 * MINUTES:
                 time.sleep(SAMPLE_S)
                 megabytes.append(proportional_bytes(agent) / 1e6)
             share = (cpu_s(agent) - began_cpu_s) / (time.monotonic() - began_at)
+            own_share = (own_cpu_s(agent) - began_own_s) / (time.monotonic() - began_at)
             quarter = max(len(megabytes) // 4, 1)
             growth = mean(megabytes[-quarter:]) / mean(megabytes[quarter : 2 * quarter])
             show("two pages: share of a core", [100 * share], 15, "%")
+            show("two pages: share of a core without Chromium and Playwright", [100 * own_share], unit="%")
             show("two pages: most memory", [max(megabytes)], 1000, "MB", f"mean {mean(megabytes):.0f} MB")
             show("two pages: memory in the last quarter of the time, against the second", [growth], 1.05)
             added_us = latency_us(pages) - latency_us(peer)

@@ -10,7 +10,6 @@ import signal
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
-from itertools import pairwise
 from pathlib import Path
 
 import httpx
@@ -28,8 +27,9 @@ from tests.support.proving import canary_running, wait_until
 NODES, REGIONS = 3, 2
 HOSTS_IN_NETWORK = 250
 WINDOW_S, WARM_UP_S = (30.0, 60.0) if FULL else (3.0, 3.0)
-MEMORY_AT_S = [float(at) for at in os.environ.get("CANARY_BENCH_MEMORY_S", "0 90" if FULL else "0 6").split()]
-"""When the memory is measured, in seconds after all canaries have connected."""
+WORKED_S = float(os.environ.get("CANARY_BENCH_MEMORY_S", "90" if FULL else "6"))
+"""When the memory of working canaries is measured, in seconds after all have connected."""
+START_MAX_S = 600.0
 
 pytestmark = pytest.mark.bench
 
@@ -73,7 +73,7 @@ def fleet_running(shards: int, folder: Path, period: str = "1s", has_tls: bool =
     with canary_running(
         *words, "--listen", "127.0.31.1:9464", out=folder / "events", environ=environ
     ) as agent:
-        wait_until(lambda: int(httpx.get(published, trust_env=False).json()), 120.0)
+        wait_until(lambda: int(httpx.get(published, trust_env=False).json()), START_MAX_S)
         yield agent.process.pid
         assert agent.end(signal.SIGTERM) == 0
     judged = verdicts(folder / "journal")
@@ -101,11 +101,12 @@ def canaries_of(shards: int) -> int:
     return shards * NODES * (REGIONS + 1)  # one outsider for each node
 
 
-def memories(shards: int, folder: Path, certificates: Path | None) -> list[tuple[int, int]]:
-    """Return the memory of an agent and of the peer, in bytes, at each of the times `MEMORY_AT_S`.
+def memories(
+    shards: int, folder: Path, certificates: Path | None, period: str, at_s: float
+) -> tuple[int, int]:
+    """Return the memory of an agent and of the peer, in bytes, `at_s` after all canaries have connected.
 
-    The peer has a connection for each canary, which gets as many heartbeats as that canary. The schedule is slow, so that the result
-    does not depend on whether the machine can judge thousands of deliveries a second.
+    The peer has a connection for each canary, which gets as many heartbeats as that canary.
     """
     has_tls = certificates is not None
     url = f"https://{hosts(1)[0]}:{TLS_PORT}" if has_tls else f"http://{hosts(1)[0]}:{PORT}"
@@ -114,22 +115,28 @@ def memories(shards: int, folder: Path, certificates: Path | None) -> list[tuple
         bare_clients_running(url, shards * NODES * REGIONS, channels=("canary:s0", "canary:s0-2")) as members,
         bare_clients_running(url, shards * NODES, channels=()) as outsiders,
     ):
-        found = []
         idle_bytes = memory_bytes(members.pid, outsiders.pid)
-        with fleet_running(shards, folder, "5s", has_tls) as pid:
-            wait_until(lambda: len(os.listdir(f"/proc/{pid}/fd")) > canaries_of(shards), 120.0)
-            for before_s, at_s in pairwise([0.0, *MEMORY_AT_S]):
-                # A single shard stands for the memory without canaries, which does not grow.
-                time.sleep(at_s - before_s if shards > 1 else min(at_s - before_s, 10.0))
-                found.append(
-                    (memory_bytes(pid), memory_bytes(members.pid, outsiders.pid) if at_s else idle_bytes)
-                )
-    return found
+        with fleet_running(shards, folder, period, has_tls) as pid:
+            wait_until(lambda: len(os.listdir(f"/proc/{pid}/fd")) > canaries_of(shards), START_MAX_S)
+            # A single shard stands for the memory without canaries, which does not grow.
+            time.sleep(at_s if shards > 1 else min(at_s, 10.0))
+            return memory_bytes(pid), memory_bytes(members.pid, outsiders.pid) if at_s else idle_bytes
 
 
+@pytest.mark.parametrize(
+    ("period", "at_s", "bar"),
+    [
+        # On a slow machine, the first canaries would do a minute of work before the last one has connected.
+        pytest.param("60s", 0.0, Guard(1.8), id="start"),
+        # A working canary has a second connection for its lookups.
+        pytest.param("5s", WORKED_S, Guard(2.3), id="working"),
+    ],
+)
 @pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "tls"])
 @pytest.mark.long
-def test_memory_of_a_canary(has_tls: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_memory_of_a_canary(
+    has_tls: bool, period: str, at_s: float, bar: float, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The difference between a large fleet and a single shard, so that the memory of Python and its modules does not count."""
     large = 222 if FULL else 20
     if has_tls:
@@ -138,13 +145,12 @@ def test_memory_of_a_canary(has_tls: bool, tmp_path: Path, monkeypatch: pytest.M
         monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "authority.pem"))
         for host in hosts(large):
             authority.issue_cert(host).private_key_and_cert_chain_pem.write_to_path(tmp_path / f"{host}.pem")
+    certificates = tmp_path if has_tls else None
     few, many = (
-        memories(shards, tmp_path / f"{shards}", tmp_path if has_tls else None) for shards in (1, large)
+        memories(shards, tmp_path / f"{shards}", certificates, period, at_s) for shards in (1, large)
     )
     more = canaries_of(large) - canaries_of(1)
-    for at_s, small, big in zip(MEMORY_AT_S, few, many, strict=True):
-        mine, peer = ((after - before) / more / 1024 for before, after in zip(small, big, strict=True))
-        case = f"memory of each of {canaries_of(large)} canaries{' with TLS' if has_tls else ''} after {at_s:g} s"
-        show(case, [mine], unit="kB")
-        bar = Guard(2.3 if at_s else 1.8)  # later, a canary has a second connection for its lookups
-        show(f"{case}, against websockets.trio", [mine / peer], bar, note=f"{peer:.0f} kB")
+    mine, peer = ((after - before) / more / 1024 for before, after in zip(few, many, strict=True))
+    case = f"memory of each of {canaries_of(large)} canaries{' with TLS' if has_tls else ''} after {at_s:g} s"
+    show(case, [mine], unit="kB")
+    show(f"{case}, against websockets.trio", [mine / peer], bar, note=f"{peer:.0f} kB")
