@@ -6,14 +6,14 @@ from msgspec.structs import replace
 from canary.events import Incident, Rate, RowAlarm, Rule, Scope
 from canary.judge.place.place import incident_place
 from canary.judge.results.leading import leading_row
-from canary.judge.results.rows import summed
+from canary.judge.results.rows import stated_rows
 
 
 def decode_incident(body: bytes) -> Incident:
     incident = msgspec.json.decode(body, type=Incident)
     if incident.resolved_wall is None:  # the next run locates it from its own tests
         return incident
-    row = leading_row(summed(one.worst if incident.has_stopped else one.recent for one in incident.measured))
+    row = leading_row(stated_rows(incident))
     if row is None or row.node is None or row.alarm is not RowAlarm.OWN or _has_place(incident):
         return incident
     ends = ["sender"] * row.node.is_sender + ["receiver"] * row.node.is_receiver or ["receiver"]

@@ -53,7 +53,7 @@ from canary.judge.bugs import OnBug, raise_bug
 from canary.judge.crashes import Crashes
 from canary.judge.detector.baseline import Baseline
 from canary.judge.incident.incidents import Incidents
-from canary.judge.incident.measuring.meter import Measuring
+from canary.judge.incident.measuring.heartbeats import Measuring
 from canary.judge.incident.owner import Owner
 from canary.judge.incident.paths import Paths
 from canary.judge.incident_ids import NewId

@@ -39,7 +39,8 @@ from canary.judge.incident.changes import changes_between
 from canary.judge.incident.course import RECOUNTED, Doubts, Schedule
 from canary.judge.incident.history import Results, TrialHistory, single_results, source_of
 from canary.judge.incident.lookups import LookupResults
-from canary.judge.incident.measuring.meter import Measuring, Meter
+from canary.judge.incident.measuring.heartbeats import Measuring
+from canary.judge.incident.measuring.meter import Meter
 from canary.judge.incident.open_incident import OpenIncident
 from canary.judge.incident.ownership import better_owner, owner_of_alarm
 from canary.judge.incident.paths import Paths

@@ -41,7 +41,7 @@ from canary.judge.place.suspects import (
     properties_of,
 )
 from canary.judge.results.leading import TESTS_MIN, leading_row
-from canary.judge.results.rows import ACTIVITIES, summed
+from canary.judge.results.rows import ACTIVITIES, stated_rows
 
 _AT_ONE_NODE = (Aspect.SEND, Aspect.SESSION, Aspect.CONNECT, Aspect.READ)
 
@@ -158,7 +158,7 @@ def incident_place(incident: Incident) -> Place:
 def _delivery_place(incident: Incident) -> Place:
     if is_down(incident):
         return Place(down=tuple(incident.down_nodes), is_chat_down=True)
-    rows = summed(one.worst if incident.has_stopped else one.recent for one in incident.measured)
+    rows = stated_rows(incident)
     place = scope_place(incident.scope, incident.kind, incident.topology, rows, incident.pattern)
     down = () if incident.down_shards else tuple(incident.down_nodes)
     lost = _lost_nodes(incident, rows) if not place.nodes and incident.topology.is_balanced else ()

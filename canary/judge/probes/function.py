@@ -38,7 +38,7 @@ from canary.events import (
 )
 from canary.judge.batches import Batch, flat
 from canary.judge.incident.incidents import Incidents
-from canary.judge.incident.measuring.meter import Measuring
+from canary.judge.incident.measuring.heartbeats import Measuring
 from canary.judge.incident.owner import Owner
 from canary.judge.ledger import Ledger
 from canary.judge.pager import Pager, earliest

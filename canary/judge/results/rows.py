@@ -114,10 +114,17 @@ def row_of(
     row = replace(row, is_exact=is_exact(results))
     late = [one for one in failed if one.failed is Kind.LATE and row.hurts]
     timed = slow if row.state is RowState.SLOW else late or [one for one in results if not one.failed]
-    latencies_s = [one.latency_s for one in timed if one.latency_s is not None]
-    latency_s = median(latencies_s) if latencies_s else None
     rates = path_rates(row, locating or results)
-    return replace(row, latency_s=latency_s, node=common_node(rates), node_pairs=_node_pairs(rates))
+    return replace(row, latency_s=median_s(timed), node=common_node(rates), node_pairs=_node_pairs(rates))
+
+
+def median_s(results: Iterable[Result]) -> float | None:
+    latencies_s = [one.latency_s for one in results if one.latency_s is not None]
+    return median(latencies_s) if latencies_s else None
+
+
+def count_affected(results: Iterable[Result]) -> int:
+    return sum(one.is_affected for one in results)
 
 
 def is_exact(results: Iterable[Result]) -> bool:
@@ -198,6 +205,11 @@ def summed(lists: Iterable[Sequence[ResultRow]]) -> tuple[ResultRow, ...]:
     rows = [row for one in lists for row in one]
     by_activity = ([row for row in rows if row.activity is activity] for activity in Activity)
     return tuple(_sum(same) for same in by_activity if same)
+
+
+def stated_rows(failure: FailureRecord) -> tuple[ResultRow, ...]:
+    """Return the rows of all its shards: the latest, or the worst if it has stopped."""
+    return summed(one.worst if failure.has_stopped else one.recent for one in failure.measured)
 
 
 def _sum(rows: Sequence[ResultRow]) -> ResultRow:

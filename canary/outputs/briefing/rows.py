@@ -27,7 +27,7 @@ from canary.events import (
     RowState,
 )
 from canary.judge.results.leading import leading_row
-from canary.judge.results.rows import ACTIVITIES, alarmed_kinds, summed
+from canary.judge.results.rows import ACTIVITIES, alarmed_kinds, stated_rows
 from canary.outputs.briefing.wordings import WORDINGS, code_text, latency_text
 from canary.outputs.text import one_line, quoted
 
@@ -82,7 +82,7 @@ def result_rows(incident: Incident) -> tuple[ResultRow, ...]:
 
     A kind of failure that has an alarm is never missing from them, even if it has no figures.
     """
-    measured = summed(one.worst if incident.has_stopped else one.recent for one in incident.measured)
+    measured = stated_rows(incident)
     if not isinstance(incident.subject, FailingDelivery):
         return measured
     # A failure may have left for an incident of its own.

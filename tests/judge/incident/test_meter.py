@@ -31,7 +31,8 @@ from canary.events import (
     Verdict,
 )
 from canary.judge.incident.history import TrialHistory
-from canary.judge.incident.measuring.meter import Measuring, Meter
+from canary.judge.incident.measuring.heartbeats import Measuring
+from canary.judge.incident.measuring.meter import Meter
 from canary.judge.incident.plain import blank_failure
 from canary.judge.timeline import Timeline
 

@@ -36,7 +36,7 @@ def call_tests(
         last_round = [one for one in calls if has_alarm and one.at > calls[-1].at - ROUND_S]
         failed_last = sorted([*latest.values(), *last_round], key=lambda one: (bool(one.error), one.at))
         calls = sorted({one.canary: one for one in failed_last}.values(), key=lambda one: one.at)
-    return [_result(one, _node_of(one, timeline, shard)) for one in calls]
+    return [call_result(one, _node_of(one, timeline, shard)) for one in calls]
 
 
 def session_tests(
@@ -66,7 +66,7 @@ def _node_of(call: Tried, timeline: Timeline, shard: str) -> str:
     return answering_node(call, timeline.nodes[shard])
 
 
-def _result(call: Tried, node: str) -> Result:
+def call_result(call: Tried, node: str = UNKNOWN) -> Result:
     result = Result(call.began_at, call.at, call.canary, sender_node=node, receiver_node=node)
     if call.error and not call.is_slow:
         return result._replace(failed=CALL_RULES[call.aspect].kind, code=call.code, reason=call.error)

@@ -1,37 +1,43 @@
 """Reads the tests of the rows send and receive from the record."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from functools import cache, partial
 from math import inf
 from operator import attrgetter
+from typing import NamedTuple
 
+from canary.config import Heartbeats
 from canary.events import Aspect, Kind, Live, Route, Verdict
 from canary.judge.availability import period_at
 from canary.judge.crossings import Crossings
 from canary.judge.incident.history import TrialHistory, TrialRecord
-from canary.judge.results.rows import Result
+from canary.judge.results.rows import Result, count_affected
 from canary.judge.timeline import Gap, Timeline
 
-SlowBound = Callable[[str, Route], float]
-"""Returns the latency above which a delivery on this shard and route is slow, in seconds."""
+PROBE_ROUND_S = 1.0
+"""The probes of one round are due within this time, whatever their pace."""
+
+
+class Measuring(NamedTuple):
+    """What a meter must know about its tests."""
+
+    slow_bound_s: Callable[[str, Route], float] = lambda shard, route: inf
+    """Returns the latency above which a delivery on this shard and route is slow, in seconds."""
+    shards_with_history: Collection[str] = ()
+    is_of_probes: bool = False
 
 
 class HeartbeatTests:
     """The tests of one shard at one moment. Each method takes the earliest due time."""
 
     def __init__(
-        self,
-        history: TrialHistory,
-        timeline: Timeline,
-        shard: str,
-        round_s: float,
-        deadline_s: float,
-        slow_bound_s: SlowBound,
+        self, history: TrialHistory, timeline: Timeline, shard: str, timing: Heartbeats, measuring: Measuring
     ) -> None:
-        self.history, self.timeline, self.shard, self.deadline_s = history, timeline, shard, deadline_s
-        self.round_s = round_s
+        self.history, self.timeline, self.shard = history, timeline, shard
+        self.period_s, self.deadline_s = timing.period_s, timing.deadline_s
+        self.round_s = PROBE_ROUND_S if measuring.is_of_probes else self.period_s * timeline.stretch([shard])
         """Each sender has one turn in this time."""
-        self._slow_bound_s = cache(partial(slow_bound_s, shard))
+        self._slow_bound_s = cache(partial(measuring.slow_bound_s, shard))
         self.silences = [one for one in timeline.gaps[shard] if one.first.is_silent and one.canary.member]
 
     def records(self, aspect: Aspect, from_at: float) -> list[TrialRecord]:
@@ -91,7 +97,7 @@ class HeartbeatTests:
         if not stalled:
             return ordered
         unbiased = [one for one in ordered if period_at(one.due_at, self.round_s) not in stalled]
-        return unbiased if any(one.is_affected for one in unbiased) else ordered
+        return unbiased if count_affected(unbiased) else ordered
 
     def _covers(self, silence: Gap, record: TrialRecord) -> bool:
         until_at = min([*silence.attempts_at[:1], silence.until_at])

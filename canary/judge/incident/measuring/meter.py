@@ -1,8 +1,7 @@
 """Sets the rows and the shares of a failure."""
 
 from collections import defaultdict, deque
-from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence
 from functools import partial
 from math import inf
 from statistics import median
@@ -25,28 +24,13 @@ from canary.events import (
 )
 from canary.judge.incident.history import TrialHistory
 from canary.judge.incident.measuring.deliveries import due_deliveries, probe_results
-from canary.judge.incident.measuring.heartbeats import HeartbeatTests, SlowBound
+from canary.judge.incident.measuring.heartbeats import PROBE_ROUND_S, HeartbeatTests, Measuring
 from canary.judge.incident.measuring.reading import NO_ROW, Due, Reading
 from canary.judge.incident.measuring.window import LATE_MARGIN, ROUNDING_S
-from canary.judge.results.rows import (
-    Alarms,
-    alarmed_kinds,
-)
+from canary.judge.results.rows import Alarms, alarmed_kinds
 from canary.judge.timeline import Timeline
 
-PROBE_ROUND_S = 1.0
-"""The probes of one round are due within this time, whatever their pace."""
-
 FAULTY_BUILDS_KEPT = 20
-
-
-@dataclass(frozen=True, slots=True)
-class Measuring:
-    """What a meter must know about its tests."""
-
-    slow_bound_s: SlowBound = lambda shard, route: inf
-    shards_with_history: Collection[str] = ()
-    is_of_probes: bool = False
 
 
 class Meter:
@@ -75,7 +59,7 @@ class Meter:
         for shard in failure.shards:
             reading = self._reading(failure, others, shard, changed_at, now)
             read = partial(probe_results if is_of_probes else due_deliveries, reading.tests, failure)
-            reading.count_due(due[shard], read, self._heartbeats.of(shard).period_s)
+            reading.count_due(due[shard], read)
         shards = [due[shard] for shard in failure.shards]
         carried_mean, carried_worst = self._carried.get(failure.id, (Rate(0, 0), Rate(0, 0)))
         current, worst = _rate(one.now for one in shards), _rate(one.worst for one in shards)
@@ -110,10 +94,8 @@ class Meter:
         results = {one.shard: one for one in failure.measured}
         gone = failure.recovering.gone_builds if failure.recovering else ()
         for shard in failure.shards:
-            reading, faulty = (
-                self._reading(failure, others, shard, changed_at, now),
-                self._faulty_builds[shard],
-            )
+            reading = self._reading(failure, others, shard, changed_at, now)
+            faulty = self._faulty_builds[shard]
             faulty += [one for one in gone if one not in faulty]
             if not failure.has_stopped:
                 before = results.get(shard, ShardResults(shard, (), ()))
@@ -141,12 +123,8 @@ class Meter:
         self._due.pop(failure, None)
 
     def _tests(self, shard: str) -> HeartbeatTests:
-        round_s = self._heartbeats.of(shard).period_s * self._timeline.stretch([shard])
-        round_s = PROBE_ROUND_S if self._measuring.is_of_probes else round_s
-        deadline_s = self._heartbeats.of(shard).deadline_s
-        return HeartbeatTests(
-            self._history, self._timeline, shard, round_s, deadline_s, self._measuring.slow_bound_s
-        )
+        timing = self._heartbeats.of(shard)
+        return HeartbeatTests(self._history, self._timeline, shard, timing, self._measuring)
 
     def _reading(
         self,

@@ -1,10 +1,9 @@
 """One reading of the meter: the rows and the due deliveries of one failure on one shard."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
-from statistics import median
 
 from msgspec.structs import replace
 
@@ -20,7 +19,13 @@ from canary.events import (
     RowState,
     ShardResults,
 )
-from canary.judge.incident.measuring.calls import CALLS_S, call_tests, session_tests, suspect_nodes
+from canary.judge.incident.measuring.calls import (
+    CALLS_S,
+    call_result,
+    call_tests,
+    session_tests,
+    suspect_nodes,
+)
 from canary.judge.incident.measuring.deliveries import Mean
 from canary.judge.incident.measuring.heartbeats import HeartbeatTests
 from canary.judge.incident.measuring.weights import evenly
@@ -36,7 +41,17 @@ from canary.judge.incident.measuring.window import (
     senders,
 )
 from canary.judge.results.leading import Stretch, is_worse, row_of_alarm, worst_rows
-from canary.judge.results.rows import ACTIVITIES, NODE_PAIRS_MAX, Alarms, Result, is_exact, row_of, send_share
+from canary.judge.results.rows import (
+    ACTIVITIES,
+    NODE_PAIRS_MAX,
+    Alarms,
+    Result,
+    count_affected,
+    is_exact,
+    median_s,
+    row_of,
+    send_share,
+)
 from canary.judge.timeline import restarts
 
 USUAL_S = 60.0
@@ -121,7 +136,7 @@ class Reading:
             replace(row, kinds=again.kinds, latency_s=again.latency_s) if again.failed == row.failed else row
         )
 
-    def count_due(self, due: Due, read: Callable[[float], list[Result]], period_s: float) -> None:
+    def count_due(self, due: Due, read: Callable[[float], list[Result]]) -> None:
         """Update `due`. `read` returns the deliveries that were due from a time on."""
         deadline_s = self.tests.deadline_s
         last_at = (self._failure.last_failure_wall or inf) - self._offset_s
@@ -133,19 +148,18 @@ class Reading:
                 return
         results = read(min(mean_from_at, self._read_from_at(due.now)))
         until_at = min(last_at + self._round_s, decided_at(results, self._now, deadline_s))
-        final_at = max(
-            self._now - deadline_s - FINAL_S, (self.tests.history.complete_from_at + self._now) / 2
-        )
+        half_kept_at = (self.tests.history.complete_from_at + self._now) / 2
+        final_at = max(self._now - deadline_s - FINAL_S, half_kept_at)
         due.mean.count(self._evenly(results), mean_from_at, until_at, final_at, self._round_s)
-        has_failed = any(one.failed for one in results)
+        has_failed = count_affected(results) > 0
         if self._failure.has_stopped or (window := self._window(results, due.now, has_failed)) is None:
             return
         counted = self._evenly(window.results)
-        failed = sum(bool(one.failed) for one in counted)
+        failed = count_affected(counted)
         row = ResultRow(Activity.RECEIVE, RowState.FAILING, len(counted), failed, is_exact=is_exact(counted))
         row = self._dated(replace(row, alarm=RowAlarm.OWN if failed else RowAlarm.NONE), window)
         # An old share would lower that of the agents which can still measure.
-        if window.is_partial or window.until_at < self._now - 2 * (deadline_s + period_s):
+        if window.is_partial or window.until_at < self._now - 2 * (deadline_s + self.tests.period_s):
             due.now = NO_ROW
             return
         if failed or not row.tests or not due.now.failed:
@@ -161,7 +175,7 @@ class Reading:
         from_at = max(self._since_at - self._round_s, self._now - CALLS_S[1])
         sessions = session_tests(self._timeline, self._shard, from_at, has_alarm, self._now)
         # Most attempts are made by the canaries that have no session, so their share would be too high.
-        if any(one.failed for one in sessions) and (has_alarm or Kind.UNCONNECTABLE not in self._alarms.own):
+        if count_affected(sessions) and (has_alarm or Kind.UNCONNECTABLE not in self._alarms.own):
             return self._row_of_clients(Activity.CONNECT, Window(sessions, from_at, self._now))
         return self._call_row(Activity.CONNECT, Aspect.CONNECT, before)
 
@@ -170,7 +184,7 @@ class Reading:
         has_alarm, since_at = self._has_alarm(activity), self._since_at - self._round_s
         results = call_tests(calls, self._timeline, self._shard, since_at, has_alarm, self._now)
         healthy = (one for one in calls if one.at < self._onset_at and not one.error)
-        usual_s = before.usual_s if before else _median(one.at - one.began_at or None for one in healthy)
+        usual_s = before.usual_s if before else median_s(map(call_result, healthy))
         # Calls are too rare to show a mild slowdown by themselves. A slowdown reorders a few messages.
         is_slowdown = self._alarms.own - {Kind.REORDERED} == {Kind.LATE}
         least_s = self._tolerated_s if is_slowdown else self.tests.deadline_s
@@ -207,18 +221,15 @@ class Reading:
         freezes = sum(one.until_at >= recent_at for one in self.tests.silences)
         if (window := self._window(results, before or NO_ROW, has_alarm or freezes > 1)) is None:
             return before or NO_ROW
-        row = self._dated(
-            row_of(activity, self._evenly(window.results), self._alarms, window.results), window
-        )
+        counted = self._evenly(window.results)
+        row = self._dated(row_of(activity, counted, self._alarms, locating=window.results), window)
         if activity is Activity.RECEIVE and row.state is RowState.SLOW:
             row = replace(row, send_share=send_share(window.results, self.tests.sends(window.from_at)))
         return replace(row, usual_s=usual_s)
 
     def _usual_s(self, read: Callable[[float], list[Result]]) -> float | None:
         results = read(self._onset_at - max(USUAL_S, 3 * self._round_s))
-        return _median(
-            one.latency_s for one in results if one.due_at < self._onset_at and not one.is_affected
-        )
+        return median_s(one for one in results if one.due_at < self._onset_at and not one.is_affected)
 
     def _read_from_at(self, before: ResultRow | None) -> float:
         """Return the earliest due time that the next window needs. A window only moves forward."""
@@ -233,16 +244,15 @@ class Reading:
             recent_window, results, round_s=self._round_s, has_alarm=has_alarm, scaled_at=scaled_at
         )
         window = between(self._changed_at, until_at)
-        is_partial = until_at < self._changed_at + self._round_s and senders(window.results) != senders(
-            results
-        )
+        lacks_senders = senders(window.results) != senders(results)
+        is_partial = until_at < self._changed_at + self._round_s and lacks_senders
         if is_partial and (first := first_round(results, self._changed_at)):
             window, is_partial = first, False
         if has_alarm and before.alarm is RowAlarm.OWN and before.until_wall >= self._failure.since_wall:
             return None if is_partial or window.may_span_repair else window
-        if is_partial or (has_alarm and not window.has_failure):
+        if is_partial or (has_alarm and not count_affected(window.results)):
             window = between(self._since_at, until_at)
-        if has_alarm and not window.has_failure:
+        if has_alarm and not count_affected(window.results):
             window = between(self._since_at, self._now)
         return window._replace(is_partial=is_partial)
 
@@ -253,7 +263,7 @@ class Reading:
 
     def _without_restarts(self, activity: Activity, results: list[Result]) -> list[Result]:
         """Leave out the failed calls that a restart explains. An alarm shows that it does not."""
-        if self._has_alarm(activity) or not self._timeline.gaps[self._shard]:
+        if self._has_alarm(activity):
             return results
         is_by_restart = partial(restarts.is_by_restart, self._timeline, now=self._now)
         return [
@@ -266,11 +276,6 @@ class Reading:
         return replace(
             row, from_wall=window.from_at + self._offset_s, until_wall=window.until_at + self._offset_s
         )
-
-
-def _median(latencies_s: Iterable[float | None]) -> float | None:
-    known = [one for one in latencies_s if one is not None]
-    return median(known) if known else None
 
 
 def _untested(row: ResultRow) -> ResultRow:

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Sequence
 from functools import cache
 
-from canary.judge.results.rows import Result
+from canary.judge.results.rows import Result, count_affected
 from canary.judge.timeline.timeline import Placement
 
 
@@ -38,4 +38,4 @@ def evenly(results: Sequence[Result], placements: Sequence[Placement]) -> Sequen
         return surplus_in(number).isdisjoint((test.sender, test.canary))
 
     counted = list(filter(is_counted, results))
-    return counted if 0 < sum(one.is_affected for one in counted) < len(counted) else results
+    return counted if 0 < count_affected(counted) < len(counted) else results

@@ -6,7 +6,7 @@ from math import inf
 from typing import NamedTuple
 
 from canary.events import Kind
-from canary.judge.results.rows import Result
+from canary.judge.results.rows import Result, count_affected
 
 SHORTEST_S, USUAL_LONGEST_S, LONGEST_S = 6.0, 60.0, 600.0
 
@@ -33,13 +33,9 @@ class Window(NamedTuple):
     """True if some senders have had no turn yet."""
 
     @property
-    def has_failure(self) -> bool:
-        return any(one.is_affected for one in self.results)
-
-    @property
     def may_span_repair(self) -> bool:
         """True if each round has had a failure, except the last ones. These would lower the share."""
-        failed = [any(one.is_affected for one in tests) for tests in _latest_rounds(self.results)]
+        failed = [count_affected(tests) > 0 for tests in _latest_rounds(self.results)]
         return failed == sorted(failed) and STEADY_ROUNDS <= sum(failed) < len(failed)
 
 
@@ -77,7 +73,7 @@ def recent_window(
     for edge, neighbour in ((-1, -2), (0, 1)):
         is_partial = len(rounds) > 1 and len(senders(rounds[edge])) < len(senders(rounds[neighbour]))
         rest = (one for tests in rounds if tests is not rounds[edge] for one in tests)
-        if is_partial and any(one.is_affected for one in rest):
+        if is_partial and count_affected(rest):
             del rounds[edge]
     chosen = [one for tests in rounds for one in tests][::-1]
     return _window_of(chosen) if chosen else Window((), since_at, until_at)
