@@ -2,7 +2,6 @@
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence, Set
-from statistics import median
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -26,13 +25,13 @@ from canary.events import (
 from canary.judge.incident.scope import rates_of
 from canary.judge.place.evident import Path, common_node
 from canary.judge.results.leading import IRREVERSIBLE, harm_within_row
+from canary.judge.results.result import Result, is_exact, median_s
 
 NOTABLE_SHARE = 0.1
 """From this share on, a row is failing or slow although the detector has no alarm for it."""
 
 NODE_PAIRS_MAX = 32
 
-EXACT_ROUNDS = 4
 
 _KINDS = {
     Activity.CONNECT: (Kind.DETACHED, Kind.UNCONNECTABLE),
@@ -50,29 +49,6 @@ _KINDS = {
 }
 ACTIVITIES = {kind: activity for activity, kinds in _KINDS.items() for kind in kinds}
 """The row in which each kind of failure is shown."""
-
-
-class Result(NamedTuple):
-    """One test."""
-
-    due_at: float
-    at: float
-    """When its result was first known."""
-    canary: str
-    """The canary that has made the call, or had to receive the heartbeat."""
-    failed: Kind | None = None
-    latency_s: float | None = None
-    is_slow: bool = False
-    code: ErrorCode | None = None
-    reason: str = ""
-    sender_node: str = UNKNOWN
-    receiver_node: str = UNKNOWN
-    sender: str = ""
-    """The canary that has sent the heartbeat."""
-
-    @property
-    def is_affected(self) -> bool:
-        return self.failed is not None or self.is_slow
 
 
 class Alarms(NamedTuple):
@@ -116,22 +92,6 @@ def row_of(
     timed = slow if row.state is RowState.SLOW else late or [one for one in results if not one.failed]
     rates = path_rates(row, locating or results)
     return replace(row, latency_s=median_s(timed), node=common_node(rates), node_pairs=_node_pairs(rates))
-
-
-def median_s(results: Iterable[Result]) -> float | None:
-    latencies_s = [one.latency_s for one in results if one.latency_s is not None]
-    return median(latencies_s) if latencies_s else None
-
-
-def count_affected(results: Iterable[Result]) -> int:
-    return sum(one.is_affected for one in results)
-
-
-def is_exact(results: Iterable[Result]) -> bool:
-    """Return `ResultRow.is_exact` for these tests."""
-    counts = Counter((one.sender, one.canary, one.is_affected) for one in results)
-    routes, rounds = {key[:2] for key in counts}, set(counts.values())
-    return len(routes) == len(counts) and len(rounds) == 1 and min(rounds) >= EXACT_ROUNDS
 
 
 def _in_order(counts: Counter[Kind], tests: int, alarmed: Set[Kind]) -> tuple[tuple[Kind, int], ...]:
@@ -188,16 +148,6 @@ def path_rates(row: ResultRow, results: Iterable[Result]) -> dict[Path, Rate]:
 def _node_pairs(rates: Mapping[Path, Rate]) -> tuple[Path, ...]:
     often = (path for path, rate in rates.items() if rate.missed >= 2 and rate.share >= NOTABLE_SHARE)
     return tuple(sorted(path for path in often if UNKNOWN not in path))[:NODE_PAIRS_MAX]
-
-
-def send_share(deliveries: Iterable[Result], sends: Iterable[Result]) -> float | None:
-    """Return `ResultRow.send_share` for the slow ones of `deliveries`."""
-    sends_s = {(one.sender, one.due_at): one.latency_s for one in sends}
-    before_s = total_s = 0.0
-    for one in deliveries:
-        if one.is_slow and one.latency_s and (send_s := sends_s.get((one.sender, one.due_at))) is not None:
-            before_s, total_s = before_s + min(send_s, one.latency_s), total_s + one.latency_s
-    return before_s / total_s if total_s else None
 
 
 def summed(lists: Iterable[Sequence[ResultRow]]) -> tuple[ResultRow, ...]:

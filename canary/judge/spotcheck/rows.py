@@ -31,7 +31,8 @@ from canary.judge.failures import failures, route_failures
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.place.evident import REPEATS, evident_scope
 from canary.judge.results.leading import leading_row
-from canary.judge.results.rows import ACTIVITIES, Alarms, Result, path_rates, row_of
+from canary.judge.results.result import Result
+from canary.judge.results.rows import ACTIVITIES, Alarms, path_rates, row_of
 from canary.judge.spotcheck.collect import of_type
 from canary.judge.spotcheck.result import ARRIVED, JUDGED, Health, SpotCheckResult
 from canary.judge.spotcheck.slowdowns import Slowdown
@@ -78,7 +79,7 @@ def spot_rows(
 
 
 def _test(canary: str, failed: Kind | None = None, reason: str = "", code: ErrorCode | None = None) -> Result:
-    return Result(0.0, 0.0, canary, failed, code=code, reason=reason)  # a check counts all, so needs no times
+    return Result(0.0, 0.0, CanaryName(canary), failed, code=code, reason=reason)  # a check needs no times
 
 
 def _sessions(result: SpotCheckResult, events: Sequence[Event]) -> list[Result]:

@@ -6,7 +6,8 @@ from msgspec.structs import replace
 from canary.events import Activity, CommonNode, ErrorClass, ErrorCode, Kind, ResultRow, RowAlarm, RowState
 from canary.judge.incident.measuring.window import recent_window
 from canary.judge.results.leading import Stretch, leading_row, row_of_alarm, worst_rows
-from canary.judge.results.rows import ACTIVITIES, Alarms, Result, row_of, summed
+from canary.judge.results.result import Result
+from canary.judge.results.rows import ACTIVITIES, Alarms, row_of, summed
 
 NODES = ("n1", "n2", "n3")
 BAD_GATEWAY = ErrorCode(ErrorClass.HTTP_STATUS, 502)

@@ -6,7 +6,7 @@ import pytest
 
 from canary.events import Kind
 from canary.judge.incident.measuring.weights import evenly
-from canary.judge.results.rows import Result, is_exact
+from canary.judge.results.result import Result, is_exact
 from canary.judge.timeline.timeline import Placement
 
 UNEVEN = {"a": "n1", "b": "n1", "c": "n2"}

@@ -6,7 +6,7 @@ from canary.events import UNKNOWN, Kind, LostNode, Tried
 from canary.judge.incident.diagnosis import last_stretch
 from canary.judge.ledger.calls import CALL_RULES
 from canary.judge.ledger.reached import answering_node
-from canary.judge.results.rows import Result
+from canary.judge.results.result import Result
 from canary.judge.timeline import Timeline, restarts
 
 CALLS_S = (30.0, 60.0)

@@ -10,7 +10,7 @@ from statistics import fmean
 
 from canary.events import Aspect, Excuse, FailureRecord, Kind, Live, Rate, Verdict
 from canary.judge.incident.measuring.heartbeats import HeartbeatTests, result_of
-from canary.judge.results.rows import Result
+from canary.judge.results.result import Result
 
 OF_SENDS = frozenset({Kind.REJECTED, Kind.UNACKED})
 

@@ -11,7 +11,7 @@ from canary.events import Aspect, Kind, Live, Route, Verdict
 from canary.judge.availability import period_at
 from canary.judge.crossings import Crossings
 from canary.judge.incident.history import TrialHistory, TrialRecord
-from canary.judge.results.rows import Result, count_affected
+from canary.judge.results.result import Result, count_affected
 from canary.judge.timeline import Gap, Timeline
 
 PROBE_ROUND_S = 1.0

@@ -11,7 +11,6 @@ from canary.events import (
     UNKNOWN,
     Activity,
     Aspect,
-    CanaryName,
     FailureRecord,
     Kind,
     ResultRow,
@@ -41,17 +40,8 @@ from canary.judge.incident.measuring.window import (
     senders,
 )
 from canary.judge.results.leading import Stretch, is_worse, row_of_alarm, worst_rows
-from canary.judge.results.rows import (
-    ACTIVITIES,
-    NODE_PAIRS_MAX,
-    Alarms,
-    Result,
-    count_affected,
-    is_exact,
-    median_s,
-    row_of,
-    send_share,
-)
+from canary.judge.results.result import Result, count_affected, is_exact, median_s, send_share
+from canary.judge.results.rows import ACTIVITIES, NODE_PAIRS_MAX, Alarms, row_of
 from canary.judge.timeline import restarts
 
 USUAL_S = 60.0
@@ -266,11 +256,7 @@ class Reading:
         if self._has_alarm(activity):
             return results
         is_by_restart = partial(restarts.is_by_restart, self._timeline, now=self._now)
-        return [
-            one
-            for one in results
-            if not (one.failed and is_by_restart(CanaryName(one.canary), one.due_at, one.at))
-        ]
+        return [one for one in results if not (one.failed and is_by_restart(one.canary, one.due_at, one.at))]
 
     def _dated(self, row: ResultRow, window: Window) -> ResultRow:
         return replace(
@@ -283,6 +269,4 @@ def _untested(row: ResultRow) -> ResultRow:
 
 
 def _slow_only_above(result: Result, bound_s: float) -> Result:
-    return (
-        result._replace(is_slow=False) if result.is_slow and (result.latency_s or 0.0) <= bound_s else result
-    )
+    return result if (result.latency_s or 0.0) > bound_s else result._replace(is_slow=False)

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Sequence
 from functools import cache
 
-from canary.judge.results.rows import Result, count_affected
+from canary.judge.results.result import Result, count_affected
 from canary.judge.timeline.timeline import Placement
 
 

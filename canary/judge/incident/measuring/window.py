@@ -6,7 +6,7 @@ from math import inf
 from typing import NamedTuple
 
 from canary.events import Kind
-from canary.judge.results.rows import Result, count_affected
+from canary.judge.results.result import Result, count_affected
 
 SHORTEST_S, USUAL_LONGEST_S, LONGEST_S = 6.0, 60.0, 600.0
 
