@@ -14,7 +14,7 @@ from typing import NoReturn
 
 import trio
 
-from canary.events import Fact, Kind
+from canary.events import Attached, Fact, Kind
 from canary.events.fleet_memory import ConnectionLimit
 from canary.fleet.client import Client
 from canary.fleet.placement.limit_signs import FAILURES, REACTION_S, Failure, LimitSigns, Sign
@@ -125,6 +125,10 @@ class Headroom:
     def observe(self, client: Client, fact: Fact) -> None:
         self._count_added(fact.at)
         failure = self._signs.failure_of(client, fact)
+        is_refused = failure is not None and failure.sign is Sign.NO_SESSION
+        if self._added > self._harmless and (is_refused or isinstance(fact, Attached)):
+            # A renewal may hold the last connection, which only the sends of another agent would show.
+            self._sessions_wanted = max(self._sessions_wanted, 1)
         if failure is None or (self._test and fact.at < self._test.began_at + REACTION_S):
             return
         if failure.sign is Sign.DROPPED:

@@ -74,6 +74,11 @@ class Needs:
     def open_kinds(self, shard: str) -> set[Kind]:
         return {trail.kind for trail in self._all_trails() if trail.shard == shard}
 
+    def failing_nodes(self, shard: str) -> set[str]:
+        """Return the nodes on which a failure shows that has not lost its witnesses."""
+        trails = (trail for trail in self._all_trails() if trail.shard == shard and not trail.lost)
+        return {node for trail in trails for pair in trail.failing for node in pair}
+
     def witnesses(self) -> set[CanaryName]:
         """Return the users on whose sessions an open failure shows."""
         return {user for trail in self._all_trails() for user in trail.kept - trail.searching}

@@ -139,10 +139,6 @@ class Occupancy:
         occupied = self.occupied()
         return node == client.node or occupied[client.node] != 1 or node not in occupied
 
-    def has_witness(self, node: str) -> bool:
-        witnesses = self.needs.witnesses()
-        return any(one.node == node and one.canary.name in witnesses for one in self.members)
-
     def covers_more(self, client: Client, node: str) -> bool:
         occupied = self.occupied()
         return occupied[client.node] > 1 and node not in occupied

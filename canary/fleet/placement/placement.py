@@ -87,7 +87,8 @@ class Placement:
         if client not in occupancy.arrived_at:
             return True
         if step is Step.SEARCH:
-            may_vacate = occupancy.needs.is_searching(client.canary.shard) and not occupancy.has_witness(node)
+            needs, shard = occupancy.needs, client.canary.shard
+            may_vacate = needs.is_searching(shard) and node not in needs.failing_nodes(shard)
             return may_vacate or occupancy.loses_nothing(client, node)
         if self._searches.takes_turns() and not occupancy.has_stayed(client):
             return False
@@ -127,7 +128,7 @@ class Placement:
             occupancy.advance(now)
             self._searches.note_vacancies()
             is_replacing = any(client.has_two_sessions for client in occupancy.members)
-            if not is_replacing and self.has_room() and self._is_ready(now):
+            if (not is_replacing or self.doubts_room()) and self.has_room() and self._is_ready(now):
                 self._open_next(now, budget)
 
     def _open_next(self, now: float, budget: Budget) -> None:

@@ -34,6 +34,7 @@ class Stage:
             for canary in self.plan.canaries
         ]
         self.told, self.kept, self.tested_at = [], set(), -1.0
+        self.failing = set()
         self.has_lost_witness, self.has_failure = True, False
         self.attempts = self.open = self.most_open = 0
 
@@ -62,6 +63,9 @@ class Stage:
 
     def facts(self, canary: str, opened_at: float) -> SessionFacts:
         return SessionFacts(is_evidence=canary in self.kept, is_searched=opened_at <= self.tested_at)
+
+    def failing_nodes(self, shard):
+        return self.failing
 
     def is_searching(self, shard: str) -> bool:
         return self.has_lost_witness
@@ -249,6 +253,13 @@ async def test_the_search_for_a_failure_replaces_tested_sessions_by_any_other(au
     stage.tested_at = trio.current_time()
     await trio.sleep(20)
     assert stage.nodes == "aaa"
+
+
+async def test_a_search_leaves_no_node_for_one_with_another_failure(autojump_clock, nursery):
+    stage = await Stage(at_random("a", first="abc"), "").start(nursery)
+    stage.tested_at, stage.failing = trio.current_time(), {"a"}
+    await trio.sleep(20)
+    assert stage.nodes == "abc"
 
 
 async def test_the_test_whether_new_sessions_fail_too_leaves_no_node_vacant(autojump_clock, nursery):
