@@ -88,7 +88,7 @@ def descriptors(chat: Chat) -> Stages:
 def full_balancer(chat: Chat) -> Stages:
     chat.balancer.limit_connections(1)
     yield 100
-    chat.balancer.limit_connections(500)
+    chat.balancer.reload()  # HAProxy has hung when the limit was raised in place
 
 
 def bad_rollout(chat: Chat) -> Stages:
