@@ -253,7 +253,7 @@ class Reading:
 
     def _without_restarts(self, activity: Activity, results: list[Result]) -> list[Result]:
         """Leave out the failed calls that a restart explains. An alarm shows that it does not."""
-        if self._has_alarm(activity):
+        if self._has_alarm(activity) or not self._timeline.gaps[self._shard]:
             return results
         is_by_restart = partial(restarts.is_by_restart, self._timeline, now=self._now)
         return [one for one in results if not (one.failed and is_by_restart(one.canary, one.due_at, one.at))]
