@@ -7,7 +7,7 @@ import trio
 from trio.lowlevel import Task
 
 from canary.testing.memory import GOOD, LOCAL_FANOUT
-from tests.simulation.disruptions import LIVE, Disruption
+from tests.simulation.disruptions import LIVE, NOTHING, Disruption
 from tests.simulation.whole import promises
 from tests.simulation.whole.host import Host
 from tests.simulation.whole.play import Run, draw, simulated
@@ -70,7 +70,7 @@ def inject_everywhere(seed: int, functions: set[str]) -> Injections:
         checks = (promises.stayed_up, *(check for check in promises.CHECKS if check not in TOLERATED))
         injections.failures += [text for check in checks for text in check(run)]
         if not any(
-            alert.machine == "m0" and alert.at > run.disruptions[0].from_at
+            alert.machine == "m0" and alert.incident and alert.at > run.disruptions[0].from_at
             for alert in run.site.internet.alerts
         ):
             injections.failures.append("the agent did not page for text")
@@ -83,11 +83,16 @@ TOLERATED = (promises.had_no_bug, promises.sums_true)
 
 async def _break_text(run: Run) -> None:
     fault = Disruption("local fan-out", "s0-1", "s0", LIVE, 1.0, from_at=trio.current_time())
-    run.disruptions.append(fault)
+    # Otherwise chance decides which agent sends the page.
+    absence = Disruption("peer absent", "m1 peers", "", NOTHING, from_at=fault.from_at)
+    run.disruptions.extend((fault, absence))
+    peer = run.hosts[1].machine
+    peer.is_isolated = True
     node = run.site.stage.world.nodes[fault.place]
     node.build = LOCAL_FANOUT
     await trio.sleep(FAULT_S)
     node.build, fault.until_at = GOOD, trio.current_time()
+    peer.is_isolated, absence.until_at = False, fault.until_at
 
 
 def _raise() -> None:
