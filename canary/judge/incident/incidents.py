@@ -54,6 +54,7 @@ from canary.judge.incident.symptom import OVERTAKEN_S
 from canary.judge.incident.witnesses import Witnesses
 from canary.judge.incident_ids import DistinctIds, NewId
 from canary.judge.ledger.calls import CALL_RULES
+from canary.judge.place.suspects import scope_nodes
 from canary.judge.timeline import Timeline, restarts
 from canary.judge.timeline.deploys import deploys_of, gone_builds, were_just_reached
 
@@ -366,15 +367,21 @@ class Incidents:
         for shard in failure.shards:
             kinds |= self._failures_after(shard, last_at, now).difference(self.paging.get(shard, ()))
             if shard in self.timeline.balanced:
-                kinds.update(self._unjudged_calls(shard, now))
+                kinds.update(self._doubtful_calls(failure, shard, now))
         # While another incident fails, its alert stands for the kinds that this one never had.
         return bool(kinds if all(one.has_stopped for one in beside) else kinds & failure.kinds)
 
-    def _unjudged_calls(self, shard: str, now: float) -> Iterator[Kind]:
-        """Yield the kinds of the failed calls that are no trials yet. Later ones may meet other nodes."""
+    def _doubtful_calls(self, failure: FailureRecord, shard: str, now: float) -> Iterator[Kind]:
+        """Yield the kinds of the failed calls that are no trials yet, or were the last at a blamed node.
+
+        The later ones may all have met other nodes.
+        """
+        blamed = {one.node for one in self.timeline.open_sessions(shard)} & {*scope_nodes(failure.scope)}
         for aspect, rule in CALL_RULES.items():
             held_s = rule.outlast * self._detection.session_down_s + self._period_s([shard])
-            if aspect in self._failed_calls.since(shard, -inf, now - held_s):
+            last_errors = {one.node: one.error for one in self._history.calls[shard, aspect]}
+            is_untested = rule.kind in failure.kinds and any(map(last_errors.get, blamed))
+            if is_untested or aspect in self._failed_calls.since(shard, -inf, now - held_s):
                 yield rule.kind
 
     def _failures_after(self, shard: str, at: float, now: float) -> set[Kind]:
