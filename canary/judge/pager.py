@@ -160,7 +160,7 @@ class Pager:
         return findings
 
     def _is_failed_return(self, trial: Outcome | Trial) -> bool:
-        """Return True if a canary lacks its session because new connections fail, which has paged already.
+        """Return True if a canary lacked its session because new connections fail, which has paged already.
 
         Each restart behind a load balancer then causes that. It is another failure once no session is left.
         """
@@ -168,8 +168,9 @@ class Pager:
         if self.paging.get(shard) != {Kind.UNCONNECTABLE} or shard not in timeline.balanced:
             return False
         is_of_session = isinstance(trial, Trial) and trial.aspect is Aspect.SESSION
-        is_absent = is_of_session and not timeline.session(trial.route.receiver)
-        return is_absent and any(timeline.session(one.name) for one in timeline.members(shard))
+        gap = timeline.last_gaps.get(trial.route.receiver) if is_of_session else None
+        was_kept_out = gap is not None and (gap.until_at == inf or bool(gap.attempts_at))
+        return was_kept_out and any(timeline.session(one.name) for one in timeline.members(shard))
 
     def advance(self, now: float) -> list[Alarm]:
         """Report the failures that have changed, and return the alarms that begin or end."""
