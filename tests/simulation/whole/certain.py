@@ -1,6 +1,6 @@
 """Finds the calls and deliveries that a row must count, whatever has happened at other times and places."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from math import inf
 from typing import NamedTuple
@@ -58,10 +58,24 @@ class CertainTests:
         """Count those of `uses` whose results the agent must have had at the time `by_at`."""
         uses = [use for use in uses if use.heartbeat.shard == shard and self._was_watching(use)]
         uses = [use for use in uses if use.heartbeat.sender in self._senders]
+        if 0 < row.failed + row.slow < row.tests:
+            uses = [use for use in uses if not self._is_of_crowded_node(use)]
         results = self._sends if row.activity is Activity.SEND else self._deliveries
         failed = list(results(row, uses, by_at))
         may_be_held = bool(self._life.plan.spare_users.get(shard))  # until a spare account was tried
         return Least(failed.count(False), 0 if may_be_held else failed.count(True))
+
+    def _is_of_crowded_node(self, use: Use) -> bool:
+        """Return True if a row may leave out its sender or receiver, to give each node the same weight."""
+        nodes = {}
+        for user in self._life.members_at(use.at):
+            begun = (one for one in self._sessions[user.name] if one.from_at <= use.at)
+            kept = [one for one in begun if one.until_at >= one.from_at + CLOCK_S]
+            if user.is_balanced and user.shard == use.heartbeat.shard and kept:
+                nodes[user.name] = kept[-1].party.node
+        clients = Counter(nodes.values())
+        own = nodes.keys() & {use.sender.user.name, use.receiver.user.name}
+        return any(clients[nodes[name]] > min(clients.values()) for name in own)
 
     def count_calls(
         self, row: ResultRow, shard: str, calls: list[Use], from_at: float, by_at: float
