@@ -124,7 +124,7 @@ class Placements:
         with trio.move_on_after(SPREAD_S):
             for placement in self._spreading():
                 await placement.try_spare_connections()
-            while any(one.has_two_sessions for one in clients):  # noqa: ASYNC110
+            while any(one.has_two_sessions for one in clients):  # noqa: ASYNC110 - no event for that
                 await trio.sleep(HURRIED_STEP_S)
 
     async def _keep_visiting(self, nursery: trio.Nursery) -> NoReturn:
