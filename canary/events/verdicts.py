@@ -171,6 +171,8 @@ class Trial(Struct, frozen=True, gc=False):
     """For a send that was accepted: the seconds until the answer."""
     code: ErrorCode | None = None
     """For a send that has failed: the class of the error."""
+    is_persistent: bool = False
+    """True if the node that failed this call has failed more calls in a row than chance explains."""
 
 
 class Flag(Word):

@@ -180,11 +180,10 @@ class TrialStreams:
 
     def probability(self, event: Trial) -> float:
         """Return the probability that a check like this one fails on a healthy shard."""
+        probability = RARE if event.violation or event.is_persistent else self._tolerated
         # A session may end in an ordinary way or by a violation of the protocol. Each of the two may use half of the
         # tolerated share.
-        if event.aspect is Aspect.SESSION:
-            return 2 * (RARE if event.violation else self._tolerated)
-        return self._tolerated
+        return 2 * probability if event.aspect is Aspect.SESSION else probability
 
     def fail(
         self,

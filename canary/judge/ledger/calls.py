@@ -161,7 +161,9 @@ class CallJudge:
                 if not held.call.error:
                     trials.append(self._trial(held, now))
                 elif (is_alive or is_lasting) and self._counts(held.call, series, is_lasting):
-                    trials.append(self._trial(self._located(held, shard, series), now))
+                    trial = self._trial(self._located(held, shard, series), now)
+                    is_persistent = is_lasting and series.reached.is_persistent(held.end.node)
+                    trials.append(replace(trial, is_persistent=is_persistent))
             if not series.held and now > series.failed_at + max(self._down_s, GAP_MAX_S):
                 del self._series[shard, aspect]
         return trials

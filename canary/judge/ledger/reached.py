@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Container, Set
 from http import HTTPStatus
 from math import inf
+from typing import NamedTuple
 
 from canary.bounded import put_bounded
 from canary.config.document import NODES_MAX
@@ -11,6 +12,9 @@ from canary.events import UNKNOWN, Tried
 
 CHANCE = 0.05
 """A node is unreached if a random load balancer would skip any node for so long with at most this chance."""
+
+IN_A_ROW = 4
+"""Chance does not explain so many failed calls at one node, however many work at the others."""
 
 
 def answering_node(call: Tried, known: Container[str]) -> str:
@@ -22,21 +26,27 @@ def answering_node(call: Tried, known: Container[str]) -> str:
     return UNKNOWN if may_be_group or call.node == "<NOSRV>" else call.node
 
 
+class _Refusals(NamedTuple):
+    first_at: float
+    last_at: float
+    number: int
+
+
 class ReachedNodes:
     """Where the calls of one kind to one shard have ended, since the first that failed."""
 
     def __init__(self) -> None:
         self._accepted = Counter[str]()
         self._accepted_at = -inf
-        self._refused: dict[str, tuple[float, float]] = {}
-        """The times of the first and the last refusal of each node, since it last accepted a call."""
+        self._refused: dict[str, _Refusals] = {}
+        """Those of each node, since it last accepted a call."""
 
     def observe(self, call: Tried, node: str) -> None:
         if node == UNKNOWN:
             return
         if call.error:
-            first_at, _ = self._refused.get(node, (call.at, call.at))
-            put_bounded(self._refused, node, (first_at, call.at), NODES_MAX)
+            first_at, _, number = self._refused.get(node, _Refusals(call.at, call.at, 0))
+            put_bounded(self._refused, node, _Refusals(first_at, call.at, number + 1), NODES_MAX)
         else:
             put_bounded(self._accepted, node, self._accepted[node] + 1, NODES_MAX)
             self._refused.pop(node, None)
@@ -48,7 +58,11 @@ class ReachedNodes:
         So a failure that spreads does not keep the place of its first node.
         """
         spans = self._refused.values()
-        return node in self._refused and any(last - first > longer_than_s for first, last in spans)
+        return node in self._refused and any(one.last_at - one.first_at > longer_than_s for one in spans)
+
+    def is_persistent(self, node: str) -> bool:
+        """Return True if a node that `is_refusing` has done so `IN_A_ROW` times."""
+        return self._refused[node].number >= IN_A_ROW
 
     def unreached(self, connected: Set[str], failed_at: float) -> str:
         """Return the only one of the `connected` nodes that no new connection reaches, or UNKNOWN.

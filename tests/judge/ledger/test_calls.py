@@ -157,3 +157,11 @@ def test_a_failure_without_a_node_does_not_delay_the_refusals_of_a_named_one():
     rig = Rig()
     assert connect(rig, 1.0, UNKNOWN, "reset") == connect(rig, 2.0, "n4", "refused") == []
     assert [one.due_at for one in connect(rig, 18.0, "n4", "refused")] == [2.0, 18.0]
+
+
+@pytest.mark.parametrize(("accepting", "persistent_at"), [("n2", [61, 81]), ("n4", [])])
+def test_the_fourth_failure_in_a_row_at_one_node_is_persistent(accepting, persistent_at):
+    rig, trials = Rig(), []
+    for at in range(1, 100, 20):
+        trials += connect(rig, at, "n4", "refused") + connect(rig, at + 1, accepting)
+    assert [one.due_at for one in trials if one.is_persistent] == persistent_at
