@@ -138,7 +138,7 @@ def explain(
         return Scope((), Rate(0, 0))
     rules: list[Rule] = []
     # A call that no node has answered has no node and no build. That is the effect of its failure.
-    no_values = [UNKNOWN] if aspect in (Aspect.CONNECT, Aspect.READ) else []
+    no_values = [UNKNOWN] if aspect in (Aspect.SESSION, Aspect.CONNECT, Aspect.READ) else []
     names = [name for name in ATTRIBUTES_OF[aspect] if name not in ignored]
     table = _Table(counted, tolerated_loss, names, no_values)
     while len(rules) < RULES_MAX and (extension := table.best()) is not None:
@@ -357,6 +357,9 @@ def rated(scope: Scope, cells: Cells) -> Scope:
     for rule in scope.rules:
         inside = [labels for labels in left if covers(rule, labels)]
         failed = [labels for labels in inside if left[labels].missed and rule.conjunctions[0]]
+        unnamed = sum(left[labels].missed for labels in failed if not _has_node(labels))
+        if unnamed > sum(left[labels].missed for labels in failed) / 2:
+            failed = []  # the few that have a node do not locate the others
         senders = node_names(labels.sender.node for labels in failed)
         receivers = node_names(labels.receiver.node for labels in failed)
         rules.append(Rule(rule.conjunctions, Rate.sum_of(map(left.pop, inside)), senders, receivers))

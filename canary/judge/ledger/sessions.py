@@ -50,7 +50,7 @@ class Presence(Struct, eq=False):
     here: End
     """The node of the current session; `nowhere` without one."""
     end: End
-    """The node of the current session, or else of the last one."""
+    """The node of the current session, or else the one that the canary cannot return to."""
     session: Attached | None = None
     old_from: float = inf
     """For a heartbeat that is sent at this time or later, the session is labelled `old`."""
@@ -119,6 +119,8 @@ class Presence(Struct, eq=False):
         if fact.node and fact.node != self.end.node:
             self.nowhere = End(self.canary.region, fact.node, UNKNOWN, self.canary.name)
             self.here = self.end = self.nowhere
+        elif fact.attempt and self.canary.is_balanced:
+            self.end = self.nowhere  # the load balancer may have chosen any node
 
 
 class Sessions:

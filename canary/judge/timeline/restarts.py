@@ -35,8 +35,6 @@ DRAINING_S = 30.0
 """A node that restarts may refuse calls for this long before it ends its sessions, as on Kubernetes."""
 NOTICED_S = 30.0
 """The canaries of a node notice its end within this time. One that lost its session earlier was refused."""
-ATTEMPT_S = 7.0
-"""A canary is back on a working node within this time: an attempt that hangs, and the pause after it."""
 SLOW_RESTART = 6
 """Probes wait for a restart that takes up to this multiple of `session_down`."""
 
@@ -109,15 +107,6 @@ def lost_nodes(timeline: Timeline, shard: str, from_at: float, until_at: float) 
     first = {one.node: one for one in broken if one.node not in reached}
     offset_s = timeline.wall_offset_s
     return [LostNode(name, one.first.at + offset_s, one.is_silence) for name, one in sorted(first.items())]
-
-
-def fails_elsewhere(timeline: Timeline, canary: CanaryName, node: str, at: float) -> bool:
-    """Return True if a canary gets no connection, although its last node has accepted another since."""
-    gap = timeline.last_gaps.get(canary)
-    if gap is None or gap.until_at < inf or gap.last.refused or gap.last.is_silent:
-        return False
-    others = timeline.open_sessions(gap.canary.shard) if gap.session and gap.canary.is_balanced else ()
-    return any(one.node == node and gap.first.at < one.at < at - ATTEMPT_S for one in others)
 
 
 def absent_since(timeline: Timeline, shards: Collection[str]) -> dict[CanaryName, float]:

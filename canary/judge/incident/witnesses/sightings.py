@@ -8,7 +8,6 @@ from canary.events import UNKNOWN, CanaryName, Labels, Route
 from canary.events.fleet_memory import NodePair
 from canary.judge.incident.history import TrialRecord
 from canary.judge.timeline import Timeline
-from canary.judge.timeline.restarts import fails_elsewhere
 
 CONFIRMING = 3
 """So many failures between two sessions are not the usual loss of a healthy chat."""
@@ -90,8 +89,6 @@ class Sightings:
 
     def _note_failure(self, trial: TrialRecord) -> None:
         route, at, nodes = trial.route, trial.due_at, nodes_of(trial.labels)
-        if self._ends_sessions and fails_elsewhere(self._sessions, route.receiver, nodes[1], at):
-            nodes = UNKNOWN, UNKNOWN  # a load balancer has chosen the node of each attempt
         sighting = self.open.setdefault(route, Sighting(nodes, at, (route.sender, route.receiver)))
         if at >= sighting.last_at:
             sighting.nodes, sighting.last_at = nodes, at
