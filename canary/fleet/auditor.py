@@ -333,8 +333,13 @@ class _Reads:
         )
 
 
-async def read_for_alert(
-    asker: Client, oracle: Oracle, heartbeat: Heartbeat, tell: ReportFact, bugs: BugReporter
+async def read_again(
+    asker: Client,
+    oracle: Oracle,
+    heartbeat: Heartbeat,
+    tell: ReportFact,
+    bugs: BugReporter,
+    is_for_alert: bool,
 ) -> None:
     """Look up an earlier heartbeat again, and report only whether the read has worked."""
     failure, answers = None, list[Looked]()
@@ -346,7 +351,9 @@ async def read_for_alert(
         except* Exception as errors:  # noqa: BLE001 - as in `_look_up`
             failure = bugs.driver_error(errors, f"a lookup in shard {heartbeat.shard}")
         name, at, node = asker.canary.name, trio.current_time(), attempt.answering_node(failure)
-        call = Tried(name, Aspect.READ, attempt.began_at, at, oracle=oracle, is_for_alert=True, node=node)
+        call = Tried(
+            name, Aspect.READ, attempt.began_at, at, oracle=oracle, is_for_alert=is_for_alert, node=node
+        )
         if answers:
             await tell(call)
         elif failure is not None and not isinstance(failure, _OWN_FAILURES):

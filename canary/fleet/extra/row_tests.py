@@ -2,6 +2,8 @@
 
 Heartbeats test send and receive all the time. New sessions are minutes apart, and lookups stop when sends
 fail. No alarm waits for these tests, and the detector does not count them.
+
+Behind a load balancer, few reads reach a faulty node. While only some fail, further ones follow, which count.
 """
 
 from collections.abc import Mapping, Sequence
@@ -24,7 +26,7 @@ from canary.events import (
     Tier,
     Tried,
 )
-from canary.fleet.auditor import read_for_alert
+from canary.fleet.auditor import read_again
 from canary.fleet.bugs import BugReporter
 from canary.fleet.client import Client
 from canary.fleet.sender import ReportFact
@@ -40,11 +42,15 @@ QUICK_S = 1.0
 CLIENTS_MIN = 3
 """A round has a canary for each planned sender, and at least so many."""
 
+SAMPLE_S, SAMPLE_PERIODS = 90.0, 2
+"""For this long after a failed read, a further one follows every so many periods."""
+
 
 @dataclass(slots=True)
 class _Shard:
     budget: Budget
     members: Sequence[Client]
+    period_s: float
     alarm: Alarm | None = None
     tested_at: dict[tuple[CanaryName, Aspect], float] = field(default_factory=dict)
     """When each canary last made a call. A regular one or a retry is its test in that round."""
@@ -55,11 +61,24 @@ class _Shard:
     """That of the last read."""
     heartbeat: Heartbeat | None = None
     """The last one that was looked up."""
+    failed_read: Tried | None = None
+    sample_at: float = inf
+    """When the next further read is due. It is inf unless the last one of that oracle has worked quickly."""
 
     def untested(self, aspect: Aspect, from_at: float) -> list[Client]:
         senders = sum(one.canary.sends and not one.canary.is_reserve for one in self.members)
         attached = [one for one in self.members if one.attached][: max(senders, CLIENTS_MIN)]
         return [one for one in attached if self.tested_at.get((one.canary.name, aspect), -inf) < from_at]
+
+    def plan_sample(self, read: Tried) -> None:
+        if read.error and not (read.excused or read.remedy) and self.members[0].canary.is_balanced:
+            self.failed_read = read
+        if self.failed_read and read.oracle is self.failed_read.oracle:
+            has_worked = not read.error and read.at < read.began_at + QUICK_S
+            is_wanted = has_worked and read.at < self.failed_read.at + SAMPLE_S
+            self.sample_at = (
+                min(self.sample_at, read.at + SAMPLE_PERIODS * self.period_s) if is_wanted else inf
+            )
 
 
 class RowTests:
@@ -79,7 +98,11 @@ class RowTests:
         clients = [one for one in clients if not config.shard(one.canary.shard).driver.opens_pages]
         members = sorted((one for one in clients if one.canary.member), key=lambda one: not one.canary.sends)
         self._shards = {
-            name: _Shard(budget, [one for one in members if one.canary.shard == name])
+            name: _Shard(
+                budget,
+                [one for one in members if one.canary.shard == name],
+                config.heartbeat.of(name).period_s,
+            )
             for name, budget in budgets.items()
         }
         self._shard_of = {one.canary.name: self._shards[one.canary.shard] for one in members}
@@ -106,6 +129,7 @@ class RowTests:
                 shard.oracle = call.oracle
                 shard.next_read_at = call.at if call.at < call.began_at + QUICK_S else call.at + ROUND_S
                 self._note_read(shard, call)
+                shard.plan_sample(call)
 
     def _note_read(self, shard: _Shard, read: Tried) -> None:
         """Test connect from the second failed read on, or a full proxy would page as a broken store."""
@@ -118,6 +142,8 @@ class RowTests:
 
     def _test_rows(self, event: Alarm | Measured) -> None:
         for shard in self._shards.values():
+            if event.at >= shard.sample_at:
+                self._sample_history(shard, event.at)
             if alarm := shard.alarm:
                 from_at = max(alarm.onset_at, event.at - ROUND_S)
                 # Calls that have raised the alarm are repeated in any case, with pauses that spare the chat.
@@ -132,9 +158,22 @@ class RowTests:
                 shard.tested_at[client.canary.name, Aspect.CONNECT] = now
 
     def _test_history(self, shard: _Shard, from_at: float, now: float) -> None:
-        oracle, heartbeat = shard.oracle, shard.heartbeat
-        for client in shard.untested(Aspect.READ, from_at):
-            if oracle and heartbeat and now >= shard.next_read_at and shard.budget.spend_on_alert(now):
-                shard.next_read_at = now + ROUND_S
-                shard.tested_at[client.canary.name, Aspect.READ] = now
-                self._nursery.start_soon(read_for_alert, client, oracle, heartbeat, self._tell, self._bugs)
+        clients = shard.untested(Aspect.READ, from_at)
+        if clients and now >= shard.next_read_at:
+            self._read(shard, clients[0], shard.oracle, now, is_for_alert=True)
+
+    def _sample_history(self, shard: _Shard, now: float) -> None:
+        shard.sample_at = inf
+        if shard.failed_read and (clients := shard.untested(Aspect.READ, now)):
+            client = min(clients, key=lambda one: shard.tested_at.get((one.canary.name, Aspect.READ), -inf))
+            self._read(shard, client, shard.failed_read.oracle, now, is_for_alert=False)
+
+    def _read(
+        self, shard: _Shard, client: Client, oracle: Oracle | None, now: float, is_for_alert: bool
+    ) -> None:
+        if oracle and shard.heartbeat and shard.budget.spend_on_alert(now):
+            shard.next_read_at = now + ROUND_S
+            shard.tested_at[client.canary.name, Aspect.READ] = now
+            self._nursery.start_soon(
+                read_again, client, oracle, shard.heartbeat, self._tell, self._bugs, is_for_alert
+            )

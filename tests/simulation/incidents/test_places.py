@@ -23,3 +23,22 @@ pytestmark = pytest.mark.slow
 def test_each_fault_has_one_alert_with_its_place_and_its_deploy(script):
     aspects = ("missed", "headline", "place", "change", "duration", "harm")
     assert [one for one in findings(play(script, seed=1)) if one.aspect in aspects] == []
+
+
+@pytest.mark.parametrize(
+    ("script", "seed"),
+    [
+        (Script("history", "refused", "one", "alone", 3, "fixed", "in place"), 938733),
+        (Script("history", "timed out", "one", "growing", 3, "fixed", "restart"), 938771),
+        (Script("login", "timed out", "one", "alone", 12, "fixed", "restart"), 938761),
+    ],
+    ids=str,
+)
+def test_a_node_that_few_calls_reach_pages_until_its_repair(script, seed):
+    assert list(findings(play(script, seed))) == []
+
+
+def test_a_client_that_cannot_reconnect_does_not_blame_its_last_node():
+    played = play(Script("connect", "timed out", "new", "growing", 12, "new", "restart"), seed=938935)
+    assert "have not been reached since" in played.messages[0].briefing["where"]
+    assert [one for one in findings(played) if one.aspect == "harm"] == []
