@@ -1,6 +1,6 @@
 """The load balancer in front of a simulated shard, and the other clients that come and go through it."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from heapq import heappop, heappush
 from math import inf
@@ -18,6 +18,12 @@ class Origin(NamedTuple):
     user: str
 
 
+class Choice(NamedTuple):
+    at: float
+    address: str
+    node: Node
+
+
 class Balancer:
     """Chooses a node for each new connection. `others` is the mean number of other clients.
 
@@ -30,6 +36,8 @@ class Balancer:
         """The open connections at each node. The caller counts those of canaries."""
         self.drained: set[Node] = set()
         """These keep their connections, and get no new ones."""
+        self.choices: list[Choice] = []
+        """Those for canaries, from the first drain on."""
         self._turn = 0
         self._ranks: dict[tuple[str, Node], float] = {}
         self._arrives_at = -STAY_S if others else inf
@@ -39,7 +47,19 @@ class Balancer:
         """Return one of the usable `nodes` for a new connection."""
         nodes = [node for node in nodes if node not in self.drained] or nodes
         self._pass_time(nodes, at)
-        return POLICIES[self.policy](self, nodes, client)
+        node = POLICIES[self.policy](self, nodes, client)
+        if self.drained:
+            self.choices.append(Choice(at, client.address, node))
+        return node
+
+    def reached_at(self, nodes: int, from_at: float) -> float:
+        """Return when the connections of each agent from this time on had reached so many nodes, or inf."""
+        reached, times = defaultdict[str, set[Node]](set), dict[str, float]()
+        for at, address, node in (one for one in self.choices if one.at >= from_at):
+            reached[address].add(node)
+            if len(reached[address]) == nodes:
+                times.setdefault(address, at)
+        return max((times.get(address, inf) for address in reached), default=inf)
 
     def _pass_time(self, nodes: Sequence[Node], until_at: float) -> None:
         while (at := self._arrives_at) <= until_at:

@@ -5,7 +5,7 @@ each drained node must be left in time. Without a limit, the oldest node is then
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from random import Random
 
 import trio
@@ -35,7 +35,6 @@ class Deploy:
     replaced: int
     """So many nodes are drained, each for a new one."""
     reloads: bool
-    drains_s: list[float] = field(default_factory=list)
 
     async def play(self, run: Run) -> None:
         world, random = run.site.stage.world, run.site.stage.random
@@ -49,17 +48,20 @@ class Deploy:
         if self.reloads:
             random.choice(run.hosts).reload()
             await trio.sleep(30)
-        self.drains_s = [await operations.replace_node(run, node) for node in others[: self.replaced]]
+        for node in others[: self.replaced]:
+            await operations.replace_node(run, node)
         if not self.limit:
             await operations.cut_off(run, oldest.name, CUT_OFF_S)
 
     def failures(self, run: Run) -> Iterator[str]:
         within_s = LEAVE_S[NODES + self.added + 1]
-        if self.options.chat.policy == "least connections":
-            # The stated time does not run while the emptiest nodes get all new connections.
-            within_s = operations.DRAIN_MAX_S - 1
-        if max(self.drains_s) > within_s:
-            yield f"a drained node was left after {max(self.drains_s):.0f} s; the limit is {within_s:.0f} s"
+        for drain in (one for one in run.disruptions if one.kind == "drained"):
+            from_at, drain_s = drain.from_at, drain.until_at - drain.from_at
+            if self.options.chat.policy == "least connections":
+                # The stated time does not run while the emptiest nodes get all new connections.
+                from_at = run.site.stage.world.balancers["s0"].reached_at(NODES, from_at)
+            if drain.until_at > from_at + within_s or drain_s > operations.DRAIN_MAX_S - 1:
+                yield f"a drained node was left after {drain_s:.0f} s; the limit is {within_s:.0f} s"
         pages_at = [page.at for page in pages_of(run)]
         if self.limit:
             yield from (f"a healthy chat has paged at {at:.0f} s" for at in pages_at)
