@@ -7,8 +7,8 @@ import trio
 
 from canary.events import Change, Kind, Measured
 from canary.judge.availability import counts_of_run, total
-from canary.judge.place.suspects import scope_nodes
-from canary.outputs.briefing import briefing, is_down
+from canary.judge.place.suspects import is_down, scope_nodes
+from canary.outputs.briefing import briefing
 from canary.testing.builds import Build
 from tests.support.simulated import Simulation, simulate, two_nodes
 

@@ -28,12 +28,11 @@ from canary.events import (
     Unobserved,
 )
 from canary.functions import FUNCTIONS
-from canary.judge.place.suspects import explanations
+from canary.judge.place.suspects import explanations, is_down
 from canary.outputs.briefing import (
     Briefing,
     briefing,
     briefing_gist,
-    is_down,
     short_headline,
     spot_briefing,
     symptom_text,

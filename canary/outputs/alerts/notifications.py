@@ -16,7 +16,8 @@ from msgspec import structs
 from canary.config.document import DEFAULT_FLEET, DEFAULT_REGION
 from canary.events import Blind, Change, ClockWrong, Incident, IncidentChanged, Kind, Occasion, trace_url
 from canary.functions import TEXT
-from canary.outputs.briefing import Briefing, briefing, is_down, runbook_name
+from canary.judge.place.suspects import is_down
+from canary.outputs.briefing import Briefing, briefing, runbook_name
 from canary.outputs.briefing.rows import BriefingRow
 from canary.outputs.briefing.wordings import sentences
 from canary.outputs.news.claim import Claim, claim_of

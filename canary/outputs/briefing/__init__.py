@@ -16,7 +16,6 @@ wordings.py     the words for each kind of failure and class of error; functions
 All functions are pure. After a change of wording, `make golden` renews the texts that the tests compare.
 """
 
-from canary.judge.place.suspects import is_down
 from canary.outputs.briefing.briefing import (
     Briefing,
     briefing,
@@ -32,7 +31,6 @@ __all__ = [
     "briefing",
     "briefing_gist",
     "incident_headline",
-    "is_down",
     "runbook_name",
     "short_headline",
     "spot_briefing",

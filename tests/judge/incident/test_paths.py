@@ -21,7 +21,8 @@ from canary.events import (
 from canary.judge.incident.cause import Fault, Place
 from canary.judge.incident.merged_fields import combined
 from canary.judge.incident.paths import Paths
-from canary.outputs.briefing import briefing, is_down
+from canary.judge.place.suspects import is_down
+from canary.outputs.briefing import briefing
 from canary.outputs.briefing.next_step import Action
 from tests.judge.incident.stories import OFFSET_S, Story
 from tests.outputs.page.states import CANARIES

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from canary.events import Incident, Kind, Rate, Route, sender_of
 from canary.functions import TEXT
-from canary.outputs.briefing import is_down
+from canary.judge.place.suspects import is_down
 from canary.plan import routes_between
 from tests.simulation.whole import exemptions
 from tests.simulation.whole.deployment import shard_in_chat
