@@ -7,7 +7,6 @@ from msgspec.structs import replace
 
 from canary.events import (
     UNKNOWN,
-    ErrorClass,
     Incident,
     Kind,
     Pattern,
@@ -122,7 +121,9 @@ def briefing(incident: Incident, shown_s: float = 0.0) -> Briefing:
     `shown_s` is the length of the period that the reader has in view. From a day on, the onset has its date.
     """
     findings = findings_of(incident)
-    place, advice = findings.place, _advice(incident, findings)
+    place = findings.place
+    may_go_on = incident.unobserved or (incident.is_failing and incident.unreached_nodes)
+    advice = advice_for(findings) if may_go_on or not incident.has_stopped else None
     changed = changed_text(incident, place) if findings.kind else ""
     where = place_text(place, incident.has_stopped, with_builds=not changed)
     if coverage := incident.coverage:
@@ -149,7 +150,6 @@ def findings_of(incident: Incident) -> Findings:
     """Return the measured facts of an incident that decide its advice."""
     # The leader of several functions may be recovering while another one still fails.
     part, place, row = described_parts(incident)[0], incident_place(incident), incident_leading_row(incident)
-    error_class = row.code.error_class if row and row.code else None
     restarting = tuple(name for name in incident.restarting if name != UNKNOWN)
     return Findings(
         place=place,
@@ -158,22 +158,13 @@ def findings_of(incident: Incident) -> Findings:
         topology=incident.topology,
         suspects=suspects_of(incident, place),
         function=part.function,
-        error_class=ErrorClass.RATE_LIMIT if part.is_rate_limited else error_class,
+        is_rate_limited=part.is_rate_limited,
         restarting=restarting if incident.restarting else None,
         coverage=incident.coverage,
         unobserved=incident.unobserved,
         unreached=incident.unreached_nodes,
         has_no_session=any(one.kind is Kind.DETACHED and one.share == 1 for one in result_rows(incident)),
     )
-
-
-def incident_advice(incident: Incident) -> Advice | None:
-    return _advice(incident, findings_of(incident))
-
-
-def _advice(incident: Incident, findings: Findings) -> Advice | None:
-    may_go_on = incident.unobserved or (incident.is_failing and incident.unreached_nodes)
-    return advice_for(findings) if may_go_on or not incident.has_stopped else None
 
 
 def _leading_name(incident: Incident, findings: Findings) -> str:
@@ -203,8 +194,7 @@ def spot_briefing(
     row, place = leading_row(rows), scope_place(scope, kind, topology, rows, pattern)
     if down:
         place = replace(place, down=down, working=working, others_work=False)
-    error_class = row.code.error_class if row and row.code else None
-    findings = Findings(place, kind, row, topology, error_class=error_class, doubted_steps=doubted_steps)
+    findings = Findings(place, kind, row, topology, doubted_steps=doubted_steps)
     advice = advice_for(findings)
     return Briefing(
         headline=rows_symptom(rows, kind),

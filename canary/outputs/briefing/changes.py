@@ -12,7 +12,7 @@ from canary.outputs.text import duration_text, one_line
 SOON_S = 120.0
 """If all nodes fail, only the time points to a deploy. It does if the failure began so soon after one."""
 
-_SELDOM_TESTED = (Aspect.CONNECT, Aspect.READ, Aspect.LOOK)
+SELDOM_TESTED = (Aspect.CONNECT, Aspect.READ, Aspect.LOOK)
 
 
 class Suspects(NamedTuple):
@@ -73,7 +73,7 @@ def _working_elsewhere(incident: Incident, place: Place) -> set[str]:
 
 def _long_before(incident: Incident, deploys: Sequence[Deploy]) -> set[str]:
     """Return the builds that had passed many tests since their last deploy when the failure began."""
-    if not isinstance(incident.subject, FailingDelivery) or ASPECTS[incident.kind] in _SELDOM_TESTED:
+    if not isinstance(incident.subject, FailingDelivery) or ASPECTS[incident.kind] in SELDOM_TESTED:
         return set()
     recent = {deploy.build for deploy in deploys if deploy.wall >= incident.onset_wall - SOON_S}
     return {deploy.build for deploy in deploys} - recent

@@ -7,7 +7,6 @@ from canary.events import (
     ASPECTS,
     UNKNOWN,
     Activity,
-    Aspect,
     ErrorCode,
     FailingDelivery,
     FailingFunction,
@@ -33,6 +32,7 @@ from canary.judge.place.suspects import (
     scope_nodes,
 )
 from canary.judge.results.leading import TESTS_MIN, leading_row
+from canary.outputs.briefing.changes import SELDOM_TESTED
 from canary.outputs.briefing.functions import (
     function_symptom,
     functions_symptom,
@@ -279,7 +279,7 @@ def _when(incident: Incident, shown_s: float) -> str:
     lasted = duration_text(incident.duration_s)
     # Lookups, renewals, probes and visits have long gaps. So a failure may begin before the first that meets
     # it, and end after the last.
-    is_sampled = ASPECTS[incident.kind] in (Aspect.LOOK, Aspect.READ, Aspect.CONNECT)
+    is_sampled = ASPECTS[incident.kind] in SELDOM_TESTED
     is_seldom_tested = is_sampled or incident.function != TEXT or incident.users is not None
     if is_seldom_tested or incident.spans_runs or incident.may_have_ended_later:
         return f"from {onset} for {lasted} or longer"

@@ -26,7 +26,7 @@ from canary.judge.coverage import remedy_text
 from canary.judge.place.place import Place
 from canary.outputs.briefing.changes import Suspects
 from canary.outputs.briefing.functions import function_wording
-from canary.outputs.briefing.wordings import names_text, regions_text
+from canary.outputs.briefing.wordings import ERRORS, names_text, regions_text
 from canary.outputs.text import one_line
 
 
@@ -122,7 +122,7 @@ class Findings(NamedTuple):
     topology: Topology = Topology()
     suspects: Suspects = Suspects()
     function: str = TEXT
-    error_class: ErrorClass | None = None
+    is_rate_limited: bool = False
     restarting: tuple[str, ...] | None = None
     """The nodes that keep restarting; empty if they have no names."""
     coverage: NodeCoverage | None = None
@@ -132,6 +132,12 @@ class Findings(NamedTuple):
     """True if the row for connect shows that all test clients have lost their sessions."""
     doubted_steps: tuple[str, ...] = ()
     """In a spot check of a described chat: the steps in which a mistake would cause the failure."""
+
+    @property
+    def error_class(self) -> ErrorClass | None:
+        if self.is_rate_limited:
+            return ErrorClass.RATE_LIMIT
+        return self.row.code.error_class if self.row and self.row.code else None
 
 
 Names = Sequence[str] | None
@@ -149,7 +155,8 @@ def _if(fits: object, names: Sequence[str] = ()) -> Names:
     return names if fits else None
 
 
-def _error_step(error_class: ErrorClass, words: str, action: Action) -> Step:
+def _error_step(error_class: ErrorClass, action: Action) -> Step:
+    words = ERRORS[error_class]
     return Step(f"the class of error is *{words}*", action, lambda now: _if(now.error_class is error_class))
 
 
@@ -260,20 +267,20 @@ STEPS = (
         Action.FIND_RESTARTING,
         lambda now: _if(now.restarting == ()),
     ),
-    _error_step(ErrorClass.CERTIFICATE, "invalid certificate", Action.RENEW_CERTIFICATE),
-    _error_step(ErrorClass.NAME_NOT_FOUND, "name not found", Action.CHECK_DNS),
+    _error_step(ErrorClass.CERTIFICATE, Action.RENEW_CERTIFICATE),
+    _error_step(ErrorClass.NAME_NOT_FOUND, Action.CHECK_DNS),
     Step("the failing nodes got a suspect build", Action.ROLL_BACK, lambda now: now.suspects.running or None),
     Step("the suspect builds are gone, and not tested since", None, lambda now: now.suspects.gone or None),
     Step("some accounts fail on every node", Action.CHECK_ACCOUNTS, lambda now: _if(now.place.users)),
     Step("a rate limit refuses heartbeats, or ends their sessions", Action.SLOW_DOWN, _limits_heartbeats),
-    _error_step(ErrorClass.RATE_LIMIT, "rate limit", Action.CHECK_RATE_LIMIT),
+    _error_step(ErrorClass.RATE_LIMIT, Action.CHECK_RATE_LIMIT),
     Step(
         "`canary check` finds a failure that a mistake in the chat's description can cause",
         Action.CHECK_DESCRIPTION,
         lambda now: now.doubted_steps or None,
     ),
     Step("logins are refused, and not only by some nodes", Action.CHECK_LOGIN, _refuses_logins),
-    _error_step(ErrorClass.SCRIPT, "script error", Action.CHECK_SCRIPT),
+    _error_step(ErrorClass.SCRIPT, Action.CHECK_SCRIPT),
     Step("the chat is down", Action.CHECK_SERVERS, _is_down),
     Step(
         "a function cannot be tested",

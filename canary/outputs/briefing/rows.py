@@ -1,6 +1,6 @@
 """The rows of a briefing: connect, send, receive and history, and one for each function that fails."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple, assert_never
 
 from msgspec import Struct
@@ -165,9 +165,7 @@ def briefing_rows(
     shown = []
     for row in rows:
         quote = (row.reason or reason) if row is leading else "" if row.code else row.reason
-        text = (
-            _with_error(_row_text(row), row.code, quote) if row.state is RowState.FAILING else _row_text(row)
-        )
+        text = _row_text(row, quote)
         if part := _slow_part_text(row, path):
             text = f"{text}; {part}"
         figures = row.tests, row.failed, row.slow, row.latency_s, row.usual_s, row.code
@@ -226,12 +224,12 @@ def _slow_part_text(row: ResultRow, path: PathEvidence | None) -> str:
     return "mostly after the send" if row.send_share <= 1 - MOSTLY else "in the send and after it"
 
 
-def _row_text(row: ResultRow) -> str:
+def _row_text(row: ResultRow, reason: str) -> str:
     if row.state is RowState.UNTESTED:
         return "not tested"
     failures = _failures_text(row)
     if row.state is RowState.FAILING:
-        return ": ".join(filter(None, (failures, late_text(row))))
+        return _with_error(": ".join(filter(None, (failures, late_text(row)))), row.code, reason)
     if row.state is RowState.SLOW:
         count = f"{row.slow} of {row.tests} slow" if row.tests else "slow"
         text = ": ".join(filter(None, (count, slow_text(row))))
@@ -248,11 +246,8 @@ def _failures_text(row: ResultRow) -> str:
             return f"{row.failed} of {row.tests} clients without an answer"
         case ((kind, _),):
             return f"{row.failed} of {row.tests} {WORDINGS[kind].counted}"
-    return f"{row.failed} of {row.tests} failed ({_counts_text(row.kinds)})"
-
-
-def _counts_text(kinds: Iterable[tuple[Kind, int]]) -> str:
-    return ", ".join(f"{count} {WORDINGS[kind].counted}" for kind, count in kinds)
+    counts = ", ".join(f"{count} {WORDINGS[kind].counted}" for kind, count in row.kinds)
+    return f"{row.failed} of {row.tests} failed ({counts})"
 
 
 def is_given_up(row: ResultRow) -> bool:

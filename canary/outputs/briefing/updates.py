@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from canary.events import Incident, RowAlarm
 from canary.judge.place.place import incident_place
-from canary.outputs.briefing.briefing import incident_advice
+from canary.outputs.briefing.briefing import briefing
 from canary.outputs.briefing.functions import nouns_text
 from canary.outputs.briefing.headline import rows_symptom
 from canary.outputs.briefing.rows import incident_leading_row, result_rows
@@ -20,7 +20,7 @@ def update_text(sent: Incident, incident: Incident, has_relapsed: bool) -> str:
     texts = ["It fails again." if has_relapsed else "", *_of_rows(sent, incident), *_of_place(sent, incident)]
     if parts := [part for part in incident.by_function if part.function not in sent.functions]:
         texts.append(f"Now also: {nouns_text(parts)}.")
-    if (advice := incident_advice(incident)) and advice != incident_advice(sent):
+    if (advice := briefing(incident).advice) and advice != briefing(sent).advice:
         texts.append("The next step is new.")
     return sentences(*texts)
 
