@@ -42,8 +42,7 @@ def present_gaps(
     Canaries that take turns cover more nodes than they have sessions on, once they are on two.
     """
     found = gaps(sessions, {shard: one.min_nodes for shard, one in reached.items()})
-    present = {gap.shard: gap for gap in found if len(gap.nodes) < 2}
-    return with_reported(present.values(), reached.values())
+    return with_reported((gap for gap in found if len(gap.nodes) < 2), reached.values())
 
 
 def with_reported(found: Iterable[NodeCoverage], reached: Iterable[NodesReached]) -> list[NodeCoverage]:

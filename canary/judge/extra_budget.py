@@ -63,8 +63,7 @@ class Budget:
 
         The stop itself fails or delays the sends in flight, which looks like strain.
         """
-        is_paused = now < self._paused_until and not self.may_bypass_pause(now)
-        return not is_paused and self._take(Extra.RENEWAL, now, 1)
+        return self.spend(Extra.RENEWAL, now) or self.spend_on_alert(now)
 
     def spend_on_alert(self, now: float) -> bool:
         """Like `spend`, for a session or read that fills a row of an alert. It costs as much as a renewal.

@@ -168,13 +168,14 @@ def _sum(rows: Sequence[ResultRow]) -> ResultRow:
     alike = [row for row in rows if row.tests and (row.kind is Kind.DETACHED) == (main.kind is Kind.DETACHED)]
     if len(alike) < 2:
         return main
-    nodes = {row.node and row.node.name for row in alike if row.state is main.state}
-    ends = [row.node for row in alike if row.node and row.state is main.state]
+    same_state = [row for row in alike if row.state is main.state]
+    nodes = {row.node and row.node.name for row in same_state}
+    ends = [row.node for row in same_state if row.node]
     node = None
     if len(nodes) == 1 and ends:
         is_sender, is_receiver = any(one.is_sender for one in ends), any(one.is_receiver for one in ends)
         node = CommonNode(ends[0].name, is_sender, is_receiver)
-    pairs = {pair for row in alike if row.state is main.state for pair in row.node_pairs}
+    pairs = {pair for row in same_state for pair in row.node_pairs}
     tests = sum(row.tests for row in alike)
     kinds = sum((Counter(dict(row.kinds)) for row in alike), Counter[Kind]())
     return replace(

@@ -125,6 +125,9 @@ def locate_losses(events: Iterable[Event], tolerated_loss: float) -> Scope:
 
     The result has no rules if no place stands out. If a verdict was replaced later, the last one counts. `tolerated_loss` is
     the share, 0 to 1, that a healthy shard may lose.
+
+    It compares all labels of the deliveries, such as channel, size and build. `SpotRows.scope` compares only
+    nodes, but also locates failures of the other rows.
     """
     judged = [settled for settled in _last_verdicts(events) if settled.verdict in JUDGED]
     rates = rates_of((settled.labels, settled.verdict in FAILED) for settled in judged)

@@ -58,10 +58,6 @@ class _Result(NamedTuple):
     """The node of the user that had to see the result."""
 
     @property
-    def nodes(self) -> set[str]:
-        return {self.sender, self.receiver}
-
-    @property
     def path(self) -> tuple[str, str]:
         """A call that was not accepted has used only the sender's node."""
         return self.sender, self.sender if self.observation.failed in UNACCEPTED else self.receiver
@@ -193,7 +189,7 @@ def _with_failure(
 
 
 def _nodes_of(results: Iterable[_Result]) -> set[str]:
-    return {node for result in results for node in result.nodes}
+    return {node for result in results for node in (result.sender, result.receiver)}
 
 
 def _scope_of(bad: Sequence[_Result], good: Sequence[_Result]) -> Scope:

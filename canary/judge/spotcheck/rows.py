@@ -63,8 +63,11 @@ def spot_rows(
         Activity.RECEIVE: [_delivery(one, slowdowns) for one in result.settled if _is_judged(one)],
         Activity.HISTORY: [*_lookups(result.closed, events, slowdowns)],
     }
-    for kind, test in _further_failures(result):
-        tests[ACTIVITIES[kind]].append(test._replace(failed=kind))
+    for call in result.failed_calls:
+        kind = CALL_RULES[call.aspect].kind
+        tests[ACTIVITIES[kind]].append(_test(call.canary, kind, call.error, call.code))
+    for closed in result.closed:
+        tests[Activity.RECEIVE] += [_test(closed.heartbeat.sender, Kind.MISDELIVERED) for _ in closed.leaks]
 
     failed = [test.canary for of_row in tests.values() for test in of_row if test.failed]
     shards = {shard_of[name] for name in failed if name in shard_of} or {one.shard for one in slowdowns}
@@ -148,13 +151,6 @@ def _lookups(
         elif took_s is not None:
             is_slow = took_s > bounds_s.get(heartbeat.shard, inf)
             yield _test(heartbeat.sender)._replace(latency_s=took_s, is_slow=is_slow)
-
-
-def _further_failures(result: SpotCheckResult) -> Iterator[tuple[Kind, Result]]:
-    for call in result.failed_calls:
-        yield CALL_RULES[call.aspect].kind, _test(call.canary, reason=call.error, code=call.code)
-    for closed in result.closed:
-        yield from ((Kind.MISDELIVERED, _test(closed.heartbeat.sender)) for _ in closed.leaks)
 
 
 def _failure_of(closed: Closed, activity: Activity) -> Kind | None:
