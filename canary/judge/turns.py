@@ -73,7 +73,7 @@ def check_limit_s(config: Config, shard: Shard, nodes: int) -> float:
     return nodes * max(CHECK_TURN_S, 3 * config.heartbeat.of(shard.name).period_s)
 
 
-def search_s(config: Config, shard: Shard, nodes: int, missed: float = MISSED) -> float:
+def search_s(config: Config, shard: Shard, nodes: int) -> float:
     """Return the time within which a canary gets onto a certain one of two or more `nodes`.
 
     It needs no names of nodes. It assumes that the balancer gives each node an equal share of new sessions.
@@ -81,7 +81,7 @@ def search_s(config: Config, shard: Shard, nodes: int, missed: float = MISSED) -
     every_s = turns_of(config, shard).every_s + STEP_S
     if not shard.expects_several_nodes or every_s == inf:
         every_s = (shard.driver.renew_s or config.heartbeat.of(shard.name).renew_s) / _moving_canaries(shard)
-    return every_s * ceil(log(missed) / log(1 - 1 / nodes))
+    return every_s * ceil(log(MISSED) / log(1 - 1 / nodes))
 
 
 def sessions_to_rule_out(reached: int, chance: float) -> int:

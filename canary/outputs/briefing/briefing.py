@@ -70,11 +70,6 @@ class Briefing(Struct, frozen=True, kw_only=True):
     """Why no alert was sent."""
 
     @property
-    def is_recovering(self) -> bool:
-        """True if the failure has stopped and the incident is still open. Show it neither red nor green."""
-        return self.phase is Phase.RECOVERING
-
-    @property
     def row_lines(self) -> list[str]:
         """The rows as a table in plain text."""
         width = max([NAME_WIDTH, *(len(row.name) + 1 for row in self.rows)])

@@ -18,6 +18,7 @@ from canary.events import (
     Incident,
     IncidentChanged,
     Kind,
+    Phase,
 )
 from canary.functions import TEXT
 from canary.judge.incident import open_incident
@@ -137,7 +138,7 @@ def test_one_session_on_a_node_without_a_name_does_not_show_the_build_of_the_pro
 def test_within_20_s_of_a_rollback_it_is_recovering_and_gives_no_advice():
     incident = state_at(rollout_and_rollback(), 120)
     brief = briefing(incident)
-    assert (incident.resolved_wall, brief.is_recovering, brief.next_step) == (None, True, "")
+    assert (incident.resolved_wall, brief.phase, brief.next_step) == (None, Phase.RECOVERING, "")
     assert brief.headline == (
         "chat: no failure of delivery at n1, n2 and n3 since 00:01:39 UTC; b7 is gone. "
         "Resolves at about 00:03:39 UTC if it stays so"
