@@ -132,16 +132,10 @@ def _party(end: End) -> _Party:
 
 
 def _groups(senders: Set[_Party], links: Iterable[tuple[_Party, _Party]]) -> dict[_Party, frozenset[_Party]]:
-    """Return the connected component of each sender, and of each party that is linked to one."""
-    neighbours = defaultdict[_Party, set[_Party]](set)
+    """Return the connected component of each sender, and of each party that one of them reaches."""
+    group_of = {sender: frozenset([sender]) for sender in senders}
     for sender, receiver in links:
-        neighbours[sender].add(receiver)
-        neighbours[receiver].add(sender)
-    group_of: dict[_Party, frozenset[_Party]] = {}
-    for sender in senders:
-        group, added = frozenset[_Party](), {sender}.difference(group_of)
-        while added:
-            group |= added
-            added = {other for party in added for other in neighbours[party]} - group
-        group_of |= dict.fromkeys(group, group)
+        if receiver not in group_of[sender]:
+            joined = group_of[sender] | group_of.get(receiver, {receiver})
+            group_of |= dict.fromkeys(joined, joined)
     return group_of
