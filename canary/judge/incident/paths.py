@@ -77,12 +77,9 @@ class _Window:
         self.usual_s = usual_s
         self.round_trip_s = _median_round_trip_s(measured[-LATEST:])
         self._latest = measured[-1].addresses
-        self._packets, self._resent, self._states = Counter[str](), Counter[str](), Counter[PathState]()
-        for address in (one for event in measured for one in event.addresses):
-            self._packets[address.name] += address.packets
-            self._resent[address.name] += address.resent
-            self._states[address.state] += 1
-        self.resent_share = Rate(self._resent.total(), self._packets.total()).share
+        self._addresses = [one for event in measured for one in event.addresses]
+        self._states = Counter(one.state for one in self._addresses)
+        self.resent_share = _resent_share(measured)
         self.unanswered = tuple(one.name for one in self._latest if one.state is PathState.UNANSWERED)
 
     def is_unreachable(self) -> bool:
@@ -122,8 +119,8 @@ class _Window:
         return has_lasted and another_works and self.resent_share < HEAVY_LOSS
 
     def _is_mostly(self, name: str, *states: PathState) -> bool:
-        addresses = (one for event in self._measured for one in event.addresses)
-        return sum(one.name == name and one.state in states for one in addresses) >= len(self._measured) / 2
+        times = sum(one.name == name and one.state in states for one in self._addresses)
+        return times >= len(self._measured) / 2
 
     def _points_to_chat(self) -> bool:
         is_between_nodes = ("same_node", "no") in conditions(self._incident.scope)
@@ -139,6 +136,10 @@ class _Window:
         if failure.current.total and failure.kind is not Kind.LATE:
             return failure.current.share
         return Rate.sum_of([*(rule.inside for rule in failure.scope.rules), failure.scope.outside]).share
+
+
+def _resent_share(measured: Iterable[PathMeasured]) -> float:
+    return Rate.sum_of(Rate(one.resent, one.packets) for event in measured for one in event.addresses).share
 
 
 def _median_round_trip_s(measured: Iterable[PathMeasured]) -> float:
@@ -179,15 +180,10 @@ class Paths:
         place = fault.rule.conjunctions[0]
         if fault.kind not in BY_A_NETWORK or ("same_node", "no") in place:
             return False
-        addresses = [
-            address
-            for shard in fault.shards
-            for event in self._measured[shard]
-            if fault.last_at - BACKLOG_S < event.at <= fault.last_at + AFTER_S
-            for address in event.addresses
-        ]
-        is_lossy = Rate.sum_of([Rate(one.resent, one.packets) for one in addresses]).share >= HEAVY_LOSS
-        is_stuck = any(one.state is PathState.STUCK for one in addresses)
+        kept = (event for shard in fault.shards for event in self._measured[shard])
+        measured = [one for one in kept if fault.last_at - BACKLOG_S < one.at <= fault.last_at + AFTER_S]
+        is_lossy = _resent_share(measured) >= HEAVY_LOSS
+        is_stuck = any(one.state is PathState.STUCK for event in measured for one in event.addresses)
         return is_lossy or (is_stuck and {key for key, _ in place} in ({"sender"}, {"receiver"}))
 
     def evidence(self, failure: FailureRecord, earlier: PathEvidence | None) -> PathEvidence | None:
