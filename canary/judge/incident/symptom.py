@@ -185,7 +185,6 @@ class Symptom:
         """When the last failed trial was due that has led to the present scope."""
         self._has_new_failure = False
         self._candidate: RuleSet | None = None
-        self._kind_found: Kind | None = None
         self._messages: dict[HeartbeatId, _AffectedMessage] = {}
         loss = carried_loss(self.scope) if since == -inf else loss_of(self.scope)
         self._recovery = Recovery(
@@ -297,7 +296,7 @@ class Symptom:
     def is_settled(self) -> bool:
         """True if it has a scope, and the last evaluation found no other scope or kind that the next one must confirm."""
         has_scope = bool(self.scope.rules) and self._candidate == rule_set(self.scope)
-        return has_scope and self._kind_found in (None, self.kind)
+        return has_scope and (self.alarm is not UNDELIVERED or self.looked_up.kind is self.kind)
 
     def labels(self) -> Collection[Labels]:
         """Return the labels of all trials that count for this kind of failure, successful ones included."""
@@ -474,10 +473,10 @@ class Symptom:
         if self.has_news:
             self._recovery.locate(loss_of(self.scope))
         if self.alarm is Kind.UNDELIVERED:
-            self.looked_up = audit.describe(self._missing, self._carried, self.affected)
+            found = audit.describe(self._missing, self._carried, self.affected)
             # The first results arrive one by one. So a new kind, like a new scope, must be found twice in a row.
-            self.kind = self.looked_up.kind if self.looked_up.kind is self._kind_found else self.kind
-            self._kind_found = self.looked_up.kind
+            self.kind = found.kind if found.kind is self.looked_up.kind else self.kind
+            self.looked_up = found
         elif self.alarm is Kind.STALE:
             self.kind = audit.name_stale(self._failures.values())
         if self.source is Aspect.LOOK:

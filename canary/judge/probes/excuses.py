@@ -8,7 +8,7 @@ for that. A refused call is known at once, so it waits before it counts, and so 
 """
 
 from collections import deque
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Set
 from math import inf
 
 from msgspec.structs import replace
@@ -128,13 +128,14 @@ class Excuses:
             or self._has_failing_user(route, callers)
         )
 
-    def settle(self, results: Iterable[Probed], open_ids: Collection[HeartbeatId]) -> list[Probed]:
+    def settle(self, results: Iterable[Probed], open_ids: Set[HeartbeatId], is_ending: bool) -> list[Probed]:
         """Take new results, and return those that need not wait, without the failures that are not the function's.
 
-        `open_ids` are the probes whose results are still to come.
+        `open_ids` are the probes whose results are still to come. While the run `is_ending`, no result waits
+        for a restart, because no heartbeats are sent until the next run.
         """
         waiting = {call.heartbeat for calls in self._held.values() for call in calls if call.failed}
-        if self._is_brief or self._health.is_ending:
+        if self._is_brief or is_ending:
             waiting.clear()
         results = [*self._held_results, *results]
         self._held_results = [result for result in results if result.id in waiting]

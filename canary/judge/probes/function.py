@@ -184,7 +184,7 @@ class FunctionWatch:
             self._interrupted.discard(result.id)
             if result.has_failed:
                 self._error = next((step.error for step in result.steps if _has_cause(step)), "")
-        return self._excuses.settle(results, self._results.open)
+        return self._excuses.settle(results, self._results.open.keys(), self._owner.is_ending)
 
     def _state_of(self, result: Probed) -> ProbeState:
         # A failure during a restart counts here: further probes show whether it lasts.

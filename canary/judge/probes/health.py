@@ -38,8 +38,6 @@ class TextHealth:
     def __init__(self, config: Config, canaries: Iterable[Canary], shard: str, timeline: Timeline) -> None:
         down_s, period_s = config.detection.session_down_s, config.heartbeat.of(shard).period_s
         region = config.shard(shard).region
-        self.is_ending = False
-        """True once the run ends. Results then wait for no restart, because no heartbeats are sent until the next run."""
         self.failing_users: set[CanaryName] = set()
         """The users of the probes that fail as accounts. The caller keeps it up to date."""
         self.deaf_users: set[CanaryName] = set()

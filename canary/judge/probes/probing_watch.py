@@ -78,9 +78,8 @@ class ProbeWatch:
         return self._owner.unsettled + sum([len(judge.unreported) for judge in self._judges])
 
     def end(self) -> None:
-        """Let no result wait any longer, because the run ends."""
+        """Make all judges due. Once the owner `is_ending`, they report the results that wait."""
         for judge in self._judges:
-            self._health[judge.group.shard].is_ending = True
             judge.due_at = self._first_due_at = -inf
 
     def observe_probe(self, wrapped: ProbeFact) -> list[RenewalDue]:

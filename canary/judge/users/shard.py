@@ -101,7 +101,7 @@ class ShardUsers:
         self._is_control = False
         self._next_at = inf
         """No visit begins before this time. Infinite until a canary has a session."""
-        self._round_at = self._retry_at = self._survey_at = self._opens_at = self._return_at = -inf
+        self._round_at = self._retry_at = self._survey_at = self._return_at = -inf
         self._started_at = inf
         """When this run first had an account that has failed."""
         self._retried_at: dict[CanaryName, float] = {}
@@ -260,7 +260,7 @@ class ShardUsers:
     def survey(self, since_at: float, now: float) -> None:
         """Visit all spare users soon that have not worked since `since_at`. A new incident waits for that."""
         self._unsurveyed = [user for user in self._round if self._worked_at.get(user, -inf) < since_at]
-        self._survey_at, self._opens_at = now, now + SURVEY_S
+        self._survey_at = now
 
     def survey_rarely(self, now: float) -> None:
         """Begin a survey, unless one has begun within the last round."""
@@ -279,7 +279,7 @@ class ShardUsers:
             self._drop_untested(now)
             findings += self._choose_users(now)
             is_surveyed = not self._unsurveyed and self._suspects.first is None
-            self._failed.report(now, now if is_surveyed else self._opens_at)
+            self._failed.report(now, now if is_surveyed else self._survey_at + SURVEY_S)
         findings += self._return_users(now)
         if self._round and self._visit is None and now >= self._next_at and (visit := self._next_visit(now)):
             self._visit = visit
