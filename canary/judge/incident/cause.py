@@ -296,7 +296,7 @@ def find_faults(
             place=place_of(rule, labels),
             onset_at=onset_of(kind, inside, rule.inside.share, tolerated),
             reason=usual_reason(kind, failed),
-            last_at=max((trial.due_at for trial in failed), default=-inf),
+            last_at=max(trial.due_at for trial in failed),
             shards=tuple(dict.fromkeys(trial.labels.shard for trial in failed)),
             routes=tuple(dict.fromkeys(trial.route for trial in failed)),
             evidence=gain(rule.inside, tolerated),

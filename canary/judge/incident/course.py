@@ -178,7 +178,7 @@ class Course:
         return before.resolves_wall if is_near else over_wall
 
 
-def recount_s(failure: FailureRecord, wall: float, is_retested: bool = False) -> float:
+def recount_s(failure: FailureRecord, wall: float, is_retested: bool) -> float:
     shortest_s, longest_s = RECOUNT_S
     if is_retested:  # a scheduled run ends soon, and the next one knows only what was reported
         return shortest_s
