@@ -41,7 +41,8 @@ def test_a_missing_node_is_one_ticket_which_hides_no_page_outlasts_a_reload_and_
         await trio.sleep(200)
         scale(run, 3)
 
-    with simulated(three_nodes(agents=2), script) as run:
+    # With seed 1, chance sends 13 sessions in a row past the third node.
+    with simulated(replace(three_nodes(agents=2), seed=2), script) as run:
         assert paged(run) == ["warning", "critical", "resolve", "resolve"]
         assert 0 < run.site.internet.alerts[-1].at - run.healed_at < 120
 
