@@ -145,6 +145,9 @@ def explain(
         for part in table.parts(extension, RULES_MAX - len(rules)):
             rules.append(Rule(tuple(sorted(table.descriptions(part), key=_preference)), table.rate(part)))
             table.remove(part)  # the next rule is found in the cells that are left
+    if any({"sender", "sender.node"} <= dict(rule.conjunctions[0]).keys() for rule in rules):
+        # Senders take turns, so it is chance which of them has used the node while it failed.
+        return explain(cells, tolerated_loss, aspect, ignored=[*ignored, "sender"])
     if not rules and gain(table.all, tolerated_loss) > log(len(ATTRIBUTES)) + 0.5 * log(table.all.total):
         return Scope((Rule(((),), table.all),), Rate(0, 0))
     return rated(Scope(tuple(rules), table.all), counted)
