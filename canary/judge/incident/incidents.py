@@ -489,7 +489,7 @@ class Incidents:
         self._update(owner, now)
         past = list(self._history.of(source_of(ASPECTS[fault.kind])))
         current.give_up(fault, owner, past)
-        self._meter.forget_worst(current.failure.id)  # it may be that of the other fault
+        current.failure = self._meter.take_back(current.failure, fault.onset_at + self._wall_offset_s)
         self._update(current, now)
         current.take_back_relapse(fault)
         reason = f"another cause than that of {current.failure.id}: {spell(fault.rule.conjunctions[0])}"

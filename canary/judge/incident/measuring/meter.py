@@ -19,14 +19,16 @@ from canary.events import (
     Live,
     Rate,
     ResultRow,
+    RowAlarm,
     RowState,
     ShardResults,
 )
 from canary.judge.incident.history import TrialHistory
-from canary.judge.incident.measuring.deliveries import due_deliveries, probe_results
+from canary.judge.incident.measuring.deliveries import SUMS_KEPT, due_deliveries, probe_results
 from canary.judge.incident.measuring.heartbeats import PROBE_ROUND_S, HeartbeatTests, Measuring
 from canary.judge.incident.measuring.reading import NO_ROW, Due, Reading
 from canary.judge.incident.measuring.window import LATE_MARGIN, ROUNDING_S
+from canary.judge.results.leading import is_chance_peak
 from canary.judge.results.rows import Alarms, alarmed_kinds
 from canary.judge.timeline import Timeline
 
@@ -43,29 +45,36 @@ class Meter:
         heartbeats: Heartbeats,
         detection: Detection,
         measuring: Measuring,
-        carried: Iterable[FailureRecord],
+        carried: Sequence[FailureRecord],
     ) -> None:
         self._history, self._timeline, self._heartbeats = history, timeline, heartbeats
         self._tolerated_s, self._measuring = detection.tolerated_latency_s, measuring
-        self._carried = {one.id: (one.deliveries, one.worst) for one in carried}
+        self._carried_mean = {one.id: one.deliveries for one in carried}
+        self._carried_worst = {one.id: one.worst for one in carried}
         self._due = defaultdict[IncidentId, dict[str, Due]](lambda: defaultdict(Due))
+        self._earlier: dict[IncidentId, deque[FailureRecord]] = {}
         self._faulty_builds = defaultdict[str, deque[str]](lambda: deque(maxlen=FAULTY_BUILDS_KEPT))
 
     def measure(
         self, failure: FailureRecord, others: Sequence[FailureRecord], changed_at: float, now: float
     ) -> FailureRecord:
         """Return `failure` with its rows and shares. `changed_at` is the begin of its last stretch."""
+        self._earlier.setdefault(failure.id, deque(maxlen=SUMS_KEPT)).append(failure)
         is_of_probes, due = self._measuring.is_of_probes, self._due[failure.id]
         for shard in failure.shards:
             reading = self._reading(failure, others, shard, changed_at, now)
             read = partial(probe_results if is_of_probes else due_deliveries, reading.tests, failure)
             reading.count_due(due[shard], read)
         shards = [due[shard] for shard in failure.shards]
-        carried_mean, carried_worst = self._carried.get(failure.id, (Rate(0, 0), Rate(0, 0)))
+        carried_worst = self._carried_worst.get(failure.id, Rate(0, 0))
         current, worst = _rate(one.now for one in shards), _rate(one.worst for one in shards)
-        mean = Rate.sum_of([carried_mean, *(one.mean.rate for one in shards)])
+        mean = Rate.sum_of(
+            [self._carried_mean.get(failure.id, Rate(0, 0)), *(one.mean.rate for one in shards)]
+        )
         if current.missed and not mean.missed:  # no round is complete yet
             mean = current
+        if is_chance_peak(_row(worst), _row(carried_worst)):  # the first rounds of a run have few tests
+            worst = carried_worst
         measured = () if is_of_probes else self.rows(failure, others, changed_at, now)
         return replace(
             failure,
@@ -115,12 +124,20 @@ class Meter:
         )
         return replace(resolved, measured=tuple(measured))
 
-    def forget_worst(self, failure: IncidentId) -> None:
-        for due in self._due[failure].values():
+    def take_back(self, failure: FailureRecord, from_wall: float) -> FailureRecord:
+        """Return `failure` with its rows from before this time, at which a fault with another cause began."""
+        for due in self._due[failure.id].values():
             due.worst = NO_ROW
+        for earlier in reversed(self._earlier[failure.id]):
+            if earlier.measured and earlier.counted_wall <= from_wall:
+                self._carried_worst[failure.id] = earlier.worst
+                return replace(failure, measured=earlier.measured)
+        return failure
 
     def drop(self, failure: IncidentId) -> None:
         self._due.pop(failure, None)
+        self._earlier.pop(failure, None)
+        self._carried_worst.pop(failure, None)
 
     def _tests(self, shard: str) -> HeartbeatTests:
         timing = self._heartbeats.of(shard)
@@ -154,3 +171,7 @@ def _alarms_of(failure: FailureRecord) -> set[Kind]:
 
 def _rate(rows: Iterable[ResultRow]) -> Rate:
     return Rate.sum_of(Rate(row.failed, row.tests) for row in rows)
+
+
+def _row(rate: Rate) -> ResultRow:
+    return ResultRow(Activity.RECEIVE, RowState.FAILING, rate.total, rate.missed, alarm=RowAlarm.OWN)
