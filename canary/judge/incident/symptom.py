@@ -360,10 +360,12 @@ class Symptom:
         if self.source in (Aspect.LIVE, Aspect.SEND):  # other trials are only samples
             self._paths = {shard: pod_paths(self.scope, shard, timeline) for shard in self.shards}
 
+    def is_shared(self, trial: TrialRecord) -> bool:
+        """Return True in the place of another incident, whose cause may have failed the trial."""
+        return any(one.concerns(trial) for one in self._exclusions.values())
+
     def _is_affected(self, trial: TrialRecord) -> bool:
-        # A failure in the place of another incident may have that one's cause. A success there counts for both.
-        exclusions = self._exclusions.values()
-        if exclusions and trial.shows(self.alarm) and any(one.concerns(trial) for one in exclusions):
+        if trial.shows(self.alarm) and self.is_shared(trial):  # a success there counts for both
             return False
         if paths := self._paths.get(trial.labels.shard):
             is_on_path = any(path.is_taken_by(trial.labels) for path in paths)
@@ -404,6 +406,7 @@ class Symptom:
             if message is None:
                 message = self._messages[record.heartbeat] = _AffectedMessage(record.due_at)
             message.open.add(record.route)
+            message.is_shared |= self.is_shared(record)
         elif message and record.over:
             message.settle(record, affected)
             if not message.open:  # several receivers that miss the same heartbeat count once
@@ -425,7 +428,8 @@ class Symptom:
         last_at = max(self._last_failure_at(until_at), self._cut_short_at, *stale_at)
         if last_at != self._ended_at:
             self._ended_at, self._given_up_at = last_at, min(now, last_at + GIVEN_UP_S)
-        is_awaited = any(one.due_at < self._arrived_at - OVERTAKEN_S for one in self._messages.values())
+        own = (one for one in self._messages.values() if not one.is_shared)
+        is_awaited = any(one.due_at < self._arrived_at - OVERTAKEN_S for one in own)
         return Ending(last_at, self._recovery, is_awaited, self._long_gap_s(), self._given_up_at)
 
     def _long_gap_s(self) -> float:
@@ -558,6 +562,7 @@ class _AffectedMessage:
     open: set[Route] = field(default_factory=set)
     arrived: bool = False
     missed: bool = False
+    is_shared: bool = False
 
     def settle(self, record: TrialRecord, is_affected: bool) -> None:
         if record.route in self.open:

@@ -6,8 +6,11 @@ import pytest
 import trio
 
 from canary.testing.memory import GOOD
-from tests.simulation.whole.play import Run, simulated
+from tests.simulation.whole.deployment import ChatShape
+from tests.simulation.whole.messages import messages_true
+from tests.simulation.whole.play import Run, draw_with_chat, simulated, with_further_nodes
 from tests.simulation.whole.scripts import lose_messages, options, run_everywhere
+from tests.simulation.whole.windows import script_true
 
 pytestmark = pytest.mark.slow
 
@@ -50,3 +53,29 @@ def test_a_failure_that_has_spread_to_all_nodes_does_not_end_only_at_the_first(n
         resolved = next(alert for alert in run.site.internet.alerts if alert.incident and alert.closes)
     assert not any(resolved.incident.scope.places)
     assert "up to 100% of sends failed" in resolved.text
+
+
+def test_a_fault_ends_although_a_later_one_breaks_one_of_its_paths():
+    async def script(run: Run) -> None:
+        nodes = run.site.stage.world.nodes
+        nodes["s0-1"].build = replace(GOOD, deaf=1.0)
+        await trio.sleep(50)
+        nodes["s0-2"].build = replace(GOOD, local_fanout=True)
+        await trio.sleep(50)
+        nodes["s0-1"].build = GOOD
+        await trio.sleep(70)
+        assert "at s0-1" in last_two_texts(run)[0]
+        assert run.site.internet.open_alerts()
+        nodes["s0-2"].build = GOOD
+
+    chat = ChatShape("balancer", policy="round robin", others=20, keys=("min_nodes = 3",))
+    with simulated(options(agents=1, nodes=4, period_s=2.0, renew_s=180.0, chat=chat), script) as run:
+        assert "at s0-2" in last_two_texts(run)[0]
+
+
+@pytest.mark.parametrize("seed", [33, 53])
+def test_the_end_of_a_slowdown_has_nothing_of_the_fault_after_it(seed):
+    with simulated(with_further_nodes(draw_with_chat(seed))) as run:
+        resolved = next(alert for alert in run.site.internet.alerts if alert.incident and alert.closes)
+        assert "of messages were slow" in resolved.text
+        assert [*messages_true(run), *script_true(run)] == []

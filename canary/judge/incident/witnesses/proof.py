@@ -75,6 +75,11 @@ class Proof:
             if UNKNOWN not in nodes and age_s >= max(SETTLE_S, self._age_s):
                 self._clean.update(self._lost_like(nodes))
 
+    def release_path(self, trial: TrialRecord) -> None:
+        """Await no success on the path of this trial, because another incident does."""
+        self._sightings.open.pop(trial.route, None)
+        self.trail.lost.discard(nodes_of(trial.labels))
+
     def note_failed_attempt(self, canary: CanaryName, at: float) -> None:
         if self._sessions.canaries[canary].shard == self.trail.shard:
             self._search.note_failed_attempt()

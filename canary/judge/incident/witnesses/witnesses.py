@@ -132,5 +132,7 @@ def _pass_on(step: TrialChange, proof: Proof) -> None:
     has_failed = after.shows(symptom.alarm)
     if has_failed is None or (before is not None and before.shows(symptom.alarm) is has_failed):
         return
-    if symptom.is_counted(after) or (not has_failed and after.due_at >= symptom.onset_at):
+    if has_failed and symptom.is_shared(after):
+        proof.release_path(after)
+    elif symptom.is_counted(after) or (not has_failed and after.due_at >= symptom.onset_at):
         proof.note(after, has_failed)
