@@ -9,19 +9,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from math import inf
 
-from msgspec.structs import replace
-
 from canary.bounded import put_bounded
 from canary.config.document import NODES_MAX
-from canary.events import (
-    UNKNOWN,
-    Aspect,
-    Canary,
-    CanaryName,
-    ErrorClass,
-    RenewalDue,
-    Tried,
-)
+from canary.events import UNKNOWN, Aspect, Canary, CanaryName, ErrorClass, RenewalDue, Tried
 
 EVERY_S = 5.0
 """The time between two early renewals of a canary. The 24 successes that refute a total failure then take the default `resolve_hold`."""
@@ -68,38 +58,32 @@ class EarlyRenewals:
     def __init__(
         self, canaries: Sequence[Canary], is_suspected: Callable[[str], bool], judged_after_s: float
     ) -> None:
-        self._shard_of = {canary.name: canary.shard for canary in canaries}
-        self._planned = [canary for canary in canaries if not canary.is_reserve]
+        self._canaries = {canary.name: canary for canary in canaries}
         self._is_suspected = is_suspected
         self._judged_after_s = judged_after_s
         self._doubts: dict[str, _Doubt] = {}
-        for shard in dict.fromkeys(self._shard_of.values()):
+        for shard in dict.fromkeys(canary.shard for canary in canaries):
             if is_suspected(shard):  # by an incident of an earlier run
                 self._doubts[shard] = _Doubt(dict.fromkeys(self._canaries_of(shard), -inf))
-        self._balanced = {canary.name for canary in canaries if canary.is_balanced}
-
-    def observe_unjudged(self, attempt: Tried) -> None:
-        """Observe a call that is no trial. If a named node has refused it, the others must test that node."""
-        is_limited = attempt.code is not None and attempt.code.error_class is ErrorClass.RATE_LIMIT
-        if self._is_refused_by_node(attempt) and not is_limited:
-            self.observe(replace(attempt, excused=False))
-
-    def _is_refused_by_node(self, call: Tried) -> bool:
-        return call.canary in self._balanced and call.node != UNKNOWN
 
     def observe(self, call: Tried) -> None:
-        if call.aspect is not Aspect.CONNECT or not call.error or call.excused:
+        """Observe a call. One that is no trial counts only if a named node has refused it."""
+        canary = self._canaries.get(call.canary)
+        if canary is None or call.aspect is not Aspect.CONNECT or not call.error:
             return
-        if call.canary not in self._shard_of:
+        is_by_node = canary.is_balanced and call.node != UNKNOWN
+        is_limited = call.code is not None and call.code.error_class is ErrorClass.RATE_LIMIT
+        counts = (is_by_node and not is_limited) if call.is_for_alert else not call.excused
+        if not counts:
             return
-        doubt = self._doubts.setdefault(self._shard_of[call.canary], _Doubt({}))
+        doubt = self._doubts.setdefault(canary.shard, _Doubt({}))
         if call.canary not in doubt.due_at:
             doubt.search_until = call.at + SEARCH_S
-        if call.node not in doubt.refusing and self._is_refused_by_node(call):
+        if call.node not in doubt.refusing and is_by_node:
             put_bounded(doubt.refusing, call.node, None, NODES_MAX)
             doubt.quick_until = call.at + QUICK_S
         doubt.failed_at = call.at
-        pause_s = SAMPLE_EVERY_S if call.canary in self._balanced else FAILING_EVERY_S
+        pause_s = SAMPLE_EVERY_S if canary.is_balanced else FAILING_EVERY_S
         # Renewals are requested only every `EVERY_S`. Half of that is subtracted, so that the nearest request is not missed.
         doubt.due_at[call.canary] = call.began_at + pause_s - EVERY_S / 2
 
@@ -118,4 +102,4 @@ class EarlyRenewals:
         return [RenewalDue(canary, now) for canary in due]
 
     def _canaries_of(self, shard: str) -> list[CanaryName]:
-        return [canary.name for canary in self._planned if canary.shard == shard]
+        return [one.name for one in self._canaries.values() if one.shard == shard and not one.is_reserve]

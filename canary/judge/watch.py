@@ -216,7 +216,7 @@ class Watch:
         if type(fact) is ProbeFact:
             return [*self._probes.observe_probe(fact)]
         if type(fact) is Tried and fact.is_for_alert:
-            self._renewals.observe_unjudged(fact)
+            self._renewals.observe(fact)
             self._pager.observe(fact)
             return []
         if type(fact) is Tried and fact.is_unsent and self._pages_for(fact):
@@ -241,7 +241,7 @@ class Watch:
         if isinstance(fact, Detached | Stalled):
             self._crashes.observe(fact)
         if isinstance(fact, Detached) and fact.attempt:
-            self._renewals.observe_unjudged(fact.attempt)
+            self._renewals.observe(replace(fact.attempt, is_for_alert=True))
         if isinstance(fact, Stalled):
             findings += self._blind.observe(fact)
         elif isinstance(fact, Attempt):

@@ -45,5 +45,5 @@ def test_all_canaries_of_a_shard_with_an_incident_of_an_earlier_run_renew_early(
 def test_the_first_refusal_of_each_named_node_is_followed_by_quick_rounds():
     renewals = EarlyRenewals(CANARIES, lambda _: True, 30.0)
     for at, node, rounds in [(0, "n1", 10), (30, "n1", 4), (200, "n2", 10)]:
-        renewals.observe_unjudged(failure(at, node=node))
+        renewals.observe(failure(at, node=node, is_for_alert=True))
         assert len(requested(renewals, range(at, at + 20))["a2"]) == rounds
