@@ -100,7 +100,10 @@ def _as_one(records: Sequence[Incident]) -> Incident:
         one.shards: one for one in sorted(records, key=lambda one: (not one.has_stopped, one.is_failing))
     }
     once = (one if shown[one.shards] is one else replace(one, measured=()) for one in records)
-    return combined(list(map(_with_shard_in_scope, once)))
+    whole = combined(list(map(_with_shard_in_scope, once)))
+    # Unlike the record of a further agent, one that began late has deliveries that the others lack.
+    mean = Rate.sum_of(one.deliveries for one in records)
+    return replace(whole, deliveries=mean, worst=max(whole.worst, mean, key=lambda rate: rate.share))
 
 
 def _with_shard_in_scope(record: Incident) -> Incident:
