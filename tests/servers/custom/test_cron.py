@@ -7,6 +7,7 @@ With `-s`, the test prints what the destinations got.
 import os
 import shutil
 import subprocess
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -24,6 +25,9 @@ from tests.support.proving import CANARY, ROOT, check_said
 pytestmark = [pytest.mark.servers, pytest.mark.long, pytest.mark.timeout(1800)]
 
 BROKEN_RUNS = range(3, 7)
+
+PASSWORD_PAUSE_S = 180.0
+"""The journal keeps the pause after a password's second refusal. Real runs are minutes apart."""
 
 
 class Chat(SocketIo):
@@ -104,6 +108,8 @@ def test_pagerduty_wakes_a_person_once_and_nothing_stays_open(tmp_path, breakage
         for number in range(1, 11):
             if number in (BROKEN_RUNS.start, BROKEN_RUNS.stop):
                 chat.restart(BREAKAGES[breakage] if number in BROKEN_RUNS else Chat.start)
+            if number == BROKEN_RUNS.stop and breakage == "refused-login":
+                time.sleep(PASSWORD_PAUSE_S)
             for job, done in zip((kept, fresh), pool.map(Job.run, (kept, fresh)), strict=True):
                 open_count = len(job.alerts().open_keys)
                 print(

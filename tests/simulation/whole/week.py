@@ -29,6 +29,8 @@ REPLACE_EVERY_S = 240.0
 """200 replacements then take more than twice the six hours for which the judge remembers a node."""
 GONE_WITHIN_S = 45.0
 """After this time no agent may show a node that is gone. Only its heartbeats tell an agent where another one's canaries are."""
+NODE_SERIES_S = 60.0
+"""The series `canary_node_*` stay this much longer, as their reference states."""
 
 
 @dataclass(frozen=True)
@@ -66,12 +68,14 @@ class Week:
             host.reload()
         for hour in range(1, self.hours + 1):
             for _ in range(round(HOUR_S / REPLACE_EVERY_S)):
-                await trio.sleep(REPLACE_EVERY_S - GONE_WITHIN_S)
+                await trio.sleep(REPLACE_EVERY_S - GONE_WITHIN_S - NODE_SERIES_S)
                 addresses.append(world.start_node("s0", Build(f"good-{hour}")))
                 world.listed.remove(addresses[0])
                 await trio.sleep(world.random.choice([0.0, 1.0, 10.0]))
                 world.stop_node(addresses.popleft())
                 await trio.sleep(GONE_WITHIN_S)
+                self.failures += await _shown_although_gone(run, ignored=("canary_node_",))
+                await trio.sleep(NODE_SERIES_S)
                 self.failures += await _shown_although_gone(run)
             self.failures += [f"hour {hour}: {alert.subject}" for alert in run.site.internet.alerts]
             self._check_hour(run)
@@ -133,12 +137,13 @@ async def _deploy(run: Run, build: Build, kept_s: float) -> None:
     deploy.until_at = trio.current_time() + 120.0  # until the next build has replaced it
 
 
-async def _shown_although_gone(run: Run) -> list[str]:
+async def _shown_although_gone(run: Run, ignored: tuple[str, ...] = ()) -> list[str]:
     failures = []
     for machine in (host.machine for host in run.hosts):
         status = await machine.site(PageRequest("/api/status", "", "application/json"))
         for what, answer in (("status", status), ("metrics", machine.pages["/metrics"](""))):
-            shown = set(re.findall(r"pod-\d+", answer.body.decode()))
+            lines = (line for line in answer.body.decode().splitlines() if not line.startswith(ignored))
+            shown = set(re.findall(r"pod-\d+", "\n".join(lines)))
             if gone := sorted(shown - machine.world.nodes.keys()):
                 failures.append(f"{machine.name} has {', '.join(gone)} in its {what}")
     return failures
