@@ -23,6 +23,8 @@ CHANNEL = "canary:heartbeats"
 HOOK_KEYS = 'kind = "webhook"', 'secret_env = "HOOK_KEY"'
 PAGER_KEYS = 'kind = "pagerduty"', 'routing_key_env = "ROUTING_KEY"'
 ENVIRONMENT = {"SECRET": "s" * 32, "HOOK_KEY": "whsec_" + "a" * 44, "ROUTING_KEY": "r" * 32}
+ENVIRONMENT |= {f"ROUTING_KEY_{shard}": shard * 16 for shard in SHARDS}
+"""Destinations with one routing key are one service at PagerDuty, and would share their alerts."""
 
 
 @dataclass(frozen=True)
@@ -127,7 +129,7 @@ class Deployment:
             if self.routes_by_shard:
                 tables = {
                     f"{name}-{shard}": [
-                        *keys,
+                        *(key.replace("ROUTING_KEY", f"ROUTING_KEY_{shard}") for key in keys),
                         f'url = "https://{name}.example/{shard}"',
                         f'shards = ["{entry.name}"]',
                     ]
