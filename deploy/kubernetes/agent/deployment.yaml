@@ -26,7 +26,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: canary
-          image: registry.example.com/canary:0.5.0
+          image: registry.example.com/canary:0.6.0
           args: [run, --json-changes, --config, /etc/canary/regions.toml, --journal, /var/lib/canary/canary.sqlite]
           envFrom:
             - secretRef:
