@@ -174,6 +174,8 @@ class Patterns:
             return Pattern(Form.OLD_DEAF) if is_cured or shared_nodes else None
         if all(self._had_old_session(end.canary, symptom.onset_at, period_s) for end in failed):
             return None  # the failure has begun on an older session
+        if working_at[-1] > symptom.onset_at:
+            return None  # a new session works
         are_new = max(working_at[-1], symptom.onset_at - SETTLING_S - period_s) < deaf_at[0]
         return Pattern(Form.NEW_DEAF) if are_new and any(one.node in worked_nodes for one in deaf) else None
 
