@@ -69,6 +69,7 @@ class ControlTargets:
         """The targets that accepted a connection at the last check."""
         self._valid_until = -inf
         """The result of the last check is used until then."""
+        self._failed_at = dict.fromkeys(Part, -inf)
         self._reported_at: dict[str, float] = {}
         """The time of the last report, by reason. There are as many reasons as a machine's sockets have errors."""
 
@@ -113,6 +114,9 @@ class ControlTargets:
         If the error does not show the cause, the network is tested, for example with the control targets. A fault of the
         machine is also reported as a fact, so that the chat is not blamed for it.
         """
+        if trio.current_time() > self._failed_at[fault.part] + REPORT_EVERY_S:
+            self._valid_until = -inf  # an answer from before a fault does not refute it
+        self._failed_at[fault.part] = trio.current_time()
         if not await self._is_own(fault.part):
             return False
         await self._report_stall(str(fault))

@@ -164,6 +164,14 @@ async def test_a_target_that_answers_only_through_a_proxy_proves_that_the_networ
     assert direct.asked == proxied.asked == [("example.com", 443)]
 
 
+async def test_an_answer_from_just_before_a_fault_does_not_blame_the_chat(autojump_clock):
+    world = World(up={"example.com"})
+    control = world.control("https://example.com")
+    assert await control.answers()
+    world.up.clear()
+    assert await control.admit(OwnFault("names do not resolve", Part.RESOLVER))
+
+
 async def test_concurrent_checks_connect_to_the_target_once(autojump_clock):
     world = World(up={"example.com"})
     control = world.control("https://example.com")
