@@ -68,9 +68,16 @@ def void_with_reason(run: Run) -> Iterator[str]:
         for life in host.lives:
             # A new agent gives up the heartbeats that the one before has left open.
             later = [verdict for verdict in life.voids if verdict.at > life.from_at + VOID_S]
+            later = [one for one in later if not _is_by_giving_back(run, one.reason, one.at)]
             unexplained = [one for one in later if not _has_reason(run, one.at - VOID_S, one.at)]
             for last in unexplained[-1:]:
                 yield f"{host.machine.name} had {len(unexplained)} until {last.at:.0f} s: {last.reason}"
+
+
+def _is_by_giving_back(run: Run, reason: str, at: float) -> bool:
+    """Return True if an added client was closed after failures that a connection limit could cause."""
+    recent = (use for use in run.site.service.record.calls if at - VOID_S <= use.at <= at)
+    return "closed this added test client" in reason and any(use.kinds for use in recent)
 
 
 def _has_reason(run: Run, from_at: float, until_at: float) -> bool:

@@ -60,10 +60,17 @@ class CertainTests:
         uses = [use for use in uses if use.heartbeat.sender in self._senders]
         if 0 < row.failed + row.slow < row.tests:
             uses = [use for use in uses if not self._is_of_crowded_node(use)]
+        uses = self._without_second_turns(uses)
         results = self._sends if row.activity is Activity.SEND else self._deliveries
         failed = list(results(row, uses, by_at))
         may_be_held = bool(self._life.plan.spare_users.get(shard))  # until a spare account was tried
         return Least(failed.count(False), 0 if may_be_held else failed.count(True))
+
+    def _without_second_turns(self, uses: list[Use]) -> list[Use]:
+        """If these are a single round, which ends with a sender's first turn, count each sender once."""
+        first = {use.heartbeat.sender: use.heartbeat.id for use in reversed(uses)}.values()
+        is_one_round = bool(uses) and uses[-1].heartbeat.id in first
+        return [use for use in uses if use.heartbeat.id in first] if is_one_round else uses
 
     def _is_of_crowded_node(self, use: Use) -> bool:
         """Return True if a row may leave out its sender or receiver, to give each node the same weight."""

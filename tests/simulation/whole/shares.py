@@ -14,11 +14,12 @@ from canary.plan import routes_between
 from tests.simulation.whole import exemptions
 from tests.simulation.whole.deployment import shard_in_chat
 from tests.simulation.whole.destinations import Alert
-from tests.simulation.whole.evidence import Evidence, Falsehood
+from tests.simulation.whole.evidence import Evidence, Falsehood, shards_of
 from tests.simulation.whole.host import Life
 from tests.simulation.whole.record import OF_ACCOUNTS, Use
 
-OF_DELIVERIES = {Kind.UNDELIVERED, Kind.LATE, Kind.REJECTED, Kind.UNACKED, Kind.DETACHED}
+OF_SENDS = {Kind.REJECTED, Kind.UNACKED}
+OF_DELIVERIES = {Kind.UNDELIVERED, Kind.LATE, Kind.DETACHED, *OF_SENDS}
 """The kinds of failure that lower the share of deliveries."""
 
 RARE_SHARE, LONGEST_COUNT_S = 0.1, 60.0
@@ -117,6 +118,7 @@ def _of_round(evidence: Evidence, incident: Incident, life: Life, from_at: float
     receivers = [one for one in life.members_at(from_at) if shard_in_chat(one.shard) in evidence.shards]
     # Lost sessions count once the incident reports them. Until then they may be a restart.
     offline = _offline(evidence, from_at) if Kind.DETACHED in incident.kinds else set()
+    prevented = set() if _are_sends_reported_apart(evidence, incident) else unsent
     routes = []
     for route in routes_between([*life.plan.canaries, *life.plan.remote_senders], receivers):
         if deliveries := by_route[route]:
@@ -125,9 +127,19 @@ def _of_round(evidence: Evidence, incident: Incident, life: Life, from_at: float
             routes.append(Bounds(is_sure, is_missing or route.sender in unsent))
         else:
             routes.append(
-                Bounds(route.sender in unsent or bool({route.sender, route.receiver} & offline), 1.0)
+                Bounds(route.sender in prevented or bool({route.sender, route.receiver} & offline), 1.0)
             )
     return _mean(routes)
+
+
+def _are_sends_reported_apart(evidence: Evidence, incident: Incident) -> bool:
+    """Return True if the failed sends belong to another incident of that time, whose share has them."""
+    others = (alert.incident for alert in evidence.run.site.internet.alerts if alert.is_of_failure)
+    return not incident.kinds & OF_SENDS and any(
+        other.id != incident.id and other.kinds & OF_SENDS and shards_of(other) & shards_of(incident)
+        for other in others
+        if -other.duration_s <= other.onset_wall - incident.onset_wall <= incident.duration_s
+    )
 
 
 def _offline(evidence: Evidence, from_at: float) -> set[str]:
