@@ -135,6 +135,8 @@ class Reserve:
         self.planned = tuple(self._queue)
         self.serving_max = len(self.clients)
         """It is lower while a connection limit is known or being tested."""
+        self.returns_at = -inf
+        """Canaries that have made room return then. Turns in their place would need second sessions."""
         self._random = Random(plan.phase_s.get(members[0].canary.name, 0.0))
         self._paused_until, self._pause_s = -inf, FIRST_PAUSE_S
         self._has_warned = False
@@ -147,6 +149,10 @@ class Reserve:
     def can_grow(self) -> bool:
         is_usable = trio.current_time() >= self._paused_until and not self.clients[0].has_no_way_back
         return is_usable and self.serving < self.serving_max
+
+    @property
+    def returns_soon(self) -> bool:
+        return trio.current_time() < self.returns_at
 
     @property
     def serving(self) -> int:

@@ -4,7 +4,8 @@ If refusals or drops begin as the reserve grows, and are not confined to a node 
 are given back. Their connections are free at once. If the failures go on, the canaries return. If not, the
 reserve stays below the limit. The witnesses of an open incident are never given back.
 
-The clients of another agent can fill a limit at any time. A `Lockout` then gives back all added canaries.
+The clients of another agent can fill a limit at any time. So a few canaries make room after the first
+`Refusals`, and return under the rule above. If that does not help, a `Lockout` gives back all added canaries.
 """
 
 from collections.abc import Callable
@@ -18,7 +19,7 @@ from canary.events import Attached, Fact, Kind
 from canary.events.fleet_memory import ConnectionLimit
 from canary.fleet.client import Client
 from canary.fleet.placement.limit_signs import FAILURES, REACTION_S, Failure, LimitSigns, Sign
-from canary.fleet.placement.lockout import Lockout
+from canary.fleet.placement.lockout import Lockout, Refusals
 from canary.fleet.placement.needs import Needs
 from canary.fleet.reserve import Reserve
 from canary.judge.turns import STEP_S
@@ -38,6 +39,18 @@ TEST_SESSIONS = 12
 
 SPARE_CONNECTIONS = 4
 """At least so many canaries are given back, which makes room for a candidate, a send, a read and a probe."""
+
+ROOM_FOR_AN_AGENT = 4 + SPARE_CONNECTIONS
+"""Another agent needs connections for three members and an outsider."""
+
+OF_SENDS = frozenset({Kind.REJECTED, Kind.UNACKED})
+BY_A_LIMIT = OF_SENDS | {Kind.UNCONNECTABLE, Kind.DETACHED}
+
+UNEXPLAINED_S = 10.0
+"""After a send has failed without a second session, such a session explains no failed send for this long."""
+
+START_S = 10.0
+"""Refusals so soon after the start may come from the connections of the planned canaries."""
 
 RESTART_S = 30.0
 """After a drop that no new session explains, a restart explains failures for this long, or until the
@@ -82,10 +95,12 @@ class Headroom:
         self._harmless = self._added = 0
         """How many reserve canaries have served without failures, and how many serve now."""
         self._quiet_from = self._grown_at = self._restart_at = -inf
+        self._began_at = trio.current_time()
         self._unexplained_at = -inf
         """The latest failed send that no added connection explains."""
         self._signs = LimitSigns(reserve.planned)
         self._failures: list[Failure] = []
+        self._refusals = Refusals()
         self._lockout: Lockout | None = None
         self._test: _Test | None = None
         self._sessions_wanted = 0
@@ -101,7 +116,19 @@ class Headroom:
     def needs_candidate(self) -> bool:
         """True until a new session has shown that connections are left, so that no send has to show it."""
         has_grown = self._reserve.serving > max(self._added, self._harmless)
-        return (has_grown or self._sessions_wanted > 0) and len(self._failures) < FAILURES
+        is_wanted = has_grown or self._sessions_wanted > 0 or self._may_be_full
+        return is_wanted and len(self._failures) < FAILURES
+
+    @property
+    def _may_be_full(self) -> bool:
+        """Whether the start of this agent or of another may just have filled a limit, without a page yet."""
+        if self._test or self._is_check or not self._refusals.are_unexplained:
+            return False
+        is_starting = trio.current_time() < self._began_at + START_S
+        has_just_connected = is_starting and any(client.attached for client in self._reserve.planned)
+        if not self._added and not has_just_connected:
+            return False
+        return not self._needs.open_kinds(self._reserve.shard) & BY_A_LIMIT
 
     @property
     def pause_s(self) -> float:
@@ -117,6 +144,7 @@ class Headroom:
         self._count_added(trio.current_time())
         self._signs.note_session(trio.current_time())
         self._sessions_wanted = max(self._sessions_wanted - 1, 0)
+        self._refusals = Refusals()
         if self._test is None:  # a limit that is reached refuses every attempt
             self._failures = [one for one in self._failures if one.sign is not Sign.NO_SESSION]
         if self._lockout and self._lockout.is_refusing:
@@ -133,6 +161,7 @@ class Headroom:
             return
         if failure.sign is Sign.DROPPED:
             self._restart_at = fact.at
+        self._refusals.add(failure)
         if failure.sign is not Sign.NOT_SENT:
             if self._lockout is None or self._lockout.is_over(fact.at):
                 self._lockout = Lockout(fact.at, self._needs.witnesses())
@@ -142,6 +171,7 @@ class Headroom:
             self._quiet_from = fact.at
         elif failure.sign is Sign.NOT_SENT:
             self._unexplained_at = fact.at
+            self._failures = [one for one in self._failures if one.sign is not Sign.NOT_SENT]
         self._wake.set()
 
     def _may_be_own(self, failure: Failure) -> bool:
@@ -149,10 +179,10 @@ class Headroom:
         is_in_doubt = self._test is not None or self._added > self._harmless
         if failure.sign is not Sign.NOT_SENT:
             return is_in_doubt
-        if is_in_doubt and not self._needs.open_kinds(self._reserve.shard) & {Kind.REJECTED, Kind.UNACKED}:
+        if is_in_doubt and not self._needs.open_kinds(self._reserve.shard) & OF_SENDS:
             return True
         # With one connection left, sends fail only while a second session has it.
-        return self._signs.has_second_session and failure.at > self._unexplained_at + self._quiet_s
+        return self._signs.has_second_session and failure.at > self._unexplained_at + UNEXPLAINED_S
 
     def _count_added(self, now: float) -> None:
         if self._reserve.serving > max(self._added, self._harmless):
@@ -171,9 +201,13 @@ class Headroom:
             elif self._added and self._lockout and self._is_due(self._lockout):
                 await self._test_all(self._lockout)
             elif now < self._restart_at + RESTART_S:
-                self._failures, self._sessions_wanted = [], 0
+                self._failures, self._sessions_wanted, self._refusals = [], 0, Refusals()
             elif self._suggests_limit():
                 await self._test_latest()
+            elif self._may_be_full and not self._added and self._refusals.attempts >= FAILURES:
+                self._wait_for_others(now)
+            elif self._may_be_full and self._added and self._refusals.are_everywhere:
+                await self._make_room()
             elif now >= self._quiet_from + self._quiet_s or self._ends_doubt_early(now):
                 self._harmless = max(self._harmless, self._added)
                 self._failures, self._sessions_wanted = [], 0
@@ -192,6 +226,18 @@ class Headroom:
     def _is_due(self, lockout: Lockout) -> bool:
         return lockout.needs_test(self._reserve.planned) and not self._signs.are_confined(lockout.failures)
 
+    def _wait_for_others(self, now: float) -> None:
+        """Add no canary until those of an agent that makes room have returned, and have found the limit."""
+        self._refusals.are_handled = True
+        self._reserve.serving_max, self._quiet_from = 0, now + self._quiet_s
+
+    async def _make_room(self) -> None:
+        """Give back the latest canaries for a while. A cure proves no limit: a short outage ends too."""
+        self._refusals.are_handled = True
+        await self._reserve.give_back(self._added - ROOM_FOR_AN_AGENT, self._needs.witnesses())
+        self._harmless, self._quiet_from = self._reserve.serving, trio.current_time()
+        self._reserve.returns_at = self._quiet_from + self._quiet_s
+
     async def _test_latest(self) -> None:
         added_max = max(self._added - SPARE_CONNECTIONS, 0)
         quiet_s = CURED_S if self.is_tight else self._quiet_s
@@ -208,6 +254,7 @@ class Headroom:
 
     def _begin_test(self, added_max: int, quiet_s: float, cause: Failure) -> None:
         now = trio.current_time()
+        self._refusals.are_handled = True
         self._test = _Test(now, self._added, added_max, quiet_s, cause.reason)
         self._failures, self._sessions_wanted, self._quiet_from = [], TEST_SESSIONS, now
 

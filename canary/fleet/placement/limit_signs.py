@@ -32,6 +32,7 @@ class Failure(NamedTuple):
     node: str
     build: str
     reason: str
+    is_slow: bool = False
 
 
 class LimitSigns:
@@ -58,7 +59,8 @@ class LimitSigns:
             case Detached(attempt=Tried() as attempt):
                 return self.failure_of(client, attempt)
             case Tried(is_unsent=False) if fact.error and (not fact.excused or is_rate_limit(fact.code)):
-                return Failure(Sign.NO_SESSION, fact.at, fact.node, UNKNOWN, fact.error)
+                is_slow = fact.at > fact.began_at + REACTION_S
+                return Failure(Sign.NO_SESSION, fact.at, fact.node, UNKNOWN, fact.error, is_slow)
             case Refused() if not fact.excused or is_rate_limit(fact.code):
                 return Failure(Sign.NOT_SENT, fact.at, node, build, fact.reason)
             case Unanswered(bug=False):

@@ -3,9 +3,9 @@
 from collections import deque
 from collections.abc import Collection
 
-from canary.events import CanaryName
+from canary.events import UNKNOWN, CanaryName
 from canary.fleet.client import Client
-from canary.fleet.placement.limit_signs import Failure, Sign
+from canary.fleet.placement.limit_signs import FAILURES, Failure, Sign
 
 IN_A_ROW = 12
 """Fewer failures could be those of faulty nodes, or of a rolling deploy."""
@@ -14,7 +14,35 @@ GAP_S = 30.0
 """A longer pause between two failures ends a lockout."""
 
 REFUSED_S = 120.0
-"""Refusals must last this long. They look like an outage, in which a closed session could not be replaced."""
+"""A lockout by refusals must last this long. In an outage, a closed session could not be replaced."""
+
+
+class Refusals:
+    """The sends and the attempts to connect that have failed since the latest new session."""
+
+    def __init__(self) -> None:
+        self.attempts = 0
+        self._sending_nodes: set[str] = set()
+        self.are_handled = False
+        """True once the agent has reacted, or an attempt has shown a faulty node or an overload."""
+
+    def add(self, failure: Failure) -> None:
+        if failure.sign is Sign.NOT_SENT:
+            self._sending_nodes.add(failure.node)
+        elif failure.sign is Sign.NO_SESSION:
+            self.attempts += 1
+            self.are_handled |= failure.node != UNKNOWN or failure.is_slow
+
+    @property
+    def are_unexplained(self) -> bool:
+        return bool(self.attempts or self._sending_nodes) and not self.are_handled
+
+    @property
+    def are_everywhere(self) -> bool:
+        """Failed sends page within seconds, and show their nodes. So fewer attempts suffice beside them."""
+        if self.attempts and len(self._sending_nodes) > 1:
+            return self.attempts + len(self._sending_nodes) > FAILURES
+        return self.attempts >= IN_A_ROW
 
 
 class Lockout:

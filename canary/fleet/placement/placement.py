@@ -160,6 +160,7 @@ class Placement:
         """Return False while a candidate opens, and for a while after one has failed."""
         if self._candidate is not None and not self._candidate.client.is_connecting:
             if not self._candidate.is_answered:
+                self._searches.note_failure(self._candidate.client, now)
                 self._paused_until = now + self._pause_s(self._candidate.client, now)
             self._candidate = None
         return self._candidate is None and now >= self._paused_until

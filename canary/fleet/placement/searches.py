@@ -68,6 +68,7 @@ class Searches:
         """The candidates for each goal since it was last met."""
         self._tried_at = dict.fromkeys(Goal, -inf)
         self._opened = 0
+        self._failed_at = dict.fromkeys(occupancy.clients, -inf)
         self._sought: set[str] = set()
         self._unrenewed: dict[Client, int] = {}
         """The canaries with the goal RENEW, each with the number of candidates that it has left."""
@@ -85,6 +86,9 @@ class Searches:
             self._unrenewed[candidate.client] -= 1
             if not self._unrenewed[candidate.client]:
                 del self._unrenewed[candidate.client]
+
+    def note_failure(self, client: Client, now: float) -> None:
+        self._failed_at[client] = now
 
     def note_met(self, goal: Goal) -> None:
         del self._tries[goal]
@@ -121,7 +125,9 @@ class Searches:
         """Yield candidates for each goal that is not met, the most urgent first."""
         occupancy, occupied = self._occupancy, self._occupancy.occupied()
         if self._doubts_room():
-            yield from (Candidate(Goal.ROOM, one, lambda _: False) for one in occupancy.members)
+            # After a failure another account tries, because the first may be pinned to a faulty node.
+            for client in sorted(occupancy.members, key=self._failed_at.__getitem__):
+                yield Candidate(Goal.ROOM, client, lambda _: False)
         attached = (one for one in occupancy.members if one.attached)
         steps = {one: occupancy.step(one) for one in sorted(attached, key=occupancy.arrived_at.__getitem__)}
         free = [one for one, step in steps.items() if step not in KEEPING]
@@ -213,7 +219,7 @@ class Searches:
             return False
         if self._met.are_false or not occupancy.occupied():
             return occupancy.shard.min_nodes > 1 and self._turns.renew_s < inf
-        if self._reserve is not None and self._reserve.can_grow:
+        if self._reserve is not None and (self._reserve.can_grow or self._reserve.returns_soon):
             return False
         if self._turns.renew_s == inf:  # it leaves a node only for one that is not tested yet
             return not occupancy.vacant() <= occupancy.visited.keys()

@@ -152,7 +152,7 @@ class Driver:
         if name in node.refused_calls:
             await self._world.clock.sleep(self._world.hop_s(False))
             raise error(f"HTTP 503: `{name}` is unavailable")
-        self._limiter.require_connection(error)
+        self._limiter.require_connection(name, error)
         self._limited.admit(name, user)
         try:
             yield

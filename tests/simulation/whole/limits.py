@@ -24,12 +24,14 @@ class Limiter:
     """When it changes, all logins expire."""
     address_max: float = inf
     """The connections of all agents together, as behind one NAT. A further session or call is refused."""
+    calls_need_connection: bool = True
+    """False if the calls use the connection of their session, so that only new sessions are refused."""
     account_max: float = inf
     """The sessions of an account that all canaries share. A further one ends the oldest."""
     sessions: list[DirectSession] = field(default_factory=list)
 
-    def require_connection(self, error: type[DriverError]) -> None:
-        if len(self.sessions) >= self.address_max:
+    def require_connection(self, call: str, error: type[DriverError]) -> None:
+        if len(self.sessions) >= self.address_max and (self.calls_need_connection or call == "attach"):
             raise error("HTTP 503: too many connections")
 
     @contextmanager

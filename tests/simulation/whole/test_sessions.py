@@ -1,6 +1,7 @@
 """Whole agents keep a failing session, give back a healthy one, and never cause what they report."""
 
 from dataclasses import replace
+from math import inf
 
 import pytest
 import trio
@@ -155,19 +156,41 @@ def test_a_limit_that_is_reached_during_an_incident_costs_no_witness_and_ends_wi
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("limit", ["address_max", "account_max"])
-def test_the_page_ends_if_a_later_agent_fills_the_limit(limit):
+@pytest.mark.parametrize(
+    "limits",
+    [
+        pytest.param({"address_max": 13}, id="all calls"),
+        pytest.param({"address_max": 13, "calls_need_connection": False}, id="only sessions"),
+        pytest.param({"address_max": 15}, id="one is left"),
+        pytest.param({"account_max": 13}, id="account"),
+    ],
+)
+def test_a_later_agent_that_fills_the_limit_causes_no_page(limits):
     async def script(run: Run) -> None:
-        setattr(run.site.stage.world.limiters["s0"], limit, 13)
+        vars(run.site.stage.world.limiters["s0"]).update(limits)
         for host in run.hosts:
             run.site.nursery.start_soon(host.run)
             await trio.sleep(100)
         await trio.sleep(240)
-        assert not run.site.internet.open_alerts()
 
-    chosen = balanced(agents=2, nodes=8, period_s=2.0, evaluate_s=4.0, is_scheduled=True)
-    with simulated(chosen, script) as run:
+    with simulated(balanced(agents=2, nodes=8, period_s=2.0, is_scheduled=True), script) as run:
+        assert not pages_of(run)
         assert limit_lines(run)
+
+
+def test_a_short_outage_is_not_taken_for_a_limit():
+    async def script(run: Run) -> None:
+        await trio.sleep(60)
+        limiter = run.site.stage.world.limiters["s0"]
+        limiter.address_max = 0
+        await trio.sleep(3)
+        assert covered(run) == 3
+        limiter.address_max = inf
+        await trio.sleep(120)
+        assert covered(run) == 5
+
+    with simulated(balanced(nodes=5, period_s=2.0), script) as run:
+        assert limit_lines(run) == []
 
 
 @pytest.mark.long
@@ -177,9 +200,7 @@ def test_a_chat_that_refuses_all_new_connections_pages_until_its_repair():
         nodes = run.site.stage.world.in_service("s0")
         for node in nodes:
             node.refused_calls.add("attach")
-        await trio.sleep(100)
-        assert covered(run) == 5
-        await trio.sleep(140)
+        await trio.sleep(240)
         assert all(one.incident.is_failing for one in run.site.internet.alerts if one.incident)
         for node in nodes:
             node.refused_calls.clear()
