@@ -43,7 +43,8 @@ def test_the_search_lists_the_failed_heartbeats_with_their_errors_and_no_other(r
     open_page(chromium, report["search_url"], ".ResultItem")
     listed = {url.rpartition("/")[2].zfill(32) for url in each(chromium, ".ResultItem a", "pathname")}
     failed = {trace for trace, one in heartbeats.items() if failures(one) or one.slower_at}
-    assert listed & heartbeats.keys() == failed != set()
+    since_page = {trace for trace in failed if heartbeats[trace].at > report["incident"]["opened_wall"]}
+    assert set() < since_page <= listed & heartbeats.keys() <= failed  # no export waits for an alert
     assert all("Error" in text for text in each(chromium, ".ResultItem"))
 
 

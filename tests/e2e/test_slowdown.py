@@ -56,9 +56,11 @@ def slowdown(request, jaeger, tmp_path_factory) -> Iterator[Slowdown]:
 
 
 def found(jaeger, slowdown: Slowdown, tags: Mapping[str, str]) -> dict[str, Json]:
-    """Return the heartbeats that the incident's search finds with these further tags, by their trace ids."""
+    """Return the heartbeats that the incident's link finds, or else the failed ones with these tags."""
     query = dict(parse_qsl(urlsplit(slowdown.report["search_url"]).query))
-    query |= {"tags": json.dumps(json.loads(query["tags"]) | tags), "limit": "1000"}
+    query["limit"] = "1000"
+    if tags:
+        query["tags"] = json.dumps({"canary.failed": "true", **tags})
     own = {closed.heartbeat.trace_id for closed in slowdown.heartbeats}
     return {one["traceID"]: one for one in jaeger.wait_traces(**query) if one["traceID"] in own}
 
@@ -94,7 +96,8 @@ def test_a_search_finds_the_slow_traces_and_no_healthy_one(jaeger, slowdown, tag
     arrived = [
         one for one in slowdown.heartbeats if any(to.verdict.value == "delivered" for to in one.settled)
     ]
-    slow = {one.heartbeat.trace_id for one in arrived if took_s(one) >= 1.5}
+    since_wall = 0.0 if tags else slowdown.report["incident"]["opened_wall"]  # no export waits for an alert
+    slow = {one.heartbeat.trace_id for one in arrived if took_s(one) >= 1.5 and one.at > since_wall}
     healthy = {one.heartbeat.trace_id for one in arrived if took_s(one) < TOLERATED_S and not failures(one)}
     traces = found(jaeger, slowdown, tags).keys()
     print(f"\n{tags}: {len(slow & traces)} of {len(slow)} slow, {len(healthy & traces)} healthy")
