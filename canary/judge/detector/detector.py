@@ -304,6 +304,8 @@ class Detector:
             delayed_s = self._delays.delayed_s(event.due_at, event.at)
             if slow := shard.slow_arrival(event, delayed_s):
                 findings.append(slow)
+                if shard.is_in_slowdown(event):  # a delay of the agent must not pass for a recovery
+                    delayed_s = 0.0
             if late := shard.arrive(event, None if event.latency_s is None else event.latency_s - delayed_s):
                 added, trials = shard.count_late(event, late)
                 findings += trials

@@ -39,6 +39,9 @@ OK, ARRIVAL, SEND, SESSION = Tier.OK, Aspect.ARRIVAL, Aspect.SEND, Aspect.SESSIO
 UNMEASURED_ROUNDS = 30
 """Number of rounds in a row without a heartbeat that counts, for or against the shard, that raises the alarm `unmeasured`."""
 
+SLOWDOWN_ROUNDS = 60
+"""A route belongs to a slowdown for so many rounds after a late arrival. Senders may take turns."""
+
 FAST_ROUNDS = 8
 """Arrivals that went well are counted after this many rounds, or when something else needs the counts."""
 
@@ -265,6 +268,11 @@ class ShardState:
         if event.latency_s - excused_s <= self.slow_from_s(event.route, event.at):
             return None
         return SlowArrival(event.heartbeat, event.route, event.at, event.latency_s, event.labels)
+
+    def is_in_slowdown(self, event: Outcome) -> bool:
+        """Return True if a slowdown has paged, and has lately shown on the route of this arrival."""
+        recent_at = event.at - SLOWDOWN_ROUNDS * self._period_s
+        return Kind.LATE in self.paging and self._learned[event.route].late_at > recent_at
 
     def count_late(self, event: Outcome, late: LateArrival) -> tuple[float, list[Trial]]:
         """Return the evidence that this arrival adds against the shard, and the failed checks to report."""

@@ -58,6 +58,17 @@ def test_a_delay_of_the_agent_excuses_an_arrival_until_a_slowdown_pages(paging, 
     assert slow_ones(rig, 1.5, delayed_s=1.2) == slow
 
 
+@pytest.mark.parametrize(("fast_rounds", "failed"), [(0, [Kind.LATE]), (70, [])])
+def test_a_delay_of_the_agent_neither_ends_a_slowdown_nor_widens_it(fast_rounds, failed):
+    earlier, rig = Rig(ROUTES), Rig(ROUTES)
+    slow_ones(earlier, *[0.006] * 20)
+    rig.detector = Detector(rig.heartbeats, rig.detection, ROUTES, {SHARD: (Kind.LATE,)})
+    rig.detector.resume(earlier.detector.baselines(), 0.0)
+    slow_ones(rig, 1.5, *[0.006] * fast_rounds)
+    slow_ones(rig, 1.5, delayed_s=1.2)
+    assert [trial.failed for trial in rig.told(Trial)] == failed
+
+
 def arrivals_until_page(rig: Rig, latencies_s: Sequence[float]) -> int | None:
     for number, latency_s in enumerate(latencies_s, 1):
         due_at = next(rig.rounds) * 4.0
