@@ -48,7 +48,7 @@ class Sent(Struct, frozen=True, kw_only=True):
     is_acknowledged: bool = False
     """True if the service has got an acknowledgement of the alert."""
     changed_wall: float = inf
-    """Since when each decision has found `News.CHANGED`."""
+    """Since when each decision has found `News.CHANGED`, or a pause of the failure."""
 
 
 class Subject(Struct, frozen=True, kw_only=True):

@@ -240,7 +240,7 @@ class SharedMessages:
             return
         if News.CHANGED in situation.news:
             self._changed_since.setdefault(subject, situation.wall)
-        else:
+        elif situation.subject.phase is not Phase.PAUSED:  # a rare failure pauses, which reverts no change
             self._changed_since.pop(subject, None)
 
     def _situation(self, view: _FleetView) -> Situation:

@@ -197,6 +197,17 @@ async def test_a_message_that_has_become_false_is_corrected(autojump_clock, chan
     assert world.words() == ["PAGE", "UPDATE"]
 
 
+async def test_the_pauses_of_a_rare_failure_do_not_delay_a_correction(autojump_clock):
+    async with fleet("a") as world:
+        agent = world.start("a")
+        agent.sees(8)
+        await trio.sleep(5)
+        for has_paused in [False, True] * 4:
+            agent.sees(1, has_paused=has_paused)
+            await trio.sleep(10)
+    assert world.words() == ["PAGE", "UPDATE"]
+
+
 async def test_a_page_waits_neither_for_a_milder_message_nor_for_the_pause_after_its_failure(autojump_clock):
     async with fleet("a") as world:
         agent = world.start("a")
