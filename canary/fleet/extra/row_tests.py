@@ -127,7 +127,9 @@ class RowTests:
             shard.tested_at[call.canary, call.aspect] = call.at
             if call.oracle:
                 shard.oracle = call.oracle
-                shard.next_read_at = call.at if call.at < call.began_at + QUICK_S else call.at + ROUND_S
+                # With rare heartbeats, whole rounds would multiply the usual calls.
+                goes_on = call.at < call.began_at + QUICK_S and shard.period_s <= ROUND_S
+                shard.next_read_at = call.at if goes_on else call.at + ROUND_S
                 self._note_read(shard, call)
                 shard.plan_sample(call)
 
