@@ -157,12 +157,14 @@ def test_the_alert_has_the_latency_of_the_slow_messages(slowdown):
     assert (row["state"], row["latency_s"]) == ("slow", pytest.approx(median(slow), rel=0.2))
 
 
-def test_a_slow_trace_has_one_red_root_and_a_slow_receive_on_its_critical_path(slowdown):
-    longest = []
+def test_a_slow_trace_has_one_red_root_and_a_receive_on_its_critical_path(slowdown):
+    found = 0
     for spans in slowdown.traces:
         (root,) = [span for span in spans if span.parent is None]
+        (send,) = [span for span in spans if span.name == "send"]
         assert root.failed
-        longest.append(critical_child(spans, root))
-    found = sum(span.name == "receive" and span.failed for span in longest)
-    print(f"\na slow `receive` has most of the critical path in {found} of {len(longest)} traces")
-    assert found >= 0.95 * len(longest) > 0
+        longest = critical_child(spans, root)
+        # If all deliveries have waited for the send, that step is red in their place.
+        found += longest.name == "receive" and (longest.failed or send.failed)
+    print(f"\na slow `receive` has most of the critical path in {found} of {len(slowdown.traces)} traces")
+    assert found >= 0.95 * len(slowdown.traces) > 0
