@@ -46,6 +46,16 @@ def test_a_restart_of_its_node_explains_the_failures_of_a_user(fleet):
     assert not visited(fleet, DEAF, DEAF, DEAF, DEAF).opened
 
 
+def test_a_failure_that_its_node_explains_does_not_confirm_a_later_one(fleet):
+    canary = PLAN.canaries[0]
+    fleet.put(TEXT, Detached(canary.name, 14.0, "closed"))
+    fleet.put(TEXT, Detached(canary.name, 14.5, "connection refused"))
+    fleet.put(TEXT, Attached(canary.name, 18.0, canary.node, "v1", "c"))
+    visited(fleet.run(20), DOWN).run(100)
+    assert not visited(fleet, DOWN).opened
+    assert visited(fleet, DOWN, DOWN, DOWN).opened
+
+
 @pytest.mark.parametrize(("result", "renewals"), [(DOWN, 3), (DEAF, 0)])
 def test_a_user_that_can_do_nothing_makes_the_canaries_try_a_new_session(fleet, result, renewals):
     assert sum(isinstance(one, RenewalDue) for one in visited(fleet, result).findings) == renewals

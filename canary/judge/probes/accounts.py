@@ -54,8 +54,10 @@ class ProbeAccounts:
         self._users.survey(user.shard, visit.at)
         if _is_explained(health, user.node, visit.began_at):
             self._failing_since.pop(user.name, None)
+        else:
+            self._failing_since.setdefault(user.name, visit.at)
         confirm_s = CONFIRM_BALANCED_S if user.is_balanced else CONFIRM_S
-        is_confirmed = visit.at >= self._failing_since.setdefault(user.name, visit.at) + confirm_s
+        is_confirmed = visit.at >= self._failing_since.get(user.name, inf) + confirm_s
         can_send, can_receive = visit.can_send is not False, visit.can_receive is not False
         if not is_confirmed and user.name not in self._reported_at:
             return None if can_send or can_receive else user.shard
