@@ -206,6 +206,20 @@ class Play:
         return bool(before) and isinstance(before[-1], Detached) and before[-1].bug
 
 
+def _only_tried(lines: list[Json]) -> set[str]:
+    """Return the connections that were closed at once beside an older one. They test connect for an alert."""
+    tried, opened_at = set(), defaultdict[str, dict[str, float]](dict)
+    for line in lines:
+        if line["what"] == "connect":
+            opened_at[line["user"]][line["connection"]] = line["t"]
+        elif line["what"] == "close":
+            others = opened_at[line["user"]]
+            at = others.pop(line["connection"], -inf)
+            if line["t"] < at + 1.0 and min(others.values(), default=inf) < at:
+                tried.add(line["connection"])
+    return tried
+
+
 class ClusterLog:
     """What the nodes of one cluster have logged. It uses nothing of canary's judge."""
 
@@ -230,7 +244,7 @@ class ClusterLog:
         nodes, drained, newest = {}, {}, {}
         served = {line["connection"] for line in lines if line["what"] == "hand"}
         # A connection that was refused its channels is a failed attempt, and not a session that was lost.
-        sessions = {line["connection"] for line in lines if line["what"] == "watch"}
+        sessions = {line["connection"] for line in lines if line["what"] == "watch"} - _only_tried(lines)
         for line in lines:
             # The connections of that build are dead long before the restart, so their gap is not short.
             if line["what"] == "drain" and line["build"] != "half-open":
