@@ -234,7 +234,10 @@ class Headroom:
     async def _make_room(self) -> None:
         """Give back the latest canaries for a while. A cure proves no limit: a short outage ends too."""
         self._refusals.are_handled = True
-        await self._reserve.give_back(self._added - ROOM_FOR_AN_AGENT, self._needs.witnesses())
+        kept = self._needs.witnesses()
+        if not self._refusals.include_sends:  # so a limit does not explain a failure on a session
+            kept |= self._needs.just_failed()
+        await self._reserve.give_back(self._added - ROOM_FOR_AN_AGENT, kept)
         self._harmless, self._quiet_from = self._reserve.serving, trio.current_time()
         self._reserve.returns_at = self._quiet_from + self._quiet_s
 

@@ -38,9 +38,14 @@ class Refusals:
         return bool(self.attempts or self._sending_nodes) and not self.are_handled
 
     @property
+    def include_sends(self) -> bool:
+        """Whether sends have failed at several nodes."""
+        return len(self._sending_nodes) > 1
+
+    @property
     def are_everywhere(self) -> bool:
         """Failed sends page within seconds, and show their nodes. So fewer attempts suffice beside them."""
-        if self.attempts and len(self._sending_nodes) > 1:
+        if self.attempts and self.include_sends:
             return self.attempts + len(self._sending_nodes) > FAILURES
         return self.attempts >= IN_A_ROW
 

@@ -83,6 +83,10 @@ class Needs:
         """Return the users on whose sessions an open failure shows."""
         return {user for trail in self._all_trails() for user in trail.kept - trail.searching}
 
+    def just_failed(self) -> set[CanaryName]:
+        """Return the users whose sessions are kept for a failure that has not paged yet."""
+        return set(filter(self._has_just_failed, self._failures))
+
     def _all_trails(self) -> Iterator[Trail]:
         return (trail for trails in self._trails.values() for trail in trails)
 

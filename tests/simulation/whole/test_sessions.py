@@ -178,6 +178,25 @@ def test_a_later_agent_that_fills_the_limit_causes_no_page(limits):
         assert limit_lines(run)
 
 
+def test_a_client_whose_sends_fail_stays_while_the_others_make_room():
+    async def script(run: Run) -> None:
+        await trio.sleep(90)
+        nodes = run.site.stage.world.in_service("s0")
+        faulty = next(node for node in nodes if any(one.canary.is_reserve for one in node.sessions))
+        faulty.refused_calls.add("send")
+        await trio.sleep(6)
+        for node in nodes:
+            node.refused_calls.add("attach")
+        await trio.sleep(15)
+        assert covered(run) == 4
+        assert any(one.canary.member for one in faulty.sessions)
+        for node in nodes:
+            node.refused_calls.clear()
+
+    with simulated(balanced(nodes=8, period_s=2.0), script) as run:
+        assert limit_lines(run) == []
+
+
 def test_a_short_outage_is_not_taken_for_a_limit():
     async def script(run: Run) -> None:
         await trio.sleep(60)
