@@ -7,7 +7,7 @@ from tests.support.proving import canary, cluster_running
 
 pytestmark = [pytest.mark.e2e, pytest.mark.quiet, pytest.mark.long]
 
-NET = 80
+NET = 86
 
 
 def test_the_incident_is_reported_with_its_build(tmp_path):
