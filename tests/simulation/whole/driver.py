@@ -211,7 +211,8 @@ class Driver:
             stack.enter_context(self._world.new_session(canary))
             with self._recorded("attach", canary) as party:
                 await stack.enter_async_context(self._calling("attach", canary, AttachError))
-                session = await stack.enter_async_context(self._chat.attach(canary))
+                with self._limiter.handshake():
+                    session = await stack.enter_async_context(self._chat.attach(canary))
             stack.enter_context(self._limiter.counting(session))
             self._service.receivers[session.connection] = PROCESS.get()
             self._builds[canary.name] = session.build

@@ -29,10 +29,21 @@ class Limiter:
     account_max: float = inf
     """The sessions of an account that all canaries share. A further one ends the oldest."""
     sessions: list[DirectSession] = field(default_factory=list)
+    _handshakes: int = 0
 
     def require_connection(self, call: str, error: type[DriverError]) -> None:
-        if len(self.sessions) >= self.address_max and (self.calls_need_connection or call == "attach"):
+        is_full = len(self.sessions) + self._handshakes >= self.address_max
+        if is_full and (self.calls_need_connection or call == "attach"):
             raise error("HTTP 503: too many connections")
+
+    @contextmanager
+    def handshake(self) -> Iterator[None]:
+        """A connection counts before its session is open, so sessions that open together cannot all pass."""
+        self._handshakes += 1
+        try:
+            yield
+        finally:
+            self._handshakes -= 1
 
     @contextmanager
     def counting(self, session: DirectSession) -> Iterator[None]:
