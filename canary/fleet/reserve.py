@@ -80,12 +80,36 @@ class ReserveClient(Client):
             # Its account may not exist. The attempts of the other canaries show whether the node is at fault.
             await self._tell(replace(attempt, excused=True, is_for_alert=True))
 
-    async def _run_session(self, sessions: trio.Nursery, is_for_alert: bool) -> float:
-        driver = cast(FurtherUsers, self.driver)
+    async def hold_session(
+        self, released: trio.Event, task_status: trio.TaskStatus[DriverError | None]
+    ) -> None:
+        """Keep a session open until `released`, without serving. It must be idle.
+
+        The task starts with None when the session is open, or else with the error.
+        """
+        self.is_connecting, has_opened, failure = True, False, None
         try:
-            if not self._has_account:
-                await driver.add_users([self.canary], self.reserve.creator)
-                self._has_account = True
+            await self._add_account()
+            async with self.driver.attach(self.canary):
+                has_opened = True
+                task_status.started(None)
+                await released.wait()
+        except* Exception as errors:  # noqa: BLE001 - a bug in a driver must not end the agent
+            failure = self._bugs.driver_error(errors, f"the spare session of canary {self.canary.name}")
+        finally:
+            self.is_connecting = False
+        await cast(FurtherUsers, self.driver).close_user(self.canary)
+        if not has_opened:
+            task_status.started(failure)
+
+    async def _add_account(self) -> None:
+        if not self._has_account:
+            await cast(FurtherUsers, self.driver).add_users([self.canary], self.reserve.creator)
+            self._has_account = True
+
+    async def _run_session(self, sessions: trio.Nursery, is_for_alert: bool) -> float:
+        try:
+            await self._add_account()
         except* Exception as errors:  # noqa: BLE001 - a bug in a driver must not end the agent
             self.reserve.note_failure(self._bugs.driver_error(errors, f"adding canary {self.canary.name}"))
             self.is_connecting = False
@@ -93,7 +117,7 @@ class ReserveClient(Client):
             return inf
         opened_at = await super()._run_session(sessions, is_for_alert)
         if self.is_idle:
-            await driver.close_user(self.canary)
+            await cast(FurtherUsers, self.driver).close_user(self.canary)
         return opened_at
 
     def _use(self, user: Canary) -> None:
@@ -135,6 +159,8 @@ class Reserve:
         self.planned = tuple(self._queue)
         self.serving_max = len(self.clients)
         """It is lower while a connection limit is known or being tested."""
+        self.vacant_nodes = 0
+        """The nodes behind a load balancer that have no canary."""
         self.returns_at = -inf
         """Canaries that have made room return then. Turns in their place would need second sessions."""
         self._random = Random(plan.phase_s.get(members[0].canary.name, 0.0))
@@ -146,9 +172,12 @@ class Reserve:
             sender.rota = self
 
     @property
+    def may_connect(self) -> bool:
+        return trio.current_time() >= self._paused_until and not self.clients[0].has_no_way_back
+
+    @property
     def can_grow(self) -> bool:
-        is_usable = trio.current_time() >= self._paused_until and not self.clients[0].has_no_way_back
-        return is_usable and self.serving < self.serving_max
+        return self.may_connect and self.serving < self.serving_max
 
     @property
     def returns_soon(self) -> bool:

@@ -5,9 +5,13 @@ are given back. Their connections are free at once. If the failures go on, the c
 reserve stays below the limit. The witnesses of an open incident are never given back.
 
 The clients of another agent can fill a limit at any time. So a few canaries make room after the first
-`Refusals`, and return under the rule above. If that does not help, a `Lockout` gives back all added canaries.
+`Refusals`. If that does not help, a `Lockout` gives back all added canaries.
+
+The free connections are counted before canaries return, and after failures that new sessions interrupt.
+If too few are left, that begins a test too.
 """
 
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
@@ -21,7 +25,9 @@ from canary.fleet.client import Client
 from canary.fleet.placement.limit_signs import FAILURES, REACTION_S, Failure, LimitSigns, Sign
 from canary.fleet.placement.lockout import Lockout, Refusals
 from canary.fleet.placement.needs import Needs
+from canary.fleet.placement.spare import find_limit
 from canary.fleet.reserve import Reserve
+from canary.judge.extra_budget import Budget
 from canary.judge.turns import STEP_S
 
 QUIET_MIN_S, QUIET_PERIODS = 60.0, 10
@@ -38,10 +44,13 @@ TEST_SESSIONS = 12
 """A test opens so many candidates, because a node that refuses sessions fails only some of them."""
 
 SPARE_CONNECTIONS = 4
-"""At least so many canaries are given back, which makes room for a candidate, a send, a read and a probe."""
+"""So many connections must stay free: for a candidate, a send, a read and a probe."""
 
 ROOM_FOR_AN_AGENT = 4 + SPARE_CONNECTIONS
 """Another agent needs connections for three members and an outsider."""
+
+RECOUNT_S = 30.0
+"""The free connections are counted at most so often, because that adds to the chat's load."""
 
 OF_SENDS = frozenset({Kind.REJECTED, Kind.UNACKED})
 BY_A_LIMIT = OF_SENDS | {Kind.UNCONNECTABLE, Kind.DETACHED}
@@ -101,11 +110,14 @@ class Headroom:
         self._signs = LimitSigns(reserve.planned)
         self._failures: list[Failure] = []
         self._refusals = Refusals()
+        self._sporadic = deque[Failure](maxlen=FAILURES)
+        """The latest refusals and failed sends, whatever has worked between them."""
+        self._counted_at = self._held_until = -inf
         self._lockout: Lockout | None = None
         self._test: _Test | None = None
         self._sessions_wanted = 0
         self._wake = trio.Event()
-        self._apply_limit()
+        reserve.serving_max = self._added_max
 
     @property
     def is_tight(self) -> bool:
@@ -128,7 +140,12 @@ class Headroom:
         has_just_connected = is_starting and any(client.attached for client in self._reserve.planned)
         if not self._added and not has_just_connected:
             return False
-        return not self._needs.open_kinds(self._reserve.shard) & BY_A_LIMIT
+        return not self._has_paged
+
+    @property
+    def _has_paged(self) -> bool:
+        """Whether an incident is open that a limit could cause."""
+        return bool(self._needs.open_kinds(self._reserve.shard) & BY_A_LIMIT)
 
     @property
     def pause_s(self) -> float:
@@ -162,6 +179,8 @@ class Headroom:
         if failure.sign is Sign.DROPPED:
             self._restart_at = fact.at
         self._refusals.add(failure)
+        if failure.sign in (Sign.NO_SESSION, Sign.NOT_SENT) and not failure.is_slow:
+            self._sporadic.append(failure)
         if failure.sign is not Sign.NOT_SENT:
             if self._lockout is None or self._lockout.is_over(fact.at):
                 self._lockout = Lockout(fact.at, self._needs.witnesses())
@@ -190,7 +209,7 @@ class Headroom:
             self._sessions_wanted, self._restart_at = 1, -inf
         self._added = self._reserve.serving
 
-    async def run(self) -> NoReturn:
+    async def run(self, budget: Budget) -> NoReturn:
         while True:
             with trio.move_on_after(STEP_S):
                 await self._wake.wait()
@@ -202,16 +221,35 @@ class Headroom:
                 await self._test_all(self._lockout)
             elif now < self._restart_at + RESTART_S:
                 self._failures, self._sessions_wanted, self._refusals = [], 0, Refusals()
+                self._sporadic.clear()
             elif self._suggests_limit():
-                await self._test_latest()
+                await self._test_latest(self._failures[0].reason)
             elif self._may_be_full and not self._added and self._refusals.attempts >= FAILURES:
                 self._wait_for_others(now)
             elif self._may_be_full and self._added and self._refusals.are_everywhere:
                 await self._make_room()
+            elif self._may_be_nearly_full(now):
+                await self._test_if_short(0, budget)
             elif now >= self._quiet_from + self._quiet_s or self._ends_doubt_early(now):
                 self._harmless = max(self._harmless, self._added)
                 self._failures, self._sessions_wanted = [], 0
-                self._apply_limit()
+            if self._may_return(now):
+                await self._let_return(now, budget)
+
+    def _may_be_nearly_full(self, now: float) -> bool:
+        """Return True if no node explains some recent failures, and a session has opened since."""
+        if not self._added or self._refusals.exist or self._has_paged or not self._may_count(now):
+            return False
+        failures = [one for one in self._sporadic if one.at >= now - self._quiet_s]
+        return bool(failures) and not self._signs.are_confined(failures)
+
+    def _may_count(self, now: float) -> bool:
+        return not self._is_check and now >= self._counted_at + RECOUNT_S
+
+    def _may_return(self, now: float) -> bool:
+        # While attempts fail, a returning canary could only take what another agent gives back in its test.
+        is_held = self._test is not None or now < self._held_until or self._refusals.attempts > 0
+        return self._reserve.serving_max < self._added_max and not is_held
 
     def _ends_doubt_early(self, now: float) -> bool:
         """Return True if an incident is open, and the latest canary was added `INCIDENT_DOUBT_S` ago."""
@@ -227,9 +265,9 @@ class Headroom:
         return lockout.needs_test(self._reserve.planned) and not self._signs.are_confined(lockout.failures)
 
     def _wait_for_others(self, now: float) -> None:
-        """Add no canary until those of an agent that makes room have returned, and have found the limit."""
+        """Add no canary until an agent that makes room has found the limit."""
         self._refusals.are_handled = True
-        self._reserve.serving_max, self._quiet_from = 0, now + self._quiet_s
+        self._reserve.serving_max, self._held_until = 0, now + 2 * self._quiet_s
 
     async def _make_room(self) -> None:
         """Give back the latest canaries for a while. A cure proves no limit: a short outage ends too."""
@@ -238,27 +276,42 @@ class Headroom:
         if not self._refusals.include_sends:  # so a limit does not explain a failure on a session
             kept |= self._needs.just_failed()
         await self._reserve.give_back(self._added - ROOM_FOR_AN_AGENT, kept)
-        self._harmless, self._quiet_from = self._reserve.serving, trio.current_time()
-        self._reserve.returns_at = self._quiet_from + self._quiet_s
+        self._harmless = self._reserve.serving
+        self._held_until = self._reserve.returns_at = trio.current_time() + self._quiet_s
 
-    async def _test_latest(self) -> None:
-        added_max = max(self._added - SPARE_CONNECTIONS, 0)
+    async def _let_return(self, now: float, budget: Budget) -> None:
+        returning = min(self._reserve.vacant_nodes, self._added_max - self._added)
+        if returning > 0 and self._may_count(now):
+            await self._test_if_short(returning, budget)
+        if self._test is None:
+            self._reserve.serving_max = self._added_max
+
+    async def _test_if_short(self, further: int, budget: Budget) -> None:
+        """Begin a test if so many further canaries would leave too few connections free."""
+        room = await find_limit(self._reserve, further + SPARE_CONNECTIONS, budget.spend_on_stopped_node)
+        self._counted_at = trio.current_time()
+        self._sporadic.clear()
+        if room is not None:
+            await self._test_latest(room.refusal, room.free)
+
+    async def _test_latest(self, reason: str, free: int = 0) -> None:
+        added_max = max(self._added + free - SPARE_CONNECTIONS, 0)
         quiet_s = CURED_S if self.is_tight else self._quiet_s
-        self._begin_test(added_max, quiet_s, self._failures[0])
+        self._begin_test(added_max, quiet_s, reason)
         # The reserve may have grown far beyond the limit before the first call met it.
         await self._reserve.give_back(min(added_max, self._harmless), self._needs.witnesses())
 
     async def _test_all(self, lockout: Lockout) -> None:
         lockout.is_tested = True
-        self._begin_test(0, CURED_S, lockout.failures[-1])
+        self._begin_test(0, CURED_S, lockout.failures[-1].reason)
         # A canary that is refused frees no connection, and its node may be down.
         detached = [one.canary.name for one in self._reserve.clients if lockout.is_refusing and not one.node]
         await self._reserve.give_back(0, {*lockout.witnesses, *detached})
 
-    def _begin_test(self, added_max: int, quiet_s: float, cause: Failure) -> None:
+    def _begin_test(self, added_max: int, quiet_s: float, reason: str) -> None:
         now = trio.current_time()
         self._refusals.are_handled = True
-        self._test = _Test(now, self._added, added_max, quiet_s, cause.reason)
+        self._test = _Test(now, self._added, added_max, quiet_s, reason)
         self._failures, self._sessions_wanted, self._quiet_from = [], TEST_SESSIONS, now
 
     def _judge_test(self, test: _Test, now: float) -> None:
@@ -268,10 +321,12 @@ class Headroom:
             self._harmless = self._reserve.serving
             self._reserve.recall_none()
             self._note_limit(test)
+            self._reserve.serving_max = self._added_max
         else:
             return
         self._test, self._failures, self._sessions_wanted = None, [], 0
-        self._apply_limit()
+        self._held_until = -inf
+        self._sporadic.clear()
 
     def _note_limit(self, test: _Test) -> None:
         shard, added_max = self._reserve.shard, max(test.added_max, self._reserve.serving)
@@ -285,9 +340,10 @@ class Headroom:
                 "visit the nodes in turn, so a faulty node pages later. Raise the limit, or set `canaries`."
             )
 
-    def _apply_limit(self) -> None:
+    @property
+    def _added_max(self) -> int:
+        """The known limit, until it is tried again."""
         limit = self._limits.get(self._reserve.shard)
         if limit is not None and self._wall() < limit.found_wall + limit.pause_s:
-            self._reserve.serving_max = limit.added_max
-        else:
-            self._reserve.serving_max = len(self._reserve.clients)
+            return limit.added_max
+        return len(self._reserve.clients)

@@ -34,8 +34,12 @@ class Refusals:
             self.are_handled |= failure.node != UNKNOWN or failure.is_slow
 
     @property
+    def exist(self) -> bool:
+        return bool(self.attempts or self._sending_nodes)
+
+    @property
     def are_unexplained(self) -> bool:
-        return bool(self.attempts or self._sending_nodes) and not self.are_handled
+        return self.exist and not self.are_handled
 
     @property
     def include_sends(self) -> bool:

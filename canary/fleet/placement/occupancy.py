@@ -99,6 +99,8 @@ class Occupancy:
     def advance(self, now: float) -> None:
         occupied = self.occupied()
         self.met.note_alive((node for node in occupied if node not in self.drains.drained), now)
+        if self.reserve is not None:
+            self.reserve.vacant_nodes = len(self.vacant())
         if len(occupied) >= self.covered or now >= self.covered_at + RESTART_S:
             self.covered, self.covered_at = len(occupied), now
 

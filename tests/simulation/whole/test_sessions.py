@@ -178,6 +178,46 @@ def test_a_later_agent_that_fills_the_limit_causes_no_page(limits):
         assert limit_lines(run)
 
 
+@pytest.mark.parametrize(
+    ("seed", "limits", "second_at"),
+    [
+        pytest.param(3, {"address_max": 15, "calls_need_connection": False}, 79, id="one for sessions"),
+        pytest.param(
+            6, {"address_max": 16, "calls_need_connection": False}, 90, id="two", marks=pytest.mark.long
+        ),
+        pytest.param(9, {"address_max": 15}, 68, id="one for all calls", marks=pytest.mark.long),
+    ],
+)
+def test_two_agents_that_leave_few_connections_free_make_room(seed, limits, second_at):
+    async def script(run: Run) -> None:
+        limiter = run.site.stage.world.limiters["s0"]
+        vars(limiter).update(limits)
+        for host in run.hosts:
+            run.site.nursery.start_soon(host.run)
+            await trio.sleep(second_at)
+        await trio.sleep(300)
+        assert len(limiter.sessions) <= limiter.address_max - 3
+
+    chosen = balanced(seed=seed, agents=2, nodes=8, period_s=2.0, poll_s=2.0, is_scheduled=True)
+    with simulated(chosen, script) as run:
+        assert run.site.internet.alerts == []
+        assert len(limit_lines(run)) == 2
+
+
+def test_a_node_that_refuses_new_connections_is_not_taken_for_a_limit():
+    async def script(run: Run) -> None:
+        await trio.sleep(90)
+        node = run.site.stage.world.nodes["s0-2"]
+        node.refused_calls.add("attach")
+        for _ in range(180):
+            await trio.sleep(1)
+            assert covered(run) == 5
+        node.refused_calls.clear()
+
+    with simulated(balanced("random", nodes=5, period_s=2.0, evaluate_s=4.0), script) as run:
+        assert limit_lines(run) == []
+
+
 def test_a_client_whose_sends_fail_stays_while_the_others_make_room():
     async def script(run: Run) -> None:
         await trio.sleep(90)
