@@ -50,6 +50,8 @@ class Night:
     pages: int = 1
     heals_s: float = 0.0
     """For so long after the repair, the chat may still fail."""
+    tested_every_s: float = 0.0
+    """The time between two tests of the path that fails, if not every heartbeat tests it."""
 
 
 def between(cause: Callable[[Any], object], repair: Callable[[Any], object]) -> Fault:
@@ -127,7 +129,10 @@ NIGHTS = {
     "synapse-restart": Night(
         on_synapse, [Act("all killed", lambda chat: chat.killed(*WORKERS), 25, SESSIONS, is_total=True)]
     ),
-    "ejabberd-read-only": Night(on_ejabberd, [Act("PostgreSQL read-only", READ_ONLY, 50, {"stale", "lost"})]),
+    # Every fifth heartbeat of a sender is looked up, and the period is 5 s.
+    "ejabberd-read-only": Night(
+        on_ejabberd, [Act("PostgreSQL read-only", READ_ONLY, 50, {"stale", "lost"})], tested_every_s=25
+    ),
     "ejabberd-database": Night(
         on_ejabberd, [Act("PostgreSQL stopped", NO_DATABASE, 70, SILENCE)], heals_s=30
     ),

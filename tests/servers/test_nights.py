@@ -68,7 +68,7 @@ def test_night(name: str, tmp_path: Path):
         for number, act in enumerate(night.acts):
             wrong += [f"{act.title}: {claim}" for claim in play(act, on_call, LAG_S if number else 0)]
         repaired_wall = on_call.note("repaired") + night.heals_s
-        time.sleep(night.heals_s + LAG_S)
+        time.sleep(night.heals_s + 2 * night.tested_every_s + LAG_S)  # one success may be luck
         wrong += [f"the status has {kind} after the repair" for kind in on_call.failing()]
         on_call.wait_resolved()
     wrong += [
