@@ -288,11 +288,11 @@ class Headroom:
 
     async def _test_if_short(self, further: int, budget: Budget) -> None:
         """Begin a test if so many further canaries would leave too few connections free."""
-        room = await find_limit(self._reserve, further + SPARE_CONNECTIONS, budget.spend_on_stopped_node)
+        free = await find_limit(self._reserve, further + SPARE_CONNECTIONS, budget.spend_on_stopped_node)
         self._counted_at = trio.current_time()
         self._sporadic.clear()
-        if room is not None:
-            await self._test_latest(room.refusal, room.free)
+        if free is not None:
+            await self._test_latest(free.refusal, free.number)
 
     async def _test_latest(self, reason: str, free: int = 0) -> None:
         added_max = max(self._added + free - SPARE_CONNECTIONS, 0)

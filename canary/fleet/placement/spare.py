@@ -23,12 +23,12 @@ TRIES, RETRY_S = 6, 0.05
 COUNT_MAX_S = 10.0
 """After this time, a count begins no further attempt."""
 
-Pay = Callable[[float], bool]
-"""Gets the time, and returns whether the budget permits another attempt."""
+Permits = Callable[[float], bool]
+"""Gets the time, and returns whether to make another attempt."""
 
 
-class Room(NamedTuple):
-    free: int
+class FreeConnections(NamedTuple):
+    number: int
     refusal: str
     """The chat's error for one more connection."""
 
@@ -39,7 +39,7 @@ class _Unconnected(NamedTuple):
     """None if a connection limit is not the cause."""
 
 
-async def find_limit(reserve: Reserve, wanted: int, pay: Pay) -> Room | None:
+async def find_limit(reserve: Reserve, wanted: int, permits: Permits) -> FreeConnections | None:
     """Return what is free, if a limit has left some connections but fewer than `wanted`.
 
     Return None in all other cases, also if the attempts could not be made.
@@ -47,7 +47,7 @@ async def find_limit(reserve: Reserve, wanted: int, pay: Pay) -> Room | None:
     ends_at = trio.current_time() + COUNT_MAX_S
 
     def may_try(now: float) -> bool:
-        return now < ends_at and reserve.may_connect and pay(now)
+        return now < ends_at and reserve.may_connect and permits(now)
 
     idle = (one for one in reserve.clients if one.is_idle and one.canary.is_balanced)
     free, unconnected = await _connect_together(islice(idle, wanted), may_try)
@@ -55,10 +55,12 @@ async def find_limit(reserve: Reserve, wanted: int, pay: Pay) -> Room | None:
         return None
     # Its account could be pinned to a faulty node. So it must connect now that the others have closed.
     connects_alone, _ = await _connect_together([unconnected.client], may_try)
-    return Room(free, unconnected.refusal) if connects_alone else None
+    return FreeConnections(free, unconnected.refusal) if connects_alone else None
 
 
-async def _connect_together(clients: Iterable[ReserveClient], pay: Pay) -> tuple[int, _Unconnected | None]:
+async def _connect_together(
+    clients: Iterable[ReserveClient], permits: Permits
+) -> tuple[int, _Unconnected | None]:
     """Open a session for one canary after the other, up to the first that gets none. Then close them all.
 
     Return how many were open, and that canary.
@@ -66,7 +68,7 @@ async def _connect_together(clients: Iterable[ReserveClient], pay: Pay) -> tuple
     released, opened, unconnected = trio.Event(), 0, None
     async with trio.open_nursery() as sessions:
         for client in clients:
-            if unconnected := await _connect(client, sessions, released, pay):
+            if unconnected := await _connect(client, sessions, released, permits):
                 break
             opened += 1
         released.set()
@@ -74,11 +76,11 @@ async def _connect_together(clients: Iterable[ReserveClient], pay: Pay) -> tuple
 
 
 async def _connect(
-    client: ReserveClient, sessions: trio.Nursery, released: trio.Event, pay: Pay
+    client: ReserveClient, sessions: trio.Nursery, released: trio.Event, permits: Permits
 ) -> _Unconnected | None:
     for _ in range(TRIES):
         began_at = trio.current_time()
-        if not (client.is_idle and pay(began_at)):
+        if not (client.is_idle and permits(began_at)):
             return _Unconnected(client)
         error: DriverError | None = await sessions.start(client.hold_session, released)
         if error is None:

@@ -12,7 +12,7 @@ from canary.drivers import AttachError, Unauthorized
 from canary.drivers.logins import TooManyLogins
 from canary.events.fleet_memory import FleetMemory
 from canary.fleet.client import Client, keep_sessions
-from canary.fleet.placement.spare import Room, find_limit
+from canary.fleet.placement.spare import FreeConnections, find_limit
 from canary.fleet.reserve import Reserve, ReserveClient
 from canary.plan import make_plan
 from tests.fleet.planned import PlannedSession
@@ -53,7 +53,7 @@ class LimitedChat:
         self.facts.append(fact)
 
 
-async def limit_of(chat: LimitedChat, may_pay: bool = True) -> Room | None:
+async def limit_of(chat: LimitedChat, may_pay: bool = True) -> FreeConnections | None:
     """Return the result of `find_limit`, which must leave nothing open and report nothing to the judge."""
     plan = make_plan(one_address('node_from = "header:X-Node"'), Random(1), outsiders=False)
     planned = [Client(one, chat, chat.tell, None, Random(1), inf) for one in plan.canaries]
@@ -71,7 +71,7 @@ async def limit_of(chat: LimitedChat, may_pay: bool = True) -> Room | None:
 
 @pytest.mark.parametrize("free", range(1, WANTED))
 async def test_too_few_free_connections_are_a_limit(autojump_clock, free):
-    assert await limit_of(LimitedChat(free)) == Room(free, FULL)
+    assert await limit_of(LimitedChat(free)) == FreeConnections(free, FULL)
 
 
 async def test_enough_free_connections_cost_one_attempt_each(autojump_clock):
