@@ -64,6 +64,7 @@ class Searches:
     def __init__(self, occupancy: Occupancy, doubts_room: Callable[[], bool]) -> None:
         self._occupancy, self._doubts_room = occupancy, doubts_room
         self._met, self._turns, self._reserve = occupancy.met, occupancy.turns, occupancy.reserve
+        self._keeps_exploring = self._turns.every_s < inf and not occupancy.shard.driver.opens_pages
         self._tries = Counter[Goal]()
         """The candidates for each goal since it was last met."""
         self._tried_at = dict.fromkeys(Goal, -inf)
@@ -105,7 +106,19 @@ class Searches:
             due_at = max(self._met.sampled_at, self._tried_at[goal]) + NODE_SEARCH_S
             return now >= due_at or self._occupancy.drains.is_in_doubt
         is_quick = goal in (Goal.ROOM, Goal.ACCOUNT, Goal.RENEW) or self._tries[goal] < self._quick_tries
-        return is_quick or self.seeks_stopped(goal, now) or now >= self._tried_at[goal] + TURN_S
+        if is_quick or self.seeks_stopped(goal, now) or self._replaces_exploring(goal):
+            return True
+        return now >= self._tried_at[goal] + TURN_S
+
+    def _replaces_exploring(self, goal: Goal) -> bool:
+        """Return True if the sessions that test for a drain are better opened for this goal.
+
+        Those for EXPLORE would reach a vacant node too, but could not stay there.
+        """
+        occupancy = self._occupancy
+        tests_drain = self._keeps_exploring and occupancy.drains.is_in_doubt
+        may_cover_node = goal is Goal.SPREAD and bool(occupancy.vacant())
+        return tests_drain and may_cover_node and not occupancy.pinning.is_repeating
 
     def is_promising(self, goal: Goal, now: float) -> bool:
         """Return whether a goal is worth another candidate at the start, or in a spot check."""
@@ -144,8 +157,7 @@ class Searches:
             is_time = now >= max(occupancy.arrived_at.values()) + self._turns.every_s
             if is_time and self.takes_turns() and occupancy.has_stayed(free[0]):
                 yield Candidate(Goal.TURN, free[0], partial(self._is_next, free[0]))
-        keeps_exploring = self._turns.every_s < inf and not occupancy.shard.driver.opens_pages
-        if occupied and (keeps_exploring or occupancy.census.has_enough is None):
+        if occupied and (self._keeps_exploring or occupancy.census.has_enough is None):
             yield from self._exploring(now)
 
     def _spreading(self, sharing: Sequence[Client], now: float) -> Iterator[Candidate]:

@@ -100,6 +100,17 @@ async def test_canaries_spread_before_the_first_heartbeat_and_renewals_uncover_n
     assert not stage.of(Detached)
 
 
+async def test_a_session_that_tests_for_a_drain_stays_on_a_vacant_node(autojump_clock, nursery):
+    stage = await Stage(at_random("ab"), "min_nodes = 3").start(nursery)
+    occupancy = stage.clients[0].placer.occupancy
+    occupancy.met.note_alive(["c"], trio.current_time())
+    await trio.sleep(100)  # by now the search for c has pauses
+    stage.choose = at_random("ab", first="c")
+    occupancy.drains.is_in_doubt = True
+    await trio.sleep(3)
+    assert stage.nodes == "abc"
+
+
 async def test_renewals_that_are_due_together_follow_each_other(autojump_clock, nursery):
     stage = Stage(lambda: UNKNOWN, "min_nodes = 3")
     stage.clients = [Client(one, stage, stage.tell, None, Random(1), 180.0) for one in stage.plan.canaries]
