@@ -5,7 +5,8 @@ are given back. Their connections are free at once. If the failures go on, the c
 reserve stays below the limit. The witnesses of an open incident are never given back.
 
 The clients of another agent can fill a limit at any time. So a few canaries make room after the first
-`Refusals`. If that does not help, a `Lockout` gives back all added canaries.
+`Refusals`. If that does not help, a `Lockout` gives back all added canaries. A limit that refuses nothing
+shows by evictions: each new session ends the oldest one. Several in a row begin a test.
 
 The free connections are counted before canaries return, and after failures that new sessions interrupt.
 If too few are left, that begins a test too.
@@ -191,13 +192,15 @@ class Headroom:
         elif failure.sign is Sign.NOT_SENT:
             self._unexplained_at = fact.at
             self._failures = [one for one in self._failures if one.sign is not Sign.NOT_SENT]
+        elif failure.sign is Sign.DISPLACED:  # a rolling deploy ends the oldest session only by chance
+            self._failures = [one for one in self._failures if not one.is_eviction]
         self._wake.set()
 
     def _may_be_own(self, failure: Failure) -> bool:
         """Return whether a failure counts towards a test, or against the limit during one."""
         is_in_doubt = self._test is not None or self._added > self._harmless
         if failure.sign is not Sign.NOT_SENT:
-            return is_in_doubt
+            return is_in_doubt or failure.is_eviction
         if is_in_doubt and not self._needs.open_kinds(self._reserve.shard) & OF_SENDS:
             return True
         # With one connection left, sends fail only while a second session has it.
@@ -215,10 +218,10 @@ class Headroom:
                 await self._wake.wait()
             self._wake, now = trio.Event(), trio.current_time()
             self._count_added(now)
-            if self._test is not None:
-                self._judge_test(self._test, now)
-            elif self._added and self._lockout and self._is_due(self._lockout):
+            if self._added and self._lockout and self._is_due(self._lockout):
                 await self._test_all(self._lockout)
+            elif self._test is not None:
+                self._judge_test(self._test, now)
             elif now < self._restart_at + RESTART_S:
                 self._failures, self._sessions_wanted, self._refusals = [], 0, Refusals()
                 self._sporadic.clear()
@@ -315,7 +318,8 @@ class Headroom:
         self._failures, self._sessions_wanted, self._quiet_from = [], TEST_SESSIONS, now
 
     def _judge_test(self, test: _Test, now: float) -> None:
-        if len(self._failures) == FAILURES:
+        # Evictions that go on show that the limit is still full, for example with another agent's sessions.
+        if len(self._failures) == FAILURES and not any(one.is_eviction for one in self._failures):
             self._harmless = test.added
         elif now >= self._quiet_from + test.quiet_s and self._sessions_wanted < TEST_SESSIONS:
             self._harmless = self._reserve.serving

@@ -33,6 +33,8 @@ class Failure(NamedTuple):
     build: str
     reason: str
     is_slow: bool = False
+    is_eviction: bool = False
+    """Only the oldest session was displaced."""
 
 
 class LimitSigns:
@@ -66,7 +68,9 @@ class LimitSigns:
             case Unanswered(bug=False):
                 return Failure(Sign.NOT_SENT, fact.at, node, build, fact.reason)
             case Detached(bug=False):
-                return Failure(self._note_drop(client, fact), fact.at, node, build, fact.reason)
+                sign = self._note_drop(client, fact)
+                is_eviction = sign is Sign.DISPLACED and self._is_oldest_of_many(client)
+                return Failure(sign, fact.at, node, build, fact.reason, is_eviction=is_eviction)
         return None
 
     def _note_drop(self, client: Client, drop: Detached) -> Sign:
@@ -77,6 +81,12 @@ class LimitSigns:
         is_new = drop.at < client.opened_at + ORDERLY_MIN_S
         self._dropped_at = drop.at
         return Sign.DISPLACED if (is_displaced or is_new) and not drop.is_silent else Sign.DROPPED
+
+    def _is_oldest_of_many(self, client: Client) -> bool:
+        """Return False also if most other canaries have no session, as in an outage."""
+        others = [one for one in self._places if one.is_serving and one is not client]
+        opened_at = [one.opened_at for one in others if one.attached]
+        return 2 * len(opened_at) >= len(others) and client.opened_at <= min(opened_at, default=inf)
 
     def are_confined(self, failures: Sequence[Failure]) -> bool:
         """Return True if faulty nodes explain these failures, so that giving back could hide them."""

@@ -74,7 +74,11 @@ def one_address_failures(run: Run) -> list[str]:
     checks = (paged_once_in_time, ended_after_repair, traffic_bounded)
     cut = run.disruptions[-1]
     own = [f"{check.__name__.replace('_', ' ')}: {text}" for check in checks for text in check(run, cut)]
-    return [*own, *promises.failures(run), *messages_true(run)]
+    return [*own, *limit_lines(run), *promises.failures(run), *messages_true(run)]
+
+
+def limit_lines(run: Run) -> list[str]:
+    return [line for host in run.hosts for _, line in host.said if "limit the connections" in line]
 
 
 def paged_once_in_time(run: Run, cut: Disruption) -> Iterator[str]:

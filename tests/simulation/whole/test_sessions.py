@@ -1,6 +1,7 @@
 """Whole agents keep a failing session, give back a healthy one, and never cause what they report."""
 
 from dataclasses import replace
+from itertools import product
 from math import inf
 
 import pytest
@@ -9,7 +10,8 @@ import trio
 from tests.simulation.tolerances import LEAVE_S
 from tests.simulation.whole import promises
 from tests.simulation.whole.deployment import ChatShape, Sending
-from tests.simulation.whole.operations import add_node, cut_off, drain, replace_node
+from tests.simulation.whole.one_address import limit_lines
+from tests.simulation.whole.operations import add_node, cut_off, drain, replace_node, restart_in_turn
 from tests.simulation.whole.play import Options, Run, simulated
 from tests.simulation.whole.scheduled import pages_of
 from tests.simulation.whole.scripts import options
@@ -25,10 +27,6 @@ def balanced(policy: str = "round robin", **changes: object) -> Options:
 def covered(run: Run) -> int:
     nodes = run.site.stage.world.in_service("s0")
     return sum(any(one.canary.member for one in node.sessions) for node in nodes)
-
-
-def limit_lines(run: Run) -> list[str]:
-    return [line for host in run.hosts for _, line in host.said if "limit the connections" in line]
 
 
 @pytest.mark.parametrize(
@@ -186,6 +184,9 @@ def test_a_later_agent_that_fills_the_limit_causes_no_page(limits):
             6, {"address_max": 16, "calls_need_connection": False}, 90, id="two", marks=pytest.mark.long
         ),
         pytest.param(9, {"address_max": 15}, 68, id="one for all calls", marks=pytest.mark.long),
+        pytest.param(11, {"account_max": 15}, 73, id="one for an account"),
+        pytest.param(3, {"account_max": 14}, 100, id="none for an account", marks=pytest.mark.long),
+        pytest.param(220, {"account_max": 14}, 100, id="none, and the tests overlap", marks=pytest.mark.long),
     ],
 )
 def test_two_agents_that_leave_few_connections_free_make_room(seed, limits, second_at):
@@ -196,12 +197,26 @@ def test_two_agents_that_leave_few_connections_free_make_room(seed, limits, seco
             run.site.nursery.start_soon(host.run)
             await trio.sleep(second_at)
         await trio.sleep(300)
-        assert len(limiter.sessions) <= limiter.address_max - 3
+        assert len(limiter.sessions) <= min(limiter.address_max, limiter.account_max) - 3
 
     chosen = balanced(seed=seed, agents=2, nodes=8, period_s=2.0, poll_s=2.0, is_scheduled=True)
     with simulated(chosen, script) as run:
         assert run.site.internet.alerts == []
         assert len(limit_lines(run)) == 2
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("policy", ["round robin", "least connections"])
+def test_rolling_restarts_are_not_taken_for_a_limit(policy):
+    async def script(run: Run) -> None:
+        for down_s, pause_s in product([1.0, 20.0], [1.0, 10.0, 40.0]):
+            await trio.sleep(200)
+            assert covered(run) == 8
+            await restart_in_turn(run, down_s, pause_s)
+        await trio.sleep(90)
+
+    with simulated(balanced(policy, nodes=8, period_s=10.0, evaluate_s=8.0), script) as run:
+        assert run.site.internet.alerts == limit_lines(run) == []
 
 
 def test_a_node_that_refuses_new_connections_is_not_taken_for_a_limit():
@@ -253,6 +268,22 @@ def test_a_short_outage_is_not_taken_for_a_limit():
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("outage_s", [7, pytest.param(11, marks=pytest.mark.long)])
+def test_a_short_outage_that_ends_each_new_session_is_not_taken_for_a_limit(outage_s):
+    async def script(run: Run) -> None:
+        await trio.sleep(90)
+        with trio.move_on_after(outage_s):
+            while True:
+                for session in run.site.stage.world.limiters["s0"].sessions:
+                    session.end("the broker is gone")
+                await trio.sleep(0.2)
+        await trio.sleep(90)
+        assert covered(run) == 8
+
+    with simulated(balanced(nodes=8, period_s=2.0), script) as run:
+        assert limit_lines(run) == []
+
+
 def test_a_chat_that_refuses_all_new_connections_pages_until_its_repair():
     async def script(run: Run) -> None:
         await trio.sleep(60)
