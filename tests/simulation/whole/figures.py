@@ -49,7 +49,8 @@ def false_figures(run: Run, uses: list[Use]) -> Iterator[str]:
                     yield f"figure: {machine} at {at:.0f} s: incident {change.incident.id} has no rows"
             offset_s = run.site.stage.world.wall_at(0.0) + life.clock_error_s
             certain = CertainTests(run, machine, life)
-            for at, measured_at, shard, row in new_rows(life, offset_s):
+            for at, changed_at, shard, row in new_rows(life, offset_s):
+                measured_at = min(changed_at, run.measured_at.get(row, changed_at))
                 known_at = min(at - JUDGED_S, measured_at - ROUNDING_S)
                 from_at, until_at = row.from_wall - offset_s, row.until_wall - offset_s
                 # The due times of another agent's heartbeats are known only as well as its clock.
@@ -80,7 +81,7 @@ def false_figures(run: Run, uses: list[Use]) -> Iterator[str]:
 
 
 def new_rows(life: Life, offset_s: float) -> Iterator[tuple[float, float, str, ResultRow]]:
-    """Yield each row of this life: when it was published, when it was measured, its shard, and the row."""
+    """Yield each row of this life: when it was published, the time in its event, its shard, and the row."""
     seen = set[tuple[str, ResultRow]]()
     for at, change in life.changes:
         records = change.incident, *change.incident.by_shard

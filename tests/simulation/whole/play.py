@@ -15,6 +15,8 @@ from tempfile import TemporaryDirectory
 
 import trio
 
+from canary.events import ResultRow
+from canary.judge.incident.measuring.meter import Meter
 from tests.simulation.clock import VirtualClock
 from tests.simulation.disruptions import Disruption, Stage
 from tests.simulation.play import UNHURRIED, run_seeded, sped_up, unit_of_time
@@ -173,6 +175,7 @@ class Run:
     stopped_at: float = inf
     hanging: list[str] = field(default_factory=list)
     """The machines whose agent did not end in time."""
+    measured_at: dict[ResultRow, float] = field(default_factory=dict)
 
     @property
     def disruptions(self) -> list[Disruption]:
@@ -218,9 +221,28 @@ def simulated(options: Options, script: Script = disrupt_at_random) -> Iterator[
             simulated_system(clock.current_time, options.poll_s),
             unit_of_time(1.0, _unhurried(options) | {"EVALUATE_S": options.evaluate_s}),
             sped_up(options.speedup),
+            _times_of_rows() as measured_at,
         ):
             run_seeded(options.seed, clock, _simulate, options, script, clock, Path(folder), runs)
+        runs[0].measured_at = measured_at
         yield runs[0]
+
+
+@contextmanager
+def _times_of_rows() -> Iterator[dict[ResultRow, float]]:
+    """Record when each row was last measured. An event can come later, and does not have that time."""
+    measured_at, measure = dict[ResultRow, float](), Meter.rows
+
+    def rows(meter, failure, others, changed_at, now):
+        shards = measure(meter, failure, others, changed_at, now)
+        measured_at.update((row, now) for shard in shards for row in shard.recent)
+        return shards
+
+    Meter.rows = rows
+    try:
+        yield measured_at
+    finally:
+        Meter.rows = measure
 
 
 def _unhurried(options: Options) -> dict[str, float]:
