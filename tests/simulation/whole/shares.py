@@ -119,16 +119,21 @@ def _of_round(evidence: Evidence, incident: Incident, life: Life, from_at: float
     # Lost sessions count once the incident reports them. Until then they may be a restart.
     offline = _offline(evidence, from_at) if Kind.DETACHED in incident.kinds else set()
     prevented = set() if _are_sends_reported_apart(evidence, incident) else unsent
-    routes = []
+    routes, by_nodes = [], defaultdict[tuple[str, str], list[Bounds]](list)
     for route in routes_between([*life.plan.canaries, *life.plan.remote_senders], receivers):
         if deliveries := by_route[route]:
             is_sure = all(use.cause and use.cause not in OF_ACCOUNTS for use in deliveries)
             is_missing = any(Kind.UNDELIVERED in use.kinds for use in deliveries)
             routes.append(Bounds(is_sure, is_missing or route.sender in unsent))
+            by_nodes[deliveries[0].sender.node, deliveries[0].receiver.node].append(routes[-1])
         else:
             routes.append(
                 Bounds(route.sender in prevented or bool({route.sender, route.receiver} & offline), 1.0)
             )
+    # Each named node behind a load balancer has the same weight, unless its clients have different results.
+    chat, alike = evidence.run.options.chat, [group for group in by_nodes.values() if len(set(group)) == 1]
+    if chat.access == "balancer" and chat.names_nodes and sum(map(len, alike)) == len(routes):
+        return _mean([group[0] for group in alike])
     return _mean(routes)
 
 
