@@ -111,7 +111,8 @@ class Placement:
         return self._second_sessions() < SECOND_SESSIONS_MAX
 
     def _second_sessions(self) -> int:
-        return sum(client.has_two_sessions for client in self.occupancy.clients)
+        """Count the session of a withdrawn canary too, while it is still read."""
+        return sum(one.has_two_sessions or one.is_closing for one in self.occupancy.clients)
 
     async def advance(self, now: float, budget: Budget) -> None:
         """Take the steps that are due, as far as `budget` permits."""
