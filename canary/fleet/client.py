@@ -37,7 +37,6 @@ from canary.drivers.logins import LongWait
 from canary.drivers.polls import ON_POLL
 from canary.drivers.silence import ON_SILENCE, SessionSilent
 from canary.events import (
-    Acked,
     Alive,
     Aspect,
     Attached,
@@ -108,7 +107,7 @@ class Placer(Protocol):
         ...
 
     def observe(self, client: "Client", fact: Fact) -> Fact:
-        """Take a fact about a canary's sessions or failed sends, and return it as the judge must get it."""
+        """Take a fact about a canary's sessions or sends, and return it as the judge must get it."""
         ...
 
     def accepts(self, client: "Client", node: str, is_forced: bool) -> bool:
@@ -216,7 +215,7 @@ class Client:
         """None after the first session was opened."""
 
     async def _tell(self, fact: Fact) -> None:
-        if self.placer is not None and type(fact) not in (Sent, Acked):
+        if self.placer is not None and type(fact) is not Sent:
             with isolated(PART):
                 fact = self.placer.observe(self, fact)
         await self._tell_judge(fact)

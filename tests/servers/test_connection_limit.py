@@ -21,8 +21,9 @@ NODES = 8
 """The first agent then has eleven sessions. The second begins with six."""
 
 
-def nginx_with_limit(connections: int) -> type[Nginx]:
+def nginx_with_limit(connections: int, status: int) -> type[Nginx]:
     limit = f"limit_conn_zone $binary_remote_addr zone=address:1m; limit_conn address {connections};"
+    limit += f" limit_conn_status {status};"
 
     class LimitingNginx(Nginx):
         _template = Template(NGINX.template.replace("access_log off;", f"access_log off; {limit}"))
@@ -30,9 +31,9 @@ def nginx_with_limit(connections: int) -> type[Nginx]:
     return LimitingNginx
 
 
-@pytest.mark.parametrize("connections", [16, 18], ids=["too few", "one is left"])
-def test_a_second_agent_causes_no_alert(connections, tmp_path):
-    site = partial(behind, nginx_with_limit(connections), keys=THREE_NAMED, network=NETWORK, nodes=NODES)
+@pytest.mark.parametrize("limit", [(16, 503), (18, 503), (16, 429)], ids=["too few", "one is left", "429"])
+def test_a_second_agent_causes_no_alert(limit, tmp_path):
+    site = partial(behind, nginx_with_limit(*limit), keys=THREE_NAMED, network=NETWORK, nodes=NODES)
     with watched(Night(site, []), tmp_path) as on_call:
         time.sleep(QUIET_MIN_S + 15)  # until the first agent no longer suspects its added clients
         (place := tmp_path / "second").mkdir()

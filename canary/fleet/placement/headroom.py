@@ -20,10 +20,10 @@ from typing import NoReturn
 
 import trio
 
-from canary.events import Attached, Fact, Kind
+from canary.events import Acked, Attached, Fact, Kind
 from canary.events.fleet_memory import ConnectionLimit
 from canary.fleet.client import Client
-from canary.fleet.placement.limit_signs import FAILURES, REACTION_S, Failure, LimitSigns, Sign
+from canary.fleet.placement.limit_signs import FAILURES, RATE_LIMITED, REACTION_S, Failure, LimitSigns, Sign
 from canary.fleet.placement.lockout import Lockout, Refusals
 from canary.fleet.placement.needs import Needs
 from canary.fleet.placement.spare import find_limit
@@ -169,6 +169,9 @@ class Headroom:
             self._lockout = None
 
     def observe(self, client: Client, fact: Fact) -> None:
+        if isinstance(fact, Acked):
+            self._refusals.note_accepted_send()
+            return
         self._count_added(fact.at)
         failure = self._signs.failure_of(client, fact)
         is_refused = failure is not None and failure.sign is Sign.NO_SESSION
@@ -179,7 +182,7 @@ class Headroom:
             return
         if failure.sign is Sign.DROPPED:
             self._restart_at = fact.at
-        self._refusals.add(failure)
+        self._refusals.add(client, failure)
         if failure.sign in (Sign.NO_SESSION, Sign.NOT_SENT) and not failure.is_slow:
             self._sporadic.append(failure)
         if failure.sign is not Sign.NOT_SENT:
@@ -260,8 +263,9 @@ class Headroom:
         return has_waited and bool(self._needs.open_kinds(self._reserve.shard))
 
     def _suggests_limit(self) -> bool:
-        is_refused = any(one.sign is Sign.NO_SESSION for one in self._failures)
-        are_enough = len(self._failures) == FAILURES or (self._is_check and is_refused)
+        refused = [one for one in self._failures if one.sign is Sign.NO_SESSION]
+        is_limited = sum(one.is_rate_limit for one in refused) >= RATE_LIMITED
+        are_enough = len(self._failures) == FAILURES or is_limited or (self._is_check and bool(refused))
         return self._added > 0 and are_enough and not self._signs.are_confined(self._failures)
 
     def _is_due(self, lockout: Lockout) -> bool:

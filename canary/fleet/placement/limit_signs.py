@@ -6,11 +6,14 @@ from math import inf
 from typing import NamedTuple
 
 from canary.drivers.codes import is_rate_limit
-from canary.events import UNKNOWN, Detached, Fact, Refused, Tried, Unanswered
+from canary.events import UNKNOWN, Detached, ErrorCode, Fact, Refused, Tried, Unanswered
 from canary.fleet.client import ORDERLY_MIN_S, Client
 
 FAILURES = 3
 """So many failures suggest a limit, and so many more refute it. They are too few for a page."""
+
+RATE_LIMITED = 2
+"""So many attempts to connect suffice if they meet a rate limit, because canary waits between them."""
 
 REACTION_S = 1.0
 """The time in which a limit reacts to a connection that opens or closes."""
@@ -32,9 +35,15 @@ class Failure(NamedTuple):
     node: str
     build: str
     reason: str
+    code: ErrorCode | None = None
     is_slow: bool = False
     is_eviction: bool = False
     """Only the oldest session was displaced."""
+
+    @property
+    def is_rate_limit(self) -> bool:
+        """Many proxies give that answer for too many connections too."""
+        return is_rate_limit(self.code)
 
 
 class LimitSigns:
@@ -62,9 +71,9 @@ class LimitSigns:
                 return self.failure_of(client, attempt)
             case Tried(is_unsent=False) if fact.error and (not fact.excused or is_rate_limit(fact.code)):
                 is_slow = fact.at > fact.began_at + REACTION_S
-                return Failure(Sign.NO_SESSION, fact.at, fact.node, UNKNOWN, fact.error, is_slow)
+                return Failure(Sign.NO_SESSION, fact.at, fact.node, UNKNOWN, fact.error, fact.code, is_slow)
             case Refused() if not fact.excused or is_rate_limit(fact.code):
-                return Failure(Sign.NOT_SENT, fact.at, node, build, fact.reason)
+                return Failure(Sign.NOT_SENT, fact.at, node, build, fact.reason, fact.code)
             case Unanswered(bug=False):
                 return Failure(Sign.NOT_SENT, fact.at, node, build, fact.reason)
             case Detached(bug=False):
@@ -83,7 +92,7 @@ class LimitSigns:
         return Sign.DISPLACED if (is_displaced or is_new) and not drop.is_silent else Sign.DROPPED
 
     def _is_oldest_of_many(self, client: Client) -> bool:
-        """Return False also if most other canaries have no session, as in an outage."""
+        """Return whether most other canaries have a session, unlike in an outage, and all are newer."""
         others = [one for one in self._places if one.is_serving and one is not client]
         opened_at = [one.opened_at for one in others if one.attached]
         return 2 * len(opened_at) >= len(others) and client.opened_at <= min(opened_at, default=inf)

@@ -5,7 +5,7 @@ from collections.abc import Collection
 
 from canary.events import UNKNOWN, CanaryName
 from canary.fleet.client import Client
-from canary.fleet.placement.limit_signs import FAILURES, Failure, Sign
+from canary.fleet.placement.limit_signs import FAILURES, RATE_LIMITED, Failure, Sign
 
 IN_A_ROW = 12
 """Fewer failures could be those of faulty nodes, or of a rolling deploy."""
@@ -23,15 +23,24 @@ class Refusals:
     def __init__(self) -> None:
         self.attempts = 0
         self._sending_nodes: set[str] = set()
+        self._limited_attempts = 0
+        self._limited_senders: set[Client] = set()
+        """The canaries whose sends have met a rate limit since the latest accepted send."""
         self.are_handled = False
         """True once the agent has reacted, or an attempt has shown a faulty node or an overload."""
 
-    def add(self, failure: Failure) -> None:
+    def add(self, client: Client, failure: Failure) -> None:
         if failure.sign is Sign.NOT_SENT:
             self._sending_nodes.add(failure.node)
+            if failure.is_rate_limit:
+                self._limited_senders.add(client)
         elif failure.sign is Sign.NO_SESSION:
             self.attempts += 1
+            self._limited_attempts += failure.is_rate_limit
             self.are_handled |= failure.node != UNKNOWN or failure.is_slow
+
+    def note_accepted_send(self) -> None:
+        self._limited_senders.clear()
 
     @property
     def exist(self) -> bool:
@@ -49,9 +58,18 @@ class Refusals:
     @property
     def are_everywhere(self) -> bool:
         """Failed sends page within seconds, and show their nodes. So fewer attempts suffice beside them."""
+        if self._are_all_limited:
+            return True
         if self.attempts and self.include_sends:
             return self.attempts + len(self._sending_nodes) > FAILURES
         return self.attempts >= IN_A_ROW
+
+    @property
+    def _are_all_limited(self) -> bool:
+        """A rate limit on sends stops all candidates. So the sends must suffice, and a witness must stay."""
+        senders = self._limited_senders
+        has_witness = any(not one.canary.is_reserve for one in senders)
+        return self._limited_attempts >= RATE_LIMITED or (len(senders) >= FAILURES and has_witness)
 
 
 class Lockout:

@@ -26,15 +26,23 @@ class Limiter:
     """The connections of all agents together, as behind one NAT. A further session or call is refused."""
     calls_need_connection: bool = True
     """False if the calls use the connection of their session, so that only new sessions are refused."""
+    answers_429: bool = False
+    """True if that refusal looks like a rate limit without a time to wait."""
     account_max: float = inf
     """The sessions of an account that all canaries share. A further one ends the oldest."""
     sessions: list[DirectSession] = field(default_factory=list)
     _handshakes: int = 0
 
     def require_connection(self, call: str, error: type[DriverError]) -> None:
-        is_full = len(self.sessions) + self._handshakes >= self.address_max
-        if is_full and (self.calls_need_connection or call == "attach"):
+        if self._lacks_connection(call) and not self.answers_429:
             raise error("HTTP 503: too many connections")
+
+    def limits_rate(self, call: str) -> bool:
+        return call in self.waits_s or (self.answers_429 and self._lacks_connection(call))
+
+    def _lacks_connection(self, call: str) -> bool:
+        is_full = len(self.sessions) + self._handshakes >= self.address_max
+        return is_full and (self.calls_need_connection or call == "attach")
 
     @contextmanager
     def handshake(self) -> Iterator[None]:
@@ -75,9 +83,9 @@ class LimitedCalls:
                 self._log_in(user)
             except LockedOut as error:
                 raise SendRefused(str(error)) from error
-            if call in self._limiter.waits_s:
-                raise SenderRefused(REFUSAL, self._limiter.waits_s[call])
-        elif call in ("read", "replay") and "read" in self._limiter.waits_s:
+            if self._limiter.limits_rate(call):
+                raise SenderRefused(REFUSAL, self._limiter.waits_s.get(call, 0.0))
+        elif call in ("read", "replay") and self._limiter.limits_rate("read"):
             raise LookFailed(REFUSAL)
 
     def _log_in(self, user: Canary) -> None:
@@ -87,5 +95,5 @@ class LimitedCalls:
 
     def _pass_limit(self, call: str, user: Canary) -> None:
         with self._limits[call].respected(user.url, user.name):
-            if call in self._limiter.waits_s:
-                raise TooManyLogins(REFUSAL, self._limiter.waits_s[call])
+            if self._limiter.limits_rate(call):
+                raise TooManyLogins(REFUSAL, self._limiter.waits_s.get(call, 0.0))

@@ -161,6 +161,8 @@ def test_a_limit_that_is_reached_during_an_incident_costs_no_witness_and_ends_wi
         pytest.param({"address_max": 13, "calls_need_connection": False}, id="only sessions"),
         pytest.param({"address_max": 15}, id="one is left"),
         pytest.param({"account_max": 13}, id="account"),
+        pytest.param({"address_max": 13, "answers_429": True}, id="429"),
+        pytest.param({"address_max": 13, "answers_429": True, "calls_need_connection": False}, id="429 only"),
     ],
 )
 def test_a_later_agent_that_fills_the_limit_causes_no_page(limits):
@@ -249,6 +251,22 @@ def test_a_client_whose_sends_fail_stays_while_the_others_make_room():
             node.refused_calls.clear()
 
     with simulated(balanced(nodes=8, period_s=2.0), script) as run:
+        assert limit_lines(run) == []
+
+
+@pytest.mark.parametrize("call", ["send", pytest.param("attach", marks=pytest.mark.long)])
+def test_a_rate_limit_for_everyone_pages_and_is_not_taken_for_a_connection_limit(call):
+    async def script(run: Run) -> None:
+        await trio.sleep(90)
+        limiter = run.site.stage.world.limiters["s0"]
+        limiter.waits_s[call] = 0.0
+        await trio.sleep(180)
+        limiter.waits_s.clear()
+        await trio.sleep(180)
+        assert covered(run) == 5
+
+    with simulated(balanced(nodes=5, period_s=2.0, evaluate_s=4.0), script) as run:
+        assert len(pages_of(run)) == 1
         assert limit_lines(run) == []
 
 
