@@ -28,7 +28,7 @@ from canary.fleet.placement.lockout import Lockout, Refusals
 from canary.fleet.placement.needs import Needs
 from canary.fleet.placement.spare import find_limit
 from canary.fleet.reserve import Reserve
-from canary.judge.extra_budget import Budget
+from canary.judge.extra_budget import Budget, Extra
 from canary.judge.turns import STEP_S
 
 QUIET_MIN_S, QUIET_PERIODS = 60.0, 10
@@ -113,7 +113,7 @@ class Headroom:
         self._refusals = Refusals()
         self._sporadic = deque[Failure](maxlen=FAILURES)
         """The latest refusals and failed sends, whatever has worked between them."""
-        self._counted_at = self._held_until = -inf
+        self._counted_at = self._held_until = self._unpaid_at = -inf
         self._lockout: Lockout | None = None
         self._test: _Test | None = None
         self._sessions_wanted = 0
@@ -157,6 +157,19 @@ class Headroom:
     def excuses_refusal(self) -> bool:
         """Whether the session that was just refused begins a test, whose sessions count in its place."""
         return self._is_check and self._test is None and self._suggests_limit()
+
+    def pay_for_exploring(self, budget: Budget, now: float) -> bool:
+        """Like `Budget.spend`, but permit a rare candidate during a rate limit.
+
+        A full connection limit may refuse the reads with that answer. Only an attempt to connect shows it.
+        """
+        if budget.spend(Extra.RENEWAL, now):
+            return True
+        is_rate_limited = bool(budget.sizes[Extra.RENEWAL]) and not budget.may_bypass_pause(now)
+        if not (is_rate_limited and self._added and now >= self._unpaid_at + RECOUNT_S) or self._has_paged:
+            return False
+        self._unpaid_at = now
+        return True
 
     def note_session(self) -> None:
         self._count_added(trio.current_time())

@@ -134,10 +134,16 @@ class Placement:
 
     def _open_next(self, now: float, budget: Budget) -> None:
         for candidate in self._searches.candidates(now):
-            is_urgent = candidate.goal is Goal.ROOM or self._searches.seeks_stopped(candidate.goal, now)
-            pay = budget.spend_on_stopped_node if is_urgent else partial(budget.spend, Extra.RENEWAL)
+            pay = self._payment(candidate.goal, now, budget)
             if self._searches.is_due(candidate.goal, now) and self._open(candidate, now, pay):
                 return
+
+    def _payment(self, goal: Goal, now: float, budget: Budget) -> Callable[[float], bool]:
+        if goal is Goal.ROOM or self._searches.seeks_stopped(goal, now):
+            return budget.spend_on_stopped_node
+        if goal is Goal.EXPLORE and self._headroom is not None:
+            return partial(self._headroom.pay_for_exploring, budget)
+        return partial(budget.spend, Extra.RENEWAL)
 
     def hurry(self, now: float, goals: Collection[Goal]) -> bool:
         """Open a candidate for one of `goals` without pause or budget. Return False if none is left to do."""
