@@ -279,7 +279,8 @@ class Headroom:
         refused = [one for one in self._failures if one.sign is Sign.NO_SESSION]
         is_limited = sum(one.is_rate_limit for one in refused) >= RATE_LIMITED
         are_enough = len(self._failures) == FAILURES or is_limited or (self._is_check and bool(refused))
-        return self._added > 0 and are_enough and not self._signs.are_confined(self._failures)
+        do_all_fit = all(one.fits_limit for one in self._failures)
+        return self._added > 0 and are_enough and do_all_fit and not self._signs.are_confined(self._failures)
 
     def _is_due(self, lockout: Lockout) -> bool:
         return lockout.needs_test(self._reserve.planned) and not self._signs.are_confined(lockout.failures)

@@ -39,6 +39,8 @@ class Failure(NamedTuple):
     is_slow: bool = False
     is_eviction: bool = False
     """Only the oldest session was displaced."""
+    fits_limit: bool = True
+    """False if the session that has ended was neither new nor the oldest one."""
 
     @property
     def is_rate_limit(self) -> bool:
@@ -77,17 +79,17 @@ class LimitSigns:
             case Unanswered(bug=False):
                 return Failure(Sign.NOT_SENT, fact.at, node, build, fact.reason)
             case Detached(bug=False):
-                sign = self._note_drop(client, fact)
-                is_eviction = sign is Sign.DISPLACED and self._is_oldest_of_many(client)
-                return Failure(sign, fact.at, node, build, fact.reason, is_eviction=is_eviction)
+                is_new = fact.at < client.opened_at + ORDERLY_MIN_S
+                drop = Failure(self._note_drop(fact, is_new), fact.at, node, build, fact.reason)
+                is_eviction = drop.sign is Sign.DISPLACED and self._is_oldest_of_many(client)
+                return drop._replace(is_eviction=is_eviction, fits_limit=is_eviction or is_new)
         return None
 
-    def _note_drop(self, client: Client, drop: Detached) -> Sign:
+    def _note_drop(self, drop: Detached, is_new: bool) -> Sign:
         # For each session too many, a limit closes one: the new one or an old one.
         is_opening = any(one.is_connecting and one.trouble is None for one in self._places)
         follows_opening = is_opening or drop.at < self._opened_at + REACTION_S
         is_displaced = follows_opening and self._dropped_at < self._opened_at
-        is_new = drop.at < client.opened_at + ORDERLY_MIN_S
         self._dropped_at = drop.at
         return Sign.DISPLACED if (is_displaced or is_new) and not drop.is_silent else Sign.DROPPED
 
