@@ -12,7 +12,7 @@ from pathlib import Path
 LIST = Path(__file__).resolve().parents[1] / "tests" / "heavy.txt"
 HEADER = "# The tests that `make test` leaves to `make test-heavy`. `make heavy-list` writes this file."
 
-QUICK_SHARE = 0.09
+QUICK_SHARE = 0.05
 """The fastest test functions stay in `make test`, until they take this share of the time."""
 
 FIXTURE_SHARE = 0.0005
