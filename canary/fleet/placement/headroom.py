@@ -166,10 +166,11 @@ class Headroom:
         if budget.spend(Extra.RENEWAL, now):
             return True
         is_rate_limited = bool(budget.sizes[Extra.RENEWAL]) and not budget.may_bypass_pause(now)
-        if not (is_rate_limited and self._added and now >= self._unpaid_at + RECOUNT_S) or self._has_paged:
-            return False
-        self._unpaid_at = now
-        return True
+        is_due = now >= self._unpaid_at + RECOUNT_S
+        if is_rate_limited and is_due and self._added and not self._has_paged:
+            self._unpaid_at = now
+            return True
+        return False
 
     def note_session(self) -> None:
         self._count_added(trio.current_time())
