@@ -9,7 +9,8 @@ turns in sending what is due. So a heartbeat's id names a planned sender, and `H
 that has sent it. Other agents, of any version, see only the planned senders, whose node changes.
 """
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
 from math import inf
 from random import Random
 from typing import cast
@@ -159,6 +160,9 @@ class Reserve:
         self.planned = tuple(self._queue)
         self.serving_max = len(self.clients)
         """It is lower while a connection limit is known or being tested."""
+        self.counted_max = inf
+        """Before more canaries serve, the free connections must be counted."""
+        self.is_counting = False
         self.vacant_nodes = 0
         """The nodes behind a load balancer that have no canary."""
         self.returns_at = -inf
@@ -180,6 +184,15 @@ class Reserve:
         return self.may_connect and self.serving < self.serving_max
 
     @property
+    def lacking(self) -> int:
+        """How many further canaries the vacant nodes may get."""
+        return min(self.vacant_nodes, max(self.serving_max - self.serving, 0))
+
+    @property
+    def awaits_count(self) -> bool:
+        return self.lacking > 0 and self.serving >= self.counted_max
+
+    @property
     def returns_soon(self) -> bool:
         return trio.current_time() < self.returns_at
 
@@ -190,7 +203,18 @@ class Reserve:
     @property
     def idle(self) -> list[ReserveClient]:
         """The canaries that may be enlisted now."""
-        return [one for one in self.clients if one.is_idle] if self.can_grow else []
+        if not self.can_grow or self.awaits_count or self.is_counting:
+            return []
+        return [one for one in self.clients if one.is_idle]
+
+    @contextmanager
+    def counting(self) -> Iterator[list[ReserveClient]]:
+        """Yield the idle canaries, also those beyond `serving_max`. None is enlisted during the block."""
+        self.is_counting = True
+        try:
+            yield [one for one in self.clients if one.is_idle]
+        finally:
+            self.is_counting = False
 
     def is_over_limit(self, client: Client) -> bool:
         """Return True if this is a reserve canary, and `serving_max` others are in service."""

@@ -212,7 +212,7 @@ async def _run(fleet: Fleet, following: Following, nursery: trio.Nursery) -> dic
         nursery.start_soon(_start_shard, fleet, here, prepare, nursery)
     probes = _probes_of(fleet, clients, facts, control, bugs, extra.budgets, placements)
     nursery.start_soon(probes.listen)
-    outputs += [probes.handlers, extra.handlers, needs.handlers, *coverage.outputs]
+    outputs += [probes.handlers, extra.handlers, needs.handlers, placements.handlers, *coverage.outputs]
     clocks, tolerated_s = Clocks(fleet.network), config.detection.tolerated_latency_s
     rest = tolerated_s, fleet.essential_outputs, _trace_choice(fleet.plan)
     judging = JudgeTask(fleet.watch, outputs, facts, auditors, clients, clocks, clock, *rest)

@@ -7,6 +7,7 @@ headroom.py     whether the added canaries have reached a connection limit
 limit_signs.py  which failures such a limit can cause
 lockout.py      whether other clients may have filled it
 spare.py        how many connections it has left
+counts.py       when these are counted
 pinning.py      whether the load balancer keeps each account on one node
 met.py          which nodes need a canary
 census.py       whether there are `min_nodes`

@@ -8,11 +8,9 @@ The clients of another agent can fill a limit at any time. So a few canaries mak
 `Refusals`. If that does not help, a `Lockout` gives back all added canaries. A limit that refuses nothing
 shows by evictions: each new session ends the oldest one. Several in a row begin a test.
 
-The free connections are counted before canaries return, and after failures that new sessions interrupt.
-If too few are left, that begins a test too.
+A limit that is nearly full shows only in `Counts`. If too few connections are left, that begins a test too.
 """
 
-from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
@@ -20,13 +18,21 @@ from typing import NoReturn
 
 import trio
 
-from canary.events import Acked, Attached, Fact, Kind
+from canary.events import Acked, Attached, Discovered, Fact, Kind
 from canary.events.fleet_memory import ConnectionLimit
 from canary.fleet.client import Client
-from canary.fleet.placement.limit_signs import FAILURES, RATE_LIMITED, REACTION_S, Failure, LimitSigns, Sign
+from canary.fleet.placement.counts import SPARE_CONNECTIONS, Counts
+from canary.fleet.placement.limit_signs import (
+    FAILURES,
+    RATE_LIMITED,
+    REACTION_S,
+    Failure,
+    LimitSigns,
+    Sign,
+    remote_failure,
+)
 from canary.fleet.placement.lockout import Lockout, Refusals
 from canary.fleet.placement.needs import Needs
-from canary.fleet.placement.spare import find_limit
 from canary.fleet.reserve import Reserve
 from canary.judge.extra_budget import Budget, Extra
 from canary.judge.turns import STEP_S
@@ -38,20 +44,17 @@ INCIDENT_DOUBT_S = 10.0
 """During an incident, failures never pause. Added canaries are then harmless after this time."""
 
 CURED_S = 10.0
-"""After a lockout, or with a known limit, a test ends after so long without a failure. Another agent may soon
-take the free connections."""
+"""After a lockout or a count, or with a known limit, a test ends after so long without a failure. Another
+agent may soon take the free connections."""
 
 TEST_SESSIONS = 12
 """A test opens so many candidates, because a node that refuses sessions fails only some of them."""
 
-SPARE_CONNECTIONS = 4
-"""So many connections must stay free: for a candidate, a send, a read and a probe."""
-
 ROOM_FOR_AN_AGENT = 4 + SPARE_CONNECTIONS
 """Another agent needs connections for three members and an outsider."""
 
-RECOUNT_S = 30.0
-"""The free connections are counted at most so often, because that adds to the chat's load."""
+UNPAID_EVERY_S = 30.0
+"""The time between two candidates during a rate limit."""
 
 OF_SENDS = frozenset({Kind.REJECTED, Kind.UNACKED})
 BY_A_LIMIT = OF_SENDS | {Kind.UNCONNECTABLE, Kind.DETACHED}
@@ -111,9 +114,8 @@ class Headroom:
         self._signs = LimitSigns(reserve.planned)
         self._failures: list[Failure] = []
         self._refusals = Refusals()
-        self._sporadic = deque[Failure](maxlen=FAILURES)
-        """The latest refusals and failed sends, whatever has worked between them."""
-        self._counted_at = self._held_until = self._unpaid_at = -inf
+        self._counts = Counts(reserve, self._signs, self._quiet_s, is_enabled=not is_check)
+        self._held_until = self._unpaid_at = -inf
         self._lockout: Lockout | None = None
         self._test: _Test | None = None
         self._sessions_wanted = 0
@@ -165,9 +167,8 @@ class Headroom:
         """
         if budget.spend(Extra.RENEWAL, now):
             return True
-        is_rate_limited = bool(budget.sizes[Extra.RENEWAL]) and not budget.may_bypass_pause(now)
-        is_due = now >= self._unpaid_at + RECOUNT_S
-        if is_rate_limited and is_due and self._added and not self._has_paged:
+        is_due = now >= self._unpaid_at + UNPAID_EVERY_S
+        if _is_rate_limited(budget, now) and is_due and self._added and not self._has_paged:
             self._unpaid_at = now
             return True
         return False
@@ -181,6 +182,11 @@ class Headroom:
             self._failures = [one for one in self._failures if one.sign is not Sign.NO_SESSION]
         if self._lockout and self._lockout.is_refusing:
             self._lockout = None
+
+    def note_remote_sends(self, heartbeat: Discovered) -> None:
+        if failure := remote_failure(heartbeat):
+            self._counts.note_failure(failure, is_warning=True)
+            self._wake.set()
 
     def observe(self, client: Client, fact: Fact) -> None:
         if isinstance(fact, Acked):
@@ -197,8 +203,7 @@ class Headroom:
         if failure.sign is Sign.DROPPED:
             self._restart_at = fact.at
         self._refusals.add(client, failure)
-        if failure.sign in (Sign.NO_SESSION, Sign.NOT_SENT) and not failure.is_slow:
-            self._sporadic.append(failure)
+        self._counts.note_failure(failure, is_warning=failure.is_rate_limit)
         if failure.sign is not Sign.NOT_SENT:
             if self._lockout is None or self._lockout.is_over(fact.at):
                 self._lockout = Lockout(fact.at, self._needs.witnesses())
@@ -235,13 +240,14 @@ class Headroom:
                 await self._wake.wait()
             self._wake, now = trio.Event(), trio.current_time()
             self._count_added(now)
+            self._counts.expire_warning(now)
             if self._added and self._lockout and self._is_due(self._lockout):
                 await self._test_all(self._lockout)
             elif self._test is not None:
                 self._judge_test(self._test, now)
             elif now < self._restart_at + RESTART_S:
                 self._failures, self._sessions_wanted, self._refusals = [], 0, Refusals()
-                self._sporadic.clear()
+                self._counts.forget_failures()
             elif self._suggests_limit():
                 await self._test_latest(self._failures[0].reason)
             elif self._may_be_full and not self._added and self._refusals.attempts >= FAILURES:
@@ -249,27 +255,22 @@ class Headroom:
             elif self._may_be_full and self._added and self._refusals.are_everywhere:
                 await self._make_room()
             elif self._may_be_nearly_full(now):
-                await self._test_if_short(0, budget)
+                await self._test_if_short(budget)
             elif now >= self._quiet_from + self._quiet_s or self._ends_doubt_early(now):
                 self._harmless = max(self._harmless, self._added)
                 self._failures, self._sessions_wanted = [], 0
-            if self._may_return(now):
-                await self._let_return(now, budget)
+            if self._may_grow(now):
+                await self._let_grow(now, budget)
 
     def _may_be_nearly_full(self, now: float) -> bool:
         """Return True if no node explains some recent failures, and a session has opened since."""
-        if not self._added or self._refusals.exist or self._has_paged or not self._may_count(now):
+        if not self._added or self._refusals.exist or self._has_paged:
             return False
-        failures = [one for one in self._sporadic if one.at >= now - self._quiet_s]
-        return bool(failures) and not self._signs.are_confined(failures)
+        return self._counts.is_due_for_failures(now)
 
-    def _may_count(self, now: float) -> bool:
-        return not self._is_check and now >= self._counted_at + RECOUNT_S
-
-    def _may_return(self, now: float) -> bool:
+    def _may_grow(self, now: float) -> bool:
         # While attempts fail, a returning canary could only take what another agent gives back in its test.
-        is_held = self._test is not None or now < self._held_until or self._refusals.attempts > 0
-        return self._reserve.serving_max < self._added_max and not is_held
+        return self._test is None and now >= self._held_until and not self._refusals.attempts
 
     def _ends_doubt_early(self, now: float) -> bool:
         """Return True if an incident is open, and the latest canary was added `INCIDENT_DOUBT_S` ago."""
@@ -301,24 +302,24 @@ class Headroom:
         self._harmless = self._reserve.serving
         self._held_until = self._reserve.returns_at = trio.current_time() + self._quiet_s
 
-    async def _let_return(self, now: float, budget: Budget) -> None:
-        returning = min(self._reserve.vacant_nodes, self._added_max - self._added)
-        if returning > 0 and self._may_count(now):
-            await self._test_if_short(returning, budget)
-        if self._test is None:
+    async def _let_grow(self, now: float, budget: Budget) -> None:
+        if self._reserve.serving_max < self._added_max:
             self._reserve.serving_max = self._added_max
+            self._counts.note_warning(now)
+        if self._counts.is_due_for_growth(now):
+            await self._test_if_short(budget)
 
-    async def _test_if_short(self, further: int, budget: Budget) -> None:
-        """Begin a test if so many further canaries would leave too few connections free."""
-        free = await find_limit(self._reserve, further + SPARE_CONNECTIONS, budget.spend_on_stopped_node)
-        self._counted_at = trio.current_time()
-        self._sporadic.clear()
-        if free is not None:
+    async def _test_if_short(self, budget: Budget) -> None:
+        def permits(now: float) -> bool:
+            # After HTTP 429 the budget is empty, but the driver still waits as the chat asks.
+            return budget.spend_on_stopped_node(now) or _is_rate_limited(budget, now)
+
+        if (free := await self._counts.find_limit(permits)) is not None:
             await self._test_latest(free.refusal, free.number)
 
     async def _test_latest(self, reason: str, free: int = 0) -> None:
         added_max = max(self._added + free - SPARE_CONNECTIONS, 0)
-        quiet_s = CURED_S if self.is_tight else self._quiet_s
+        quiet_s = CURED_S if free or self.is_tight else self._quiet_s
         self._begin_test(added_max, quiet_s, reason)
         # The reserve may have grown far beyond the limit before the first call met it.
         await self._reserve.give_back(min(added_max, self._harmless), self._needs.witnesses())
@@ -349,7 +350,7 @@ class Headroom:
             return
         self._test, self._failures, self._sessions_wanted = None, [], 0
         self._held_until = -inf
-        self._sporadic.clear()
+        self._counts.forget_failures()
 
     def _note_limit(self, test: _Test) -> None:
         shard, added_max = self._reserve.shard, max(test.added_max, self._reserve.serving)
@@ -370,3 +371,8 @@ class Headroom:
         if limit is not None and self._wall() < limit.found_wall + limit.pause_s:
             return limit.added_max
         return len(self._reserve.clients)
+
+
+def _is_rate_limited(budget: Budget, now: float) -> bool:
+    """Return whether HTTP 429 has emptied the budget. A full connection limit may be the cause."""
+    return bool(budget.sizes[Extra.RENEWAL]) and not budget.may_bypass_pause(now)

@@ -6,7 +6,17 @@ from math import inf
 from typing import NamedTuple
 
 from canary.drivers.codes import is_rate_limit
-from canary.events import UNKNOWN, Detached, ErrorCode, Fact, Refused, Tried, Unanswered
+from canary.events import (
+    UNKNOWN,
+    Detached,
+    Discovered,
+    ErrorCode,
+    Fact,
+    Refused,
+    SendAnswer,
+    Tried,
+    Unanswered,
+)
 from canary.fleet.client import ORDERLY_MIN_S, Client
 
 FAILURES = 3
@@ -46,6 +56,17 @@ class Failure(NamedTuple):
     def is_rate_limit(self) -> bool:
         """Many proxies give that answer for too many connections too."""
         return is_rate_limit(self.code)
+
+
+def remote_failure(heartbeat: Discovered) -> Failure | None:
+    """Return the latest failed send that a heartbeat of another agent reports. It has no node or error."""
+    if heartbeat.report is None or not heartbeat.arrived:
+        return None
+    for send in heartbeat.report.earlier:
+        if send.answer in (SendAnswer.REFUSED, SendAnswer.UNANSWERED):
+            at = heartbeat.at - max(send.ago_s, 0.0)
+            return Failure(Sign.NOT_SENT, at, UNKNOWN, UNKNOWN, reason="")
+    return None
 
 
 class LimitSigns:

@@ -99,10 +99,13 @@ class Occupancy:
     def advance(self, now: float) -> None:
         occupied = self.occupied()
         self.met.note_alive((node for node in occupied if node not in self.drains.drained), now)
-        if self.reserve is not None:
-            self.reserve.vacant_nodes = len(self.vacant())
+        self.report_vacancies()
         if len(occupied) >= self.covered or now >= self.covered_at + RESTART_S:
             self.covered, self.covered_at = len(occupied), now
+
+    def report_vacancies(self) -> None:
+        if self.reserve is not None:
+            self.reserve.vacant_nodes = len(self.vacant())
 
     @property
     def members(self) -> list[Client]:

@@ -100,6 +100,8 @@ class Placement:
     # --- when a session is opened or closed -----------------------------------------------------------------
 
     def is_at_limit(self) -> bool:
+        if self.occupancy.reserve is not None and self.occupancy.reserve.is_counting:
+            return True
         return self._headroom is not None and self._headroom.is_tight and self._second_sessions() > 0
 
     def has_room(self) -> bool:
@@ -149,6 +151,7 @@ class Placement:
         """Open a candidate for one of `goals` without pause or budget. Return False if none is left to do."""
         if not self._is_ready(now):
             return self._candidate is not None or self.doubts_room()
+        self.occupancy.report_vacancies()
         wanted = (one for one in self._searches.candidates(now) if one.goal in goals)
         candidates = [one for one in wanted if self._searches.is_promising(one.goal, now)]
         if self.has_room():

@@ -8,7 +8,7 @@ from typing import NoReturn
 
 import trio
 
-from canary.events import Attached, Canary
+from canary.events import Attached, Canary, Discovered, EventHandlers
 from canary.fleet.client import Client
 from canary.fleet.placement.census import Census
 from canary.fleet.placement.headroom import Headroom
@@ -38,6 +38,8 @@ would hide one of three nodes for five seconds after every eighth restart."""
 class Placements:
     """Gives each client its placement. Call `start` when the clients have their first sessions.
 
+    Pass the events of the run to `handlers`.
+
     Args:
         reserves, headrooms: by shard.
         is_check: the canaries visit each node once, and quickly.
@@ -61,6 +63,7 @@ class Placements:
         self.censuses = {name: Census(shard.min_nodes) for name, shard in self._shards.items()}
         self.met = {name: MetNodes() for name in self._shards}
         self._balanced: dict[Placement, SendPlacement] = {}
+        self.handlers = EventHandlers({Discovered: self._note_remote_sends})
         groups: dict[tuple[str, str], list[Client]] = {}
         for client in clients:
             groups.setdefault((client.canary.shard, client.canary.region), []).append(client)
@@ -79,6 +82,10 @@ class Placements:
                 self._balanced[placement] = SendPlacement(group, turns, occupancy.step)
                 for client in group:
                     client.prepare_renewal()
+
+    def _note_remote_sends(self, heartbeat: Discovered) -> None:
+        if headroom := self._headrooms.get(heartbeat.shard):
+            headroom.note_remote_sends(heartbeat)
 
     def needs_new_session(self, user: Canary, session: Attached) -> bool:
         """Return whether a user of the probes must replace its session."""

@@ -3,22 +3,29 @@
 With few left, each renewal takes the last one for a second, and the calls of that second fail. So idle
 reserve canaries hold sessions until enough are open, or one is refused. Their attempts do not count against
 the chat. The limit is full only during `TRIES` attempts, because two seconds of failed sends would page.
+
+A refusal shows a connection limit only if it depends on the open sessions. So the refused canary must then
+connect alone, as often and as fast. A faulty node or a rate limit would refuse that too.
 """
 
-from collections.abc import Callable, Iterable
-from itertools import islice
+from collections.abc import Callable, Sequence
+from enum import Enum, auto
 from typing import NamedTuple
 
 import trio
 
-from canary.drivers import DriverError, OwnFault, Unauthorized
+from canary.drivers import DriverError, LoginHeld, OwnFault, Unauthorized
 from canary.drivers.codes import code_of, is_rate_limit
+from canary.drivers.logins import TooManyLogins
 from canary.fleet.placement.limit_signs import REACTION_S
 from canary.fleet.reserve import Reserve, ReserveClient
 from canary.fleet.sender import OWN_MATTERS
 
-TRIES, RETRY_S = 6, 0.05
-"""A canary is refused if so many attempts fail, with this pause. Fewer could be those of faulty nodes."""
+TRIES = 6
+"""A canary is refused if so many attempts fail. Fewer could be those of faulty nodes."""
+
+PAUSE_S = 0.05
+"""The pause before each attempt, in which a proxy can release the connection of the last one."""
 
 COUNT_MAX_S = 10.0
 """After this time, a count begins no further attempt."""
@@ -27,72 +34,103 @@ Permits = Callable[[float], bool]
 """Gets the time, and returns whether to make another attempt."""
 
 
+class Finding(Enum):
+    NO_LIMIT = auto()
+    """No session was refused as a limit would refuse it."""
+    LIMIT = auto()
+    UNCLEAR = auto()
+    """A session was refused, perhaps whatever the number of open ones."""
+
+
 class FreeConnections(NamedTuple):
+    finding: Finding
     number: int
-    refusal: str
-    """The chat's error for one more connection."""
+    """So many sessions were open together."""
+    refusal: str = ""
+    """The error of the limit for one more."""
 
 
-class _Unconnected(NamedTuple):
-    client: ReserveClient
-    refusal: str | None = None
-    """None if a connection limit is not the cause."""
+class _Opened(NamedTuple):
+    number: int
+    refusal: DriverError | None = None
+    """The chat's error for one more, if a connection limit can be the cause."""
 
 
-async def find_limit(reserve: Reserve, wanted: int, permits: Permits) -> FreeConnections | None:
-    """Return what is free, if a limit has left some connections but fewer than `wanted`.
-
-    Return None in all other cases, also if the attempts could not be made.
-    """
+async def count_free(reserve: Reserve, wanted: int, permits: Permits) -> FreeConnections:
+    """Open up to `wanted` sessions together, and close them. No canary is enlisted meanwhile."""
     ends_at = trio.current_time() + COUNT_MAX_S
 
     def may_try(now: float) -> bool:
         return now < ends_at and reserve.may_connect and permits(now)
 
-    idle = (one for one in reserve.clients if one.is_idle and one.canary.is_balanced)
-    free, unconnected = await _connect_together(islice(idle, wanted), may_try)
-    if not free or unconnected is None or unconnected.refusal is None:
-        return None
-    # Its account could be pinned to a faulty node. So it must connect now that the others have closed.
-    connects_alone, _ = await _connect_together([unconnected.client], may_try)
-    return FreeConnections(free, unconnected.refusal) if connects_alone else None
+    with reserve.counting() as idle:
+        clients = [one for one in idle if one.canary.is_balanced][:wanted]
+        free, refusal = await _connect_together(clients, may_try)
+        if refusal is None:
+            return FreeConnections(Finding.NO_LIMIT, free)
+        unclear = FreeConnections(Finding.UNCLEAR, free)
+        resumes_at = trio.current_time() + _wait_s(refusal)
+        if not free or resumes_at >= ends_at:
+            return unclear
+        await trio.sleep_until(resumes_at)
+        if not await _connects_alone(clients[free], free + 1, may_try):
+            return unclear
+        if _asks_to_wait(refusal):
+            # A rate limit on logins may have caused it. These canaries are all logged in now.
+            free, refusal = await _connect_together(clients[: free + 1], may_try)
+        return unclear if refusal is None else FreeConnections(Finding.LIMIT, free, str(refusal))
 
 
-async def _connect_together(
-    clients: Iterable[ReserveClient], permits: Permits
-) -> tuple[int, _Unconnected | None]:
-    """Open a session for one canary after the other, up to the first that gets none. Then close them all.
+async def _connects_alone(client: ReserveClient, times: int, permits: Permits) -> bool:
+    for _ in range(times):
+        opened = await _connect_together([client], permits)
+        if not opened.number:
+            return False
+    return True
 
-    Return how many were open, and that canary.
-    """
-    released, opened, unconnected = trio.Event(), 0, None
+
+async def _connect_together(clients: Sequence[ReserveClient], permits: Permits) -> _Opened:
+    """Open a session for one canary after the other, up to the first that gets none. Then close them all."""
+    released, number, refusal = trio.Event(), 0, None
     async with trio.open_nursery() as sessions:
         for client in clients:
-            if unconnected := await _connect(client, sessions, released, permits):
+            opened, refusal = await _connect(client, sessions, released, permits)
+            if not opened:
                 break
-            opened += 1
+            number += 1
         released.set()
-    return opened, unconnected
+    return _Opened(number, refusal)
 
 
 async def _connect(
     client: ReserveClient, sessions: trio.Nursery, released: trio.Event, permits: Permits
-) -> _Unconnected | None:
+) -> _Opened:
     for _ in range(TRIES):
+        await trio.sleep(PAUSE_S)
         began_at = trio.current_time()
-        if not (client.is_idle and permits(began_at)):
-            return _Unconnected(client)
+        if not permits(began_at):
+            return _Opened(0)
         error: DriverError | None = await sessions.start(client.hold_session, released)
         if error is None:
-            return None
+            return _Opened(1)
         if _has_other_cause(error) or trio.current_time() > began_at + REACTION_S:
             client.reserve.note_failure(error)
-            return _Unconnected(client)
-        await trio.sleep(RETRY_S)
-    return _Unconnected(client, str(error))
+            return _Opened(0)
+        if _asks_to_wait(error):
+            break
+    return _Opened(0, error)
+
+
+def _asks_to_wait(error: DriverError) -> bool:
+    """Many proxies answer too many connections as they answer too many requests."""
+    return is_rate_limit(code_of(error))
+
+
+def _wait_s(error: DriverError) -> float:
+    return error.again_s if isinstance(error, (TooManyLogins, LoginHeld)) else 0.0
 
 
 def _has_other_cause(error: DriverError) -> bool:
-    # Several logins at once can meet a rate limit, which leaves connections free.
-    is_limited = error.is_unsent or is_rate_limit(code_of(error))
-    return is_limited or isinstance(error, (Unauthorized, OwnFault, *OWN_MATTERS))
+    if _asks_to_wait(error):
+        return False
+    return error.is_unsent or isinstance(error, (Unauthorized, OwnFault, *OWN_MATTERS))

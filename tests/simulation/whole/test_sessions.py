@@ -186,6 +186,13 @@ def test_a_later_agent_that_fills_the_limit_causes_no_page(limits):
             6, {"address_max": 16, "calls_need_connection": False}, 90, id="two", marks=pytest.mark.long
         ),
         pytest.param(9, {"address_max": 15}, 68, id="one for all calls", marks=pytest.mark.long),
+        pytest.param(306, {"address_max": 15, "answers_429": True}, 80, id="one, 429"),
+        pytest.param(
+            320, {"address_max": 15, "answers_429": True}, 30, id="one, 429, early", marks=pytest.mark.long
+        ),
+        pytest.param(
+            304, {"address_max": 14, "answers_429": True}, 30, id="none, 429", marks=pytest.mark.long
+        ),
         pytest.param(11, {"account_max": 15}, 73, id="one for an account"),
         pytest.param(3, {"account_max": 14}, 100, id="none for an account", marks=pytest.mark.long),
         pytest.param(220, {"account_max": 14}, 100, id="none, and the tests overlap", marks=pytest.mark.long),

@@ -1,0 +1,96 @@
+"""Decides when the free connections of a shard are counted, and keeps its reserve within the result.
+
+A count creates accounts, so it needs a reason: failures that no node explains, or a reserve that wants to
+grow after a warning. A warning is anything after which canary could not react in time to a full limit:
+
+* HTTP 429, because canary must wait before it tries again;
+* a refused send of another agent, because this one may not send at all;
+* the return of canaries that were given back, because another agent may have taken their connections.
+"""
+
+from collections import deque
+from math import inf
+
+import trio
+
+from canary.fleet.placement.limit_signs import FAILURES, Failure, LimitSigns, Sign
+from canary.fleet.placement.spare import Finding, FreeConnections, Permits, count_free
+from canary.fleet.reserve import Reserve
+
+SPARE_CONNECTIONS = 4
+"""So many connections must stay free: for a candidate, a send, a read and a probe."""
+
+VALID_S = 30.0
+"""Failures and warnings do not repeat a count for this long, because it adds to the chat's load."""
+
+RETRY_S = 5.0
+"""The pause after a count without a clear result. Another agent's renewal may have disturbed it."""
+
+UNCLEAR_MAX, SUSPENDED_S = 3, 600.0
+"""So many unclear counts in a row suggest a rate limit. The reserve then needs no count for this long."""
+
+
+class Counts:
+    """Sets `counted_max` of one shard's reserve. Failures and warnings expire after `quiet_s`."""
+
+    def __init__(self, reserve: Reserve, signs: LimitSigns, quiet_s: float, is_enabled: bool) -> None:
+        self._reserve, self._signs, self._quiet_s = reserve, signs, quiet_s
+        self._failures = deque[Failure](maxlen=FAILURES)
+        """The latest refusals and failed sends, whatever has worked between them."""
+        self._warned_at = self._counted_at = self._retry_at = -inf
+        self._suspended_until = -inf if is_enabled else inf
+        self._unclear = 0
+
+    def note_failure(self, failure: Failure, is_warning: bool) -> None:
+        is_refusal = failure.sign in (Sign.NO_SESSION, Sign.NOT_SENT) and not failure.is_slow
+        if is_refusal and failure.at > self._counted_at:
+            self._failures.append(failure)
+            if is_warning:
+                self.note_warning(failure.at)
+
+    def note_warning(self, at: float) -> None:
+        if at < self._suspended_until:
+            return
+        self._warned_at = max(self._warned_at, at)
+        if self._reserve.counted_max == inf or at >= self._counted_at + VALID_S:
+            self._reserve.counted_max = self._reserve.serving
+
+    def forget_failures(self) -> None:
+        self._failures.clear()
+
+    def expire_warning(self, now: float) -> None:
+        if now >= self._warned_at + self._quiet_s:
+            self._reserve.counted_max = inf
+
+    def is_due_for_growth(self, now: float) -> bool:
+        return self._reserve.awaits_count and self._reserve.may_connect and now >= self._retry_at
+
+    def is_due_for_failures(self, now: float) -> bool:
+        if now < max(self._counted_at + VALID_S, self._retry_at, self._suspended_until):
+            return False
+        failures = [one for one in self._failures if one.at >= now - self._quiet_s]
+        return bool(failures) and not self._signs.are_confined(failures)
+
+    async def find_limit(self, permits: Permits) -> FreeConnections | None:
+        """Return what is free, if a limit has left too little for the spare connections and the growth."""
+        reserve = self._reserve
+        further = reserve.lacking if reserve.awaits_count else 0
+        free = await count_free(reserve, further + SPARE_CONNECTIONS, permits)
+        now = trio.current_time()
+        if free.finding is Finding.UNCLEAR:
+            self._note_unclear(free, now)
+            return None
+        self._counted_at, self._unclear = now, 0
+        self._failures.clear()
+        if free.finding is Finding.LIMIT:
+            return free
+        reserve.counted_max = max(reserve.counted_max, reserve.serving + further)
+        return None
+
+    def _note_unclear(self, free: FreeConnections, now: float) -> None:
+        self._retry_at = now + RETRY_S
+        if free.number:  # otherwise the limit may be full
+            self._unclear += 1
+        if self._unclear >= UNCLEAR_MAX:
+            self._suspended_until, self._unclear = now + SUSPENDED_S, 0
+            self._reserve.counted_max = inf

@@ -1,0 +1,77 @@
+"""After a warning, a reserve grows only as far as a count of the free connections permits."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import trio
+
+from canary.drivers.logins import TooManyLogins
+from canary.events import UNKNOWN
+from canary.fleet.placement.counts import RETRY_S, SPARE_CONNECTIONS, UNCLEAR_MAX, VALID_S, Counts
+from canary.fleet.placement.limit_signs import Failure, LimitSigns, Sign
+from canary.fleet.reserve import Reserve
+from tests.fleet.placement.limited import LimitedChat, reserve_on
+
+QUIET_S, VACANT = 60.0, 2
+
+
+@asynccontextmanager
+async def warned(chat: LimitedChat, is_enabled: bool = True) -> AsyncIterator[tuple[Reserve, Counts]]:
+    async with reserve_on(chat) as reserve:
+        reserve.vacant_nodes = VACANT
+        counts = Counts(reserve, LimitSigns(reserve.planned), QUIET_S, is_enabled)
+        counts.note_warning(trio.current_time())
+        yield reserve, counts
+
+
+async def test_the_reserve_grows_after_a_count_that_finds_enough(autojump_clock):
+    async with warned(LimitedChat(VACANT + SPARE_CONNECTIONS)) as (reserve, counts):
+        assert not reserve.idle
+        assert counts.is_due_for_growth(trio.current_time())
+        assert await counts.find_limit(lambda _: True) is None
+        assert reserve.idle
+        assert reserve.counted_max == VACANT
+
+
+async def test_the_count_includes_the_canaries_for_the_vacant_nodes(autojump_clock):
+    free = VACANT + SPARE_CONNECTIONS - 1
+    async with warned(LimitedChat(free)) as (reserve, counts):
+        assert (await counts.find_limit(lambda _: True)).number == free
+        assert not reserve.idle
+
+
+async def test_a_warning_expires(autojump_clock):
+    async with warned(LimitedChat()) as (reserve, counts):
+        counts.expire_warning(trio.current_time() + QUIET_S - 1)
+        assert not reserve.idle
+        counts.expire_warning(trio.current_time() + QUIET_S)
+        assert reserve.idle
+
+
+async def test_a_spot_check_never_waits_for_a_count(autojump_clock):
+    async with warned(LimitedChat(), is_enabled=False) as (reserve, _):
+        assert reserve.idle
+
+
+async def test_a_rate_limit_on_sessions_holds_the_reserve_only_for_a_few_counts(autojump_clock):
+    def fail(attempt: int) -> None:
+        if attempt % 2 == 0:
+            raise TooManyLogins("HTTP 429", 60.0)
+
+    async with warned(LimitedChat(fail=fail)) as (reserve, counts):
+        for _ in range(UNCLEAR_MAX):
+            assert not reserve.idle
+            assert await counts.find_limit(lambda _: True) is None
+            assert not counts.is_due_for_growth(trio.current_time())
+            await trio.sleep(RETRY_S)
+        counts.note_warning(trio.current_time())
+        assert reserve.idle
+
+
+async def test_failures_that_go_on_repeat_a_count_only_after_a_pause(autojump_clock):
+    async with warned(LimitedChat()) as (_, counts):
+        await counts.find_limit(lambda _: True)
+        now = trio.current_time()
+        counts.note_failure(Failure(Sign.NOT_SENT, now + 1, UNKNOWN, UNKNOWN, "HTTP 429"), is_warning=True)
+        assert not counts.is_due_for_failures(now + VALID_S - 1)
+        assert counts.is_due_for_failures(now + VALID_S)
