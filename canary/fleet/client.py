@@ -81,6 +81,9 @@ RELEASE_CHECK_S = 0.1
 ROOM_WAITS = 5
 """A regular renewal waits at most so many times `OVERLAP_S` while other canaries have a second session."""
 
+EARLY_WAIT_S = 3.0
+"""An early renewal waits for its turn at most this long, because the attempts of the others may hang."""
+
 EARLY_SERIES_S = 60.0
 """After the request for an early renewal, a canary stays prepared for the next one for this long."""
 
@@ -104,6 +107,10 @@ class Placer(Protocol):
 
     def is_at_limit(self) -> bool:
         """Return True if a connection limit permits no further session now, however urgent."""
+        ...
+
+    def defers_renewal(self) -> bool:
+        """Return True if an early renewal should wait, because many at once may fill a connection limit."""
         ...
 
     def observe(self, client: "Client", fact: Fact) -> Fact:
@@ -201,6 +208,7 @@ class Client:
         self._sessions: trio.Nursery | None = None
         self._renew_at = inf
         self._room_waits = 0
+        self._awaits_turn = False
         self._early_from = -inf
         self._early_until = inf if canary.entry else -inf
         """The time in which arrivals have been remembered for long enough to permit an early renewal. A canary that follows its
@@ -345,6 +353,24 @@ class Client:
             self._connect(self._sessions)
             return True
         return False
+
+    def renew_in_turn(self, permits: Callable[[float], bool]) -> None:
+        """As `renew_early`, but first wait while the placer defers it."""
+        if self._awaits_turn:
+            return
+        if self.placer is None or not self.placer.defers_renewal():
+            self.renew_early(permits)
+        elif self._sessions is not None:
+            self._awaits_turn = True
+            self._sessions.start_soon(self._renew_after_wait, self.placer, permits)
+
+    async def _renew_after_wait(self, placer: Placer, permits: Callable[[float], bool]) -> None:
+        with isolated(PART):
+            with trio.move_on_after(EARLY_WAIT_S):
+                while placer.defers_renewal():  # noqa: ASYNC110 - no event for that
+                    await trio.sleep(RELEASE_CHECK_S)
+            self.renew_early(permits)
+        self._awaits_turn = False
 
     def connect_for_alert(self, permits: Callable[[float], bool]) -> bool:
         """As `renew_early`, but the new session is closed at once, so that the canary stays where it is."""

@@ -22,6 +22,7 @@ from canary.events import (
     Verdict,
 )
 from canary.fleet.bugs import BugReporter
+from canary.fleet.client import EARLY_WAIT_S
 from canary.fleet.schedule import Timetable
 from canary.fleet.sender import InFlight
 from canary.testing.memory import Build, MemoryNetwork
@@ -155,6 +156,44 @@ async def test_a_regular_renewal_can_make_way_for_an_early_one(nursery, autojump
     assert not client.renew_early()
     client.postpone_renewal()
     assert client.renew_early()
+
+
+class DeferringPlacer:
+    """Accepts every session, and defers early renewals until a time."""
+
+    def __init__(self, until: float) -> None:
+        self._until = until
+
+    def defers_renewal(self) -> bool:
+        return trio.current_time() < self._until
+
+    def is_at_limit(self) -> bool:
+        return False
+
+    def accepts(self, client, node, is_forced) -> bool:
+        return True
+
+    def observe(self, client, fact):
+        return fact
+
+
+@pytest.mark.parametrize(("deferred_s", "waited_s"), [(0.0, 0.0), (1.0, 1.0), (60.0, EARLY_WAIT_S)])
+async def test_a_deferred_renewal_is_made_once_and_soon(nursery, autojump_clock, deferred_s, waited_s):
+    client = PlannedDriver(PlannedSession(), PlannedSession()).client(1000 * RENEW_S)
+    client.prepare_renewal()
+    nursery.start_soon(client.keep_session)
+    await trio.sleep(1)
+    asked_at, waits_s = trio.current_time(), []
+    client.placer = DeferringPlacer(asked_at + deferred_s)
+
+    def permits(now: float) -> bool:
+        waits_s.append(now - asked_at)
+        return True
+
+    client.renew_in_turn(permits)
+    client.renew_in_turn(permits)
+    await trio.sleep(2 * EARLY_WAIT_S)
+    assert waits_s == pytest.approx([waited_s], abs=0.11)
 
 
 async def test_a_canary_has_never_more_than_two_sessions(nursery, autojump_clock):

@@ -107,7 +107,7 @@ class Headroom:
         self._quiet_s = max(QUIET_MIN_S, QUIET_PERIODS * period_s)
         self._harmless = self._added = 0
         """How many reserve canaries have served without failures, and how many serve now."""
-        self._quiet_from = self._grown_at = self._restart_at = -inf
+        self._quiet_from = self._grown_at = self._restart_at = self._refused_at = -inf
         self._began_at = trio.current_time()
         self._unexplained_at = -inf
         """The latest failed send that no added connection explains."""
@@ -126,6 +126,11 @@ class Headroom:
     def is_tight(self) -> bool:
         """Whether a limit is known or being tested."""
         return self._reserve.serving_max < len(self._reserve.clients)
+
+    @property
+    def may_have_met_limit(self) -> bool:
+        """Whether canaries are added, and a session was lately refused as a limit would refuse it."""
+        return self._added > 0 and trio.current_time() < self._refused_at + self._quiet_s
 
     @property
     def needs_candidate(self) -> bool:
@@ -202,6 +207,8 @@ class Headroom:
             return
         if failure.sign is Sign.DROPPED:
             self._restart_at = fact.at
+        if is_refused and failure.may_be_by_proxy:
+            self._refused_at = fact.at
         self._refusals.add(client, failure)
         self._counts.note_failure(failure, is_warning=failure.is_rate_limit)
         if failure.sign is not Sign.NOT_SENT:

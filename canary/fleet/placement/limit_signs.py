@@ -57,6 +57,11 @@ class Failure(NamedTuple):
         """Many proxies give that answer for too many connections too."""
         return is_rate_limit(self.code)
 
+    @property
+    def may_be_by_proxy(self) -> bool:
+        """A proxy refuses at once, and names no node."""
+        return self.node == UNKNOWN and not self.is_slow
+
 
 def remote_failure(heartbeat: Discovered) -> Failure | None:
     """Return the latest failed send that a heartbeat of another agent reports. It has no node or error."""

@@ -3,7 +3,7 @@
 from collections import deque
 from collections.abc import Collection
 
-from canary.events import UNKNOWN, CanaryName
+from canary.events import CanaryName
 from canary.fleet.client import Client
 from canary.fleet.placement.limit_signs import FAILURES, RATE_LIMITED, Failure, Sign
 
@@ -37,7 +37,7 @@ class Refusals:
         elif failure.sign is Sign.NO_SESSION:
             self.attempts += 1
             self._limited_attempts += failure.is_rate_limit
-            self.are_handled |= failure.node != UNKNOWN or failure.is_slow
+            self.are_handled |= not failure.may_be_by_proxy
 
     def note_accepted_send(self) -> None:
         self._limited_senders.clear()

@@ -112,6 +112,10 @@ class Placement:
             return True
         return self._second_sessions() < SECOND_SESSIONS_MAX
 
+    def defers_renewal(self) -> bool:
+        # Waiting would delay the page for a faulty node, so it needs a sign of a limit.
+        return self._headroom is not None and self._headroom.may_have_met_limit and not self.has_room()
+
     def _second_sessions(self) -> int:
         """Count the session of a withdrawn canary too, while it is still read."""
         return sum(one.has_two_sessions or one.is_closing for one in self.occupancy.clients)

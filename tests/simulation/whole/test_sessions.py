@@ -215,6 +215,20 @@ def test_two_agents_that_leave_few_connections_free_make_room(seed, limits, seco
 
 
 @pytest.mark.long
+def test_the_renewals_after_a_refusal_fit_into_the_spare_connections():
+    async def script(run: Run) -> None:
+        run.site.stage.world.limiters["s0"].address_max = 18
+        for host in run.hosts:
+            run.site.nursery.start_soon(host.run)
+            await trio.sleep(80)
+        await trio.sleep(120)
+
+    chosen = balanced(seed=500, agents=2, nodes=8, period_s=2.0, poll_s=2.0, is_scheduled=True)
+    with simulated(chosen, script) as run:
+        assert run.site.internet.alerts == []
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("policy", ["round robin", "least connections"])
 def test_rolling_restarts_are_not_taken_for_a_limit(policy):
     async def script(run: Run) -> None:
