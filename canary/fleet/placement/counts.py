@@ -24,10 +24,10 @@ VALID_S = 30.0
 """Failures and warnings do not repeat a count for this long, because it adds to the chat's load."""
 
 RETRY_S = 5.0
-"""The pause after a count without a clear result. Another agent's renewal may have disturbed it."""
+"""The pause after a count that has neither found nor excluded a limit."""
 
-UNCLEAR_MAX, SUSPENDED_S = 3, 600.0
-"""So many unclear counts in a row suggest a rate limit. The reserve then needs no count for this long."""
+OTHER_CAUSES_MAX, SUSPENDED_S = 3, 600.0
+"""If so many counts end by another cause, such as a rate limit, the reserve needs no count for this long."""
 
 
 class Counts:
@@ -39,7 +39,7 @@ class Counts:
         """The latest refusals and failed sends, whatever has worked between them."""
         self._warned_at = self._counted_at = self._retry_at = -inf
         self._suspended_until = -inf if is_enabled else inf
-        self._unclear = 0
+        self._other_causes = 0
 
     def note_failure(self, failure: Failure, is_warning: bool) -> None:
         is_refusal = failure.sign in (Sign.NO_SESSION, Sign.NOT_SENT) and not failure.is_slow
@@ -77,20 +77,20 @@ class Counts:
         further = reserve.lacking if reserve.awaits_count else 0
         free = await count_free(reserve, further + SPARE_CONNECTIONS, permits)
         now = trio.current_time()
-        if free.finding is Finding.UNCLEAR:
-            self._note_unclear(free, now)
+        if free.finding is Finding.OTHER_CAUSE:
+            self._note_other_cause(now)
+        if free.finding in (Finding.OTHER_CAUSE, Finding.UNCLEAR):
+            self._retry_at = now + RETRY_S
             return None
-        self._counted_at, self._unclear = now, 0
+        self._counted_at, self._other_causes = now, 0
         self._failures.clear()
         if free.finding is Finding.LIMIT:
             return free
         reserve.counted_max = max(reserve.counted_max, reserve.serving + further)
         return None
 
-    def _note_unclear(self, free: FreeConnections, now: float) -> None:
-        self._retry_at = now + RETRY_S
-        if free.number:  # otherwise the limit may be full
-            self._unclear += 1
-        if self._unclear >= UNCLEAR_MAX:
-            self._suspended_until, self._unclear = now + SUSPENDED_S, 0
+    def _note_other_cause(self, now: float) -> None:
+        self._other_causes += 1
+        if self._other_causes >= OTHER_CAUSES_MAX:
+            self._suspended_until, self._other_causes = now + SUSPENDED_S, 0
             self._reserve.counted_max = inf

@@ -38,8 +38,10 @@ class Finding(Enum):
     NO_LIMIT = auto()
     """No session was refused as a limit would refuse it."""
     LIMIT = auto()
+    OTHER_CAUSE = auto()
+    """After some sessions, one was refused, and it did not connect alone either."""
     UNCLEAR = auto()
-    """A session was refused, perhaps whatever the number of open ones."""
+    """The first session was refused, or a refusal did not recur. A renewal may have held a connection."""
 
 
 class FreeConnections(NamedTuple):
@@ -68,17 +70,20 @@ async def count_free(reserve: Reserve, wanted: int, permits: Permits) -> FreeCon
         free, refusal = await _connect_together(clients, may_try)
         if refusal is None:
             return FreeConnections(Finding.NO_LIMIT, free)
-        unclear = FreeConnections(Finding.UNCLEAR, free)
+        if not free:
+            return FreeConnections(Finding.UNCLEAR, free)
         resumes_at = trio.current_time() + _wait_s(refusal)
-        if not free or resumes_at >= ends_at:
-            return unclear
+        if resumes_at >= ends_at:
+            return FreeConnections(Finding.OTHER_CAUSE, free)
         await trio.sleep_until(resumes_at)
         if not await _connects_alone(clients[free], free + 1, may_try):
-            return unclear
+            return FreeConnections(Finding.OTHER_CAUSE, free)
         if _asks_to_wait(refusal):
             # A rate limit on logins may have caused it. These canaries are all logged in now.
             free, refusal = await _connect_together(clients[: free + 1], may_try)
-        return unclear if refusal is None else FreeConnections(Finding.LIMIT, free, str(refusal))
+        if refusal is None:
+            return FreeConnections(Finding.UNCLEAR, free)
+        return FreeConnections(Finding.LIMIT, free, str(refusal))
 
 
 async def _connects_alone(client: ReserveClient, times: int, permits: Permits) -> bool:

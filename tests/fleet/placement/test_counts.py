@@ -7,7 +7,7 @@ import trio
 
 from canary.drivers.logins import TooManyLogins
 from canary.events import UNKNOWN
-from canary.fleet.placement.counts import RETRY_S, SPARE_CONNECTIONS, UNCLEAR_MAX, VALID_S, Counts
+from canary.fleet.placement.counts import OTHER_CAUSES_MAX, RETRY_S, SPARE_CONNECTIONS, VALID_S, Counts
 from canary.fleet.placement.limit_signs import Failure, LimitSigns, Sign
 from canary.fleet.reserve import Reserve
 from tests.fleet.placement.limited import LimitedChat, reserve_on
@@ -59,13 +59,26 @@ async def test_a_rate_limit_on_sessions_holds_the_reserve_only_for_a_few_counts(
             raise TooManyLogins("HTTP 429", 60.0)
 
     async with warned(LimitedChat(fail=fail)) as (reserve, counts):
-        for _ in range(UNCLEAR_MAX):
+        for _ in range(OTHER_CAUSES_MAX):
             assert not reserve.idle
             assert await counts.find_limit(lambda _: True) is None
             assert not counts.is_due_for_growth(trio.current_time())
             await trio.sleep(RETRY_S)
         counts.note_warning(trio.current_time())
         assert reserve.idle
+
+
+async def test_refusals_that_do_not_recur_keep_the_reserve_waiting_for_a_count(autojump_clock):
+    def fail(attempt: int) -> None:
+        if attempt == 2:
+            raise TooManyLogins("HTTP 429", 2.0)
+
+    chat = LimitedChat(fail=fail)
+    async with warned(chat) as (reserve, counts):
+        for _ in range(OTHER_CAUSES_MAX):
+            chat.attempted_at.clear()
+            assert await counts.find_limit(lambda _: True) is None
+        assert not reserve.idle
 
 
 async def test_failures_that_go_on_repeat_a_count_only_after_a_pause(autojump_clock):

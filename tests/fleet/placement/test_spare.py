@@ -52,7 +52,7 @@ async def test_a_rate_limit_on_sessions_is_no_connection_limit(autojump_clock, b
             raise TooManyLogins("HTTP 429", 2.0)
         opened_at.append(now)
 
-    assert await count_on(LimitedChat(fail=fail)) == FreeConnections(Finding.UNCLEAR, burst)
+    assert await count_on(LimitedChat(fail=fail)) == FreeConnections(Finding.OTHER_CAUSE, burst)
 
 
 def failing_once(error: Exception) -> LimitedChat:
