@@ -367,7 +367,7 @@ class Client:
     async def _renew_after_wait(self, placer: Placer, permits: Callable[[float], bool]) -> None:
         with isolated(PART):
             with trio.move_on_after(EARLY_WAIT_S):
-                while placer.defers_renewal():  # noqa: ASYNC110 - no event for that
+                while placer.defers_renewal():  # noqa: ASYNC110 - it depends on all clients, and on the time
                     await trio.sleep(RELEASE_CHECK_S)
             self.renew_early(permits)
         self._awaits_turn = False
