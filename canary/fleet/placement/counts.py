@@ -79,8 +79,9 @@ class Counts:
         now = trio.current_time()
         if free.finding is Finding.OTHER_CAUSE:
             self._note_other_cause(now)
-        if free.finding in (Finding.OTHER_CAUSE, Finding.UNCLEAR):
-            self._retry_at = now + RETRY_S
+        if free.finding not in (Finding.LIMIT, Finding.NO_LIMIT):
+            # Early retries would use up the budget as fast as it refills.
+            self._retry_at = now + (VALID_S if free.finding is Finding.UNFINISHED else RETRY_S)
             return None
         self._counted_at, self._other_causes = now, 0
         self._failures.clear()

@@ -42,6 +42,8 @@ class Finding(Enum):
     """After some sessions, one was refused, and it did not connect alone either."""
     UNCLEAR = auto()
     """The first session was refused, or a refusal did not recur. A renewal may have held a connection."""
+    UNFINISHED = auto()
+    """The time or the budget did not permit a further attempt."""
 
 
 class FreeConnections(NamedTuple):
@@ -54,36 +56,43 @@ class FreeConnections(NamedTuple):
 
 class _Opened(NamedTuple):
     number: int
-    refusal: DriverError | None = None
+    refusal: DriverError | None
     """The chat's error for one more, if a connection limit can be the cause."""
 
 
 async def count_free(reserve: Reserve, wanted: int, permits: Permits) -> FreeConnections:
     """Open up to `wanted` sessions together, and close them. No canary is enlisted meanwhile."""
-    ends_at = trio.current_time() + COUNT_MAX_S
+    ends_at, is_stopped = trio.current_time() + COUNT_MAX_S, False
 
     def may_try(now: float) -> bool:
-        return now < ends_at and reserve.may_connect and permits(now)
+        nonlocal is_stopped
+        is_stopped = not (now < ends_at and reserve.may_connect and permits(now))
+        return not is_stopped
 
     with reserve.counting() as idle:
         clients = [one for one in idle if one.canary.is_balanced][:wanted]
-        free, refusal = await _connect_together(clients, may_try)
-        if refusal is None:
-            return FreeConnections(Finding.NO_LIMIT, free)
-        if not free:
-            return FreeConnections(Finding.UNCLEAR, free)
-        resumes_at = trio.current_time() + _wait_s(refusal)
-        if resumes_at >= ends_at:
-            return FreeConnections(Finding.OTHER_CAUSE, free)
-        await trio.sleep_until(resumes_at)
-        if not await _connects_alone(clients[free], free + 1, may_try):
-            return FreeConnections(Finding.OTHER_CAUSE, free)
-        if _asks_to_wait(refusal):
-            # A rate limit on logins may have caused it. These canaries are all logged in now.
-            free, refusal = await _connect_together(clients[: free + 1], may_try)
-        if refusal is None:
-            return FreeConnections(Finding.UNCLEAR, free)
-        return FreeConnections(Finding.LIMIT, free, str(refusal))
+        found = await _count(clients, may_try, ends_at)
+    return FreeConnections(Finding.UNFINISHED, found.number) if is_stopped else found
+
+
+async def _count(clients: Sequence[ReserveClient], permits: Permits, ends_at: float) -> FreeConnections:
+    free, refusal = await _connect_together(clients, permits)
+    if refusal is None:
+        return FreeConnections(Finding.NO_LIMIT, free)
+    if not free:
+        return FreeConnections(Finding.UNCLEAR, free)
+    resumes_at = trio.current_time() + _wait_s(refusal)
+    if resumes_at >= ends_at:
+        return FreeConnections(Finding.OTHER_CAUSE, free)
+    await trio.sleep_until(resumes_at)
+    if not await _connects_alone(clients[free], free + 1, permits):
+        return FreeConnections(Finding.OTHER_CAUSE, free)
+    if _is_rate_limit(refusal):
+        # A rate limit on logins may have caused it. These canaries are all logged in now.
+        free, refusal = await _connect_together(clients[: free + 1], permits)
+    if refusal is None:
+        return FreeConnections(Finding.UNCLEAR, free)
+    return FreeConnections(Finding.LIMIT, free, str(refusal))
 
 
 async def _connects_alone(client: ReserveClient, times: int, permits: Permits) -> bool:
@@ -99,8 +108,8 @@ async def _connect_together(clients: Sequence[ReserveClient], permits: Permits) 
     released, number, refusal = trio.Event(), 0, None
     async with trio.open_nursery() as sessions:
         for client in clients:
-            opened, refusal = await _connect(client, sessions, released, permits)
-            if not opened:
+            has_opened, refusal = await _connect(client, sessions, released, permits)
+            if not has_opened:
                 break
             number += 1
         released.set()
@@ -109,24 +118,25 @@ async def _connect_together(clients: Sequence[ReserveClient], permits: Permits) 
 
 async def _connect(
     client: ReserveClient, sessions: trio.Nursery, released: trio.Event, permits: Permits
-) -> _Opened:
+) -> tuple[bool, DriverError | None]:
+    """Return whether the canary has a session, and else the refusal if a connection limit can cause it."""
     for _ in range(TRIES):
         await trio.sleep(PAUSE_S)
         began_at = trio.current_time()
         if not permits(began_at):
-            return _Opened(0)
+            return False, None
         error: DriverError | None = await sessions.start(client.hold_session, released)
         if error is None:
-            return _Opened(1)
+            return True, None
         if _has_other_cause(error) or trio.current_time() > began_at + REACTION_S:
             client.reserve.note_failure(error)
-            return _Opened(0)
-        if _asks_to_wait(error):
+            return False, None
+        if _is_rate_limit(error):
             break
-    return _Opened(0, error)
+    return False, error
 
 
-def _asks_to_wait(error: DriverError) -> bool:
+def _is_rate_limit(error: DriverError) -> bool:
     """Many proxies answer too many connections as they answer too many requests."""
     return is_rate_limit(code_of(error))
 
@@ -136,6 +146,6 @@ def _wait_s(error: DriverError) -> float:
 
 
 def _has_other_cause(error: DriverError) -> bool:
-    if _asks_to_wait(error):
+    if _is_rate_limit(error):
         return False
     return error.is_unsent or isinstance(error, (Unauthorized, OwnFault, *OWN_MATTERS))

@@ -40,6 +40,15 @@ async def test_the_count_includes_the_canaries_for_the_vacant_nodes(autojump_clo
         assert not reserve.idle
 
 
+async def test_a_count_that_the_budget_ends_permits_no_growth_and_lets_the_budget_refill(autojump_clock):
+    chat = LimitedChat(free=2)
+    async with warned(chat) as (reserve, counts):
+        assert await counts.find_limit(lambda _: chat.attempts < 1) is None
+        assert not reserve.idle
+        assert not counts.is_due_for_growth(trio.current_time() + RETRY_S)
+        assert counts.is_due_for_growth(trio.current_time() + VALID_S)
+
+
 async def test_a_warning_expires(autojump_clock):
     async with warned(LimitedChat()) as (reserve, counts):
         counts.expire_warning(trio.current_time() + QUIET_S - 1)

@@ -86,11 +86,11 @@ async def test_a_slow_refusal_is_not_repeated(autojump_clock):
 
 async def test_a_slow_chat_ends_the_count(autojump_clock):
     chat = LimitedChat(opens_s=6.0)
-    assert (await count_on(chat)).finding is Finding.NO_LIMIT
+    assert (await count_on(chat)).finding is Finding.UNFINISHED
     assert chat.attempts == 2
 
 
 async def test_an_empty_budget_permits_no_attempt(autojump_clock):
     chat = LimitedChat(free=1)
-    assert (await count_on(chat, may_pay=False)).finding is Finding.NO_LIMIT
+    assert (await count_on(chat, may_pay=False)).finding is Finding.UNFINISHED
     assert chat.attempts == 0
