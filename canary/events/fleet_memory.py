@@ -30,6 +30,8 @@ class ConnectionLimit(Struct, frozen=True):
     found_wall: float
     pause_s: float
     """The time after which more are tried again."""
+    lacks_spare: bool = False
+    """True if too few connections are free even without added test clients."""
 
 
 class Retest(Struct):

@@ -73,7 +73,8 @@ ALIVE_EVERY_S = 0.5
 OVERLAP_S = 1.0
 """A replaced session is read for at least this long beside the new one.
 
-It is read longer while a heartbeat that was sent before is still missing: the shard may deliver it to the old session only."""
+It is read longer while a heartbeat that was sent before is still missing: the shard may deliver it to the old session only.
+Only a connection limit shortens it; see `canary.fleet.placement.overlaps`."""
 
 RELEASE_CHECK_S = 0.1
 """Pause between two checks of whether a replaced session can be closed."""
@@ -86,6 +87,9 @@ EARLY_WAIT_S = 3.0
 
 EARLY_SERIES_S = 60.0
 """After the request for an early renewal, a canary stays prepared for the next one for this long."""
+
+CLOSED_EARLY = "canary closed its previous session early, because the chat seems to limit connections"
+"""The reason that the log and the void heartbeats show."""
 
 PART = "sessions"
 """The name under which the supervisor counts the bugs in this module."""
@@ -111,6 +115,10 @@ class Placer(Protocol):
 
     def defers_renewal(self) -> bool:
         """Return True if an early renewal should wait, because many at once may fill a connection limit."""
+        ...
+
+    def ends_overlap(self, began_at: float) -> bool:
+        """Return True if a connection limit needs the connection of the session that was replaced then."""
         ...
 
     def observe(self, client: "Client", fact: Fact) -> Fact:
@@ -268,6 +276,16 @@ class Client:
         return self._replaced_count > 0
 
     @property
+    def has_young_session(self) -> bool:
+        """Whether less than half of the time between two regular renewals has passed since it opened."""
+        return trio.current_time() < self.opened_at + self._renew_s / 2
+
+    @property
+    def has_remote_senders(self) -> bool:
+        """Whether it receives from other agents. A replaced session is then read for a whole deadline."""
+        return self._reader is not None
+
+    @property
     def has_no_way_back(self) -> bool:
         """Whether a new session ends the use of the old one, so that it cannot be declined."""
         return getattr(self.driver, "serves_newest_session", False)
@@ -373,11 +391,14 @@ class Client:
         self._awaits_turn = False
 
     def connect_for_alert(self, permits: Callable[[float], bool]) -> bool:
-        """As `renew_early`, but the new session is closed at once, so that the canary stays where it is."""
+        """As `connect_beside`, if the placer has room."""
+        return (self.placer is None or self.placer.has_room()) and self.connect_beside(permits)
+
+    def connect_beside(self, permits: Callable[[float], bool] = lambda _: True) -> bool:
+        """As `renew_early`, but the new session is closed at once, and its result raises no alarm."""
         now = trio.current_time()
         is_idle = self.attached and not self.has_two_sessions and now < self._renew_at - self._overlap_max_s
-        has_room = not self.has_no_way_back and (self.placer is None or self.placer.has_room())
-        if is_idle and has_room and self._sessions is not None and permits(now):
+        if is_idle and not self.has_no_way_back and self._sessions is not None and permits(now):
             self._connect(self._sessions, is_for_alert=True)
             return True
         return False
@@ -693,21 +714,13 @@ class Client:
         opened.release()
 
     async def _wait_until_done(self, opened: _OpenSession) -> None:
-        # Nothing more can arrive over a replaced session when every heartbeat sent before the end of the overlap has arrived or
-        # is past its deadline, and when the canary's own heartbeats have their answers. At the latest, the session is released
-        # when the next renewal is due, so that there are never three.
-        overlap_ends_at = opened.replaced_at + OVERLAP_S
-        await trio.sleep_until(overlap_ends_at)
-        while (
-            not opened.is_over
-            and trio.current_time() < opened.replaced_at + self._renew_s
-            and (
-                self._may_still_arrive(overlap_ends_at)
-                # Some chats answer over the session.
-                or (self.canary.sends and self.sender.awaits_answer(opened.replaced_at))
-            )
-        ):
-            if self._is_silent(opened):
+        checks = 0
+        while self._needs_replaced(opened):
+            if self._must_close_early(opened):
+                opened.release()
+                await self._report_closed_early()
+                break
+            if trio.current_time() >= opened.replaced_at + OVERLAP_S and self._is_silent(opened):
                 # A few silent seconds can have ordinary causes, unless the shard has just broken its protocol.
                 is_violation = trio.current_time() < self._violation_at + self._renew_s
                 reason = "no sign of life from the session before it was replaced"
@@ -715,7 +728,33 @@ class Client:
                     opened, SessionEnded(reason, violation=is_violation, code=TIMEOUT)
                 )
                 break
-            await trio.sleep(RELEASE_CHECK_S)
+            checks += 1
+            await trio.sleep_until(opened.replaced_at + checks * RELEASE_CHECK_S)
+
+    def _needs_replaced(self, opened: _OpenSession) -> bool:
+        """Return True while an answer, or a heartbeat from before `OVERLAP_S` ends, may arrive over it.
+
+        At the latest, it is released when the next renewal is due, so that there are never three sessions.
+        """
+        now, overlap_ends_at = trio.current_time(), opened.replaced_at + OVERLAP_S
+        if opened.is_over or now >= max(opened.replaced_at + self._renew_s, overlap_ends_at):
+            return False
+        may_receive = now < overlap_ends_at or bool(self._may_still_arrive(overlap_ends_at))
+        return may_receive or self._awaits_answer(opened)
+
+    def _awaits_answer(self, opened: _OpenSession) -> bool:
+        # Some chats answer a send over the session.
+        return self.canary.sends and self.sender.awaits_answer(opened.replaced_at)
+
+    def _must_close_early(self, opened: _OpenSession) -> bool:
+        is_wanted = self.placer is not None and self.placer.ends_overlap(opened.replaced_at)
+        return is_wanted and self.attached and not self._awaits_answer(opened)
+
+    async def _report_closed_early(self) -> None:
+        # It voids the heartbeats that could still have arrived over the replaced session.
+        await self._tell(Detached(self.canary.name, trio.current_time(), CLOSED_EARLY, bug=True))
+        if self._current is not None:
+            await self._tell(self._attached_fact(self._current.session, trio.current_time()))
 
     def _may_still_arrive(self, sent_before: float) -> dict[HeartbeatId, float]:
         if not self.canary.member:

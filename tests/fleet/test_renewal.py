@@ -170,6 +170,9 @@ class DeferringPlacer:
     def is_at_limit(self) -> bool:
         return False
 
+    def ends_overlap(self, began_at: float) -> bool:
+        return False
+
     def accepts(self, client, node, is_forced) -> bool:
         return True
 

@@ -19,6 +19,8 @@ pytestmark = [pytest.mark.servers, pytest.mark.long]
 NETWORK = "127.0.143"
 NODES = 8
 """The first agent then has eleven sessions. The second begins with six."""
+LIMITS = {"too few": (16, 503), "one is left": (18, 503), "429": (16, 429), "two to spare": (14, 503)}
+"""The connections, and the status of a refusal."""
 
 
 def nginx_with_limit(connections: int, status: int) -> type[Nginx]:
@@ -31,7 +33,7 @@ def nginx_with_limit(connections: int, status: int) -> type[Nginx]:
     return LimitingNginx
 
 
-@pytest.mark.parametrize("limit", [(16, 503), (18, 503), (16, 429)], ids=["too few", "one is left", "429"])
+@pytest.mark.parametrize("limit", LIMITS.values(), ids=LIMITS)
 def test_a_second_agent_causes_no_alert(limit, tmp_path):
     site = partial(behind, nginx_with_limit(*limit), keys=THREE_NAMED, network=NETWORK, nodes=NODES)
     with watched(Night(site, []), tmp_path) as on_call:

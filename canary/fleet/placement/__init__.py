@@ -8,6 +8,7 @@ limit_signs.py  which failures such a limit can cause
 lockout.py      whether other clients may have filled it
 spare.py        how many connections it has left
 counts.py       when these are counted
+overlaps.py     whether the second sessions of renewals fill it
 pinning.py      whether the load balancer keeps each account on one node
 met.py          which nodes need a canary
 census.py       whether there are `min_nodes`

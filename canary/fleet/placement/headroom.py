@@ -82,6 +82,7 @@ class _Test:
     """The limit if they stop."""
     quiet_s: float
     reason: str
+    lacks_spare: bool
 
 
 class Headroom:
@@ -107,7 +108,7 @@ class Headroom:
         self._quiet_s = max(QUIET_MIN_S, QUIET_PERIODS * period_s)
         self._harmless = self._added = 0
         """How many reserve canaries have served without failures, and how many serve now."""
-        self._quiet_from = self._grown_at = self._restart_at = self._refused_at = -inf
+        self._quiet_from = self._grown_at = self._restart_at = -inf
         self._began_at = trio.current_time()
         self._unexplained_at = -inf
         """The latest failed send that no added connection explains."""
@@ -128,9 +129,10 @@ class Headroom:
         return self._reserve.serving_max < len(self._reserve.clients)
 
     @property
-    def may_have_met_limit(self) -> bool:
-        """Whether canaries are added, and a session was lately refused as a limit would refuse it."""
-        return self._added > 0 and trio.current_time() < self._refused_at + self._quiet_s
+    def lacks_spare(self) -> bool:
+        """Whether a limit leaves fewer than `SPARE_CONNECTIONS` even without added canaries, or may do so."""
+        gives_back_all = self._reserve.serving_max == 0 < self._added_max
+        return gives_back_all or (self._limit is not None and self._limit.lacks_spare)
 
     @property
     def needs_candidate(self) -> bool:
@@ -207,8 +209,6 @@ class Headroom:
             return
         if failure.sign is Sign.DROPPED:
             self._restart_at = fact.at
-        if is_refused and failure.may_be_by_proxy:
-            self._refused_at = fact.at
         self._refusals.add(client, failure)
         self._counts.note_failure(failure, is_warning=failure.is_rate_limit)
         if failure.sign is not Sign.NOT_SENT:
@@ -327,7 +327,7 @@ class Headroom:
     async def _test_latest(self, reason: str, free: int = 0) -> None:
         added_max = max(self._added + free - SPARE_CONNECTIONS, 0)
         quiet_s = CURED_S if free or self.is_tight else self._quiet_s
-        self._begin_test(added_max, quiet_s, reason)
+        self._begin_test(added_max, quiet_s, reason, free)
         # The reserve may have grown far beyond the limit before the first call met it.
         await self._reserve.give_back(min(added_max, self._harmless), self._needs.witnesses())
 
@@ -338,10 +338,10 @@ class Headroom:
         detached = [one.canary.name for one in self._reserve.clients if lockout.is_refusing and not one.node]
         await self._reserve.give_back(0, {*lockout.witnesses, *detached})
 
-    def _begin_test(self, added_max: int, quiet_s: float, reason: str) -> None:
-        now = trio.current_time()
+    def _begin_test(self, added_max: int, quiet_s: float, reason: str, free: int = 0) -> None:
+        now, lacks_spare = trio.current_time(), self._added + free < SPARE_CONNECTIONS
         self._refusals.are_handled = True
-        self._test = _Test(now, self._added, added_max, quiet_s, reason)
+        self._test = _Test(now, self._added, added_max, quiet_s, reason, lacks_spare)
         self._failures, self._sessions_wanted, self._quiet_from = [], TEST_SESSIONS, now
 
     def _judge_test(self, test: _Test, now: float) -> None:
@@ -363,7 +363,7 @@ class Headroom:
         shard, added_max = self._reserve.shard, max(test.added_max, self._reserve.serving)
         known = self._limits.get(shard)
         pause_s = min(2 * known.pause_s, PAUSE_MAX_S) if known else FIRST_PAUSE_S
-        self._limits[shard] = ConnectionLimit(added_max, self._wall(), pause_s)
+        self._limits[shard] = ConnectionLimit(added_max, self._wall(), pause_s, test.lacks_spare)
         if known is None:
             self._say(
                 f"canary: {shard} seems to limit the connections of an address or account: {test.reason}. "
@@ -372,12 +372,14 @@ class Headroom:
             )
 
     @property
-    def _added_max(self) -> int:
+    def _limit(self) -> ConnectionLimit | None:
         """The known limit, until it is tried again."""
         limit = self._limits.get(self._reserve.shard)
-        if limit is not None and self._wall() < limit.found_wall + limit.pause_s:
-            return limit.added_max
-        return len(self._reserve.clients)
+        return limit if limit and self._wall() < limit.found_wall + limit.pause_s else None
+
+    @property
+    def _added_max(self) -> int:
+        return self._limit.added_max if self._limit else len(self._reserve.clients)
 
 
 def _is_rate_limited(budget: Budget, now: float) -> bool:

@@ -59,8 +59,8 @@ class Failure(NamedTuple):
 
     @property
     def may_be_by_proxy(self) -> bool:
-        """A proxy refuses at once, and names no node."""
-        return self.node == UNKNOWN and not self.is_slow
+        """A proxy refuses a session at once, and names no node."""
+        return self.sign is Sign.NO_SESSION and self.node == UNKNOWN and not self.is_slow
 
 
 def remote_failure(heartbeat: Discovered) -> Failure | None:

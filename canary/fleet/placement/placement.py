@@ -11,6 +11,7 @@ from canary.events import Fact, Tried
 from canary.fleet.client import Client
 from canary.fleet.placement.headroom import Headroom
 from canary.fleet.placement.occupancy import Occupancy, is_named
+from canary.fleet.placement.overlaps import Overlaps
 from canary.fleet.placement.rules import KEEPING, Step
 from canary.fleet.placement.searches import Candidate, Goal, Searches
 from canary.fleet.reserve import ReserveClient
@@ -33,12 +34,14 @@ class Placement:
     def __init__(self, occupancy: Occupancy, headroom: Headroom | None) -> None:
         self.occupancy, self._headroom = occupancy, headroom
         self._searches = Searches(occupancy, self.doubts_room)
+        self._overlaps = Overlaps(occupancy.clients, lambda: headroom is not None and headroom.lacks_spare)
         self._candidate: Candidate | None = None
         self._paused_until = -inf
 
     def observe(self, client: Client, fact: Fact) -> Fact:
         if type(fact) is Tried and fact.error and not fact.excused:
             self.occupancy.drains.note_failed_attempt()
+        self._overlaps.observe(client, fact)
         if self._headroom is not None:
             self._headroom.observe(client, fact)
             if type(fact) is Tried and fact.error and self._headroom.excuses_refusal:
@@ -84,6 +87,8 @@ class Placement:
             if is_wanted:
                 self._searches.note_met(candidate.goal)
             return is_wanted
+        if step is Step.RENEW and client.has_young_session and self._overlaps.suspects_limit:
+            return False  # an early renewal only tests whether clients can connect, which needs no overlap
         if client not in occupancy.arrived_at:
             return True
         if step is Step.SEARCH:
@@ -102,30 +107,29 @@ class Placement:
     def is_at_limit(self) -> bool:
         if self.occupancy.reserve is not None and self.occupancy.reserve.is_counting:
             return True
-        return self._headroom is not None and self._headroom.is_tight and self._second_sessions() > 0
+        return self._headroom is not None and self._headroom.is_tight and self._overlaps.count > 0
 
     def has_room(self) -> bool:
         occupancy = self.occupancy
-        if self.is_at_limit():
+        if self.is_at_limit() or (self._overlaps.suspects_limit and self._overlaps.count):
             return False
         if not occupancy.arrived_at or not occupancy.is_spreading or occupancy.turns.is_one_lap:
             return True
-        return self._second_sessions() < SECOND_SESSIONS_MAX
+        return self._overlaps.count < SECOND_SESSIONS_MAX
 
     def defers_renewal(self) -> bool:
         # Waiting would delay the page for a faulty node, so it needs a sign of a limit.
-        return self._headroom is not None and self._headroom.may_have_met_limit and not self.has_room()
+        return self._overlaps.suspects_limit and not self.has_room()
 
-    def _second_sessions(self) -> int:
-        """Count the session of a withdrawn canary too, while it is still read."""
-        return sum(one.has_two_sessions or one.is_closing for one in self.occupancy.clients)
+    def ends_overlap(self, began_at: float) -> bool:
+        return self._overlaps.must_end(began_at)
 
     async def advance(self, now: float, budget: Budget) -> None:
         """Take the steps that are due, as far as `budget` permits."""
         occupancy, pay = self.occupancy, partial(budget.spend, Extra.RENEWAL)
         for client in (one for one in reversed(occupancy.clients) if one.is_serving):
             step = occupancy.step(client)
-            if step is Step.SEARCH or (step is Step.LEAVE and not self._second_sessions()):
+            if step is Step.SEARCH or (step is Step.LEAVE and not self._overlaps.count):
                 client.renew_early(pay)
             elif step is Step.CLOSE and isinstance(client, ReserveClient):
                 await client.withdraw()

@@ -217,6 +217,33 @@ def test_two_agents_that_leave_few_connections_free_make_room(seed, limits, seco
         assert len(limit_lines(run)) == 2
 
 
+@pytest.mark.parametrize(
+    ("seed", "policy", "nodes", "second_at"),
+    [
+        pytest.param(34, "least connections", 3, 30),
+        pytest.param(1102, "least connections", 3, 30, marks=pytest.mark.long),
+        pytest.param(101, "round robin", 5, 100, marks=pytest.mark.long),
+        pytest.param(135, "least connections", 5, 80, marks=pytest.mark.long),
+    ],
+)
+def test_two_agents_whose_planned_clients_leave_two_connections_page_only_for_a_fault(
+    seed, policy, nodes, second_at
+):
+    async def script(run: Run) -> None:
+        run.site.stage.world.limiters["s0"].address_max = 9 + 2
+        for host in run.hosts:
+            run.site.nursery.start_soon(host.run)
+            await trio.sleep(second_at)
+        await trio.sleep(300)
+        assert run.site.internet.alerts == []
+        await cut_off(run, "s0-2", 90)
+
+    chosen = balanced(policy, seed=seed, agents=2, nodes=nodes, period_s=2.0, poll_s=2.0, is_scheduled=True)
+    with simulated(chosen, script) as run:
+        assert len(pages_of(run)) == 1
+        assert "s0-2" in next(one.text for one in run.site.internet.alerts if one.incident)
+
+
 @pytest.mark.long
 def test_the_renewals_after_a_refusal_fit_into_the_spare_connections():
     async def script(run: Run) -> None:
