@@ -180,6 +180,19 @@ class DeferringPlacer:
         return fact
 
 
+class FullPlacer(DeferringPlacer):
+    """Permits every renewal, and needs the connection of each replaced session."""
+
+    def __init__(self) -> None:
+        super().__init__(until=-inf)
+
+    def has_room(self) -> bool:
+        return True
+
+    def ends_overlap(self, began_at: float) -> bool:
+        return True
+
+
 @pytest.mark.parametrize(("deferred_s", "waited_s"), [(0.0, 0.0), (1.0, 1.0), (60.0, EARLY_WAIT_S)])
 async def test_a_deferred_renewal_is_made_once_and_soon(nursery, autojump_clock, deferred_s, waited_s):
     client = PlannedDriver(PlannedSession(), PlannedSession()).client(1000 * RENEW_S)
@@ -284,11 +297,13 @@ async def test_an_old_session_is_closed_although_its_release_came_while_a_receip
     assert [session.connection for session in driver.open] == ["s1"]
 
 
+@pytest.mark.parametrize("placer", [None, FullPlacer()], ids=["usual", "at a connection limit"])
 async def test_the_answer_to_a_heartbeat_may_arrive_over_a_session_that_was_replaced_meanwhile(
-    nursery, autojump_clock
+    nursery, autojump_clock, placer
 ):
     driver = PlannedDriver(PlannedSession(), PlannedSession())
     client = driver.client(RENEW_S, replace(CANARY, sends=True))
+    client.placer = placer
     nursery.start_soon(client.keep_session)
     await client.wait_attached()
     renewed_at = trio.current_time() + first_renewal_s(RENEW_S)
