@@ -73,8 +73,8 @@ ALIVE_EVERY_S = 0.5
 OVERLAP_S = 1.0
 """A replaced session is read for at least this long beside the new one.
 
-It is read longer while a heartbeat that was sent before is still missing: the shard may deliver it to the old session only.
-Only a connection limit shortens it; see `canary.fleet.placement.overlaps`."""
+It is read longer while a heartbeat that was sent before is still missing: the shard may deliver it to the old
+session only. Only a connection limit shortens it; see `canary.fleet.placement.overlaps`."""
 
 RELEASE_CHECK_S = 0.1
 """Pause between two checks of whether a replaced session can be closed."""
