@@ -82,7 +82,6 @@ class _Test:
     """The limit if they stop."""
     quiet_s: float
     reason: str
-    lacks_spare: bool
 
 
 class Headroom:
@@ -130,7 +129,7 @@ class Headroom:
 
     @property
     def lacks_spare(self) -> bool:
-        """Whether a limit leaves fewer than `SPARE_CONNECTIONS` even without added canaries, or may do so."""
+        """Whether a limit leaves at most `SPARE_CONNECTIONS` even without added canaries, or may do so."""
         gives_back_all = self._reserve.serving_max == 0 < self._added_max
         return gives_back_all or (self._limit is not None and self._limit.lacks_spare)
 
@@ -271,7 +270,7 @@ class Headroom:
 
     def _may_be_nearly_full(self, now: float) -> bool:
         """Return True if no node explains some recent failures, and a session has opened since."""
-        if not self._added or self._refusals.exist or self._has_paged:
+        if not (self._added or self.is_tight) or self.lacks_spare or self._refusals.exist or self._has_paged:
             return False
         return self._counts.is_due_for_failures(now)
 
@@ -327,7 +326,7 @@ class Headroom:
     async def _test_latest(self, reason: str, free: int = 0) -> None:
         added_max = max(self._added + free - SPARE_CONNECTIONS, 0)
         quiet_s = CURED_S if free or self.is_tight else self._quiet_s
-        self._begin_test(added_max, quiet_s, reason, free)
+        self._begin_test(added_max, quiet_s, reason)
         # The reserve may have grown far beyond the limit before the first call met it.
         await self._reserve.give_back(min(added_max, self._harmless), self._needs.witnesses())
 
@@ -338,10 +337,10 @@ class Headroom:
         detached = [one.canary.name for one in self._reserve.clients if lockout.is_refusing and not one.node]
         await self._reserve.give_back(0, {*lockout.witnesses, *detached})
 
-    def _begin_test(self, added_max: int, quiet_s: float, reason: str, free: int = 0) -> None:
-        now, lacks_spare = trio.current_time(), self._added + free < SPARE_CONNECTIONS
+    def _begin_test(self, added_max: int, quiet_s: float, reason: str) -> None:
+        now = trio.current_time()
         self._refusals.are_handled = True
-        self._test = _Test(now, self._added, added_max, quiet_s, reason, lacks_spare)
+        self._test = _Test(now, self._added, added_max, quiet_s, reason)
         self._failures, self._sessions_wanted, self._quiet_from = [], TEST_SESSIONS, now
 
     def _judge_test(self, test: _Test, now: float) -> None:
@@ -363,7 +362,8 @@ class Headroom:
         shard, added_max = self._reserve.shard, max(test.added_max, self._reserve.serving)
         known = self._limits.get(shard)
         pause_s = min(2 * known.pause_s, PAUSE_MAX_S) if known else FIRST_PAUSE_S
-        self._limits[shard] = ConnectionLimit(added_max, self._wall(), pause_s, test.lacks_spare)
+        lacks_spare = test.added == test.added_max == 0
+        self._limits[shard] = ConnectionLimit(added_max, self._wall(), pause_s, lacks_spare)
         if known is None:
             self._say(
                 f"canary: {shard} seems to limit the connections of an address or account: {test.reason}. "

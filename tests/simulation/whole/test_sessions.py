@@ -208,8 +208,12 @@ def test_two_agents_that_leave_few_connections_free_make_room(seed, limits, seco
         for host in run.hosts:
             run.site.nursery.start_soon(host.run)
             await trio.sleep(second_at)
-        await trio.sleep(300)
-        assert len(limiter.sessions) <= min(limiter.address_max, limiter.account_max) - 3
+        await trio.sleep(270)
+        for _ in range(30):
+            await trio.sleep(1)
+            # The room is for the calls, and for the second sessions of these clients.
+            clients = {one.canary.name for one in limiter.sessions}
+            assert len(clients) <= min(limiter.address_max, limiter.account_max) - 3
 
     chosen = balanced(seed=seed, agents=2, nodes=8, period_s=2.0, poll_s=2.0, is_scheduled=True)
     with simulated(chosen, script) as run:
