@@ -118,6 +118,8 @@ class Headroom:
         self._held_until = self._unpaid_at = -inf
         self._lockout: Lockout | None = None
         self._test: _Test | None = None
+        self._overlap_error: str | None = None
+        """How a limit has ended several overlaps, until that begins a test."""
         self._sessions_wanted = 0
         self._wake = trio.Event()
         reserve.serving_max = self._added_max
@@ -194,6 +196,11 @@ class Headroom:
             self._counts.note_failure(failure, is_warning=True)
             self._wake.set()
 
+    def note_full_overlaps(self, error: str) -> None:
+        """Ask for a test. Without overlaps, too few failures may follow to begin one."""
+        if self._added and self._test is None:
+            self._overlap_error = error
+
     def observe(self, client: Client, fact: Fact) -> None:
         if isinstance(fact, Acked):
             self._refusals.note_accepted_send()
@@ -251,6 +258,8 @@ class Headroom:
                 await self._test_all(self._lockout)
             elif self._test is not None:
                 self._judge_test(self._test, now)
+            elif self._overlap_error is not None:
+                await self._test_latest(self._overlap_error)
             elif now < self._restart_at + RESTART_S:
                 self._failures, self._sessions_wanted, self._refusals = [], 0, Refusals()
                 self._counts.forget_failures()
@@ -340,7 +349,7 @@ class Headroom:
     def _begin_test(self, added_max: int, quiet_s: float, reason: str) -> None:
         now = trio.current_time()
         self._refusals.are_handled = True
-        self._test = _Test(now, self._added, added_max, quiet_s, reason)
+        self._test, self._overlap_error = _Test(now, self._added, added_max, quiet_s, reason), None
         self._failures, self._sessions_wanted, self._quiet_from = [], TEST_SESSIONS, now
 
     def _judge_test(self, test: _Test, now: float) -> None:

@@ -4,16 +4,18 @@
 that calls fail while replaced sessions are read.
 
 So the replaced sessions are closed as soon as a limit seems to refuse or evict another session. If that keeps
-happening, each is closed as it is replaced. The heartbeats under way to them are void.
+happening, each is closed as it is replaced, and `Headroom` tests its added canaries. The heartbeats under way
+to a closed session are void.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from math import inf
 
 import trio
 
 from canary.events import Aspect, Attached, Fact, Tried
 from canary.fleet.client import Client
+from canary.fleet.placement.headroom import Headroom
 from canary.fleet.placement.limit_signs import FAILURES, Failure, LimitSigns, Sign
 from canary.judge.renewals import SEARCH_S
 
@@ -22,14 +24,10 @@ KNOWN_S = 3600.0
 
 
 class Overlaps:
-    """For the canaries of one region on one shard. Pass their facts to `observe`.
+    """For the canaries of one region on one shard. Pass their facts to `observe`."""
 
-    Args:
-        lacks_spare: returns True if closing the added canaries may not free enough connections.
-    """
-
-    def __init__(self, clients: Sequence[Client], lacks_spare: Callable[[], bool]) -> None:
-        self._clients, self._lacks_spare = clients, lacks_spare
+    def __init__(self, clients: Sequence[Client], headroom: Headroom | None) -> None:
+        self._clients, self._headroom = clients, headroom
         self._signs = LimitSigns(clients)
         self._sign_at = self._known_until = self._tested_at = -inf
         self._signs_in_a_row = 0
@@ -47,7 +45,8 @@ class Overlaps:
 
     @property
     def _knows_limit(self) -> bool:
-        return trio.current_time() < self._known_until or self._lacks_spare()
+        lacks_spare = self._headroom is not None and self._headroom.lacks_spare
+        return lacks_spare or trio.current_time() < self._known_until
 
     def must_end(self, began_at: float) -> bool:
         """Return True if the session that was replaced at this time must give back its connection."""
@@ -88,6 +87,8 @@ class Overlaps:
             self._signs_in_a_row += 1
             if self._signs_in_a_row >= FAILURES:
                 self._known_until = failure.at + KNOWN_S
+                if self._headroom is not None:
+                    self._headroom.note_full_overlaps(failure.reason)
         elif failure.may_be_by_proxy and not any(one.is_closing for one in self._clients):
             self._signs_in_a_row = 0  # a fault of the chat refuses sessions at any time
         self._sign_at = failure.at

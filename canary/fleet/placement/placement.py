@@ -34,7 +34,7 @@ class Placement:
     def __init__(self, occupancy: Occupancy, headroom: Headroom | None) -> None:
         self.occupancy, self._headroom = occupancy, headroom
         self._searches = Searches(occupancy, self.doubts_room)
-        self._overlaps = Overlaps(occupancy.clients, lambda: headroom is not None and headroom.lacks_spare)
+        self._overlaps = Overlaps(occupancy.clients, headroom)
         self._candidate: Candidate | None = None
         self._paused_until = -inf
 

@@ -15,14 +15,14 @@ from canary.fleet.placement.limit_signs import FAILURES
 from canary.fleet.placement.overlaps import KNOWN_S, Overlaps
 from canary.fleet.sender import RemoteInFlight
 from canary.plan import make_plan
-from tests.fleet.placement.limited import LimitedChat
+from tests.fleet.placement.limited import FULL, LimitedChat
 from tests.support.one_address import one_address
 
 CLIENTS, DEADLINE_S = 3, 5.0
 
 
 class Fleet:
-    """The planned clients of one address, and their placer, which accepts every session."""
+    """The planned clients of one address, and their placer and headroom. It accepts every session."""
 
     def __init__(self, chat: LimitedChat, has_remote_senders: bool, lacks_spare: bool) -> None:
         plan = make_plan(one_address(f"canaries = {CLIENTS}"), Random(1), outsiders=False)
@@ -31,7 +31,9 @@ class Fleet:
         self.clients = [
             Client(one, chat, chat.tell, None, Random(1), inf, **options) for one in plan.canaries
         ]
-        self.overlaps = Overlaps(self.clients, lambda: lacks_spare)
+        self.lacks_spare, self.limit_errors = lacks_spare, []
+        self.note_full_overlaps = self.limit_errors.append
+        self.overlaps = Overlaps(self.clients, self)
         self.ends_overlap = self.overlaps.must_end
         for client in self.clients:
             client.placer = self
@@ -102,6 +104,7 @@ async def test_a_limit_that_keeps_ending_overlaps_is_tested_again_only_after_an_
     async with fleet_on(LimitedChat(CLIENTS + 1)) as fleet:
         assert [await fleet.renew() for _ in range(FAILURES + 2)] == [2] * FAILURES + [1, 1]
         assert len(fleet.chat.sessions) == CLIENTS
+        assert fleet.limit_errors == [str(FULL)]
         fleet.chat.free = inf
         await trio.sleep(KNOWN_S)
         assert await fleet.renew() == 2

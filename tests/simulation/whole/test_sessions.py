@@ -197,6 +197,7 @@ def test_a_later_agent_that_fills_the_limit_causes_no_page(limits):
             469, {"address_max": 15, "answers_429": True}, 100, id="disturbed counts", marks=pytest.mark.long
         ),
         pytest.param(11, {"account_max": 15}, 73, id="one for an account"),
+        pytest.param(2603, {"account_max": 15}, 100, id="single evictions", marks=pytest.mark.long),
         pytest.param(3, {"account_max": 14}, 100, id="none for an account", marks=pytest.mark.long),
         pytest.param(220, {"account_max": 14}, 100, id="none, and the tests overlap", marks=pytest.mark.long),
     ],
