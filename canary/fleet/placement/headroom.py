@@ -279,7 +279,8 @@ class Headroom:
 
     def _may_be_nearly_full(self, now: float) -> bool:
         """Return True if no node explains some recent failures, and a session has opened since."""
-        if not (self._added or self.is_tight) or self.lacks_spare or self._refusals.exist or self._has_paged:
+        can_free_connections = (self._added > 0 or self.is_tight) and not self.lacks_spare
+        if not can_free_connections or self._refusals.exist or self._has_paged:
             return False
         return self._counts.is_due_for_failures(now)
 
@@ -349,7 +350,8 @@ class Headroom:
     def _begin_test(self, added_max: int, quiet_s: float, reason: str) -> None:
         now = trio.current_time()
         self._refusals.are_handled = True
-        self._test, self._overlap_error = _Test(now, self._added, added_max, quiet_s, reason), None
+        self._overlap_error = None
+        self._test = _Test(now, self._added, added_max, quiet_s, reason)
         self._failures, self._sessions_wanted, self._quiet_from = [], TEST_SESSIONS, now
 
     def _judge_test(self, test: _Test, now: float) -> None:

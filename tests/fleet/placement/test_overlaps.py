@@ -49,10 +49,10 @@ class Fleet:
         self.overlaps.observe(client, fact)
         return fact
 
-    async def renew(self, number: int = 0) -> int:
+    async def renew(self) -> int:
         """Renew a session, and return how many attempts to connect that causes within half a second."""
-        client, before = self.clients[number], self.chat.attempts
-        while not client.renew_early():  # noqa: ASYNC110 - a client has no event for that
+        client, before = self.clients[0], self.chat.attempts
+        while not client.renew_early():  # noqa: ASYNC110 - each call is a further try
             await trio.sleep(1)
         await trio.sleep(0.5)
         return self.chat.attempts - before
