@@ -14,7 +14,7 @@ from math import inf
 import trio
 
 from canary.fleet.placement.limit_signs import FAILURES, Failure, LimitSigns, Sign
-from canary.fleet.placement.spare import Finding, FreeConnections, Permits, count_free
+from canary.fleet.placement.spare import COUNT_MAX_S, Finding, FreeConnections, count_free
 from canary.fleet.reserve import Reserve
 
 SPARE_CONNECTIONS = 4
@@ -63,32 +63,38 @@ class Counts:
             self._reserve.counted_max = inf
 
     def is_due_for_growth(self, now: float) -> bool:
-        return self._reserve.awaits_count and self._reserve.may_connect and now >= self._retry_at
+        return self._reserve.awaits_count and self._may_count(now)
 
     def is_due_for_failures(self, now: float) -> bool:
-        if now < max(self._counted_at + VALID_S, self._retry_at, self._suspended_until):
+        if now < max(self._counted_at + VALID_S, self._suspended_until) or not self._may_count(now):
             return False
         failures = [one for one in self._failures if one.at >= now - self._quiet_s]
         return bool(failures) and not self._signs.are_confined(failures)
 
-    async def find_limit(self, permits: Permits) -> FreeConnections | None:
-        """Return what is free, if a limit has left too little for the spare connections and the growth."""
+    def _may_count(self, now: float) -> bool:
+        return self._reserve.may_connect and now >= self._retry_at
+
+    def do_sends_fail_widely(self, now: float) -> bool:
+        """Return True if sends have just failed, and no node explains that."""
+        sends = [one for one in self._failures if one.sign is Sign.NOT_SENT and one.at >= now - COUNT_MAX_S]
+        return bool(sends) and not self._signs.are_confined(sends)
+
+    async def count(self) -> FreeConnections:
+        """Count whether enough is free for the spare connections and the growth. If so, permit the growth."""
         reserve = self._reserve
         further = reserve.lacking if reserve.awaits_count else 0
-        free = await count_free(reserve, further + SPARE_CONNECTIONS, permits)
+        free = await count_free(reserve, further + SPARE_CONNECTIONS)
         now = trio.current_time()
-        if free.finding is Finding.OTHER_CAUSE:
+        if free.finding in (Finding.LIMIT, Finding.NO_LIMIT):
+            self._counted_at, self._other_causes = now, 0
+            self._failures.clear()
+        else:
+            self._retry_at = now + (VALID_S if free.finding is Finding.TOO_SLOW else RETRY_S)
+        if free.finding is Finding.NO_LIMIT:
+            reserve.counted_max = max(reserve.counted_max, reserve.serving + further)
+        elif free.finding is Finding.OTHER_CAUSE:
             self._note_other_cause(now)
-        if free.finding not in (Finding.LIMIT, Finding.NO_LIMIT):
-            # Early retries would use up the budget as fast as it refills.
-            self._retry_at = now + (VALID_S if free.finding is Finding.UNFINISHED else RETRY_S)
-            return None
-        self._counted_at, self._other_causes = now, 0
-        self._failures.clear()
-        if free.finding is Finding.LIMIT:
-            return free
-        reserve.counted_max = max(reserve.counted_max, reserve.serving + further)
-        return None
+        return free
 
     def _note_other_cause(self, now: float) -> None:
         self._other_causes += 1

@@ -9,6 +9,7 @@ The clients of another agent can fill a limit at any time. So a few canaries mak
 shows by evictions: each new session ends the oldest one. Several in a row begin a test.
 
 A limit that is nearly full shows only in `Counts`. If too few connections are left, that begins a test too.
+A count that is locked out while sends fail makes room.
 """
 
 from collections.abc import Callable
@@ -33,6 +34,7 @@ from canary.fleet.placement.limit_signs import (
 )
 from canary.fleet.placement.lockout import Lockout, Refusals
 from canary.fleet.placement.needs import Needs
+from canary.fleet.placement.spare import Finding
 from canary.fleet.reserve import Reserve
 from canary.judge.extra_budget import Budget, Extra
 from canary.judge.turns import STEP_S
@@ -164,6 +166,11 @@ class Headroom:
         return REACTION_S if self._test else 0.0
 
     @property
+    def slows_candidates(self) -> bool:
+        """True during a test. In quick succession, they could keep the last connection from all sends."""
+        return self._test is not None and not self._is_check
+
+    @property
     def excuses_refusal(self) -> bool:
         """Whether the session that was just refused begins a test, whose sessions count in its place."""
         return self._is_check and self._test is None and self._suggests_limit()
@@ -185,6 +192,8 @@ class Headroom:
         self._count_added(trio.current_time())
         self._signs.note_session(trio.current_time())
         self._sessions_wanted = max(self._sessions_wanted - 1, 0)
+        if self._refusals.exist:  # a count has waited for this
+            self._wake.set()
         self._refusals = Refusals()
         if self._test is None:  # a limit that is reached refuses every attempt
             self._failures = [one for one in self._failures if one.sign is not Sign.NO_SESSION]
@@ -248,6 +257,7 @@ class Headroom:
         self._added = self._reserve.serving
 
     async def run(self, budget: Budget) -> NoReturn:
+        may_count = bool(budget.sizes[Extra.RENEWAL])
         while True:
             with trio.move_on_after(STEP_S):
                 await self._wake.wait()
@@ -268,14 +278,16 @@ class Headroom:
             elif self._may_be_full and not self._added and self._refusals.attempts >= FAILURES:
                 self._wait_for_others(now)
             elif self._may_be_full and self._added and self._refusals.are_everywhere:
-                await self._make_room()
-            elif self._may_be_nearly_full(now):
-                await self._test_if_short(budget)
+                await self._make_room(self._refusals.include_sends)
+            elif may_count and self._may_be_nearly_full(now):
+                await self._count()
             elif now >= self._quiet_from + self._quiet_s or self._ends_doubt_early(now):
                 self._harmless = max(self._harmless, self._added)
                 self._failures, self._sessions_wanted = [], 0
             if self._may_grow(now):
-                await self._let_grow(now, budget)
+                self._let_grow(now)
+                if may_count and self._counts.is_due_for_growth(now):
+                    await self._count()
 
     def _may_be_nearly_full(self, now: float) -> bool:
         """Return True if no node explains some recent failures, and a session has opened since."""
@@ -308,30 +320,28 @@ class Headroom:
         self._refusals.are_handled = True
         self._reserve.serving_max, self._held_until = 0, now + 2 * self._quiet_s
 
-    async def _make_room(self) -> None:
+    async def _make_room(self, explains_sends: bool) -> None:
         """Give back the latest canaries for a while. A cure proves no limit: a short outage ends too."""
         self._refusals.are_handled = True
         kept = self._needs.witnesses()
-        if not self._refusals.include_sends:  # so a limit does not explain a failure on a session
+        if not explains_sends:  # so a failure on a session may be that of its node
             kept |= self._needs.just_failed()
         await self._reserve.give_back(self._added - ROOM_FOR_AN_AGENT, kept)
         self._harmless = self._reserve.serving
         self._held_until = self._reserve.returns_at = trio.current_time() + self._quiet_s
 
-    async def _let_grow(self, now: float, budget: Budget) -> None:
+    def _let_grow(self, now: float) -> None:
         if self._reserve.serving_max < self._added_max:
             self._reserve.serving_max = self._added_max
             self._counts.note_warning(now)
-        if self._counts.is_due_for_growth(now):
-            await self._test_if_short(budget)
 
-    async def _test_if_short(self, budget: Budget) -> None:
-        def permits(now: float) -> bool:
-            # After HTTP 429 the budget is empty, but the driver still waits as the chat asks.
-            return budget.spend_on_stopped_node(now) or _is_rate_limited(budget, now)
-
-        if (free := await self._counts.find_limit(permits)) is not None:
+    async def _count(self) -> None:
+        free = await self._counts.count()
+        if free.finding is Finding.LIMIT:
             await self._test_latest(free.refusal, free.number)
+        elif free.is_locked_out and self._added and self._counts.do_sends_fail_widely(trio.current_time()):
+            # The candidates of another agent may keep taking the last connection. The sends would page first.
+            await self._make_room(explains_sends=True)
 
     async def _test_latest(self, reason: str, free: int = 0) -> None:
         added_max = max(self._added + free - SPARE_CONNECTIONS, 0)

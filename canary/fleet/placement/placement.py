@@ -180,6 +180,8 @@ class Placement:
             if not self._candidate.is_answered:
                 self._searches.note_failure(self._candidate.client, now)
                 self._paused_until = now + self._pause_s(self._candidate.client, now)
+            elif self._headroom is not None and self._headroom.slows_candidates:
+                self._paused_until = now + STEP_S
             self._candidate = None
         return self._candidate is None and now >= self._paused_until
 

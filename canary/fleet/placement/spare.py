@@ -6,9 +6,11 @@ the chat. The limit is full only during `TRIES` attempts, because two seconds of
 
 A refusal shows a connection limit only if it depends on the open sessions. So the refused canary must then
 connect alone, as often and as fast. A faulty node or a rate limit would refuse that too.
+
+The budget of extra traffic does not pay for a count, because failed sends empty it just when one is needed.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from enum import Enum, auto
 from typing import NamedTuple
 
@@ -30,9 +32,6 @@ PAUSE_S = 0.05
 COUNT_MAX_S = 10.0
 """After this time, a count begins no further attempt."""
 
-Permits = Callable[[float], bool]
-"""Gets the time, and returns whether to make another attempt."""
-
 
 class Finding(Enum):
     NO_LIMIT = auto()
@@ -42,8 +41,7 @@ class Finding(Enum):
     """After some sessions, one was refused, and it did not connect alone either."""
     UNCLEAR = auto()
     """The first session was refused, or a refusal did not recur. A renewal may have held a connection."""
-    UNFINISHED = auto()
-    """The time or the budget did not permit a further attempt."""
+    TOO_SLOW = auto()
 
 
 class FreeConnections(NamedTuple):
@@ -52,6 +50,8 @@ class FreeConnections(NamedTuple):
     """So many sessions were open together."""
     refusal: str = ""
     """The error of the limit for one more."""
+    is_locked_out: bool = False
+    """True if `TRIES` attempts failed while the count held no session, as in an outage or at a full limit."""
 
 
 class _Opened(NamedTuple):
@@ -60,55 +60,45 @@ class _Opened(NamedTuple):
     """The chat's error for one more, if a connection limit can be the cause."""
 
 
-async def count_free(reserve: Reserve, wanted: int, permits: Permits) -> FreeConnections:
+async def count_free(reserve: Reserve, wanted: int) -> FreeConnections:
     """Open up to `wanted` sessions together, and close them. No canary is enlisted meanwhile."""
-    ends_at, is_stopped = trio.current_time() + COUNT_MAX_S, False
-
-    def may_try(now: float) -> bool:
-        nonlocal is_stopped
-        is_stopped = not (now < ends_at and reserve.may_connect and permits(now))
-        return not is_stopped
-
+    ends_at = trio.current_time() + COUNT_MAX_S
     with reserve.counting() as idle:
         clients = [one for one in idle if one.canary.is_balanced][:wanted]
-        found = await _count(clients, may_try, ends_at)
-    return FreeConnections(Finding.UNFINISHED, found.number) if is_stopped else found
+        found = await _count(clients, ends_at)
+    is_complete = found.number == len(clients) or trio.current_time() < ends_at
+    return found if is_complete else FreeConnections(Finding.TOO_SLOW, found.number)
 
 
-async def _count(clients: Sequence[ReserveClient], permits: Permits, ends_at: float) -> FreeConnections:
-    free, refusal = await _connect_together(clients, permits)
+async def _count(clients: Sequence[ReserveClient], ends_at: float) -> FreeConnections:
+    free, refusal = await _connect_together(clients, ends_at)
     if refusal is None:
         return FreeConnections(Finding.NO_LIMIT, free)
     if not free:
-        return FreeConnections(Finding.UNCLEAR, free)
+        return FreeConnections(Finding.UNCLEAR, free, is_locked_out=not _is_rate_limit(refusal))
     resumes_at = trio.current_time() + _wait_s(refusal)
     if resumes_at >= ends_at:
         return FreeConnections(Finding.OTHER_CAUSE, free)
     await trio.sleep_until(resumes_at)
-    if not await _connects_alone(clients[free], free + 1, permits):
-        return FreeConnections(Finding.OTHER_CAUSE, free)
+    for _ in range(free + 1):
+        alone = await _connect_together([clients[free]], ends_at)
+        if not alone.number:
+            is_locked_out = alone.refusal is not None and not _is_rate_limit(alone.refusal)
+            return FreeConnections(Finding.OTHER_CAUSE, free, is_locked_out=is_locked_out)
     if _is_rate_limit(refusal):
         # A rate limit on logins may have caused it. These canaries are all logged in now.
-        free, refusal = await _connect_together(clients[: free + 1], permits)
+        free, refusal = await _connect_together(clients[: free + 1], ends_at)
     if refusal is None:
         return FreeConnections(Finding.UNCLEAR, free)
     return FreeConnections(Finding.LIMIT, free, str(refusal))
 
 
-async def _connects_alone(client: ReserveClient, times: int, permits: Permits) -> bool:
-    for _ in range(times):
-        opened = await _connect_together([client], permits)
-        if not opened.number:
-            return False
-    return True
-
-
-async def _connect_together(clients: Sequence[ReserveClient], permits: Permits) -> _Opened:
+async def _connect_together(clients: Sequence[ReserveClient], ends_at: float) -> _Opened:
     """Open a session for one canary after the other, up to the first that gets none. Then close them all."""
     released, number, refusal = trio.Event(), 0, None
     async with trio.open_nursery() as sessions:
         for client in clients:
-            has_opened, refusal = await _connect(client, sessions, released, permits)
+            has_opened, refusal = await _connect(client, sessions, released, ends_at)
             if not has_opened:
                 break
             number += 1
@@ -117,13 +107,13 @@ async def _connect_together(clients: Sequence[ReserveClient], permits: Permits) 
 
 
 async def _connect(
-    client: ReserveClient, sessions: trio.Nursery, released: trio.Event, permits: Permits
+    client: ReserveClient, sessions: trio.Nursery, released: trio.Event, ends_at: float
 ) -> tuple[bool, DriverError | None]:
     """Return whether the canary has a session, and else the refusal if a connection limit can cause it."""
     for _ in range(TRIES):
         await trio.sleep(PAUSE_S)
         began_at = trio.current_time()
-        if not permits(began_at):
+        if began_at >= ends_at:
             return False, None
         error: DriverError | None = await sessions.start(client.hold_session, released)
         if error is None:

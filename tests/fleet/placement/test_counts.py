@@ -9,8 +9,9 @@ from canary.drivers.logins import TooManyLogins
 from canary.events import UNKNOWN
 from canary.fleet.placement.counts import OTHER_CAUSES_MAX, RETRY_S, SPARE_CONNECTIONS, VALID_S, Counts
 from canary.fleet.placement.limit_signs import Failure, LimitSigns, Sign
-from canary.fleet.reserve import Reserve
-from tests.fleet.placement.limited import LimitedChat, reserve_on
+from canary.fleet.placement.spare import Finding
+from canary.fleet.reserve import FIRST_PAUSE_S, Reserve
+from tests.fleet.placement.limited import FULL, LimitedChat, reserve_on
 
 QUIET_S, VACANT = 60.0, 2
 
@@ -24,11 +25,15 @@ async def warned(chat: LimitedChat, is_enabled: bool = True) -> AsyncIterator[tu
         yield reserve, counts
 
 
+def failed_send(node: str) -> Failure:
+    return Failure(Sign.NOT_SENT, trio.current_time(), node, UNKNOWN, str(FULL))
+
+
 async def test_the_reserve_grows_after_a_count_that_finds_enough(autojump_clock):
     async with warned(LimitedChat(VACANT + SPARE_CONNECTIONS)) as (reserve, counts):
         assert not reserve.idle
         assert counts.is_due_for_growth(trio.current_time())
-        assert await counts.find_limit(lambda _: True) is None
+        assert (await counts.count()).finding is Finding.NO_LIMIT
         assert reserve.idle
         assert reserve.counted_max == VACANT
 
@@ -36,14 +41,13 @@ async def test_the_reserve_grows_after_a_count_that_finds_enough(autojump_clock)
 async def test_the_count_includes_the_canaries_for_the_vacant_nodes(autojump_clock):
     free = VACANT + SPARE_CONNECTIONS - 1
     async with warned(LimitedChat(free)) as (reserve, counts):
-        assert (await counts.find_limit(lambda _: True)).number == free
+        assert (await counts.count()).number == free
         assert not reserve.idle
 
 
-async def test_a_count_that_the_budget_ends_permits_no_growth_and_lets_the_budget_refill(autojump_clock):
-    chat = LimitedChat(free=2)
-    async with warned(chat) as (reserve, counts):
-        assert await counts.find_limit(lambda _: chat.attempts < 1) is None
+async def test_a_slow_count_permits_no_growth_and_is_not_repeated_soon(autojump_clock):
+    async with warned(LimitedChat(opens_s=6.0)) as (reserve, counts):
+        assert (await counts.count()).finding is Finding.TOO_SLOW
         assert not reserve.idle
         assert not counts.is_due_for_growth(trio.current_time() + RETRY_S)
         assert counts.is_due_for_growth(trio.current_time() + VALID_S)
@@ -70,7 +74,7 @@ async def test_a_rate_limit_on_sessions_holds_the_reserve_only_for_a_few_counts(
     async with warned(LimitedChat(fail=fail)) as (reserve, counts):
         for _ in range(OTHER_CAUSES_MAX):
             assert not reserve.idle
-            assert await counts.find_limit(lambda _: True) is None
+            assert (await counts.count()).finding is Finding.OTHER_CAUSE
             assert not counts.is_due_for_growth(trio.current_time())
             await trio.sleep(RETRY_S)
         counts.note_warning(trio.current_time())
@@ -86,14 +90,33 @@ async def test_refusals_that_do_not_recur_keep_the_reserve_waiting_for_a_count(a
     async with warned(chat) as (reserve, counts):
         for _ in range(OTHER_CAUSES_MAX):
             chat.attempted_at.clear()
-            assert await counts.find_limit(lambda _: True) is None
+            assert (await counts.count()).finding is Finding.UNCLEAR
         assert not reserve.idle
 
 
 async def test_failures_that_go_on_repeat_a_count_only_after_a_pause(autojump_clock):
     async with warned(LimitedChat()) as (_, counts):
-        await counts.find_limit(lambda _: True)
+        await counts.count()
         now = trio.current_time()
         counts.note_failure(Failure(Sign.NOT_SENT, now + 1, UNKNOWN, UNKNOWN, "HTTP 429"), is_warning=True)
         assert not counts.is_due_for_failures(now + VALID_S - 1)
         assert counts.is_due_for_failures(now + VALID_S)
+
+
+async def test_a_count_for_failures_waits_until_the_reserve_may_connect(autojump_clock):
+    async with warned(LimitedChat()) as (reserve, counts):
+        counts.note_failure(failed_send("n1"), is_warning=False)
+        counts.note_failure(failed_send(UNKNOWN), is_warning=False)
+        reserve.note_failure(FULL)
+        assert not counts.is_due_for_failures(trio.current_time())
+        await trio.sleep(FIRST_PAUSE_S)
+        assert counts.is_due_for_failures(trio.current_time())
+
+
+async def test_sends_fail_widely_only_if_no_node_explains_it_and_not_for_long(autojump_clock):
+    async with warned(LimitedChat()) as (_, counts):
+        for node in ("n1", "n2", "n3"):
+            assert not counts.do_sends_fail_widely(trio.current_time())
+            counts.note_failure(failed_send(node), is_warning=False)
+        assert counts.do_sends_fail_widely(trio.current_time())
+        assert not counts.do_sends_fail_widely(trio.current_time() + VALID_S)

@@ -11,9 +11,9 @@ from tests.fleet.placement.limited import FULL, LimitedChat, reserve_on
 WANTED = 4
 
 
-async def count_on(chat: LimitedChat, may_pay: bool = True) -> FreeConnections:
+async def count_on(chat: LimitedChat) -> FreeConnections:
     async with reserve_on(chat) as reserve:
-        return await count_free(reserve, WANTED, lambda _: may_pay)
+        return await count_free(reserve, WANTED)
 
 
 @pytest.mark.parametrize("refusal", [FULL, TooManyLogins("HTTP 429", 2.0)], ids=["503", "429"])
@@ -79,18 +79,26 @@ async def test_a_long_wait_or_a_refused_account_ends_the_count(autojump_clock, e
 
 
 async def test_a_slow_refusal_is_not_repeated(autojump_clock):
-    chat = LimitedChat(free=1, opens_s=5.0)
+    chat = LimitedChat(free=1, opens_s=2.0)
     assert (await count_on(chat)).finding is Finding.NO_LIMIT
     assert chat.attempts == 2
 
 
 async def test_a_slow_chat_ends_the_count(autojump_clock):
     chat = LimitedChat(opens_s=6.0)
-    assert (await count_on(chat)).finding is Finding.UNFINISHED
+    assert (await count_on(chat)).finding is Finding.TOO_SLOW
     assert chat.attempts == 2
 
 
-async def test_an_empty_budget_permits_no_attempt(autojump_clock):
-    chat = LimitedChat(free=1)
-    assert (await count_on(chat, may_pay=False)).finding is Finding.UNFINISHED
-    assert chat.attempts == 0
+@pytest.mark.parametrize("taken_from", [1, 2], ids=["before the count", "during it"])
+async def test_a_count_is_locked_out_while_others_take_the_last_connection(autojump_clock, taken_from):
+    def fail(attempt: int) -> None:
+        if attempt >= taken_from:
+            raise FULL
+
+    assert (await count_on(LimitedChat(fail=fail))).is_locked_out
+
+
+async def test_one_answer_of_a_rate_limit_is_no_lockout(autojump_clock):
+    found = await count_on(LimitedChat(free=0, refusal=TooManyLogins("HTTP 429", 2.0)))
+    assert found == FreeConnections(Finding.UNCLEAR, 0, is_locked_out=False)
