@@ -6,7 +6,6 @@ are read for a moment, and each heartbeat is reported once. The result of each r
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, nullcontext
-from dataclasses import dataclass
 from functools import cached_property, partial
 from math import inf
 from random import Random
@@ -54,6 +53,7 @@ from canary.events import (
 from canary.fleet.attempts import Attempts
 from canary.fleet.bugs import BugReporter, DriverBug
 from canary.fleet.copies import CopyFilter, remembered_s
+from canary.fleet.phase_out import OVERLAP_S, RELEASE_CHECK_S, OpenSession, OverlapEnd, PhaseOut
 from canary.fleet.remote import RemoteReader, SendHistory
 from canary.fleet.sender import OWN_MATTERS, InFlight, ReportFact, ReportOwnFault, Sender, is_own_matter
 from canary.supervision import isolated, keep_running
@@ -69,15 +69,6 @@ ORDERLY_MIN_S = 5.0
 
 ALIVE_EVERY_S = 0.5
 """The shortest time between two reported signs of life of a session. A received heartbeat counts as one."""
-
-OVERLAP_S = 1.0
-"""A replaced session is read for at least this long beside the new one.
-
-It is read longer while a heartbeat that was sent before is still missing: the shard may deliver it to the old
-session only. Only a connection limit shortens it; see `canary.fleet.placement.overlaps`."""
-
-RELEASE_CHECK_S = 0.1
-"""Pause between two checks of whether a replaced session can be closed."""
 
 ROOM_WAITS = 5
 """A regular renewal waits at most so many times `OVERLAP_S` while other canaries have a second session."""
@@ -128,19 +119,6 @@ class Placer(Protocol):
     def accepts(self, client: "Client", node: str, is_forced: bool) -> bool:
         """Return whether the canary uses a session that has just opened. If `is_forced`, it has no choice."""
         ...
-
-
-@dataclass(eq=False, slots=True)
-class _OpenSession:
-    session: DirectSession
-    replaced_at: float = inf
-    is_released: bool = False
-    is_over: bool = False
-    """No longer read."""
-
-    def release(self) -> None:
-        self.is_released = True
-        self.session.stop_receipts()
 
 
 class Client:
@@ -207,7 +185,7 @@ class Client:
         self._receive = receive
         self._history = history
         self._reader = reader
-        self._current: _OpenSession | None = None
+        self._current: OpenSession | None = None
         """The newest session. A session that it replaced may still be read."""
         self._replaced_count = 0
         """The number of replaced sessions that are still read."""
@@ -587,8 +565,8 @@ class Client:
         spare = "" if self.user.name == self.canary.name else self.user.name
         return Attached(self.canary.name, at, session.node, session.build, session.connection, user=spare)
 
-    def _make_current(self, session: DirectSession, sessions: trio.Nursery) -> _OpenSession:
-        now, opened = trio.current_time(), _OpenSession(session)
+    def _make_current(self, session: DirectSession, sessions: trio.Nursery) -> OpenSession:
+        now, opened = trio.current_time(), OpenSession(session)
         if self._current is not None:
             self._phase_out(self._current, sessions)
         elif self.trouble:
@@ -609,7 +587,7 @@ class Client:
             self._attached.set()
             self._attached = None
 
-    async def _report_end(self, opened: _OpenSession, ending: DriverError | None) -> None:
+    async def _report_end(self, opened: OpenSession, ending: DriverError | None) -> None:
         # If `ending` is None, the session was replaced and released, so there is nothing to report.
         if opened is self._current:
             assert ending is not None, "only a replaced session is released"
@@ -618,13 +596,13 @@ class Client:
         elif ending is not None and self._may_still_arrive(opened.replaced_at):
             await self._report_broken_replaced_session(opened, ending)
 
-    def _trace_end(self, opened: _OpenSession, ending: DriverError) -> None:
+    def _trace_end(self, opened: OpenSession, ending: DriverError) -> None:
         if not isinstance(ending, OWN_MATTERS):
             attempt = self.attempts.begin(Operation.SESSION, self.user)
             attempt.began_at = opened.session.alive_at
             attempt.end(str(ending), opened.session.node)
 
-    async def _read_until_end_or_release(self, opened: _OpenSession) -> SessionEnded | None:
+    async def _read_until_end_or_release(self, opened: OpenSession) -> SessionEnded | None:
         session = opened.session
         async with _queue_for(self._tell) if self._receive is None else nullcontext(self._receive) as report:
             token = ON_SILENCE.set(partial(self._report_silence, opened))
@@ -642,7 +620,7 @@ class Client:
                 self._mark_over(opened)
         return None  # released
 
-    async def _report_silence(self, opened: _OpenSession, silence: SessionSilent | None) -> None:
+    async def _report_silence(self, opened: OpenSession, silence: SessionSilent | None) -> None:
         if opened is not self._current:
             return
         if silence:
@@ -653,7 +631,7 @@ class Client:
             self.trouble = None
             await self._tell(self._attached_fact(opened.session, trio.current_time()))
 
-    async def _report_poll(self, opened: _OpenSession, node: str, is_settled: bool) -> None:
+    async def _report_poll(self, opened: OpenSession, node: str, is_settled: bool) -> None:
         if opened is not self._current or not self.canary.is_balanced:
             return
         await self._tell(Alive(self.canary.name, opened.session.alive_at, node))
@@ -661,7 +639,7 @@ class Client:
             opened.session.node = node
             await self._report_attached(opened.session, trio.current_time(), is_renewal=False)
 
-    def _mark_over(self, opened: _OpenSession) -> None:
+    def _mark_over(self, opened: OpenSession) -> None:
         if not opened.is_over and opened.replaced_at < inf:
             self._replaced_count -= 1
             self._copies_until = trio.current_time() + self._remember_s
@@ -700,61 +678,47 @@ class Client:
 
     # --- a session that was replaced -------------------------------------------------------------------------------
 
-    def _phase_out(self, opened: _OpenSession, sessions: trio.Nursery) -> None:
+    def _phase_out(self, opened: OpenSession, sessions: trio.Nursery) -> None:
         now = opened.replaced_at = trio.current_time()
         self._replaced_count += not opened.is_over
         self._copies_until = now + self._remember_s
         sessions.start_soon(self._release_when_done, opened)
 
-    async def _release_when_done(self, opened: _OpenSession) -> None:
+    async def _release_when_done(self, opened: OpenSession) -> None:
         try:
             await self._wait_until_done(opened)
         except Exception as error:  # noqa: BLE001 - a bug in one session must not end the agent
             self._bugs.driver_error(error, f"the replaced session of canary {self.canary.name}")
         opened.release()
 
-    async def _wait_until_done(self, opened: _OpenSession) -> None:
-        checks = 0
-        while self._needs_replaced(opened):
-            if self._must_close_early(opened):
+    async def _wait_until_done(self, opened: OpenSession) -> None:
+        phase_out = PhaseOut(
+            opened,
+            self._renew_s,
+            self._in_flight.overdue_s,
+            self._may_still_arrive,
+            self._awaits_answer,
+            self._must_end_overlap,
+        )
+        match await phase_out.wait():
+            case OverlapEnd.AT_LIMIT:
                 opened.release()
-                await self._report_closed_early()
-                break
-            if trio.current_time() >= opened.replaced_at + OVERLAP_S and self._is_silent(opened):
+                await self._report_gap(
+                    Detached(self.canary.name, trio.current_time(), CLOSED_EARLY, bug=True)
+                )
+            case OverlapEnd.SILENT:
                 # A few silent seconds can have ordinary causes, unless the shard has just broken its protocol.
                 is_violation = trio.current_time() < self._violation_at + self._renew_s
                 reason = "no sign of life from the session before it was replaced"
                 await self._report_broken_replaced_session(
                     opened, SessionEnded(reason, violation=is_violation, code=TIMEOUT)
                 )
-                break
-            checks += 1
-            await trio.sleep_until(opened.replaced_at + checks * RELEASE_CHECK_S)
 
-    def _needs_replaced(self, opened: _OpenSession) -> bool:
-        """Return True while an answer, or a heartbeat from before `OVERLAP_S` ends, may arrive over it.
+    def _awaits_answer(self, sent_until: float) -> bool:
+        return self.canary.sends and self.sender.awaits_answer(sent_until)
 
-        At the latest, it is released when the next renewal is due, so that there are never three sessions.
-        """
-        now, overlap_ends_at = trio.current_time(), opened.replaced_at + OVERLAP_S
-        if opened.is_over or now >= max(opened.replaced_at + self._renew_s, overlap_ends_at):
-            return False
-        may_receive = now < overlap_ends_at or bool(self._may_still_arrive(overlap_ends_at))
-        return may_receive or self._awaits_answer(opened)
-
-    def _awaits_answer(self, opened: _OpenSession) -> bool:
-        # Some chats answer a send over the session.
-        return self.canary.sends and self.sender.awaits_answer(opened.replaced_at)
-
-    def _must_close_early(self, opened: _OpenSession) -> bool:
-        is_wanted = self.placer is not None and self.placer.ends_overlap(opened.replaced_at)
-        return is_wanted and self.attached and not self._awaits_answer(opened)
-
-    async def _report_closed_early(self) -> None:
-        # It voids the heartbeats that could still have arrived over the replaced session.
-        await self._tell(Detached(self.canary.name, trio.current_time(), CLOSED_EARLY, bug=True))
-        if self._current is not None:
-            await self._tell(self._attached_fact(self._current.session, trio.current_time()))
+    def _must_end_overlap(self, began_at: float) -> bool:
+        return self.attached and self.placer is not None and self.placer.ends_overlap(began_at)
 
     def _may_still_arrive(self, sent_before: float) -> dict[HeartbeatId, float]:
         if not self.canary.member:
@@ -763,21 +727,20 @@ class Client:
         arrived = self._copies or ()
         return {one: at for one, at in sent.items() if at >= self._reconnected_at and one not in arrived}
 
-    def _is_silent(self, opened: _OpenSession) -> bool:
-        # A heartbeat that only this session could receive is overdue, and no frame has arrived since it was sent.
-        overdue_at = trio.current_time() - self._in_flight.overdue_s
-        sent_times = self._may_still_arrive(opened.replaced_at).values()
-        return any(opened.session.alive_at <= sent_at <= overdue_at for sent_at in sent_times)
-
-    async def _report_broken_replaced_session(self, opened: _OpenSession, ending: DriverError) -> None:
-        # The heartbeats that could still arrive over the replaced session are excused as they would be without a renewal: the
-        # canary is reported as detached, and at once as attached through the new session.
+    async def _report_broken_replaced_session(self, opened: OpenSession, ending: DriverError) -> None:
         if self._current is None or not self.attached:
             return  # the canary is already reported as detached
         self._trace_end(opened, ending)
         ready_at, alive_at = self.opened_at + OVERLAP_S, self._current.session.alive_at
         covered = (ready_at, alive_at) if ready_at < alive_at else None
-        await self._tell(structs.replace(self._detached(ending), covered=covered))
+        await self._report_gap(structs.replace(self._detached(ending), covered=covered))
+
+    async def _report_gap(self, detached: Detached) -> None:
+        """Excuse the heartbeats that could still have arrived over a replaced session.
+
+        The canary is reported as detached, and at once as attached through the new session.
+        """
+        await self._tell(detached)
         if self._current is not None:
             await self._tell(self._attached_fact(self._current.session, trio.current_time()))
 
