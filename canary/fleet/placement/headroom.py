@@ -113,10 +113,10 @@ class Headroom:
         self._began_at = trio.current_time()
         self._unexplained_at = -inf
         """The latest failed send that no added connection explains."""
-        self._signs = LimitSigns(reserve.planned)
+        self.signs = LimitSigns(reserve.planned)
         self._failures: list[Failure] = []
         self._refusals = Refusals()
-        self._counts = Counts(reserve, self._signs, self._quiet_s, is_enabled=not is_check)
+        self._counts = Counts(reserve, self.signs, self._quiet_s, is_enabled=not is_check)
         self._held_until = self._unpaid_at = -inf
         self._lockout: Lockout | None = None
         self._test: _Test | None = None
@@ -190,7 +190,6 @@ class Headroom:
 
     def note_session(self) -> None:
         self._count_added(trio.current_time())
-        self._signs.note_session(trio.current_time())
         self._sessions_wanted = max(self._sessions_wanted - 1, 0)
         if self._refusals.exist:  # a count has waited for this
             self._wake.set()
@@ -210,12 +209,11 @@ class Headroom:
         if self._added and self._test is None:
             self._overlap_error = error
 
-    def observe(self, client: Client, fact: Fact) -> None:
+    def observe(self, client: Client, fact: Fact, failure: Failure | None) -> None:
         if isinstance(fact, Acked):
             self._refusals.note_accepted_send()
             return
         self._count_added(fact.at)
-        failure = self._signs.failure_of(client, fact)
         is_refused = failure is not None and failure.sign is Sign.NO_SESSION
         if self._added > self._harmless and (is_refused or isinstance(fact, Attached)):
             # A renewal may hold the last connection, which only the sends of another agent would show.
@@ -248,7 +246,7 @@ class Headroom:
         if is_in_doubt and not self._needs.open_kinds(self._reserve.shard) & OF_SENDS:
             return True
         # With one connection left, sends fail only while a second session has it.
-        return self._signs.has_second_session and failure.at > self._unexplained_at + UNEXPLAINED_S
+        return self.signs.has_second_session and failure.at > self._unexplained_at + UNEXPLAINED_S
 
     def _count_added(self, now: float) -> None:
         if self._reserve.serving > max(self._added, self._harmless):
@@ -310,10 +308,10 @@ class Headroom:
         is_limited = sum(one.is_rate_limit for one in refused) >= RATE_LIMITED
         are_enough = len(self._failures) == FAILURES or is_limited or (self._is_check and bool(refused))
         do_all_fit = all(one.fits_limit for one in self._failures)
-        return self._added > 0 and are_enough and do_all_fit and not self._signs.are_confined(self._failures)
+        return self._added > 0 and are_enough and do_all_fit and not self.signs.are_confined(self._failures)
 
     def _is_due(self, lockout: Lockout) -> bool:
-        return lockout.needs_test(self._reserve.planned) and not self._signs.are_confined(lockout.failures)
+        return lockout.needs_test(self._reserve.planned) and not self.signs.are_confined(lockout.failures)
 
     def _wait_for_others(self, now: float) -> None:
         """Add no canary until an agent that makes room has found the limit."""

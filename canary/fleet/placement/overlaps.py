@@ -13,10 +13,10 @@ from math import inf
 
 import trio
 
-from canary.events import Aspect, Attached, Fact, Tried
+from canary.events import Attached, Fact
 from canary.fleet.client import Client
 from canary.fleet.placement.headroom import Headroom
-from canary.fleet.placement.limit_signs import FAILURES, Failure, LimitSigns, Sign
+from canary.fleet.placement.limit_signs import FAILURES, Failure, Sign
 from canary.judge.renewals import SEARCH_S
 
 KNOWN_S = 3600.0
@@ -24,11 +24,10 @@ KNOWN_S = 3600.0
 
 
 class Overlaps:
-    """For the canaries of one region on one shard. Pass their facts to `observe`."""
+    """For the balanced canaries of one region on one shard. Pass their facts to `observe`."""
 
     def __init__(self, clients: Sequence[Client], headroom: Headroom | None) -> None:
         self._clients, self._headroom = clients, headroom
-        self._signs = LimitSigns(clients)
         self._sign_at = self._known_until = self._tested_at = -inf
         self._signs_in_a_row = 0
         """The signs that have ended an overlap, since a session was refused without one."""
@@ -52,12 +51,7 @@ class Overlaps:
         """Return True if the session that was replaced at this time must give back its connection."""
         return began_at <= self._sign_at or self._knows_limit
 
-    def observe(self, client: Client, fact: Fact) -> None:
-        if not client.canary.is_balanced:
-            return
-        if _is_new_session(fact):
-            self._signs.note_session(fact.at)
-        failure = self._signs.failure_of(client, fact)
+    def observe(self, client: Client, fact: Fact, failure: Failure | None) -> None:
         if failure is None:
             # If this overlap fills a limit, the sends of other agents fail. They would page before it ends.
             if type(fact) is Attached and client.has_remote_senders and client.is_closing:
@@ -92,9 +86,3 @@ class Overlaps:
         elif failure.may_be_by_proxy and not any(one.is_closing for one in self._clients):
             self._signs_in_a_row = 0  # a fault of the chat refuses sessions at any time
         self._sign_at = failure.at
-
-
-def _is_new_session(fact: Fact) -> bool:
-    if type(fact) is Tried:
-        return fact.aspect is Aspect.CONNECT and not fact.error
-    return type(fact) is Attached

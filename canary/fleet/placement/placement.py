@@ -7,9 +7,10 @@ from math import inf
 import trio
 from msgspec.structs import replace
 
-from canary.events import Fact, Tried
+from canary.events import Aspect, Fact, Tried
 from canary.fleet.client import Client
 from canary.fleet.placement.headroom import Headroom
+from canary.fleet.placement.limit_signs import LimitSigns
 from canary.fleet.placement.occupancy import Occupancy, is_named
 from canary.fleet.placement.overlaps import Overlaps
 from canary.fleet.placement.rules import KEEPING, Step
@@ -34,6 +35,7 @@ class Placement:
     def __init__(self, occupancy: Occupancy, headroom: Headroom | None) -> None:
         self.occupancy, self._headroom = occupancy, headroom
         self._searches = Searches(occupancy, self.doubts_room)
+        self._signs = LimitSigns(planned=()) if headroom is None else headroom.signs
         self._overlaps = Overlaps(occupancy.clients, headroom)
         self._candidate: Candidate | None = None
         self._paused_until = -inf
@@ -41,9 +43,15 @@ class Placement:
     def observe(self, client: Client, fact: Fact) -> Fact:
         if type(fact) is Tried and fact.error and not fact.excused:
             self.occupancy.drains.note_failed_attempt()
-        self._overlaps.observe(client, fact)
+        if not client.canary.is_balanced and self._headroom is None:
+            return fact
+        if _is_session_beside(fact):
+            self._signs.note_session(fact.at)
+        failure = self._signs.failure_of(client, fact)
+        if client.canary.is_balanced:
+            self._overlaps.observe(client, fact, failure)
         if self._headroom is not None:
-            self._headroom.observe(client, fact)
+            self._headroom.observe(client, fact, failure)
             if type(fact) is Tried and fact.error and self._headroom.excuses_refusal:
                 return replace(fact, excused=True)
         return fact
@@ -55,6 +63,7 @@ class Placement:
 
     def accepts(self, client: Client, node: str, is_forced: bool) -> bool:
         occupancy = self.occupancy
+        self._signs.note_session(trio.current_time())
         if self._headroom is not None:
             self._headroom.note_session()
         if client.canary.is_balanced:
@@ -206,3 +215,8 @@ class Placement:
         self._candidate = candidate
         self._searches.note_opening(candidate, now)
         return True
+
+
+def _is_session_beside(fact: Fact) -> bool:
+    """Return True for a session of `Client.connect_beside`, about which `accepts` is not asked."""
+    return type(fact) is Tried and fact.aspect is Aspect.CONNECT and fact.is_for_alert and not fact.error

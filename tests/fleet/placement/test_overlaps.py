@@ -11,7 +11,7 @@ import trio
 from canary.drivers import AttachError
 from canary.events import Detached, HeartbeatId, Refused
 from canary.fleet.client import CLOSED_EARLY, Client, keep_sessions
-from canary.fleet.placement.limit_signs import FAILURES
+from canary.fleet.placement.limit_signs import FAILURES, LimitSigns
 from canary.fleet.placement.overlaps import KNOWN_S, Overlaps
 from canary.fleet.sender import RemoteInFlight
 from canary.plan import make_plan
@@ -33,7 +33,7 @@ class Fleet:
         ]
         self.lacks_spare, self.limit_errors = lacks_spare, []
         self.note_full_overlaps = self.limit_errors.append
-        self.overlaps = Overlaps(self.clients, self)
+        self.signs, self.overlaps = LimitSigns(self.clients), Overlaps(self.clients, self)
         self.ends_overlap = self.overlaps.must_end
         for client in self.clients:
             client.placer = self
@@ -46,7 +46,7 @@ class Fleet:
         return True
 
     def observe(self, client, fact):
-        self.overlaps.observe(client, fact)
+        self.overlaps.observe(client, fact, self.signs.failure_of(client, fact))
         return fact
 
     async def renew(self) -> int:
