@@ -123,10 +123,13 @@ class ExtraTraffic:
             strain.expect(heartbeat.id, heartbeat.due_at, len(expected.routes))
 
     def _note_deliveries(self, batch: Deliveries) -> None:
-        heartbeat, latency_s = batch.arrivals.heartbeat, batch.at - batch.arrivals.began_at
+        arrivals, heartbeat = batch.arrivals, batch.arrivals.heartbeat
         shard = self._shards[heartbeat.shard]
         if strain := shard.strains.get(heartbeat.sender):
-            _note_arrival(shard, strain, heartbeat.id, len(batch.places), latency_s)
+            # `batch.at` includes the answer to the send, which another agent reports with a later heartbeat.
+            is_remote = heartbeat.sender not in self._clients
+            done_at = arrivals.received_at[batch.places[-1]] if is_remote else batch.at
+            _note_arrival(shard, strain, heartbeat.id, len(batch.places), done_at - arrivals.began_at)
 
     def _note_outcome(self, outcome: Outcome) -> None:
         shard = self._shards[outcome.labels.shard]

@@ -377,8 +377,8 @@ def test_a_chat_that_refuses_all_new_connections_pages_until_its_repair():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("all_regions", [False, True])
-def test_two_agents_stay_on_a_drained_node_that_refuses_sends(all_regions):
+@pytest.mark.parametrize(("all_regions", "seed"), [(False, 1), (True, 1), (True, 2)])
+def test_two_agents_stay_on_a_drained_node_that_refuses_sends(all_regions, seed):
     async def script(run: Run) -> None:
         node = run.site.stage.world.nodes["s0-2"]
         node.refused_calls.add("send")
@@ -387,7 +387,7 @@ def test_two_agents_stay_on_a_drained_node_that_refuses_sends(all_regions):
         node.refused_calls.clear()
         assert await drain(run, node) < LEAVE_S[4]
 
-    chosen = balanced(agents=2, nodes=4, evaluate_s=8.0, sending=Sending(all_regions))
+    chosen = balanced(seed=seed, agents=2, nodes=4, evaluate_s=8.0, sending=Sending(all_regions))
     with simulated(chosen, script) as run:
         assert len(pages_of(run)) == 1
         assert not run.site.internet.open_alerts()
