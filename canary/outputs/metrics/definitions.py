@@ -208,7 +208,8 @@ SESSIONS_ENDED = Instrument(
     MetricType.COUNTER,
     "",
     ("shard", "region", "violation"),
-    "Sessions lost or silent. `violation` is `yes` if the shard broke its own protocol.",
+    "Sessions lost, silent, or closed early at a connection limit. "
+    "`violation` is `yes` if the shard broke its own protocol.",
 )
 EVIDENCE = Instrument(
     "canary.evidence",
