@@ -258,7 +258,7 @@ def _place(
     headrooms = {
         shard: Headroom(
             reserve,
-            plan.config.heartbeat.of(shard).period_s,
+            plan.config.heartbeat.of(shard),
             fleet.memory.connection_limits,
             needs,
             fleet.network.wall,

@@ -88,8 +88,7 @@ class Counts:
         if free.finding in (Finding.LIMIT, Finding.NO_LIMIT):
             self._counted_at, self._other_causes = now, 0
             self._failures.clear()
-        else:
-            self._retry_at = now + (VALID_S if free.finding is Finding.TOO_SLOW else RETRY_S)
+        self._retry_at = now + _pause_after(free.finding)
         if free.finding is Finding.NO_LIMIT:
             reserve.counted_max = max(reserve.counted_max, reserve.serving + further)
         elif free.finding is Finding.OTHER_CAUSE:
@@ -101,3 +100,10 @@ class Counts:
         if self._other_causes >= OTHER_CAUSES_MAX:
             self._suspended_until, self._other_causes = now + SUSPENDED_S, 0
             self._reserve.counted_max = inf
+
+
+def _pause_after(finding: Finding) -> float:
+    if finding is Finding.NO_LIMIT:
+        return 0.0
+    # Each count that fills a limit can fail a send, and a few of these would page.
+    return VALID_S if finding in (Finding.LIMIT, Finding.TOO_SLOW) else RETRY_S

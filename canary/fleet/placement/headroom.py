@@ -19,6 +19,7 @@ from typing import NoReturn
 
 import trio
 
+from canary.config import Heartbeats
 from canary.events import Acked, Attached, Discovered, Fact, Kind
 from canary.events.fleet_memory import ConnectionLimit
 from canary.fleet.client import Client
@@ -68,8 +69,7 @@ START_S = 10.0
 """Refusals so soon after the start may come from the connections of the planned canaries."""
 
 RESTART_S = 30.0
-"""After a drop that no new session explains, a restart explains failures for this long, or until the
-reserve grows."""
+"""After a drop that suggests a restart, that explains failures for this long, or until the reserve grows."""
 
 FIRST_PAUSE_S, PAUSE_MAX_S = 3600.0, 86400.0
 """The time until a limit is tried again. It doubles with each attempt."""
@@ -84,6 +84,11 @@ class _Test:
     """The limit if they stop."""
     quiet_s: float
     reason: str
+    is_for_evictions: bool
+
+    def concerns(self, failure: Failure) -> bool:
+        """Return whether it can refute the test. A deploy ends sessions too, but with another error."""
+        return not self.is_for_evictions or failure.reason == self.reason
 
 
 class Headroom:
@@ -97,7 +102,7 @@ class Headroom:
     def __init__(
         self,
         reserve: Reserve,
-        period_s: float,
+        timing: Heartbeats,
         limits: dict[str, ConnectionLimit],
         needs: Needs,
         wall: Callable[[], float],
@@ -106,17 +111,19 @@ class Headroom:
     ) -> None:
         self._reserve, self._limits, self._needs = reserve, limits, needs
         self._wall, self._say, self._is_check = wall, say, is_check
-        self._quiet_s = max(QUIET_MIN_S, QUIET_PERIODS * period_s)
+        self._quiet_s = max(QUIET_MIN_S, QUIET_PERIODS * timing.period_s)
         self._harmless = self._added = 0
         """How many reserve canaries have served without failures, and how many serve now."""
         self._quiet_from = self._grown_at = self._restart_at = -inf
+        self._restart_error = ""
         self._began_at = trio.current_time()
         self._unexplained_at = -inf
         """The latest failed send that no added connection explains."""
         self.signs = LimitSigns(reserve.planned)
         self._failures: list[Failure] = []
         self._refusals = Refusals()
-        self._counts = Counts(reserve, self.signs, self._quiet_s, is_enabled=not is_check)
+        may_count = timing.extra_traffic and not is_check
+        self._counts = Counts(reserve, self.signs, self._quiet_s, may_count)
         self._held_until = self._unpaid_at = -inf
         self._lockout: Lockout | None = None
         self._test: _Test | None = None
@@ -166,9 +173,17 @@ class Headroom:
         return REACTION_S if self._test else 0.0
 
     @property
-    def slows_candidates(self) -> bool:
-        """True during a test. In quick succession, they could keep the last connection from all sends."""
-        return self._test is not None and not self._is_check
+    def may_starve_others(self) -> bool:
+        """Whether candidates in quick succession could keep the last connection from another agent's sends.
+
+        This agent learns of such a refused send only from an accepted one.
+        """
+        has_remote_senders = any(client.has_remote_senders for client in self._reserve.planned)
+        return has_remote_senders and self._is_in_doubt and not self._is_check
+
+    @property
+    def _is_in_doubt(self) -> bool:
+        return self._test is not None or self._added > self._harmless
 
     @property
     def excuses_refusal(self) -> bool:
@@ -220,8 +235,8 @@ class Headroom:
             self._sessions_wanted = max(self._sessions_wanted, 1)
         if failure is None or (self._test and fact.at < self._test.began_at + REACTION_S):
             return
-        if failure.sign is Sign.DROPPED:
-            self._restart_at = fact.at
+        if failure.suggests_restart:
+            self._restart_at, self._restart_error = fact.at, failure.reason
         self._refusals.add(client, failure)
         self._counts.note_failure(failure, is_warning=failure.is_rate_limit)
         if failure.sign is not Sign.NOT_SENT:
@@ -235,15 +250,16 @@ class Headroom:
             self._unexplained_at = fact.at
             self._failures = [one for one in self._failures if one.sign is not Sign.NOT_SENT]
         elif failure.sign is Sign.DISPLACED:  # a rolling deploy ends the oldest session only by chance
-            self._failures = [one for one in self._failures if not one.is_eviction]
+            self._failures = [one for one in self._failures if one.reason != failure.reason]
         self._wake.set()
 
     def _may_be_own(self, failure: Failure) -> bool:
         """Return whether a failure counts towards a test, or against the limit during one."""
-        is_in_doubt = self._test is not None or self._added > self._harmless
+        if self._test is not None and not self._test.concerns(failure):
+            return False
         if failure.sign is not Sign.NOT_SENT:
-            return is_in_doubt or failure.is_eviction
-        if is_in_doubt and not self._needs.open_kinds(self._reserve.shard) & OF_SENDS:
+            return self._is_in_doubt or failure.is_eviction
+        if self._is_in_doubt and not self._needs.open_kinds(self._reserve.shard) & OF_SENDS:
             return True
         # With one connection left, sends fail only while a second session has it.
         return self.signs.has_second_session and failure.at > self._unexplained_at + UNEXPLAINED_S
@@ -254,8 +270,7 @@ class Headroom:
             self._sessions_wanted, self._restart_at = 1, -inf
         self._added = self._reserve.serving
 
-    async def run(self, budget: Budget) -> NoReturn:
-        may_count = bool(budget.sizes[Extra.RENEWAL])
+    async def run(self) -> NoReturn:
         while True:
             with trio.move_on_after(STEP_S):
                 await self._wake.wait()
@@ -269,23 +284,39 @@ class Headroom:
             elif self._overlap_error is not None:
                 await self._test_latest(self._overlap_error)
             elif now < self._restart_at + RESTART_S:
-                self._failures, self._sessions_wanted, self._refusals = [], 0, Refusals()
-                self._counts.forget_failures()
+                await self._allow_for_restart()
             elif self._suggests_limit():
-                await self._test_latest(self._failures[0].reason)
+                await self._test_failures()
             elif self._may_be_full and not self._added and self._refusals.attempts >= FAILURES:
                 self._wait_for_others(now)
-            elif self._may_be_full and self._added and self._refusals.are_everywhere:
+            elif self._needs_room:
                 await self._make_room(self._refusals.include_sends)
-            elif may_count and self._may_be_nearly_full(now):
+            elif self._may_be_nearly_full(now):
                 await self._count()
             elif now >= self._quiet_from + self._quiet_s or self._ends_doubt_early(now):
                 self._harmless = max(self._harmless, self._added)
                 self._failures, self._sessions_wanted = [], 0
             if self._may_grow(now):
                 self._let_grow(now)
-                if may_count and self._counts.is_due_for_growth(now):
+                if self._counts.is_due_for_growth(now):
                     await self._count()
+
+    @property
+    def _needs_room(self) -> bool:
+        return self._may_be_full and self._added > 0 and self._refusals.are_everywhere
+
+    async def _allow_for_restart(self) -> None:
+        """Forget all but what a restart cannot explain: evictions, and refused sends on several nodes."""
+        evictions = (one for one in self._failures if one.is_eviction)
+        self._failures = [one for one in evictions if one.reason != self._restart_error]
+        self._sessions_wanted = 0
+        self._counts.forget_failures()
+        if not self._refusals.include_a_send:
+            self._refusals = Refusals()
+        if self._suggests_limit():
+            await self._test_failures()
+        elif self._needs_room and self._refusals.include_sends:
+            await self._make_room(explains_sends=True)
 
     def _may_be_nearly_full(self, now: float) -> bool:
         """Return True if no node explains some recent failures, and a session has opened since."""
@@ -307,7 +338,8 @@ class Headroom:
         refused = [one for one in self._failures if one.sign is Sign.NO_SESSION]
         is_limited = sum(one.is_rate_limit for one in refused) >= RATE_LIMITED
         are_enough = len(self._failures) == FAILURES or is_limited or (self._is_check and bool(refused))
-        do_all_fit = all(one.fits_limit for one in self._failures)
+        eviction_errors = {one.reason for one in self._failures if one.is_eviction}
+        do_all_fit = all(one.fits_limit for one in self._failures) and len(eviction_errors) <= 1
         return self._added > 0 and are_enough and do_all_fit and not self.signs.are_confined(self._failures)
 
     def _is_due(self, lockout: Lockout) -> bool:
@@ -341,25 +373,29 @@ class Headroom:
             # The candidates of another agent may keep taking the last connection. The sends would page first.
             await self._make_room(explains_sends=True)
 
-    async def _test_latest(self, reason: str, free: int = 0) -> None:
+    async def _test_failures(self) -> None:
+        are_evictions = all(one.is_eviction for one in self._failures)
+        await self._test_latest(self._failures[0].reason, is_for_evictions=are_evictions)
+
+    async def _test_latest(self, reason: str, free: int = 0, is_for_evictions: bool = False) -> None:
         added_max = max(self._added + free - SPARE_CONNECTIONS, 0)
         quiet_s = CURED_S if free or self.is_tight else self._quiet_s
-        self._begin_test(added_max, quiet_s, reason)
+        self._begin_test(added_max, quiet_s, reason, is_for_evictions)
         # The reserve may have grown far beyond the limit before the first call met it.
         await self._reserve.give_back(min(added_max, self._harmless), self._needs.witnesses())
 
     async def _test_all(self, lockout: Lockout) -> None:
         lockout.is_tested = True
-        self._begin_test(0, CURED_S, lockout.failures[-1].reason)
+        self._begin_test(0, CURED_S, lockout.failures[-1].reason, is_for_evictions=False)
         # A canary that is refused frees no connection, and its node may be down.
         detached = [one.canary.name for one in self._reserve.clients if lockout.is_refusing and not one.node]
         await self._reserve.give_back(0, {*lockout.witnesses, *detached})
 
-    def _begin_test(self, added_max: int, quiet_s: float, reason: str) -> None:
+    def _begin_test(self, added_max: int, quiet_s: float, reason: str, is_for_evictions: bool) -> None:
         now = trio.current_time()
         self._refusals.are_handled = True
         self._overlap_error = None
-        self._test = _Test(now, self._added, added_max, quiet_s, reason)
+        self._test = _Test(now, self._added, added_max, quiet_s, reason, is_for_evictions)
         self._failures, self._sessions_wanted, self._quiet_from = [], TEST_SESSIONS, now
 
     def _judge_test(self, test: _Test, now: float) -> None:

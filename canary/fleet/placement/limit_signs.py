@@ -35,7 +35,7 @@ class Sign(Enum):
     DISPLACED = auto()
     """A session has ended at once, or as another one opened."""
     DROPPED = auto()
-    """Any other end of a session. A restart is its likely cause."""
+    """Any other end of a session."""
     NOT_SENT = auto()
 
 
@@ -47,10 +47,19 @@ class Failure(NamedTuple):
     reason: str
     code: ErrorCode | None = None
     is_slow: bool = False
-    is_eviction: bool = False
-    """Only the oldest session was displaced."""
+    is_oldest: bool = False
+    """The session that has ended was the oldest one, and most others are open."""
     fits_limit: bool = True
     """False if the session that has ended was neither new nor the oldest one."""
+
+    @property
+    def is_eviction(self) -> bool:
+        return self.sign is Sign.DISPLACED and self.is_oldest
+
+    @property
+    def suggests_restart(self) -> bool:
+        """The oldest session may instead have been evicted by a session of another agent."""
+        return self.sign is Sign.DROPPED and not self.is_oldest
 
     @property
     def is_rate_limit(self) -> bool:
@@ -107,8 +116,8 @@ class LimitSigns:
             case Detached(bug=False):
                 is_new = fact.at < client.opened_at + ORDERLY_MIN_S
                 drop = Failure(self._note_drop(fact, is_new), fact.at, node, build, fact.reason)
-                is_eviction = drop.sign is Sign.DISPLACED and self._is_oldest_of_many(client)
-                return drop._replace(is_eviction=is_eviction, fits_limit=is_eviction or is_new)
+                drop = drop._replace(is_oldest=self._is_oldest_of_many(client))
+                return drop._replace(fits_limit=drop.is_eviction or is_new)
         return None
 
     def _note_drop(self, drop: Detached, is_new: bool) -> Sign:

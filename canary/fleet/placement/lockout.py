@@ -43,6 +43,10 @@ class Refusals:
         self._limited_senders.clear()
 
     @property
+    def include_a_send(self) -> bool:
+        return bool(self._sending_nodes)
+
+    @property
     def exist(self) -> bool:
         return bool(self.attempts or self._sending_nodes)
 

@@ -25,6 +25,9 @@ UNNOTICED_S = 10.0
 HURRIED_STEP_S = 0.05
 """The pause between two candidates at the start, and in a spot check."""
 
+GAP_FACTOR = 3
+"""Near a possible connection limit, the pause after a candidate is so many times the time that it took."""
+
 SECOND_SESSIONS_MAX = 2
 """While an agent spreads its canaries over the nodes, so many may have two sessions at the same time."""
 
@@ -38,7 +41,7 @@ class Placement:
         self._signs = LimitSigns(planned=()) if headroom is None else headroom.signs
         self._overlaps = Overlaps(occupancy.clients, headroom)
         self._candidate: Candidate | None = None
-        self._paused_until = -inf
+        self._opened_at = self._paused_until = self._gap_until = -inf
 
     def observe(self, client: Client, fact: Fact) -> Fact:
         if type(fact) is Tried and fact.error and not fact.excused:
@@ -92,6 +95,7 @@ class Placement:
         occupancy, candidate = self.occupancy, self._candidate
         if candidate is not None and candidate.client is client and not candidate.is_answered:
             candidate.is_answered = True
+            self._leave_gap()
             is_wanted = candidate.wants(node) if is_named(node) else client.is_serving
             if is_wanted:
                 self._searches.note_met(candidate.goal)
@@ -167,7 +171,7 @@ class Placement:
     def hurry(self, now: float, goals: Collection[Goal]) -> bool:
         """Open a candidate for one of `goals` without pause or budget. Return False if none is left to do."""
         if not self._is_ready(now):
-            return self._candidate is not None or self.doubts_room()
+            return self._candidate is not None or now < self._gap_until or self.doubts_room()
         self.occupancy.report_vacancies()
         wanted = (one for one in self._searches.candidates(now) if one.goal in goals)
         candidates = [one for one in wanted if self._searches.is_promising(one.goal, now)]
@@ -189,10 +193,14 @@ class Placement:
             if not self._candidate.is_answered:
                 self._searches.note_failure(self._candidate.client, now)
                 self._paused_until = now + self._pause_s(self._candidate.client, now)
-            elif self._headroom is not None and self._headroom.slows_candidates:
-                self._paused_until = now + STEP_S
             self._candidate = None
-        return self._candidate is None and now >= self._paused_until
+        return self._candidate is None and now >= max(self._paused_until, self._gap_until)
+
+    def _leave_gap(self) -> None:
+        """Delay the next candidate, so that most sends of another agent find a connection."""
+        if self._headroom is not None and self._headroom.may_starve_others:
+            now = trio.current_time()
+            self._gap_until = now + min(GAP_FACTOR * (now - self._opened_at), STEP_S)
 
     def _pause_s(self, client: Client, now: float) -> float:
         """Return the pause after a candidate that has failed."""
@@ -212,7 +220,7 @@ class Placement:
         begin = client.enlist if isinstance(client, ReserveClient) and client.is_idle else client.renew_early
         if not begin(pay):
             return False
-        self._candidate = candidate
+        self._candidate, self._opened_at = candidate, now
         self._searches.note_opening(candidate, now)
         return True
 

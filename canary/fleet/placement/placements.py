@@ -96,8 +96,8 @@ class Placements:
 
     async def start(self, nursery: trio.Nursery, budgets: Mapping[str, Budget], random: Random) -> None:
         """Spread the canaries over the nodes, and go on in a task of `nursery`."""
-        for shard, headroom in self._headrooms.items():
-            nursery.start_soon(keep_running, PART, headroom.run, budgets[shard])
+        for headroom in self._headrooms.values():
+            nursery.start_soon(keep_running, PART, headroom.run)
         with isolated(PART):
             await self._spread()
             if self._is_check:

@@ -26,8 +26,9 @@ from canary.fleet.sender import OWN_MATTERS
 TRIES = 6
 """A canary is refused if so many attempts fail. Fewer could be those of faulty nodes."""
 
-PAUSE_S = 0.05
-"""The pause before each attempt, in which a proxy can release the connection of the last one."""
+PAUSE_S = 0.01
+"""The pause before each attempt, in which a proxy can release the connection of the last one. It is short,
+because sends fail while the count fills the limit."""
 
 COUNT_MAX_S = 10.0
 """After this time, a count begins no further attempt."""
