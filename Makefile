@@ -13,7 +13,7 @@ marked = -m "($(1))$(if $(MARKS), and ($(MARKS)))"
 # For the oldest supported Python, because some packages need a later 3.11 than that of Debian 12.
 COMPILE := $(BIN)/uv pip compile -q --generate-hashes --no-header --no-emit-index-url --python-version 3.11.0
 
-.PHONY: help help-all test-heavy heavy-list sim-incidents ci demo demo-jaeger demo-socketio test golden long endurance lowest newest slow properties sim sim-agents sim-cases sim-cut-off sim-week mutants check style types e2e e2e-shared e2e-quiet servers servers-alone nights catalogue catalogue-short sdk slow-and-sdk bench bench-short certify nats-server tools tools-e2e tools-servers tools-long docs pictures reference jaeger wheel image release lock clean
+.PHONY: help help-all test-heavy heavy-list sim-incidents ci demo demo-jaeger demo-socketio test golden long endurance lowest newest slow properties sim sim-agents sim-cases sim-cut-off sim-limits sim-week mutants check style types e2e e2e-shared e2e-quiet servers servers-alone nights catalogue catalogue-short sdk slow-and-sdk bench bench-short certify nats-server tools tools-e2e tools-servers tools-long docs pictures reference jaeger wheel image release lock clean
 
 FIRST_TARGETS := demo demo-jaeger test check test-heavy golden reference docs ci long clean help-all
 described = grep -E "^$(1):.*\#\#" Makefile | sed 's/:.*\#\#/\t/' | expand -t 17
@@ -103,6 +103,9 @@ sim-cases: .venv/ready ## simulate whole agents in the cases that are written as
 
 sim-cut-off: .venv/ready ## simulate a node that is cut off behind a load balancer, with 200 seeds; SEEDS=n sets their number
 	@$(BIN)/python -m tests.simulation.whole --cut-off $(or $(SEEDS),200)
+
+sim-limits: .venv/ready ## simulate agents that share a connection limit, with 500 seeds; SEEDS=n sets their number
+	@$(BIN)/python -m tests.simulation.whole --limits $(or $(SEEDS),500)
 
 sim-incidents: .venv/ready ## count the wrong alerts in 300 generated incidents; SEEDS=n sets their number, SEED=n shows one
 	@$(BIN)/python -m tests.simulation.incidents $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),300))

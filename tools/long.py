@@ -48,6 +48,7 @@ PARTS = {
     "lowest": Part("cluster"),
     "endurance": Part("e2e"),
     "sim-cut-off": Part("simulation"),
+    "sim-limits": Part("simulation"),
     "newest": Part(ALONE),
     "catalogue": Part(ALONE),
     "e2e-quiet": Part(ALONE, "long"),

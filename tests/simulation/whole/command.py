@@ -16,6 +16,7 @@ from time import monotonic, process_time
 from canary.events import Change
 from tests.simulation.command import counted
 from tests.simulation.whole.blindness import blindness_true
+from tests.simulation.whole.connection_limits import draw_limited, limited_failures
 from tests.simulation.whole.deploys import draw_deploy
 from tests.simulation.whole.messages import messages_true
 from tests.simulation.whole.one_address import draw_one_address, one_address_failures, work_and_cut_off
@@ -31,6 +32,8 @@ CUT_OFF_FROM = 2_000_001
 """Those from this one on play `one_address.py`. `--seeds` adds one of them for every twenty others."""
 DEPLOYS_FROM = 3_000_001
 """Those from this one on play `deploys.py`. `--seeds` adds one of them for every ten others."""
+LIMITS_FROM = 4_000_001
+"""Those from this one on play `connection_limits.py`. `--seeds` adds one of them for every four others."""
 
 
 @dataclass(frozen=True)
@@ -53,8 +56,13 @@ class Report:
 def play(seed: int, tells_story: bool = False) -> Report:
     gc.set_threshold(100_000, 50, 100)
     began_s = process_time()
-    if seed >= DEPLOYS_FROM:
-        deploy = draw_deploy(seed)
+    drawn: object = None
+    if seed >= LIMITS_FROM:
+        limited = drawn = draw_limited(seed)
+        with simulated(limited.options, limited.play) as run:
+            failed = limited_failures(run)
+    elif seed >= DEPLOYS_FROM:
+        deploy = drawn = draw_deploy(seed)
         with simulated(deploy.options, deploy.play) as run:
             failed = list(deploy.failures(run))
     elif seed >= CUT_OFF_FROM:
@@ -67,7 +75,7 @@ def play(seed: int, tells_story: bool = False) -> Report:
         with simulated(with_further_nodes(draw_with_chat(seed))) as run:
             failed = [*failures(run), *messages_true(run), *blindness_true(run), *script_true(run)]
     if tells_story:
-        print(draw_deploy(seed) if seed >= DEPLOYS_FROM else run.options)
+        print(drawn or run.options)
         for at, text in sorted(story(run), key=lambda entry: entry[0]):
             print(f"{at:7.1f} {text}")
     disruptions = Counter(disruption.kind for disruption in run.disruptions)
@@ -145,6 +153,7 @@ def main() -> int:
     which = parser.add_mutually_exclusive_group(required=True)
     which.add_argument("--seeds", type=int, help="play the seeds from 1 to this")
     which.add_argument("--cut-off", type=int, help="play so many seeds in which a node is cut off")
+    which.add_argument("--limits", type=int, help="play so many seeds in which the chat limits connections")
     which.add_argument("--seconds", type=float, help="play the seeds from 1 on, for so long")
     which.add_argument("--seed", type=int, help="play this seed, and print what happens")
     which.add_argument(
@@ -157,10 +166,13 @@ def main() -> int:
         return print_reports([play(chosen.seed, tells_story=True)])
     if chosen.cut_off is not None:
         return print_reports(play_all(range(CUT_OFF_FROM, CUT_OFF_FROM + chosen.cut_off)))
+    if chosen.limits is not None:
+        return print_reports(play_all(range(LIMITS_FROM, LIMITS_FROM + chosen.limits)))
     if chosen.seeds is not None:
         scheduled = range(SCHEDULED_FROM, SCHEDULED_FROM + chosen.seeds // 10)
         cut_off = range(CUT_OFF_FROM, CUT_OFF_FROM + chosen.seeds // 20)
         deploys = range(DEPLOYS_FROM, DEPLOYS_FROM + chosen.seeds // 10)
-        return print_reports(play_all([*cut_off, *deploys, *scheduled, *range(1, chosen.seeds + 1)]))
+        limits = range(LIMITS_FROM, LIMITS_FROM + chosen.seeds // 4)
+        return print_reports(play_all([*cut_off, *deploys, *scheduled, *limits, *range(1, chosen.seeds + 1)]))
     ends_at = monotonic() + chosen.seconds
     return print_reports(play_all(takewhile(lambda _: monotonic() < ends_at, count(1))))

@@ -1,0 +1,88 @@
+"""Agents that start one after the other, and share a connection limit that their added clients can fill.
+
+The chat is healthy, and has one piece of routine work. So no alert may be sent.
+"""
+
+from dataclasses import dataclass, replace
+from random import Random
+
+import trio
+
+from tests.simulation.whole import operations
+from tests.simulation.whole.deployment import ChatShape
+from tests.simulation.whole.play import Options, Run
+from tests.simulation.whole.scripts import options
+
+MEMBERS, OUTSIDERS = 3, 3
+"""The planned clients. Only the first agent has outsiders."""
+
+ANSWERS = {
+    "503 to all calls": ("address_max", {}),
+    "503 to sessions": ("address_max", {"calls_need_connection": False}),
+    "429 to all calls": ("address_max", {"answers_429": True}),
+    "429 to sessions": ("address_max", {"answers_429": True, "calls_need_connection": False}),
+    "eviction": ("account_max", {}),
+}
+"""How a full limit reacts: the field of `Limiter` that holds it, and the values of the others."""
+
+WORK = ("none", "agent reloaded", "agent restarted", "rolling restart", "scale-up")
+
+
+@dataclass(frozen=True)
+class Limited:
+    options: Options
+    answer: str
+    connections: int
+    starts_apart_s: float
+    work: str
+    watched_s: float
+    """The time after the work. Failures that are rare take minutes to add up to an alert."""
+
+    async def play(self, run: Run) -> None:
+        field, others = ANSWERS[self.answer]
+        vars(run.site.stage.world.limiters["s0"]).update(others, **{field: self.connections})
+        for host in run.hosts:
+            run.site.nursery.start_soon(host.run)
+            await trio.sleep(self.starts_apart_s)
+        await self._work(run, run.site.stage.random)
+        await trio.sleep(self.watched_s)
+
+    async def _work(self, run: Run, random: Random) -> None:
+        host = random.choice(run.hosts)
+        match self.work:
+            case "agent reloaded":
+                host.reload()
+            case "agent restarted":
+                host.stop()
+                await host.wait_ended()
+                await trio.sleep(random.uniform(1, 10))
+                run.site.nursery.start_soon(host.run)
+            case "rolling restart":
+                await operations.restart_in_turn(run, random.choice([1.0, 5.0]), random.choice([1.0, 10.0]))
+            case "scale-up":
+                for _ in range(random.randint(1, 4)):
+                    operations.add_node(run)
+
+
+def draw_limited(seed: int) -> Limited:
+    random = Random(f"connection limit {seed}")
+    agents, nodes = random.choice([1, 2, 2, 2, 2, 3]), random.choice([3, 4, 5, 5, 8])
+    policy = random.choice(["round robin", "least connections", "random"])
+    chat = ChatShape("balancer", policy=policy, others=20, keys=("min_nodes = 3",))
+    chosen = options(seed=seed, agents=agents, nodes=nodes, chat=chat, speedup=1, is_scheduled=True)
+    # The manual asks for one more connection for each agent, and one for a send.
+    fewest = agents * MEMBERS + OUTSIDERS + agents + 1
+    return Limited(
+        options=replace(chosen, period_s=2.0, renew_s=180.0),
+        answer=random.choice([*ANSWERS, "503 to all calls", "503 to all calls", "429 to all calls"]),
+        connections=fewest + random.randint(0, nodes - MEMBERS + 1),
+        starts_apart_s=round(random.uniform(5, 90), 1),
+        work=random.choice(WORK),
+        watched_s=random.choice([45.0, 240.0]),
+    )
+
+
+def limited_failures(run: Run) -> list[str]:
+    messages = (one for one in run.site.internet.alerts if one.destination == "hook")
+    alerts = [f"an alert at {one.at:.0f} s: {one.text}" for one in messages]
+    return [*alerts, *(f"an agent ended {crash}" for host in run.hosts for crash in host.crashes)]
