@@ -4,6 +4,7 @@ from dataclasses import replace
 from random import Random
 
 import pytest
+import trio
 from msgspec import structs
 
 from canary.backoff import names_rate_limit
@@ -28,10 +29,12 @@ from canary.fleet.client import Client
 from canary.fleet.extra.questions import Questions
 from canary.fleet.extra.traffic import ExtraTraffic
 from canary.functions import FUNCTIONS
+from canary.judge.batches import Deliveries, Expected
 from canary.judge.extra_budget import Budget, Extra
 from canary.outputs.briefing import briefing
 from canary.plan import Plan, make_plan
-from tests.outputs.records import alarm, incident
+from tests.outputs.records import alarm, deliveries, heartbeat, incident, settled
+from tests.support import plan_configs
 from tests.support.simulated import one_shard
 
 SHARD, CANARY = "us-east", "us-east-at-us-east-1"
@@ -79,6 +82,20 @@ def test_timeouts_and_rate_limits_stop_extra_traffic_and_it_returns_slowly(event
     traffic.handlers(event)
     shares = [spent(traffic.budgets[SHARD], Extra.RENEWAL, now) for now in (0, 30)]
     assert shares == pytest.approx([at_once, after_30_s], abs=0.01)
+
+
+@pytest.mark.parametrize(("region", "is_paused"), [("east", True), ("west", False)])
+async def test_a_late_answer_to_a_send_shows_a_slow_chat_only_to_the_agent_that_sent(region, is_paused):
+    plan = plan_configs.plan(plan_configs.TWO, region)
+    traffic = ExtraTraffic(plan, [Client(one, None, None, None, Random(1), 180) for one in plan.canaries])
+    sender = next(one.name for one in plan_configs.plan(plan_configs.TWO, "east").canaries if one.sends)
+    now = trio.current_time()
+    for answer_s in (0.01, 2.0):
+        sent = structs.replace(heartbeat(due_at=now), sender=sender, shard="east")
+        arrivals = deliveries(sent, settled(sent)).arrivals
+        traffic.handlers(Expected(sent, now, arrivals.routes, arrivals.labels))
+        traffic.handlers(Deliveries(arrivals, range(1), now + answer_s))
+    assert traffic.budgets["east"].spend(Extra.RENEWAL, trio.current_time()) != is_paused
 
 
 def test_one_key_switches_all_extra_traffic_off():

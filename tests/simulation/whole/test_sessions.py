@@ -9,6 +9,7 @@ import trio
 
 from tests.simulation.tolerances import LEAVE_S
 from tests.simulation.whole import promises
+from tests.simulation.whole.connection_limits import draw_limited, limited_failures
 from tests.simulation.whole.deployment import ChatShape, Sending
 from tests.simulation.whole.one_address import limit_lines
 from tests.simulation.whole.operations import add_node, cut_off, drain, replace_node, restart_in_turn
@@ -250,17 +251,33 @@ def test_two_agents_whose_planned_clients_leave_two_connections_page_only_for_a_
 
 
 @pytest.mark.long
-def test_the_renewals_after_a_refusal_fit_into_the_spare_connections():
+@pytest.mark.parametrize(
+    ("seed", "nodes", "connections"),
+    [
+        pytest.param(500, 8, 18, id="renewals after a refusal"),
+        pytest.param(3045, 5, 12, id="test of a limit"),
+    ],
+)
+def test_the_connections_that_an_agent_tries_leave_room_for_the_sends_of_another(seed, nodes, connections):
     async def script(run: Run) -> None:
-        run.site.stage.world.limiters["s0"].address_max = 18
+        run.site.stage.world.limiters["s0"].address_max = connections
         for host in run.hosts:
             run.site.nursery.start_soon(host.run)
             await trio.sleep(80)
         await trio.sleep(120)
 
-    chosen = balanced(seed=500, agents=2, nodes=8, period_s=2.0, poll_s=2.0, is_scheduled=True)
+    chosen = balanced(seed=seed, agents=2, nodes=nodes, period_s=2.0, poll_s=2.0, is_scheduled=True)
     with simulated(chosen, script) as run:
         assert run.site.internet.alerts == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [428, 650, 691])
+def test_a_rolling_restart_at_a_shared_limit_causes_no_alert(seed):
+    limited = draw_limited(seed)
+    assert limited.work == "rolling restart"
+    with simulated(limited.options, limited.play) as run:
+        assert limited_failures(run) == []
 
 
 @pytest.mark.long
