@@ -14,7 +14,7 @@ from math import inf
 import trio
 
 from canary.fleet.placement.limit_signs import FAILURES, Failure, LimitSigns, Sign
-from canary.fleet.placement.spare import COUNT_MAX_S, Finding, FreeConnections, count_free
+from canary.fleet.placement.spare import Finding, FreeConnections, count_free
 from canary.fleet.reserve import Reserve
 
 SPARE_CONNECTIONS = 4
@@ -25,6 +25,9 @@ VALID_S = 30.0
 
 RETRY_S = 5.0
 """The pause after a count that has neither found nor excluded a limit."""
+
+RECENT_S = 10.0
+"""Sends that have failed within this time may still lead to a page."""
 
 OTHER_CAUSES_MAX, SUSPENDED_S = 3, 600.0
 """If so many counts end by another cause, such as a rate limit, the reserve needs no count for this long."""
@@ -76,7 +79,7 @@ class Counts:
 
     def do_sends_fail_widely(self, now: float) -> bool:
         """Return True if sends have just failed, and no node explains that."""
-        sends = [one for one in self._failures if one.sign is Sign.NOT_SENT and one.at >= now - COUNT_MAX_S]
+        sends = [one for one in self._failures if one.sign is Sign.NOT_SENT and one.at >= now - RECENT_S]
         return bool(sends) and not self._signs.are_confined(sends)
 
     async def count(self) -> FreeConnections:

@@ -306,7 +306,10 @@ class Headroom:
         return self._may_be_full and self._added > 0 and self._refusals.are_everywhere
 
     async def _allow_for_restart(self) -> None:
-        """Forget all but what a restart cannot explain: evictions, and refused sends on several nodes."""
+        """Forget the failures that a restart explains, and react to the others.
+
+        It explains neither evictions with another error, nor sends that are refused on several nodes.
+        """
         evictions = (one for one in self._failures if one.is_eviction)
         self._failures = [one for one in evictions if one.reason != self._restart_error]
         self._sessions_wanted = 0
