@@ -334,6 +334,22 @@ def test_a_frozen_node_stays_named_when_only_new_connections_still_fail():
 
 
 @pytest.mark.parametrize(
+    ("lost", "where"),
+    [
+        (("n2", "n3"), "Where: n2 and n3 dropped their connections at "),
+        (("n3",), "Where: at n3."),
+        (("n1", "n2"), "Where: at n3."),
+    ],
+)
+def test_one_of_several_lost_nodes_is_not_blamed_alone(lost, where):
+    at_n3 = Scope((Rule(((("receiver.node", "n3"),),), Rate(2, 2)),), Rate(0, 18))
+    results = {"lost_nodes": tuple(LostNode(name, ONSET + 6, is_silent=False) for name in lost)}
+    row = failing(Kind.DETACHED, 2, 7, ErrorCode(ErrorClass.TIMEOUT), RowAlarm.OWN)
+    record = measured(Kind.DETACHED, at_n3, row, builds="1-1", results=results, topology=BALANCED)
+    assert briefing(record).where.startswith(where)
+
+
+@pytest.mark.parametrize(
     ("node", "action"), [(CommonNode("n3", False, False), Action.TAKE_OUT), (None, Action.READ_LOGS)]
 )
 def test_a_node_is_taken_out_only_while_the_latest_failed_attempts_are_all_there(node, action):

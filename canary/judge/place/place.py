@@ -161,12 +161,13 @@ def _delivery_place(incident: Incident) -> Place:
     rows = stated_rows(incident)
     place = scope_place(incident.scope, incident.kind, incident.topology, rows, incident.pattern)
     down = () if incident.down_shards else tuple(incident.down_nodes)
-    lost = _lost_nodes(incident, rows) if not place.nodes and incident.topology.is_balanced else ()
+    lost = _lost_nodes(incident, rows, place.nodes) if incident.topology.is_balanced else ()
     if is_on_a_link(incident.scope) or not (down or lost):
         return place
     # Lost sessions explain failures everywhere, and those of single clients.
     paths = (one for one in place.paths if not (one.is_of_some_clients or one.is_everywhere))
-    paths = (one for one in paths if not one.nodes or set(one.nodes) - set(down))
+    gone = {*down, *(node.name for node in lost)}
+    paths = (one for one in paths if not one.nodes or set(one.nodes) - gone)
     further = tuple(replace(one, at_nodes=tuple(sorted({*one.at_nodes} - {*down}))) for one in paths)
     codes = (row.code for row in rows if row.activity is Activity.CONNECT and row.code)
     refuses = any(code.error_class is ErrorClass.LOGIN for code in codes)
@@ -174,7 +175,8 @@ def _delivery_place(incident: Incident) -> Place:
     return replace(place, working=_working_nodes(incident, rows, place))
 
 
-def _lost_nodes(incident: Incident, rows: Sequence[ResultRow]) -> tuple[LostNode, ...]:
+def _lost_nodes(incident: Incident, rows: Sequence[ResultRow], blamed: Sequence[str]) -> tuple[LostNode, ...]:
+    """Return the lost nodes if they explain more than the `blamed` ones, which the scope names."""
     # A dead node makes a part of the calls fail. It does not explain that messages are slow or missing.
     row = leading_row(rows)
     if incident.has_stopped or row is None or row.activity is Activity.RECEIVE or not row.failed:
@@ -184,7 +186,8 @@ def _lost_nodes(incident: Incident, rows: Sequence[ResultRow]) -> tuple[LostNode
     replaced_wall = incident.deploys[-1].wall if incident.deploys else 0.0
     lost = tuple(node for one in incident.measured for node in one.lost_nodes if node.wall > replaced_wall)
     are_all_lost = len(lost) > 1 and not any(results.connected_nodes for results in incident.measured)
-    return () if are_all_lost else lost
+    explain_more = {node.name for node in lost} > set(blamed)
+    return lost if explain_more and not are_all_lost else ()
 
 
 def _working_nodes(incident: Incident, rows: Sequence[ResultRow], place: Place) -> tuple[str, ...]:
