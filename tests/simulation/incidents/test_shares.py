@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
         ("login", "refused", "growing", 10),
         ("send", "timed out", "alone", 10),
         ("receive", "late", "alone", 10),
-        ("connect", "timed out", "alone", 11),  # with 10, chance sends 10 of 17 attempts to the node
+        ("connect", "timed out", "alone", 12),  # with 11, chance sends 10 of 17 attempts to the node
     ],
 )
 def test_a_fault_of_one_node_has_its_share_and_its_place(activity, how, course, seed):
