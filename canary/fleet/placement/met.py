@@ -25,7 +25,7 @@ class MetNodes:
 
     def __init__(self) -> None:
         self.sampled_at = -inf
-        """When a session last opened."""
+        """The latest session that could have reached any node."""
         self.has_repeated_name = False
         self.accept_sends = False
         """Whether the nodes that have sessions also accept heartbeats. Some chats have two tiers."""
@@ -41,7 +41,7 @@ class MetNodes:
     def note_session(self, node: str, at: float) -> None:
         is_known = node in self._of_sessions
         self.has_repeated_name |= is_known
-        self._repeats, self.sampled_at = self._repeats + 1 if is_known else 0, at
+        self._repeats = self._repeats + 1 if is_known else 0
         self._sessions += 1
         self._hinted_until.pop(node, None)
         put_bounded(self._of_sessions, node, None, NODES_MAX)

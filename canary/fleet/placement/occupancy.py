@@ -82,6 +82,8 @@ class Occupancy:
         if client in self.arrived_at:
             self.census.count(node, occupied)
         has_moved = self.pinning.note_session(client.canary.name, client.node, node)
+        if not self.pinning.is_stuck(client.canary.name):
+            self.met.sampled_at = now
         if not (self.met.are_false or self.pinning.is_repeating):
             for drained in self.drains.note_session(node, now, has_moved, occupied):
                 self.met.note_drain(drained)

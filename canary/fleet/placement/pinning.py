@@ -1,6 +1,6 @@
 """Finds out whether a load balancer keeps each account on one node, as Synapse advises for its workers."""
 
-from collections import deque
+from collections import Counter, deque
 
 from canary.events import CanaryName
 
@@ -16,18 +16,30 @@ class Pinning:
     def __init__(self) -> None:
         self.nodes: dict[CanaryName, str] = {}
         """The node that each canary has last reached, also with a declined session."""
+        self.was_pinned = False
+        """It stays True while a deploy moves the accounts."""
         self._moves = deque[bool](maxlen=RETURNS_KEPT)
         self._latest = deque[tuple[CanaryName, str]](maxlen=REPEATS)
+        self._in_a_row = Counter[CanaryName]()
+        """How many of each canary's latest sessions have reached its entry in `nodes`."""
 
     def note_session(self, canary: CanaryName, present_node: str, node: str) -> bool:
         """Record a new session on `node`, and return whether the canary was on another one before."""
         before = present_node or self.nodes.get(canary)
+        if self.nodes.get(canary) != node:
+            del self._in_a_row[canary]
+        self._in_a_row[canary] += 1
         self.nodes[canary] = node
         self._latest.append((canary, node))
         if before is None:
             return False
         self._moves.append(before != node)
+        self.was_pinned |= self.is_pinned
         return before != node
+
+    def is_stuck(self, canary: CanaryName) -> bool:
+        """Return whether this account keeps reaching one node, even if a deploy has just moved others."""
+        return self.was_pinned and self._in_a_row[canary] > RETURNS_MIN
 
     @property
     def is_pinned(self) -> bool:

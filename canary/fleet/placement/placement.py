@@ -158,7 +158,7 @@ class Placement:
     def _open_next(self, now: float, budget: Budget) -> None:
         for candidate in self._searches.candidates(now):
             pay = self._payment(candidate.goal, now, budget)
-            if self._searches.is_due(candidate.goal, now) and self._open(candidate, now, pay):
+            if self._searches.is_due(candidate, now) and self._open(candidate, now, pay):
                 return
 
     def _payment(self, goal: Goal, now: float, budget: Budget) -> Callable[[float], bool]:

@@ -100,25 +100,26 @@ class Searches:
     def note_renewal(self, client: Client) -> None:
         self._unrenewed.pop(client, None)
 
-    def is_due(self, goal: Goal, now: float) -> bool:
+    def is_due(self, candidate: Candidate, now: float) -> bool:
+        goal = candidate.goal
         if goal is Goal.EXPLORE and self._occupancy.census.has_enough is not None:
-            # Any new session could have met a new node.
             due_at = max(self._met.sampled_at, self._tried_at[goal]) + NODE_SEARCH_S
             return now >= due_at or self._occupancy.drains.is_in_doubt
         is_quick = goal in (Goal.ROOM, Goal.ACCOUNT, Goal.RENEW) or self._tries[goal] < self._quick_tries
-        if is_quick or self.seeks_stopped(goal, now) or self._replaces_exploring(goal):
+        if is_quick or self.seeks_stopped(goal, now) or self._replaces_exploring(candidate):
             return True
         return now >= self._tried_at[goal] + TURN_S
 
-    def _replaces_exploring(self, goal: Goal) -> bool:
-        """Return True if the sessions that test for a drain are better opened for this goal.
+    def _replaces_exploring(self, candidate: Candidate) -> bool:
+        """Return True if the sessions that test for a drain are better opened for this candidate's goal.
 
         Those for EXPLORE would reach a vacant node too, but could not stay there.
         """
-        occupancy = self._occupancy
+        occupancy, pinning = self._occupancy, self._occupancy.pinning
         tests_drain = self._keeps_exploring and occupancy.drains.is_in_doubt
-        may_cover_node = goal is Goal.SPREAD and bool(occupancy.vacant())
-        return tests_drain and may_cover_node and not occupancy.pinning.is_repeating
+        may_cover_node = candidate.goal is Goal.SPREAD and bool(occupancy.vacant())
+        is_stuck = pinning.is_repeating or pinning.is_stuck(candidate.client.canary.name)
+        return tests_drain and may_cover_node and not is_stuck
 
     def is_promising(self, goal: Goal, now: float) -> bool:
         """Return whether a goal is worth another candidate at the start, or in a spot check."""
@@ -204,9 +205,9 @@ class Searches:
                 yield Candidate(Goal.EXPLORE, client, partial(eq, client.node if is_old else None))
 
     def _idle_accounts(self) -> list[Client]:
-        """Return the idle canaries that have an account, if accounts are pinned to nodes."""
+        """Return the idle canaries that have an account, if the balancer has pinned accounts to nodes."""
         pinning = self._occupancy.pinning
-        idle = self._reserve.idle if self._reserve and pinning.is_pinned else []
+        idle = self._reserve.idle if self._reserve and pinning.was_pinned else []
         return [one for one in idle if one.canary.name in pinning.nodes]
 
     def _in_turn(self, clients: Sequence[Client]) -> deque[Client]:

@@ -11,6 +11,7 @@ from tests.simulation.tolerances import LEAVE_S
 from tests.simulation.whole import promises
 from tests.simulation.whole.connection_limits import draw_limited, limited_failures
 from tests.simulation.whole.deployment import ChatShape, Sending
+from tests.simulation.whole.deploys import draw_deploy
 from tests.simulation.whole.one_address import limit_lines
 from tests.simulation.whole.operations import add_node, cut_off, drain, replace_node, restart_in_turn
 from tests.simulation.whole.play import Options, Run, simulated
@@ -49,6 +50,15 @@ def test_a_deploy_that_waits_for_zero_connections_ends_in_the_stated_time(chosen
 
     with simulated(replace(chosen, period_s=10.0), script) as run:
         assert run.site.internet.alerts == promises.failures(run) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [3000006, 3000026])
+def test_a_drained_node_is_left_if_the_accounts_in_service_reach_few_nodes(seed):
+    deploy = draw_deploy(seed)
+    assert deploy.options.chat.policy == "by user"
+    with simulated(deploy.options, deploy.play) as run:
+        assert list(deploy.failures(run)) == []
 
 
 def test_a_drained_node_is_left_only_after_its_repair():
