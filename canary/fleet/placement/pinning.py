@@ -38,8 +38,9 @@ class Pinning:
         return before != node
 
     def is_stuck(self, canary: CanaryName) -> bool:
-        """Return whether this account keeps reaching one node, even if a deploy has just moved others."""
-        return self.was_pinned and self._in_a_row[canary] > RETURNS_MIN
+        """Return whether this account keeps reaching one of several nodes, even if a deploy moves others."""
+        has_other_nodes = len(set(self.nodes.values())) > 1
+        return self.was_pinned and has_other_nodes and self._in_a_row[canary] > RETURNS_MIN
 
     @property
     def is_pinned(self) -> bool:
