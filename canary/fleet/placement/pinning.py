@@ -17,7 +17,7 @@ class Pinning:
         self.nodes: dict[CanaryName, str] = {}
         """The node that each canary has last reached, also with a declined session."""
         self.was_pinned = False
-        """It stays True while a deploy moves the accounts."""
+        """Whether `is_pinned` has ever been True. A deploy moves accounts, but the balancer stays."""
         self._moves = deque[bool](maxlen=RETURNS_KEPT)
         self._latest = deque[tuple[CanaryName, str]](maxlen=REPEATS)
         self._in_a_row = Counter[CanaryName]()
