@@ -27,9 +27,9 @@ CHECK_TURN_S = 4.5
 MISSED = 1e-4
 """The share of faults that are found later than `search_s`."""
 
-DRAIN_DOUBT, DRAIN_CHANCE = 0.2, 1e-4
+DRAIN_DOUBT, DRAIN_SUSPICION, DRAIN_CHANCE = 0.2, 0.01, 1e-4
 """If an even balancer would miss a node for so long with the first chance, candidates follow without a pause.
-With the second, the node is drained."""
+With the second, the node is suspected. With the third, it can be drained."""
 
 QUICK_S = 2.5
 """The time between two such candidates if the budget is empty."""
@@ -101,8 +101,9 @@ def leave_s(config: Config, shard: Shard, nodes: int) -> float:
     if turns.leave_after_s:
         return turns.leave_after_s + quick_s + move_s
     doubting = sessions_to_rule_out(nodes - 1, DRAIN_DOUBT)
-    proving = sessions_to_rule_out(nodes - 1, DRAIN_CHANCE) - doubting
-    return doubting * slow_s + proving * quick_s + move_s
+    bypassing = sessions_to_rule_out(nodes - 1, DRAIN_SUSPICION) + nodes // 2
+    proving = max(sessions_to_rule_out(nodes - 1, DRAIN_CHANCE), bypassing + doubting)
+    return doubting * slow_s + (proving - doubting) * quick_s + move_s
 
 
 def _moving_canaries(shard: Shard) -> int:

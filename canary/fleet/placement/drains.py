@@ -1,15 +1,19 @@
 """Finds the nodes that a load balancer gives no new connections, from the nodes that new sessions reach.
 
-A balancer that prefers the least connections avoids all busy nodes, and a node that refuses sessions opens
-none. Neither is a drain. So a failed attempt restarts the count, and enough other nodes must be within reach.
+A node that refuses sessions opens none, so a failed attempt restarts the count. A balancer that prefers the
+least connections avoids all busy nodes, so enough other nodes must be within reach. On a quiet chat it sends
+all sessions to one node for a minute, and then to the next. So those nodes may be reached one after another.
+
+A node that sessions keep missing is first suspected. It is bypassed once they have reached enough other nodes
+since then. They must still miss it after that, because the old nodes return when an empty one has filled.
 """
 
-from collections.abc import Collection
-from typing import NamedTuple
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
 
 from canary.bounded import put_bounded
 from canary.config.document import NODES_MAX
-from canary.judge.turns import DRAIN_CHANCE, DRAIN_DOUBT, sessions_to_rule_out
+from canary.judge.turns import DRAIN_CHANCE, DRAIN_DOUBT, DRAIN_SUSPICION, sessions_to_rule_out
 
 AVOIDED_MIN_S = 30.0
 """No node is drained sooner. With least connections, a quick series of sessions meets the same few nodes."""
@@ -18,10 +22,15 @@ LAST_SEARCH_S = 60.0
 """With `leave_after`, a node is in doubt for the second half of that time, but no longer than this."""
 
 
-class _Reach(NamedTuple):
-    number: int
-    """That of the session, from 1."""
+@dataclass(slots=True)
+class _Reach:
+    """The latest session on a node, and what has followed it. Sessions are numbered from 1."""
+
     at: float
+    number: int
+    counted_from: int
+    suspected_in: int | None = None
+    bypassed_in: int | None = None
 
 
 class Drains:
@@ -34,27 +43,25 @@ class Drains:
         self.is_in_doubt = False
         """True while further sessions must show whether the node of a canary is drained."""
         self._reached: dict[str, _Reach] = {}
-        """The latest session on each node that is not drained. The latest is last."""
-        self._sessions = self._counted_from = self._moved_in = 0
-        self._too_few: Collection[str] = ()
-        """The nodes that get all new sessions, if they are too few to leave the others."""
+        """For each node that is not drained. The latest is last."""
+        self._sessions = self._moved_in = 0
 
     def note_failed_attempt(self) -> None:
-        self._counted_from, self.is_in_doubt = self._sessions, False
+        self.is_in_doubt = False
+        for node, reach in self._reached.items():
+            self._reached[node] = _Reach(reach.at, reach.number, counted_from=self._sessions)
 
     def note_session(self, node: str, at: float, has_moved: bool, occupied: Collection[str]) -> list[str]:
         """Count a new session, and return the nodes that it shows to be drained.
 
         `has_moved` is True if its account was on another node before. `occupied` are the canaries' nodes.
         """
-        if self._too_few and node not in self._too_few:
-            self._counted_from, self._too_few = self._sessions, ()
         self._sessions += 1
         if has_moved:
             self._moved_in = self._sessions
         self.drained.pop(node, None)
         self._reached.pop(node, None)
-        put_bounded(self._reached, node, _Reach(self._sessions, at), NODES_MAX)
+        put_bounded(self._reached, node, _Reach(at, self._sessions, counted_from=self._sessions), NODES_MAX)
         if self._leave_after_s:
             drained, doubted = self._judge_by_time(at)
         else:
@@ -65,37 +72,46 @@ class Drains:
         self.is_in_doubt = any(name in occupied and name not in drained for name in doubted)
         return drained
 
-    def _avoided(self) -> list[str]:
+    def _avoided(self) -> dict[str, _Reach]:
         """Return the nodes that may be drained, the latest last.
 
         While no account changes its node, a node may get no session only because its accounts open none.
         """
-        return [node for node, reach in self._reached.items() if reach.number < self._moved_in]
+        return {node: reach for node, reach in self._reached.items() if reach.number < self._moved_in}
 
     def _judge_by_time(self, now: float) -> tuple[list[str], list[str]]:
         """Return the drained nodes, and those in doubt."""
-        due_at = {node: self._reached[node].at + self._leave_after_s for node in self._avoided()}
+        due_at = {node: reach.at + self._leave_after_s for node, reach in self._avoided().items()}
         search_s = min(self._leave_after_s / 2, LAST_SEARCH_S)
         drained = [node for node, at in due_at.items() if now >= at]
         return drained, [node for node, at in due_at.items() if now >= at - search_s]
 
     def _judge_by_chance(self, now: float, occupied: Collection[str]) -> tuple[list[str], list[str]]:
         """Return the drained nodes, and those in doubt."""
-        missed = self._missed(DRAIN_CHANCE)
-        if not missed:
-            return [], self._missed(DRAIN_DOUBT)
-        reached = self._reached.keys() - missed
-        to_leave = sum(node in occupied for node in missed)
-        if len(reached) < max(2, min(to_leave, self._min_nodes)):
-            self._too_few = reached
-            return [], []
-        return [node for node in missed if now >= self._reached[node].at + AVOIDED_MIN_S], missed
+        avoided = self._avoided()
+        counted_from = {node: reach.counted_from for node, reach in avoided.items()}
+        for node in self._missed(counted_from, DRAIN_SUSPICION):
+            self._suspect(avoided[node], occupied)
+        bypassed_in = {node: reach.bypassed_in for node, reach in avoided.items() if reach.bypassed_in}
+        missed, confirmed = self._missed(counted_from, DRAIN_CHANCE), self._missed(bypassed_in, DRAIN_DOUBT)
+        drained = [node for node in missed if node in confirmed and now >= avoided[node].at + AVOIDED_MIN_S]
+        # Further nodes may not come within reach for hours, and quick candidates do not change that.
+        waiting = set(missed) - bypassed_in.keys()
+        return drained, [node for node in self._missed(counted_from, DRAIN_DOUBT) if node not in waiting]
 
-    def _missed(self, chance: float) -> list[str]:
+    def _suspect(self, suspected: _Reach, occupied: Collection[str]) -> None:
+        """Record that a node is suspected, and whether it is bypassed now."""
+        since = suspected.suspected_in = suspected.suspected_in or self._sessions
+        reached = {node for node, reach in self._reached.items() if reach.number >= since}
+        to_leave = sum(node in occupied for node in self._reached.keys() - reached)
+        if suspected.bypassed_in is None and len(reached) >= max(2, min(to_leave, self._min_nodes)):
+            suspected.bypassed_in = self._sessions
+
+    def _missed(self, counted_from: Mapping[str, int], chance: float) -> list[str]:
         """Return the nodes that an even balancer would miss for so long with no more than this chance."""
-        missed = self._avoided()
+        missed = list(counted_from)
         while missed:
-            sessions = self._sessions - max(self._reached[missed[-1]].number, self._counted_from)
+            sessions = self._sessions - counted_from[missed[-1]]
             if sessions >= sessions_to_rule_out(len(self._reached) - len(missed), chance):
                 break
             missed.pop()

@@ -53,11 +53,15 @@ class Occupancy:
 
     def step(self, client: Client, node: str = "", has_ended: bool = False) -> Step:
         """Return what the table says about the session of a canary, or its HTTP connection to `node`."""
+        node = node or client.node
+        is_drained = node in self.drains.drained
+        others = (one for one in self.clients if one.attached and one is not client)
         facts = self.needs.facts(client.canary.name, client.opened_at)
         facts = facts._replace(
             is_over_limit=self.reserve is not None and self.reserve.is_over_limit(client),
             has_ended=has_ended,
-            is_on_drained_node=(node or client.node) in self.drains.drained,
+            is_on_drained_node=is_drained,
+            shares_drained_node=is_drained and any(one.node == node for one in others),
             is_long=facts.is_long or (self.turns.is_one_lap and client in self.members[:1]),
             is_surplus=self._is_surplus(client),
         )

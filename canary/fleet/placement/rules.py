@@ -36,6 +36,7 @@ class SessionFacts(NamedTuple):
     is_evidence: bool = False
     is_searched: bool = False
     is_on_drained_node: bool = False
+    shares_drained_node: bool = False
     is_long: bool = False
     is_surplus: bool = False
 
@@ -57,6 +58,8 @@ RULES = (
     SessionRule(lambda session: session.is_evidence, Step.KEEP),
     # The search for a failure has its result, and needs the next session.
     SessionRule(lambda session: session.is_searched, Step.SEARCH),
+    # The long session leaves last. With least connections, a busy node returns as soon as the others leave.
+    SessionRule(lambda session: session.is_long and session.shares_drained_node, Step.KEEP),
     # A deploy may wait until the node has no connections.
     SessionRule(lambda session: session.is_on_drained_node, Step.LEAVE),
     # It finds the faults of old connections. In a spot check, all other nodes are tested against its node.

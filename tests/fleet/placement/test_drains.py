@@ -1,9 +1,12 @@
 from random import Random
+from string import ascii_lowercase
 
 import pytest
 
 from canary.fleet.placement.drains import Drains
 from canary.fleet.placement.met import MetNodes
+from canary.fleet.placement.rules import SessionFacts, Step, step_for
+from canary.judge.turns import DRAIN_CHANCE, sessions_to_rule_out
 
 
 def drained_by(nodes: str, leave_after_s: float = 0.0, has_moved: bool = True) -> str:
@@ -28,10 +31,28 @@ def drained_by(nodes: str, leave_after_s: float = 0.0, has_moved: bool = True) -
         pytest.param("abc" + "d" * 100, "", id="one empty node"),
         pytest.param("abc" + "de" * 100, "", id="two empty nodes"),
         pytest.param("abc" + "d" * 100 + "abcd", "", id="the empty node has filled"),
+        pytest.param("abc" + "ab" * 6 + "d" * 100, "", id="chance, and then an empty node"),
+        pytest.param("abc" + "d" * 100 + "e" * 100, "", id="one empty node after another"),
+        pytest.param("abcde" + "b" * 20 + "c" * 20 + "de" * 8, "a", id="the emptiest node changes"),
     ],
 )
 def test_which_nodes_are_drained(nodes, drained):
     assert drained_by(nodes) == drained
+
+
+@pytest.mark.parametrize("nodes", [4, 5, 10])
+def test_with_round_robin_a_node_is_drained_as_soon_as_chance_is_ruled_out(nodes):
+    names = ascii_lowercase[:nodes]
+    sessions = nodes + sessions_to_rule_out(nodes - 1, DRAIN_CHANCE)
+    reached = (names + names[:-1] * 20)[:sessions]
+    assert (drained_by(reached[:-1]), drained_by(reached)) == ("", names[-1])
+
+
+def test_the_long_session_leaves_a_drained_node_last():
+    on_drained = SessionFacts(is_on_drained_node=True, shares_drained_node=True)
+    assert step_for(on_drained) is Step.LEAVE
+    assert step_for(on_drained._replace(is_long=True)) is Step.KEEP
+    assert step_for(on_drained._replace(is_long=True, shares_drained_node=False)) is Step.LEAVE
 
 
 def test_a_balancer_that_chooses_at_random_drains_nothing():

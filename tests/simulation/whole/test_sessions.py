@@ -53,10 +53,19 @@ def test_a_deploy_that_waits_for_zero_connections_ends_in_the_stated_time(chosen
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", [3000006, 3000026])
-def test_a_drained_node_is_left_if_the_accounts_in_service_reach_few_nodes(seed):
+@pytest.mark.parametrize(
+    ("seed", "policy"),
+    [
+        (3000006, "by user"),
+        (3000026, "by user"),
+        (3000109, "least connections"),
+        (3000133, "least connections"),
+        (3000193, "least connections"),
+    ],
+)
+def test_a_drained_node_is_left_if_new_sessions_reach_few_nodes_at_a_time(seed, policy):
     deploy = draw_deploy(seed)
-    assert deploy.options.chat.policy == "by user"
+    assert deploy.options.chat.policy == policy
     with simulated(deploy.options, deploy.play) as run:
         assert list(deploy.failures(run)) == []
 
