@@ -165,6 +165,15 @@ def test_a_single_visit_that_fails_in_another_way_does_not_change_the_alert():
     }
 
 
+def test_a_deaf_account_that_receives_during_a_failed_visit_is_tried_again_at_once():
+    world = World()
+    deaf = SPARES[0]
+    world.judge.note_other_user("east", Visited(ONE, deaf, world.now, world.now, True, False))
+    world.break_users(deaf)  # its next visit receives, and only misses its own message
+    world.run(2)
+    assert [visit.user for visit in world.visits] == [deaf, deaf]
+
+
 def test_a_relapse_goes_on_in_the_same_incident():
     world = World()
     for names in ([TWO], [], [TWO]):

@@ -246,9 +246,10 @@ class ShardUsers:
         return self._is_recent(max(seat.failed_at, seat.blamed_at), now)
 
     def _note_retry(self, visit: Visited, works: bool) -> None:
-        # If one account works again, the others probably do too.
-        has_recovered = works and self._failed.is_failing(visit.user)
-        pause_s = 0.0 if has_recovered else max(RETRY_S, RETRY_PERIODS * self._timing.period_s)
+        # If one account works again, the others probably do too. It may have recovered during its visit.
+        receives_again = visit.can_receive and not self._failed.users[visit.user].can_receive
+        has_improved = self._failed.is_failing(visit.user) and (works or receives_again)
+        pause_s = 0.0 if has_improved else max(RETRY_S, RETRY_PERIODS * self._timing.period_s)
         self._retried_at[visit.user], self._retry_at = visit.at, visit.at + pause_s
 
     def _convict(self, suspect: Suspect, visit: Visited) -> None:
