@@ -116,6 +116,10 @@ class Placer(Protocol):
         """Take a fact about a canary's sessions or sends, and return it as the judge must get it."""
         ...
 
+    def note_node(self, node: str) -> None:
+        """Record the node of a session that only tests whether clients can connect."""
+        ...
+
     def accepts(self, client: "Client", node: str, is_forced: bool) -> bool:
         """Return whether the canary uses a session that has just opened. If `is_forced`, it has no choice."""
         ...

@@ -91,8 +91,10 @@ class ReserveClient(Client):
         self.is_connecting, has_opened, failure = True, False, None
         try:
             await self._add_account()
-            async with self.driver.attach(self.canary):
+            async with self.driver.attach(self.canary) as session:
                 has_opened = True
+                if self.placer is not None:
+                    self.placer.note_node(session.node)
                 task_status.started(None)
                 await released.wait()
         except* Exception as errors:  # noqa: BLE001 - a bug in a driver must not end the agent

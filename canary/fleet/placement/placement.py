@@ -48,8 +48,10 @@ class Placement:
             self.occupancy.drains.note_failed_attempt()
         if not client.canary.is_balanced and self._headroom is None:
             return fact
-        if _is_session_beside(fact):
+        if type(fact) is Tried and _is_session_beside(fact):
             self._signs.note_session(fact.at)
+            if client.canary.is_balanced:
+                self.note_node(fact.node)
         failure = self._signs.failure_of(client, fact)
         if client.canary.is_balanced:
             self._overlaps.observe(client, fact, failure)
@@ -58,6 +60,10 @@ class Placement:
             if type(fact) is Tried and fact.error and self._headroom.excuses_refusal:
                 return replace(fact, excused=True)
         return fact
+
+    def note_node(self, node: str) -> None:
+        if is_named(node):
+            self.occupancy.met.note_session(node, trio.current_time())
 
     # --- which new session is accepted ----------------------------------------------------------------------
 
@@ -225,6 +231,6 @@ class Placement:
         return True
 
 
-def _is_session_beside(fact: Fact) -> bool:
+def _is_session_beside(fact: Tried) -> bool:
     """Return True for a session of `Client.connect_beside`, about which `accepts` is not asked."""
-    return type(fact) is Tried and fact.aspect is Aspect.CONNECT and fact.is_for_alert and not fact.error
+    return fact.aspect is Aspect.CONNECT and fact.is_for_alert and not fact.error

@@ -111,6 +111,15 @@ async def test_a_session_that_tests_for_a_drain_stays_on_a_vacant_node(autojump_
     assert stage.nodes == "abc"
 
 
+async def test_a_node_that_only_a_session_beside_has_reached_is_sought(autojump_clock, nursery):
+    stage = await Stage(at_random("ab"), "min_nodes = 2").start(nursery)
+    await trio.sleep(30)
+    stage.choose = at_random("ab", first="c")
+    assert any(client.connect_beside() for client in stage.clients)
+    await trio.sleep(0.1)
+    assert stage.clients[0].placer.occupancy.vacant() == {"c"}
+
+
 async def test_renewals_that_are_due_together_follow_each_other(autojump_clock, nursery):
     stage = Stage(lambda: UNKNOWN, "min_nodes = 3")
     stage.clients = [Client(one, stage, stage.tell, None, Random(1), 180.0) for one in stage.plan.canaries]

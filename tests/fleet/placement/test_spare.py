@@ -1,5 +1,7 @@
 """A real reserve finds a connection limit that is nearly reached, and takes no other fault for one."""
 
+from types import SimpleNamespace
+
 import pytest
 import trio
 
@@ -27,6 +29,15 @@ async def test_enough_free_connections_cost_one_attempt_each(autojump_clock):
     chat = LimitedChat(WANTED)
     assert await count_on(chat) == FreeConnections(Finding.NO_LIMIT, WANTED)
     assert chat.attempts == WANTED
+
+
+async def test_a_count_reports_the_node_of_each_session(autojump_clock):
+    nodes = []
+    async with reserve_on(LimitedChat()) as reserve:
+        for client in reserve.clients:
+            client.placer = SimpleNamespace(note_node=nodes.append)
+        await count_free(reserve, WANTED)
+    assert nodes == ["n"] * WANTED
 
 
 @pytest.mark.parametrize(
