@@ -330,9 +330,13 @@ class SharedMessages:
             apart |= self.log.threads_of(notice, same_cause)
         apart -= {view.last and view.last.thread}
         of_others = [other for thread in apart for _, other in self.log.in_thread(thread)]
-        for status, other in (*in_thread, *same_cause):
-            # An end needs records that have ended, and a headline those that have not.
-            if other not in (*view.records, *of_others) and (other.resolved_wall is not None) == notice.over:
+        related = [(status, other) for status, other in (*in_thread, *same_cause) if other not in of_others]
+        is_failing = notice.incident.is_failing or any(other.is_failing for _, other in related)
+        for status, other in related:
+            # An end needs the records that have ended, a failure those that have not, and a recovery both.
+            has_ended = other.resolved_wall is not None
+            is_needed = has_ended if notice.over else not (has_ended and is_failing)
+            if is_needed and other not in view.records:
                 view.records.append(other)
                 view.seen_from.append(status.place)
         # `canary trace` and `canary ack` need what this agent's journal has.

@@ -44,6 +44,16 @@ async def test_the_end_waits_for_the_last_agent_whatever_its_clock_shows(autojum
     assert world.words() == ["PAGE", "RESOLVED"]
 
 
+async def test_the_recovery_of_the_last_agent_includes_the_record_of_one_that_has_ended(autojump_clock):
+    async with fleet("a", "b") as world:
+        a, b = await paged(world)
+        for step in (a.sees_recovery, a.sees_the_end, b.sees_recovery):
+            step()
+            await trio.sleep(10)
+    assert world.words() == ["PAGE", "RECOVERING"]
+    assert world.texts()[1].endswith("seen from a, b")
+
+
 async def test_another_agent_ends_the_incident_of_a_killed_one_which_sends_nothing_when_it_is_back(
     autojump_clock,
 ):
