@@ -25,6 +25,7 @@ from canary.events import (
     Scope,
 )
 from canary.judge.incident.course import with_course
+from canary.judge.incident.measuring.deliveries import OF_SENDS
 from canary.judge.incident.paths import common_evidence
 from canary.judge.incident.scope import PROPERTIES, node_names
 from canary.judge.results.rows import combined_results
@@ -44,7 +45,7 @@ class _Records:
         self.gravest = min(self.present, key=lambda one: (not one.down_shards, GRAVITY.index(one.kind)))
         self.alike = [one for one in self.present if one.kind is self.gravest.kind]
         """Those of the gravest kind. Rates of other kinds count other things, such as sessions."""
-        has_failed_sends = any(one.kinds & {Kind.REJECTED, Kind.UNACKED} for one in records)
+        has_failed_sends = any(one.kinds & OF_SENDS for one in records)
         missing = [one for one in records if one.deliveries.missed]
         self.counting = missing if has_failed_sends and missing else records
         """Those whose shares count. A receiving agent may not know of failed sends, and miss nothing."""
@@ -152,8 +153,10 @@ def _escalations(records: Sequence[FailureRecord]) -> int:
 
 def _current(records: Sequence[FailureRecord]) -> Rate:
     # An agent leaves lost sessions out of its share until it reports them, which another may do first.
+    # A receiving agent may never learn of failed sends.
     with_sessions = [one for one in records if Kind.DETACHED in one.kinds and one.outages]
-    shares = (_mean_share([one.current for one in some]) for some in (records, with_sessions))
+    with_sends = [one for one in records if one.kinds & OF_SENDS]
+    shares = (_mean_share([one.current for one in some]) for some in (records, with_sessions, with_sends))
     return max(shares, key=lambda rate: rate.share)
 
 

@@ -254,6 +254,12 @@ def test_each_agent_has_the_same_weight_in_the_share_that_fails_now():
     assert combined([grave, mild]).current.share == pytest.approx(0.6)
 
 
+def test_an_agent_that_knows_of_no_failed_sends_does_not_lower_their_share():
+    sending = incident(resolved_wall=None, also=(Kind.REJECTED,), current=Rate(12, 36))
+    receiving = incident("i2", resolved_wall=None, current=Rate(1, 24))
+    assert combined([sending, receiving]).current == Rate(12, 36)
+
+
 def test_a_rollback_has_not_helped_if_any_agent_has_seen_that():
     waiting = incident(resolved_wall=None, withdrawn_builds=("b2",))
     assert combined([waiting, incident("i2", resolved_wall=None, cleared_builds=("b2",))]).cleared_builds == (
