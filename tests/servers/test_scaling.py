@@ -90,26 +90,38 @@ def test_the_sessions_follow_a_chat_from_three_nodes_to_ten_and_to_three_others(
     assert after.memory_mib < 1.1 * before.memory_mib  # the judge's records are still filling up
 
 
-@pytest.mark.timeout(1800)
-def test_a_rolling_deploy_that_waits_for_zero_connections_ends_in_the_stated_time(tmp_path):
+def deploy_at_zero_connections(on_call: OnCall) -> None:
+    """Drain each of four nodes, and restart it when it is empty, which must be within the stated time."""
     config = one_address(THREE_NAMED)
     stated_s = leave_s(config, config.shards[0], nodes=4)
+    chat = on_call.site.servers
+    for name in chat.names:
+        chat.balancer.set_state(name, "drain")
+        drained_wall = on_call.note(f"{name} is drained, with {chat.balancer.connections(name)} connections")
+        while chat.balancer.connections(name):
+            assert time.time() < drained_wall + stated_s
+            time.sleep(1)
+        on_call.note(f"{name} is empty after {time.time() - drained_wall:.0f} s of {stated_s:.0f} s")
+        chat.kill(name)
+        chat.start(name)
+        chat.balancer.set_state(name, "ready")
+    time.sleep(SETTLE_S)
+    assert set(members_nodes(on_call)) == set(chat.names)
+
+
+@pytest.mark.timeout(1800)
+def test_a_rolling_deploy_that_waits_for_zero_connections_ends_in_the_stated_time(tmp_path):
     with watched_behind(HaProxy, "round-robin", tmp_path, nodes=4, network=NETWORK) as (on_call, _):
-        chat = on_call.site.servers
-        for name in chat.names:
-            chat.balancer.set_state(name, "drain")
-            drained_wall = on_call.note(
-                f"{name} is drained, with {chat.balancer.connections(name)} connections"
-            )
-            while chat.balancer.connections(name):
-                assert time.time() < drained_wall + stated_s
-                time.sleep(1)
-            on_call.note(f"{name} is empty after {time.time() - drained_wall:.0f} s of {stated_s:.0f} s")
-            chat.kill(name)
-            chat.start(name)
-            chat.balancer.set_state(name, "ready")
+        deploy_at_zero_connections(on_call)
+    assert on_call.messages() == []
+
+
+@pytest.mark.timeout(1800)
+def test_such_a_deploy_also_ends_with_least_connections_and_no_other_client(tmp_path):
+    site = partial(behind, HaProxy, method="least", keys=THREE_NAMED, network=NETWORK, nodes=4)
+    with watched(Night(site, []), tmp_path) as on_call:
         time.sleep(SETTLE_S)
-        assert set(members_nodes(on_call)) == set(chat.names)
+        deploy_at_zero_connections(on_call)
     assert on_call.messages() == []
 
 
