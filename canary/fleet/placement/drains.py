@@ -45,6 +45,8 @@ class Drains:
         self._reached: dict[str, _Reach] = {}
         """For each node that is not drained. The latest is last."""
         self._sessions = self._moved_in = 0
+        self._joined_in = 0
+        """The first session on the newest node."""
 
     def note_failed_attempt(self) -> None:
         self.is_in_doubt = False
@@ -60,7 +62,8 @@ class Drains:
         if has_moved:
             self._moved_in = self._sessions
         self.drained.pop(node, None)
-        self._reached.pop(node, None)
+        if self._reached.pop(node, None) is None:
+            self._joined_in = self._sessions
         put_bounded(self._reached, node, _Reach(at, self._sessions, counted_from=self._sessions), NODES_MAX)
         if self._leave_after_s:
             drained, doubted = self._judge_by_time(at)
@@ -93,6 +96,8 @@ class Drains:
         for node in self._missed(counted_from, DRAIN_SUSPICION):
             self._suspect(avoided[node], occupied)
         bypassed_in = {node: reach.bypassed_in for node, reach in avoided.items() if reach.bypassed_in}
+        if not self._reach_enough_nodes(self._joined_in, occupied):
+            bypassed_in = {}  # the newest node is empty, so canary could not return to one that it leaves
         missed, confirmed = self._missed(counted_from, DRAIN_CHANCE), self._missed(bypassed_in, DRAIN_DOUBT)
         drained = [node for node in missed if node in confirmed and now >= avoided[node].at + AVOIDED_MIN_S]
         # Further nodes may not come within reach for hours, and quick candidates do not change that.
@@ -101,11 +106,16 @@ class Drains:
 
     def _suspect(self, suspected: _Reach, occupied: Collection[str]) -> None:
         """Record that a node is suspected, and whether it is bypassed now."""
-        since = suspected.suspected_in = suspected.suspected_in or self._sessions
-        reached = {node for node, reach in self._reached.items() if reach.number >= since}
-        to_leave = sum(node in occupied for node in self._reached.keys() - reached)
-        if suspected.bypassed_in is None and len(reached) >= max(2, min(to_leave, self._min_nodes)):
+        if suspected.suspected_in is None:
+            suspected.suspected_in = self._sessions
+        if suspected.bypassed_in is None and self._reach_enough_nodes(suspected.suspected_in, occupied):
             suspected.bypassed_in = self._sessions
+
+    def _reach_enough_nodes(self, first: int, occupied: Collection[str]) -> bool:
+        """Return whether the sessions from number `first` on have reached enough nodes to leave the others."""
+        reached = {node for node, reach in self._reached.items() if reach.number >= first}
+        to_leave = sum(node in occupied for node in self._reached.keys() - reached)
+        return len(reached) >= max(2, min(to_leave, self._min_nodes))
 
     def _missed(self, counted_from: Mapping[str, int], chance: float) -> list[str]:
         """Return the nodes that an even balancer would miss for so long with no more than this chance."""

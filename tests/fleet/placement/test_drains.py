@@ -32,6 +32,7 @@ def drained_by(nodes: str, leave_after_s: float = 0.0, has_moved: bool = True) -
         pytest.param("abc" + "de" * 100, "", id="two empty nodes"),
         pytest.param("abc" + "d" * 100 + "abcd", "", id="the empty node has filled"),
         pytest.param("abc" + "ab" * 6 + "d" * 100, "", id="chance, and then an empty node"),
+        pytest.param("abc" + "ab" * 10 + "d" * 100, "", id="bypassed, and then an empty node"),
         pytest.param("abc" + "d" * 100 + "e" * 100, "", id="one empty node after another"),
         pytest.param("abcde" + "b" * 20 + "c" * 20 + "de" * 8, "a", id="the emptiest node changes"),
     ],
