@@ -124,6 +124,12 @@ class Occupancy:
         return self.shard.expects_several_nodes or len(self.census.nodes) > 1 or self.node_count > 1
 
     @property
+    def can_add_canary(self) -> bool:
+        """Whether a vacant node gets a canary of the reserve, now or soon."""
+        has_reserve = self.reserve is not None and (self.reserve.can_grow or self.reserve.returns_soon)
+        return has_reserve and self.turns.every_s < inf
+
+    @property
     def node_count(self) -> int:
         return max(self.shard.min_nodes, len(self._sought()))
 
@@ -155,6 +161,9 @@ class Occupancy:
         return occupied[client.node] > 1 and node not in occupied
 
     def may_renew_on(self, client: Client, node: str) -> bool:
+        if self.can_add_canary and self.occupied()[client.node] == 1:
+            # With least connections, no session would reach its node again until the vacant one has filled.
+            return node == client.node
         if self.needs.is_in_doubt(self.shard.name):
             # A failing session is kept, so canaries would gather on a faulty node and raise its share.
             return node == client.node or node not in self.occupied()

@@ -21,7 +21,7 @@ class Step(Enum):
     LEAVE = auto()
     """Open a candidate now, and use it on any other node."""
     RENEW = auto()
-    """Open a candidate once in `renew`, or for a `Goal`. Use it unless fewer nodes then have a canary."""
+    """Open a candidate once in `renew`, or for a `Goal`. Use it unless a node then lacks a canary."""
     CLOSE = auto()
     """Close the session, and open no other."""
 

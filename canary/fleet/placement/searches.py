@@ -232,7 +232,7 @@ class Searches:
             return False
         if self._met.are_false or not occupancy.occupied():
             return occupancy.shard.min_nodes > 1 and self._turns.renew_s < inf
-        if self._reserve is not None and (self._reserve.can_grow or self._reserve.returns_soon):
+        if occupancy.can_add_canary:
             return False
         if self._turns.renew_s == inf:  # it leaves a node only for one that is not tested yet
             return not occupancy.vacant() <= occupancy.visited.keys()

@@ -102,6 +102,22 @@ def test_with_least_connections_an_old_node_pages_after_a_scale_up(added):
         assert "s0-2" in next(one.text for one in run.site.internet.alerts if one.incident)
 
 
+@pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 20), marks=pytest.mark.long)], ids=str)
+def test_with_least_connections_no_renewal_leaves_an_old_node_for_an_empty_one(seeds):
+    async def script(run: Run) -> None:
+        world = run.site.stage.world
+        await trio.sleep(run.site.stage.random.uniform(60, 400))
+        world.balancers["s0"].connections.update(dict.fromkeys(world.in_service("s0"), 1000))
+        add_node(run)
+        await trio.sleep(LEAVE_S[4])
+        assert covered(run) == 4
+
+    chat = ChatShape("balancer", policy="least connections", others=200, keys=("min_nodes = 3",))
+    for seed in seeds:
+        with simulated(balanced(seed=seed, chat=chat, period_s=10.0, evaluate_s=8.0), script) as run:
+            assert run.site.internet.alerts == []
+
+
 @pytest.mark.parametrize("nodes", [4, 5, 8])
 def test_with_least_connections_an_agent_alone_reaches_each_node(nodes):
     async def script(run: Run) -> None:
