@@ -112,7 +112,7 @@ class Drains:
             suspected.bypassed_in = self._sessions
 
     def _reach_enough_nodes(self, first: int, occupied: Collection[str]) -> bool:
-        """Return whether the sessions from number `first` on have reached enough nodes to leave the others."""
+        """Return whether the sessions from number `first` on have reached enough nodes to leave the rest."""
         reached = {node for node, reach in self._reached.items() if reach.number >= first}
         to_leave = sum(node in occupied for node in self._reached.keys() - reached)
         return len(reached) >= max(2, min(to_leave, self._min_nodes))
