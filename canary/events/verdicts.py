@@ -100,6 +100,9 @@ KIND_TEXTS = {
 }
 """A short description of each kind, for people."""
 
+UNACCEPTED = frozenset({Kind.REJECTED, Kind.UNACKED})
+"""Kinds of failure in which a call failed, so that no receiver could see a result."""
+
 
 ASPECTS = {
     Kind.UNDELIVERED: Aspect.LIVE,

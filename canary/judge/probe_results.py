@@ -4,9 +4,6 @@ from enum import Enum
 
 from canary.events import Kind, Probed
 
-UNACCEPTED = frozenset({Kind.REJECTED, Kind.UNACKED})
-"""Kinds of failure in which a call failed, so that no receiver could see a result."""
-
 KIND_REASONS = {
     Kind.CORRUPTED: "the result was not what had been sent",
     Kind.LATE: "the result came after the deadline",

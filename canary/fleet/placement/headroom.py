@@ -20,7 +20,7 @@ from typing import NoReturn
 import trio
 
 from canary.config import Heartbeats
-from canary.events import Acked, Attached, Discovered, Fact, Kind
+from canary.events import UNACCEPTED, Acked, Attached, Discovered, Fact, Kind
 from canary.events.fleet_memory import ConnectionLimit
 from canary.fleet.client import Client
 from canary.fleet.placement.counts import SPARE_CONNECTIONS, Counts
@@ -59,8 +59,7 @@ ROOM_FOR_AN_AGENT = 4 + SPARE_CONNECTIONS
 UNPAID_EVERY_S = 30.0
 """The time between two candidates during a rate limit."""
 
-OF_SENDS = frozenset({Kind.REJECTED, Kind.UNACKED})
-BY_A_LIMIT = OF_SENDS | {Kind.UNCONNECTABLE, Kind.DETACHED}
+BY_A_LIMIT = UNACCEPTED | {Kind.UNCONNECTABLE, Kind.DETACHED}
 
 UNEXPLAINED_S = 10.0
 """After a send has failed without a second session, such a session explains no failed send for this long."""
@@ -259,7 +258,7 @@ class Headroom:
             return False
         if failure.sign is not Sign.NOT_SENT:
             return self._is_in_doubt or failure.is_eviction
-        if self._is_in_doubt and not self._needs.open_kinds(self._reserve.shard) & OF_SENDS:
+        if self._is_in_doubt and not self._needs.open_kinds(self._reserve.shard) & UNACCEPTED:
             return True
         # With one connection left, sends fail only while a second session has it.
         return self.signs.has_second_session and failure.at > self._unexplained_at + UNEXPLAINED_S

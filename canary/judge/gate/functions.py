@@ -9,9 +9,9 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import NamedTuple
 
-from canary.events import UNKNOWN, End, Kind, Probed, Rate
+from canary.events import UNACCEPTED, UNKNOWN, End, Kind, Probed, Rate
 from canary.judge.gate.calls import BURST_S
-from canary.judge.probe_results import UNACCEPTED, FunctionState, failed_step_text
+from canary.judge.probe_results import FunctionState, failed_step_text
 from canary.probe_plan import ProbeGroup
 
 FAILURES_MIN = 3

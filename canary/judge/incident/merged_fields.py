@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from canary.events import (
     GRAVITY,
+    UNACCEPTED,
     AnyRecord,
     Conjunction,
     Deploy,
@@ -25,7 +26,6 @@ from canary.events import (
     Scope,
 )
 from canary.judge.incident.course import with_course
-from canary.judge.incident.measuring.deliveries import OF_SENDS
 from canary.judge.incident.paths import common_evidence
 from canary.judge.incident.scope import PROPERTIES, node_names
 from canary.judge.results.rows import combined_results
@@ -45,7 +45,7 @@ class _Records:
         self.gravest = min(self.present, key=lambda one: (not one.down_shards, GRAVITY.index(one.kind)))
         self.alike = [one for one in self.present if one.kind is self.gravest.kind]
         """Those of the gravest kind. Rates of other kinds count other things, such as sessions."""
-        has_failed_sends = any(one.kinds & OF_SENDS for one in records)
+        has_failed_sends = any(one.kinds & UNACCEPTED for one in records)
         missing = [one for one in records if one.deliveries.missed]
         self.counting = missing if has_failed_sends and missing else records
         """Those whose shares count. A receiving agent may not know of failed sends, and miss nothing."""
@@ -155,7 +155,7 @@ def _current(records: Sequence[FailureRecord]) -> Rate:
     # An agent leaves lost sessions out of its share until it reports them, which another may do first.
     # A receiving agent may never learn of failed sends.
     with_sessions = [one for one in records if Kind.DETACHED in one.kinds and one.outages]
-    with_sends = [one for one in records if one.kinds & OF_SENDS]
+    with_sends = [one for one in records if one.kinds & UNACCEPTED]
     shares = (_mean_share([one.current for one in some]) for some in (records, with_sessions, with_sends))
     return max(shares, key=lambda rate: rate.share)
 

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from canary.config import Config
 from canary.events import (
+    UNACCEPTED,
     Acked,
     Alive,
     Aspect,
@@ -42,7 +43,6 @@ from canary.judge.incident.measuring.heartbeats import Measuring
 from canary.judge.incident.owner import Owner
 from canary.judge.ledger import Ledger
 from canary.judge.pager import Pager, earliest
-from canary.judge.probe_results import UNACCEPTED
 from canary.judge.probes.budget import PROBE_WEIGHTS, detection_of_function
 from canary.judge.probes.excuses import Excuses
 from canary.judge.probes.health import TextHealth

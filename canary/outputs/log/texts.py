@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Collection
 
 from canary.events import (
+    UNACCEPTED,
     UNKNOWN,
     Alarm,
     Blind,
@@ -17,7 +18,6 @@ from canary.events import (
     Tolerated,
     Tried,
 )
-from canary.judge.probe_results import UNACCEPTED
 from canary.lists import list_text, number_text
 from canary.outputs.briefing import briefing, symptom_text
 from canary.outputs.functions import failure_text

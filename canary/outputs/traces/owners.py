@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from opentelemetry.sdk.trace import ReadableSpan
 
-from canary.events import UNKNOWN, Incident, IncidentId, Kind
+from canary.events import UNACCEPTED, UNKNOWN, Incident, IncidentId, Kind
 from canary.functions import TEXT
 from canary.journal import Follower
 from canary.judge.examples import OPERATIONS
@@ -24,7 +24,7 @@ MARGIN_S = 2.0
 
 RELATED_KINDS = (
     {Kind.UNDELIVERED, Kind.LATE, Kind.LOST, Kind.UNREPLAYED, Kind.STALE},
-    {Kind.REJECTED, Kind.UNACKED},
+    UNACCEPTED,
 )
 """One fault gives its tests any kind of a group, depending on the lookups and on the time of an answer."""
 

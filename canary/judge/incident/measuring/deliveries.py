@@ -8,11 +8,9 @@ from collections.abc import Sequence
 from math import floor, inf
 from statistics import fmean
 
-from canary.events import Aspect, Excuse, FailureRecord, Kind, Live, Rate, Verdict
+from canary.events import UNACCEPTED, Aspect, Excuse, FailureRecord, Kind, Live, Rate, Verdict
 from canary.judge.incident.measuring.heartbeats import HeartbeatTests, result_of
 from canary.judge.results.result import Result
-
-OF_SENDS = frozenset({Kind.REJECTED, Kind.UNACKED})
 
 SUMS_KEPT = 120
 """One for each evaluation. A failure with another cause is found and taken back sooner."""
@@ -21,7 +19,7 @@ SUMS_KEPT = 120
 def due_deliveries(tests: HeartbeatTests, failure: FailureRecord, from_at: float) -> list[Result]:
     """Failed sends and lost sessions count once the failure has their alarm. They may be a restart."""
     counts_sessions = Kind.DETACHED in failure.kinds
-    counts_sends = counts_sessions or not OF_SENDS.isdisjoint(failure.kinds)
+    counts_sends = counts_sessions or not UNACCEPTED.isdisjoint(failure.kinds)
     sends = tests.records(Aspect.SEND, from_at) if counts_sends else ()
     unsent, results = {one.heartbeat: one.fault for one in sends}, []
     for record in tests.records(Aspect.LIVE, from_at):
@@ -37,7 +35,7 @@ def due_deliveries(tests: HeartbeatTests, failure: FailureRecord, from_at: float
         if is_waiting or (counts_sessions and skip.cause is Excuse.NO_SESSION):
             results += (Result(skip.due_at, skip.at, to, Kind.DETACHED, sender=skip.sender) for to in members)
     are_some_down = any(not outage.is_total for outage in failure.outages)
-    if failure.kind in OF_SENDS or are_some_down:  # other agents would add only the sends that have worked
+    if failure.kind in UNACCEPTED or are_some_down:  # other agents would add only the sends that have worked
         results = [one for one in results if one.sender in tests.timeline.canaries]
     return tests.in_order(results)
 
