@@ -5,7 +5,7 @@ balancer and a limit on the age of connections end sessions too. But they reach 
 crashing node always spares the same ones.
 """
 
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
@@ -48,6 +48,10 @@ class _Drop:
     ended: set[Attached] = field(default_factory=set)
     was_refused: bool = False
     """True if a canary could not reconnect at once."""
+
+    @property
+    def ends_oldest(self) -> bool:
+        return all(ended.at < spared.at for ended in self.ended for spared in self.spared)
 
     @property
     def nodes(self) -> dict[str, str]:
@@ -112,14 +116,17 @@ def _is_series(drops: Sequence[_Drop], number: int) -> bool:
     # If all sessions end and return at once, the balancer has ended them.
     may_be_crashes = all(drop.spared or drop.was_refused for drop in drops)
     are_near = all(later.at < earlier.at + QUIET_S for earlier, later in pairwise(drops))
-    return len(drops) == number and may_be_crashes and are_near and not _is_limit_on_age(drops)
+    return len(drops) == number and may_be_crashes and are_near and not _is_limit(drops)
 
 
-def _is_limit_on_age(drops: Sequence[_Drop]) -> bool:
-    """Return True if each drop has ended only the oldest session, of one canary. The others are renewed."""
-    are_oldest = all(ended.at < spared.at for one in drops for ended in one.ended for spared in one.spared)
-    canaries = {session.canary for drop in drops for session in drop.ended}
-    return are_oldest and len(canaries) == 1 and not any(drop.was_refused for drop in drops)
+def _is_limit(drops: Sequence[_Drop]) -> bool:
+    """Return True if a limit on the age or number of sessions explains all drops but one, such as a deploy.
+
+    It ends the oldest session, which is always that of one canary. The others are renewed.
+    """
+    of_oldest = [drop for drop in drops if drop.ends_oldest and not drop.was_refused]
+    ends = Counter(canary for drop in of_oldest for canary in {session.canary for session in drop.ended})
+    return any(number >= len(drops) - 1 for number in ends.values())
 
 
 def _spares_others(own: Sequence[_Drop], drops: Sequence[_Drop]) -> bool:

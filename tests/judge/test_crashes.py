@@ -74,3 +74,16 @@ def test_a_limit_on_age_that_only_the_long_session_reaches_is_no_crash_loop():
         observe(Attached(renewed, at + 180, "n2", "b", ""))
         observe(Detached(long_lived, at + 290, "closed"))
         assert crashes.advance(at + 295) == []
+
+
+@pytest.mark.parametrize(("evictions", "is_loop"), [(2, False), (1, True)])
+def test_evictions_of_the_oldest_session_do_not_add_up_with_a_restart(evictions, is_loop):
+    long_lived, renewed = names = CanaryName("a"), CanaryName("b")
+    crashes, observe = watching(names)
+    for number, at in enumerate([0, 100, 200]):
+        observe(Attached(long_lived, at, "n1", "b", ""))
+        if number < evictions:
+            observe(Attached(renewed, at + 10, "n2", "b", ""))
+        observe(Detached(long_lived, at + 90, "closed"))
+        loops = crashes.advance(at + 95)
+    assert bool(loops) is is_loop
