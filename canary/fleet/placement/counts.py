@@ -21,13 +21,13 @@ SPARE_CONNECTIONS = 4
 """So many connections must stay free: for a candidate, a send, a read and a probe."""
 
 VALID_S = 30.0
-"""Failures and warnings do not repeat a count for this long, because it adds to the chat's load."""
+"""Warnings do not repeat a count for this long, because it adds to the chat's load."""
 
 RETRY_S = 5.0
 """The pause after a count that has neither found nor excluded a limit."""
 
 RECENT_S = 10.0
-"""Sends that have failed within this time may still lead to a page."""
+"""Sends that have failed within this time may still lead to a page. So failures repeat a count after it."""
 
 OTHER_CAUSES_MAX, SUSPENDED_S = 3, 600.0
 """If so many counts end by another cause, such as a rate limit, the reserve needs no count for this long."""
@@ -48,8 +48,8 @@ class Counts:
         is_refusal = failure.sign in (Sign.NO_SESSION, Sign.NOT_SENT) and not failure.is_slow
         if is_refusal and failure.at > self._counted_at:
             self._failures.append(failure)
-            if is_warning:
-                self.note_warning(failure.at)
+        if is_refusal and is_warning:  # also before the count, because another agent reports it late
+            self.note_warning(failure.at)
 
     def note_warning(self, at: float) -> None:
         if at < self._suspended_until:
@@ -69,7 +69,7 @@ class Counts:
         return self._reserve.awaits_count and self._may_count(now)
 
     def is_due_for_failures(self, now: float) -> bool:
-        if now < max(self._counted_at + VALID_S, self._suspended_until) or not self._may_count(now):
+        if now < max(self._counted_at + RECENT_S, self._suspended_until) or not self._may_count(now):
             return False
         failures = [one for one in self._failures if one.at >= now - self._quiet_s]
         return bool(failures) and not self._signs.are_confined(failures)

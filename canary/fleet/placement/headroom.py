@@ -9,7 +9,7 @@ The clients of another agent can fill a limit at any time. So a few canaries mak
 shows by evictions: each new session ends the oldest one. Several in a row begin a test.
 
 A limit that is nearly full shows only in `Counts`. If too few connections are left, that begins a test too.
-A count that is locked out while sends fail makes room.
+If sends fail and the count is unclear, canaries make room. At a known limit, they do so without a count.
 """
 
 from collections.abc import Callable
@@ -35,6 +35,7 @@ from canary.fleet.placement.limit_signs import (
 )
 from canary.fleet.placement.lockout import Lockout, Refusals
 from canary.fleet.placement.needs import Needs
+from canary.fleet.placement.silence import Silence
 from canary.fleet.placement.spare import Finding
 from canary.fleet.reserve import Reserve
 from canary.judge.extra_budget import Budget, Extra
@@ -116,6 +117,7 @@ class Headroom:
         self._quiet_from = self._grown_at = self._restart_at = -inf
         self._restart_error = ""
         self._began_at = trio.current_time()
+        self._silence = Silence(reserve.planned, timing.period_s)
         self._unexplained_at = -inf
         """The latest failed send that no added connection explains."""
         self.signs = LimitSigns(reserve.planned)
@@ -147,8 +149,14 @@ class Headroom:
     def needs_candidate(self) -> bool:
         """True until a new session has shown that connections are left, so that no send has to show it."""
         has_grown = self._reserve.serving > max(self._added, self._harmless)
-        is_wanted = has_grown or self._sessions_wanted > 0 or self._may_be_full
+        is_wanted = has_grown or self._sessions_wanted > 0 or self._may_be_full or self._is_uninformed
         return is_wanted and len(self._failures) < FAILURES
+
+    @property
+    def _is_uninformed(self) -> bool:
+        """Whether the added canaries could fill a limit unnoticed. An incident explains the silence too."""
+        is_silent = self._added > 0 and self._silence.needs_attempt
+        return is_silent and not self._needs.open_kinds(self._reserve.shard)
 
     @property
     def _may_be_full(self) -> bool:
@@ -202,6 +210,9 @@ class Headroom:
             return True
         return False
 
+    def note_candidate(self) -> None:
+        self._silence.note_attempt()
+
     def note_session(self) -> None:
         self._count_added(trio.current_time())
         self._sessions_wanted = max(self._sessions_wanted - 1, 0)
@@ -214,6 +225,8 @@ class Headroom:
             self._lockout = None
 
     def note_remote_sends(self, heartbeat: Discovered) -> None:
+        if heartbeat.arrived:
+            self._silence.note_heartbeat()
         if failure := remote_failure(heartbeat):
             self._counts.note_failure(failure, is_warning=True)
             self._wake.set()
@@ -290,6 +303,8 @@ class Headroom:
                 self._wait_for_others(now)
             elif self._needs_room:
                 await self._make_room(self._refusals.include_sends)
+            elif self._limit and self._may_starve_sends(now):
+                await self._make_room(explains_sends=True)
             elif self._may_be_nearly_full(now):
                 await self._count()
             elif now >= self._quiet_from + self._quiet_s or self._ends_doubt_early(now):
@@ -303,6 +318,11 @@ class Headroom:
     @property
     def _needs_room(self) -> bool:
         return self._may_be_full and self._added > 0 and self._refusals.are_everywhere
+
+    def _may_starve_sends(self, now: float) -> bool:
+        """Return True if the added canaries may hold the connections that the sends of any agent lack."""
+        can_make_room = self._added > 0 and now >= self._held_until and not self._has_paged
+        return can_make_room and self._counts.do_sends_fail_widely(now)
 
     async def _allow_for_restart(self) -> None:
         """Forget the failures that a restart explains, and react to the others.
@@ -371,7 +391,7 @@ class Headroom:
         free = await self._counts.count()
         if free.finding is Finding.LIMIT:
             await self._test_latest(free.refusal, free.number)
-        elif free.is_locked_out and self._added and self._counts.do_sends_fail_widely(trio.current_time()):
+        elif free.finding is not Finding.NO_LIMIT and self._may_starve_sends(trio.current_time()):
             # The candidates of another agent may keep taking the last connection. The sends would page first.
             await self._make_room(explains_sends=True)
 

@@ -228,6 +228,8 @@ class Placement:
             return False
         self._candidate, self._opened_at = candidate, now
         self._searches.note_opening(candidate, now)
+        if self._headroom is not None:
+            self._headroom.note_candidate()
         return True
 
 

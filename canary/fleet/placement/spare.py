@@ -51,8 +51,6 @@ class FreeConnections(NamedTuple):
     """So many sessions were open together."""
     refusal: str = ""
     """The error of the limit for one more."""
-    is_locked_out: bool = False
-    """True if `TRIES` attempts failed while the count held no session, as in an outage or at a full limit."""
 
 
 class _Opened(NamedTuple):
@@ -76,7 +74,7 @@ async def _count(clients: Sequence[ReserveClient], ends_at: float) -> FreeConnec
     if refusal is None:
         return FreeConnections(Finding.NO_LIMIT, free)
     if not free:
-        return FreeConnections(Finding.UNCLEAR, free, is_locked_out=not _is_rate_limit(refusal))
+        return FreeConnections(Finding.UNCLEAR, free)
     resumes_at = trio.current_time() + _wait_s(refusal)
     if resumes_at >= ends_at:
         return FreeConnections(Finding.OTHER_CAUSE, free)
@@ -84,8 +82,7 @@ async def _count(clients: Sequence[ReserveClient], ends_at: float) -> FreeConnec
     for _ in range(free + 1):
         alone = await _connect_together([clients[free]], ends_at)
         if not alone.number:
-            is_locked_out = alone.refusal is not None and not _is_rate_limit(alone.refusal)
-            return FreeConnections(Finding.OTHER_CAUSE, free, is_locked_out=is_locked_out)
+            return FreeConnections(Finding.OTHER_CAUSE, free)
     if _is_rate_limit(refusal):
         # A rate limit on logins may have caused it. These canaries are all logged in now.
         free, refusal = await _connect_together(clients[: free + 1], ends_at)

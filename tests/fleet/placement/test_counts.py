@@ -7,7 +7,14 @@ import trio
 
 from canary.drivers.logins import TooManyLogins
 from canary.events import UNKNOWN
-from canary.fleet.placement.counts import OTHER_CAUSES_MAX, RETRY_S, SPARE_CONNECTIONS, VALID_S, Counts
+from canary.fleet.placement.counts import (
+    OTHER_CAUSES_MAX,
+    RECENT_S,
+    RETRY_S,
+    SPARE_CONNECTIONS,
+    VALID_S,
+    Counts,
+)
 from canary.fleet.placement.limit_signs import Failure, LimitSigns, Sign
 from canary.fleet.placement.spare import Finding
 from canary.fleet.reserve import FIRST_PAUSE_S, Reserve
@@ -99,8 +106,17 @@ async def test_failures_that_go_on_repeat_a_count_only_after_a_pause(autojump_cl
         await counts.count()
         now = trio.current_time()
         counts.note_failure(Failure(Sign.NOT_SENT, now + 1, UNKNOWN, UNKNOWN, "HTTP 429"), is_warning=True)
-        assert not counts.is_due_for_failures(now + VALID_S - 1)
-        assert counts.is_due_for_failures(now + VALID_S)
+        assert not counts.is_due_for_failures(now + RECENT_S - 1)
+        assert counts.is_due_for_failures(now + RECENT_S)
+
+
+async def test_a_send_that_is_reported_only_after_a_count_is_still_a_warning(autojump_clock):
+    async with reserve_on(LimitedChat()) as reserve:
+        counts, failure = Counts(reserve, LimitSigns(reserve.planned), QUIET_S, True), failed_send(UNKNOWN)
+        await counts.count()
+        reserve.vacant_nodes = VACANT
+        counts.note_failure(failure, is_warning=True)
+        assert counts.is_due_for_growth(trio.current_time())
 
 
 async def test_a_count_for_failures_waits_until_the_reserve_may_connect(autojump_clock):

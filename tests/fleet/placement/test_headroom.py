@@ -1,12 +1,16 @@
-"""A rolling restart is not taken for a connection limit, and does not hide one."""
+"""When added canaries are given back. A rolling restart is not taken for a limit, and does not hide one."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from math import inf
 from random import Random
 
+import pytest
 import trio
 
+from canary.drivers.logins import TooManyLogins
 from canary.events import UNKNOWN, Aspect, Detached, HeartbeatId, Refused, Tried
+from canary.events.fleet_memory import ConnectionLimit
 from canary.fleet.placement.headroom import QUIET_MIN_S, Headroom
 from canary.fleet.placement.limit_signs import FAILURES, REACTION_S, Failure, Sign
 from canary.fleet.placement.needs import Needs
@@ -59,9 +63,9 @@ class Shard:
 
 
 @asynccontextmanager
-async def settled_shard() -> AsyncIterator[Shard]:
+async def settled_shard(chat: LimitedChat | None = None) -> AsyncIterator[Shard]:
     """Yield a shard whose added canaries have served long enough to count as harmless."""
-    chat = LimitedChat()
+    chat = chat or LimitedChat()
     async with reserve_on(chat) as reserve, trio.open_nursery() as tasks:
         shard = Shard(reserve)
         tasks.start_soon(shard.headroom.run)
@@ -123,3 +127,23 @@ async def test_refusals_on_several_nodes_make_room_during_a_restart(autojump_clo
         await shard.refuse_send("n2")
         assert shard.reserve.serving == 0
         assert shard.limits == {}
+
+
+async def test_at_a_known_limit_failed_sends_make_room_without_a_count(autojump_clock):
+    chat = LimitedChat()
+    async with settled_shard(chat) as shard:
+        shard.limits[shard.reserve.shard] = ConnectionLimit(ADDED, trio.current_time(), 3600.0, False)
+        attempts = chat.attempts
+        await shard.refuse_send("n1")
+        assert shard.reserve.serving == ADDED
+        await shard.refuse_send(UNKNOWN)
+        assert (shard.reserve.serving, chat.attempts) == (0, attempts)
+
+
+@pytest.mark.parametrize(("free", "serving"), [(ADDED, 0), (inf, ADDED)], ids=["unclear", "no limit"])
+async def test_failed_sends_make_room_unless_a_count_excludes_a_limit(autojump_clock, free, serving):
+    async with settled_shard(LimitedChat(free, refusal=TooManyLogins("HTTP 429", 2.0))) as shard:
+        await shard.refuse_send(UNKNOWN)
+        shard.headroom.note_session()
+        await trio.sleep(REACTION_S)
+        assert shard.reserve.serving == serving

@@ -101,15 +101,15 @@ async def test_a_slow_chat_ends_the_count(autojump_clock):
     assert chat.attempts == 2
 
 
-@pytest.mark.parametrize("taken_from", [1, 2], ids=["before the count", "during it"])
-async def test_a_count_is_locked_out_while_others_take_the_last_connection(autojump_clock, taken_from):
+@pytest.mark.parametrize(("taken_from", "finding"), [(1, Finding.UNCLEAR), (2, Finding.OTHER_CAUSE)])
+async def test_a_count_is_unclear_while_others_take_the_last_connection(autojump_clock, taken_from, finding):
     def fail(attempt: int) -> None:
         if attempt >= taken_from:
             raise FULL
 
-    assert (await count_on(LimitedChat(fail=fail))).is_locked_out
+    assert (await count_on(LimitedChat(fail=fail))).finding is finding
 
 
-async def test_one_answer_of_a_rate_limit_is_no_lockout(autojump_clock):
+async def test_one_answer_of_a_rate_limit_leaves_a_count_unclear(autojump_clock):
     found = await count_on(LimitedChat(free=0, refusal=TooManyLogins("HTTP 429", 2.0)))
-    assert found == FreeConnections(Finding.UNCLEAR, 0, is_locked_out=False)
+    assert found == FreeConnections(Finding.UNCLEAR, 0)

@@ -37,11 +37,12 @@ class Limited:
     work: str
     watched_s: float
     """The time after the work. Failures that are rare take minutes to add up to an alert."""
+    sender_starts_last: bool = False
 
     async def play(self, run: Run) -> None:
         field, others = ANSWERS[self.answer]
         vars(run.site.stage.world.limiters["s0"]).update(others, **{field: self.connections})
-        for host in run.hosts:
+        for host in reversed(run.hosts) if self.sender_starts_last else run.hosts:
             run.site.nursery.start_soon(host.run)
             await trio.sleep(self.starts_apart_s)
         await self._work(run, run.site.stage.random)

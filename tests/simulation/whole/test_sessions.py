@@ -9,7 +9,7 @@ import trio
 
 from tests.simulation.tolerances import LEAVE_S
 from tests.simulation.whole import promises
-from tests.simulation.whole.connection_limits import draw_limited, limited_failures
+from tests.simulation.whole.connection_limits import Limited, draw_limited, limited_failures
 from tests.simulation.whole.deployment import ChatShape, Sending
 from tests.simulation.whole.deploys import draw_deploy
 from tests.simulation.whole.one_address import limit_lines
@@ -304,6 +304,24 @@ def test_the_connections_that_an_agent_tries_leave_room_for_the_sends_of_another
     chosen = balanced(seed=seed, agents=2, nodes=nodes, period_s=2.0, poll_s=2.0, is_scheduled=True)
     with simulated(chosen, script) as run:
         assert run.site.internet.alerts == []
+
+
+def crowded(agents: int, connections: int, starts_apart_s: float) -> Limited:
+    chosen = balanced(seed=2, agents=agents, nodes=8, period_s=2.0, poll_s=2.0, is_scheduled=True)
+    return Limited(chosen, "503 to all calls", connections, starts_apart_s, work="none", watched_s=10.0)
+
+
+def test_an_agent_that_has_taken_what_the_sender_gave_back_makes_room_for_a_third():
+    limited = crowded(agents=3, connections=18, starts_apart_s=19.2)
+    with simulated(limited.options, limited.play) as run:
+        assert limited_failures(run) == []
+
+
+@pytest.mark.parametrize("connections", [14, pytest.param(13, marks=pytest.mark.long)])
+def test_an_agent_that_only_receives_makes_room_for_a_sender_that_starts_later(connections):
+    limited = replace(crowded(2, connections, starts_apart_s=32.0), sender_starts_last=True)
+    with simulated(limited.options, limited.play) as run:
+        assert limited_failures(run) == []
 
 
 @pytest.mark.long
