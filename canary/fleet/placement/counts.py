@@ -40,15 +40,17 @@ class Counts:
         self._reserve, self._signs, self._quiet_s = reserve, signs, quiet_s
         self._failures = deque[Failure](maxlen=FAILURES)
         """The latest refusals and failed sends, whatever has worked between them."""
+        self._forgotten_at = -inf
+        """Another agent keeps reporting its sends from before this time. They need no further count."""
         self._warned_at = self._counted_at = self._retry_at = -inf
         self._suspended_until = -inf if is_enabled else inf
         self._other_causes = 0
 
     def note_failure(self, failure: Failure, is_warning: bool) -> None:
         is_refusal = failure.sign in (Sign.NO_SESSION, Sign.NOT_SENT) and not failure.is_slow
-        if is_refusal and failure.at > self._counted_at:
+        if is_refusal and failure.at >= self._forgotten_at:
             self._failures.append(failure)
-        if is_refusal and is_warning:  # also before the count, because another agent reports it late
+        if is_refusal and is_warning:  # also if it is forgotten, because another agent reports it late
             self.note_warning(failure.at)
 
     def note_warning(self, at: float) -> None:
@@ -60,6 +62,7 @@ class Counts:
 
     def forget_failures(self) -> None:
         self._failures.clear()
+        self._forgotten_at = trio.current_time()
 
     def expire_warning(self, now: float) -> None:
         if now >= self._warned_at + self._quiet_s:
@@ -90,7 +93,7 @@ class Counts:
         now = trio.current_time()
         if free.finding in (Finding.LIMIT, Finding.NO_LIMIT):
             self._counted_at, self._other_causes = now, 0
-            self._failures.clear()
+            self.forget_failures()
         self._retry_at = now + _pause_after(free.finding)
         if free.finding is Finding.NO_LIMIT:
             reserve.counted_max = max(reserve.counted_max, reserve.serving + further)

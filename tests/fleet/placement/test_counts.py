@@ -119,6 +119,15 @@ async def test_a_send_that_is_reported_only_after_a_count_is_still_a_warning(aut
         assert counts.is_due_for_growth(trio.current_time())
 
 
+async def test_a_forgotten_failure_that_is_reported_again_needs_no_count(autojump_clock):
+    async with warned(LimitedChat()) as (_, counts):
+        failure = failed_send(UNKNOWN)
+        await trio.sleep(1)
+        counts.forget_failures()
+        counts.note_failure(failure, is_warning=True)
+        assert not counts.is_due_for_failures(trio.current_time())
+
+
 async def test_a_count_for_failures_waits_until_the_reserve_may_connect(autojump_clock):
     async with warned(LimitedChat()) as (reserve, counts):
         counts.note_failure(failed_send("n1"), is_warning=False)
