@@ -115,15 +115,20 @@ class Pager:
 
     def _observe_session(self, fact: Attached | Detached | Withdrawn) -> None:
         """Update the timeline. For a canary without a session, its attempt to get one is its test."""
-        gap = self.timeline.last_gaps.get(fact.canary)
-        is_silent = gap is not None and gap.until_at == inf and gap.last.is_silent
         if isinstance(fact, Detached) and fact.attempt:
             self.observe(replace(fact.attempt, is_for_alert=True))
-        elif isinstance(fact, Attached) and not (is_silent or self.timeline.session(fact.canary)):
+        elif isinstance(fact, Attached) and self._is_reconnect(fact):
             self.observe(
                 Tried(fact.canary, Aspect.CONNECT, fact.at, fact.at, is_for_alert=True, node=fact.node)
             )
         self.timeline.observe(fact)
+
+    def _is_reconnect(self, fact: Attached) -> bool:
+        """Return False for a renewal, which reports its own test, and for a session that was open before."""
+        gap = self.timeline.last_gaps.get(fact.canary)
+        is_silent = gap is not None and gap.until_at == inf and gap.last.is_silent
+        is_known = any(one.connection == fact.connection for one in self.timeline.sessions(fact.canary))
+        return not (is_silent or is_known or self.timeline.session(fact.canary))
 
     def with_rows(self, change: IncidentChanged) -> IncidentChanged:
         """Add the rows of text to an incident that has none of its own, such as that of a function."""

@@ -10,8 +10,10 @@ from canary.config import Detection
 from canary.events import (
     FAILED,
     Alarm,
+    Attached,
     AuditDue,
     Change,
+    Detached,
     Fact,
     Finding,
     Kind,
@@ -22,9 +24,11 @@ from canary.events import (
     Settled,
     Tier,
     Trial,
+    Tried,
 )
 from canary.functions import TEXT
 from canary.judge.batches import Batch, flat
+from canary.judge.pager import Pager
 from tests.judge.probed_fleet import ProbedFleet, fails, plan_with
 
 PLAN = plan_with([], detection=Detection(resolve_hold_s=5.0), oracles=tuple(Oracle))
@@ -129,3 +133,14 @@ def test_every_outcome_is_returned_once():
 
 def test_the_same_facts_at_the_same_times_give_the_same_findings():
     assert broken_twice.__wrapped__().findings == broken_twice().findings
+
+
+def test_a_session_that_is_reported_again_after_a_gap_is_no_new_connection(monkeypatch):
+    fleet, observed, observe = AuditedFleet(PLAN).run(10), [], Pager.observe
+    monkeypatch.setattr(Pager, "observe", lambda pager, fact: (observed.append(fact), observe(pager, fact)))
+    canary = PLAN.canaries[0].name
+    for connection in ("first", "first", "second"):
+        fleet.put(TEXT, Detached(canary, fleet.now, "closed early", bug=True))
+        fleet.put(TEXT, Attached(canary, fleet.now, "n1", "b", connection))
+        fleet.run(fleet.now + 1)
+    assert sum(isinstance(fact, Tried) for fact in observed) == 2
