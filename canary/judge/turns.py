@@ -31,6 +31,12 @@ DRAIN_DOUBT, DRAIN_SUSPICION, DRAIN_CHANCE = 0.2, 0.01, 1e-4
 """If an even balancer would miss a node for so long with the first chance, candidates follow without a pause.
 With the second, the node is suspected. With the third, it can be drained."""
 
+AVOIDED_S_PER_NODE = 35.0
+"""A node is drained only after so long for itself, and for each tested node that was reached since.
+
+Round robin takes about as long. With least connections, chance is ruled out within seconds, but a node that
+has a few connections more than the others gets none for a minute or two."""
+
 QUICK_S = 2.5
 """The time between two such candidates if the budget is empty."""
 
@@ -103,7 +109,8 @@ def leave_s(config: Config, shard: Shard, nodes: int) -> float:
     doubting = sessions_to_rule_out(nodes - 1, DRAIN_DOUBT)
     bypassing = sessions_to_rule_out(nodes - 1, DRAIN_SUSPICION) + nodes // 2
     proving = max(sessions_to_rule_out(nodes - 1, DRAIN_CHANCE), bypassing + doubting)
-    return doubting * slow_s + (proving - doubting) * quick_s + move_s
+    proving_s = doubting * slow_s + (proving - doubting) * quick_s
+    return max(proving_s, nodes * AVOIDED_S_PER_NODE + slow_s) + move_s
 
 
 def _moving_canaries(shard: Shard) -> int:

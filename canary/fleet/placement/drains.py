@@ -13,10 +13,13 @@ from dataclasses import dataclass
 
 from canary.bounded import put_bounded
 from canary.config.document import NODES_MAX
-from canary.judge.turns import DRAIN_CHANCE, DRAIN_DOUBT, DRAIN_SUSPICION, sessions_to_rule_out
-
-AVOIDED_MIN_S = 30.0
-"""No node is drained sooner. With least connections, a quick series of sessions meets the same few nodes."""
+from canary.judge.turns import (
+    AVOIDED_S_PER_NODE,
+    DRAIN_CHANCE,
+    DRAIN_DOUBT,
+    DRAIN_SUSPICION,
+    sessions_to_rule_out,
+)
 
 LAST_SEARCH_S = 60.0
 """With `leave_after`, a node is in doubt for the second half of that time, but no longer than this."""
@@ -47,6 +50,9 @@ class Drains:
         self._sessions = self._moved_in = 0
         self._joined_in = 0
         """The first session on the newest node."""
+
+    def suspects(self, node: str) -> bool:
+        return node in self._reached and self._reached[node].suspected_in is not None
 
     def note_failed_attempt(self) -> None:
         self.is_in_doubt = False
@@ -99,10 +105,19 @@ class Drains:
         if not self._reach_enough_nodes(self._joined_in, occupied):
             bypassed_in = {}  # the newest node is empty, so canary could not return to one that it leaves
         missed, confirmed = self._missed(counted_from, DRAIN_CHANCE), self._missed(bypassed_in, DRAIN_DOUBT)
-        drained = [node for node in missed if node in confirmed and now >= avoided[node].at + AVOIDED_MIN_S]
-        # Further nodes may not come within reach for hours, and quick candidates do not change that.
-        waiting = set(missed) - bypassed_in.keys()
+        proven = [node for node in missed if node in confirmed]
+        drained = [node for node in proven if now >= self._earliest_drain_at(avoided[node], occupied)]
+        # Quick candidates do not shorten that time, nor bring further nodes within reach.
+        waiting = {node for node in missed if node in proven or node not in bypassed_in}
         return drained, [node for node in self._missed(counted_from, DRAIN_DOUBT) if node not in waiting]
+
+    def _earliest_drain_at(self, avoided: _Reach, occupied: Collection[str]) -> float:
+        reached = sum(node in occupied for node in self._reached_from(avoided.number + 1))
+        return avoided.at + (1 + reached) * AVOIDED_S_PER_NODE
+
+    def _reached_from(self, first: int) -> set[str]:
+        """Return the nodes of the sessions from number `first` on."""
+        return {node for node, reach in self._reached.items() if reach.number >= first}
 
     def _suspect(self, suspected: _Reach, occupied: Collection[str]) -> None:
         """Record that a node is suspected, and whether it is bypassed now."""
@@ -113,7 +128,7 @@ class Drains:
 
     def _reach_enough_nodes(self, first: int, occupied: Collection[str]) -> bool:
         """Return whether the sessions from number `first` on have reached enough nodes to leave the rest."""
-        reached = {node for node, reach in self._reached.items() if reach.number >= first}
+        reached = self._reached_from(first)
         to_leave = sum(node in occupied for node in self._reached.keys() - reached)
         return len(reached) >= max(2, min(to_leave, self._min_nodes))
 

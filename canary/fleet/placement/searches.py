@@ -199,6 +199,10 @@ class Searches:
 
     def _exploring(self, now: float) -> Iterator[Candidate]:
         """Yield candidates that only show their node. The reserve has no other renewals than these."""
+        suspects = self._occupancy.drains.suspects
+        for outsider in (one for one in self._occupancy.clients if not one.canary.member):
+            if suspects(outsider.node):  # with least connections, its session may keep the others away
+                yield Candidate(Goal.EXPLORE, outsider, lambda node: not suspects(node))
         for client in self._in_turn([*self._occupancy.members, *self._idle_accounts()]):
             is_old = client.canary.is_reserve and client.opened_at <= now - self._turns.renew_s
             if not client.has_no_way_back or self._met.may_be_more or self._occupancy.has_stayed(client):

@@ -9,14 +9,14 @@ from canary.fleet.placement.rules import SessionFacts, Step, step_for
 from canary.judge.turns import DRAIN_CHANCE, sessions_to_rule_out
 
 
-def drained_by(nodes: str, leave_after_s: float = 0.0, has_moved: bool = True) -> str:
-    """Open a session on each of `nodes`, one a second. At `!`, the attempt fails."""
+def drained_by(nodes: str, leave_after_s: float = 0.0, has_moved: bool = True, gap_s: float = 10.0) -> str:
+    """Open a session on each of `nodes`, one after the other. At `!`, the attempt fails."""
     drains, drained, occupied = Drains(3, leave_after_s), [], set(nodes)
-    for at, node in enumerate(nodes):
+    for number, node in enumerate(nodes):
         if node == "!":
             drains.note_failed_attempt()
         else:
-            drained += drains.note_session(node, at, has_moved, occupied)
+            drained += drains.note_session(node, number * gap_s, has_moved, occupied)
     return "".join(sorted(drained))
 
 
@@ -25,7 +25,6 @@ def drained_by(nodes: str, leave_after_s: float = 0.0, has_moved: bool = True) -
     [
         pytest.param("abcd" + "abc" * 13, "d", id="one node"),
         pytest.param("abcd" + "abc" * 12, "", id="chance"),
-        pytest.param("abc" + "ab" * 14, "", id="too soon"),
         pytest.param("abc" + "def" * 13, "abc", id="all are replaced"),
         pytest.param("abcd" + "abc!" * 100, "", id="attempts fail"),
         pytest.param("abc" + "d" * 100, "", id="one empty node"),
@@ -49,6 +48,23 @@ def test_with_round_robin_a_node_is_drained_as_soon_as_chance_is_ruled_out(nodes
     assert (drained_by(reached[:-1]), drained_by(reached)) == ("", names[-1])
 
 
+@pytest.mark.parametrize(("others", "avoided_s"), [("bc", 105), ("bcde", 175)])
+def test_quick_sessions_show_no_drain_sooner(others, avoided_s):
+    reached = "a" + others * 100
+    assert drained_by(reached[:avoided_s], gap_s=1) == ""
+    assert drained_by(reached[: avoided_s + 1], gap_s=1) == "a"
+
+
+def test_no_quick_candidates_follow_while_only_the_time_is_lacking():
+    drains = Drains(3, 0.0)
+    doubts = []
+    for at, node in enumerate("a" + "bc" * 30):
+        drains.note_session(node, at, True, "abc")
+        doubts.append(drains.is_in_doubt)
+    assert any(doubts)
+    assert (doubts[-1], drains.suspects("a"), drains.drained) == (False, True, {})
+
+
 def test_the_long_session_leaves_a_drained_node_last():
     on_drained = SessionFacts(is_on_drained_node=True, shares_drained_node=True)
     assert step_for(on_drained) is Step.LEAVE
@@ -65,7 +81,7 @@ def test_accounts_that_stay_on_their_nodes_show_no_drain():
 
 
 def test_the_key_sets_the_time_and_has_no_exception():
-    assert drained_by("ab" + "b!" * 31, leave_after_s=60) == "a"
+    assert drained_by("ab" + "b!" * 31, leave_after_s=60, gap_s=1) == "a"
     assert drained_by("abc" + "bc" * 100, leave_after_s=3600) == ""
 
 

@@ -118,6 +118,23 @@ def test_with_least_connections_no_renewal_leaves_an_old_node_for_an_empty_one(s
             assert run.site.internet.alerts == []
 
 
+@pytest.mark.parametrize("others", [0, 20])
+@pytest.mark.parametrize("seeds", [range(1), pytest.param(range(1, 20), marks=pytest.mark.long)], ids=str)
+def test_with_least_connections_no_node_of_a_quiet_chat_is_left(others, seeds):
+    """If a new node joined while one has no canary, no session would reach that one again."""
+
+    async def script(run: Run) -> None:
+        for _ in range(600):
+            await trio.sleep(1)
+            assert covered(run) == 5
+
+    chat = ChatShape("balancer", policy="least connections", others=others, keys=("min_nodes = 3",))
+    for seed in seeds:
+        chosen = balanced(seed=seed, nodes=5, chat=chat, period_s=10.0, evaluate_s=8.0)
+        with simulated(chosen, script) as run:
+            assert run.site.internet.alerts == []
+
+
 @pytest.mark.parametrize("nodes", [4, 5, 8])
 def test_with_least_connections_an_agent_alone_reaches_each_node(nodes):
     async def script(run: Run) -> None:
