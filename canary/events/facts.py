@@ -141,6 +141,8 @@ class Refused(Struct, frozen=True, gc=False):
     """Why it is excused. None for any other cause."""
     code: ErrorCode | None = None
     """The class of the error. None if the driver has set none."""
+    may_be_own: bool = False
+    """True if canary's agents may have filled a connection limit. It is a failure, but raises no alarm."""
 
 
 class Unanswered(Struct, frozen=True, gc=False):
@@ -158,6 +160,8 @@ class Unanswered(Struct, frozen=True, gc=False):
     That proves nothing about the shard."""
     code: ErrorCode | None = None
     """The class of the error. None if the driver has set none."""
+    may_be_own: bool = False
+    """As in `Refused`."""
 
 
 class Attached(Struct, frozen=True, gc=False):

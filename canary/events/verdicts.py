@@ -176,6 +176,8 @@ class Trial(Struct, frozen=True, gc=False):
     """For a send that has failed: the class of the error."""
     is_persistent: bool = False
     """True if the node that failed this call has failed more calls in a row than chance explains."""
+    may_be_own: bool = False
+    """For a send that has failed: as in `Refused`."""
 
 
 class Flag(Word):

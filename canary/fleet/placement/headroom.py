@@ -125,7 +125,7 @@ class Headroom:
         self._refusals = Refusals()
         may_count = timing.extra_traffic and not is_check
         self._counts = Counts(reserve, self.signs, self._quiet_s, may_count)
-        self._held_until = self._unpaid_at = -inf
+        self._held_until = self._unpaid_at = self._tight_at = -inf
         self._lockout: Lockout | None = None
         self._test: _Test | None = None
         self._overlap_error: str | None = None
@@ -138,6 +138,11 @@ class Headroom:
     def is_tight(self) -> bool:
         """Whether a limit is known or being tested."""
         return self._reserve.serving_max < len(self._reserve.clients)
+
+    @property
+    def was_tight(self) -> bool:
+        """Whether it is tight, or was so lately. The attempts of another agent may have refuted a test."""
+        return self.is_tight or trio.current_time() < self._tight_at + self._quiet_s
 
     @property
     def lacks_spare(self) -> bool:
@@ -289,6 +294,8 @@ class Headroom:
             self._wake, now = trio.Event(), trio.current_time()
             self._count_added(now)
             self._counts.expire_warning(now)
+            if self.is_tight:
+                self._tight_at = now
             if self._added and self._lockout and self._is_due(self._lockout):
                 await self._test_all(self._lockout)
             elif self._test is not None:

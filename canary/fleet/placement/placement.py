@@ -7,8 +7,9 @@ from math import inf
 import trio
 from msgspec.structs import replace
 
-from canary.events import Aspect, Fact, Tried
+from canary.events import Aspect, Fact, Refused, Tried, Unanswered
 from canary.fleet.client import Client
+from canary.fleet.placement.grace import Grace
 from canary.fleet.placement.headroom import Headroom
 from canary.fleet.placement.limit_signs import LimitSigns
 from canary.fleet.placement.occupancy import Occupancy, is_named
@@ -35,8 +36,8 @@ SECOND_SESSIONS_MAX = 2
 class Placement:
     """Implements `canary.fleet.client.Placer`. Behind a load balancer, call `advance` about once a second."""
 
-    def __init__(self, occupancy: Occupancy, headroom: Headroom | None) -> None:
-        self.occupancy, self._headroom = occupancy, headroom
+    def __init__(self, occupancy: Occupancy, headroom: Headroom | None, grace: Grace | None) -> None:
+        self.occupancy, self._headroom, self._grace = occupancy, headroom, grace
         self._searches = Searches(occupancy, self.doubts_room)
         self._signs = LimitSigns(planned=()) if headroom is None else headroom.signs
         self._overlaps = Overlaps(occupancy.clients, headroom)
@@ -59,6 +60,8 @@ class Placement:
             self._headroom.observe(client, fact, failure)
             if type(fact) is Tried and fact.error and self._headroom.excuses_refusal:
                 return replace(fact, excused=True)
+        if isinstance(fact, Refused | Unanswered) and failure and self._grace and self._grace.covers(fact.at):
+            return replace(fact, may_be_own=True)
         return fact
 
     def note_node(self, node: str) -> None:

@@ -11,6 +11,7 @@ import trio
 from canary.events import Attached, Canary, Discovered, EventHandlers
 from canary.fleet.client import Client
 from canary.fleet.placement.census import Census
+from canary.fleet.placement.grace import Grace
 from canary.fleet.placement.headroom import Headroom
 from canary.fleet.placement.met import MetNodes
 from canary.fleet.placement.needs import Needs
@@ -64,6 +65,8 @@ class Placements:
         self.met = {name: MetNodes() for name in self._shards}
         self._balanced: dict[Placement, SendPlacement] = {}
         self.handlers = EventHandlers({Discovered: self._note_remote_sends})
+        shared = headrooms.keys() & {canary.shard for canary in plan.remote_receivers}
+        graces = {name: Grace(headrooms[name], plan.config.heartbeat.of(name).period_s) for name in shared}
         groups: dict[tuple[str, str], list[Client]] = {}
         for client in clients:
             groups.setdefault((client.canary.shard, client.canary.region), []).append(client)
@@ -75,7 +78,7 @@ class Placements:
             reserve = reserves[name] if any(client.canary.is_reserve for client in group) else None
             occupancy = Occupancy(shard, group, self.censuses[name], self.met[name], turns, needs, reserve)
             self._occupancies[name, region] = occupancy
-            placement = Placement(occupancy, headrooms.get(name))
+            placement = Placement(occupancy, headrooms.get(name), graces.get(name))
             for client in group:
                 client.placer = placement
             if occupancy.members:

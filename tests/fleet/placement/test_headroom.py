@@ -11,6 +11,7 @@ import trio
 from canary.drivers.logins import TooManyLogins
 from canary.events import UNKNOWN, Aspect, Detached, HeartbeatId, Refused, Tried
 from canary.events.fleet_memory import ConnectionLimit
+from canary.fleet.placement.grace import RENEWED_S, Grace
 from canary.fleet.placement.headroom import QUIET_MIN_S, Headroom
 from canary.fleet.placement.limit_signs import FAILURES, REACTION_S, Failure, Sign
 from canary.fleet.placement.needs import Needs
@@ -147,3 +148,21 @@ async def test_failed_sends_make_room_unless_a_count_excludes_a_limit(autojump_c
         shard.headroom.note_session()
         await trio.sleep(REACTION_S)
         assert shard.reserve.serving == serving
+
+
+async def test_failed_sends_are_evidence_without_a_sign_of_a_limit(autojump_clock):
+    async with settled_shard() as shard:
+        assert not Grace(shard.headroom, period_s=2.0).covers(trio.current_time())
+
+
+async def test_at_a_limit_the_first_periods_with_failed_sends_are_no_evidence(autojump_clock):
+    async with settled_shard() as shard:
+        for node in NODES:
+            await shard.evict(node)
+        await trio.sleep(QUIET_MIN_S / 2)
+        grace = Grace(shard.headroom, period_s=2.0)
+        assert [grace.covers(at) for at in range(12)] == [True] * 10 + [False] * 2
+        # Rare failures get no new grace, so they page in the end.
+        assert not grace.covers(RENEWED_S)
+        assert not grace.covers(2 * RENEWED_S - 1)
+        assert grace.covers(3 * RENEWED_S)

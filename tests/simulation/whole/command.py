@@ -16,7 +16,7 @@ from time import monotonic, process_time
 from canary.events import Change
 from tests.simulation.command import counted
 from tests.simulation.whole.blindness import blindness_true
-from tests.simulation.whole.connection_limits import draw_limited, limited_failures
+from tests.simulation.whole.connection_limits import draw_crowded, draw_limited, limited_failures
 from tests.simulation.whole.deploys import draw_deploy
 from tests.simulation.whole.messages import messages_true
 from tests.simulation.whole.one_address import draw_one_address, one_address_failures, work_and_cut_off
@@ -34,6 +34,8 @@ DEPLOYS_FROM = 3_000_001
 """Those from this one on play `deploys.py`. `--seeds` adds one of them for every ten others."""
 LIMITS_FROM = 4_000_001
 """Those from this one on play `connection_limits.py`. `--seeds` adds one of them for every four others."""
+CROWDED_FROM = 5_000_001
+"""Those from this one on play its hardest kind. `--limits` adds one of them for every two others."""
 
 
 @dataclass(frozen=True)
@@ -58,7 +60,7 @@ def play(seed: int, tells_story: bool = False) -> Report:
     began_s = process_time()
     drawn: object = None
     if seed >= LIMITS_FROM:
-        limited = drawn = draw_limited(seed)
+        limited = drawn = draw_crowded(seed) if seed >= CROWDED_FROM else draw_limited(seed)
         with simulated(limited.options, limited.play) as run:
             failed = limited_failures(run)
     elif seed >= DEPLOYS_FROM:
@@ -167,7 +169,8 @@ def main() -> int:
     if chosen.cut_off is not None:
         return print_reports(play_all(range(CUT_OFF_FROM, CUT_OFF_FROM + chosen.cut_off)))
     if chosen.limits is not None:
-        return print_reports(play_all(range(LIMITS_FROM, LIMITS_FROM + chosen.limits)))
+        crowded = range(CROWDED_FROM, CROWDED_FROM + chosen.limits // 2)
+        return print_reports(play_all([*crowded, *range(LIMITS_FROM, LIMITS_FROM + chosen.limits)]))
     if chosen.seeds is not None:
         scheduled = range(SCHEDULED_FROM, SCHEDULED_FROM + chosen.seeds // 10)
         cut_off = range(CUT_OFF_FROM, CUT_OFF_FROM + chosen.seeds // 20)

@@ -25,6 +25,7 @@ ANSWERS = {
 }
 """How a full limit reacts: the field of `Limiter` that holds it, and the values of the others."""
 
+POLICIES = ("round robin", "least connections", "random")
 WORK = ("none", "agent reloaded", "agent restarted", "rolling restart", "scale-up")
 
 
@@ -68,19 +69,40 @@ class Limited:
 def draw_limited(seed: int) -> Limited:
     random = Random(f"connection limit {seed}")
     agents, nodes = random.choice([1, 2, 2, 2, 2, 3]), random.choice([3, 4, 5, 5, 8])
-    policy = random.choice(["round robin", "least connections", "random"])
-    chat = ChatShape("balancer", policy=policy, others=20, keys=("min_nodes = 3",))
-    chosen = options(seed=seed, agents=agents, nodes=nodes, chat=chat, speedup=1, is_scheduled=True)
-    # The manual asks for one more connection for each agent, and one for a send.
-    fewest = agents * MEMBERS + OUTSIDERS + agents + 1
     return Limited(
-        options=replace(chosen, period_s=2.0, renew_s=180.0),
+        options=_options(seed, agents, nodes, random.choice(POLICIES)),
         answer=random.choice([*ANSWERS, "503 to all calls", "503 to all calls", "429 to all calls"]),
-        connections=fewest + random.randint(0, nodes - MEMBERS + 1),
+        connections=_fewest_connections(agents) + random.randint(0, nodes - MEMBERS + 1),
         starts_apart_s=round(random.uniform(5, 90), 1),
         work=random.choice(WORK),
         watched_s=random.choice([45.0, 240.0]),
     )
+
+
+def draw_crowded(seed: int) -> Limited:
+    """Return the hardest kind: several agents that all want far more connections than the limit leaves."""
+    random = Random(f"crowded {seed}")
+    agents, nodes = random.choice([2, 3, 3]), random.choice([6, 8, 8])
+    return Limited(
+        options=_options(seed, agents, nodes, random.choice(POLICIES)),
+        answer=random.choices(["503 to all calls", "429 to all calls"], weights=[5, 1])[0],
+        connections=_fewest_connections(agents) + random.randint(0, 4),
+        starts_apart_s=round(random.uniform(5, random.choice([45, 90])), 1),
+        work="none",
+        watched_s=10.0,
+        sender_starts_last=random.random() < 0.4,
+    )
+
+
+def _options(seed: int, agents: int, nodes: int, policy: str) -> Options:
+    chat = ChatShape("balancer", policy=policy, others=20, keys=("min_nodes = 3",))
+    chosen = options(seed=seed, agents=agents, nodes=nodes, chat=chat, speedup=1, is_scheduled=True)
+    return replace(chosen, period_s=2.0, renew_s=180.0)
+
+
+def _fewest_connections(agents: int) -> int:
+    """The manual asks for one more connection for each agent, and one for a send."""
+    return agents * MEMBERS + OUTSIDERS + agents + 1
 
 
 def limited_failures(run: Run) -> list[str]:

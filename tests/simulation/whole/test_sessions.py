@@ -323,8 +323,8 @@ def test_the_connections_that_an_agent_tries_leave_room_for_the_sends_of_another
         assert run.site.internet.alerts == []
 
 
-def crowded(agents: int, connections: int, starts_apart_s: float) -> Limited:
-    chosen = balanced(seed=2, agents=agents, nodes=8, period_s=2.0, poll_s=2.0, is_scheduled=True)
+def crowded(agents: int, connections: int, starts_apart_s: float, seed: int = 2) -> Limited:
+    chosen = balanced(seed=seed, agents=agents, nodes=8, period_s=2.0, poll_s=2.0, is_scheduled=True)
     return Limited(chosen, "503 to all calls", connections, starts_apart_s, work="none", watched_s=10.0)
 
 
@@ -339,6 +339,41 @@ def test_an_agent_that_only_receives_makes_room_for_a_sender_that_starts_later(c
     limited = replace(crowded(2, connections, starts_apart_s=32.0), sender_starts_last=True)
     with simulated(limited.options, limited.play) as run:
         assert limited_failures(run) == []
+
+
+def test_sends_that_fail_until_another_agent_has_made_room_cause_no_page():
+    limited = replace(crowded(2, connections=13, starts_apart_s=12.4, seed=5199), sender_starts_last=True)
+    with simulated(limited.options, limited.play) as run:
+        assert limited_failures(run) == []
+
+
+@pytest.mark.parametrize(
+    ("agents", "limit", "within_s"),
+    [
+        pytest.param(2, 14, 18.0, id="shared limit"),
+        pytest.param(2, inf, 12.0, id="no limit", marks=pytest.mark.long),
+        pytest.param(1, 10, 8.0, id="one agent", marks=pytest.mark.long),
+    ],
+)
+def test_failed_sends_page_later_only_at_a_limit_that_agents_share(agents, limit, within_s):
+    async def script(run: Run) -> None:
+        world = run.site.stage.world
+        world.limiters["s0"].address_max = limit
+        for host in run.hosts:
+            run.site.nursery.start_soon(host.run)
+            await trio.sleep(20)
+        await trio.sleep(90)
+        assert run.site.internet.alerts == []
+        for node in world.in_service("s0"):
+            node.refused_calls.add("send")
+        await trio.sleep(within_s)
+        assert len(pages_of(run)) == 1
+        for node in world.in_service("s0"):
+            node.refused_calls.clear()
+
+    chosen = balanced(agents=agents, nodes=8, period_s=2.0, poll_s=2.0, is_scheduled=True)
+    with simulated(chosen, script) as run:
+        assert "100% of sends fail" in next(one.text for one in run.site.internet.alerts if one.incident)
 
 
 @pytest.mark.long
