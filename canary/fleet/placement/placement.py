@@ -231,7 +231,7 @@ class Placement:
             return False
         self._candidate, self._opened_at = candidate, now
         self._searches.note_opening(candidate, now)
-        if self._headroom is not None:
+        if self._headroom is not None and client.is_serving:  # it learns of no other canary's refusal
             self._headroom.note_candidate()
         return True
 
