@@ -29,7 +29,7 @@ class Grace:
         if failed_at >= self._failed_at + RENEWED_S:
             self._periods.clear()
         self._failed_at = failed_at
-        if not self._headroom.was_tight:
+        if not self._headroom.has_suspected_limit:
             return False
         period = int(failed_at // self._period_s)
         if len(self._periods) < ceil(GRACE_S / self._period_s):

@@ -125,7 +125,7 @@ class Headroom:
         self._refusals = Refusals()
         may_count = timing.extra_traffic and not is_check
         self._counts = Counts(reserve, self.signs, self._quiet_s, may_count)
-        self._held_until = self._unpaid_at = self._tight_at = -inf
+        self._held_until = self._unpaid_at = self._suspected_at = -inf
         self._lockout: Lockout | None = None
         self._test: _Test | None = None
         self._overlap_error: str | None = None
@@ -140,9 +140,9 @@ class Headroom:
         return self._reserve.serving_max < len(self._reserve.clients)
 
     @property
-    def was_tight(self) -> bool:
-        """Whether it is tight, or was so lately. The attempts of another agent may have refuted a test."""
-        return self.is_tight or trio.current_time() < self._tight_at + self._quiet_s
+    def has_suspected_limit(self) -> bool:
+        """Whether it is tight, or has lately been so or met HTTP 429. Another agent can spoil a test."""
+        return self.is_tight or trio.current_time() < self._suspected_at + self._quiet_s
 
     @property
     def lacks_spare(self) -> bool:
@@ -254,6 +254,8 @@ class Headroom:
             return
         if failure.suggests_restart:
             self._restart_at, self._restart_error = fact.at, failure.reason
+        if failure.is_rate_limit:
+            self._suspected_at = fact.at
         self._refusals.add(client, failure)
         self._counts.note_failure(failure, is_warning=failure.is_rate_limit)
         if failure.sign is not Sign.NOT_SENT:
@@ -295,7 +297,7 @@ class Headroom:
             self._count_added(now)
             self._counts.expire_warning(now)
             if self.is_tight:
-                self._tight_at = now
+                self._suspected_at = now
             if self._added and self._lockout and self._is_due(self._lockout):
                 await self._test_all(self._lockout)
             elif self._test is not None:

@@ -85,11 +85,11 @@ def draw_crowded(seed: int) -> Limited:
     agents, nodes = random.choice([2, 3, 3]), random.choice([6, 8, 8])
     return Limited(
         options=_options(seed, agents, nodes, random.choice(POLICIES)),
-        answer=random.choices(["503 to all calls", "429 to all calls"], weights=[5, 1])[0],
+        answer=random.choices(["503 to all calls", "429 to all calls"], weights=[2, 1])[0],
         connections=_fewest_connections(agents) + random.randint(0, 4),
-        starts_apart_s=round(random.uniform(5, random.choice([45, 90])), 1),
+        starts_apart_s=round(random.uniform(5, random.choice([16, 45, 90])), 1),
         work="none",
-        watched_s=10.0,
+        watched_s=30.0,
         sender_starts_last=random.random() < 0.4,
     )
 
