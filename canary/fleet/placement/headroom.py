@@ -202,13 +202,11 @@ class Headroom:
         """Whether the session that was just refused begins a test, whose sessions count in its place."""
         return self._is_check and self._test is None and self._suggests_limit()
 
-    def pay_for_exploring(self, budget: Budget, now: float) -> bool:
-        """Like `Budget.spend`, but permit a rare candidate during a rate limit.
+    def permits_unpaid(self, budget: Budget, now: float) -> bool:
+        """Return True for a rare candidate during a rate limit, and count it.
 
         A full connection limit may refuse the reads with that answer. Only an attempt to connect shows it.
         """
-        if budget.spend(Extra.RENEWAL, now):
-            return True
         is_due = now >= self._unpaid_at + UNPAID_EVERY_S
         if _is_rate_limited(budget, now) and is_due and self._added and not self._has_paged:
             self._unpaid_at = now

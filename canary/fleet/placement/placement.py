@@ -166,16 +166,18 @@ class Placement:
 
     def _open_next(self, now: float, budget: Budget) -> None:
         for candidate in self._searches.candidates(now):
-            pay = self._payment(candidate.goal, now, budget)
+            pay = partial(self._pay, candidate.goal, budget)
             if self._searches.is_due(candidate, now) and self._open(candidate, now, pay):
                 return
 
-    def _payment(self, goal: Goal, now: float, budget: Budget) -> Callable[[float], bool]:
+    def _pay(self, goal: Goal, budget: Budget, now: float) -> bool:
         if goal is Goal.ROOM or self._searches.seeks_stopped(goal, now):
-            return budget.spend_on_stopped_node
-        if goal is Goal.EXPLORE and self._headroom is not None:
-            return partial(self._headroom.pay_for_exploring, budget)
-        return partial(budget.spend, Extra.RENEWAL)
+            is_paid = budget.spend_on_stopped_node(now)
+        else:
+            is_paid = budget.spend(Extra.RENEWAL, now)
+        if is_paid or self._headroom is None:
+            return is_paid
+        return goal in (Goal.ROOM, Goal.EXPLORE) and self._headroom.permits_unpaid(budget, now)
 
     def hurry(self, now: float, goals: Collection[Goal]) -> bool:
         """Open a candidate for one of `goals` without pause or budget. Return False if none is left to do."""

@@ -323,8 +323,8 @@ def test_the_connections_that_an_agent_tries_leave_room_for_the_sends_of_another
         assert run.site.internet.alerts == []
 
 
-def crowded(agents: int, connections: int, starts_apart_s: float, seed: int = 2) -> Limited:
-    chosen = balanced(seed=seed, agents=agents, nodes=8, period_s=2.0, poll_s=2.0, is_scheduled=True)
+def crowded(agents: int, connections: int, starts_apart_s: float, seed=2, policy="round robin") -> Limited:
+    chosen = balanced(policy, seed=seed, agents=agents, nodes=8, period_s=2.0, poll_s=2.0, is_scheduled=True)
     return Limited(chosen, "503 to all calls", connections, starts_apart_s, work="none", watched_s=10.0)
 
 
@@ -341,8 +341,15 @@ def test_an_agent_that_only_receives_makes_room_for_a_sender_that_starts_later(c
         assert limited_failures(run) == []
 
 
-def test_sends_that_fail_until_another_agent_has_made_room_cause_no_page():
-    limited = replace(crowded(2, connections=13, starts_apart_s=12.4, seed=5199), sender_starts_last=True)
+@pytest.mark.parametrize(
+    "limited",
+    [
+        pytest.param(crowded(2, 12, 6.0, 6000072, "random"), id="the sender starts at a full limit"),
+        pytest.param(crowded(3, 16, 10.7, 6000434, "random"), id="a returning canary fills it"),
+    ],
+)
+def test_sends_that_get_429_until_another_agent_has_made_room_cause_no_page(limited):
+    limited = replace(limited, answer="429 to all calls", sender_starts_last=True, watched_s=40.0)
     with simulated(limited.options, limited.play) as run:
         assert limited_failures(run) == []
 
