@@ -31,11 +31,8 @@ DRAIN_DOUBT, DRAIN_SUSPICION, DRAIN_CHANCE = 0.2, 0.01, 1e-4
 """If an even balancer would miss a node for so long with the first chance, candidates follow without a pause.
 With the second, the node is suspected. With the third, it can be drained."""
 
-AVOIDED_S_PER_NODE = 35.0
-"""A node is drained only after so long for itself, and for each tested node that was reached since.
-
-Round robin takes about as long. With least connections, chance is ruled out within seconds, but a node that
-has a few connections more than the others gets none for a minute or two."""
+AVOIDED_MIN_S, AVOIDED_S_PER_NODE = 30.0, 35.0
+"""See `avoided_min_s`."""
 
 QUICK_S = 2.5
 """The time between two such candidates if the budget is empty."""
@@ -96,6 +93,15 @@ def sessions_to_rule_out(reached: int, chance: float) -> int:
     return ceil(log(chance / nodes) / log(reached / nodes))
 
 
+def avoided_min_s(renew_s: float, nodes: int) -> float:
+    """Return for how long new sessions must miss one of so many nodes before it can be drained.
+
+    Round robin takes about as long, and less with frequent renewals. With least connections, chance is ruled
+    out within seconds, but a node with a few connections more than the others gets none for a minute or two.
+    """
+    return max(AVOIDED_MIN_S, nodes * min(AVOIDED_S_PER_NODE, renew_s / 2))
+
+
 def leave_s(config: Config, shard: Shard, nodes: int) -> float:
     """Return the time within which canary leaves one of so many named nodes that is drained and healthy."""
     turns = turns_of(config, shard)
@@ -110,7 +116,7 @@ def leave_s(config: Config, shard: Shard, nodes: int) -> float:
     bypassing = sessions_to_rule_out(nodes - 1, DRAIN_SUSPICION) + nodes // 2
     proving = max(sessions_to_rule_out(nodes - 1, DRAIN_CHANCE), bypassing + doubting)
     proving_s = doubting * slow_s + (proving - doubting) * quick_s
-    return max(proving_s, nodes * AVOIDED_S_PER_NODE + slow_s) + move_s
+    return max(proving_s, avoided_min_s(turns.renew_s, nodes) + slow_s) + move_s
 
 
 def _moving_canaries(shard: Shard) -> int:

@@ -13,13 +13,7 @@ from dataclasses import dataclass
 
 from canary.bounded import put_bounded
 from canary.config.document import NODES_MAX
-from canary.judge.turns import (
-    AVOIDED_S_PER_NODE,
-    DRAIN_CHANCE,
-    DRAIN_DOUBT,
-    DRAIN_SUSPICION,
-    sessions_to_rule_out,
-)
+from canary.judge.turns import DRAIN_CHANCE, DRAIN_DOUBT, DRAIN_SUSPICION, avoided_min_s, sessions_to_rule_out
 
 LAST_SEARCH_S = 60.0
 """With `leave_after`, a node is in doubt for the second half of that time, but no longer than this."""
@@ -37,10 +31,10 @@ class _Reach:
 
 
 class Drains:
-    """For one region on one shard. `leave_after_s` is that key, or 0 without it."""
+    """For one region on one shard. The times are those of `Turns`."""
 
-    def __init__(self, min_nodes: int, leave_after_s: float) -> None:
-        self._min_nodes, self._leave_after_s = min_nodes, leave_after_s
+    def __init__(self, min_nodes: int, leave_after_s: float, renew_s: float) -> None:
+        self._min_nodes, self._leave_after_s, self._renew_s = min_nodes, leave_after_s, renew_s
         self.drained: dict[str, float] = {}
         """When each was found. A node is removed when a session reaches it again."""
         self.is_in_doubt = False
@@ -113,7 +107,7 @@ class Drains:
 
     def _earliest_drain_at(self, avoided: _Reach, occupied: Collection[str]) -> float:
         reached = sum(node in occupied for node in self._reached_from(avoided.number + 1))
-        return avoided.at + (1 + reached) * AVOIDED_S_PER_NODE
+        return avoided.at + avoided_min_s(self._renew_s, 1 + reached)
 
     def _reached_from(self, first: int) -> set[str]:
         """Return the nodes of the sessions from number `first` on."""

@@ -40,7 +40,7 @@ class Occupancy:
     ) -> None:
         self.shard, self.clients, self.turns = shard, clients, turns
         self.census, self.met, self.needs, self.reserve = census, met, needs, reserve
-        self.drains = Drains(shard.min_nodes, turns.leave_after_s)
+        self.drains = Drains(shard.min_nodes, turns.leave_after_s, turns.renew_s)
         self.pinning = Pinning()
         self.arrived_at = {one: -inf for one in clients if one.canary.member and one.canary.is_balanced}
         """When each canary that is spread over the nodes began to test its node."""

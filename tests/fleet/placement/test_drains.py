@@ -9,9 +9,9 @@ from canary.fleet.placement.rules import SessionFacts, Step, step_for
 from canary.judge.turns import DRAIN_CHANCE, sessions_to_rule_out
 
 
-def drained_by(nodes: str, leave_after_s: float = 0.0, has_moved: bool = True, gap_s: float = 10.0) -> str:
+def drained_by(nodes: str, leave_after_s=0.0, has_moved=True, gap_s=10.0, renew_s=180.0) -> str:
     """Open a session on each of `nodes`, one after the other. At `!`, the attempt fails."""
-    drains, drained, occupied = Drains(3, leave_after_s), [], set(nodes)
+    drains, drained, occupied = Drains(3, leave_after_s, renew_s), [], set(nodes)
     for number, node in enumerate(nodes):
         if node == "!":
             drains.note_failed_attempt()
@@ -48,15 +48,17 @@ def test_with_round_robin_a_node_is_drained_as_soon_as_chance_is_ruled_out(nodes
     assert (drained_by(reached[:-1]), drained_by(reached)) == ("", names[-1])
 
 
-@pytest.mark.parametrize(("others", "avoided_s"), [("bc", 105), ("bcde", 175)])
-def test_quick_sessions_show_no_drain_sooner(others, avoided_s):
+@pytest.mark.parametrize(
+    ("others", "renew_s", "avoided_s"), [("bc", 180, 105), ("bcde", 180, 175), ("bc", 40, 60), ("bc", 15, 30)]
+)
+def test_quick_sessions_show_no_drain_sooner(others, renew_s, avoided_s):
     reached = "a" + others * 100
-    assert drained_by(reached[:avoided_s], gap_s=1) == ""
-    assert drained_by(reached[: avoided_s + 1], gap_s=1) == "a"
+    assert drained_by(reached[:avoided_s], gap_s=1, renew_s=renew_s) == ""
+    assert drained_by(reached[: avoided_s + 1], gap_s=1, renew_s=renew_s) == "a"
 
 
 def test_no_quick_candidates_follow_while_only_the_time_is_lacking():
-    drains = Drains(3, 0.0)
+    drains = Drains(3, 0.0, renew_s=180.0)
     doubts = []
     for at, node in enumerate("a" + "bc" * 30):
         drains.note_session(node, at, True, "abc")
