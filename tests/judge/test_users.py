@@ -165,6 +165,38 @@ def test_a_single_visit_that_fails_in_another_way_does_not_change_the_alert():
     }
 
 
+def fail_next_visits(world: World, user: str, count: int, **result) -> None:
+    """Let the next visits of an account end with this result, and all others as the world decides."""
+    for _ in range(count):
+        while world.visits[-1].at < world.now or world.visits[-1].user != user:
+            world.run(1)
+        visit = world.visits[-1]
+        world.judge.observe(Visited(visit.canary, visit.user, visit.at, world.now, **result))
+        world.run(1)
+
+
+NO_SESSION = {"can_send": False, "can_receive": False, "error": "nothing answers within 5 s"}
+
+
+@pytest.mark.parametrize(("visits", "expected"), [(3, (True, "")), (8, (False, NO_SESSION["error"]))])
+def test_a_failing_account_is_said_to_get_no_session_only_after_a_cross_check(visits, expected):
+    world = World(canaries=BALANCED)
+    world.break_users(SPARES[0])
+    world.run(120)
+    fail_next_visits(world, SPARES[0], visits, **NO_SESSION)
+    assert (world.incident.users.can_receive, world.incident.reason) == expected
+    assert len(world.opened) == 1
+
+
+def test_two_visits_at_a_dead_node_do_not_add_an_account_to_those_that_fail_without_an_error():
+    world = World(canaries=BALANCED)
+    world.break_users(SPARES[0])
+    world.run(120)
+    fail_next_visits(world, SPARES[9], 2, **NO_SESSION)
+    world.run(30)
+    assert {change.incident.users.names for change in world.changes} == {(SPARES[0],)}
+
+
 def test_a_deaf_account_that_receives_during_a_failed_visit_is_tried_again_at_once():
     world = World()
     deaf = SPARES[0]

@@ -48,6 +48,11 @@ class FailedUser:
         return self.works_since < inf
 
 
+def lacks_session(visit: Visited) -> bool:
+    """Return True if a visit ended with an error and showed no ability, as at a node that is down."""
+    return bool(visit.error) and visit.can_receive is False and not visit.can_send
+
+
 class FailedUsers:
     """Reports the failure of one shard's accounts. Those of an open failure count as failing until they have worked.
 
@@ -84,6 +89,16 @@ class FailedUsers:
     def is_failing(self, name: CanaryName) -> bool:
         return name in self.users and not self.users[name].works
 
+    def explains(self, visit: Visited) -> bool:
+        """Return True if the known failure of an account explains a failed visit.
+
+        It does not if the account has had sessions and now gets none. That needs a cross-check of its own.
+        """
+        if not self.is_failing(visit.user):
+            return False
+        user = self.users[visit.user]
+        return not (lacks_session(visit) and (user.can_send or user.can_receive))
+
     def note_failure(self, visit: Visited, since_at: float) -> FailedUser:
         """Record the failed visit of an account that has been failing since `since_at`."""
         user = self.users.setdefault(visit.user, FailedUser(since_at, visit.began_at))
@@ -93,7 +108,6 @@ class FailedUsers:
         if last is not None and (last.can_send, last.can_receive) != (visit.can_send, visit.can_receive):
             return user  # a single visit may have met the restart of a node
         user.error = visit.error
-        # The first visit may have met a failing node, and the later ones need not send.
         user.can_send = visit.can_send is not False
         if visit.can_receive is not None:
             user.can_receive = visit.can_receive

@@ -20,8 +20,8 @@ from canary.events import (
     Visited,
 )
 from canary.judge.batches import Deliveries
-from canary.judge.incident.cause import read_alike
-from canary.judge.users.failed import FailedUsers
+from canary.judge.incident.cause import plain_words
+from canary.judge.users.failed import FailedUsers, lacks_session
 from canary.judge.users.holding import OF_ACCOUNTS, Failure, HeldFailures, Sign, Signs, excused
 from canary.judge.users.suspects import Suspect, Suspects
 from canary.plan import VISIT_ROUND_S
@@ -223,7 +223,8 @@ class ShardUsers:
             self._clear(user, visit.at)
         elif not visit.has_failed:
             self._suspects.drop(user)
-        elif self._failed.is_failing(user):
+        elif self._failed.explains(visit):
+            self._suspects.drop(user)
             if self._seats[visit.canary].has_session:  # else the error is that of a node which is down
                 self._failed.note_failure(visit, visit.began_at)
         elif self._is_recent(self._seats[visit.canary].blamed_at, visit.began_at):
@@ -233,7 +234,8 @@ class ShardUsers:
 
     def _fails_like_others(self, visit: Visited) -> bool:
         # With another error, two visits in a row may have met a rolling deploy.
-        return any(read_alike(visit.error, user.error) for user in self._failed.users.values())
+        words = plain_words(visit.error)
+        return any(plain_words(user.error) == words for user in self._failed.users.values())
 
     def _clear(self, user: CanaryName, at: float) -> None:
         self._failed.note_success(user, at)
@@ -255,7 +257,9 @@ class ShardUsers:
     def _convict(self, suspect: Suspect, visit: Visited) -> None:
         if not self._failed.users:
             self.survey(suspect.since_at, visit.at)
-        for failure in suspect.failures:
+        # If the account has had a session meanwhile, its other visits have met a failing node.
+        with_session = [failure for failure in suspect.failures if not lacks_session(failure)]
+        for failure in with_session or suspect.failures:
             self._failed.note_failure(failure, suspect.since_at).hosts.update(suspect.hosts)
 
     def survey(self, since_at: float, now: float) -> None:
