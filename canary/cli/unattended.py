@@ -15,20 +15,29 @@ from canary.cli.environment import ignore_invalid_numbers
 from canary.loading.encoding import read_text
 
 ASSIGNMENT = re.compile(r"(?:export\s+)?([A-Za-z_]\w*)=([^\0]*)", re.ASCII)
+LITERAL_IN_SHELL = re.compile(r"""(?!~|.*:~)[^\s$`\\;&|<>()'"]*""")
+QUOTED_IN_SHELL = re.compile(r"""(?:'[^']*'|"(?:[^"$`\\]|\\[^$`])*"|\\.|\w)+(?:\s+#.*)?""")
 
 
 def load_env_file(path: Path) -> None:
-    """Add the lines NAME=VALUE of a file to the environment. Raises click.BadParameter."""
+    """Add the lines NAME=VALUE of a file to the environment. Raises click.BadParameter.
+
+    Warns of each line that a shell may read differently, because operators test the file with a shell.
+    """
     try:
-        os.environ.update(_assignments(read_text(path)))
+        os.environ.update(_assignments(path))
     except (OSError, ValueError) as error:
         reason = getattr(error, "strerror", None) or error
         raise click.BadParameter(f"{path}: {reason}", param_hint="--env-file") from None
-    ignore_invalid_numbers(os.environ, lambda text: click.echo(f"canary: {text}", err=True))
+    ignore_invalid_numbers(os.environ, _warn)
 
 
-def _assignments(text: str) -> Iterator[tuple[str, str]]:
-    for number, line in enumerate(map(str.strip, text.splitlines()), 1):
+def _warn(text: str) -> None:
+    click.echo(f"canary: {text}", err=True)
+
+
+def _assignments(path: Path) -> Iterator[tuple[str, str]]:
+    for number, line in enumerate(map(str.strip, read_text(path).splitlines()), 1):
         if not line or line.startswith("#"):
             continue
         # The line is not quoted, because it has a secret.
@@ -36,7 +45,14 @@ def _assignments(text: str) -> Iterator[tuple[str, str]]:
         if (assignment := ASSIGNMENT.fullmatch(line)) is None:
             raise problem
         name, value = assignment.groups()
-        if value.startswith(("'", '"')):
+        is_quoted = value.startswith(("'", '"'))
+        if not (QUOTED_IN_SHELL if is_quoted else LITERAL_IN_SHELL).fullmatch(value):
+            _warn(
+                f"{path}: line {number}: a shell may read another value for {name}, because --env-file "
+                "replaces no variables and keeps a comment after a value without quotes; "
+                "put the value in single quotes"
+            )
+        if is_quoted:
             try:
                 (value,) = shlex.split(value, comments=True)
             except ValueError:
