@@ -186,7 +186,28 @@ async def test_the_chat_has_to_wait_while_many_messages_are_unread(odd, canary, 
     nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize(("error", "code"), [(None, 1000), (LookupError, 1011)])
+async def test_a_cancelled_session_is_closed_as_going_away(nursery):
+    protocol, ended = ServerProtocol(), trio.Event()
+
+    async def accept(stream):
+        async for data in stream:
+            protocol.receive_data(data)
+            for event in protocol.events_received():
+                if isinstance(event, Request):
+                    protocol.send_response(protocol.accept(event))
+                    await stream.send_all(b"".join(protocol.data_to_send()))
+        ended.set()
+
+    (listener,) = await nursery.start(partial(trio.serve_tcp, accept, 0, host="127.0.0.1"))
+    with trio.CancelScope() as scope:
+        async with opened(Sockets(), f"http://127.0.0.1:{listener.socket.getsockname()[1]}"):
+            scope.cancel()
+            await trio.sleep_forever()
+    await ended.wait()
+    assert protocol.close_rcvd.code == 1001
+
+
+@pytest.mark.parametrize(("error", "code"), [(None, 1000), (LookupError, 1001)])
 async def test_a_chat_that_does_not_answer_the_close_is_left_after_a_second(
     odd, canary, error, code, autojump_clock
 ):
