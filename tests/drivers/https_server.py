@@ -20,7 +20,10 @@ class HttpsServer:
         """The first line and the headers of every request."""
         self.clients: list[str] = []
         """The subject of the client certificate of every request, or an empty text."""
+        self.protocols: list[str | None] = []
+        """The protocol that ALPN has chosen for every request."""
         self._context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+        self._context.set_alpn_protocols(["h2", "http/1.1"])
 
     def use(self, **certificate) -> bytes:
         authority = new_authority()
@@ -43,6 +46,7 @@ class HttpsServer:
             await secure.do_handshake()
             head = await secure.receive_some()
             self.asked.append(head.decode())
+            self.protocols.append(secure.selected_alpn_protocol())
             certificate = secure.getpeercert() or {}
             self.clients.append(" ".join(value for ((_, value),) in certificate.get("subject", ())))
             await secure.send_all(self.answer)

@@ -36,6 +36,7 @@ from canary.drivers.net.arrival import (
     stamp_arrivals,
 )
 from canary.drivers.net.path import METER_OF
+from canary.drivers.net.tls import offering
 from canary.drivers.net.waiting import WaitingTasks
 from canary.errors import innermost_errors
 from canary.supervision import isolated, keep_running
@@ -552,7 +553,8 @@ class TlsLink:
         self.failure: Exception | None = None
         self._below = below
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
+        with offering(context, "http/1.1"):
+            self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=host)
         self._is_ready = self._is_over = False
         self._changed = WaitingTasks()
         below.receive = self._take

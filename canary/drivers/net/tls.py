@@ -107,6 +107,19 @@ class SystemTls(ssl.SSLContext):
 
 
 @contextmanager
+def offering(context: ssl.SSLContext, protocol: str) -> Iterator[None]:
+    """Offer `protocol` by ALPN in the connections that the block creates from the shared `context`.
+
+    The block must not wait, because other connections must offer another protocol, or none.
+    """
+    context.set_alpn_protocols([protocol])
+    try:
+        yield
+    finally:
+        context.set_alpn_protocols([])
+
+
+@contextmanager
 def _errors_name(file: str, problem: str) -> Iterator[None]:
     try:
         yield

@@ -21,6 +21,7 @@ from canary.drivers import AttachError, Unreachable, WrongProtocol
 from canary.drivers.net.arrival import Arrival, ArrivalStream
 from canary.drivers.net.frames import SKIPPED_BYTES_MAX
 from canary.drivers.net.reactor import StreamLink, reactor_running
+from canary.drivers.net.tls import offering
 from canary.drivers.net.tracing import stage
 from canary.drivers.network import Network, dial, no_answer
 from canary.drivers.own_fault import own_fault
@@ -115,12 +116,8 @@ class _OfferingXmpp(ssl.SSLContext):
         self.shared = shared
 
     def wrap_bio(self, *arguments: Any, **keywords: Any) -> ssl.SSLObject:
-        # A connection copies the protocols when it is created. Other connections with these settings must offer none.
-        self.shared.set_alpn_protocols(["xmpp-client"])
-        try:
+        with offering(self.shared, "xmpp-client"):
             return self.shared.wrap_bio(*arguments, **keywords)
-        finally:
-            self.shared.set_alpn_protocols([])
 
 
 class TcpConnection:

@@ -51,6 +51,16 @@ async def handshake(network: Sockets, url: str) -> str:
     return str(refused.value)
 
 
+async def test_calls_and_websockets_offer_http_1_1(server, tmp_path):
+    (tmp_path / "ca.pem").write_bytes(server.use())
+    network = Sockets(SystemTls(str(tmp_path / "ca.pem")))
+    calls = Calls(network, "Chat")
+    await status_of(calls, server.url)
+    await calls.aclose()
+    await handshake(network, server.url)
+    assert server.protocols == ["http/1.1", "http/1.1"]
+
+
 async def test_authorities_that_change_on_disk_are_read_again(server, monkeypatch, tmp_path):
     file, size = tmp_path / "authorities.pem", 10_000  # the new file is as large as the old one
     file.write_bytes(server.use().ljust(size, b"\n"))
