@@ -99,7 +99,7 @@ async def try_shard(plan: Plan, shard: str, network: Network, within_s: float) -
         return await _try_addresses(plan, shard, network, within_s)
     url, addresses = settings.entries[0].url, tuple[str, ...]()
     with trio.move_on_after(DIAL_S), suppress(OSError):
-        addresses = await addresses_of(network, settings.nodes_host)
+        addresses = await addresses_of(network, settings.nodes_host, settings.ip_version)
     failures: list[Mapping[str, DriverError]] = []
     for address in addresses[:NODES_TRIED]:
         token = PIN.set(Pin(urlsplit(url).hostname or "", address))

@@ -43,6 +43,17 @@ def read_source_addresses(table: Table) -> tuple[str, ...]:
     return ()
 
 
+def read_ip_version(table: Table) -> int:
+    table.note("ip_version", "4 or 6", 0)
+    table.known.add("ip_version")
+    version = str(table.values.get("ip_version", ""))  # a variable gives a text
+    if version in ("4", "6"):
+        return int(version)
+    if table.has("ip_version"):
+        table.problem("ip_version", "must be 4 or 6")
+    return 0
+
+
 def read_proxy(table: Table) -> Secret | None:
     """Return the key `proxy`. A list becomes one text for `split_proxies`."""
     if table.any_of("proxy_env", "proxy_file"):
@@ -76,6 +87,8 @@ def check_balancing(table: Table, shard: Shard) -> None:
     """Report the keys of this module that cannot have an effect on this shard."""
     if shard.source_addresses and shard.proxy:
         table.problem("source_addresses", "the chat sees only the proxy's address; list several in `proxy`")
+    if shard.ip_version and not shard.address_per_node:
+        table.problem("ip_version", "needs `address_per_node`; other connections try both versions")
     if shard.node_from and shard.node_from.kind != "field":
         urls = [entry.url for entry in shard.entries if entry.url]
         if urls and not any(url.startswith("http") for url in urls):

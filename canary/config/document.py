@@ -18,6 +18,7 @@ from canary.config.addresses import is_loopback, listen_address
 from canary.config.alerts import Receivers, check_intervals, check_routed_shards, read_alerts
 from canary.config.balancing import (
     check_balancing,
+    read_ip_version,
     read_node_from,
     read_proxy,
     read_source_addresses,
@@ -395,6 +396,7 @@ def _shard(table: "Table", probes: Probes, regions: Sequence[Region]) -> Shard:
         sticky_cookies=read_sticky_cookies(table),
         source_addresses=read_source_addresses(table),
         canaries_max=OCCUPIED_MAX if table.has("url") and not table.has("canaries") else 0,
+        ip_version=read_ip_version(table),
     )
     shard = with_browser_keys(shard, table)
     check_balancing(table, shard)

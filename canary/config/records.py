@@ -277,6 +277,9 @@ class Shard:
     send nothing."""
     canaries_max: int = 0
     """With `url` and without `canaries`: the number up to which each further node gets a canary."""
+    ip_version: int = 0
+    """With `address_per_node`: 4 or 6, if the nodes have addresses of both versions and the chat listens on
+    only one."""
 
     @property
     def balancer_cookies(self) -> tuple[str, ...]:

@@ -295,7 +295,8 @@ class Table:
         words = "a whole number" if most else "a whole number from 1 on"
         self.note(key, f"{words} from 1 to {most}" if most else words, default)
         value = self._take(key, int, words, default)
-        if value < 1 or (most and value > most):
+        is_given = type(self.values.get(key)) is int  # `_take` has reported any other type
+        if is_given and not 1 <= value <= (most or inf):
             self.problem(key, f"must be from 1 to {most}" if most else f"must be {words}")
             return default
         return int(value)

@@ -250,17 +250,21 @@ def silent_resolver() -> socket.gaierror:
     return socket.gaierror(socket.EAI_AGAIN, "the resolver does not answer")
 
 
-async def addresses_of(network: Network, host: str) -> tuple[str, ...]:
+async def addresses_of(network: Network, host: str, ip_version: int = 0) -> tuple[str, ...]:
     """Return the addresses of a host name, sorted. Raises OSError if it has none, or if the resolver fails.
 
-    All are of the family that this machine prefers, because a node may have one of each. A network for tests may have a
-    method `resolve(host)` that answers in place of the system.
+    All are of one family, because a node may have one of each: that of `ip_version`, which is 4 or 6, or
+    else the one that this machine prefers. A network for tests may have a method `resolve(host)` that answers
+    in place of the system.
     """
     if (resolve := getattr(network, "resolve", None)) is not None:
         return tuple(sorted(await resolve(host)))
     answers = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    preferred = answers[0][0]
-    return tuple(sorted({str(address[0]) for family, *_, address in answers if family == preferred}))
+    wanted = {4: socket.AF_INET, 6: socket.AF_INET6}.get(ip_version, answers[0][0])
+    addresses = {str(address[0]) for family, *_, address in answers if family == wanted}
+    if not addresses:
+        raise socket.gaierror(socket.EAI_NONAME, f"no address of IPv{ip_version}")
+    return tuple(sorted(addresses))
 
 
 async def count_nodes(url: str, network: Network) -> int:

@@ -184,6 +184,8 @@ def test_a_source_address_of_another_machine_is_refused_before_any_connection():
         ('source_addresses = ["127.0.0.0/24"]', "single IP addresses"),
         ('source_addresses = ["127.0.0.1", "::1"]', "mixes"),
         ('source_addresses = ["127.0.0.1"]\nproxy = "env"', "only the proxy's address"),
+        ("ip_version = 5", "must be 4 or 6"),
+        ("ip_version = 4", "needs `address_per_node`"),
         ("proxy = []", "whole URLs"),
         ('proxy = ["http://a", "socks5://b"]', "of the type socks5"),
         ('proxy = ["http://a", "http://u:p@b"]', "credentials"),

@@ -136,6 +136,7 @@ DEFAULTS = {
     "shards.NAME.quiet": "it causes a warning",
     "shards.NAME.sticky_cookies": "none",
     "shards.NAME.source_addresses": "chosen by the system",
+    "shards.NAME.ip_version": "the one that the system prefers",
     "shards.NAME.headers.NAME": "none",
     "shards.NAME.region": "the only region, or else `NAME`",
     "shards.NAME.send_from": "its `region`",

@@ -24,7 +24,8 @@ async def further_keys(plan: Plan, shard: Shard) -> Sequence[DraftKey]:
     network, pin = Sockets(shard=shard), None
     if shard.address_per_node:
         with trio.move_on_after(DIAL_S), suppress(OSError, IndexError):
-            pin = Pin(address_of(canary.url)[0], (await addresses_of(network, shard.nodes_host))[0])
+            addresses = await addresses_of(network, shard.nodes_host, shard.ip_version)
+            pin = Pin(address_of(canary.url)[0], addresses[0])
     token = PIN.set(pin)
     try:
         if try_further is None:

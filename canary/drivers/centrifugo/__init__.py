@@ -13,6 +13,7 @@ from contextlib import AbstractAsyncContextManager, aclosing
 from canary.capabilities import Acceptance, Capabilities, InitialChannel, Limits, Option, Repeat
 from canary.config import Shard
 from canary.drivers.centrifugo.driver import CentrifugoDriver
+from canary.drivers.centrifugo.logins import ENDPOINT
 from canary.drivers.centrifugo.probe_session import MATCHERS
 from canary.drivers.centrifugo.probes import GAPS, HANDLERS, SUPPORT
 from canary.drivers.network import Network, Sockets
@@ -45,6 +46,7 @@ CAPABILITIES = Capabilities(
         Option(
             "api_url", "The address of the server API without `/api`, if it is not that of each node.", ""
         ),
+        Option("websocket_path", "Is appended to each node's address, unless that ends with it.", ENDPOINT),
     ),
     secrets={
         "server_key": "For the functions `member_added` and `member_removed`: the server's `http_api.key`."

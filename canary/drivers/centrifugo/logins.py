@@ -82,10 +82,12 @@ class Logins:
     async def _connect(
         self, stack: AsyncExitStack, canary: Canary, make: Callable[[DatedConnection], C], token: str
     ) -> C:
-        refusal = partial(_refused_handshake, canary.url)
+        path = websocket_path(self._shard)
+        url = canary.url.removesuffix(path)  # the URL of the chat's own clients includes the path
+        refusal = partial(_refused_handshake, f"{url}{path}")
         async with AsyncExitStack() as opening:
             websocket = await opening.enter_async_context(
-                open_shard_websocket(self._shard, self._network, canary.url, ENDPOINT, CHAT, refusal)
+                open_shard_websocket(self._shard, self._network, url, path, CHAT, refusal)
             )
             headers = websocket.headers  # `make` discards them
             connection = make(websocket)
@@ -126,11 +128,15 @@ class Logins:
             await self._issued.user(canary.name)
 
 
-def _refused_handshake(url: str, status: int, _: bytes) -> AttachError:
-    where = f"{url}{ENDPOINT}"
+def websocket_path(shard: Shard) -> str:
+    return "/" + shard.options.get("websocket_path", ENDPOINT).lstrip("/")
+
+
+def _refused_handshake(where: str, status: int, _: bytes) -> AttachError:
     if status >= 500 or status == 429:
         return AttachError(f"{where} refused the test client: HTTP {status}")
-    return WrongProtocol(f"{where} does not speak {CHAT}'s protocol: HTTP {status}")
+    remedy = "; if a proxy has its websocket at another path, set `websocket_path`" if status == 404 else ""
+    return WrongProtocol(f"{where} does not speak {CHAT}'s protocol: HTTP {status}{remedy}")
 
 
 def _remedy(shard: Shard) -> str:

@@ -18,7 +18,7 @@ from canary.capabilities import Support
 from canary.config import Shard
 from canary.drivers import DriverError, SendUnanswered, SessionEnded, probes
 from canary.drivers.calls import NOT_PERMITTED, Calls, decode_acknowledgement
-from canary.drivers.centrifugo.logins import NAMESPACE, Logins
+from canary.drivers.centrifugo.logins import NAMESPACE, Logins, websocket_path
 from canary.drivers.centrifugo.messages import (
     CHAT,
     DENIED,
@@ -138,7 +138,8 @@ class CentrifugoProbes:
     async def _call_api(self, user: Canary, method: str, body: Mapping[str, Any]) -> None:
         if (key := self._shard.secrets.get("server_key")) is None:
             raise FunctionOff("the shard has no key of the server API", f"it needs {API}")
-        api_url = self._shard.options.get("api_url", "").rstrip("/") or user.url
+        node_url = user.url.removesuffix(websocket_path(self._shard))
+        api_url = self._shard.options.get("api_url", "").rstrip("/") or node_url
         at_api = structs.replace(user, url=api_url)
         request = self._calls.request(
             at_api, "POST", f"/api/{method}", None, {"X-API-Key": key.reveal()}, body

@@ -76,8 +76,8 @@ class Following:
         self._wall_offset_s = network.wall() - trio.current_time()
         self._open: dict[IncidentId, Sequence[str]] = {}
         """The shards of each open incident."""
-        self._names: dict[str, NodeName] = {}
-        """By host. The lanes of a gate share one."""
+        self._names: dict[tuple[str, int], NodeName] = {}
+        """By host and IP version. The lanes of a gate share one."""
         self._shards: list[tuple[Shard, NodeName]] = []
         self._occupants: dict[str, Occupants] = {}
         """By the name of each canary and each user of the probes."""
@@ -93,7 +93,8 @@ class Following:
                 turn_s = plan.config.heartbeat.of(shard.name).renew_s if takes_turns else inf
                 host = urlsplit(shard.entries[0].url).hostname or ""
                 name = self._names.setdefault(
-                    shard.nodes_host, NodeName(shard.nodes_host, network, say, is_check=not takes_turns)
+                    (shard.nodes_host, shard.ip_version),
+                    NodeName(shard.nodes_host, network, say, not takes_turns, shard.ip_version),
                 )
                 if rollout is not None:
                     rollout.urls[name] = shard.entries[0].url

@@ -36,9 +36,15 @@ class NodeName:
     """
 
     def __init__(
-        self, host: str, network: Network, say: Callable[[str], None], is_check: bool = False
+        self,
+        host: str,
+        network: Network,
+        say: Callable[[str], None],
+        is_check: bool = False,
+        ip_version: int = 0,
     ) -> None:
         self.host = host
+        self.ip_version = ip_version
         self.addresses: tuple[str, ...] = ()
         """Sorted. Empty until the first answer."""
         self.network = network
@@ -111,7 +117,7 @@ class NodeName:
 
     async def _resolve(self) -> None:
         try:
-            addresses = await addresses_of(self.network, self.host)
+            addresses = await addresses_of(self.network, self.host, self.ip_version)
         except OSError as error:
             if error.errno in NO_SUCH_NAME:
                 self._empty_since = min(self._empty_since, trio.current_time())

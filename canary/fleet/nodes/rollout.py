@@ -53,6 +53,6 @@ class Rollout:
 
     async def _is_unlisted(self, name: NodeName, address: str) -> bool:
         try:
-            return address not in await addresses_of(name.network, name.host)
+            return address not in await addresses_of(name.network, name.host, name.ip_version)
         except OSError:  # no node is ready, or the resolver fails
             return False

@@ -311,6 +311,30 @@ async def test_the_proxy_of_the_shard_is_used(shard, canary):
     await require_proxy(open_driver, replace(shard, driver=CAPABILITIES, options={}), canary)
 
 
+@pytest.mark.parametrize(
+    ("suffix", "options", "path"),
+    [
+        ("/chat", {}, "/chat/connection/websocket"),
+        ("/chat/connection/websocket", {}, "/chat/connection/websocket"),
+        ("", {"websocket_path": "/live"}, "/live"),
+        ("/live", {"websocket_path": "live"}, "/live"),
+        ("/live", {"websocket_path": "/"}, "/live/"),
+    ],
+)
+async def test_the_websocket_may_be_at_any_path(odd, shard, canary, suffix, options, path):
+    requests = []
+
+    async def reject(stream: trio.abc.HalfCloseableStream) -> None:
+        requests.append(await stream.receive_some())
+        await stream.send_all(b"HTTP/1.1 404 No\r\nContent-Length: 0\r\n\r\n")
+
+    odd.websocket = reject
+    async with open_driver(replace(shard, driver=CAPABILITIES, options=options), FLEET, 1.0, odd) as driver:
+        with pytest.raises(WrongProtocol, match=f"^{canary.url}{path} .*`websocket_path`"):
+            await driver.prepare([structs.replace(canary, url=canary.url + suffix)])
+    assert requests[0].startswith(f"GET {path} ".encode())
+
+
 @pytest.mark.parametrize(("status", "kind"), [(404, WrongProtocol), (500, AttachError), (503, AttachError)])
 async def test_a_rejected_handshake_raises_the_matching_error(odd, driver, canary, status, kind):
     async def reject(stream: trio.abc.HalfCloseableStream) -> None:

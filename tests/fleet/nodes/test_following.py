@@ -1,5 +1,6 @@
 """A whole fleet on a shard with `address_per_node`, in virtual time. The simulated chat has the nodes and the resolver."""
 
+import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
@@ -8,11 +9,12 @@ from random import Random
 import pytest
 import trio
 import trio.lowlevel
+import trio.testing
 
 from canary.config import ConfigError, parse
 from canary.drivers import AttachError, Unauthorized
 from canary.drivers.net.pinning import PIN
-from canary.drivers.network import count_nodes
+from canary.drivers.network import Sockets, count_nodes
 from canary.drivers.plugins import Drivers
 from canary.events import (
     Acked,
@@ -32,6 +34,7 @@ from canary.events import (
 )
 from canary.events.fleet_memory import FleetMemory
 from canary.fleet import Fleet, run_fleet
+from canary.fleet.nodes.name import NodeName
 from canary.judge.watch import Watch
 from canary.plan import make_plan
 from canary.testing.memory import GOOD, LOCAL_FANOUT, Build
@@ -426,6 +429,37 @@ def test_only_a_name_with_several_private_addresses_seems_to_list_nodes(addresse
         return await count_nodes("http://chat:8080", world)
 
     assert trio.run(count, clock=clock) == nodes
+
+
+class DualStackResolver(trio.abc.HostnameResolver):
+    """Prefers IPv6. Only the name `chat` also has an address of IPv4."""
+
+    async def getaddrinfo(self, host, port, *_):
+        answers = [(socket.AF_INET6, socket.SOCK_STREAM, 0, "", ("fd00::1", 0, 0, 0))]
+        if host == b"chat":
+            answers.append((socket.AF_INET, socket.SOCK_STREAM, 0, "", ("10.0.0.1", 0)))
+        return answers
+
+    async def getnameinfo(self, sockaddr, flags):
+        raise NotImplementedError
+
+
+@pytest.mark.parametrize(
+    ("host", "line", "addresses"),
+    [
+        ("chat", "", ("fd00::1",)),
+        ("chat", "ip_version = 4", ("10.0.0.1",)),
+        ("chat", "ip_version = 6", ("fd00::1",)),
+        ("new", "ip_version = 4", ()),
+    ],
+)
+async def test_the_ip_version_chooses_among_the_addresses_of_the_nodes(host, line, addresses, nursery):
+    trio.socket.set_custom_hostname_resolver(DualStackResolver())
+    (shard,) = config_with(f'url = "http://{host}"\n{line}').shards
+    name = NodeName(shard.nodes_host, Sockets(), print, ip_version=shard.ip_version)
+    nursery.start_soon(name.keep_resolving)
+    await trio.testing.wait_all_tasks_blocked()
+    assert name.addresses == addresses
 
 
 def test_the_key_may_give_another_name_than_that_of_the_url():
