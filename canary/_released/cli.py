@@ -1,6 +1,7 @@
 """Retired code of `canary.cli`. The facts of its tables are now in `Capabilities`."""
 
 from canary.cli.configuration import configured_agents
+from canary.cli.console import write
 from canary.drivers.plugins import Drivers
 
 _DRIVERS = dict(Drivers())
@@ -28,3 +29,10 @@ def agent_addresses(config_path: str) -> list[str]:
     If the file has errors, print them and exit with code 2.
     """
     return configured_agents(config_path)[0]
+
+
+class LineWriter:
+    """Writes lines to standard output. `background_output` now handles a full disk."""
+
+    def write(self, line: str) -> None:
+        write(line)

@@ -224,6 +224,7 @@ NAMES: dict[str, str] = {
     "canary.cli.telling.KNOWN": "canary.cli.console.KNOWN_ERRORS",
     "canary.cli.telling.UNWRAPPED": "canary.cli.console.PIPE_COLUMNS",
     "canary.cli.telling.errors_told": "canary.cli.console.exit_on_error",
+    "canary.cli.view.LineWriter": "canary._released.cli.LineWriter",
     "canary.config.ADDRESS": "canary._released.small_names.ADDRESS",
     "canary.config.ALERT_KINDS": "canary._released.outputs.ALERT_KINDS",
     "canary.config.BYTES": "canary.config.quantities.BYTES",

@@ -4,6 +4,7 @@ Loading the program and the configuration takes a second or more, and a supervis
 """
 
 import os
+import select
 import signal
 import sys
 from contextlib import suppress
@@ -36,9 +37,12 @@ def take_held() -> list[signal.Signals]:
     return taken
 
 
+def is_stop_held() -> bool:
+    return signal.SIGINT in _held or signal.SIGTERM in _held
+
+
 def _hold(number: int, _: object) -> None:
-    is_stopping = signal.SIGINT in _held or signal.SIGTERM in _held
-    if is_stopping and number != signal.SIGHUP:
+    if is_stop_held() and number != signal.SIGHUP:
         _say(f"stopped by {signal.Signals(number).name}")
         sys.exit(128 + number)
     _held.append(signal.Signals(number))
@@ -51,4 +55,5 @@ def _ignore(number: int, _: object) -> None:
 def _say(text: str) -> None:
     # A handler may interrupt a write to `sys.stderr`, whose buffer must not be entered twice.
     with suppress(OSError):
-        os.write(2, f"canary: {text}\n".encode())
+        if select.select([], [2], [], 0)[1]:  # a reader that has stopped must not hold up the agent
+            os.write(2, f"canary: {text}\n".encode())

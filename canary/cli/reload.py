@@ -64,6 +64,8 @@ class AgentRunner:
     """For the agent that `make_agent` is asked for."""
     scheduled: ScheduledRun | None = field(default=None, init=False)
     """For that agent too. None without `for_s`."""
+    is_stop_requested: bool = field(default=False, init=False)
+    """True after `request_stop`. The time limit does not set it."""
     _started_at: float = field(default=0.0, init=False)
     _corrected_at: float = field(default=-inf, init=False)
     _stop: trio.Event = field(default_factory=trio.Event)
@@ -124,6 +126,7 @@ class AgentRunner:
 
     def request_stop(self) -> None:
         """Have the agent stop sending, and end once its last heartbeats have their verdicts. A second request ends it at once."""
+        self.is_stop_requested = True
         if self._stop.is_set():
             self._next = None
             self._running.cancel()

@@ -5,8 +5,8 @@ from collections import deque
 from pathlib import Path
 
 from canary.agent import View
-from canary.cli.console import can_redraw, say
-from canary.cli.view import LineWriter, continue_without_output, view_of
+from canary.cli.console import can_redraw, say, write
+from canary.cli.view import view_of
 from canary.journal import follow
 from canary.outputs.log.entries import LogEntry
 from canary.outputs.log.short_lines import short_lines
@@ -24,17 +24,13 @@ class Steps:
     def __init__(self, has_screen: bool) -> None:
         self.on_screen: deque[LogEntry] = deque(maxlen=STEPS_SHOWN)
         self._has_screen = has_screen
-        self._write = LineWriter().write
 
     def show(self, mark: str, text: str) -> None:
         entry = LogEntry(time.time(), mark, one_line(text), tuple(printable(text).splitlines()))
         if self._has_screen:  # it would cover a line that is printed beside it
             self.on_screen.append(entry)
-            return
-        try:
-            self._write(short_lines(entry))
-        except OSError as error:
-            continue_without_output(error)
+        else:
+            write(short_lines(entry))
 
 
 class Timeline(Steps):

@@ -1,7 +1,8 @@
-"""The view of a running agent on standard output: a live screen, lines, or JSON."""
+"""The view of a running agent on standard output: a live screen, lines, or JSON.
 
-import errno
-import os
+A command shows it inside `background_output`, which handles a reader that stops or ends.
+"""
+
 import shutil
 import sys
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Collection
@@ -11,7 +12,7 @@ from pathlib import Path
 import trio
 
 from canary.agent import View
-from canary.cli.console import can_redraw, say, trace_command, write
+from canary.cli.console import can_redraw, trace_command, write
 from canary.cli.default_files import DEFAULT_JOURNAL
 from canary.errors import UserError
 from canary.events import EVENT_NAMES, Event
@@ -50,17 +51,14 @@ def view_of(
     readers = [collector.keep_reading, *([ids.keep_reading] if plan.config.agent.peers else [])]
     trace_view = plan.config.traces.view
     command = trace_command(journal)
-    write_lines = LineWriter().write
     if as_json:
-        return partial(
-            _keep_showing, partial(run_lines, write=write_lines, as_json=True, wall_offset_s=offset_s)
-        )
+        return partial(_keep_showing, partial(run_lines, write=write, as_json=True, wall_offset_s=offset_s))
     make_log = LogBuilder if is_verbose else partial(BriefLog, restart_s=plan.config.detection.session_down_s)
     log = make_log(offset_s, trace_view, command, lambda: collector.accepts, alert_id=ids.of)
     text_of: Callable[[LogEntry], str] = partial(short_lines, width=shutil.get_terminal_size().columns)
     if not sys.stdout.isatty():
         text_of, log.ready_mark = plain_line, "[canaries attached]"  # released scripts wait for these words
-    lines = partial(write_log, log=log, write=write_lines, text_of=text_of)
+    lines = partial(write_log, log=log, write=write, text_of=text_of)
     if is_verbose or not can_redraw():
         view = partial(_with_readers, partial(_keep_showing, lines), readers)
         needs = dict.fromkeys(EVENT_NAMES.keys() - UNLOGGED | TICKS, log.needs)
@@ -89,28 +87,8 @@ def changes_view(offset_s: float) -> View:
 
     `offset_s` is Unix time minus the agent's monotonic time, in seconds.
     """
-    lines = partial(write_changes, write=LineWriter().write, wall_offset_s=offset_s)
+    lines = partial(write_changes, write=write, wall_offset_s=offset_s)
     return SelectiveView(partial(_keep_showing, lines), dict.fromkeys(CHANGES, lambda _: True))
-
-
-class LineWriter:
-    """Writes lines to standard output. While the disk of its file is full, they are left out."""
-
-    def __init__(self) -> None:
-        self._is_full = False
-
-    def write(self, line: str) -> None:
-        """Write one or more lines. Raises OSError if standard output is closed."""
-        try:
-            write(f"\n{line}" if self._is_full else line)  # the last line may have been cut
-        except OSError as error:
-            if error.errno not in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
-                raise
-            if not self._is_full:
-                say(f"canary: standard output has gaps until there is room for it ({error.strerror})")
-            self._is_full = True
-        else:
-            self._is_full = False
 
 
 async def _with_readers(
@@ -129,13 +107,18 @@ async def _keep_showing(view: View, events: AsyncIterable[Event], after_bug: Vie
     The next event starts the view again, not a timer. During a backoff the events would pile up, and delay the end of the agent.
     """
     remaining = aiter(events)
-    with isolated("console", fatal=(UserError,)):
-        await _while_open(view, remaining)
+    if await _shows_all(view, remaining):
         return
     async for event in remaining:
-        with isolated("console", fatal=(UserError,)):
-            await _while_open(after_bug or view, _Resumed(event, remaining))
+        if await _shows_all(after_bug or view, _Resumed(event, remaining)):
             return
+
+
+async def _shows_all(view: View, events: AsyncIterable[Event]) -> bool:
+    with isolated("console", fatal=(UserError,)):
+        await view(events)
+        return True
+    return False
 
 
 class _Resumed:
@@ -152,19 +135,3 @@ class _Resumed:
         if self._unread:
             return self._unread.pop()
         return await anext(self._remaining)
-
-
-async def _while_open(view: View, events: AsyncIterable[Event]) -> None:
-    try:
-        await view(events)
-    except OSError as error:
-        continue_without_output(error)
-        async for _ in events:
-            pass
-
-
-def continue_without_output(error: OSError) -> None:
-    """Report that standard output is closed, as by `head` at the end of a pipe. Journal, metrics and alerts do not need it."""
-    say(f"canary: standard output is closed ({error.strerror}); the agent continues without it")
-    # No later write or flush fails then.
-    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

@@ -3,8 +3,6 @@
 Also the errors that end a command.
 """
 
-import resource
-import sys
 from pathlib import Path
 from random import Random
 
@@ -23,7 +21,7 @@ from canary.cli.console import (
     trace_command,
 )
 from canary.cli.result_files import write_report
-from canary.cli.view import LineWriter, view_of
+from canary.cli.view import view_of
 from canary.config import ConfigError, Problem
 from canary.errors import UserError
 from canary.events import Detached
@@ -31,7 +29,6 @@ from canary.journal import JournalError
 from canary.outputs.feed import Feed
 from canary.plan import make_plan
 from canary.rehearsal.confusion import FaultScore, catalogue_score
-from tests.journal.journals import limited
 from tests.outputs.records import FAR, closed, heartbeat
 from tests.support.simulated import own_regions
 
@@ -107,21 +104,6 @@ def test_a_catalogue_on_a_busy_machine_is_inconclusive_if_that_explains_every_fa
     assert "NOT AS EXPECTED" not in printed
     assert _exit_code(catalogue_score([play("late-8s", ["not reported"]), busy], 60.0)) == 1
     assert _exit_code(catalogue_score([play("late-8s", [])], 60.0)) == 0
-
-
-def test_the_log_continues_when_its_disk_has_room_again(tmp_path, monkeypatch, capsys):
-    path = tmp_path / "log"
-    with path.open("w") as log:
-        monkeypatch.setattr(sys, "stdout", log)
-        writer = LineWriter()
-        writer.write("before\n")
-        with limited(resource.RLIMIT_FSIZE, 20):
-            for number in range(3000):
-                writer.write(f"lost {number}\n")
-        writer.write("after\n")
-    lines = path.read_text().splitlines()
-    assert (lines[0], lines[-1]) == ("before", "after")
-    assert capsys.readouterr().err.count("standard output has gaps until there is room for it") == 1
 
 
 async def test_a_line_of_the_log_appears_when_its_second_is_over(tmp_path, capsys, autojump_clock):

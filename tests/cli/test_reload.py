@@ -5,6 +5,7 @@ import re
 import signal
 import socket
 import subprocess
+from contextlib import suppress
 
 import pytest
 
@@ -168,6 +169,30 @@ def test_an_agent_continues_when_the_reader_of_its_lines_is_gone(cluster, tmp_pa
     assert "Traceback" not in said
     assert agent.returncode == 0  # deliveries were measured to the end, and all arrived
     assert invoke("trace", "--journal", journal).code == 0
+
+
+@pytest.mark.slow
+def test_an_agent_whose_output_is_not_read_measures_and_ends_after_sigterm(cluster, tmp_path, systemd):
+    reading, writing = os.pipe()
+    os.set_blocking(writing, False)
+    with suppress(BlockingIOError):
+        while True:
+            os.write(writing, b"\n")
+    os.set_blocking(writing, True)
+    command = [CANARY, "run", "--json", "--config", cluster.config(), "--journal", tmp_path / "j.sqlite"]
+    environ = os.environ | {"NOTIFY_SOCKET": "@" + systemd.getsockname()[1:].decode()}
+    agent = subprocess.Popen(command, cwd=ROOT, stdout=writing, stderr=writing, env=environ)
+    try:
+        assert reported(systemd) == "READY=1"
+        agent.send_signal(signal.SIGUSR1)  # which is answered with a line
+        agent.send_signal(signal.SIGHUP)
+        assert [reported(systemd) for _ in range(2)] == ["RELOADING=1", "READY=1"]
+        agent.send_signal(signal.SIGTERM)
+        assert agent.wait(HANG_S) == 0
+    finally:
+        agent.kill()
+        os.close(reading)
+        os.close(writing)
 
 
 @pytest.mark.slow

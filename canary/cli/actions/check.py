@@ -126,12 +126,19 @@ def _require_compatible(
         )
 
 
+class _ErrorsHandler(logging.Handler):
+    """Writes to the present `sys.stderr`, which `background_output` replaces during the check."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        sys.stderr.write(f"{self.format(record)}\n")
+
+
 @contextmanager
 def _printing_frames(plan: Plan) -> Iterator[None]:
     """Print the log of frames to standard error during a `with` block. Raises click.UsageError if no driver writes it."""
     if not any(shard.driver.logs_frames for shard in plan.config.shards):
         raise click.UsageError("--frames applies only to a chat that the configuration describes")
-    handler = logging.StreamHandler()
+    handler = _ErrorsHandler()
     FRAMES.addHandler(handler)
     FRAMES.setLevel(logging.DEBUG)
     try:

@@ -18,6 +18,7 @@ from canary.cli.signals import run_until_signal
 from canary.events import CanaryName, Event
 from canary.journal import follow
 from canary.judge.spotcheck import Health
+from canary.outputs.console.background import background_output
 from canary.outputs.console.summary import Summary
 from canary.outputs.traces.collected import collected_round_url, collected_url
 from canary.outputs.traces.process import DRAIN_S, TraceExport, export_rest
@@ -42,7 +43,7 @@ class CommandCheck(spot_check.SpotCheck):
         said: list[str] = []
         troubles: dict[CanaryName, str] | None = None
         warn = said.append if views else say  # a view may be drawing on the terminal
-        with suppress(KeyboardInterrupt):
+        with suppress(KeyboardInterrupt), background_output(has_log=False):
             troubles = await run_until_signal(partial(self.send, events, journal.path, warn, views))
         summary = self.summary(events, troubles, journal.path)
         if summary.examples and await self._has_exported(journal, summary, said):

@@ -19,6 +19,7 @@ from canary.config import parse
 from canary.drivers.plugins import Drivers
 from canary.events import Change, EventHandlers, IncidentChanged
 from canary.judge.spotcheck import Health
+from canary.outputs.console.background import background_output
 from canary.plan import make_plan
 from canary.testing.memory import GOOD, LOCAL_FANOUT, MemoryNetwork
 
@@ -56,7 +57,8 @@ def demo(listen: str, stay: bool) -> None:
     story = _Story(stay)
     with TemporaryDirectory(prefix="canary-demo-") as folder:
         watch = partial(_watch, story, listen, Path(folder, "canary.sqlite"))
-        run_main(partial(run_until_signal, watch))
+        with background_output():
+            run_main(partial(run_until_signal, watch))
     say(story.result)
     if not story.resolved.is_set():
         sys.exit(Health.INCONCLUSIVE.value)

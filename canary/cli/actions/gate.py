@@ -25,6 +25,7 @@ from canary.journal import JournalError, follow
 from canary.judge.failures import failures
 from canary.judge.gate import Decision, Gate, Reason
 from canary.judge.gate.latency import TOLERANCE_S
+from canary.outputs.console.background import background_output
 from canary.outputs.console.decision import decision_text, junit, progress_text
 from canary.outputs.console.terminal import TextConsole, WrappedText
 from canary.outputs.text import same_line
@@ -79,7 +80,8 @@ def gate(
     )
     with _journal_or_none(journal) as file:
         quiet = as_json or not sys.stderr.isatty()
-        decision, took_s = run_main(partial(_judge, plan, judge, timeout_s, quiet, file))
+        with background_output(has_log=False):
+            decision, took_s = run_main(partial(_judge, plan, judge, timeout_s, quiet, file))
         if decision.reason in (Reason.NOT_PERMITTED, Reason.FUNCTION_OFF):
             exit_with(same_line(decision.text))
         traced = _traced(file.path, decision) if file is not None else ()

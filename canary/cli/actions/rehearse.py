@@ -31,6 +31,7 @@ from canary.config import Config
 from canary.judge.spotcheck import Health
 from canary.loading.config_file import load_config
 from canary.loading.encoding import read_text
+from canary.outputs.console.background import background_output
 from canary.outputs.console.terminal import WrappedText
 from canary.outputs.log.lines import run_lines
 from canary.plan import Plan
@@ -103,7 +104,8 @@ def rehearse_command(
             show_alert=None if timeline.has_log else timeline.show,
             say_export=timeline.note_export,
         )
-        score = run_main(partial(run_until_signal, lambda: rehearse(rehearsal, wall_offset_s())))
+        with background_output():
+            score = run_main(partial(run_until_signal, lambda: rehearse(rehearsal, wall_offset_s())))
     figures = score_path or work / "score.json"
     write_report(figures, format_json(score).decode())
     print(f"\n{score.scenario}: {played.title}")

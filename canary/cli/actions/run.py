@@ -17,6 +17,7 @@ from canary.cli.actions.costs import application_lines
 from canary.cli.actions.pitfalls import pitfall_warnings, schedule_warnings, whole_fleet_warnings
 from canary.cli.configuration import load_plan
 from canary.cli.console import can_redraw, exit_on_error, journal_words, run_main, say
+from canary.cli.held_signals import is_stop_held
 from canary.cli.inputs import refuse_journal_over_input
 from canary.cli.new_secrets import with_tried_secrets
 from canary.cli.preflight import check_changed_shards, check_web_config
@@ -51,6 +52,7 @@ from canary.judge.coverage import (
 from canary.judge.spotcheck import Health
 from canary.loading.config_file import load_config
 from canary.outputs.availability import FAILED_MAX, RunningAvailability, availability_text, share_text
+from canary.outputs.console.background import background_output
 from canary.outputs.functions import NAMED_MAX, incident_state
 from canary.outputs.text import moment_text, one_line
 from canary.outputs.web.ports import AgentPorts
@@ -75,7 +77,6 @@ def run(
     plan = load_plan(
         config_path, regions, seed, partial(of_shards, shards=shards), alerts=True, instance=instance
     )
-    _warn_at_start(plan, for_s, runs_whole_fleet=not (regions or shards))
     result = _RunResult(plan, for_s=for_s or inf, is_json=as_json or json_changes)
     has_screen = can_redraw() and not verbose  # it has the warning itself
     if not (result.is_json or has_screen):
@@ -122,9 +123,11 @@ def run(
 
     check = partial(check_changed_shards, network=Sockets())
     runner = AgentRunner(make_agent, read_plan, systemd, for_s, config_path, check)
-    if not run_main(partial(runner.run, with_tried_secrets(plan))):
-        sys.exit(0 if for_s is None else Health.INCONCLUSIVE.value)
-    _finish(result, journal, for_s)
+    with background_output(is_stopped=lambda: runner.is_stop_requested or is_stop_held()):
+        _warn_at_start(plan, for_s, runs_whole_fleet=not (regions or shards))
+        if not run_main(partial(runner.run, with_tried_secrets(plan))):
+            sys.exit(0 if for_s is None else Health.INCONCLUSIVE.value)
+        _finish(result, journal, for_s)
 
 
 def _checked_address(plan: Plan, listen: str | None, for_s: float | None) -> str:

@@ -11,6 +11,7 @@ from rich.live import Live
 from rich.text import Text
 
 from canary.events import Alarm, Blind, Event, IncidentChanged
+from canary.outputs.console.background import is_behind
 from canary.supervision import isolated, keep_running
 
 SCREEN_PART = "live screen"
@@ -76,6 +77,8 @@ class _Drawing:
             cpu_s += await trio.to_thread.run_sync(self.show, drawn)
             next_at = trio.current_time() + min(cpu_s / CORE_SHARE, REFRESH_MAX_S)
             await trio.sleep(REFRESH_S)
+            while is_behind(self.live.console.file):  # noqa: ASYNC110 - a slow terminal would show old pictures
+                await trio.sleep(REFRESH_S)
             with trio.move_on_at(next_at):
                 await self.has_news.wait()
 
