@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 import httpx
 import trio
+from google.protobuf import json_format
 from google.protobuf.message import DecodeError, Message
 from google.rpc.error_details_pb2 import RetryInfo  # type: ignore[import-untyped]
 from google.rpc.status_pb2 import Status  # type: ignore[import-untyped]
@@ -223,9 +224,6 @@ class HttpTransport:
     def __init__(self, settings: OtlpSettings, signal: str) -> None:
         self.settings = settings
         self._response = _response_type(signal)
-        self._allows_empty = signal == "metrics"
-        """Whether an answer without a body and a type counts as success. Prometheus answers metrics so
-        (`storage/remote/write_otlp_handler.go`)."""
         self._headers = {
             "user-agent": f"canary-fleet/{package.__version__}",
             "accept-encoding": "identity",
@@ -283,9 +281,7 @@ class HttpTransport:
                 wait_s = retry_after_s(response.headers.get("retry-after", ""))
                 return ExportAnswer(ExportOutcome.UNAVAILABLE, said, retry_after_s=wait_s)
             return ExportAnswer(ExportOutcome.REFUSED, said)
-        if self._allows_empty and response.is_success and not content:
-            return ExportAnswer()
-        reply = _parse(self._response, content) if status == 200 and media_type == MEDIA_TYPE else None
+        reply = _reply(self._response, media_type, content) if response.is_success else None
         if reply is None:
             what = f"with {quoted(media_type)}" if media_type else "without a media type"
             return ExportAnswer(
@@ -470,6 +466,19 @@ def _parse(kind: type[M], content: bytes) -> M | None:
     try:
         return kind.FromString(content)
     except DecodeError:
+        return None
+
+
+def _reply(kind: type[M], media_type: str, content: bytes) -> M | None:
+    """Return the message in the body of a successful answer, or None if another server has answered.
+
+    Receivers keep to the specification only in part: VictoriaTraces and Prometheus send no body and no type.
+    """
+    if not content or media_type.endswith("protobuf"):
+        return _parse(kind, content)
+    try:
+        return json_format.Parse(content, kind()) if content.startswith(b"{") else None
+    except (json_format.ParseError, UnicodeError):
         return None
 
 

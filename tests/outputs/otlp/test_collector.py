@@ -54,7 +54,7 @@ def answer_over_grpc(*options):
 @pytest.mark.parametrize(
     ("status", "outcome"),
     [
-        *((status, UNAVAILABLE) for status in (202, 204, 302, 429, 502, 503, 504)),
+        *((status, UNAVAILABLE) for status in (302, 429, 502, 503, 504)),
         *((status, REFUSED) for status in (400, 401, 404, 408, 413, 422, 500, 501)),
     ],
 )
@@ -89,6 +89,28 @@ def test_a_web_page_is_not_taken_for_success():
     assert (
         'HTTP 200 with "text/html" is not the answer of an OTLP receiver; is the port wrong?' in answer.reason
     )
+
+
+@pytest.mark.parametrize("signal", ["traces", "metrics"])
+@pytest.mark.parametrize(
+    ("status", "media_type", "body", "outcome"),
+    [
+        (200, "", b"", ACCEPTED),
+        (204, "", b"", ACCEPTED),
+        (202, "application/x-protobuf", b"", ACCEPTED),
+        (200, "application/protobuf", b"\n\0", ACCEPTED),
+        (202, "application/json", b"{}", ACCEPTED),
+        (200, "application/json", b'{"partialSuccess": {}}', ACCEPTED),
+        (200, "application/json", b'{"status": "Server available"}', UNAVAILABLE),
+        (200, "application/json", b"{\xff", UNAVAILABLE),
+        (200, "", b"<html>", UNAVAILABLE),
+        (302, "", b"", UNAVAILABLE),
+    ],
+)
+def test_a_success_may_have_no_body_or_any_encoding_of_otlp(signal, status, media_type, body, outcome):
+    with http_collector(lambda _: (status, media_type, body)) as (url, _):
+        answer = open_transport(signal, url, "http/protobuf").send(ExportMetricsServiceRequest())
+    assert answer.outcome is outcome
 
 
 def test_the_port_of_the_other_protocol_is_named_as_the_cause():
