@@ -65,7 +65,7 @@ class OtlpMetricExporter(MetricExporter):
     def __init__(self, transport: OtlpTransport) -> None:
         super().__init__()
         self.ignored = transport.settings.ignored
-        """One message for each invalid OTEL_EXPORTER_OTLP_* variable."""
+        """One message for each OTEL_* variable that is ignored."""
         self.reason = ""
         """Why the collector did not accept everything in the last push, or an empty string."""
         self._transport = transport

@@ -8,9 +8,10 @@ import base64
 import math
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import NamedTuple
 from urllib.parse import SplitResult, unquote, unquote_to_bytes, urlsplit
 
 from canary.config.table import is_url
@@ -33,6 +34,40 @@ COMPRESSIONS = {"http/protobuf": ("none", "gzip", "deflate"), "grpc": ("none", "
 SECRET_LENGTH_MIN = 4
 """Shorter header values, such as the number of a tenant, are not hidden in messages: they occur in ordinary words."""
 
+
+class _Fixed(NamedTuple):
+    """What canary does in place of following a standard variable."""
+
+    values: tuple[str, ...]
+    """The values that ask for this anyway."""
+    remedy: str
+
+
+_FIXED_FOR_BOTH = {
+    "OTEL_SDK_DISABLED": _Fixed(("false",), "to export nothing, set no endpoint"),
+    "OTEL_SERVICE_NAME": _Fixed(("canary",), "the rules and links need canary's own names"),
+}
+_FIXED = {
+    "traces": {
+        **_FIXED_FOR_BOTH,
+        "OTEL_TRACES_EXPORTER": _Fixed(("otlp", "none"), "canary exports only OTLP"),
+        "OTEL_TRACES_SAMPLER": _Fixed((), "set `[traces] successes`"),
+    },
+    "metrics": {
+        **_FIXED_FOR_BOTH,
+        "OTEL_METRICS_EXPORTER": _Fixed(("otlp", "none"), "canary pushes only OTLP"),
+        "OTEL_METRIC_EXPORT_INTERVAL": _Fixed((), "set `[metrics] interval`"),
+        "OTEL_EXPORTER_OTLP_METRICS_TEMPORALITY_PREFERENCE": _Fixed(
+            ("cumulative",), "canary pushes totals; for deltas, push to a collector with `cumulativetodelta`"
+        ),
+        "OTEL_EXPORTER_OTLP_METRICS_DEFAULT_HISTOGRAM_AGGREGATION": _Fixed(
+            ("base2_exponential_bucket_histogram",),
+            "canary pushes exponential histograms; for fixed buckets, scrape /metrics",
+        ),
+    },
+}
+"""By signal and name of the variable."""
+
 _HEADER_NAME = re.compile(r"[a-z0-9_.-]+")
 """The names that both HTTP and gRPC allow."""
 _SIGNAL_PATH = re.compile(r"/v1/(traces|metrics|logs)/?$")
@@ -54,7 +89,7 @@ class OtlpSettings:
     client_certificate: str | None = None
     client_key: str | None = None
     ignored: tuple[str, ...] = ()
-    """One message for each variable whose value is invalid. Its default applies."""
+    """One message for each variable that is invalid, or that canary does not follow."""
 
     def without_secrets(self, text: str) -> str:
         """Return the text with all secrets of these settings replaced by asterisks.
@@ -86,7 +121,9 @@ def read_settings(
     base = endpoint or exact or variable("ENDPOINT") or f"http://localhost:{PORTS[protocol]}"
     if "://" not in base:  # gRPC allows an address without a scheme
         base = f"{'http' if variable('INSECURE').lower() == 'true' else 'https'}://{base}"
-    ignored: list[str] = []
+    ignored = list(_unfollowed(signal, environ))
+    if variable("PROTOCOL") not in ("", *PORTS):
+        ignored.append(f"OTEL_EXPORTER_OTLP_PROTOCOL is ignored: canary has only {' and '.join(PORTS)}")
     parts = _split(base, protocol, ignored)
     address = parts._replace(netloc=parts.netloc.rpartition("@")[2])
     shown = address._replace(query="", fragment="")
@@ -110,6 +147,12 @@ def protocol_at(url: str, environ: Mapping[str, str] = os.environ) -> str:
     named = environ.get("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL") or environ.get("OTEL_EXPORTER_OTLP_PROTOCOL")
     by_port = (protocol for protocol, port in PORTS.items() if port == urlsplit(url).port)
     return next(by_port, "grpc" if named == "grpc" else "http/protobuf")
+
+
+def _unfollowed(signal: str, environ: Mapping[str, str]) -> Iterator[str]:
+    for name, fixed in _FIXED[signal].items():
+        if environ.get(name, "").strip().lower() not in ("", *fixed.values):
+            yield f"{name} is ignored: {fixed.remedy}"
 
 
 def _split(url: str, protocol: str, ignored: list[str]) -> SplitResult:

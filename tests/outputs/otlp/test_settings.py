@@ -141,3 +141,26 @@ def test_the_exporter_none_turns_one_signal_off(signal, endpoints):
         'shards.a = { url = "http://a", api_key = "k", secret_env = "S" }', environ, str, Drivers()
     )
     assert (config.traces.endpoint, config.metrics.endpoint) == endpoints
+
+
+@pytest.mark.parametrize(
+    ("signal", "name", "followed", "other"),
+    [
+        ("metrics", "OTEL_EXPORTER_OTLP_METRICS_TEMPORALITY_PREFERENCE", "CUMULATIVE", "delta"),
+        (
+            "metrics",
+            "OTEL_EXPORTER_OTLP_METRICS_DEFAULT_HISTOGRAM_AGGREGATION",
+            "",
+            "explicit_bucket_histogram",
+        ),
+        ("metrics", "OTEL_METRIC_EXPORT_INTERVAL", "", "60000"),
+        ("traces", "OTEL_TRACES_SAMPLER", "", "always_on"),
+        ("traces", "OTEL_TRACES_EXPORTER", "otlp", "zipkin"),
+        ("traces", "OTEL_SDK_DISABLED", "false", "true"),
+        ("traces", "OTEL_EXPORTER_OTLP_PROTOCOL", "grpc", "http/json"),
+    ],
+)
+def test_a_standard_variable_that_canary_does_not_follow_is_named(signal, name, followed, other):
+    assert read_settings(signal, None, HTTP, {name: followed}).ignored == ()
+    (line,) = read_settings(signal, None, HTTP, {name: other}).ignored
+    assert line.startswith(f"{name} is ignored: ")
