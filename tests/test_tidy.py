@@ -319,6 +319,7 @@ def test_the_test_cluster_does_not_import_canary():
 
 
 PUBLIC_OPENTELEMETRY = {
+    "opentelemetry.context",
     "opentelemetry.exporter.otlp.proto.common.metrics_encoder",
     "opentelemetry.exporter.otlp.proto.common.trace_encoder",
     "opentelemetry.exporter.otlp.proto.http.trace_exporter",
@@ -327,6 +328,8 @@ PUBLIC_OPENTELEMETRY = {
     "opentelemetry.sdk.resources",
     "opentelemetry.sdk.trace",
     "opentelemetry.sdk.trace.export",
+    "opentelemetry.sdk.trace.id_generator",
+    "opentelemetry.sdk.trace.sampling",
     "opentelemetry.sdk.util.instrumentation",
     "opentelemetry.trace",
     "opentelemetry.trace.propagation.tracecontext",
@@ -350,15 +353,15 @@ def uses_private_opentelemetry(path: Path) -> bool:
     return builds_spans or not modules <= PUBLIC_OPENTELEMETRY or any(name.startswith("_") for name in names)
 
 
-def test_one_module_uses_private_parts_of_opentelemetry():
-    users = [shown(path) for path in CANARY + CLUSTER if uses_private_opentelemetry(path)]
-    assert users == ["canary/outputs/otlp/sdk.py"]
+def test_no_module_uses_private_parts_of_opentelemetry():
+    assert [shown(path) for path in CANARY + CLUSTER if uses_private_opentelemetry(path)] == []
 
 
-def test_the_minor_version_of_opentelemetrys_sdk_is_capped():
+@pytest.mark.parametrize(("name", "version"), [("httpx", "1.0.dev3"), ("opentelemetry-sdk", "2.0")])
+def test_the_next_major_version_of_a_library_that_canary_extends_is_excluded(name, version):
     lines = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
-    (sdk,) = (one for one in map(Requirement, lines) if one.name == "opentelemetry-sdk")
-    assert "1.999" not in sdk.specifier
+    (requirement,) = (found for found in map(Requirement, lines) if found.name == name)
+    assert not requirement.specifier.contains(version, prereleases=True)
 
 
 def test_a_function_fits_on_a_screen():

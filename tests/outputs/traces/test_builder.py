@@ -173,7 +173,7 @@ def test_a_flag_fails_the_route():
     odd = settled(heartbeat(), flags=frozenset({Flag.DUPLICATED, Flag.CORRUPTED}))
     root, _, receive = spans_of(closed(heartbeat(), odd), DEMO)
     assert receive.status.description == "corrupted: messages arrive altered"
-    assert receive.attributes["canary.flags"] == ["corrupted", "duplicated"]
+    assert receive.attributes["canary.flags"] == ("corrupted", "duplicated")
     assert root.attributes["canary.kind"] == receive.attributes["canary.kind"] == "corrupted"
     assert (root.attributes["canary.failed"], root.attributes["canary.reach"]) == (True, 1.0)
 
@@ -472,7 +472,7 @@ def test_a_receive_span_describes_the_heartbeat_its_route_and_its_result():
         "canary.replayed": False,
         "canary.latency_s": 0.004,
         "canary.stamp": "kernel",
-        "canary.flags": ["duplicated"],
+        "canary.flags": ("duplicated",),
         "canary.upgrades": "undelivered",
         "canary.failed": True,
         "canary.kind": "late",

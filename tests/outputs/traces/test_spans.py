@@ -22,7 +22,7 @@ from tests.outputs.probes import NODES, probed, refused
 from tests.outputs.records import labels
 from tests.outputs.traces.all_spans import DEMO, all_sorts, refused_attempt
 
-TYPES = {"string": str, "int": int, "double": float, "boolean": bool, "string[]": list}
+TYPES = {"string": str, "int": int, "double": float, "boolean": bool, "string[]": tuple}
 
 
 @pytest.fixture(scope="module")
