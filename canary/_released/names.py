@@ -13,6 +13,7 @@ MODULES: dict[str, tuple[str, ...]] = {
     "canary.outputs.briefing.suspects": ("canary.judge.place.suspects",),
     "canary.outputs.briefing.unobserved": ("canary.outputs.briefing.headline",),
     "canary.outputs.briefing.users": ("canary.outputs.briefing.headline",),
+    "canary.outputs.traces.builds": ("canary.outputs.traces.deploys",),
     "canary.drivers.custom.steps.lookups": ("canary.drivers.lookup_sessions",),
     "canary.cli.encoding": ("canary.loading.encoding",),
     "canary.cli.released": ("canary._released.cli",),
@@ -188,6 +189,7 @@ MODULES: dict[str, tuple[str, ...]] = {
 NAMES: dict[str, str] = {
     "canary.agent.FAILED_BACK_MAX": "canary.journal.resuming.takeover.FAILED_BACK_MAX",
     "canary.agent.FAILED_BACK_S": "canary.journal.resuming.takeover.FAILED_BACK_S",
+    "canary.events.alarms.Deploy": "canary.events.places.Deploy",
     "canary.cli.actions.check_run.CHECK_BEATS": "canary.api.spot_check.CHECK_BEATS",
     "canary.cli.actions.check_run.SpotCheck": "canary.cli.actions.check_run.CommandCheck",
     "canary.cli.actions.check_run.beats_for": "canary.api.spot_check.beats_for",

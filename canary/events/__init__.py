@@ -15,7 +15,6 @@ from canary.events.alarms import (
     Change,
     ClockWrong,
     Conjunction,
-    Deploy,
     Episode,
     Literal,
     Outage,
@@ -106,7 +105,7 @@ from canary.events.incidents import (
 )
 from canary.events.paths import AddressPath, PathEvidence, PathFinding, PathMeasured, PathState
 from canary.events.patterns import Form, Pattern
-from canary.events.places import FailingUsers, NodeCoverage, NodesListed, NodesReached, UsersRefused
+from canary.events.places import Deploy, FailingUsers, NodeCoverage, NodesListed, NodesReached, UsersRefused
 from canary.events.probes import Observation, Probed, ProbesDue
 from canary.events.results import (
     Activity,

@@ -144,18 +144,6 @@ class Change(Word):
     RESOLVED = "resolved"
 
 
-class Deploy(Struct, frozen=True, gc=False):
-    """A deploy that canary has noticed: one chat server (node) began to report another build."""
-
-    shard: str
-    node: str
-    build: str
-    was: str
-    """The build before."""
-    wall: float
-    """When a test client first had a session with the new build."""
-
-
 class Outage(Struct, frozen=True, gc=False):
     """The chat servers (nodes) that canary regards as down, because no test client is connected to them."""
 

@@ -7,7 +7,7 @@ from canary.events.attempts import Attempted
 from canary.events.errors import ErrorCode
 from canary.events.heartbeats import UNKNOWN, CanaryName, Heartbeat, HeartbeatId, SenderReport, Word
 from canary.events.paths import PathMeasured
-from canary.events.places import NodesListed, NodesReached, UsersRefused
+from canary.events.places import Deploy, NodesListed, NodesReached, UsersRefused
 from canary.events.visits import SentAs, Visited
 
 
@@ -181,6 +181,8 @@ class Attached(Struct, frozen=True, gc=False):
     user: str = ""
     """The spare user as which the test client has connected, because its own account fails. Empty if it uses
     its own."""
+    deploy: Deploy | UnsetType = UNSET
+    """The deploy that has brought this build to the node, if the agent has seen one lately."""
 
 
 class Detached(Struct, frozen=True, gc=False):

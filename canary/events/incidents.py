@@ -12,7 +12,6 @@ from msgspec.structs import force_setattr, replace
 from canary.events.alarms import (
     APART_S,
     Change,
-    Deploy,
     Episode,
     Outage,
     Rate,
@@ -25,7 +24,7 @@ from canary.events.alarms import (
 from canary.events.heartbeats import HeartbeatId, IncidentId, Route, Word
 from canary.events.paths import PathEvidence
 from canary.events.patterns import Pattern
-from canary.events.places import FailingUsers, NodeCoverage
+from canary.events.places import Deploy, FailingUsers, NodeCoverage
 from canary.events.results import ShardResults
 from canary.events.subjects import FailingDelivery, FailingFunction, RestartingNodes, Subject
 from canary.events.verdicts import Kind

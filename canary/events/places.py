@@ -76,3 +76,15 @@ class FailingUsers(Struct, frozen=True, gc=False):
     """False if the shard has more nodes than were tried."""
     untested: tuple[str, ...] = ()
     """Those of `names` that are no longer tested, and have not worked again."""
+
+
+class Deploy(Struct, frozen=True, gc=False):
+    """A deploy that canary has noticed: one chat server (node) began to report another build."""
+
+    shard: str
+    node: str
+    build: str
+    was: str
+    """The build before."""
+    wall: float
+    """When a test client first had a session with the new build."""

@@ -314,6 +314,10 @@ class JudgeTask:
                 break
         if isinstance(last, Discovered) and self._machine_clock is not None:
             self._machine_clock.observe(last)
+        if type(last) is Attached:
+            findings = self._watch.observe_all(facts)
+            self._pass_on([self._watch.with_deploy(last), *findings])
+            return
         # The id of an altered heartbeat may be any text of a user, unless the judge has that heartbeat.
         altered = [fact for fact in facts if type(fact) is Received and not fact.intact]
         self._pass_on(

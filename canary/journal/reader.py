@@ -421,7 +421,8 @@ class Follower:
         """Create the cursor `name` at the position `first`, unless it exists, and return its stored position.
 
         `follows` names the rows that the reader processes, and so those that count as unread: `heartbeats` (without a failure),
-        `failures`, `probes`, `attempts` or `transitions`. Raises JournalUnwritable if the disk refuses the write.
+        `failures`, `probes`, `attempts`, `transitions` or `incidents` (their changes). Raises
+        JournalUnwritable if the disk refuses the write.
         """
         self._follows[name] = follows
         with self._database.transaction() as database:

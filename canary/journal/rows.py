@@ -123,6 +123,7 @@ FOLLOWED = {
     "heartbeats": "heartbeats WHERE NOT failed",
     "failures": "heartbeats WHERE failed",
     "transitions": "transitions WHERE true",
+    "incidents": f"transitions WHERE event = '{EVENT_NAMES[IncidentChanged]}'",
     "probes": "probes WHERE true",
     "attempts": "attempts WHERE true",
 }

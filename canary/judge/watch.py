@@ -210,6 +210,11 @@ class Watch:
     def has_heartbeat(self, heartbeat: HeartbeatId) -> bool:
         return heartbeat in self._ledger
 
+    def with_deploy(self, session: Attached) -> Attached:
+        """Return a session that was observed, with the deploy of its build."""
+        deploy = self._pager.timeline.deploy_of(session)
+        return replace(session, deploy=deploy) if deploy else session
+
     def observe_all(self, facts: Sequence[Fact]) -> list[Finding | Batch]:
         """Process one fact, or several of the types in `JOINED`."""
         fact = facts[-1]

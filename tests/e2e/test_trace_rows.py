@@ -202,6 +202,29 @@ def test_the_web_page_of_a_trace_has_the_rows_that_the_other_tests_expect(
         assert chromium.evaluate(SHOWN) == [list(row) for row in rows(trace)], kind
 
 
+CUT_NAMES = """[...document.querySelectorAll(".span-row")].filter(row =>
+    row.querySelector(".endpoint-name").getBoundingClientRect().right
+    > row.querySelector(".span-name-column").getBoundingClientRect().right
+).map(row => row.innerText)"""
+
+
+@pytest.mark.long
+def test_long_pod_names_leave_room_for_the_names_of_the_spans(jaeger_with_pages, chromium, tmp_path):
+    pod = "chat-gateway-7d9f8b6c5d-x2k4p"
+    result = judged(Kind.UNDELIVERED, 50)[0]
+    routes = tuple(replace(route, labels=labels(pod, sender_node=pod)) for route in result.settled)
+    looks = tuple(replace(look, node=pod) for look in result.looks)
+    result = replace(result, node=pod, settled=routes, looks=looks)
+    with open_journal(tmp_path / "journal.sqlite", FLEET, time.time() - 60) as journal:
+        journal.append([result])
+    export(tmp_path / "journal.sqlite", jaeger_with_pages)
+    trace = whole_trace(jaeger_with_pages, [result])
+    open_page(chromium, f"{jaeger_with_pages.query_url}/trace/{trace['traceID']}", ".span-row")
+    chromium.picture(tmp_path / "page.png", whole=False)
+    assert {"send", "receive", "audit stored"} <= {name for name, _, _ in chromium.evaluate(SHOWN)}
+    assert chromium.evaluate(CUT_NAMES) == []
+
+
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_search_of_a_runbook_finds_its_kind_of_failure(kind, jaeger, failures):
     [(key, value)] = re.findall(

@@ -125,6 +125,9 @@ class Watching:
     def next_deadline(self) -> None:
         return None
 
+    def with_deploy(self, session: Attached) -> Attached:
+        return session
+
     def observe_all(self, facts: Sequence[Fact]) -> Sequence[Event]:
         return [
             AuditDue(

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from canary.events import UNKNOWN, Attached, Canary, CanaryName, Detached, Outage, Rate, Rule, Scope
+from canary.events import UNKNOWN, Attached, Canary, CanaryName, Deploy, Detached, Outage, Rate, Rule, Scope
 from canary.judge.timeline import Timeline
 from canary.judge.timeline.deploys import deploys_of, gone_builds, were_just_reached
 from canary.judge.timeline.restarts import disconnected, is_by_restart, outages
@@ -128,6 +128,16 @@ def test_a_rollout_with_new_names_has_its_deploys_and_its_rollback():
         timeline.observe(Attached(name, 141.0, f"new-{name}", "b1", "c"))
     assert gone_builds(timeline, failure) == ("b2",)
     assert deploys_of(timeline, failure) == failure.deploys
+
+
+def test_every_session_on_a_new_pod_has_its_deploy():
+    timeline = attached(is_balanced=True)
+    timeline.observe(Attached("a", 99.0, "x", "b2", "c"))
+    later = Attached("b", 120.0, "x", "b2", "c")
+    timeline.observe(later)
+    assert timeline.deploy_of(later) == Deploy("us-east", "x", "b2", "b1", 99.0 + WALL_OFFSET_S)
+    assert timeline.deploy_of(Attached("c", -2000.0, "c", "b1", "c")) is None
+    assert timeline.deploy_of(Attached("c", 90.0, "x", "b1", "c")) is None
 
 
 def test_the_builds_that_an_agent_finds_at_its_start_are_no_deploy():

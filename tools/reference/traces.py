@@ -2,7 +2,7 @@
 
 from canary.outputs.traces.builder import TOGETHER_SHARE
 from canary.outputs.traces.rows import ROOT_WAIT_S
-from canary.outputs.traces.spans import ATTEMPT_SPANS, ATTRIBUTES, ROUND_SPANS, SPANS, Attribute
+from canary.outputs.traces.spans import ATTEMPT_SPANS, ATTRIBUTES, EXAMPLE, ROUND_SPANS, SPANS, Attribute
 from tools.reference.text import MADE, table
 
 TRACES = """\
@@ -54,7 +54,7 @@ def traces() -> str:
             f"{form.begins}; {form.ends}",
             form.meaning,
         )
-        for form in (*SPANS, *ROUND_SPANS, *ATTEMPT_SPANS)
+        for form in (*SPANS, *ROUND_SPANS, *ATTEMPT_SPANS, EXAMPLE)
     ]
     known = ATTRIBUTES.values()
     return TRACES.format(

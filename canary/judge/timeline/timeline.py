@@ -174,6 +174,14 @@ class Timeline:
                 return after.from_at
         return -inf
 
+    def deploy_of(self, session: Attached) -> Deploy | None:
+        """Return the deploy that has brought the build of a session to its node."""
+        canary = self.canaries.get(session.canary)
+        for deploy in reversed(self.deploys):
+            if canary and (deploy.shard, deploy.node) == (canary.shard, session.node):
+                return deploy if deploy.build == session.build else None
+        return None
+
     def running_builds(self, shard: str, seen_from_at: float = -inf) -> set[str]:
         """Return the build that each canary has met last, or UNKNOWN for one that has met none.
 

@@ -37,7 +37,7 @@ from canary.judge.failures import (
 from canary.judge.spotcheck import UNJUDGED
 from canary.outputs.otlp.sdk import finished_span
 from canary.outputs.traces import spans
-from canary.outputs.traces.builds import Builds
+from canary.outputs.traces.deploys import Deploys
 from canary.outputs.traces.links import service_of
 from canary.outputs.traces.spans import AUDIT, LEAK, RECEIVE, ROOT, SEND, WORST_FIRST, Attributes, SpanType
 
@@ -64,7 +64,7 @@ FAILED_ELSEWHERE = "another agent reports that a delivery failed or was slow"
 _NO_REACH = UNJUDGED | {Verdict.REJECTED}
 
 
-def spans_of(closed: Closed, author: Author, builds: Builds | None = None) -> list[ReadableSpan]:
+def spans_of(closed: Closed, author: Author, deploys: Deploys | None = None) -> list[ReadableSpan]:
     """Return the spans that the agent `author` adds to the trace of a heartbeat, the root first.
 
     All ids follow from the heartbeat's id, so the spans of all agents form one trace. Only the sending agent adds the root.
@@ -72,7 +72,7 @@ def spans_of(closed: Closed, author: Author, builds: Builds | None = None) -> li
     is known to show a failure, and otherwise a root itself.
     """
     is_sender = not closed.remote
-    builder = _TraceBuilder(closed, author, builds or Builds(), has_summary(closed))
+    builder = _TraceBuilder(closed, author, deploys or Deploys(), has_summary(closed))
     builder.is_below_root = builder.has_summary and bool(closed.reported_wall)
     below = [
         *([builder.send()] if is_sender else []),
@@ -89,14 +89,14 @@ def has_summary(closed: Closed) -> bool:
 
 
 def spans_since(
-    closed: Closed, before: Closed, author: Author, builds: Builds | None = None
+    closed: Closed, before: Closed, author: Author, deploys: Deploys | None = None
 ) -> list[ReadableSpan]:
     """Return the spans to add to a trace after the heartbeat's result has changed from `before`, as by a late arrival.
 
     The first span sums up the new result, because the root was exported with the old one. The others are the routes whose
     verdict or flags changed, with new span ids, and later lookups and leaks.
     """
-    builder = _TraceBuilder(closed, author, builds or Builds(), has_summary=True)
+    builder = _TraceBuilder(closed, author, deploys or Deploys(), has_summary=True)
     builder.is_below_root = not closed.remote and any(one.verdict in FAILED for one in before.settled)
     builder.slow_send_s = _slow_send_s(before)  # as `send` was exported
     exported = {(settled.route, _result_words(before, settled)) for settled in before.settled}
@@ -119,7 +119,7 @@ class _TraceBuilder:
 
     closed: Closed
     author: Author
-    builds: Builds
+    deploys: Deploys
     has_summary: bool
     """The spans are below a summary of this result, and not directly below the root."""
     is_below_root: bool = False
@@ -267,13 +267,13 @@ class _TraceBuilder:
         ):  # a refusal names no node, and the routes have the one that was asked
             sender = closed.settled[0].labels.sender
             node, build = sender.node, sender.build
-        return self.builds.attributes(closed.heartbeat.shard, node, build, closed.at)
+        return self.deploys.attributes(closed.heartbeat.shard, node, build, closed.at)
 
     def _delivering_node(self, settled: Settled) -> Attributes:
         if settled.verdict is Verdict.REJECTED:  # a search must not blame a node that never got the message
             return {}
         receiver = settled.labels.receiver
-        return self.builds.attributes(self.closed.heartbeat.shard, receiver.node, receiver.build, settled.at)
+        return self.deploys.attributes(self.closed.heartbeat.shard, receiver.node, receiver.build, settled.at)
 
     def _fan_out(self, settled: Settled) -> Attributes:
         if settled.fan_out_wall is None:
@@ -437,7 +437,18 @@ def _messaging(closed: Closed, operation: str, client: str) -> Attributes:
 
 
 def peer_attributes(node: str | None) -> Attributes:
-    return {spans.PEER: node, spans.PEER_NAME: node} if node and node != UNKNOWN else {}
+    return {spans.PEER: _row_name(node), spans.PEER_NAME: node} if node and node != UNKNOWN else {}
+
+
+def _row_name(node: str) -> str:
+    # Hosts differ before their domain, and pods at their end. An IP address has no part to spare.
+    host = node.partition(".")[0]
+    if len(node) <= spans.PEER_MAX or host.isdigit():
+        return node
+    if 0 < len(host) <= spans.PEER_MAX:
+        return host
+    head = spans.PEER_MAX // 2 - 1
+    return f"{node[:head]}…{(host or node)[head + 1 - spans.PEER_MAX :]}"
 
 
 def _route_attributes(settled: Settled) -> Attributes:

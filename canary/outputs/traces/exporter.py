@@ -34,7 +34,8 @@ from opentelemetry.sdk.trace import ReadableSpan
 
 from canary.backoff import backoff_s
 from canary.errors import bug_text
-from canary.journal import Follower, JournalError, JournalUnwritable, follow
+from canary.events import IncidentChanged
+from canary.journal import Follower, JournalError, JournalUnwritable, TransitionRow, follow
 from canary.memory import skip_collection_at_exit
 from canary.outputs.otlp.collector import (
     ExportAnswer,
@@ -44,14 +45,16 @@ from canary.outputs.otlp.collector import (
     deliver,
     halve_last,
 )
-from canary.outputs.traces.builds import Builds
 from canary.outputs.traces.collected import note_collector
+from canary.outputs.traces.deploys import Deploys
+from canary.outputs.traces.examples import ExampleSpans
 from canary.outputs.traces.owners import Owners
 from canary.outputs.traces.process import BUG_STATUS, DRAIN_S
 from canary.outputs.traces.rows import TracedRow, row_spans, shard_and_wall, waits_for_root
 from canary.outputs.traces.sampling import (
     ATTEMPTS_CURSOR,
     CURSOR,
+    EXAMPLES_CURSOR,
     FAILED_CURSOR,
     PROBES_CURSOR,
 )
@@ -120,10 +123,10 @@ class _Batch:
 
 @dataclass(slots=True)
 class _Track:
-    # There is one for the attempts, one for the failed heartbeats, one for the probes, and one for the other heartbeats.
+    # There is one each for attempts, failed heartbeats, probes, the examples of alerts, and other heartbeats.
 
     cursor: str
-    read: Callable[[int, int], Sequence[TracedRow]]
+    read: Callable[[int, int], Sequence[TracedRow | TransitionRow]]
     """Returns the rows after a position, up to a limit."""
     position: int
     """Everything up to here is exported. The saved cursor may be behind, if the disk was full."""
@@ -167,7 +170,11 @@ class Exporter:
     """When the last request was sent, on the monotonic clock."""
     _refusals: _Refusals = field(default_factory=_Refusals)
     _reported_bugs: set[str] = field(default_factory=set)
-    _builds: Builds = field(default_factory=Builds)
+    _deploys: Deploys = field(default_factory=Deploys)
+    _examples: ExampleSpans = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._examples = ExampleSpans(self.journal, self._deploys)
 
     def run(self, until_drained: bool) -> bool:
         """Send traces until `stop` is set or, with `until_drained`, until all are sent. Return whether all were sent."""
@@ -197,12 +204,14 @@ class Exporter:
             others = self.journal.start_cursor(CURSOR, "heartbeats", first)
         except JournalUnwritable:
             failed, others = self.journal.cursor(FAILED_CURSOR) or first, first
+        changes_after = partial(self.journal.transitions_after, only=[IncidentChanged])
         return [
             _Track(
                 ATTEMPTS_CURSOR, self.journal.attempts_after, self.journal.cursor(ATTEMPTS_CURSOR), "attempts"
             ),
             _Track(FAILED_CURSOR, partial(self.journal.heartbeats_after, failed=True), failed),
             _Track(PROBES_CURSOR, self.journal.probes_after, self.journal.cursor(PROBES_CURSOR), "probes"),
+            _Track(EXAMPLES_CURSOR, changes_after, self.journal.cursor(EXAMPLES_CURSOR), "incidents"),
             _Track(CURSOR, partial(self.journal.heartbeats_after, failed=False), others),
         ]
 
@@ -222,17 +231,21 @@ class Exporter:
                 return track, self._batch(rows)
         return track, None
 
-    def _batch(self, rows: Sequence[TracedRow]) -> _Batch:
+    def _batch(self, rows: Sequence[TracedRow | TransitionRow]) -> _Batch:
         # Each failed attempt before this one halves the first request.
         spans: list[ReadableSpan] = []
         places, given_up, author = [], set(), self.journal.author
-        self._builds.catch_up(self.journal)
-        owners = Owners(self.journal, since_wall=min(wall for _, wall in map(shard_and_wall, rows)))
+        self._deploys.catch_up(self.journal)
+        walls = (shard_and_wall(row)[1] for row in rows if not isinstance(row, TransitionRow))
+        owners = Owners(self.journal, since_wall=min(walls, default=0.0))
         for row in rows:
             begin = len(spans)
             try:
-                spans += row_spans(row, self.journal, author, self.successes, self._builds)
-                spans[begin:] = owners.marked(spans[begin:])  # after a bug here, the spans are sent unmarked
+                if isinstance(row, TransitionRow):
+                    spans += self._examples.of_row(row)
+                else:
+                    spans += row_spans(row, self.journal, author, self.successes, self._deploys)
+                    spans[begin:] = owners.marked(spans[begin:])  # after a bug here, they are sent unmarked
             except JournalError:
                 raise
             except Exception as error:  # noqa: BLE001 - one row must not hold up all later traces

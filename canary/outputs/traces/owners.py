@@ -1,6 +1,7 @@
 """Adds to failed spans the incident that they belong to, and the node and the build that it blames.
 
 An export never waits for an incident. So a span that is exported before the page has none of these.
+`examples.py` adds them to the examples of an alert.
 """
 
 from collections.abc import Iterable, Sequence
@@ -45,6 +46,15 @@ class _FailedTest(NamedTuple):
     end_wall: float
 
 
+class BlamedEnd(NamedTuple):
+    """The end of a failed test that an incident blames."""
+
+    node: str
+    build: str
+    wall: float
+    attributes: Attributes
+
+
 class _Owner:
     """One function of an incident."""
 
@@ -63,23 +73,36 @@ class _Owner:
         if test.end_wall < begin_wall or test.begin_wall > end_wall:
             return False
         kinds = part.kinds.union(*(group for group in RELATED_KINDS if group & part.kinds))
-        is_elsewhere = self._blame.nodes and test.builds.keys() - {UNKNOWN} and not self._blamed(test)
+        is_elsewhere = self._blame.nodes and test.builds.keys() - {UNKNOWN} and not self.blamed(test)
         return bool(kinds & test.kinds or part.users) and not is_elsewhere
 
     def closeness(self, test: _FailedTest) -> tuple[bool, bool]:
-        return bool(self._blamed(test)), bool(self._part.kinds & test.kinds)
+        return bool(self.blamed(test)), bool(self._part.kinds & test.kinds)
 
     def attributes(self, test: _FailedTest) -> Attributes:
-        return {spans.INCIDENT: self._id} | self._blamed(test)
+        end = self.blamed(test)
+        return {spans.INCIDENT: self._id, **(end.attributes if end else {})}
 
-    def _blamed(self, test: _FailedTest) -> Attributes:
+    def blamed(self, test: _FailedTest) -> BlamedEnd | None:
         for node, build in test.builds.items():
             blamed: Attributes = {spans.BLAMED_NODE: node} if node in self._blame.nodes else {}
             if build in self._blame.builds and (blamed or not self._blame.nodes):
                 blamed[spans.BLAMED_BUILD] = build
             if blamed:
-                return blamed
-        return {}
+                return BlamedEnd(node, build, test.end_wall, blamed)
+        return None
+
+
+def blame_in(trace: Sequence[ReadableSpan], incident: Incident) -> BlamedEnd | None:
+    """Return what an incident blames on the path of a trace's failed spans, or None."""
+    owners = [_Owner(incident.id, incident.only(part)) for part in incident.by_function]
+    for span in reversed(trace):
+        if (span.attributes or {}).get(spans.FAILED_AT_ALL):
+            test = _failed_test(span, trace[0])
+            for owner in owners:
+                if owner.owns(test) and (end := owner.blamed(test)):
+                    return end
+    return None
 
 
 class Owners:

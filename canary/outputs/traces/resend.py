@@ -11,13 +11,10 @@ from canary.errors import UserError
 from canary.events import Incident
 from canary.journal import Follower
 from canary.outputs.otlp.collector import ExportAnswer, ExportOutcome, deliver
-from canary.outputs.traces.attempts import attempt_spans
-from canary.outputs.traces.builder import spans_of
-from canary.outputs.traces.builds import Builds
+from canary.outputs.traces.deploys import Deploys
 from canary.outputs.traces.exporter import BATCH_MAX, Collector
 from canary.outputs.traces.owners import Owners
-from canary.outputs.traces.rounds import round_spans
-from canary.outputs.traces.rows import TracedRow, row_spans, shard_and_wall
+from canary.outputs.traces.rows import TracedRow, row_spans, shard_and_wall, whole_trace
 
 SPANS_AT_ONCE = 1000
 MARGIN_S = 120.0
@@ -65,22 +62,12 @@ def send_spans(spans: Iterable[ReadableSpan], collector: Collector) -> Tally:
 
 def named_spans(journal: Follower, name: str) -> list[ReadableSpan]:
     """Return the spans of the heartbeat, round or attempt with this id or trace id. Empty if the journal has none."""
-    return Owners(journal).marked(_named_spans(journal, name))
-
-
-def _named_spans(journal: Follower, name: str) -> list[ReadableSpan]:
-    if row := journal.attempt(name):
-        return attempt_spans(row.attempt, journal.author)
-    builds = Builds().catch_up(journal)
-    if rows := journal.round(name):
-        return round_spans([one.probed for one in rows], journal.author, builds=builds)
-    closed = journal.find(name)
-    return spans_of(closed, journal.author, builds) if closed else []
+    return Owners(journal).marked(whole_trace(journal, name, Deploys().catch_up(journal)))
 
 
 def journal_spans(journal: Follower, incident: Incident | None = None) -> Iterator[ReadableSpan]:
     """Yield what the exporter would send of a whole journal, or of the shards and the time of an incident."""
-    author, successes, builds = journal.author, journal.trace_successes, Builds().catch_up(journal)
+    author, successes, deploys = journal.author, journal.trace_successes, Deploys().catch_up(journal)
     begin_wall, end_wall, positions = -inf, inf, (0, journal.last_heartbeat())
     if incident is not None:
         begin_wall, end_wall = incident.onset_wall - MARGIN_S, incident.resolved_wall or inf
@@ -94,7 +81,7 @@ def journal_spans(journal: Follower, incident: Incident | None = None) -> Iterat
         for row in rows:
             shard, wall = shard_and_wall(row)
             if incident is None or (shard in incident.shards and begin_wall <= wall <= end_wall):
-                yield from owners.marked(row_spans(row, journal, author, successes, builds))
+                yield from owners.marked(row_spans(row, journal, author, successes, deploys))
 
 
 def _rows(

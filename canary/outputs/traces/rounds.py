@@ -17,7 +17,7 @@ from canary.outputs.functions import failure_text
 from canary.outputs.otlp.sdk import finished_span
 from canary.outputs.traces import spans
 from canary.outputs.traces.builder import peer_attributes, resource_of
-from canary.outputs.traces.builds import Builds
+from canary.outputs.traces.deploys import Deploys
 from canary.outputs.traces.spans import PROBE, RESULT, ROUND, STEP, Attributes, SpanType
 
 TICK_S = 1e-6
@@ -38,39 +38,39 @@ class _Part(NamedTuple):
 
 
 def round_spans(
-    probes: Sequence[Probed], author: Author, wanted: range | None = None, builds: Builds | None = None
+    probes: Sequence[Probed], author: Author, wanted: range | None = None, deploys: Deploys | None = None
 ) -> list[ReadableSpan]:
     """Return the spans of a round, or only of the probes with the indexes `wanted`. The root belongs to the first one.
 
     A step that several probes share has one span, below the first of them.
     """
     wanted = range(len(probes)) if wanted is None else wanted
-    builds, known = builds or Builds(), probes[: wanted.stop]
+    deploys, known = deploys or Deploys(), probes[: wanted.stop]
     began_at = min(_began_at(probed) for probed in probes) - TICK_S
     failed = next((number for number, probed in enumerate(known) if probed.has_failed), None)
     shown, root_id = known[failed or 0], _root_id(probes[0])
     result = []
     if 0 in wanted:
-        root = _root(ROUND.name, root_id, began_at, known, shown, builds)
+        root = _root(ROUND.name, root_id, began_at, known, shown, deploys)
         result.append(_readable(root, "", shown, author))
     elif failed in wanted and (kind := _kind(shown)):
         # It begins earlier, so that it is the first row and names the trace.
         root_id = _id(f"summary:{shown.id}")
-        root = _root(f"{ROUND.name} ({kind.value})", root_id, began_at - TICK_S, [shown], shown, builds)
+        root = _root(f"{ROUND.name} ({kind.value})", root_id, began_at - TICK_S, [shown], shown, deploys)
         result.append(_readable(root, "", shown, author))
     for number in wanted:
         earlier_steps = {step.span_id for earlier in probes[:number] for step in earlier.steps}
-        for span in probe_spans(probes[number], author, builds, root_id):
+        for span in probe_spans(probes[number], author, deploys, root_id):
             if f"{span.context.span_id:016x}" not in earlier_steps:
                 result.append(span)
     return result
 
 
 def _root(
-    name: str, span_id: str, began_at: float, below: Sequence[Probed], shown: Probed, builds: Builds
+    name: str, span_id: str, began_at: float, below: Sequence[Probed], shown: Probed, deploys: Deploys
 ) -> _Part:
     # `shown` is the first probe that failed, if any did.
-    attributes = _node(shown.sender, shown, builds)
+    attributes = _node(shown.sender, shown, deploys)
     kind = _kind(shown)
     if kind:
         attributes[spans.FUNCTION] = shown.function
@@ -80,18 +80,18 @@ def _root(
 
 
 def probe_spans(
-    probed: Probed, author: Author, builds: Builds | None = None, root_id: str = ""
+    probed: Probed, author: Author, deploys: Deploys | None = None, root_id: str = ""
 ) -> list[ReadableSpan]:
     """Return the span of one probe, and then those of its steps and results, in order of time."""
-    builds = builds or Builds()
-    children = sorted([*_steps(probed, builds), *_results(probed, builds)], key=lambda part: part.begins_at)
+    deploys = deploys or Deploys()
+    children = sorted([*_steps(probed, deploys), *_results(probed, deploys)], key=lambda part: part.begins_at)
     probe = _Part(
         PROBE,
         f"{PROBE.name} {probed.function}",
         _id(probed.id),
         _began_at(probed),
         _ended_at(probed),
-        _peer(probed.sender, probed, builds),
+        _peer(probed.sender, probed, deploys),
         _error(probed),
         _kind(probed),
     )
@@ -105,7 +105,7 @@ def _began_at(probed: Probed) -> float:
 
 
 def _ended_at(probed: Probed) -> float:
-    children = [*_steps(probed, Builds()), *_results(probed, Builds())]
+    children = [*_steps(probed, Deploys()), *_results(probed, Deploys())]
     return max([probed.due_at, *(child.ends_at for child in children)]) + TICK_S
 
 
@@ -122,7 +122,7 @@ def _error(probed: Probed) -> str:
     return f"not judged: {failure_text(probed)}"
 
 
-def _steps(probed: Probed, builds: Builds) -> Iterator[_Part]:
+def _steps(probed: Probed, deploys: Deploys) -> Iterator[_Part]:
     users = [probed.sender, *(observation.receiver for observation in probed.observations)]
     ends = {user.canary: user for user in users}
     for number, step in enumerate(probed.steps):
@@ -133,13 +133,13 @@ def _steps(probed: Probed, builds: Builds) -> Iterator[_Part]:
             step.began_at,
             step.at,
             {spans.USER: step.canary}
-            | (_peer(ends[step.canary], probed, builds) if step.canary in ends else {}),
+            | (_peer(ends[step.canary], probed, deploys) if step.canary in ends else {}),
             step.error,
             _kind(probed) if step.error else None,
         )
 
 
-def _results(probed: Probed, builds: Builds) -> Iterator[_Part]:
+def _results(probed: Probed, deploys: Deploys) -> Iterator[_Part]:
     # Yields a span for each failure that no failed step of its two users shows already.
     with_failed_step = {step.canary for step in probed.steps if step.error}
     for observation in probed.observations:
@@ -153,18 +153,18 @@ def _results(probed: Probed, builds: Builds) -> Iterator[_Part]:
             _id(f"result:{receiver.canary}:{probed.id}"),
             probed.due_at,
             probed.at if latency_s is None else probed.due_at + latency_s,
-            {spans.USER: receiver.canary} | _peer(receiver, probed, builds),
+            {spans.USER: receiver.canary} | _peer(receiver, probed, deploys),
             observation.reason or observation.failed.value,
             observation.failed,
         )
 
 
-def _node(user: End, probed: Probed, builds: Builds) -> Attributes:
-    return builds.attributes(probed.shard, user.node, user.build, probed.at)
+def _node(user: End, probed: Probed, deploys: Deploys) -> Attributes:
+    return deploys.attributes(probed.shard, user.node, user.build, probed.at)
 
 
-def _peer(user: End, probed: Probed, builds: Builds) -> Attributes:
-    return _node(user, probed, builds) | peer_attributes(user.node)
+def _peer(user: End, probed: Probed, deploys: Deploys) -> Attributes:
+    return _node(user, probed, deploys) | peer_attributes(user.node)
 
 
 def _root_id(probed: Probed) -> str:

@@ -20,6 +20,9 @@ PROBES_CURSOR = "traces.probes"
 ATTEMPTS_CURSOR = "traces.attempts"
 """The fourth one, which exists once the journal has attempts."""
 
+EXAMPLES_CURSOR = "traces.examples"
+"""The fifth one, which exists once the journal has incidents."""
+
 
 def is_exported(closed: Closed, successes: float) -> bool:
     """Return True if the trace of a heartbeat must be sent to the collector.

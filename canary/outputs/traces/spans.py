@@ -14,7 +14,7 @@ The service name of a span is `canary-<region>`, with the region of the canary t
 colours spans by service, so the regions are visible without opening a span. If the server names its span that handed
 out the event, `receive` has a link to that span.
 
-The reference pages are made from ATTRIBUTES, SPANS, ROUND_SPANS and ATTEMPT_SPANS.
+The reference pages are made from ATTRIBUTES, SPANS, ROUND_SPANS, ATTEMPT_SPANS and EXAMPLE.
 """
 
 from collections.abc import Sequence
@@ -163,6 +163,16 @@ STAGE = SpanType(
 )
 ATTEMPT_SPANS = (ATTEMPT, STAGE)
 
+EXAMPLE = SpanType(
+    "incident",
+    SpanKind.CLIENT,
+    "the region that the alert's link searches",
+    "the root",
+    "with the root",
+    "at once",
+    "Marks an example of an alert. It names the node and the build that the alert blames on this path.",
+)
+
 # --- the attributes ------------------------------------------------------------------------------------------------
 
 
@@ -216,7 +226,7 @@ SYSTEM = _attribute("messaging.system", "string", MESSAGING, "`chat`. The resour
 SYNTHETIC = _attribute(
     "user_agent.synthetic.type",
     "string",
-    (*SPANS, *ROUND_SPANS, *ATTEMPT_SPANS),
+    (*SPANS, *ROUND_SPANS, *ATTEMPT_SPANS, EXAMPLE),
     "`test`: a backend can leave these spans out of its figures about real users.",
 )
 SYNTHETIC_TEST: dict[str, AttributeValue] = {SYNTHETIC: "test"}
@@ -272,16 +282,18 @@ FAILED_AT_ALL = _attribute(
 INCIDENT = _attribute(
     "canary.incident",
     "string",
-    (*SPANS, *ROUND_SPANS, *ATTEMPT_SPANS),
+    (*SPANS, *ROUND_SPANS, *ATTEMPT_SPANS, EXAMPLE),
     "On a failed span: this agent's id of its incident. Absent if the span was exported before the alert.",
 )
 BLAMED_NODE = _attribute(
     "canary.blamed.node",
     "string",
-    (*SPANS, *ROUND_SPANS, *ATTEMPT_SPANS),
+    (*SPANS, *ROUND_SPANS, *ATTEMPT_SPANS, EXAMPLE),
     "The node on the span's path that this incident blames.",
 )
-BLAMED_BUILD = _attribute("canary.blamed.build", "string", (*SPANS, *ROUND_SPANS), "The same for a build.")
+BLAMED_BUILD = _attribute(
+    "canary.blamed.build", "string", (*SPANS, *ROUND_SPANS, EXAMPLE), "The same for a build."
+)
 SLOW = _attribute(
     "canary.slow",
     "boolean",
@@ -311,21 +323,25 @@ ANSWER = _attribute(
 NODE = _attribute(
     "canary.node",
     "string",
-    [ROOT, SEND, RECEIVE, AUDIT, *ROUND_SPANS, *ATTEMPT_SPANS],
+    [ROOT, SEND, RECEIVE, AUDIT, *ROUND_SPANS, *ATTEMPT_SPANS, EXAMPLE],
     "The node that answered the request, or serves the user. The root has the node that got the message, and "
     "`receive` the one that had to deliver it.",
 )
-BUILD = _attribute("canary.build", "string", [ROOT, SEND, RECEIVE, *ROUND_SPANS], "The build of that node.")
+BUILD = _attribute(
+    "canary.build", "string", [ROOT, SEND, RECEIVE, *ROUND_SPANS, EXAMPLE], "The build of that node."
+)
 BUILD_SINCE = _attribute(
     "canary.build_since",
     "string",
-    [ROOT, RECEIVE, *ROUND_SPANS],
+    [ROOT, RECEIVE, *ROUND_SPANS, EXAMPLE],
     "When a test client first had a session with that build on that node, "
-    "in UTC. Absent if the journal has no "
-    "change of the node's build.",
+    "in UTC, as in the alert. Absent if the agent has not seen that deploy.",
 )
 BUILD_BEFORE = _attribute(
-    "canary.build_before", "string", [ROOT, RECEIVE, *ROUND_SPANS], "The build that the node ran until then."
+    "canary.build_before",
+    "string",
+    [ROOT, RECEIVE, *ROUND_SPANS, EXAMPLE],
+    "The build that this deploy has replaced.",
 )
 LIVE = _attribute("canary.live", "boolean", [RECEIVE], "Whether it arrived live, in time or late.")
 STORED = _attribute(
@@ -461,18 +477,20 @@ CLIENT_ID = _attribute(
     MESSAGING,
     "The test client that sent, received, or should have received.",
 )
+PEER_MAX = 14
+"""In a window of 1400 px, a longer name pushes the name of the span out of Jaeger's row."""
 PEER = _attribute(
     "peer.service",
     "string",
-    [SEND, RECEIVE, AUDIT, *OF_PROBE],
-    "The node that answered the request, or that serves the receiver. Jaeger shows it in the row of the span. Absent if it is "
-    "unknown.",
+    [SEND, RECEIVE, AUDIT, *OF_PROBE, EXAMPLE],
+    "The node that answered the request, or that serves the receiver, for Jaeger's row of the span. "
+    f"A name of over {PEER_MAX} characters loses its domain and then its middle. Absent if it is unknown.",
 )
 PEER_NAME = _attribute(
     "service.peer.name",
     "string",
-    [SEND, RECEIVE, AUDIT, *OF_PROBE],
-    "The same, under its name in newer conventions.",
+    [SEND, RECEIVE, AUDIT, *OF_PROBE, EXAMPLE],
+    "The whole name of that node.",
 )
 
 WORST_FIRST = (

@@ -41,6 +41,7 @@ from tests.outputs.records import (
     labels,
     settled,
 )
+from tests.outputs.traces.exporting import Unhurried, drain
 from tests.support.proving import HANG_S, wait_until
 
 REPOSITORY = Path(__file__).parents[3]
@@ -57,31 +58,6 @@ def journal(tmp_path):
     with open_journal(tmp_path / "fleet.journal", "demo", WALL_OFFSET_S) as journal:
         journal.path = tmp_path / "fleet.journal"
         yield journal
-
-
-class Unhurried(threading.Event):
-    """Notes how long the exporter would wait, and does not wait. Each of its first pauses runs one of `steps`."""
-
-    def __init__(self, *steps):
-        super().__init__()
-        self.pauses = []
-        self._steps = list(steps)
-
-    def wait(self, timeout=None):
-        self.pauses.append(timeout)
-        assert len(self.pauses) < 1000
-        if self._steps:
-            self._steps.pop(0)()
-        return self.is_set()
-
-
-def drain(journal, collector, successes=0.0, protocol="http/protobuf", steps=()):
-    """Export the journal in this process, and return the messages. `steps` are those of `Unhurried`."""
-    told = []
-    to = traces.open_collector(collector.endpoint, protocol)
-    exporter = traces.Exporter(journal, to, successes, Unhurried(*steps), told.append, Random(1), parent=None)
-    assert exporter.run(until_drained=True)
-    return "\n".join(told)
 
 
 def exported(journal, *events, successes=1.0):

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from canary.events import Attempted, Kind, Operation, Rate, Rule, Scope, Verdict
+from canary.events import Attempted, Kind, Operation
 from canary.journal import Author
 from canary.outputs.traces.builder import spans_of
 from canary.outputs.traces.resend import journal_spans
@@ -14,25 +14,12 @@ from tests.outputs.records import (
     closed,
     failed,
     heartbeat,
-    incident,
-    incident_changed,
     labels,
     settled,
 )
+from tests.outputs.traces.exporting import missing, opening
 
 MARKS = "canary.incident", "canary.blamed.node", "canary.blamed.build"
-
-
-def opening(name: str, condition: tuple[str, str], sender_nodes=(), resolved=False, **changes):
-    scope = Scope((Rule(((condition,),), Rate(16, 16), sender_nodes),), Rate(0, 56))
-    return replace(incident_changed(), incident=replace(incident(resolved, name), scope=scope, **changes))
-
-
-def missing(*paths):
-    missed = settled(heartbeat(), FAR, Verdict.UNDELIVERED, None)
-    routes = [replace(missed.route, receiver=f"at-{path.receiver.node}") for path in paths]
-    pairs = zip(routes, paths, strict=True)
-    return closed(heartbeat(), *(replace(missed, route=route, labels=path) for route, path in pairs))
 
 
 @pytest.fixture

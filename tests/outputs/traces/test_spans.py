@@ -11,11 +11,11 @@ from opentelemetry.semconv._incubating.attributes import (
 )
 from opentelemetry.trace import StatusCode
 
-from canary.events import Attached
+from canary.events import Deploy
 from canary.outputs.traces import spans
 from canary.outputs.traces.attempts import attempt_spans
 from canary.outputs.traces.builder import spans_of
-from canary.outputs.traces.builds import Builds
+from canary.outputs.traces.deploys import Deploys
 from canary.outputs.traces.rounds import round_spans
 from canary.outputs.traces.spans import ATTRIBUTES, ROUND_SPANS, SPANS
 from tests.outputs.probes import NODES, probed, refused
@@ -28,15 +28,17 @@ TYPES = {"string": str, "int": int, "double": float, "boolean": bool, "string[]"
 @pytest.fixture(scope="module")
 def real():
     probes = [probed(broken=NODES[1:2]), refused(probed("search"))]
-    builds = Builds()
+    deploys = Deploys()
     for end in (
         labels("us-east-1").sender,
         probes[0].sender,
         *(one.receiver for one in probes[0].observations),
     ):
-        builds.observe("us-east", Attached("any", 1.0, end.node, end.build, "", earlier_build="old"))
-    others = round_spans(probes, DEMO, builds=builds) + attempt_spans(refused_attempt(spans.STAGE.name), DEMO)
-    return [span for of in all_sorts() for span in spans_of(of, DEMO, builds)] + others
+        deploys.add(Deploy("us-east", end.node, end.build, "old", 1.0))
+    others = round_spans(probes, DEMO, deploys=deploys) + attempt_spans(
+        refused_attempt(spans.STAGE.name), DEMO
+    )
+    return [span for of in all_sorts() for span in spans_of(of, DEMO, deploys)] + others
 
 
 def test_the_table_lists_exactly_the_attributes_of_each_span(real):
@@ -45,6 +47,7 @@ def test_the_table_lists_exactly_the_attributes_of_each_span(real):
         for name in span.attributes:
             found[name].add(span.name.split()[0])
     said = {one.name: {form.name for form in one.on} for one in ATTRIBUTES.values() if one.on}
+    said = {name: forms - {spans.EXAMPLE.name} for name, forms in said.items()}  # see `test_examples.py`
     of_incidents = {spans.INCIDENT, spans.BLAMED_NODE, spans.BLAMED_BUILD}  # `test_owners.py` has these
     assert found == {name: forms for name, forms in said.items() if name not in of_incidents}
 
