@@ -5,7 +5,7 @@ import re
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar
 
 import msgspec
@@ -44,6 +44,12 @@ OWN_LABELS = ("alertname", "agent", "fleet", "kind", "severity", "shard")
 """The labels of alerts that canary sets itself, by which Alertmanager recognises an alert."""
 
 
+@dataclass(frozen=True, slots=True)
+class _AlertmanagerDestination(Destination):
+    severities: Mapping[str, str] = field(default_factory=dict)
+    """`page` or `ticket` -> the value of the label `severity`."""
+
+
 class Alertmanager(Receiver):
     about = "Canary sends alerts to Prometheus Alertmanager, through its API v2."
     keys: ClassVar = {
@@ -52,6 +58,8 @@ class Alertmanager(Receiver):
         **secret_keys("token", "a bearer token, or the password of `user`. Optional"),
         "user": "The user name for basic authentication. Optional.",
         "labels.NAME": "A label of your own that all alerts get. It cannot replace one that canary sets.",
+        "severity": 'The label `severity` of a page. Default: `"page"`.',
+        "ticket_severity": 'The label `severity` of a ticket. Default: `"ticket"`.',
         "expires": 'When Alertmanager resolves an alert that is not repeated. Default: `"4m"`. '
         "`canary run --for` adds 45 minutes to two hours to the default, to last until the next run.",
     }
@@ -71,7 +79,18 @@ class Alertmanager(Receiver):
         expires_s = table.duration("expires", ALERT_EXPIRES_S)
         if expires_s < ALERT_EXPIRES_S:
             table.problem("expires", "must be at least 4m, because open alerts are repeated every minute")
-        return Destination(table.key, "alertmanager", urls, secret, user, labels, expires_s=expires_s)
+        severities = {
+            "page": table.text("severity", "page"),
+            "ticket": table.text("ticket_severity", "ticket"),
+        }
+        if severities["page"] == severities["ticket"]:
+            problem = (
+                "pages and tickets need different severities, or a ticket that gets worse would not page"
+            )
+            table.problem("ticket_severity" if table.has("ticket_severity") else "severity", problem)
+        return _AlertmanagerDestination(
+            table.key, "alertmanager", urls, secret, user, labels, expires_s=expires_s, severities=severities
+        )
 
     def addresses(self) -> dict[str, Secret]:
         return {_alerts_url(url): url for url in self.destination.urls}
@@ -94,7 +113,9 @@ class Alertmanager(Receiver):
 def _read_labels(table: Table) -> dict[str, str]:
     labels = {name: table.text(name) for name in table}
     for name in labels:
-        if name in OWN_LABELS:
+        if name == "severity":
+            table.problem(name, "canary sets this label itself; choose its value with the key `severity`")
+        elif name in OWN_LABELS:
             table.problem(name, "canary sets this label itself; use another name")
         elif not LABEL.fullmatch(name):
             table.problem(name, "a label's name is made of letters, digits and `_`, and begins with no digit")
@@ -112,8 +133,16 @@ def alertmanager_request(
     may_end: Callable[[Mapping[str, str]], bool] = _anything,
 ) -> HttpRequest:
     """Return the request that sends a notification to the Alertmanager at `url`. `may_end` is as in `alertmanager_body`."""
+    severities = destination.severities if isinstance(destination, _AlertmanagerDestination) else None
     body = alertmanager_body(
-        due.notice, due.before, time.time(), destination.expires_s, destination.labels, due.beside, may_end
+        due.notice,
+        due.before,
+        time.time(),
+        destination.expires_s,
+        destination.labels,
+        due.beside,
+        may_end,
+        severities,
     )
     headers = {"Content-Type": "application/json"} | _authority(destination)
     return HttpRequest(_alerts_url(url), body, headers, refusal=refusal_in)
@@ -160,6 +189,7 @@ def alertmanager_body(
     labels: Mapping[str, str] | None = None,
     beside: Iterable[Notification] = (),
     may_end: Callable[[Mapping[str, str]], bool] = _anything,
+    severities: Mapping[str, str] | None = None,
 ) -> bytes:
     """Return the JSON body of `POST /api/v2/alerts`: a list of alerts.
 
@@ -171,6 +201,7 @@ def alertmanager_body(
         beside: notifications about other failures that are not over. An alert that is in one of them is not ended: two
             incidents of one kind on one shard have the same labels, so their common alert ends with the last of them.
         may_end: is called with the labels of each alert that has ended. If it returns False, the alert is left out.
+        severities: the values of the label `severity` in place of `page` and `ticket`.
     """
     # If the clock was set back since the end, `resolved_wall` is in the future and would keep the alert open until then.
     end_wall = now_wall + holds_s if notice.resolved_wall is None else min(notice.resolved_wall, now_wall)
@@ -189,7 +220,8 @@ def alertmanager_body(
             about, until_wall = still, now_wall + holds_s
         # `function` is not among OWN_LABELS, because configurations may have had such a label before canary did.
         function = {"function": own["function"]} if "function" in own else {}
-        alert = _alert(about, own | dict(labels or {}) | function, until_wall)
+        severity = {"severity": severities[own["severity"]]} if severities else {}
+        alert = _alert(about, own | dict(labels or {}) | function | severity, until_wall)
         if until_wall > now_wall or may_end(alert["labels"]):
             alerts.append(alert)
         elif about.over and not notice.over and now_wall < notice.at_wall + REPLACING_S:

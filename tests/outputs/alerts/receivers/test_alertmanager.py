@@ -7,7 +7,7 @@ from datetime import datetime
 import pytest
 from msgspec import structs
 
-from canary.config import Destination, Secret
+from canary.config import ConfigError, Destination, Secret
 from canary.events import Change, Kind
 from canary.outputs.alerts.notifications import (
     Notification,
@@ -23,7 +23,17 @@ from canary.outputs.alerts.receivers.alertmanager import (
     open_alerts_request,
 )
 from canary.outputs.alerts.times import REFRESH_S
-from tests.outputs.alerts.notices import AT, HERE, THERE, TRACES, blind, told, told_widely, wrong_clock
+from tests.outputs.alerts.notices import (
+    AT,
+    HERE,
+    THERE,
+    TRACES,
+    blind,
+    configured,
+    told,
+    told_widely,
+    wrong_clock,
+)
 
 
 def alerts(notice: Notification, before: Notification | None = None, now: float = AT) -> list[dict]:
@@ -208,3 +218,29 @@ def test_only_the_end_of_an_alert_about_an_incident_concerns_other_agents(
     notice: Notification, before: Notification | None, expected: bool
 ):
     assert ends_shared_alert(DueNotification(notice, "updated", before, 1)) is expected
+
+
+@pytest.mark.parametrize(
+    ("keys", "page", "ticket"),
+    [({}, "page", "ticket"), ({"severity": "critical", "ticket_severity": "warning"}, "critical", "warning")],
+)
+def test_keys_choose_the_severities_of_all_alerts(keys, page, ticket):
+    destination = configured("alertmanager", url="http://alertmanager:9093", **keys)
+
+    def severity(notice: Notification) -> str:
+        due = DueNotification(notice, "opened", None, 1)
+        (alert,) = json.loads(alertmanager_request(destination, destination.urls[0], due).body)
+        return alert["labels"]["severity"]
+
+    pages = told(), told(Change.RESOLVED), blind(over=False), notification_of_a_test(HERE, AT)
+    assert set(map(severity, pages)) == {page}
+    assert severity(told(is_ticket=True)) == ticket
+
+
+@pytest.mark.parametrize(
+    ("keys", "words"),
+    [({"severity": "ticket"}, "different severities"), ({"labels": {"severity": "a"}}, "the key `severity`")],
+)
+def test_a_wrong_severity_is_refused(keys, words):
+    with pytest.raises(ConfigError, match=words):
+        configured("alertmanager", url="http://alertmanager:9093", **keys)
