@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from canary.config import Destination, Secret
 from canary.config.table import Table
 from canary.outputs.alerts.attempt import AttemptResult, attempt_in_thread
+from canary.outputs.alerts.connecting import use_in_urllib3
 from canary.outputs.alerts.peers import alert_key
 from canary.outputs.alerts.queue import DueNotification
 from canary.outputs.alerts.receiver import (
@@ -32,6 +33,7 @@ from canary.outputs.alerts.receivers.apprise_services import (
     ID_PARAMETERS,
     Target,
     UnusableUrl,
+    if_unchanged,
     service_for,
     skip_delivered,
     targets_in,
@@ -177,7 +179,10 @@ class Apprise(Receiver):
                 return str(error)  # its file may be corrected
         if name not in self._deliveries or not self._deliveries[name].is_of(due):
             self._deliveries[name] = _Delivery(due)
-        skip_delivered(self._deliveries[name].delivered)
+        with if_unchanged():
+            skip_delivered(self._deliveries[name].delivered)
+        with if_unchanged():
+            use_in_urllib3()
         return _notify(self._services[name], due)
 
 

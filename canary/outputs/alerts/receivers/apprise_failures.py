@@ -1,5 +1,6 @@
 """Finds out why Apprise could not send a message. Its log and its errors may contain the URL, so neither is quoted."""
 
+import os
 import re
 import smtplib
 import socket
@@ -74,8 +75,8 @@ def _cause_text(cause: BaseException) -> str:
             return "the connection was closed before the end of the answer"
         case HTTPException():
             return "the answer is not valid HTTP"
-        case OSError(errno=int(), strerror=str()):
-            return f"cannot connect: {cause.strerror}"
+        case OSError(errno=int(number)):
+            return f"cannot connect: {os.strerror(number)}"
         case OSError() if tunnel := re.match(r"Tunnel connection failed: (\d{3})", str(cause)):
             return f"HTTP {tunnel[1]}"
         case OSError() if str(cause).startswith("Could not find a suitable TLS CA"):

@@ -5,6 +5,7 @@ Apprise's log and its errors may contain the URL, which is a secret, so neither 
 
 import logging
 import re
+from contextlib import suppress
 from functools import lru_cache
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -80,6 +81,14 @@ class Target(NamedTuple):
         return "Target(********)"
 
 
+def if_unchanged() -> suppress:
+    """Guard a block that uses undocumented parts of Apprise. If an upgrade has changed them, the block ends.
+
+    The alert must then still be sent, as Apprise would send it.
+    """
+    return suppress(AttributeError, ImportError, LookupError, TypeError)
+
+
 def urls_in(text: str) -> list[str]:
     """Return the URLs in a text, at least one. White space, commas or semicolons separate them, and `#` begins a comment line."""
     urls: list[str] = []
@@ -137,10 +146,11 @@ def service_for(target: Target, alert_id: str = "canary", is_mild: bool = False)
     service = _instantiate(settings) if scheme else None
     if service is None:
         raise UnusableUrl(UNUSABLE)
-    if scheme in BY_ALIAS:
-        _address_by_alias(service, scheme)
-    if is_teams(service):
-        _show_whole_card(service)
+    with if_unchanged():
+        if scheme in BY_ALIAS:
+            _address_by_alias(service, scheme)
+        if is_teams(service):
+            _show_whole_card(service)
     return service
 
 
@@ -153,11 +163,12 @@ def _show_whole_card(service: Any) -> None:
     service.body_maxlen = TEAMS_TEXT_MAX
     build = service.gen_payload
 
-    def build_wrapped(**message: Any) -> Any:
-        payload = build(**message)
-        for block in payload["attachments"][0]["content"]["body"]:
-            if block["type"] == "TextBlock":
-                block["wrap"] = service.wrap
+    def build_wrapped(*arguments: Any, **message: Any) -> Any:
+        payload = build(*arguments, **message)
+        with if_unchanged():
+            for block in payload["attachments"][0]["content"]["body"]:
+                if block["type"] == "TextBlock":
+                    block["wrap"] = service.wrap
         return payload
 
     if not service.template:
@@ -167,9 +178,7 @@ def _show_whole_card(service: Any) -> None:
 def skip_delivered(delivered: set[Any]) -> None:
     """Let the services in this context note each accepted request in `delivered`, and skip those that it has."""
     # Apprise keeps this record only for the retries of one call, and has no public way to keep it longer.
-    tracker = getattr(import_module("apprise.plugins.base"), "_delivery_tracker", None)
-    if tracker is not None:
-        tracker.set(delivered)
+    import_module("apprise.plugins.base")._delivery_tracker.set(delivered)
 
 
 @lru_cache(maxsize=256)
@@ -215,22 +224,23 @@ def _address_by_alias(service: Any, scheme: str) -> None:
     import requests
 
     alerts_urls = getattr(import_module(f"apprise.plugins.{scheme}"), f"{scheme.upper()}_API_LOOKUP")
-    create = service.send
+    # All is read here, so that a changed attribute leaves the service as it is.
+    alert_url = f"{alerts_urls[service.region_name]}/{service.alias}"
+    actions = service.mapping if service.action == "map" else dict.fromkeys(service.mapping, service.action)
+    author = {"source": service.app_desc} | ({"user": service.user} if service.user else {})
+    key = {"Authorization": f"GenieKey {service.apikey}"}
+    limits = {"verify": service.verify_certificate, "timeout": service.request_timeout}
+    create, logger = service.send, service.logger
 
     def send(body: str, title: str, notify_type: str, **options: Any) -> bool:
-        action = service.mapping[notify_type] if service.action == "map" else service.action
+        action = actions.get(notify_type)
         if action not in ALIAS_PATHS:
             return bool(create(body, title, notify_type, **options))
-        url = f"{alerts_urls[service.region_name]}/{service.alias}{ALIAS_PATHS[action]}"
+        url = f"{alert_url}{ALIAS_PATHS[action]}?identifierType=alias"
         method = requests.delete if action == "delete" else requests.post
-        note = {"source": service.app_desc, "note": body} | ({"user": service.user} if service.user else {})
-        key = {"Authorization": f"GenieKey {service.apikey}"}
-        limits = {"verify": service.verify_certificate, "timeout": service.request_timeout}
-        answer = method(
-            f"{url}?identifierType=alias", json=note, headers=key, allow_redirects=False, **limits
-        )
+        answer = method(url, json=author | {"note": body}, headers=key, allow_redirects=False, **limits)
         if answer.status_code not in (200, 202):
-            service.logger.warning("error=%d.", answer.status_code)  # as `failure_text` reads it
+            logger.warning("error=%d.", answer.status_code)  # as `failure_text` reads it
         return answer.status_code in (200, 202)
 
     service.send = send

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from canary.events import RowState
 from canary.outputs.alerts.notifications import Notification, Stage, clipped, headline_of
-from canary.outputs.alerts.receivers.apprise_services import is_teams
+from canary.outputs.alerts.receivers.apprise_services import if_unchanged, is_teams
 
 if TYPE_CHECKING:
     from apprise import NotifyBase
@@ -47,9 +47,11 @@ class _Line(NamedTuple):
 
 def message_for(service: "NotifyBase", notice: Notification, stage: Stage) -> Message:
     """Return the fullest message that the service sends uncut, or else the shortest."""
-    write = _card if is_teams(service) else _plain
     for title, lines in _ever_shorter(notice, stage):
-        message = write(_inert(title), lines)
+        message = _plain(_inert(title), lines)
+        if is_teams(service):
+            with if_unchanged():
+                message = _card(message.title, lines)
         if _fits(service, message):
             break
     return message
@@ -102,8 +104,9 @@ def _fits(service: "NotifyBase", message: Message) -> bool:
     if 0 < service.body_max_line_count < line_count:
         return False
     # The limit applies after Apprise has escaped the text and added the title, which no public method shows.
-    requests = service._build_send_calls(**message._asdict(), overflow="split")
-    return len(list(requests)) == 1
+    with if_unchanged():
+        return len(list(service._build_send_calls(**message._asdict(), overflow="split"))) == 1
+    return bool(len(f"{message.title}\r\n{message.body}") <= service.body_maxlen)
 
 
 def _inert(text: str) -> str:

@@ -2,6 +2,7 @@
 
 import re
 import smtplib
+import socket
 import ssl
 from base64 import b64encode
 from contextlib import suppress
@@ -20,6 +21,7 @@ from canary.config import Destination, Secret
 from canary.config.alerts import read_credentials
 from canary.config.table import Table, is_target
 from canary.outputs.alerts.attempt import AttemptResult, attempt_in_thread
+from canary.outputs.alerts.connecting import connect
 from canary.outputs.alerts.notifications import Notification, Stage, headline_of
 from canary.outputs.alerts.queue import DueNotification
 from canary.outputs.alerts.receiver import REPEAT_KEY, Receiver, Surroundings, read_repeat, secret_keys
@@ -256,14 +258,17 @@ class _Smtp(smtplib.SMTP):
 
     file: Any
 
+    def _get_socket(self, host: str, port: int, timeout: float) -> socket.socket:
+        return connect(host, port, timeout)
+
     def getreply(self) -> tuple[int, bytes]:
         if self.file is None and self.sock is not None:  # a new connection, or one that has begun TLS
             self.file = _LimitedAnswers(self.sock.makefile("rb"))
         return super().getreply()
 
 
-class _SmtpOverTls(_Smtp, smtplib.SMTP_SSL):
-    """The same, with TLS from the beginning."""
+class _SmtpOverTls(smtplib.SMTP_SSL, _Smtp):
+    """The same, with TLS from the beginning. In this order, the first base wraps the socket of the second."""
 
 
 def _send(destination: Destination, recipient: str, due: DueNotification, command_s: float) -> AttemptResult:

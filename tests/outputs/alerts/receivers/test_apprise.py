@@ -3,8 +3,13 @@
 import io
 import json
 import logging
+import os
+import re
+import shutil
+import subprocess
 import sys
 from dataclasses import replace
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -300,3 +305,25 @@ def test_an_sms_keeps_the_id():
     title, body, _ = message_for(service, notice, "opened")
     assert (title[:6], body) == ("PAGE s", notice.subject)
     assert len(f"{title}\r\n{body}") == 160
+
+
+@pytest.mark.slow
+def test_alerts_are_sent_after_an_upgrade_has_renamed_the_undocumented_parts(server: Receiver, tmp_path):
+    names = "_build_send_calls|_delivery_tracker|gen_payload|text_to_markdown|OPSGENIE_API_LOOKUP"
+    installed = Path(opsgenie.__file__).parents[1]
+    upgraded = shutil.copytree(installed, tmp_path / "apprise", ignore=shutil.ignore_patterns("*.pyc"))
+    for file in upgraded.rglob("*.py"):
+        source = re.sub(rf"\b({names})\b", r"\1_new", file.read_text())
+        file.write_text(source.replace("https://api.opsgenie.com", server.url))
+    assert server.url in (upgraded / "plugins/opsgenie.py").read_text()
+    address = server.url.removeprefix("https://")
+    urls = " ".join(URLS[service].format(address=address) for service in ("Teams", "ntfy", "Opsgenie"))
+    (tmp_path / "regions.toml").write_text(
+        'shards.chat = { url = "http://127.0.0.1:1", api_key = "key", secret_env = "URLS" }\n'
+        'alerts.phone = { kind = "apprise", url_env = "URLS" }\n'
+    )
+    environ = os.environ | {"PYTHONPATH": str(tmp_path), "URLS": urls}
+    command = [sys.executable, "-m", "canary", "alerts", "--test"]
+    done = subprocess.run(command, cwd=tmp_path, env=environ, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert [b"TEST" in request.body for request in server.requests] == [True] * 3
