@@ -21,6 +21,8 @@ scrape_configs:
   # One target per agent. Any service discovery works. The rules expect this job name. Do not add target labels called `fleet` or
   # `region`: the metrics already have them.
   - job_name: canary
+    # Else a target label such as `node` or `shard` would replace the one that names a part of the chat.
+    honor_labels: true
     # Store latencies in the same buckets as the agents, which are 9 % wide, instead of one bucket for each power of two. The rules and
     # the dashboard work with both. Prometheus 2.40 to 3.7 does not have this setting, but the option --enable-feature=native-histograms.
     # scrape_native_histograms: true

@@ -94,6 +94,7 @@ def test_service_and_monitor_select_the_agent_by_its_labels_and_port():
     (container,) = pod(AGENT)["spec"]["containers"]
     assert [port["targetPort"] for port in ports] == [port["name"] for port in container["ports"]]
     assert monitor["spec"]["endpoints"][0]["port"] == ports[0]["name"]
+    assert monitor["spec"]["endpoints"][0]["honorLabels"] is True
 
 
 def admitted_ports(namespace: str, name: str) -> set[str]:

@@ -38,6 +38,7 @@ from tests.e2e.prometheus_server import (
     running,
 )
 from tests.monitoring.promql import MONITORING, panels, queries
+from tests.outputs.receiver import Receiver
 from tests.support.proving import Cluster, Running, canary_running, cluster_running, wait_until
 
 pytestmark = pytest.mark.e2e
@@ -358,3 +359,23 @@ def test_prometheus_scrapes_an_agent_over_tls_with_a_password(tmp_path):
         assert watching.value("canary_build_info") == 1
         (labelled,) = watching.ask('canary_build_info{fleet="of-the-target"}')
         assert labelled["metric"]["exported_fleet"] == "canary"
+
+
+def test_a_target_label_does_not_replace_the_node_of_the_chat(tmp_path):
+    (port,) = free_ports(1)
+    with Receiver() as agent:
+        agent.body = b'canary_node_build{node="chat-1"} 1\ncanary_node_build{node="chat-2"} 1\n'
+        config = changed(
+            (MONITORING / "prometheus.yml").read_text(),
+            ("scrape_interval: 15s", "scrape_interval: 1s"),
+            ('"127.0.0.1:9093"', ""),
+            (
+                '"127.0.0.1:9464"]',
+                f'"{agent.url.removeprefix("http://")}"]\n        labels: {{node: worker-7}}',
+            ),
+        )
+        (tmp_path / "prometheus.yml").write_text(config)
+        with prometheus(tmp_path, native=False, port=port) as server:
+            wait_until(lambda: server.ask("canary_node_build") != [])
+            nodes = {sample["metric"]["node"] for sample in server.ask("canary_node_build")}
+    assert nodes == {"chat-1", "chat-2"}

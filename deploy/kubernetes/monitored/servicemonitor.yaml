@@ -13,3 +13,4 @@ spec:
   endpoints:
     - port: metrics
       interval: 15s
+      honorLabels: true  # else a target label such as `node` would replace the one that names a node of the chat
