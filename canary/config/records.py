@@ -213,7 +213,8 @@ class Shard:
     """The test clients' own channel, as `type:id`. Their further channels have the suffixes `-2`, `-3` and so
     on."""
     entries: tuple[Entry, ...]
-    """The nodes of the shard, by name, with their addresses. Deliveries are measured between every ordered pair of nodes."""
+    """The nodes of the shard, by name, with their addresses: at most 200. Deliveries are measured between
+    every ordered pair of nodes."""
     token_command: tuple[str, ...] = ()
     """In place of the secret, except with `xmpp`: a program with its arguments that prints a token for the user whose id
     replaces `{user}`. It is started without a shell."""
@@ -343,7 +344,7 @@ class Shard:
         urls += [
             value
             for value in self.options.values()
-            if value.startswith(("http://", "https://", "ws://", "wss://"))
+            if value.lower().startswith(("http://", "https://", "ws://", "wss://"))
         ]
         return tuple(dict.fromkeys(urls))
 
@@ -480,6 +481,8 @@ class Destination:
     """The destination gets a failure only if so many regions see it. A silent or blind one counts too."""
     shards: tuple[str, ...] = ()
     """The destination gets only the failures of these shards."""
+    severities: Mapping[str, str] = field(default_factory=dict)
+    """`page` or `ticket` -> the value that Alertmanager's label `severity` has instead."""
 
     @property
     def gets_alerts(self) -> bool:

@@ -739,9 +739,10 @@ def test_alertmanager_gets_the_operators_labels_but_keeps_those_of_canary():
     assert destination.labels == {"team": "chat"}
     for name in ("alertname", "agent", "fleet", "kind", "severity", "shard"):
         (mistake,) = mistakes(f'{start}{name} = "x"\n')
-        assert mistake == f"alerts.x.labels.{name}: canary sets this label itself; use another name"
+        remedy = "choose its value with the key `severity`" if name == "severity" else "use another name"
+        assert mistake == f"alerts.x.labels.{name}: canary sets this label itself; {remedy}"
     assert mistakes(start + 'severity = "info"\nmy-team = "chat"\n') == [
-        "alerts.x.labels.severity: canary sets this label itself; use another name",
+        "alerts.x.labels.severity: canary sets this label itself; choose its value with the key `severity`",
         "alerts.x.labels.my-team: a label's name is made of letters, digits and `_`, and begins with no digit",
     ]
 

@@ -5,7 +5,7 @@ import re
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from typing import Any, ClassVar
 
 import msgspec
@@ -44,12 +44,6 @@ OWN_LABELS = ("alertname", "agent", "fleet", "kind", "severity", "shard")
 """The labels of alerts that canary sets itself, by which Alertmanager recognises an alert."""
 
 
-@dataclass(frozen=True, slots=True)
-class _AlertmanagerDestination(Destination):
-    severities: Mapping[str, str] = field(default_factory=dict)
-    """`page` or `ticket` -> the value of the label `severity`."""
-
-
 class Alertmanager(Receiver):
     about = "Canary sends alerts to Prometheus Alertmanager, through its API v2."
     keys: ClassVar = {
@@ -79,16 +73,8 @@ class Alertmanager(Receiver):
         expires_s = table.duration("expires", ALERT_EXPIRES_S)
         if expires_s < ALERT_EXPIRES_S:
             table.problem("expires", "must be at least 4m, because open alerts are repeated every minute")
-        severities = {
-            "page": table.text("severity", "page"),
-            "ticket": table.text("ticket_severity", "ticket"),
-        }
-        if severities["page"] == severities["ticket"]:
-            problem = (
-                "pages and tickets need different severities, or a ticket that gets worse would not page"
-            )
-            table.problem("ticket_severity" if table.has("ticket_severity") else "severity", problem)
-        return _AlertmanagerDestination(
+        severities = _read_severities(table)
+        return Destination(
             table.key, "alertmanager", urls, secret, user, labels, expires_s=expires_s, severities=severities
         )
 
@@ -108,6 +94,14 @@ class Alertmanager(Receiver):
         listed = read_open_alerts(found.answer) if found.status == "accepted" else None
         shared.note(listed, trio.current_time())
         return await sender.send(alertmanager_request(self.destination, address, due, shared.may_end))
+
+
+def _read_severities(table: Table) -> dict[str, str]:
+    page, ticket = table.text("severity", "page"), table.text("ticket_severity", "ticket")
+    if page == ticket:
+        key = "ticket_severity" if table.has("ticket_severity") else "severity"
+        table.problem(key, "pages and tickets need different severities, or no route can tell them apart")
+    return {own: chosen for own, chosen in (("page", page), ("ticket", ticket)) if chosen != own}
 
 
 def _read_labels(table: Table) -> dict[str, str]:
@@ -133,7 +127,6 @@ def alertmanager_request(
     may_end: Callable[[Mapping[str, str]], bool] = _anything,
 ) -> HttpRequest:
     """Return the request that sends a notification to the Alertmanager at `url`. `may_end` is as in `alertmanager_body`."""
-    severities = destination.severities if isinstance(destination, _AlertmanagerDestination) else None
     body = alertmanager_body(
         due.notice,
         due.before,
@@ -142,7 +135,7 @@ def alertmanager_request(
         destination.labels,
         due.beside,
         may_end,
-        severities,
+        destination.severities,
     )
     headers = {"Content-Type": "application/json"} | _authority(destination)
     return HttpRequest(_alerts_url(url), body, headers, refusal=refusal_in)
@@ -220,8 +213,8 @@ def alertmanager_body(
             about, until_wall = still, now_wall + holds_s
         # `function` is not among OWN_LABELS, because configurations may have had such a label before canary did.
         function = {"function": own["function"]} if "function" in own else {}
-        severity = {"severity": severities[own["severity"]]} if severities else {}
-        alert = _alert(about, own | dict(labels or {}) | function | severity, until_wall)
+        severity = {"severity": (severities or {}).get(own["severity"], own["severity"])}
+        alert = _alert(about, own | severity | dict(labels or {}) | function, until_wall)
         if until_wall > now_wall or may_end(alert["labels"]):
             alerts.append(alert)
         elif about.over and not notice.over and now_wall < notice.at_wall + REPLACING_S:
