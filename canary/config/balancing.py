@@ -19,6 +19,8 @@ def read_node_from(table: Table, driver: Capabilities) -> NodeFrom | None:
     text = table.text("node_from", "", NODE_FORMS)
     kind, _, key = (text or driver.node_from).partition(":")
     if kind in KEY_PATTERNS and KEY_PATTERNS[kind].fullmatch(key.strip()):
+        if kind == "field":
+            table.check_path("node_from", key.strip())
         return NodeFrom(kind, key.strip())
     if text:
         table.problem("node_from", f'must be {NODE_FORMS}, such as "header:X-Node"')

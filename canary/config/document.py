@@ -25,6 +25,7 @@ from canary.config.balancing import (
     read_sticky_cookies,
 )
 from canary.config.browsers import with_browser_keys
+from canary.config.capacity import SUMS_BYTES_PER_ROUTE
 from canary.config.headers import header_value, read_headers
 from canary.config.maintenance import read_maintenance
 from canary.config.objectives import read_objectives
@@ -54,6 +55,7 @@ from canary.config.table import (
     Key,
     Reader,
     Table,
+    clean_url,
     is_target,
     key_lines,
     suggestion,
@@ -89,6 +91,9 @@ CHANNEL_CHARS = 64
 """The maximum length of the id of a channel in a chat."""
 
 NODES_MAX = 100
+
+LISTED_NODES_MAX = 200
+"""The most entries of `nodes`. The routes grow with their square, and alerts and metrics name no more."""
 
 OCCUPIED_MAX = 20
 """Without `canaries`, up to so many nodes behind a `url` have a canary each."""
@@ -325,13 +330,15 @@ def _retention(table: "Table") -> Retention:
     default = Retention()
     keep_s = table.time_to_keep("keep", default.keep_s, JOURNAL_MONTHS_MAX)
     retention = Retention(keep_s, table.size("size_max", default.bytes_max))
+    if retention.bytes_max < SUMS_BYTES_PER_ROUTE:
+        table.warn("size_max", 'is so small that results are deleted almost at once; write at least "100MB"')
     table.close()
     return retention
 
 
 def _agent(table: "Table") -> OwnHealth:
     default = OwnHealth()
-    targets = table.texts("control", default.control)
+    targets = tuple(map(clean_url, table.texts("control", default.control)))
     for target in targets:
         if "@" in target:
             table.problem("control", "a URL must not contain credentials")
@@ -507,6 +514,12 @@ def _nodes(table: "Table", driver: Capabilities) -> tuple[Entry, ...]:
         entries.append(entry)
     if not entries and table.has("nodes"):
         table.problem("nodes", "names no node")
+    elif len(entries) > LISTED_NODES_MAX:
+        table.problem(
+            "nodes",
+            f"lists {len(entries)} nodes, and canary tests every pair; list at most {LISTED_NODES_MAX}, "
+            "or give a `url` with `address_per_node`, which visits the nodes in turn",
+        )
     return tuple(entries)
 
 

@@ -262,6 +262,16 @@ class Table:
             self.reader.written.setdefault(str(item), self.reader.written[value])
         return converted
 
+    def check_path(self, key: str, path: str) -> None:
+        """Warn if the dotted path of a field is written as in JSONPath, jq or JSON Pointer."""
+        dotted = re.sub(r"\[[\"']?([^\]\"']*)[\"']?\]", r".\1", path)
+        dotted = re.sub(r"^\$(?=\.|$)", ".", dotted)
+        if dotted.startswith("/"):
+            dotted = dotted.replace("/", ".")
+        if dotted != path:
+            meant = dotted.lstrip(".") or "."
+            self.warn(key, f'`$`, `/` and brackets are read as part of a name; write the path like "{meant}"')
+
     def choice(
         self,
         key: str,
@@ -284,12 +294,12 @@ class Table:
         drivers = self.reader.drivers
         name = self.choice(key, tuple(drivers), default, driver_suggestion)
         try:
-            if name in drivers:
+            if name == self.values.get(key, default) and name in drivers:
                 return drivers[name]
         except ImportError as error:
             self.problem(key, f"the driver `{name}` cannot be loaded: {error}")
         self.known |= self.values.keys()
-        return replace(drivers[default], options=())
+        return replace(drivers[default], options=(), needs_secret=False)
 
     def count(self, key: str, default: int, most: int | None = None) -> int:
         words = "a whole number" if most else "a whole number from 1 on"
@@ -544,12 +554,13 @@ def _encoding_problem(error: Exception) -> str:
 
 
 def clean_url(text: str) -> str:
-    """Return a URL without spaces and line ends around it, and with a zone of IPv6 as the resolver expects it.
+    """Return a trimmed URL, with its scheme in lower case, and a zone of IPv6 as the resolver expects it.
 
     A URL from a variable often ends with a line end. RFC 6874 writes the `%` before a zone as `%25`, so
     "http://[fe80::1%25eth0]:80" becomes "http://[fe80::1%eth0]:80".
     """
-    return re.sub(r"^([a-z]+://\[[0-9a-f:.]+%)25(?=[^\]])", r"\1", trimmed(text), flags=re.IGNORECASE)
+    url = re.sub("^[A-Za-z]+://", lambda scheme: scheme[0].lower(), trimmed(text))
+    return re.sub(r"^([a-z]+://\[[0-9a-f:.]+%)25(?=[^\]])", r"\1", url, flags=re.IGNORECASE)
 
 
 def is_url(text: str, schemes: Collection[str] = WEB) -> bool:

@@ -3,6 +3,7 @@
 Each problem is reported with its line and a remedy.
 """
 
+import re
 from dataclasses import replace
 from typing import Any
 
@@ -96,7 +97,7 @@ def _description(reader: StepReader) -> Description:
         of_recipient=frozenset(of_recipient),
         accounts=read_accounts(shard),
         old_messages=old_messages,
-        ignored_cookies=shard.texts("ignored_cookies", ()),
+        ignored_cookies=_ignored_cookies(shard),
         room_list=room_list,
         members=members,
         logout=logout,
@@ -130,6 +131,13 @@ def _with_limits(description: Description, table: Table) -> Description:
     )
     table.close()
     return limited
+
+
+def _ignored_cookies(shard: Table) -> tuple[str, ...]:
+    names = shard.texts("ignored_cookies", ())
+    if any(re.search(r"[\s,;=]", name) for name in names):
+        shard.warn("ignored_cookies", 'no cookie has such a name; list each name by itself, as in ["a", "b"]')
+    return names
 
 
 def _rooms(shard: Table) -> tuple[str | int, ...]:

@@ -47,7 +47,7 @@ def read_send(reader: StepReader) -> tuple[tuple[DescribedStep, ...], str, bool,
 def with_receive(reader: StepReader, description: Description) -> Description:
     table = reader.shard.section("receive")
     match = reader.template(table, "match", only=set())
-    id_path = reader.template_text(table, "id", "", only=set())
+    id_path = reader.path(table, "id", "")
     if id_path and description.id_placeholder != "target":
         table.problem("id", 'needs the id of each sent message: add `take = { target = "PATH" }` to `send`')
     elif id_path and description.ack == "echo":
@@ -55,15 +55,15 @@ def with_receive(reader: StepReader, description: Description) -> Description:
     elif id_path and description.confirm == "probe":
         table.problem("id", 'cannot confirm a subscription; write `confirm = "open"` in `subscribe`')
     span = ServerSpan(
-        reader.template_text(table, "traceparent", "", only=set()),
-        reader.template_text(table, "span_start", "", only=set()),
+        reader.path(table, "traceparent", ""),
+        reader.path(table, "span_start", ""),
     )
     if span.start and not span.traceparent:
         table.problem("span_start", "has no effect without `traceparent`; add that, or remove this key")
     ends = reader.template(table, "ends", only={"user", "random"})
     if not isinstance(ends, list | None):
         table.problem("ends", 'must be a list of patterns, such as [{ type = "unsubscribed" }]')
-    unique = reader.template_text(table, "unique", "", only=set())
+    unique = reader.path(table, "unique", "")
     table.close()
     return replace(
         description,

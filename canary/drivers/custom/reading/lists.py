@@ -17,10 +17,10 @@ LIMIT = 50
 
 def read_history(reader: StepReader, table: Table) -> DescribedHistory:
     """Read a step that lists the messages or the members of a room."""
-    path = reader.template_text(table, "list", ".", only=set())
+    path = reader.path(table, "list", ".")
     limit = table.count("limit", LIMIT, 1000)
     each = reader.template(table, "each", only={"room"}) if table.has("frame") else None
-    count = reader.template_text(table, "count", "", only=set())
+    count = reader.path(table, "count", "")
     if count and each is None:
         table.problem("count", "has no effect without `each`; add that, or remove this key")
     step = _listing_step(reader, table, {"limit", "room"})
@@ -40,8 +40,10 @@ def _listing_step(reader: StepReader, table: Table, extra: set[str]) -> Describe
 
 def read_room_list(reader: StepReader) -> RoomList:
     table = reader.shard.section("room_list")
-    path = reader.template_text(table, "list", ".", only=set())
-    id_path, names = reader.template_text(table, "id", None, only=set()), table.names("names")
+    path = reader.path(table, "list", ".")
+    id_path, names = reader.path(table, "id", None), table.names("names")
+    for name in names:
+        table.check_path("names", name)
     id_pattern = reader.template_text(table, "id_pattern", "", only=set())
     step = _listing_step(reader, table, set())
     return RoomList(DescribedHistory(step, path, None), id_path, names, id_pattern)
@@ -49,7 +51,7 @@ def read_room_list(reader: StepReader) -> RoomList:
 
 def read_members(reader: StepReader) -> Members:
     table = reader.shard.section("members")
-    name, own = reader.template_text(table, "name", None, only=set()), reader.template(table, "own")
+    name, own = reader.path(table, "name", None), reader.template(table, "own")
     cost = table.text("cost", "The chat may notify them of each one.")
     return Members(read_history(reader, table), name, own, cost)
 
@@ -57,8 +59,8 @@ def read_members(reader: StepReader) -> Members:
 def read_old_messages(reader: StepReader, of_login: set[str]) -> OldMessages:
     """Read the table `old_messages`. `of_login` are the placeholders that exist after the login."""
     table = reader.shard.section("old_messages")
-    path = reader.template_text(table, "list", ".", only=set())
-    id_path = reader.template_text(table, "id", None, only=set())
+    path = reader.path(table, "list", ".")
+    id_path = reader.path(table, "id", None)
     limit = table.count("limit", LIMIT, 1000)
     of_user = of_login - {"secret", "uuid", "traceparent"}
     own = reader.template(table, "own", only=of_user)

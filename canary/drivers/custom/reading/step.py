@@ -152,6 +152,8 @@ class StepReader:
                 table.problem(
                     f"take.{name}", 'needs one `*` in place of the value, as in "location:/rooms/*/"'
                 )
+            elif not source.startswith((*FROM_HEADERS, *BETWEEN, "html:")):
+                table.check_path(f"take.{name}", source)
             check_new_placeholder(table, f"take.{name}", name)
         for name in take.keys() - PUBLIC:
             self.available.add(name)
@@ -177,6 +179,12 @@ class StepReader:
             name: str(value).lower() if isinstance(value, bool) else str(value)
             for name, value in values.items()
         }
+
+    def path(self, table: Table, key: str, default: str | None) -> str:
+        """Return the dotted path of a field."""
+        path = self.template_text(table, key, default, only=set())
+        table.check_path(key, path)
+        return path
 
     def template_text(
         self,
