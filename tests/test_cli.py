@@ -753,9 +753,9 @@ def test_a_check_without_a_temporary_directory_names_the_remedy(regions, monkeyp
 def test_a_quiet_check_that_is_not_healthy_prints_only_the_diagnosis_and_the_next_step(regions):
     done = on(regions(), "check", "--quiet", run=invoke_in_virtual_time)
     assert done.code == 3
-    first, *rows, example, step = done.stdout.splitlines()
+    first, *rows, step, example = done.stdout.splitlines()
     assert first == "INCONCLUSIVE  us-east: 100% of new connections fail (connection refused)."
     assert [row.split()[0] for row in rows] == ["connect", "send", "receive", "history"]
     assert example.startswith("Example: us-east-at-us-east-1-check has no session (and 3 more): ")
-    assert step.startswith("Next: check the address")
+    assert step.startswith("  Next: check the address")
     assert done.stderr == ""

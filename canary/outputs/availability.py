@@ -6,7 +6,8 @@ from math import floor, inf
 
 from msgspec.structs import replace
 
-from canary.events import Availability, Counted, Measured
+from canary.events import Availability, Counted, Incident, Measured
+from canary.functions import TEXT
 from canary.judge.availability import by_shard
 from canary.outputs.text import percent
 
@@ -118,6 +119,17 @@ class WatchedShards:
 
     def __contains__(self, shard: str) -> bool:
         return any(sent.due and sent.unwatched_share <= UNWATCHED_MAX for sent in self._sums[shard].values())
+
+
+def states_share(incidents: Iterable[Incident]) -> bool:
+    """Return True if an alert states how much text fails now. Screens then leave out the availability.
+
+    That of the last seconds is a small sample of the same failure, and would contradict the alert.
+    """
+    return any(
+        incident.is_failing and incident.function == TEXT and not incident.node_ticket
+        for incident in incidents
+    )
 
 
 def share_text(share: float | None) -> str:

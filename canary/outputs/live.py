@@ -278,8 +278,7 @@ class LiveState:
                 self._observe_outsider(event)
             return
         if isinstance(event, Settled):
-            if event.verdict is Verdict.LATE and (track := self._track_at(event.route, event.labels)):
-                track.late = event
+            self._observe_verdict(event)
             return
         self._starting_until = min(self._starting_until, event.at + STARTING_S)
         match event:
@@ -501,6 +500,13 @@ class LiveState:
             track.add_latencies(due_at, [latency_s])
             track.own_latencies.add(latency_s)
 
+    def _observe_verdict(self, settled: Settled) -> None:
+        track = self._track_at(settled.route, settled.labels)
+        if settled.verdict is Verdict.LATE and track:
+            track.late = settled
+        elif settled.verdict in (Verdict.REJECTED, Verdict.UNACKED):  # their outcomes are only excused
+            (track or self._track_of(settled)).note(settled.heartbeat, False, settled.at)
+
     def _observe_slow(self, slow: SlowArrival) -> None:
         if track := self._track_at(slow.route, slow.labels):
             track.own_latencies.mark_slow(slow.latency_s + self._clock_doubts.get(slow.route.sender, 0.0))
@@ -509,7 +515,7 @@ class LiveState:
         track = self._latest.get(route)
         return track if track is not None and track.is_at(labels) else None
 
-    def _track_of(self, outcome: Outcome) -> _RouteHistory:
+    def _track_of(self, outcome: Outcome | Settled) -> _RouteHistory:
         # Called for the first heartbeat on a route, and when a canary has moved to another node.
         if len(self._tracks) >= self._tracks_max:
             self._current_tracks()

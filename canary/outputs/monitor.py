@@ -239,6 +239,7 @@ class _Measuring:
         supervisor = current_supervisor()
         about = replace(
             self._about,
+            added_routes=self._metrics.route_count - len(self.monitor.routes),
             trace_view=self.monitor.trace_view(),
             reload_problem=self.monitor.reload_problem(),
             coordination=self.monitor.coordination(),

@@ -99,7 +99,8 @@ async def test_a_check_names_the_node_that_is_cut_off(nursery, autojump_clock):
 )
 async def test_a_mistake_in_a_description_names_the_step(nursery, autojump_clock, mistake, finding):
     text = await checked(nursery, PhoenixServer(), PHOENIX + mistake)
-    assert re.match(f"FAILING.*{finding}.*--frames", text, re.DOTALL), text
+    assert re.match(f"FAILING.*{finding}", text, re.DOTALL), text
+    assert "--frames" in text
     assert "how the nodes pass" not in text
 
 

@@ -85,7 +85,7 @@ def played(jaeger, tmp_path_factory) -> Iterator[Played]:
 @pytest.mark.parametrize("node", BUILDS)
 def test_the_dashboard_names_the_node_and_its_build(played, node):
     tables, _, _, plain = played.faults[node]
-    worst = tables["Missed deliveries by node" if node == LOSSY else "Latency by node"][0]
+    worst = tables["Failures by node" if node == LOSSY else "Latency by node"][0]
     end = ("sender", "receiver").index(worst["end"])
     true = 1.0 if node == LOSSY else median(took_s for path, (took_s,) in plain.items() if path[end] == node)
     print(f"\n{worst}, against {true:.2f}\n{tables['What fails']}")

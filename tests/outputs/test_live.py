@@ -24,6 +24,7 @@ from canary.events import (
     SentElsewhere,
     Tier,
     Tolerated,
+    Verdict,
 )
 from canary.judge.batches import Successes
 from canary.judge.spotcheck import MatrixPlace
@@ -267,3 +268,11 @@ def test_a_blind_agent_has_no_current_availability():
     assert state.reach() is None
     state.observe(Blind(6.0, 1.0, "the agent stalls", over=True))
     assert state.reach() == 1
+
+
+@pytest.mark.parametrize(
+    ("verdict", "expected"), [(Verdict.REJECTED, [0.0]), (Verdict.UNACKED, [0.0]), (Verdict.VOID, [])]
+)
+def test_a_node_that_accepts_no_send_has_a_figure_unless_canary_is_at_fault(verdict, expected):
+    state = state_of(*(settled(heartbeat(seq), FAR, verdict, None) for seq in range(3)))
+    assert list(state.cells().values()) == expected

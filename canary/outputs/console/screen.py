@@ -29,10 +29,10 @@ from canary.events import (
     RowState,
 )
 from canary.judge.availability import by_shard, total
-from canary.judge.coverage import present_gaps, warning_text
+from canary.judge.coverage import beside_incidents, present_gaps, warning_text
 from canary.judge.spotcheck import MatrixPlace
 from canary.lists import number_text
-from canary.outputs.availability import share_text, unwatched_text
+from canary.outputs.availability import share_text, states_share, unwatched_text
 from canary.outputs.briefing import briefing
 from canary.outputs.briefing.wordings import latency_text
 from canary.outputs.cell_reading import CellReading
@@ -164,6 +164,11 @@ def render(state: ScreenState, width: int, height: int) -> RenderableType:
         *_untested(state, cells, width),
         Text(""),
     ]
+    # While text fails on a shard, that is why its other functions are not measured.
+    failing = {shard for shard in shards if states_share(state.text_incidents(shard))}
+    functions = [
+        status for status in functions if status.state != UNKNOWN_STATE or status.shard not in failing
+    ]
     function_rows = [*function_lines(functions, width, FUNCTIONS_MAX), Text("")] if functions else []
     # Most levels of detail have the same matrices and incidents, which take most of the time.
     matrix = cache(partial(_matrix, state, cells, width))
@@ -224,20 +229,28 @@ def _wrapped(text: str, width: int, lines_max: int = 3) -> list[str]:
     return wrapper.wrap(text)
 
 
-def _figures(state: ScreenState, width: int) -> Iterator[Text]:
+def _availability_line(state: ScreenState) -> Text:
     recent = total(state.availability.recent(state.now))
+    unwatched = unwatched_text(recent)
+    if states_share(state.incidents.values()):
+        return Text(unwatched.removeprefix("; "), "bold yellow")
     is_unproven = (recent.unwatched or state.incidents) and not recent.failed
     line = Text.assemble(
         "availability ",
         (share_text(recent.share), "dim" if is_unproven else _share_style(recent.share)),
         f" in {state.availability.window_s:g} s",
-        (unwatched_text(recent), "bold yellow"),
+        (unwatched, "bold yellow"),
     )
     within_regions = [one for (_, is_same), kept in state.latencies.items() if is_same for one in kept]
     if within_regions and not state.incidents:
         median_s, p95_s = latency_quantiles(within_regions, 0.5, 0.95)
         line.append(f"   latency: median {latency_text(median_s)}, p95 {latency_text(p95_s)}")
-    yield line
+    return line
+
+
+def _figures(state: ScreenState, width: int) -> Iterator[Text]:
+    if line := _availability_line(state):
+        yield line
     facts = [clock_text(state.wall), f"{number_text(state.sent, 'heartbeat')} sent"]
     facts += [f"live page {page}"] if (page := state.page()) else []
     facts += [f"fleet {state.fleet}"] if state.fleet != DEFAULT_FLEET else []
@@ -263,7 +276,7 @@ def _untested(state: ScreenState, cells: _Cells, width: int) -> Iterator[Text]:
     if None in state.sessions.values():
         return  # a canary without a session may reach another node
     nodes = [(cell.shard, node) for cell in cells for node in (cell.sender_node, cell.receiver_node)]
-    for gap in present_gaps(nodes, state.reached):
+    for gap in beside_incidents(present_gaps(nodes, state.reached), state.incidents.values()):
         if gap.shard in state.reach_trends:  # by then each route has had a heartbeat
             yield from (Text(line, style="bold yellow") for line in wrap(one_line(warning_text(gap)), width))
 
@@ -407,8 +420,8 @@ def _incident_lines(incident: Incident, state: ScreenState, width: int, is_short
             brief, rows=tuple(row for row in brief.rows if row.state in (RowState.FAILING, RowState.SLOW))
         )
     for part in body_texts(brief):
-        is_cut = is_short and part.text.strip() != brief.next_step
-        yield from (Text(line, part.style) for line in _wrapped(part.text, width, 1 if is_cut else 3))
+        is_cut = is_short and part.text.strip() not in brief.notes
+        yield from (Text(line, part.style) for line in _wrapped(part.text, width, 1 if is_cut else 4))
     yield Text(f"  Incident {state.alert_id(incident)}", "dim")
     if incident.examples:
         yield _trace_line(incident.examples[0], state, width)

@@ -65,6 +65,8 @@ from canary.outputs.text import (
 
 NO_FOLLOW_UP = FollowUp()
 HEALTHY_GRIDS_MAX = 3
+GRID_ROWS_MAX, GRID_WIDTH_MAX = 6, 120
+"""The width matters in a pipe, which has none of its own."""
 
 
 class ExampleTrace(msgspec.Struct, frozen=True):
@@ -295,7 +297,7 @@ HEALTH_STYLES = {
 
 
 def render_summary(summary: Summary) -> RenderableType:
-    """Return the screen of `canary check`: the verdict, its rows, the tables, and the next step.
+    """Return the screen of `canary check`: the verdict with the next step, the tables, and remarks.
 
     Print it with Rich's option `soft_wrap`, so that commands stay on one line and can be copied.
     """
@@ -317,17 +319,20 @@ def _verdict_texts(summary: Summary) -> list[WrappedText]:
         WrappedText(f"{health.name}  {brief.headline or summary.diagnosis}", HEALTH_STYLES[health]),
         *row_texts(brief.rows),
     ]
-    return [*texts, WrappedText(f"  {brief.where}")] if brief.where else texts
+    notes = filter(None, (brief.where, brief.next_step))
+    return [*texts, *(WrappedText(f"  {note}") for note in notes)]
 
 
 def _closing_lines(summary: Summary) -> list[str]:
+    lines = list(summary.briefing.example)
     # Unlike the rows, the availability counts what clients without a session have missed.
-    lines = [_availability_text(summary)] if summary.deliveries.failed else []
+    if summary.deliveries.failed and summary.troubles:
+        lines.append(_availability_text(summary))
     lines += _function_lines(summary)
     for index, latency in enumerate(summary.latencies):
         if index not in summary.diagnosed_latencies:
             lines.append(limit_text(latency))
-    lines += [*summary.warnings, *summary.briefing.example, summary.briefing.next_step]
+    lines += summary.warnings
     return [line for line in lines if line]
 
 
@@ -392,7 +397,8 @@ class _Grid:
         if self.title:
             yield Text(self.title, "bold")
         cells = [GridCell(*cell.place, _reading(cell)) for cell in self.cells]
-        yield from grid_lines(cells, dict.fromkeys(self.silent, "no session"), options.max_width)
+        alarms, width = dict.fromkeys(self.silent, "no session"), min(options.max_width, GRID_WIDTH_MAX)
+        yield from grid_lines(cells, alarms, width, rows_max=GRID_ROWS_MAX)
 
 
 def _reading(cell: SpotCheckCell) -> CellReading:

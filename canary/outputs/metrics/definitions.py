@@ -107,6 +107,13 @@ NODE_DELIVERIES = Instrument(
     "each `end`: `sender` and `receiver`. A node's series go a minute after its last delivery. Above 200 "
     "nodes in a shard, the rest is named `other`.",
 )
+NODE_SENDS = Instrument(
+    "canary.node.sends",
+    MetricType.COUNTER,
+    "",
+    ("shard", "node", "result"),
+    "Heartbeats sent through the node: `accepted`, or `failed` if they were refused or got no answer.",
+)
 NODE_LATE = Instrument(
     "canary.node.late", MetricType.COUNTER, "", NODE_END, "The missed deliveries that arrived later."
 )

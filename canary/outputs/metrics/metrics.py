@@ -253,6 +253,11 @@ class Metrics:
         self.handlers(event)
 
     @property
+    def route_count(self) -> int:
+        """With the routes of the reserve that is in service."""
+        return len(self._routes)
+
+    @property
     def open_incidents(self) -> list[Incident]:
         """All of them, also those about functions and nodes."""
         return list(self._open.values())

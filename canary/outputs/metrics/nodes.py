@@ -4,13 +4,14 @@ from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from canary.events import UNKNOWN, End, EventHandlers, Labels, Live, Outcome, Settled, Verdict
-from canary.judge.batches import Deliveries
+from canary.events import UNKNOWN, Aspect, End, EventHandlers, Labels, Live, Outcome, Settled, Trial, Verdict
+from canary.judge.batches import Deliveries, Successes
 from canary.outputs.metrics.definitions import (
     NODE_BUILD,
     NODE_DELIVERIES,
     NODE_LATE,
     NODE_LATENCY,
+    NODE_SENDS,
     Family,
     LabelValues,
 )
@@ -21,7 +22,7 @@ NODES_MAX = 200
 OTHER = "other"
 
 GONE_S, GONE_PERIODS = 60.0, 3
-"""A node has gone if no delivery has passed it for both of these times."""
+"""A node has gone if no heartbeat has reached it for both of these times."""
 
 BOUNDS_LOG2 = range(-9, 7)
 """2 ms to 64 s, because late deliveries count too."""
@@ -43,6 +44,8 @@ class _Node:
     due_at: float
     """Of the latest heartbeat that has passed it."""
     build: str = UNKNOWN
+    accepted_sends: int = 0
+    failed_sends: int = 0
     sender: _EndCounts = field(default_factory=_EndCounts)
     receiver: _EndCounts = field(default_factory=_EndCounts)
 
@@ -56,7 +59,13 @@ class NodeMetrics:
         """By shard and name."""
         self._tidy_at = 0.0
         self.handlers = EventHandlers(
-            {Deliveries: self._delivered, Outcome: self._outcome, Settled: self._settled}
+            {
+                Deliveries: self._delivered,
+                Outcome: self._outcome,
+                Settled: self._settled,
+                Successes: self._succeeded,
+                Trial: self._tried,
+            }
         )
 
     def _node(self, shard: str, end: End, due_at: float) -> _Node:
@@ -91,6 +100,19 @@ class NodeMetrics:
             for counts in self._ends(event.labels, event.due_at):
                 counts.latency.waiting.append(event.latency_s)
 
+    def _succeeded(self, event: Successes) -> None:
+        for labels in event.labels if event.aspect is Aspect.SEND else ():
+            self._node(labels.shard, labels.sender, event.due_at).accepted_sends += 1
+
+    def _tried(self, event: Trial) -> None:
+        if event.aspect is not Aspect.SEND:
+            return
+        node = self._node(event.labels.shard, event.labels.sender, event.due_at)
+        if event.failed:
+            node.failed_sends += 1
+        else:
+            node.accepted_sends += 1
+
     def _settled(self, event: Settled) -> None:
         is_newly_late = event.verdict is Verdict.LATE and event.upgrades is not Verdict.LATE
         if is_newly_late and event.latency_s is not None:
@@ -120,6 +142,11 @@ class NodeMetrics:
         for labels, counts in ends:
             deliveries.append(((*labels, "in_time"), counts.latency.count - counts.late))
             deliveries.append(((*labels, "missed"), counts.missed))
+        sends = []
+        for shard, nodes in self._nodes.items():
+            for name, node in nodes.items():
+                sends.append(((shard, name, "accepted"), node.accepted_sends))
+                sends.append(((shard, name, "failed"), node.failed_sends))
         builds = [
             ((shard, name, UNKNOWN if name in (OTHER, UNKNOWN) else node.build), 1)
             for shard, nodes in self._nodes.items()
@@ -127,6 +154,7 @@ class NodeMetrics:
         ]
         return [
             Family(NODE_DELIVERIES, deliveries),
+            Family(NODE_SENDS, sends),
             Family(NODE_LATE, [(labels, counts.late) for labels, counts in ends]),
             Family(NODE_LATENCY, [(labels, counts.latency) for labels, counts in ends]),
             Family(NODE_BUILD, builds),

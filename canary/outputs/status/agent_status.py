@@ -34,7 +34,7 @@ from canary.judge.coverage import (
 from canary.judge.incident.merging import all_recover
 from canary.judge.place.suspects import is_down
 from canary.judge.spotcheck import MatrixPlace
-from canary.outputs.availability import FAILED_MAX, RECENT_S, UNWATCHED_MAX, share_text
+from canary.outputs.availability import FAILED_MAX, RECENT_S, UNWATCHED_MAX, share_text, states_share
 from canary.outputs.briefing import briefing, short_headline
 from canary.outputs.cell_reading import CellReading
 from canary.outputs.functions import (
@@ -269,6 +269,10 @@ class AgentStatus(Struct, frozen=True):
         return BLIND if shown != PAGE and self.blind_since_wall is not None else shown
 
     @property
+    def shows_availability(self) -> bool:
+        return not states_share(self.incidents)
+
+    @property
     def notes(self) -> list[str]:
         """The sentences that are shown below `text`: maintenance, acknowledged faults of agents, and what is not tested."""
         acknowledged = [
@@ -325,6 +329,8 @@ class AgentFacts:
     homes: Mapping[str, str] = field(default_factory=dict)
     """The own region of each shard. Needed only where several regions send."""
     config: str = ""
+    added_routes: int = 0
+    """Those of the reserve that is in service, which `routes` lacks."""
 
 
 def agent_status(about: AgentFacts, state: LiveState, wall: float, problem: str) -> AgentStatus:
@@ -362,7 +368,7 @@ def agent_status(about: AgentFacts, state: LiveState, wall: float, problem: str)
         is_starting=agent_state == STARTING,
         text=" ".join([text, *_own_problems(about, state)]),
         sent=state.sent,
-        routes=len(about.routes),
+        routes=len(about.routes) + about.added_routes,
         reach=state.reach(),
         shards=shards,
         pairs=tuple(_pairs(shown, recent, homes)),

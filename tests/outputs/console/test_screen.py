@@ -22,6 +22,7 @@ from canary.events import (
     Kind,
     Live,
     Measured,
+    NodesReached,
     Occasion,
     Rate,
     Rule,
@@ -38,6 +39,7 @@ from canary.outputs.briefing import briefing, symptom_text
 from canary.outputs.console.redrawing import show_live
 from canary.outputs.console.screen import INCIDENTS_MAX, ScreenState, render, run_screen
 from canary.outputs.console.shown_ids import ShownIds
+from canary.outputs.functions import LatestProbes
 from canary.outputs.log.entries import LogEntry
 from canary.supervision import supervising
 from tests.outputs.console.live_events import attached, canary, demonstration, leak, outcome
@@ -140,6 +142,17 @@ def test_the_screen_warns_if_all_canaries_are_on_one_node():
     warning = "Delivery between nodes is not tested on us-east"
     assert drawn(state_of(outcome(1, receiver=1)))[3].startswith(warning)
     assert not any(warning in line for line in drawn(state_of(outcome(1))))
+
+
+def test_a_page_does_not_call_its_node_untested_or_list_the_functions_that_it_excuses():
+    nodes = ("us-east-1", "us-east-2")
+    state = state_of(*demonstration(nodes=2, beats=range(8, 23)))
+    state.reached["us-east"] = NodesReached("us-east", 22.0, nodes, 2, untested=nodes[1:])
+    state.probes = LatestProbes([group("edit")])
+    state.incidents.clear()
+    assert all(text in words(drawn(state, 80, 40)) for text in ("are not tested", "not measured"))
+    state.observe(incident_changed(at=22.0))
+    assert not any(text in words(drawn(state, 80, 40)) for text in ("are not tested", "not measured"))
 
 
 def test_a_receiver_without_a_session_leaves_its_cell_empty_and_a_moved_one_leaves_it():
@@ -305,7 +318,7 @@ def test_the_whole_picture_of_a_bad_day():
         [(line.plain[span.start : span.end].strip(), span.style) for span in line.spans] for line in lines
     ]
     assert styles[0][0] == ("PAGE", "bold white on red")
-    assert [("74%", "bold yellow")] in styles
+    assert not any(re.match(r"availability \d", line.plain) for line in lines), "the alert has the figure"
     assert [("100% 4 ms", "green"), ("✕ 0%", "bold red"), ("100% 187 ms", "green"), ("?", "dim")] in styles
 
 

@@ -79,7 +79,8 @@ def rows_of(summary: Summary) -> dict[str, str]:
 
 def sentences_of(summary: Summary) -> list[str]:
     """Return the lines without the indented rows."""
-    return [line for line in diagnosis_text(summary).splitlines() if not line.startswith(" ")]
+    lines = diagnosis_text(summary).replace("\n  Next:", "\nNext:").splitlines()
+    return [line for line in lines if not line.startswith(" ")]
 
 
 def beat(seq: int, far: Verdict, latency_s: float | None = None):
@@ -457,7 +458,7 @@ def test_junit_has_the_reason_of_an_inconclusive_check():
 
 def test_all_sentences_are_wrapped_in_a_narrow_terminal():
     text = printed(render_summary(check(beat(1, Verdict.VOID))), width=40, soft_wrap=True)
-    assert "Next: look at this machine's own\nnetwork, and check again: canary check\n" in text
+    assert "  Next: look at this machine's own\n    network, and check again:\n    canary check\n" in text
 
 
 def test_failures_are_red_and_a_region_is_named_above_the_first_of_its_nodes():
@@ -614,10 +615,12 @@ def test_a_session_that_ended_and_was_replaced_is_mentioned():
     )
 
 
-def test_the_availability_stands_once():
+def test_the_availability_is_shown_only_if_the_rows_lack_a_client_without_a_session():
     counts = (Counted(101.0, DeliveryGroup("us-east", "us-east", "us-east", "good-1"), Availability(1, 1)),)
     summary = check(beat(1, Verdict.UNDELIVERED), Measured(102.0, 1.0, counts, ()))
     assert summary.availability == 0.5
+    assert "availability" not in shown(summary)
+    summary = replace(summary, troubles={FAR: "refused"})
     assert "\navailability 50%: 1 of 2 deliveries in time\n" in shown(summary)
     assert shown(summary).count("availability") == diagnosis_text(summary).count("availability") == 1
 

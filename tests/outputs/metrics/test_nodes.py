@@ -3,7 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from canary.events import Change, Live, Outcome, Rate, Rule, Scope, Verdict
+from canary.events import Aspect, Change, Kind, Live, Outcome, Rate, Rule, Scope, Trial, Verdict
+from canary.judge.batches import Successes
 from canary.outputs.metrics import definitions as metrics
 from canary.outputs.metrics.alerts import alert_families
 from canary.outputs.metrics.exposition import classic_buckets
@@ -77,3 +78,13 @@ def test_an_open_incident_has_the_share_the_node_and_the_build_of_its_alert():
     assert (names[-2:], share) == (("n2", "v2"), pytest.approx(0.22))
     metrics.observe(incident_changed(Change.RESOLVED))
     assert not alert_families(metrics.open_incidents, "")[0].points
+
+
+def test_a_node_that_only_refuses_sends_has_its_failures_and_its_build():
+    at_refusing, at_working = (labels(node, sender_node=node) for node in ("a", "b"))
+    refusal = Trial(Aspect.SEND, Kind.REJECTED, LATE.route, 100.0, 100.1, at_refusing)
+    acceptance = Successes(Aspect.SEND, 100.0, 100.1, None, (LATE.route,), (at_working,))
+    found = values(refusal, refusal, acceptance, *acceptance.events())
+    counts = {key[1:]: count for key, count in found[metrics.NODE_SENDS].items() if count}
+    assert counts == {("a", "failed"): 2, ("b", "accepted"): 2}
+    assert ("us-east", "a", "good-1") in found[metrics.NODE_BUILD]
