@@ -179,7 +179,7 @@ def test_config_shows_the_further_agents_of_a_region_and_their_usage_together(re
     place = regions(('watches = ["us-east"]', 'watches = ["us-east"]\ninstances = ["b"]'))
     first = flat(on(place, "config", "--details").stdout)
     second = flat(on(place, "config", "--details", "--instance", "b").stdout)
-    assert "Users and calls include a further agent: canary run --instance b" in first
+    assert "Accounts and calls include a further agent: canary run --instance b" in first
     assert (
         "usage of all agents in a month of 30 days shard users connections messages stored calls "
         "us-east 8 up to 16" in first

@@ -46,15 +46,23 @@ NOT_SETTINGS = ("driver", "secret_env", "secret_file", "nodes", "url", "region",
 
 PAGE_ADDRESS = "127.0.0.1:9464"
 
+NOTHING = "nothing"
+
 
 @dataclass(frozen=True, slots=True)
 class OnCall:
-    """An alert destination whose only setting, `key`, names the file with its secret."""
+    """An alert destination whose setting `key` names the file with its secret."""
 
     kind: str
     key: str
     secret_file: str
     secret: Secret
+    signing_key: Secret | None = None
+    """That of a webhook."""
+
+    @property
+    def signing_file(self) -> str:
+        return self.secret_file.removesuffix(".secret") + "-key.secret"
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +92,11 @@ class Chat:
     def typed_secrets(self) -> dict[str, Secret]:
         """The secrets that are in no file yet, by the file that the configuration names."""
         secrets = {} if self.secret is None else {self.secret_file: self.secret}
-        return secrets | ({self.on_call.secret_file: self.on_call.secret} if self.on_call else {})
+        if on_call := self.on_call:
+            secrets[on_call.secret_file] = on_call.secret
+            if on_call.signing_key:
+                secrets[on_call.signing_file] = on_call.signing_key
+        return secrets
 
 
 def parse_settings(settings: Sequence[str], reserved: Sequence[str] = NOT_SETTINGS) -> dict[str, str]:
@@ -211,15 +223,16 @@ def ask(
 ) -> Chat:
     """Ask the user on the terminal for the URL, driver and secret of a chat service, and return its description.
 
-    `chat` is the description so far. The user is asked only for what it lacks or, with `again`, for everything, with
-    the values in `chat` as defaults. If the secret is typed, `Chat.secret_file` becomes `secret_place`, the file in
-    which the caller will store it. For `recognise` see `chat_from_options`.
+    `chat` is the description so far. The user is asked only for what it lacks and, with `again`, for one part
+    of their choice. If the secret is typed, `Chat.secret_file` becomes `secret_place`, the file in which the
+    caller will store it. For `recognise` see `chat_from_options`.
     """
-    if again or not chat.urls:
+    change = _ask_what_to_change(chat) if again else NOTHING
+    if change == "address" or not chat.urls:
         chat = replace(chat, urls=_ask_urls(chat.urls))
     seen = recognise(chat) if recognise and not again else chat
-    if again or not chat.driver:
-        name = ask_text("Driver", seen.driver or _assumed_driver(chat), list(Drivers()))
+    if change == "driver" or not chat.driver:
+        name = ask_text("Driver", seen.driver or likely_driver(chat.urls), list(Drivers()))
         chat = replace(chat, driver=name)
     chat = seen if seen.driver == chat.driver else replace(chat, draft=None)
     if recognise is None:
@@ -230,7 +243,8 @@ def ask(
         answers = dict(chat.answers)
 
         def ask_one(question: str, usual: str, choices: tuple[str, ...]) -> str:
-            answers[question] = ask_text(question, answers.get(question, usual) or None, choices)
+            if change == "description" or question not in chat.answers:
+                answers[question] = ask_text(question, answers.get(question, usual) or None, choices)
             return answers[question]
 
         draft = driver.guide.describe(chat.settings, ask_one)
@@ -238,16 +252,26 @@ def ask(
         if not draft.needs_secret:
             return chat
     for option in driver.options:
-        if option.default is None and (again or option.name not in chat.settings):
+        if option.default is None and (change == option.name or option.name not in chat.settings):
             default = chat.settings.get(option.name) or _likely_value(option, chat.urls)
             answer = ask_text(f"{option.means.removesuffix('.')} ({option.name})", default or None)
             chat = replace(chat, settings={**chat.settings, option.name: answer})
     if chat.secret is None and (chat.secret_env or chat.secret_file or not driver.secret):
         return chat
-    if again or chat.secret is None:
+    if change == "secret" or chat.secret is None:
         secret = ask_secret(f"{driver.secret}\nSecret", chat.secret)
         chat = replace(chat, secret_file=secret_place, secret=secret)
     return chat
+
+
+def _ask_what_to_change(chat: Chat) -> str:
+    driver = capabilities(chat.driver)
+    parts = ["address", "driver", *(option.name for option in driver.options if option.default is None)]
+    if chat.secret is not None:
+        parts.append("secret")
+    if driver.guide is not None:
+        parts.append("description")
+    return ask_text("What do you want to change?", NOTHING, [*parts, NOTHING])
 
 
 def _ask_urls(before: Sequence[str]) -> tuple[str, ...]:
@@ -290,52 +314,38 @@ def capabilities(driver: str) -> Capabilities:
 # --- the configuration ---------------------------------------------------------------------------------------------
 
 MORE_LOOKUPS = """
-# One in so many heartbeats is looked up in the history. At this period, the default leaves gaps of half a minute.
+# One in so many heartbeats is looked up in the history.
 audit_each = 3"""
 
 HEAD = """\
-# Made by `canary init`. `canary config` checks this file and shows the load that it causes.
-# `canary config --example` prints an example with several regions. docs/reference/configuration.md lists every key.
+# Made by `canary init`. `canary config` checks this file. docs/reference/configuration.md lists every key.
 
-# Each heartbeat contains this name. Test clients ignore the heartbeats of other fleets.
 fleet = "canary"
 
 [heartbeat]
-# The interval between two heartbeats of a sender. A shorter one detects failures sooner, and makes more calls. Make it
-# longer if your chat has a low rate limit, because canary sends more heartbeats when it suspects a failure.
+# A shorter period detects failures sooner, and makes more calls.
 period = "{period_s}s"{audit}
 
-# The place where this agent runs. The names of the test clients' users begin with it.
 [regions.{region}]
 watches = ["{shard}"]
 
-# One deployment of the chat service.
 [shards.{shard}]
 driver = {driver}
 region = "{region}"
-# Each region that watches this shard also sends to it, and so goes on testing if another agent stops.
 send_from = "all"\
 """
 
 TAIL = f"""
-# The live page for a browser, and metrics for Prometheus. Only this machine can open this address.
+# The live page, and metrics for Prometheus. Only this machine can open this address.
 [metrics]
 listen = "{PAGE_ADDRESS}"
-port_fallback = true  # take a free port if another agent uses this one
+port_fallback = true
 
-# Remove the `#` in front of the keys of a section to use it.
-
-# A server that always answers, and does not depend on the chat. If no message arrives, canary tries it first, to exclude a
-# fault of its own network.
-# [agent]
-# control = ["https://example.com"]
-
-# A service that gets alerts about incidents: slack, pagerduty, alertmanager, webhook or email.
 """
 
 
 def configuration_text(chat: Chat, more: Sequence[str] = (), periods: Periods | None = None) -> str:
-    """Return the text of a configuration file (TOML) for this chat service, with a comment on each key.
+    """Return the text of a configuration file (TOML) for this chat service.
 
     `chat` must contain the URLs, the driver, and the settings that this driver requires. `more` are further lines of the
     shard's table, and `periods` replace the usual ones. Raises ConfigError if the driver does not exist, and click.UsageError if two chat servers have the same name.
@@ -352,25 +362,18 @@ def configuration_text(chat: Chat, more: Sequence[str] = (), periods: Periods | 
         HEAD.format(period_s=period_s, audit=audit, region=REGION, shard=SHARD, driver=_quoted(chat.driver))
     ]
     if single:
-        lines += [
-            "# The address that clients use.",
-            f"url = {_quoted(chat.urls[0])}",
-        ]
+        lines.append(f"url = {_quoted(chat.urls[0])}")
     drafted = _drafted_keys(chat, driver)
     of_shard = drafted.pop("", [])
     in_tables = [(key.name, key.value) for keys in drafted.values() for key in keys]
     settings = {name: value for name, value in chat.settings.items() if (name, value) not in in_tables}
     lines += _setting_lines(replace(chat, settings=settings), driver, of_shard)
-    lines += [f"# {driver.secret}"] if chat.secret_env or chat.secret_file else []
     lines += [f"secret_env = {_quoted(chat.secret_env)}"] if chat.secret_env else []
     lines += [f"secret_file = {_quoted(chat.secret_file)}"] if chat.secret_file else []
     lines += more
     if not single:
         lines += [
             "",
-            "# The address of each node. Deliveries are measured between every ordered pair of nodes.",
-        ]
-        lines += [
             f"[shards.{SHARD}.nodes]",
             *(f"{_key(name)} = {_quoted(url)}" for name, url in nodes.items()),
         ]
@@ -386,18 +389,21 @@ def configuration_text(chat: Chat, more: Sequence[str] = (), periods: Periods | 
 def _on_call_text(on_call: OnCall | None) -> str:
     if on_call is None:
         return '# [alerts.oncall]\n# kind = "slack"\n# url_env = "SLACK_URL"\n'
-    return f'[alerts.oncall]\nkind = "{on_call.kind}"\n{on_call.key} = {_quoted(on_call.secret_file)}\n'
+    text = f'[alerts.oncall]\nkind = "{on_call.kind}"\n{on_call.key} = {_quoted(on_call.secret_file)}\n'
+    if on_call.signing_key:
+        text += f"secret_file = {_quoted(on_call.signing_file)}\n"
+    return text
 
 
 def _traces_text(collector: str) -> str:
-    endpoint = collector or "http://127.0.0.1:4318"
-    view = Traces().view if is_loopback(urlsplit(endpoint).hostname or "") else ""
-    keys = {"endpoint": endpoint, "protocol": protocol_at(endpoint), "view": view}
+    if not collector:
+        return ""
+    view = Traces().view if is_loopback(urlsplit(collector).hostname or "") else ""
+    keys = {"endpoint": collector, "protocol": protocol_at(collector), "view": view}
     lines = ["[traces]", *(f"{name} = {_quoted(value)}" for name, value in keys.items())]
     if not view:  # a collector's address does not show where its traces can be seen
         lines[-1] += '  # no links; write it like "https://jaeger.example.com/trace/{trace_id}"'
-    comment = "# The OpenTelemetry collector that gets the traces, and the page to which alerts link."
-    return "\n".join(["", comment, *(line if collector else f"# {line}" for line in lines), ""])
+    return "\n".join(["", *lines, ""])
 
 
 def function_lines(names: Sequence[str]) -> list[str]:
@@ -441,7 +447,6 @@ def _period_s(driver: Capabilities, senders: int) -> int:
 
 
 def _setting_lines(chat: Chat, driver: Capabilities, drafted: Sequence[DraftKey]) -> list[str]:
-    # Options that are not given stand there as comments.
     meanings = {option.name: option.means for option in driver.options}
     meanings |= {key.name: key.means for key in drafted}
     settings = dict(chat.settings)
@@ -450,12 +455,10 @@ def _setting_lines(chat: Chat, driver: Capabilities, drafted: Sequence[DraftKey]
         settings.setdefault("channel", channel.name)
     lines = []
     for key, value in settings.items():
-        lines += [f"# {meanings[key]}"] if key in meanings else []
+        if key in meanings:
+            lines.append(f"# {meanings[key].partition('. ')[0].removesuffix('.')}.")
         is_flag = key in FLAGS and key in driver.browser_keys and value in ("true", "false")
         lines.append(f"{key} = {value if is_flag else _quoted(value)}")
-    for option in driver.options:
-        if option.default is not None and option.name not in chat.settings:
-            lines += [f"# {option.means}", f"# {option.name} = {_quoted(option.default or '...')}"]
     return lines + [line for key in drafted if key.name not in settings for line in key_lines(key)]
 
 

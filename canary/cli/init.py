@@ -40,8 +40,7 @@ def init(**options: Any) -> None:
 
     `canary init` creates accounts and channels for test clients in your chat, and tries each function, such
     as edits and attachments. It writes the functions that work into the configuration, and says why it left
-    the others out. The file explains each key, and switches on the live page, a dashboard that only this
-    machine can open.
+    the others out. The file switches on the live page, a dashboard that only this machine can open.
 
     With `--driver custom`, `canary init` recognises your chat's realtime library, such as Socket.IO, and asks
     for the names of your events. It then sends a few messages to learn whether the chat acknowledges them,

@@ -44,7 +44,7 @@ def settings_in(text: str) -> list[str]:
     return [line for line in shard.splitlines() if line and line[0] != "#"]
 
 
-def test_a_chat_behind_one_address_gets_no_limit_of_canaries_and_each_setting_is_explained():
+def test_a_chat_behind_one_address_gets_no_limit_of_canaries_and_no_unused_option():
     text = configuration_text(
         Chat(("https://a.test",), "stream", {"api_key": "k"}, "SECRET", secret=Secret("hush"))
     )
@@ -60,9 +60,8 @@ def test_a_chat_behind_one_address_gets_no_limit_of_canaries_and_each_setting_is
     assert 'period = "2s"' in text
     assert "hush" not in text
     driver = capabilities("stream")
-    for comment in (driver.options[0].means, driver.options[1].means, driver.secret):
-        assert f"\n# {comment}\n" in text
-    assert '\n# team = "..."\n' in text
+    assert f"\n# {driver.options[0].means}\n" in text
+    assert "team" not in text
 
 
 def test_the_nodes_of_a_chat_have_their_names_or_a_number():

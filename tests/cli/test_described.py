@@ -164,7 +164,7 @@ def shard_of(chat, text):
 @pytest.mark.parametrize("preset", PRESETS)
 def test_the_template_of_a_preset_is_valid_also_with_every_commented_key(preset):
     chat = Chat(("https://chat.test",), "custom", {"preset": preset}, secret_file="typed", secret=Secret("s"))
-    text = configuration_text(chat).partition("# Remove the")[0]
+    text = configuration_text(chat).partition("# [alerts")[0]
     assert shard_of(chat, text).driver.description.framing.name == preset
     everything = re.sub(r"^# (\[[a-z.]+\]|[a-z_]+ = .*)$", r"\1", text, flags=re.MULTILINE)
     assert shard_of(chat, everything).driver.oracles
@@ -273,8 +273,7 @@ def test_on_a_terminal_init_asks_for_the_names_and_again_after_a_failed_step(ser
         *((question, "no:{room}" if question == "Topic" else "") for question in usual),
         ("Write it anyway", "n"),
         ("Try again?", ""),
-        ("as clients use it", ""),
-        ("[custom]", ""),
+        ("to change?", "description"),
         *((question, topic if question == "Topic" else "") for question in usual),
     ]
     with terminal("init", url, "--functions", "text", "--config", tmp_path / "c.toml") as shown:

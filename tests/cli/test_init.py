@@ -121,5 +121,13 @@ def test_the_configuration_is_valid_also_with_every_commented_key(monkeypatch, d
     assert driver in RECIPES or needed.items() <= plan.config.shards[0].options.items()
     everything = re.sub(r"^# (\[[a-z.]+\]|[a-z_]+ = .*)$", r"\1", text, flags=re.MULTILINE)
     config = parse_chat(chat, everything, Path())
-    assert config.agent.control
     assert config.metrics.listen
+
+
+@pytest.mark.parametrize("driver", ["centrifugo", "matrix"])
+def test_the_file_has_the_settings_with_at_most_one_line_of_comment_each(tmp_path, driver):
+    words = ["http://127.0.0.1:1", "--driver", driver, "--secret-env", "CHAT", "--offline"]
+    assert invoke("init", *words, cwd=tmp_path, CHAT="secret" * 6).code == 0
+    text = (tmp_path / "regions.toml").read_text().partition("# [alerts")[0]
+    assert not re.search(r"^#.*\n#", text, re.MULTILINE), text
+    assert len(text.splitlines()) < 40

@@ -1,7 +1,6 @@
 """Which functions `canary init` lists, and how a check and a gate plan what it has written."""
 
 import socket
-import tomllib
 from pathlib import Path
 from random import Random
 
@@ -10,7 +9,7 @@ import pytest
 from canary.api.spot_check import CHECK_BEATS, beats_for, without_used_listener
 from canary.cli.actions import init_functions
 from canary.cli.actions.function_trial import obstacle
-from canary.cli.actions.init_functions import Choice, try_functions
+from canary.cli.actions.init_functions import try_functions
 from canary.cli.chat import Chat, configuration_text, function_lines, parse_chat
 from canary.config import Config, ConfigError, Secret
 from canary.drivers.plugins import Drivers
@@ -65,11 +64,6 @@ def test_a_function_that_needs_a_key_is_not_tried_without_it():
     without, given = configured(driver="xmpp"), configured('rooms = "rooms.test"', driver="xmpp")
     assert obstacle(without, without.shards[0], "new_channel").startswith("needs the key `rooms`")
     assert obstacle(given, given.shards[0], "new_channel") == ""
-
-
-def test_a_reason_from_the_chat_stays_a_comment():
-    lines = Choice(("edit",), {"search": 'no\nchannels = 1\r\x7f\x00 "' + "long " * 60}).lines()
-    assert tomllib.loads("\n".join(lines)) == {"functions": ["edit"]}
 
 
 @pytest.mark.parametrize("driver", Drivers())

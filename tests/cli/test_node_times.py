@@ -15,9 +15,9 @@ from tests.support.one_address import one_address
     ("lines", "delay", "warns"),
     [
         ("", "not shown without `min_nodes`", False),
-        ("min_nodes = 10", "up to 17 min", True),
-        ("min_nodes = 10\n[heartbeat]\nextra_traffic = false", "up to 2 h 13 min", True),
-        ('min_nodes = 3\nnode_from = "header:X-Node"', "up to 7 min", False),
+        ("min_nodes = 10", "at worst 17 min", True),
+        ("min_nodes = 10\n[heartbeat]\nextra_traffic = false", "at worst 2 h 13 min", True),
+        ('min_nodes = 3\nnode_from = "header:X-Node"', "6 s; 23 s with 20 nodes", False),
     ],
 )
 def test_the_time_for_one_node_includes_the_search_for_it(lines, delay, warns):

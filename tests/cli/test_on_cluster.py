@@ -322,15 +322,13 @@ def test_on_a_terminal_init_asks_for_what_is_missing_and_hides_the_secret(cluste
         ("(api_key)", chat[2]),
         ("Secret (not shown)", "a wrong secret that is long enough"),
         ("Try again?", ""),
-        ("as clients use it", ""),
-        ("Driver", ""),
-        ("(api_key)", ""),
+        ("to change?", "secret"),
         ("Enter keeps the last one", cluster.secret),
         ("How many nodes", "1"),
         ("collector", ""),
         ("alerts go", "slack"),
         ("(not shown)", "no URL"),
-        ("alerts go", "slack"),
+        ("alerts go", "webhook"),
         ("(not shown)", "http://127.0.0.1:1/hook"),
     ]
     with terminal("init", "--config", path, "--functions", "text") as shown:
@@ -342,7 +340,9 @@ def test_on_a_terminal_init_asks_for_what_is_missing_and_hides_the_secret(cluste
         assert shown.wait_ended() == 0, shown.text
     assert cluster.secret not in shown.text
     written = load_config(str(path), alerts=True)
-    assert [one.kind for one in written.alerts.destinations] == ["slack"]
+    assert [one.kind for one in written.alerts.destinations] == ["webhook"]
+    assert written.alerts.destinations[0].secret.reveal() not in shown.text
+    assert "is assumed" not in shown.text
     assert written.metrics.listen == "127.0.0.1:9464"
     assert "/hook" not in shown.text + path.read_text()
     assert (tmp_path / "mine.alerts.secret").stat().st_mode & 0o777 == 0o600

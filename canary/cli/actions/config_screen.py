@@ -40,11 +40,13 @@ def screen(
     subject = ", ".join(names) or "The plan"
     yield Text(f"{subject}: a heartbeat of each sender every {period_text(plan)}", "bold")
     yield FittedTable(_shard_table(plan, usage))
+    if any(shard.users for shard in config.shards):
+        yield "The accounts are those of `users`, and further ones that test for leaks or probe functions."
     yield from session_lines(plan)
     yield from drain_lines(plan)
     yield from sending_lines(plan)
     for beside in further:
-        yield f"Users and calls include a further agent: canary run --instance {beside.instance}"
+        yield f"Accounts and calls include a further agent: canary run --instance {beside.instance}"
     yield from bill_lines(config, usage)
     yield extra_line(plan)
     yield ""
@@ -60,7 +62,7 @@ def _shard_table(plan: Plan, usage: Sequence[Usage]) -> Table:
     table = Table(box=None, pad_edge=False)
     for heading in ("shard", "nodes", "watched from"):
         table.add_column(heading)
-    for heading in ("functions", "users", "calls a month"):
+    for heading in ("functions", "accounts", "calls a month"):
         table.add_column(heading, justify="right", no_wrap=True)
     named = usage if len(usage) <= SHARD_ROWS_MAX else usage[: SHARD_ROWS_MAX - 1]
     for used in named:

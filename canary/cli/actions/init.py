@@ -52,10 +52,6 @@ from canary.plan import Plan, make_plan, spot_check
 CONNECT_S = 60.0
 """Time limit for the test connection. A driver gives up an address after 30 s."""
 
-ORIGIN = DraftKey(
-    "origin", "https://app.example", "Your users' web page, which the chat must allow.", is_used=False
-)
-
 
 def init(
     urls: tuple[str, ...],
@@ -108,6 +104,8 @@ def init(
                 say("canary: no configuration was written")
                 raise
             chat = ask(chat, own_secret.name, again=True, recognise=recognise)
+    if chat.draft and not offline:  # it works, so the keys that it does not use need no editing
+        chat = replace(chat, draft=replace(chat.draft, keys=[key for key in chat.draft.keys if key.is_used]))
     choice = _chosen(config, path, functions, may_try=not offline and not _is_template(chat))
     lines = [*_heartbeat_lines(config.shards[0]), *choice.lines()]
     lines += _browser_lines(chat, path.parent, offline)
@@ -196,32 +194,24 @@ def _heartbeat_lines(shard: Shard) -> Iterator[str]:
     """Yield the lines of the keys `users`, `channels` and `keep_heartbeats`, if the driver allows them."""
     driver = shard.driver
     if driver.initial_users > len(shard.entries):  # each entry has a canary with an account of its own
-        yield (
-            "# The test clients take turns among so many accounts, "
-            "because a fault may affect only some users of a chat."
-        )
+        yield "# A fault may affect only some users or channels."
         yield f"users = {driver.initial_users}"
     if driver.initial_channels > 2:
-        yield "# The heartbeats are spread over so many channels, because a fault may affect only some channels of a chat."
         yield f"channels = {driver.initial_channels}"
-    if driver.removes_heartbeats:
+    if driver.removes_heartbeats and not shard.keep_heartbeats_s:
         yield "# After this time canary deletes its own heartbeats from the chat."
-        if shard.keep_heartbeats_s:
-            yield f'# keep_heartbeats = "{shard.keep_heartbeats_s / 3600:g}h"'
-        else:
-            yield 'keep_heartbeats = "1d"'
-    elif driver.clean_up:
-        yield "# Canary's messages stay in the chat. To have the old ones deleted:"
-        yield f"# {driver.clean_up}."
+        yield 'keep_heartbeats = "1d"'
+    elif driver.clean_up and not driver.removes_heartbeats:
+        say(f"Canary's messages stay in the chat. To have the old ones deleted: {driver.clean_up}.")
 
 
 def _browser_lines(chat: Chat, folder: Path, offline: bool) -> list[str]:
     """Return the lines of the keys with which a built-in driver connects as a browser does."""
-    names = capabilities(chat.driver).browser_keys
-    keys = [ORIGIN] if ORIGIN.name in names and ORIGIN.name not in chat.settings else []
-    if names and not offline:
-        keys += _further_keys(_check_plan(chat, folder))
-    return [line for key in keys for line in key_lines(key)]
+    if offline or not capabilities(chat.driver).browser_keys:
+        return []
+    return [
+        line for key in _further_keys(_check_plan(chat, folder)) if key.is_used for line in key_lines(key)
+    ]
 
 
 def _is_template(chat: Chat) -> bool:
@@ -340,6 +330,8 @@ def _next_steps(chat: Chat, config_path: str, is_unfinished: bool = False) -> st
     for name in chat.typed_secrets:
         file = Path(config_path).with_name(name)
         lines.append(f"A secret is in {file}, which only you can read. Keep it out of version control.")
+    if chat.on_call and chat.on_call.signing_key:
+        lines.append(f"Your webhook can verify each alert with the key in {chat.on_call.signing_file}.")
     if chat.secret_env:
         lines.append(f"Set {chat.secret_env} wherever canary runs.")
     more = "" if config_path == "regions.toml" else f" --config {shlex.quote(config_path)}"

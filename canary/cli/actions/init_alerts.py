@@ -1,20 +1,23 @@
 """Asks where alerts go, for `canary init`."""
 
 import sys
+from base64 import b64encode
 from dataclasses import replace
 from pathlib import Path
+from secrets import token_bytes
 
 from canary.cli.chat import Chat, OnCall, configuration_text, parse_chat
 from canary.cli.console import say
 from canary.cli.questions import ask_secret, ask_text
-from canary.config import ConfigError
+from canary.config import ConfigError, Secret
 
 KINDS = {
     "slack": ("url_file", "URL of Slack's incoming webhook"),
     "pagerduty": ("routing_key_file", "Integration key of PagerDuty's Events API v2"),
     "alertmanager": ("url_file", "URL of Alertmanager"),
+    "webhook": ("url_file", "URL that gets the alerts"),
 }
-"""The kinds of destination that need only one value: its key, and the question for it."""
+"""The kinds of destination that need only one answer: its key, and the question for it."""
 
 LATER = "later"
 
@@ -27,7 +30,10 @@ def ask_for_destination(chat: Chat, config_path: Path) -> Chat:
         if kind == LATER:
             break
         key, question = KINDS[kind]
-        chosen = replace(chat, on_call=OnCall(kind, key, secret_file, ask_secret(question)))
+        on_call = OnCall(kind, key, secret_file, ask_secret(question))
+        if kind == "webhook":
+            on_call = replace(on_call, signing_key=Secret(f"whsec_{b64encode(token_bytes(32)).decode()}"))
+        chosen = replace(chat, on_call=on_call)
         try:
             parse_chat(chosen, configuration_text(chosen), config_path.parent)
         except ConfigError as error:

@@ -1,12 +1,11 @@
-"""Finds out for `canary init` which functions a chat has, and writes the key `functions` with the reason for each that is left out."""
+"""Finds out for `canary init` which functions a chat has, and why each other one is left out."""
 
-import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import cycle
 
 from canary.cli.actions.function_trial import initial_obstacle, probe_once
-from canary.cli.chat import LINE_CHARS, function_lines
+from canary.cli.chat import function_lines
 from canary.config import Config
 from canary.events import Kind
 from canary.functions import FUNCTIONS
@@ -38,15 +37,9 @@ class Choice:
 
     def lines(self) -> list[str]:
         """Return the lines for the shard's table in the configuration."""
-        comments = [
-            line
-            for reason in self.reasons()
-            for line in textwrap.wrap(reason, LINE_CHARS, initial_indent="# - ", subsequent_indent="#   ")
-        ]
         return [
-            "# The functions of the chat that canary probes besides new text messages.",
+            "# Probed besides text messages. docs/howto/functions.md lists all.",
             *function_lines(self.listed),
-            *(["# Left out:", *comments] if comments else []),
         ]
 
 

@@ -48,15 +48,16 @@ def node_lines(shard: Shard, answers: ObservedAnswers, offline: bool) -> list[st
             "Canary takes each for a node, and follows them as they change."
         )
         return [
-            "# The name in `url` has one address for each node.",
-            "# Remove this line if the addresses are those of a load balancer.",
+            "# Remove this line if the addresses of the name in `url` are those of a load balancer.",
             "address_per_node = true",
         ]
     lines, has_names = list(_cookie_lines(answers)), shard.node_from is not None
     if not has_names:
         place, has_names = _place_of_names(answers)
-        lines.append(f"# Where answers name their node. {MANUAL} has the line for your load balancer.")
-        lines.append(f"{'' if has_names else '# '}node_from = {toml_value(place)}")
+        if has_names:
+            lines.append(f"node_from = {toml_value(place)}")
+        else:
+            lines.append(f"# node_from = {toml_value(place)}  # lets alerts name a node; see {MANUAL}")
     return [*lines, *_minimum_lines(has_names)]
 
 
@@ -95,5 +96,6 @@ def _minimum_lines(has_names: bool) -> Iterator[str]:
         count = ask_number(QUESTION, NODES_MAX)
     if count > 1 and not has_names:
         say(f"`canary check` is inconclusive until `node_from` names the nodes; see {MANUAL}.")
-    yield "# The least number of nodes. Test clients spread over them, and report if they reach fewer."
-    yield f"min_nodes = {count}" if count else "# min_nodes = 3"
+    if count:
+        yield "# Canary reports if its test clients reach fewer nodes."
+        yield f"min_nodes = {count}"

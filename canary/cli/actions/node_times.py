@@ -79,15 +79,15 @@ def cut_off_rows(plan: Plan, promised: Sequence[Promise]) -> dict[str, str]:
     unstated = {shard.name for shard in balanced_shards(plan) if not (shard.min_nodes or shard.node_from)}
     if times := [one for one in cut_off_times(plan, promised) if one.shard not in unstated]:
         slowest = max(times, key=lambda one: (not one.has_canary_on_each, one.within_s))
-        limit = f"up to {duration_text(slowest.within_s)}"
         if slowest.has_canary_on_each:
             delay = duration_text(slowest.occupied_s)
             if slowest.crowded_s > slowest.occupied_s:
                 delay += f"; {duration_text(slowest.crowded_s)} with {slowest.nodes_max} nodes"
             rows[f"one of {slowest.nodes} nodes is cut off"] = delay
-            rows["a node joins or restarts with that fault"] = limit
         else:
-            rows[f"one of {slowest.nodes} evenly used nodes is cut off"] = limit
+            rows[f"one of {slowest.nodes} evenly used nodes is cut off"] = (
+                f"at worst {duration_text(slowest.within_s)}"
+            )
     if unstated:
         rows["delivery between nodes behind one address"] = "not shown without `min_nodes`"
     return rows
