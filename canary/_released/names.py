@@ -366,6 +366,7 @@ NAMES: dict[str, str] = {
     "canary.drivers.net.frames.frame_of": "canary._released.drivers.frame_of",
     "canary.drivers.net.libc.release_free_memory": "canary.memory.release_free_memory",
     "canary.drivers.net.reactor.RELEASE_EVERY": "canary.memory.RELEASE_EVERY",
+    "canary.drivers.network.RESOLVE_S": "canary.drivers.net.resolver.RESOLVE_S",
     "canary.drivers.network.said": "canary.drivers.text.error_text",
     "canary.drivers.stream.ASKS_MAX": "canary.drivers.websocket.ASKS_MAX",
     "canary.drivers.stream.ASK_CHECKS": "canary.drivers.websocket.ASK_CHECKS",

@@ -12,6 +12,7 @@ from canary.drivers import (
     AttachError,
     DriverError,
     LoginExpired,
+    LoginHeld,
     LookFailed,
     LookImpossible,
     OwnFault,
@@ -21,6 +22,7 @@ from canary.drivers import (
 )
 from canary.drivers.calls import CALL_S, call_limit_s
 from canary.drivers.codes import TIMEOUT, code_of
+from canary.drivers.net.stopwatch import WaitedTooLong, chat_timeout
 from canary.events import Canary
 
 
@@ -32,7 +34,7 @@ def sending() -> Iterator[None]:
     nothing was sent. SessionEnded and the timeout become SendUnanswered. LoginExpired and other errors pass unchanged.
     """
     try:
-        with trio.fail_after(CALL_S):
+        with chat_timeout(CALL_S):
             yield
     except AttachError as error:
         raise SendRefused(f"no session: {error}") from error
@@ -42,6 +44,8 @@ def sending() -> Iterator[None]:
         raise ended_unanswered(error) from error
     except trio.TooSlowError:
         raise late_answer() from None
+    except WaitedTooLong:
+        raise LoginHeld("the send has waited too long for a token or for its turn") from None
 
 
 def ended_unanswered(error: Exception) -> SendUnanswered:
@@ -62,12 +66,14 @@ def looking(asker: Canary) -> Iterator[None]:
     The error for a timeout names `asker.url`.
     """
     try:
-        with trio.fail_after(call_limit_s()):
+        with chat_timeout(call_limit_s(), excludes_login=True):
             yield
     except LookFailed:
         raise
     except OwnFault as error:
         raise LookImpossible(str(error)) from error
+    except WaitedTooLong:
+        raise LookImpossible("the lookup has waited too long for a login or for its turn") from None
     except DriverError as error:
         raise LookFailed(str(error)) from error
     except trio.TooSlowError:

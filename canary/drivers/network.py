@@ -26,12 +26,13 @@ from canary.config.proxies import FROM_ENVIRONMENT, Proxy, UnusableProxy, parse_
 from canary.config.table import is_url
 from canary.drivers import AttachError, Unreachable, WrongProtocol
 from canary.drivers.codes import BROKEN_OFF, TIMEOUT
+from canary.drivers.net import resolver
 from canary.drivers.net.dates import ServerDates
 from canary.drivers.net.identity import IDENTITY
 from canary.drivers.net.path import PathMeter
 from canary.drivers.net.pinning import pinned
 from canary.drivers.net.tls import SystemTls
-from canary.drivers.net.tracing import record_name_lookups, stage
+from canary.drivers.net.tracing import stage
 from canary.drivers.net.transport import Dial, DialledTransport, IdleTimeouts
 from canary.drivers.net.tunnel import open_tunnel
 from canary.drivers.own_fault import own_fault
@@ -44,10 +45,8 @@ AGENT = f"canary-fleet/{package.__version__} (synthetic heartbeats)"
 
 CONNECT_S = 3.5
 """Timeout of a TCP connection. A lost SYN is sent again after 1 s and after 3 s, so two of them may be lost."""
-RESOLVE_S = 1.0
-"""After a connection timeout, the time that the name resolver has to show that it works."""
 DIAL_S = 5.0
-"""Timeout of both together, with a margin."""
+"""Timeout of the lookup of a name and the connection together."""
 IDLE_S = 2.5
 """How long an idle HTTP connection is kept for reuse. Most servers close idle connections after 5 s or more, and
 `IdleTimeouts` learns a shorter time. A heartbeat written at that moment would end as SendUnanswered although the chat is healthy."""
@@ -164,7 +163,6 @@ class Sockets:
             raise ProxyError(f"shard {shard.name}: {error}") from error
 
     async def dial(self, host: str, port: int) -> trio.abc.HalfCloseableStream:
-        record_name_lookups()
         with stage("tcp", host, port) as reached:
             connect = partial(self._connect, host, port)
             if self._path is not None and self._proxy_at(host, port) is None:
@@ -181,15 +179,11 @@ class Sockets:
             host = pinned(host)  # the proxy is chosen by the name, and gets the address
             if proxy is not None:
                 return await open_tunnel(proxy, host, port, self._tls, AGENT, CONNECT_S)
-            with trio.move_on_after(CONNECT_S):
-                if self._shard is not None and (addresses := self._shard.source_addresses):
-                    source = IDENTITY.get().choose(addresses)
-                    return await trio.open_tcp_stream(host, port, local_address=source)
-                return await trio.open_tcp_stream(host, port)
-            await _check_resolver(host)
+            addresses = self._shard.source_addresses if self._shard is not None else ()
+            source = IDENTITY.get().choose(addresses) if addresses else None
+            return await resolver.connect(host, port, CONNECT_S, source)
         except ValueError as error:  # the name is encoded, which fails with a UnicodeError
             raise socket.gaierror(socket.EAI_NONAME, f"`{host}` is not a host name") from error
-        raise TimeoutError(f"no connection within {CONNECT_S:g} s")
 
     def _proxy_at(self, host: str, port: int) -> Proxy | None:
         if self._shard is None or self._shard.proxy is None:
@@ -235,19 +229,6 @@ def require_source_addresses(shard: Shard) -> None:
 def headers_of(network: Network) -> Mapping[str, str]:
     """Return the configured HTTP headers for a websocket handshake."""
     return getattr(network, "headers", {})
-
-
-async def _check_resolver(host: str) -> None:
-    """Raise socket.gaierror if `host` cannot be resolved within 1 s. An IP address always passes."""
-    with trio.move_on_after(RESOLVE_S):
-        await trio.socket.getaddrinfo(host, None)
-        return
-    raise silent_resolver()
-
-
-def silent_resolver() -> socket.gaierror:
-    """Return the error for a name resolver that has not answered in time."""
-    return socket.gaierror(socket.EAI_AGAIN, "the resolver does not answer")
 
 
 async def addresses_of(network: Network, host: str, ip_version: int = 0) -> tuple[str, ...]:

@@ -26,6 +26,7 @@ from canary.config import Secret, Shard
 from canary.drivers import DriverError, OwnFault, Part
 from canary.drivers.calls import InvalidRequest
 from canary.drivers.logins import short_pause_s
+from canary.drivers.net.stopwatch import own_wait
 from canary.drivers.network import Network
 
 PLACEHOLDER = "{user}"
@@ -98,10 +99,11 @@ class IssuedTokens:
         kept = self._kept.setdefault(name, _Kept())
         if not may_wait and trio.current_time() < kept.expires_at:
             return kept.token  # also while another call renews it
-        async with self._running.setdefault(name, trio.Lock()):  # concurrent calls share one run
-            now = trio.current_time()
-            if now >= (kept.renew_at if may_wait else kept.expires_at) and now >= kept.retry_at:
-                await self._renew(name, kept)
+        with own_wait():
+            async with self._running.setdefault(name, trio.Lock()):  # concurrent calls share one run
+                now = trio.current_time()
+                if now >= (kept.renew_at if may_wait else kept.expires_at) and now >= kept.retry_at:
+                    await self._renew(name, kept)
         if trio.current_time() < kept.expires_at:
             return kept.token
         assert kept.error is not None, "only a failure leaves no valid token"

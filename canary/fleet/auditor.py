@@ -19,6 +19,7 @@ from msgspec import structs
 from canary.drivers import Driver, DriverError, LookForbidden, LookImpossible, OwnFault, QuickLookup
 from canary.drivers.calls import CALL_S, slow_text, waiting_up_to
 from canary.drivers.codes import TIMEOUT, code_of
+from canary.drivers.net.stopwatch import Stopwatch
 from canary.drivers.net.tracing import Tracing
 from canary.events import (
     Aspect,
@@ -254,11 +255,11 @@ class _Reads:
             or any(len(request.oracles) < len(Oracle) for request in batch)
         ):
             return False
-        began_at, node = trio.current_time(), None
+        watch, node = Stopwatch(excludes_login=True), None
         span = _AuditSpan.of(batch[0].heartbeat, Oracle.STORED, asker)
         try:
             if self._quick is not None:
-                with trio.move_on_after(CONFIRM_S), Tracing(span.traceparent):
+                with trio.move_on_after(CONFIRM_S), Tracing(span.traceparent), watch:
                     node = await self._quick.has_all(
                         self._members[asker.name].user, [request.heartbeat for request in batch]
                     )
@@ -266,7 +267,7 @@ class _Reads:
             self._bugs.driver_error(errors, f"a lookup in shard {asker.shard}")
         if node is None:
             return False
-        at = trio.current_time()
+        began_at, at = watch.began_at, trio.current_time()
         self._answered.update(Oracle)
         for request in batch:
             for oracle in Oracle:
@@ -276,33 +277,35 @@ class _Reads:
         return True
 
     async def _look_up(self, asker: Canary, oracle: Oracle, heartbeats: list[Heartbeat]) -> None:
-        began_at, failure = trio.current_time(), None
+        watch, failure = Stopwatch(excludes_login=True), None
         client, is_failing = self._members[asker.name], (asker.name, oracle) in self._pauses
         span = _AuditSpan.of(heartbeats[0], oracle, asker)
         # The server's spans can join only one trace. After a failure, that of the next failure is the likely one.
         attempt = client.attempts.begin(Operation.READ, asker, "" if is_failing else span.traceparent)
         try:
-            with attempt, waiting_up_to(SLOW_MAX_S if is_failing else CALL_S):
+            with attempt, watch, waiting_up_to(SLOW_MAX_S if is_failing else CALL_S):
                 answers = await _facts_from_driver(self._driver, client, oracle, heartbeats, self._due_wall)
         except* Exception as errors:  # noqa: BLE001 - a bug in one lookup must not end the agent; the ledger repeats the request
             failure = self._bugs.driver_error(errors, f"a lookup in shard {asker.shard}")
         if failure is not None:
-            await self._report_failure(asker, oracle, attempt, failure)
+            await self._report_failure(asker, oracle, attempt, watch.began_at, failure)
             return
-        at = trio.current_time()
+        began_at, at = watch.began_at, trio.current_time()
         self._answered.add(oracle)
         self._is_complete = all(answer.found for answer in answers)
         for answer in answers:
             await self._tell(span.mark(answer))
         if is_failing and at > began_at + CALL_S:
-            await self._report_failure(asker, oracle, attempt, _SlowAnswer(slow_text(at - began_at)))
+            await self._report_failure(
+                asker, oracle, attempt, began_at, _SlowAnswer(slow_text(at - began_at))
+            )
             return
         self._pauses.pop((asker.name, oracle), None)
         node = attempt.answering_node()
         await self._tell(Tried(asker.name, Aspect.READ, began_at, at, oracle=oracle, node=node))
 
     async def _report_failure(
-        self, asker: Canary, oracle: Oracle, attempt: Attempt, failure: DriverError
+        self, asker: Canary, oracle: Oracle, attempt: Attempt, began_at: float, failure: DriverError
     ) -> None:
         at, key = trio.current_time(), (asker.name, oracle)
         if not isinstance(failure, LookImpossible):  # that one is no load for the chat
@@ -319,7 +322,7 @@ class _Reads:
             Tried(
                 asker.name,
                 Aspect.READ,
-                attempt.began_at,
+                began_at,
                 at,
                 str(failure),
                 oracle,
@@ -342,17 +345,17 @@ async def read_again(
     is_for_alert: bool,
 ) -> None:
     """Look up an earlier heartbeat again, and report only whether the read has worked."""
-    failure, answers = None, list[Looked]()
+    failure, answers, watch = None, list[Looked](), Stopwatch(excludes_login=True)
     with isolated(PART):
         attempt, due_wall = asker.attempts.begin(Operation.READ, asker.canary), attrgetter("due_wall")
         try:
-            with attempt:
+            with attempt, watch:
                 answers = await _facts_from_driver(asker.driver, asker, oracle, [heartbeat], due_wall)
         except* Exception as errors:  # noqa: BLE001 - as in `_look_up`
             failure = bugs.driver_error(errors, f"a lookup in shard {heartbeat.shard}")
         name, at, node = asker.canary.name, trio.current_time(), attempt.answering_node(failure)
         call = Tried(
-            name, Aspect.READ, attempt.began_at, at, oracle=oracle, is_for_alert=is_for_alert, node=node
+            name, Aspect.READ, watch.began_at, at, oracle=oracle, is_for_alert=is_for_alert, node=node
         )
         if answers:
             await tell(call)
@@ -363,13 +366,13 @@ async def read_again(
 async def _facts_from_driver(
     driver: Driver, asker: Client, oracle: Oracle, heartbeats: list[Heartbeat], due_wall: DueWall
 ) -> list[Looked]:
-    began_at = trio.current_time()
-    if oracle is Oracle.STORED:
-        found = await driver.stored(asker.user, heartbeats)
-    else:
-        since_wall = min(map(due_wall, heartbeats)) - REPLAY_MARGIN_S
-        found = await driver.replayed(asker.user, heartbeats, since_wall)
-    at = trio.current_time()
+    with Stopwatch(excludes_login=True) as watch:
+        if oracle is Oracle.STORED:
+            found = await driver.stored(asker.user, heartbeats)
+        else:
+            since_wall = min(map(due_wall, heartbeats)) - REPLAY_MARGIN_S
+            found = await driver.replayed(asker.user, heartbeats, since_wall)
+    began_at, at = watch.began_at, trio.current_time()
     # The answer proves nothing about the heartbeats in `found.unknown`.
     answered = [heartbeat.id for heartbeat in heartbeats if heartbeat.id not in found.unknown]
     return [

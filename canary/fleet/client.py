@@ -33,6 +33,7 @@ from canary.drivers import (
 from canary.drivers.codes import TIMEOUT, code_of
 from canary.drivers.driver import as_direct
 from canary.drivers.logins import LongWait
+from canary.drivers.net.stopwatch import Stopwatch
 from canary.drivers.polls import ON_POLL
 from canary.drivers.silence import ON_SILENCE, SessionSilent
 from canary.events import (
@@ -476,11 +477,12 @@ class Client:
         # Opens a session and reads it until it ends or is released. Returns the time at which it was open, or infinity.
         opened = failure = None
         is_declined = False
-        began_at, opened_at, is_end_reported = trio.current_time(), inf, False
+        watch, opened_at, is_end_reported = Stopwatch(), inf, False
         attempt = self.attempts.begin(Operation.CONNECT, user := self._next_user)
         try:
-            with attempt:
+            with attempt, watch:
                 async with self.driver.attach(user) as session:
+                    watch.is_open = False
                     attempt.end(node=session.node)
                     is_renewal = self._current is not None
                     # No `await` before a declined session closes: drivers send over their newest one.
@@ -488,7 +490,7 @@ class Client:
                     if not is_declined:
                         self._use(user)
                         opened = self._make_current(as_direct(session), sessions)
-                        await self._report_attached(opened.session, began_at, is_renewal)
+                        await self._report_attached(opened.session, watch.began_at, is_renewal)
                         opened_at = trio.current_time()
                         ending = await self._read_until_end_or_release(opened)
                         await self._report_end(opened, ending)
@@ -498,13 +500,13 @@ class Client:
         if is_declined:
             self.is_connecting = False
             if self.is_serving:
-                await self._tell(self._tried(began_at, is_for_alert, session.node))
+                await self._tell(self._tried(watch.began_at, is_for_alert, session.node))
         elif failure is not None and opened is None:
             node = attempt.answering_node(failure)
             try:
                 if not isinstance(failure, OWN_MATTERS):
                     attempt.end(str(failure), node)
-                await self._report_failed_attempt(failure, began_at, is_for_alert, node)
+                await self._report_failed_attempt(failure, watch.began_at, is_for_alert, node)
             finally:
                 self.is_connecting = False
         elif failure is not None and opened is not None and not is_end_reported:

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 import trio
 
 from canary.drivers import OwnFault, Part
+from canary.drivers.net.resolver import without_previous_answers
 from canary.drivers.net.transport import Dial
 from canary.drivers.network import address_of
 from canary.events import Stalled
@@ -182,7 +183,7 @@ class ControlTargets:
             except Exception:  # noqa: BLE001 - not only OSError: a name that cannot be encoded, or no thread for the lookup
                 return
 
-        with trio.move_on_after(CONTROL_TIMEOUT_S):
+        with trio.move_on_after(CONTROL_TIMEOUT_S), without_previous_answers():
             async with trio.open_nursery() as nursery:
                 for target, dial in product(targets, self._ways):
                     nursery.start_soon(connect, target, dial)

@@ -48,6 +48,7 @@ from canary.drivers.browser.starvation import LAGS, Stopwatch
 from canary.drivers.codes import code_of
 from canary.drivers.logins import LoginPolicy
 from canary.drivers.net.identity import ClientIdentity, connecting_as
+from canary.drivers.net.stopwatch import own_turn
 from canary.drivers.net.tls import warn_once
 from canary.drivers.network import Network, Sockets
 from canary.drivers.node_names import named_node
@@ -185,7 +186,7 @@ class BrowserDriver:
         account = visitor.values["user"]
         if visitor.values["secret"]:
             # A page takes longer than the policy waits for another login of the account.
-            async with self._account_turns[account], self._logins.password(account, visitor.url):
+            async with own_turn(self._account_turns[account]), self._logins.password(account, visitor.url):
                 yield
         else:
             with self._logins.token(account, visitor.url):

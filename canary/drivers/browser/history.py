@@ -13,6 +13,7 @@ import trio
 from canary.drivers import AttachError, ClientFault, Found, LookFailed, LookForbidden
 from canary.drivers.browser.session import PageSession
 from canary.drivers.browser.starvation import LAGS
+from canary.drivers.net.stopwatch import own_turn
 from canary.events import Canary, CanaryName, Heartbeat, HeartbeatId, sender_of
 from canary.wire import Recognised, read_origin
 
@@ -59,7 +60,7 @@ class History:
 
     async def stored(self, asker: Canary, heartbeats: Sequence[Heartbeat]) -> Found:
         asked = frozenset(heartbeat.id for heartbeat in heartbeats)
-        async with self._turn:
+        async with own_turn(self._turn):
             if earlier := self._recent_reading(asker):
                 # That page was loaded before the question, so it cannot prove an absence.
                 found = asked.intersection(earlier.heartbeats)
@@ -71,7 +72,7 @@ class History:
         return Found(found, reading.node, too_old)
 
     async def recent(self, asker: Canary) -> list[Recognised]:
-        async with self._turn:
+        async with own_turn(self._turn):
             reading = self._recent_reading(asker) or await self._read(asker)
         return list(reading.heartbeats.values())
 

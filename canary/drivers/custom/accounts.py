@@ -2,7 +2,7 @@
 
 import dataclasses
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -33,6 +33,7 @@ from canary.drivers.custom.templates import (
 )
 from canary.drivers.custom.web.calls import PageCalls
 from canary.drivers.logins import LockedOut, LoginPolicy, Renewal, TooManyLogins, limit_in
+from canary.drivers.net.stopwatch import logging_in
 from canary.drivers.net.tracing import stage, untraced
 from canary.drivers.network import Network
 from canary.drivers.tokens import IssuedTokens, sign_token
@@ -88,6 +89,8 @@ class _Login:
     """What the step `login` took."""
     is_used: bool = False
     """Whether the chat has opened a session with this login."""
+    timeouts: int = 0
+    """The attempts in a row to open a session that got no answer."""
 
 
 class Accounts:
@@ -155,9 +158,10 @@ class Accounts:
             }
             values["token"] = sign_token(claims, self._shard.secret)
         if login.number != login.renewal.number:
-            async with login.lock:
-                if login.number != login.renewal.number:
-                    await self._renew(canary, login, values)
+            with logging_in():
+                async with login.lock:
+                    if login.number != login.renewal.number:
+                        await self._renew(canary, login, values)
         return values | login.values | {LOGIN_NUMBER: login.number}
 
     async def _renew(self, canary: Canary, login: _Login, values: Values) -> None:
@@ -255,7 +259,7 @@ class Accounts:
         login = self._login(canary)
         if self._is_unproven(login):
             self._policy(canary).record_success(self.user(canary), self._login_url(canary))
-        login.is_used = True
+        login.is_used, login.timeouts = True, 0
         self.accepted(canary, "connect")
 
     def session_refused(self, canary: Canary, values: Values, error: AttachError) -> bool:
@@ -266,6 +270,19 @@ class Accounts:
             login.number = None
             return False
         return self.refused(canary, "connect", values)
+
+    def session_unanswered(self, canary: Canary) -> None:
+        self._login(canary).timeouts += 1
+
+    async def try_login_after_timeouts(self, canary: Canary) -> None:
+        """Try a new login after 2, 4, 8 ... timeouts in a row, because a chat may ignore an expired one.
+
+        The present login stays in use meanwhile, and also if there is no new one.
+        """
+        timeouts = self._login(canary).timeouts
+        if timeouts > 1 and timeouts.bit_count() == 1:
+            with logging_in(), suppress(AttachError, LoginHeld):
+                await self.try_login(canary)
 
     def _is_unproven(self, login: _Login) -> bool:
         # A form may answer a wrong password like the right one. The first session then shows which it was.

@@ -55,6 +55,7 @@ from canary.drivers.live import RecentHeartbeats
 from canary.drivers.logins import TooManyLogins
 from canary.drivers.lookup_sessions import LookupSessions
 from canary.drivers.net.pinning import PIN
+from canary.drivers.net.stopwatch import own_turn, own_wait
 from canary.drivers.network import Network
 from canary.drivers.websocket import HELLO_S
 from canary.events import Canary
@@ -146,7 +147,8 @@ class Clients:
                 self._opening.append(canary.name)
                 try:
                     if self.overlap is False and sessions:
-                        await _end(sessions)
+                        with own_wait():
+                            await _end(sessions)
                     with self.without_secrets():
                         session = await self._open(stack, canary, replace(self._attacher, rooms=rooms))
                 finally:
@@ -189,6 +191,8 @@ class Clients:
     async def _open(self, stack: AsyncExitStack, canary: Canary, attacher: Attacher) -> CustomSession:
         accounts = self.accounts
         users = attacher.accounts_of(canary)
+        for user in users:
+            await accounts.try_login_after_timeouts(user)
         logins = [await accounts.values(user) for user in users]
         async with accounts.opening_session(canary):
             began_at = trio.current_time()
@@ -201,8 +205,12 @@ class Clients:
                 except AttachError as error:
                     if not any(self._sessions.values()):
                         self._created.forget()
-                    # A second timeout would delay the report of an outage. The next attach has the new login.
+                    # A second timeout would delay the report of an outage.
                     is_timeout = trio.current_time() >= began_at + HELLO_S
+                    if is_timeout and not _seems_refused(error):
+                        for user in users:
+                            accounts.session_unanswered(user)
+                        raise
                     repeat = partial(_can_open, attacher, canary, logins)
                     if not is_timeout and await accounts.is_login_valid(canary, "connect", logins[0], repeat):
                         raise
@@ -330,7 +338,7 @@ class Clients:
         key = canary.name, canary.url, PIN.get(), room
         open_session = partial(self._open, canary=reader, attacher=attacher)
         turn = self._lookup_turns.setdefault(key, trio.Lock())
-        async with turn, self._lookups.borrow(key, open_session, canary.is_balanced) as session:
+        async with own_turn(turn), self._lookups.borrow(key, open_session, canary.is_balanced) as session:
             session.keeps_receipts = False
             messages = await read_by_frame(session, history, room, known)
             session.on_event = None
@@ -369,6 +377,12 @@ class Clients:
             if not self._sessions.get(canary.name):  # messages must go to the session that is read
                 self._remember(session)
             yield session
+
+
+def _seems_refused(error: AttachError) -> bool:
+    if isinstance(error, StepUnanswered):
+        return error.seems_refused
+    return isinstance(error, Unauthorized | WrongProtocol)
 
 
 async def _can_open(attacher: Attacher, canary: Canary, logins: Sequence[Values]) -> bool:

@@ -24,6 +24,7 @@ from canary.drivers.codes import LOGIN, TIMEOUT
 from canary.drivers.logins.limits import Limit, limit_behind, short_pause_s
 from canary.drivers.logins.memory import STORED, digest
 from canary.drivers.net.pinning import PIN
+from canary.drivers.net.stopwatch import own_wait
 from canary.events.passwords import LoginScope, Passwords, StoredPause
 
 PASSWORD_PAUSES_S = (45.0, 180.0, 720.0, 2880.0, 3900.0)
@@ -323,7 +324,7 @@ class LoginPolicy:
 
 
 async def _acquire_within(lock: trio.Lock, wait_s: float) -> bool:
-    with trio.move_on_after(wait_s):
+    with trio.move_on_after(wait_s), own_wait():
         await lock.acquire()
         return True
     return False

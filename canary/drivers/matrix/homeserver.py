@@ -30,6 +30,7 @@ from canary.drivers.calls import decode_found, refused_lookup, waiting_up_to
 from canary.drivers.logins.refusals import RefusingNodes
 from canary.drivers.matrix.errors import CHAT, RateLimited, decode_success, is_token_refused, problem_of
 from canary.drivers.matrix.login import ANY_CALL, CLIENT, MatrixLogin
+from canary.drivers.net.stopwatch import own_wait
 from canary.drivers.node_names import named_node
 from canary.drivers.text import clean_name
 from canary.events import UNKNOWN, Canary
@@ -196,7 +197,8 @@ class Account(MatrixLogin):
             problem = problem_of(response)
             if not problem.is_rate_limit or trio.current_time() + problem.again_s > give_up_at:
                 return response
-            await trio.sleep(problem.again_s)
+            with own_wait():
+                await trio.sleep(problem.again_s)
 
     async def begin(self, is_brief: bool = False) -> NewEvents:
         """Return the newest position in the account's event stream, from which a new session reads.
@@ -379,7 +381,8 @@ class Account(MatrixLogin):
         except RateLimited as limited:
             if limited.again_s > PAGE_WAIT_MAX_S:
                 raise
-            await trio.sleep(limited.again_s)
+            with own_wait():
+                await trio.sleep(limited.again_s)
         return await self._ask(path, query)
 
     async def _ask(self, path: str, query: Mapping[str, str], allowed_status: int = 0) -> httpx.Response:

@@ -30,6 +30,7 @@ from canary.drivers.calls import JUNK, Calls
 from canary.drivers.logins import LoginPolicy, Renewal
 from canary.drivers.matrix.errors import REMEDIES, decode_success, problem_of
 from canary.drivers.matrix.limits import LOGINS, Allowance, Use, write_private
+from canary.drivers.net.stopwatch import logging_in
 from canary.drivers.network import AGENT
 from canary.drivers.tokens import IssuedTokens
 from canary.events import Canary
@@ -163,14 +164,17 @@ class MatrixLogin:
         await self._replace(refused, is_valid=False)
 
     async def _replace(self, token: str, is_valid: bool) -> None:
-        async with self._lock:
-            if self.token != token:
-                return
-            tokens = await self._new_tokens(token, is_valid)
-            self.name, self.token = tokens.user_id or self.name, tokens.access_token
-            self._refresh_token, self._number = tokens.refresh_token, self.renewal.number
-            self._life_ms = life_ms = inf if tokens.expires_in_ms is None else tokens.expires_in_ms
-            self._renew_at = trio.current_time() + life_ms / 2000
+        with logging_in():
+            async with self._lock:
+                if self.token == token:
+                    await self._take_new_tokens(token, is_valid)
+
+    async def _take_new_tokens(self, token: str, is_valid: bool) -> None:
+        tokens = await self._new_tokens(token, is_valid)
+        self.name, self.token = tokens.user_id or self.name, tokens.access_token
+        self._refresh_token, self._number = tokens.refresh_token, self.renewal.number
+        self._life_ms = life_ms = inf if tokens.expires_in_ms is None else tokens.expires_in_ms
+        self._renew_at = trio.current_time() + life_ms / 2000
 
     async def renew_in_time(self) -> None:
         """Replace the access token by a new one if half of its life is over.

@@ -36,6 +36,7 @@ from canary.drivers.net.arrival import (
     stamp_arrivals,
 )
 from canary.drivers.net.path import METER_OF
+from canary.drivers.net.stopwatch import own_wait
 from canary.drivers.net.tls import offering
 from canary.drivers.net.waiting import WaitingTasks
 from canary.errors import innermost_errors
@@ -111,9 +112,10 @@ class Reactor:
 
         The blocks begin in the order of the calls, and at least 200 in a second.
         """
-        async with self._is_next:
-            with trio.move_on_after(TURN_S) as waiting:
-                await self._connecting.acquire()
+        with own_wait():
+            async with self._is_next:
+                with trio.move_on_after(TURN_S) as waiting:
+                    await self._connecting.acquire()
         try:
             yield
         finally:

@@ -5,13 +5,12 @@ needs no code for that. A driver may name the parts of its login with `stage`.
 """
 
 import re
-import socket
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass
 from secrets import token_hex
-from typing import Any, Self
+from typing import Self
 
 import httpx
 import trio
@@ -164,23 +163,3 @@ def _error_type(error: BaseException) -> str:
     if type(error) in (OSError, trio.BrokenResourceError) and error.__cause__ is not None:
         return _error_type(error.__cause__)
     return "no_answer" if isinstance(error, trio.Cancelled | trio.TooSlowError) else type(error).__name__
-
-
-class _RecordingResolver(trio.abc.HostnameResolver):
-    """The system's resolver, in a thread as trio calls it, with a stage for each name."""
-
-    async def getaddrinfo(self, host: bytes | None, *arguments: Any) -> Any:
-        with stage("dns", (host or b"").decode()):
-            return await trio.to_thread.run_sync(socket.getaddrinfo, host, *arguments, abandon_on_cancel=True)
-
-    async def getnameinfo(self, sockaddr: Any, flags: int) -> tuple[str, str]:
-        return await trio.to_thread.run_sync(socket.getnameinfo, sockaddr, flags, abandon_on_cancel=True)
-
-
-def record_name_lookups() -> None:
-    """Make name lookups stages from now on, unless the program has a resolver of its own.
-
-    `trio.open_tcp_stream` resolves and connects in one call. To resolve before it would ask for each name twice.
-    """
-    if (earlier := trio.socket.set_custom_hostname_resolver(_RecordingResolver())) is not None:
-        trio.socket.set_custom_hostname_resolver(earlier)

@@ -12,6 +12,7 @@ import trio
 
 from canary.config.proxies import Proxy
 from canary.drivers import Part
+from canary.drivers.net import resolver
 from canary.drivers.own_fault import ProxyFault, own_fault
 from canary.drivers.text import error_text
 
@@ -45,7 +46,7 @@ async def open_tunnel(
 
 async def _connect(proxy: Proxy, tls: ssl.SSLContext) -> trio.abc.HalfCloseableStream:
     try:
-        stream = await trio.open_tcp_stream(proxy.host, proxy.port)
+        stream = await resolver.connect(proxy.host, proxy.port)
     except (OSError, ValueError) as error:  # trio encodes the name, which fails with a UnicodeError
         if (fault := own_fault(error)) and fault.part is Part.MACHINE:
             raise

@@ -17,6 +17,7 @@ from canary.drivers import (
 )
 from canary.drivers.calls import decode_acknowledgement, decode_found
 from canary.drivers.channels import by_channel, channel_of
+from canary.drivers.net.stopwatch import own_wait
 from canary.drivers.net.tracing import default_span
 from canary.drivers.network import Network
 from canary.drivers.stream.answers import ChannelStates, Sent
@@ -196,7 +197,8 @@ class StreamDriver(StreamProbes):
     async def _wait_turn(self, asker: Canary, oracle: Oracle | None) -> None:
         # Each user may make only so many calls of a kind in a minute. One is left for a retry, and one because a minute
         # can begin and end with a call.
-        await trio.sleep_until(self._next_look_at.get((asker.name, oracle), -inf))
+        with own_wait():
+            await trio.sleep_until(self._next_look_at.get((asker.name, oracle), -inf))
         spacing_s = 60 / (LIMITS.calls_per_user_per_min - 2)
         self._next_look_at[asker.name, oracle] = trio.current_time() + spacing_s
 

@@ -36,6 +36,7 @@ from canary.drivers.channels import ask_each, channel_of
 from canary.drivers.codes import RATE_LIMIT, REFUSED_BY_CHAT
 from canary.drivers.exchanges import looking, sending
 from canary.drivers.net.arrival import Arrival
+from canary.drivers.net.stopwatch import own_turn, own_wait
 from canary.drivers.net.tracing import stage
 from canary.drivers.network import Network, through_first
 from canary.drivers.text import clean_name
@@ -388,8 +389,9 @@ class _ArchiveTurns:
 
     @asynccontextmanager
     async def next(self) -> AsyncIterator[None]:
-        async with self._lock:
-            await trio.sleep_until(self._free_at)
+        async with own_turn(self._lock):
+            with own_wait():
+                await trio.sleep_until(self._free_at)
             began_at = trio.current_time()
             try:
                 yield

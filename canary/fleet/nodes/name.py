@@ -1,6 +1,5 @@
 """Resolves a host name that has one address for each node, again and again."""
 
-import socket
 from collections.abc import Callable
 from math import inf
 from typing import NoReturn
@@ -9,7 +8,8 @@ import trio
 
 from canary.drivers import Unreachable
 from canary.drivers.codes import NAME_NOT_FOUND
-from canary.drivers.network import DIAL_S, RESOLVE_S, Network, addresses_of, silent_resolver
+from canary.drivers.net.resolver import NO_SUCH_NAME, RESOLVE_S, silent_resolver
+from canary.drivers.network import DIAL_S, Network, addresses_of
 from canary.drivers.own_fault import own_fault
 from canary.fleet.nodes.known import KnownNodes
 
@@ -17,9 +17,6 @@ RESOLVE_EVERY_S = 2.0
 
 PAUSE_MIN_S = 0.2
 """The shortest time between two queries. Each failed call asks for one, and in an outage all calls fail."""
-
-NO_SUCH_NAME = (socket.EAI_NONAME, socket.EAI_NODATA)
-"""The errors of a resolver that works. Kubernetes answers NXDOMAIN for a headless Service without a ready pod."""
 
 EMPTY_S = 3.0
 """A name counts as empty after this time without an address, so that a single answer closes no session."""
