@@ -5,18 +5,19 @@
     GET  /CANDIDATE   runs the gate and answers with its JSON, status 200 whatever it says   (Argo Rollouts, web metric)
     POST /CANDIDATE   the same, with the answer as the status: 200 promote, 409 roll back, 503 hold   (Flagger, webhook)
 
+CANDIDATE is percent-encoded, such as 6.9.1%20OSS.
+
 A request lasts as long as the gate. Two for one candidate at a time share the answer of one run; gates of different candidates
 wait for each other, since they would use the same users.
 """
 
-import re
 import subprocess
 import sys
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import unquote
 
 STATUS = {0: 200, 1: 409}
-BUILD = re.compile(r"/([A-Za-z0-9][A-Za-z0-9._+/-]*)")
 
 
 class Gates:
@@ -34,7 +35,7 @@ class Gates:
             first = candidate not in self._asked
             ended, answers = self._asked.setdefault(candidate, (threading.Event(), []))
         if first:
-            command = ["canary", "gate", "--candidate", candidate, "--json", *self._options]
+            command = ["canary", "gate", f"--candidate={candidate}", "--json", *self._options]
             with self._one_at_a_time:
                 done = subprocess.run(command, stdout=subprocess.PIPE, check=False)
             answers.append((done.returncode, done.stdout or b'{"answer": "inconclusive"}\n'))
@@ -56,11 +57,11 @@ class Handler(BaseHTTPRequestHandler):
         self._answer(lambda code: STATUS.get(code, 503))
 
     def _answer(self, status) -> None:
-        match = BUILD.fullmatch(self.path)
-        if match is None:
+        candidate = unquote(self.path.removeprefix("/"))
+        if not candidate or not candidate.isprintable():
             self.send_error(404, "the path is the candidate's build")
             return
-        code, body = self.gates.ask(match[1])
+        code, body = self.gates.ask(candidate)
         self.send_response(status(code))
         self.send_header("content-type", "application/json")
         self.send_header("content-length", str(len(body)))

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 
 import pytest
 
@@ -19,10 +19,11 @@ from tests.support.proving import HANG_S, ROOT, wait_until
 GATE = """\
 #!/bin/sh
 echo "$@" >> {log}
-while test "$3" = good -a -e {log}.hold; do sleep 0.02; done
-test "$3" = broken && exit 70
-echo '{{"answer": "'$3'"}}'
-case $3 in good) exit 0;; bad) exit 1;; *) exit 3;; esac
+build=${{2#--candidate=}}
+while test "$build" = good -a -e {log}.hold; do sleep 0.02; done
+test "$build" = broken && exit 70
+echo '{{"answer": "'"$build"'"}}'
+case $build in good) exit 0;; bad) exit 1;; *) exit 3;; esac
 """
 """A stand-in for `canary gate`, whose answer depends on the name of the candidate. It counts its calls, and a file can hold up one answer."""
 
@@ -60,7 +61,7 @@ def test_a_web_metric_reads_the_answer_and_a_webhook_the_status(server, tmp_path
         for body, expected in ((None, 200), (b'{"name": "flagger"}', status)):
             code, said = ask(f"{server}/{build}", body)
             assert (code, json.loads(said)["answer"]) == (expected, build)
-    assert "gate --candidate good --json --shard east" in (tmp_path / "asked").read_text()
+    assert "gate --candidate=good --json --shard east" in (tmp_path / "asked").read_text()
 
 
 def test_a_gate_that_fails_to_run_is_inconclusive(server):
@@ -81,7 +82,13 @@ def test_concurrent_requests_for_one_candidate_share_a_gate(server, tmp_path):
     assert (tmp_path / "asked").read_text().count("good") == 1
 
 
+@pytest.mark.slow
+def test_any_name_of_a_build_reaches_the_gate_as_its_candidate(server):
+    for build in ("6.9.1 OSS", "1.0+a (b=1, c)", "sha256:ab@1~2", "größe?#50%", "--shard", "_next"):
+        assert json.loads(ask(f"{server}/{quote(build)}")[1])["answer"] == build
+
+
 def test_a_path_that_is_not_a_build_starts_no_gate(server, tmp_path):
-    assert ask(f"{server}/--shard")[0] == 404
+    assert ask(f"{server}/a%00b")[0] == 404
     assert ask(f"{server}/")[0] == 404
     assert not (tmp_path / "asked").exists()

@@ -1,7 +1,7 @@
 """`canary gate`: decides during a rollout whether a new build delivers as well as the old. The exit code is the decision."""
 
 import sys
-from collections.abc import AsyncIterable, Iterator
+from collections.abc import AsyncIterable, Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -110,6 +110,8 @@ class _CandidateWarning:
 
     candidate: str
     due_at: float
+    unreached_text: Callable[[], str] = str
+    """Returns the nodes that cannot be asked for their build."""
     seen: set[str] = field(default_factory=set)
     """Builds that nodes have reported."""
     printed: bool = False
@@ -117,7 +119,12 @@ class _CandidateWarning:
     def observe(self, event: Event) -> None:
         if isinstance(event, Attached | Acked):
             self.seen.add(event.build)
-        if not self.printed and event.at > self.due_at and self.seen and self.candidate not in self.seen:
+        if self.printed or event.at <= self.due_at or self.candidate in self.seen:
+            return
+        if unreached := self.unreached_text():
+            self.printed = True
+            say(f"canary: build `{self.candidate}` was not found yet; {same_line(unreached)}")
+        elif self.seen:
             self.printed = True
             say(f"canary: no node runs build `{self.candidate}` yet; found: {', '.join(sorted(self.seen))}")
 
@@ -194,7 +201,7 @@ async def _judge(
     no longer change it. `quiet` shows no progress.
     """
     began_at = trio.current_time()
-    warning = _CandidateWarning(judge.candidate, began_at + CANDIDATE_SEEN_WITHIN_S)
+    warning = _CandidateWarning(judge.candidate, began_at + CANDIDATE_SEEN_WITHIN_S, judge.unreached_text)
     console = TextConsole(stderr=True)
     console.quiet = quiet
     evidence = _EvidenceWait(EVIDENCE_WAIT_S if journal is not None and journal.is_kept else 0.0)

@@ -156,6 +156,8 @@ class Gate:
         """Due time of the last miss when the evidence against the candidate became sufficient; None while it is not."""
         self._wrong_counts: Counter[str] = Counter()
         self._sessions: dict[CanaryName, Attached] = {}
+        self._unreached: dict[CanaryName, Detached] = {}
+        """The canaries without a session, each with the latest reason."""
         self._session_ended_at: dict[str, float] = {}
         self._reached: dict[str, NodesReached] = {}
         self._excused = 0
@@ -164,6 +166,10 @@ class Gate:
         self._decision: Decision | None = None
 
     def observe(self, event: Event) -> None:
+        if isinstance(event, Detached):
+            self._unreached[event.canary] = event
+        elif isinstance(event, Attached | Withdrawn):
+            self._unreached.pop(event.canary, None)
         match event:
             case Outcome():
                 self._observe_outcome(event)
@@ -215,7 +221,23 @@ class Gate:
         If the evidence suffices neither to promote nor to roll back, it is INCONCLUSIVE, and its reason names what is missing.
         """
         self._evaluated_at = -inf
-        return self.advance(now) or self._decide(*self._conclude_early(), now)
+        if decision := self.advance(now):
+            return decision
+        reason, text = self._conclude_early()
+        if reason is not Reason.NO_CANDIDATE and (unreached := self.unreached_text()):
+            text += f"; {unreached}"
+        return self._decide(reason, text, now)
+
+    def unreached_text(self) -> str:
+        """Return a clause that names the nodes without a session and one error, or an empty string."""
+        served = {self._nodes.get(canary) or session.node for canary, session in self._sessions.items()}
+        errors = {
+            failure.node or self._nodes.get(canary, ""): failure.reason
+            for canary, failure in self._unreached.items()
+        }
+        if nodes := sorted(errors.keys() - served - {""}):
+            return f"no test client can connect to {', '.join(nodes[:EXAMPLES_MAX])} ({errors[nodes[0]]})"
+        return f"some test clients cannot connect ({errors['']})" if "" in errors else ""
 
     def coverage(self) -> tuple[Coverage, ...]:
         """Return the coverage of each path from an accepting build to a delivering build.
@@ -467,6 +489,9 @@ class Gate:
         if self._stalled_at > -inf and self._excused > receivers:
             text = "this agent stalled and could not observe enough: run the gate on a machine with less load"
             return Reason.VOID, text
+        if not receivers and (unreached := self.unreached_text()):
+            text = f"{unreached}, and no heartbeat passed a node that runs {self.candidate}"
+            return Reason.NO_CANDIDATE, text
         if not receivers:
             return Reason.NO_CANDIDATE, (
                 f"no heartbeat passed a node that runs {self.candidate}: check the name of the build, and that a"

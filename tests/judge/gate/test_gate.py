@@ -299,6 +299,21 @@ def test_a_gate_is_inconclusive_if_no_node_runs_the_candidate():
     assert NEW in decision.text
 
 
+@pytest.mark.parametrize(
+    ("builds", "reason"), [((OLD, OLD), Reason.NO_CANDIDATE), ((NEW, OLD), Reason.NOT_COVERED)]
+)
+@pytest.mark.parametrize("is_back", [False, True])
+def test_a_gate_names_the_node_that_it_cannot_reach(builds, reason, is_back):
+    fleet, canary = Fleet(builds=builds), CanaryName("at-dead")
+    fleet.gate.observe(Detached(canary, 0.0, "HTTP 503", node="dead"))
+    if is_back:
+        fleet.gate.observe(Attached(canary, 0.1, "dead", OLD, "c"))
+    decision = fleet.run(10)
+    assert decision.reason is reason
+    assert ("connect to dead (HTTP 503)" in decision.text) is not is_back
+    assert is_back or "check the name" not in decision.text
+
+
 def test_a_gate_is_inconclusive_if_the_time_was_too_short():
     decision = Fleet().run(20)
     assert (decision.answer, decision.reason) == (GateAnswer.INCONCLUSIVE, Reason.NOT_COVERED)
