@@ -202,7 +202,7 @@ class Watch:
         self._remote.close()
         self._meter.stop_remote()
         self._probes.end()
-        self._owner.is_ending = True
+        self._owner.is_ending = self._blind.is_stopping = True
 
     def observe(self, fact: Fact) -> list[Finding]:
         return flat(self.observe_all((fact,)))

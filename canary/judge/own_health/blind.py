@@ -109,6 +109,8 @@ class BlindDetector:
         """Each `changes_at` that is finite."""
         self._too_long: set[_Faults] = set()
         self._blind_since: float | None = None
+        self.is_stopping = False
+        """Set this when the agent makes no further attempts. The lack of faults then ends no alarm."""
 
     @property
     def disabled(self) -> Set[CanaryName]:
@@ -186,7 +188,7 @@ class BlindDetector:
         if self._too_long and self._blind_since is None:
             self._blind_since = faults.since_at
             return [Blind(now, faults.since_at, faults.reason, over=False)]
-        if not self._too_long and self._blind_since is not None:
+        if not self._too_long and self._blind_since is not None and not self.is_stopping:
             since_at, self._blind_since = self._blind_since, None
             return [Blind(now, since_at, faults.reason, over=True)]
         return []

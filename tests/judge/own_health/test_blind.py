@@ -1,10 +1,25 @@
 """An agent that stalls for too long is reported as blind once, and once more when it can observe again."""
 
+from random import Random
+
 import pytest
 
-from canary.events import Acked, Attached, Blind, CanaryName, Detached, HeartbeatId, Stalled, Unanswered
+from canary.events import (
+    Acked,
+    Attached,
+    Blind,
+    CanaryName,
+    Detached,
+    HeartbeatId,
+    IncidentId,
+    Stalled,
+    Unanswered,
+)
 from canary.judge.own_health.blind import CALM_S, BlindDetector
+from canary.judge.watch import watch_of
+from canary.plan import make_plan
 from tests.support.golden import assert_golden
+from tests.support.simulated import one_shard
 
 
 def stall(
@@ -24,6 +39,17 @@ def test_repeated_stalls_raise_one_alarm_which_ends_after_a_while_without_stalls
     assert detector.advance(162.0 + CALM_S) == [Blind(162.0 + CALM_S, 100.0, "no network", over=True)]
     assert detector.next_deadline() is None
     assert detector.advance(1000.0) == []
+
+
+@pytest.mark.parametrize("is_stopping", [False, True])
+def test_an_agent_that_stops_trying_does_not_resolve_its_alert(is_stopping):
+    watch = watch_of(make_plan(one_shard(), Random(1)), 0.0, lambda wall: IncidentId(f"{wall:.0f}"))
+    findings = [finding for at in range(100, 170) for finding in watch.observe(Stalled(at, 0.0, "no ports"))]
+    if is_stopping:
+        watch.close_remote()
+    findings += watch.advance(170 + 3 * CALM_S)
+    ends = [finding.over for finding in findings if isinstance(finding, Blind)]
+    assert ends == ([False] if is_stopping else [False, True])
 
 
 def test_stalls_that_are_far_apart_do_not_make_an_agent_blind():
